@@ -226,6 +226,7 @@ fn the_top_level_holds_what_it_should() {
         "LICENSE",
         "README.md",
         "benches",
+        "docs",
         "frontends",
         "proto",
         "rust-toolchain.toml",

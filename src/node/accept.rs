@@ -18,11 +18,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
 
 use super::frames::Frames;
-use crate::transport::service;
 
 /// The most connections from peers; a peer needs two, and one more while a broken one is found
 /// dead.
@@ -43,7 +43,7 @@ const FRAMES_AT_ONCE: u32 = 500;
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// Serves peers until it is dropped, or fails.
-pub(super) async fn serve_grpc(listener: TcpListener, service: service::Server) -> anyhow::Error {
+pub(super) async fn serve_grpc(listener: TcpListener, services: Routes) -> anyhow::Error {
     let (sender, connections) = mpsc::channel(1);
     let accepting = accept(listener, sender);
     let serving = Server::builder()
@@ -52,7 +52,7 @@ pub(super) async fn serve_grpc(listener: TcpListener, service: service::Server) 
         .http2_keepalive_interval(Some(Duration::from_millis(500)))
         .http2_keepalive_timeout(Some(Duration::from_secs(1)))
         .max_concurrent_streams(Some(32))
-        .add_service(service)
+        .add_routes(services)
         .serve_with_incoming(ReceiverStream::new(connections));
     tokio::select! {
         () = accepting => anyhow!("no more connections are accepted"),

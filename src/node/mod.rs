@@ -108,7 +108,7 @@ pub async fn run(
         opened = open(&config, data_dir, cluster, observed, requests) => opened?,
         _ = &mut stop => return Ok(()),
     };
-    let service = driver.transport.service();
+    let service = tonic::service::Routes::new(driver.transport.service());
     let grpc = tokio::spawn(accept::serve_grpc(grpc_listener, service));
     driver.cluster.send_modify(|cluster| Arc::make_mut(cluster).loading = false);
     tracing::info!(

@@ -58,7 +58,17 @@ impl Raft {
     /// Returns whether this server can be elected. Who does not vote does not lead, and after the
     /// last term there is none to campaign in.
     pub(super) fn may_lead(&self) -> bool {
-        self.configuration().is_voter(self.id) && !self.is_recovering() && self.term() < Term::MAX
+        let is_voter = self.configuration().is_voter(self.id);
+        is_voter && self.may_campaign && !self.is_recovering() && self.term() < Term::MAX
+    }
+
+    /// Allows or forbids leading, for a reason that the core cannot see, such as a diverged state
+    /// machine. A server that may not lead steps down, but still votes and replicates.
+    pub fn set_may_campaign(&mut self, may_campaign: bool) {
+        self.may_campaign = may_campaign;
+        if !may_campaign && !matches!(self.role, RoleState::Follower { .. }) {
+            self.become_follower(self.term());
+        }
     }
 
     /// Asks for votes in a new term, the first its own. With `transfer`, because the leader wants

@@ -192,6 +192,8 @@ pub struct Raft {
     role: RoleState,
     /// Set while this server has no vote, because it has lost what it acknowledged.
     recovering: Option<Recovering>,
+    /// See [`Raft::set_may_campaign`].
+    may_campaign: bool,
     /// Ticks since the leader was heard from, a vote was given, or a campaign began.
     election_elapsed: u32,
     /// How many of them are too many, this time.
@@ -268,6 +270,7 @@ impl Raft {
             applied_bytes: 0,
             role: RoleState::Follower { leader: None },
             recovering: None,
+            may_campaign: true,
             election_elapsed: 0,
             election_timeout: 0,
             pledged_ticks: 0,

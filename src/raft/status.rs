@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::quorum::quorum_reached;
-use super::{EntryId, Index, NodeId, Options, Progress, ProgressState, Raft, RoleState, Term};
+use super::{
+    Entry, EntryId, Index, NodeId, Options, Progress, ProgressState, Raft, RoleState, Term,
+};
 
 /// The role of a server (Figure 4), and the one in which it sounds out an election (thesis §9.6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,6 +104,11 @@ impl Raft {
     #[must_use]
     pub fn last(&self) -> EntryId {
         self.log.last()
+    }
+
+    /// Returns the entries that have not been handed out to be applied, committed or not.
+    pub fn unapplied(&self) -> impl Iterator<Item = &Entry> {
+        self.log.iter_from(self.applied_index + 1)
     }
 
     /// Returns the last index handed out to be applied.

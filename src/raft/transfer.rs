@@ -36,7 +36,16 @@ impl Raft {
     /// nobody, or this server does not lead. Until [`Raft::is_transferring`] is false again, by
     /// success or by lapse of time, proposals are refused.
     pub fn transfer_leadership(&mut self) -> Option<NodeId> {
-        let voters = self.other_voters();
+        self.transfer_leadership_among(|_| true)
+    }
+
+    /// As [`Raft::transfer_leadership`], but only to a voter that `is_eligible` accepts.
+    pub fn transfer_leadership_among(
+        &mut self,
+        is_eligible: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
+        let mut voters = self.other_voters();
+        voters.retain(|voter| is_eligible(*voter));
         let RoleState::Leader(leader) = &mut self.role else { return None };
         if leader.transfer.is_none() {
             let options = &self.options;

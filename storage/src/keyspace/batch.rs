@@ -8,19 +8,18 @@
 //! ```
 //!
 //! A [`Batch`] writes this form as commands are pushed, the reads before the first write into a
-//! buffer apart, so that proposing copies nothing but what a pipeline has gathered, once. Decoding
-//! is bounded: nothing is allocated that the input does not pay for byte by byte.
+//! buffer apart, so that proposing copies nothing but what a pipeline has gathered, once.
 
 use bytes::{Buf, Bytes};
 
 use super::command::{Args, Spec};
+use super::decode::Commands;
 use super::waits::Call;
-use super::{serve, table, varint};
-use crate::encoding::Fields;
+use super::{FeatureLevel, serve, varint};
 
 /// The formats of an entry, without and with a limit of its own. A reader refuses any other.
-const VERSION: u8 = 1;
-const VERSION_WITH_LIMIT: u8 = 2;
+pub(super) const VERSION: u8 = 1;
+pub(super) const VERSION_WITH_LIMIT: u8 = 2;
 /// The bytes before the first command of an entry, and how many fewer they are without a limit.
 const HEADER_BYTES: usize = 1 + 8 + 8 + LIMIT_BYTES;
 const LIMIT_BYTES: usize = 4;
@@ -68,6 +67,7 @@ pub struct Batch {
     has_reads: bool,
     origin: u64,
     is_for_any: bool,
+    required_level: FeatureLevel,
 }
 
 impl Batch {
@@ -124,8 +124,15 @@ impl Batch {
         buffer.extend_from_slice(&spec.id.to_le_bytes());
         varint::put(buffer, args.len());
         self.len += 1;
+        self.required_level = self.required_level.max(spec.required_level(args));
         self.has_reads |= !spec.is_write();
         Pieces { buffer, args, copied: 0 }
+    }
+
+    /// Returns the highest feature level that one of the commands needs.
+    #[must_use]
+    pub fn required_level(&self) -> FeatureLevel {
+        self.required_level
     }
 
     /// Says that nothing may come between the commands, not even what waits for one of them.
@@ -376,123 +383,4 @@ fn stamped(mut entry: Vec<u8>, stamp: Stamp) -> Bytes {
     let mut payload = Bytes::from(entry);
     payload.advance(start);
     payload
-}
-
-/// Why bytes are not an entry of the keyspace.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum DecodeError {
-    /// The format is of another version.
-    #[error("unknown format version {0}")]
-    Version(u8),
-    /// The bytes end early, or a count promises more than follows.
-    #[error("cut short")]
-    Short,
-    /// A length is not in its shortest form, or has more than 32 bits.
-    #[error("malformed length")]
-    Length,
-    /// No command of the keyspace has this number.
-    #[error("unknown command number {0}")]
-    Command(u16),
-}
-
-/// Reads the header of an entry, and returns its stamp and commands. Any bytes are safe.
-///
-/// # Errors
-///
-/// If the header is cut short or of another version. What follows is checked as the commands are
-/// taken.
-pub fn decode(payload: &[u8]) -> Result<(Stamp, Commands<'_>), DecodeError> {
-    let mut fields = Fields(payload);
-    let version = fields.u8().ok_or(DecodeError::Short)?;
-    let time_ms = fields.u64().ok_or(DecodeError::Short)?;
-    let seed = fields.u64().ok_or(DecodeError::Short)?;
-    let value_bytes_max = match version {
-        VERSION => Stamp::VALUE_BYTES_MAX,
-        VERSION_WITH_LIMIT => fields.u32().ok_or(DecodeError::Short)?,
-        _ => return Err(DecodeError::Version(version)),
-    };
-    Ok((Stamp { time_ms, seed, value_bytes_max }, Commands { rest: fields.0 }))
-}
-
-/// Returns whether [`Keyspace::apply`](super::Keyspace::apply) understands these bytes.
-#[must_use]
-pub fn is_valid(payload: &[u8]) -> bool {
-    let Ok((_, mut commands)) = decode(payload) else { return false };
-    let mut args = Args::default();
-    loop {
-        match commands.next(&mut args) {
-            Ok(Some(_)) => {}
-            Ok(None) => return true,
-            Err(_) => return false,
-        }
-    }
-}
-
-/// The commands in a piece of an entry, in order.
-#[derive(Clone, Debug)]
-pub struct Commands<'a> {
-    rest: &'a [u8],
-}
-
-impl<'a> Commands<'a> {
-    /// Takes the next command: its arguments replace those in `args`. `None` at the end.
-    ///
-    /// # Errors
-    ///
-    /// If the bytes are not a command; the rest then means nothing.
-    pub fn next(&mut self, args: &mut Args<'a>) -> Result<Option<&'static Spec>, DecodeError> {
-        let Some((spec, count)) = self.head()? else { return Ok(None) };
-        args.clear();
-        for _ in 0..count {
-            args.push(self.arg()?);
-        }
-        Ok(Some(spec))
-    }
-
-    /// Passes over the next command, and returns which it is and how many arguments it has.
-    pub(super) fn skip(&mut self) -> Result<Option<(&'static Spec, usize)>, DecodeError> {
-        let Some((spec, count)) = self.head()? else { return Ok(None) };
-        for _ in 0..count {
-            self.arg()?;
-        }
-        Ok(Some((spec, count)))
-    }
-
-    /// Takes what stands before the arguments.
-    fn head(&mut self) -> Result<Option<(&'static Spec, usize)>, DecodeError> {
-        if self.rest.is_empty() {
-            return Ok(None);
-        }
-        let id = u16::from_le_bytes([self.byte()?, self.byte()?]);
-        let spec = table::by_id(id).ok_or(DecodeError::Command(id))?;
-        let count = self.varint()?;
-        // Each argument takes at least the byte of its length, so a false count is found before
-        // anything is reserved.
-        if count > self.rest.len() {
-            return Err(DecodeError::Short);
-        }
-        Ok(Some((spec, count)))
-    }
-
-    fn arg(&mut self) -> Result<&'a [u8], DecodeError> {
-        let length = self.varint()?;
-        let (arg, rest) = self.rest.split_at_checked(length).ok_or(DecodeError::Short)?;
-        self.rest = rest;
-        Ok(arg)
-    }
-
-    fn byte(&mut self) -> Result<u8, DecodeError> {
-        let (byte, rest) = self.rest.split_first().ok_or(DecodeError::Short)?;
-        self.rest = rest;
-        Ok(*byte)
-    }
-
-    fn varint(&mut self) -> Result<usize, DecodeError> {
-        let (value, rest) = varint::take(self.rest).map_err(|error| match error {
-            varint::Error::Short => DecodeError::Short,
-            varint::Error::Malformed => DecodeError::Length,
-        })?;
-        self.rest = rest;
-        Ok(value)
-    }
 }

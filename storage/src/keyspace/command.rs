@@ -7,11 +7,10 @@
 
 use super::reply::{Reply, wrong_arity};
 use super::waits::Waits;
-use super::{Reader, Writer};
+use super::{FeatureLevel, Reader, Writer};
 
-pub use super::batch::{
-    Batch, Commands, DecodeError, Pieces, Reads, Stamp, decode, is_valid, time_entry,
-};
+pub use super::batch::{Batch, Pieces, Reads, Stamp, time_entry};
+pub use super::decode::{Commands, DecodeError, decode, is_valid};
 pub use super::flags::Flags;
 pub use super::keys::{Begin, Find, KeySpec};
 pub use super::table::{all, by_id, internal, lookup};
@@ -62,6 +61,8 @@ pub struct Spec {
     reads_as: Option<(u16, Condition)>,
     /// Which calls often find that there is nothing to change; see `idle`.
     idles: Option<Condition>,
+    /// Set if some calls need a feature level above 1.
+    gate: Option<Gate>,
     /// Who carries it out.
     pub handler: Handler,
 }
@@ -75,6 +76,9 @@ pub(super) type Walk = fn(&[&[u8]], usize) -> usize;
 
 /// Tells of a call, by its arguments, whether it is of some kind.
 type Condition = fn(&[&[u8]]) -> bool;
+
+/// Returns the feature level that a call needs, by its arguments.
+type Gate = fn(&[&[u8]]) -> FeatureLevel;
 
 /// All calls there are.
 pub(super) const ANY: Condition = |_| true;
@@ -120,6 +124,7 @@ impl Spec {
             counted_by: None,
             reads_as: None,
             idles: None,
+            gate: None,
             handler,
         }
     }
@@ -238,6 +243,12 @@ impl Spec {
         self
     }
 
+    /// Puts the command, or some of its options, behind a feature level.
+    pub(super) const fn gated(mut self, gate: Gate) -> Self {
+        self.gate = Some(gate);
+        self
+    }
+
     /// Adds hints for clients.
     pub(super) const fn tips(mut self, tips: &'static [&'static str]) -> Self {
         self.tips = tips;
@@ -269,6 +280,12 @@ impl Spec {
     /// The reply that applying the command would give.
     pub fn validate(&self, args: &[&[u8]]) -> Result<(), Reply> {
         self.validator.map_or(Ok(()), |validator| validator(args))
+    }
+
+    /// Returns the cluster feature level that a call with these arguments needs.
+    #[must_use]
+    pub fn required_level(&self, args: &[&[u8]]) -> FeatureLevel {
+        self.gate.map_or(FeatureLevel::V1, |gate| gate(args))
     }
 
     /// Returns whether [`Spec::validate`] looks at the arguments.

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use bytes::BytesMut;
 
 use super::changes::Changes;
+use super::cluster_state::ClusterState;
 use super::collection::Kind;
 use super::item::{Item, Written};
 use super::store::Store;
@@ -30,6 +31,7 @@ pub(super) struct Database {
     /// What is gone for every reader, but not from memory.
     garbage: Vec<Garbage>,
     changes: Changes,
+    cluster: ClusterState,
 }
 
 /// Something large whose only use is to be dropped, where it holds nobody up.
@@ -42,6 +44,14 @@ impl Database {
     /// Returns the keys.
     pub(super) fn store(&self) -> &Store {
         &self.store
+    }
+
+    pub(super) fn cluster(&self) -> &ClusterState {
+        &self.cluster
+    }
+
+    pub(super) fn cluster_mut(&mut self) -> &mut ClusterState {
+        &mut self.cluster
     }
 
     /// Returns how often commands have changed keys.
@@ -65,7 +75,7 @@ impl Database {
         let deadlines = std::mem::take(&mut self.deadlines);
         self.lent = (deadlines.len(), next);
         let (store, changes) = (self.store.clone(), self.changes.lend());
-        Self { store, deadlines, changes, ..Self::default() }
+        Self { store, deadlines, changes, cluster: self.cluster.clone(), ..Self::default() }
     }
 
     /// Returns the first deadline.
@@ -153,6 +163,19 @@ impl Database {
                 self.garbage.push(Box::new(large));
             }
         }
+    }
+
+    /// Removes every key that has expired at `now`, and moves the other deadlines back by
+    /// `back_ms`, which is at most `now`.
+    pub(super) fn shift_deadlines(&mut self, now: u64, back_ms: u64) {
+        while self.deadlines.first().is_some_and(|(deadline, _)| *deadline <= now) {
+            self.remove_dead(now);
+        }
+        for (deadline, key) in std::mem::take(&mut self.deadlines) {
+            self.store.set_deadline(&key, Some(deadline - back_ms));
+            self.deadlines.insert((deadline - back_ms, key));
+        }
+        self.changes.note_all();
     }
 
     /// Removes all keys at once. They wait in the garbage to be dropped where it hurts nobody.

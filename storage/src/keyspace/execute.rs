@@ -5,8 +5,7 @@
 //! for that ten thousand times. Reads of a pipeline are then answered in part, and asked for again
 //! from there; in a transaction, where nothing may come between, the last ones are refused.
 
-use super::batch::{Commands, DecodeError, Reads};
-use super::command::{Args, Handler, Spec};
+use super::command::{Args, Commands, DecodeError, Handler, Reads, Spec};
 use super::serve::{self, Waiting};
 use super::store::{Ahead, Store};
 use super::waits::Call;
@@ -39,7 +38,10 @@ pub(super) fn entry(
             break;
         }
         let reply = match spec.handler {
-            Handler::Write(handler) => checked(spec, &args, |args| handler(writer, args)),
+            Handler::Write(handler) => checked(spec, &args, |args| {
+                writer.database.cluster().level.require(spec.required_level(args.from(0)))?;
+                handler(writer, args)
+            }),
             Handler::Read(_) if !is_heard => Reply::Null,
             Handler::Read(_) if replies.refuses(spec) => too_much(),
             Handler::Read(handler) => checked(spec, &args, |args| handler(&writer.reader(), args)),

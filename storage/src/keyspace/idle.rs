@@ -15,7 +15,7 @@ use super::database::Database;
 use super::execute;
 use super::item::Item;
 use super::store::Store;
-use super::{Keyspace, Kind, Reply, Writer};
+use super::{ClusterState, Keyspace, Kind, Reply, Writer};
 use crate::types::Index;
 
 /// What a command that writes may do to the keys and their deadlines.
@@ -32,6 +32,13 @@ impl Access<'_> {
         match self {
             Self::Change(database) => database.store(),
             Self::Look(database, _) => database.store(),
+        }
+    }
+
+    pub(super) fn cluster(&self) -> &ClusterState {
+        match self {
+            Self::Change(database) => database.cluster(),
+            Self::Look(database, _) => database.cluster(),
         }
     }
 

@@ -17,18 +17,21 @@
 //! - `idle`: writes that would change nothing, answered without an entry · `long`: what takes long
 //! - `snapshot`: all of it as bytes, and its digest · [`changes`]: which keys an entry changed
 //!
-//! The time in the log never runs backwards: entry by entry, `now = max(now, entry's time)`. A key
+//! Only a clock reset ([`admin`]) moves log time back; else `now = max(now, entry's time)`. A key
 //! is dead from `now ≥ deadline` on, for all commands at once. Only DBSIZE, [`View::len`] and
 //! [`View::expiring`] count physically, as Redis does: they may for a few entries include dead keys
 //! when thousands died together.
 
+pub mod admin;
 mod batch;
 mod bitmaps;
 pub mod changes;
+mod cluster_state;
 mod collection;
 pub mod command;
 mod container;
 mod database;
+mod decode;
 mod execute;
 mod expire;
 mod flags;
@@ -43,6 +46,7 @@ mod hyperloglog;
 mod idle;
 mod item;
 mod keys;
+mod level;
 mod lists;
 mod locks;
 mod long;
@@ -77,15 +81,16 @@ use std::io;
 use bytes::{Bytes, BytesMut};
 
 use crate::types::Index;
-use batch::DecodeError;
 use changes::Changes;
+pub use cluster_state::ClusterState;
 use collection::Kind;
-use command::{Reads, decode};
+use command::{DecodeError, Reads, decode};
 use database::Database;
 pub use database::Garbage;
 use idle::Access;
 pub use idle::Foretold;
 use item::{Item, Written};
+pub use level::FeatureLevel;
 pub use reply::Reply;
 use store::Store;
 use value::{Str, Value};
@@ -139,7 +144,7 @@ impl Keyspace {
         };
         let replies = execute::entry(&mut writer, commands, is_heard)
             .unwrap_or_else(|error| not_ours(index, error));
-        self.applied = index;
+        (self.now, self.applied) = (writer.now, index);
         replies
     }
 
@@ -148,6 +153,7 @@ impl Keyspace {
     pub fn view(&self) -> View {
         View {
             store: self.database.store().clone(),
+            cluster: self.database.cluster().clone(),
             expiring: self.database.expiring(),
             changed: self.database.changed(),
             now: self.now,
@@ -197,6 +203,12 @@ impl Keyspace {
         self.database.changes()
     }
 
+    /// Returns the replicated state beside the keys.
+    #[must_use]
+    pub fn cluster(&self) -> &ClusterState {
+        self.database.cluster()
+    }
+
     /// Returns the time in the log, milliseconds since 1970.
     #[must_use]
     pub fn time_ms(&self) -> u64 {
@@ -238,6 +250,7 @@ impl Keyspace {
 #[derive(Clone, Debug)]
 pub struct View {
     store: Store,
+    cluster: ClusterState,
     expiring: usize,
     changed: u64,
     now: u64,
@@ -285,7 +298,14 @@ impl View {
     /// Returns a digest of everything a client could see: equal on all servers at the same index.
     #[must_use]
     pub fn digest(&self) -> u128 {
-        snapshot::digest(&self.store, self.now)
+        self.clone().into_digest()
+    }
+
+    /// As [`View::digest`], but releases each key once it is hashed, so that concurrent writes keep
+    /// fewer old versions alive.
+    #[must_use]
+    pub fn into_digest(self) -> u128 {
+        snapshot::digest(self)
     }
 
     /// Writes all of it, in an order that depends on nothing but the content. What was written is

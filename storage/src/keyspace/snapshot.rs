@@ -1,11 +1,13 @@
 //! The whole keyspace as bytes, and its digest.
 //!
 //! ```text
-//! snapshot = version u8 | log time u64 | applied u64 | item* | 0 u8 | count u64
+//! snapshot = version u8 | log time u64 | applied u64 | [sections] | item* | 0 u8 | count u64
 //! item     = type u8 | deadline? u8 | version u64 | [deadline u64] | length u32 | key | value
 //! string   = length u32 | bytes                  a value by its type; integers little-endian
 //! sequence = count u64 | string*                 what other types are made of
 //! ```
+//!
+//! Version 2, written from feature level 2 on, has the sections of `cluster_state`.
 //!
 //! Items come in the order of their positions, so equal keyspaces give equal bytes. Dead keys that
 //! still wait to be removed are written too: a server that was restored then removes the same keys
@@ -16,21 +18,25 @@ use std::io::{self, BufWriter, Read, Write};
 
 use super::hash;
 use super::item::{Item, Written};
-use super::store::Store;
 use super::value::Owned;
-use super::{Keyspace, View};
+use super::{ClusterState, Keyspace, View};
 use crate::types::INDEX_LIMIT;
 
 const VERSION: u8 = 1;
+const VERSION_WITH_SECTIONS: u8 = 2;
 const END: u8 = 0;
 /// A length is believed this far before bytes are there to show for it.
 const BELIEVED_BYTES: usize = 64 << 10;
 
 pub(super) fn write_to(view: View, output: &mut impl Write) -> io::Result<()> {
     let mut output = BufWriter::with_capacity(BELIEVED_BYTES, output);
-    output.write_all(&[VERSION])?;
+    let has_sections = view.cluster.is_stored();
+    output.write_all(&[if has_sections { VERSION_WITH_SECTIONS } else { VERSION }])?;
     output.write_all(&view.now.to_le_bytes())?;
     output.write_all(&view.applied.to_le_bytes())?;
+    if has_sections {
+        view.cluster.write_to(&mut output)?;
+    }
     let count = view.store.len() as u64;
     for items in view.store {
         for item in &*items {
@@ -55,11 +61,14 @@ fn write_head(item: &Item, output: &mut impl Write) -> io::Result<()> {
 
 pub(super) fn read_from(input: &mut impl Read) -> io::Result<Keyspace> {
     let [version] = read_array(input)?;
-    if version != VERSION {
+    if ![VERSION, VERSION_WITH_SECTIONS].contains(&version) {
         return Err(invalid(format!("unknown version {version} of the keyspace's snapshot")));
     }
     let mut keyspace = Keyspace { now: read_u64(input)?, ..Keyspace::default() };
     keyspace.applied = read_u64(input)?;
+    if version == VERSION_WITH_SECTIONS {
+        *keyspace.database.cluster_mut() = ClusterState::read_from(input)?;
+    }
     let mut last: Option<(u64, Vec<u8>)> = None;
     loop {
         let [tag] = read_array(input)?;
@@ -98,16 +107,22 @@ pub(super) fn read_from(input: &mut impl Read) -> io::Result<Keyspace> {
     Ok(keyspace)
 }
 
-/// Returns the sum of a hash of each living item: what a client could see, and nothing of how it
-/// lies in memory.
-pub(super) fn digest(store: &Store, now: u64) -> u128 {
+/// Returns the sum of the hashes of the cluster state and of each unexpired key. The layout in
+/// memory does not affect it.
+pub(super) fn digest(view: View) -> u128 {
     let mut sum = 0u128;
     let mut bytes = Vec::new();
-    for item in store.iter().filter(|item| item.is_live(now)) {
-        bytes.clear();
-        write_head(item, &mut bytes).expect("memory takes all that is written to it");
-        bytes.extend_from_slice(&item.value().digest().to_le_bytes());
-        sum = sum.wrapping_add(digest_of(&bytes));
+    if view.cluster.is_stored() {
+        view.cluster.write_to(&mut bytes).expect("writing to a Vec cannot fail");
+        sum = digest_of(&bytes);
+    }
+    for items in view.store {
+        for item in items.iter().filter(|item| item.is_live(view.now)) {
+            bytes.clear();
+            write_head(item, &mut bytes).expect("writing to a Vec cannot fail");
+            bytes.extend_from_slice(&item.value().digest().to_le_bytes());
+            sum = sum.wrapping_add(digest_of(&bytes));
+        }
     }
     sum
 }

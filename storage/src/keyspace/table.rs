@@ -4,12 +4,12 @@ use std::sync::LazyLock;
 
 use super::command::{Flags, Handler, Spec};
 use super::{
-    bitmaps, expire, generic, geo, hashes, http, hyperloglog, lists, locks, rdb, serve, server,
-    session, sets, slots, sort, streams, strings, watch, zsets,
+    admin, bitmaps, expire, generic, geo, hashes, http, hyperloglog, lists, locks, rdb, serve,
+    server, session, sets, slots, sort, streams, strings, watch, zsets,
 };
 
 /// Where the rows are written down. A new data type adds its file here.
-const ROWS: [&[Spec]; 20] = [
+const ROWS: [&[Spec]; 21] = [
     strings::ROWS,
     generic::ROWS,
     sort::ROWS,
@@ -30,6 +30,7 @@ const ROWS: [&[Spec]; 20] = [
     bitmaps::ROWS,
     hyperloglog::ROWS,
     geo::ROWS,
+    admin::ROWS,
 ];
 
 /// Slots of the index by name: a power of two, several times the number of commands.

@@ -7,8 +7,8 @@
 //! keys at hand: of those keys that stand at fixed places, and without values that lie apart.
 
 use super::{Item, Node, Store, child, expected, hash};
-use crate::keyspace::batch::{Commands, DecodeError};
 use crate::keyspace::command::{Args, Spec};
+use crate::keyspace::decode::{Commands, DecodeError};
 
 /// How many keys are looked up together: more than a CPU can wait for at once, and few enough to
 /// stay in its cache.
