@@ -357,7 +357,8 @@ impl Service {
                 return Ok(None);
             }
             // From here on the leader cannot tell any more whether there is time.
-            let (file, keyspace) = file.finish(persist::restore)?;
+            let (mut file, keyspace) = file.finish(persist::restore)?;
+            file.feature_level = keyspace.cluster().level.0;
             // The permit stays here when the call is gone: the file and the keyspace still are.
             Ok::<_, raftkv_storage::Error>(Some((file, keyspace, one)))
         });

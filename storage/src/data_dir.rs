@@ -19,10 +19,12 @@ use crate::fs::{self, FileReader, Guard, Place};
 use crate::types::{ClusterId, HardState, NodeId};
 use crate::vote::{FIRST_SEGMENT, UNKNOWN_PLEDGE, VoteFile};
 
-/// The format of the directory. It is in IDENTITY, where a version that does not know it finds it
-/// before anything else, and leaves the directory alone.
+/// The format of a directory at feature level 1. It is recorded in IDENTITY, which is read first,
+/// so a version that does not know the format refuses the directory.
 const FORMAT: u8 = 3;
-/// The oldest format that is read. [`DataDir::record_identity`] makes it today's.
+/// The format of a directory that may contain entries or snapshots of feature level 2.
+const FORMAT_LEVEL_2: u8 = 4;
+/// The oldest format that is read. [`DataDir::record_identity`] raises it to [`FORMAT`].
 const FORMAT_MIN: u8 = 2;
 const FORMAT_LINE: &str = "raftkv data directory, format ";
 
@@ -58,7 +60,9 @@ impl Identity {
         let line = body.lines().next().ok_or_else(damaged)?;
         let format = line.strip_prefix(FORMAT_LINE).and_then(|format| format.parse().ok());
         match format {
-            Some(format @ FORMAT_MIN..=FORMAT) => Self::from_text(text, format).ok_or_else(damaged),
+            Some(format @ FORMAT_MIN..=FORMAT_LEVEL_2) => {
+                Self::from_text(text, format).ok_or_else(damaged)
+            }
             _ => Err(Error::refused(path, format!("written by another version: \"{line}\""))),
         }
     }
@@ -81,6 +85,8 @@ pub struct DataDir {
     place: Place,
     /// `None` when it is damaged, and a repair has yet to find out.
     identity: Option<Identity>,
+    /// The lowest format in which IDENTITY is written.
+    format_floor: u8,
     node: NodeId,
     /// `None` when nothing of it can be read; as above.
     vote: Option<VoteFile>,
@@ -117,7 +123,8 @@ impl DataDir {
         let lock = place.join("LOCK").lock()?;
         let lock = lock.ok_or_else(|| Error::refused(&place, "in use by another process"))?;
         place.take_over()?;
-        let mut dir = Self { place, identity: None, node, vote: None, _lock: lock };
+        let mut dir =
+            Self { place, identity: None, format_floor: FORMAT, node, vote: None, _lock: lock };
         if dir.is_new()? {
             // IDENTITY comes last: with it the directory has an owner.
             dir.vote = Some(VoteFile::create(dir.vote_file(), HardState::default(), false, 0)?);
@@ -210,7 +217,7 @@ impl DataDir {
     /// Records the owner and its cluster, durably. Another cluster than is known is refused.
     pub fn record_identity(&mut self, cluster: Option<ClusterId>) -> Result<(), Error> {
         let cluster_now = cluster.or(self.cluster());
-        let identity = Identity { node: self.node, cluster: cluster_now, format: FORMAT };
+        let identity = Identity { node: self.node, cluster: cluster_now, format: self.format() };
         match (self.cluster(), cluster) {
             (Some(known), Some(cluster)) if known != cluster => {
                 let reason = format!("the data of cluster {known}; this is cluster {cluster}");
@@ -219,6 +226,30 @@ impl DataDir {
             _ if self.identity == Some(identity) => Ok(()),
             _ => self.write(identity),
         }
+    }
+
+    /// Returns the highest cluster feature level whose entries and snapshots may be written here.
+    #[must_use]
+    pub fn feature_level(&self) -> u32 {
+        if self.format() >= FORMAT_LEVEL_2 { 2 } else { 1 }
+    }
+
+    /// Durably raises the format so that the directory may hold data of this feature level, which
+    /// makes older versions refuse it. The format is never lowered. If IDENTITY is damaged, the
+    /// next [`DataDir::record_identity`] writes it. A no-space error can be retried.
+    pub fn record_feature_level(&mut self, level: u32) -> Result<(), Error> {
+        let format = if level >= 2 { FORMAT_LEVEL_2 } else { FORMAT };
+        if format > self.format() {
+            match self.identity {
+                Some(identity) => self.write(Identity { format, ..identity })?,
+                None => self.format_floor = format,
+            }
+        }
+        Ok(())
+    }
+
+    fn format(&self) -> u8 {
+        self.identity.map_or(0, |identity| identity.format).max(self.format_floor)
     }
 
     /// Records term and vote, and whether everything is there that was ever acknowledged, durably.

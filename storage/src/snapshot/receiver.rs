@@ -96,7 +96,8 @@ impl SnapshotReceiver {
         if !reader.has_ended() {
             return Err(Error::refused(&place, "nobody has read it to its end"));
         }
-        let received = Received { place, meta, dir: self.dir, temporary: self.temporary };
+        let received =
+            Received { place, meta, feature_level: 1, dir: self.dir, temporary: self.temporary };
         Ok((received, state))
     }
 }
@@ -108,6 +109,8 @@ pub struct Received {
     pub place: Place,
     /// What it says of itself.
     pub meta: SnapshotMeta,
+    /// The cluster feature level of its contents. The caller that decodes them sets it.
+    pub feature_level: u32,
     dir: Place,
     temporary: Temporary,
 }
