@@ -10,8 +10,9 @@ mod recovery;
 mod writer;
 
 use raftkv_storage::fs::Place;
+use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::snapshot::Received;
-use raftkv_storage::types::{ClusterId, EntryId, Index, SnapshotMeta};
+use raftkv_storage::types::{ClusterId, Entry, EntryId, Index, Payload, SnapshotMeta};
 
 pub(crate) use self::recovery::last_configuration;
 pub use self::recovery::{Opened, recover, repair, restore};
@@ -115,6 +116,16 @@ impl Queue {
     pub fn pending_bytes(&self) -> usize {
         self.pending_bytes
     }
+}
+
+/// Returns the highest feature level that these entries upgrade to, or 1.
+fn feature_level(entries: &[Entry]) -> u32 {
+    let level = |entry: &Entry| {
+        let Payload::Command(payload) = &entry.payload else { return None };
+        let AdminEntry::Upgrade(level) = AdminEntry::decode(payload)? else { return None };
+        Some(level.0)
+    };
+    entries.iter().filter_map(level).max().unwrap_or(1)
 }
 
 fn size(write: &Write) -> usize {

@@ -171,7 +171,10 @@ fn reconcile(mut data_dir: DataDir, found: Found) -> Result<Opened, Error> {
         Recovered { hard_state, snapshot: meta, base, entries, is_recovering, pledged_us };
     check_cluster(&data_dir, &wal, &recovered)?;
     data_dir.record_vote(hard_state, is_recovering)?;
-    match data_dir.record_identity(wal.cluster()) {
+    // A repair that rewrites IDENTITY takes the format from the data.
+    let level = keyspace.cluster().level.0.max(super::feature_level(&recovered.entries));
+    let raised = data_dir.record_feature_level(level);
+    match raised.and_then(|()| data_dir.record_identity(wal.cluster())) {
         // It says less than it could, and may go on doing so.
         Err(error) if error.is_no_space() && data_dir.has_identity() => {
             tracing::warn!(%error, "IDENTITY stays as it was");

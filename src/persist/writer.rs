@@ -6,12 +6,12 @@
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::fs::Place;
-use raftkv_storage::keyspace::View;
+use raftkv_storage::keyspace::{FeatureLevel, View};
 use raftkv_storage::snapshot::SnapshotWriter;
 use raftkv_storage::types::{ClusterId, Index, SnapshotMeta};
 use raftkv_storage::wal::{Record, Wal};
 
-use super::{Job, WriteJob, Written, size};
+use super::{Job, WriteJob, Written, feature_level, size};
 use crate::raft::Write;
 
 /// Owns the log and the data directory, and carries out jobs in their order.
@@ -50,6 +50,12 @@ impl Writer {
         Self { data_dir, wal, waiting: Vec::new(), stalled: None }
     }
 
+    /// Returns the data directory.
+    #[must_use]
+    pub fn data_dir(&self) -> &DataDir {
+        &self.data_dir
+    }
+
     /// Takes a job, to be carried out with the next call of [`Writer::run`].
     pub fn push(&mut self, job: Job) {
         match (job, &mut self.stalled) {
@@ -73,7 +79,13 @@ impl Writer {
     pub fn run(&mut self) -> Result<Progress, Error> {
         let mut batch = match self.stalled.take() {
             Some(stalled) => stalled,
-            None => self.begin()?,
+            None => match self.record_feature_level() {
+                Err(error) if error.is_no_space() => {
+                    self.compact_early()?;
+                    return Ok(Progress::Full(error));
+                }
+                recorded => recorded.and_then(|()| self.begin())?,
+            },
         };
         let mut records = Vec::new();
         for write in &batch.writes {
@@ -125,6 +137,28 @@ impl Writer {
             Err(error) if error.is_no_space() && !self.wal.is_poisoned() => Ok(()),
             marked => marked.and_then(|()| self.data_dir.record_segment(self.wal.segment())),
         }
+    }
+
+    /// Raises the directory format before a waiting entry or snapshot that needs it is written.
+    fn record_feature_level(&mut self) -> Result<(), Error> {
+        if self.data_dir.feature_level() >= FeatureLevel::LATEST.0 {
+            return Ok(());
+        }
+        for job in &self.waiting {
+            let Job::Write(job) = job else { continue };
+            let snapshot = job.received.as_ref().map_or(1, |received| received.feature_level);
+            self.data_dir.record_feature_level(snapshot.max(feature_level(&job.write.entries)))?;
+        }
+        Ok(())
+    }
+
+    /// Runs the waiting compactions ahead of the waiting writes, to free disk space.
+    fn compact_early(&mut self) -> Result<(), Error> {
+        let through = self.waiting.iter().filter_map(|job| match job {
+            Job::Compact(through) => Some(*through),
+            _ => None,
+        });
+        through.max().map_or(Ok(()), |through| self.make_room(through, &[]))
     }
 
     /// Gathers the jobs that wait, and puts the snapshots among them in place.
