@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::keyspace::memory::OUT_OF_MEMORY;
 use raftkv_storage::keyspace::{Reply, http};
 use raftkv_storage::types::Index;
 
@@ -62,7 +63,11 @@ const ODD: Failure = Failure::Internal("the store's reply is not one to this req
 
 /// Returns the reply to the one command of a batch.
 fn one(replies: &[Reply]) -> Result<&Reply, Failure> {
-    if let [reply] = replies { Ok(reply) } else { Err(ODD) }
+    match replies {
+        [reply] if *reply == OUT_OF_MEMORY => Err(Failure::OutOfMemory),
+        [reply] => Ok(reply),
+        _ => Err(ODD),
+    }
 }
 
 /// Returns why a write was not done.

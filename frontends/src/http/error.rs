@@ -35,6 +35,8 @@ pub(super) enum Failure {
     SlowBody,
     /// The key holds another type than a string.
     WrongType,
+    /// The data exceeds `maxmemory`.
+    OutOfMemory,
     /// Another node leads.
     NotLeader {
         /// Who leads.
@@ -106,6 +108,11 @@ impl Failure {
             Self::WrongType => {
                 (S::CONFLICT, "wrong_type", "the key holds another type than a string".into())
             }
+            Self::OutOfMemory => (
+                S::INSUFFICIENT_STORAGE,
+                "out_of_memory",
+                "used memory exceeds maxmemory: delete keys or raise the limit".into(),
+            ),
             Self::NotLeader { leader, .. } => {
                 (S::CONFLICT, "not_leader", format!("node {leader} leads; ask there").into())
             }

@@ -14,6 +14,7 @@ use bytes::{Buf, Bytes};
 
 use super::command::{Args, Spec};
 use super::decode::Commands;
+use super::memory::Growth;
 use super::waits::Call;
 use super::{FeatureLevel, serve, varint};
 
@@ -68,6 +69,8 @@ pub struct Batch {
     origin: u64,
     is_for_any: bool,
     required_level: FeatureLevel,
+    /// The largest growth among the commands.
+    growth: Growth,
 }
 
 impl Batch {
@@ -125,6 +128,7 @@ impl Batch {
         varint::put(buffer, args.len());
         self.len += 1;
         self.required_level = self.required_level.max(spec.required_level(args));
+        self.growth = self.growth.max(spec.growth(args));
         self.has_reads |= !spec.is_write();
         Pieces { buffer, args, copied: 0 }
     }
@@ -133,6 +137,19 @@ impl Batch {
     #[must_use]
     pub fn required_level(&self) -> FeatureLevel {
         self.required_level
+    }
+
+    pub(super) fn growth(&self) -> Growth {
+        self.growth
+    }
+
+    /// Returns the bytes that must precede the commands, so that the memory limit treats them as
+    /// one transaction.
+    fn transaction_marker(&self) -> &'static [u8] {
+        let is_needed = self.is_atomic
+            && self.growth != Growth::None
+            && self.written().peek_id() != Some(serve::SERVE);
+        if is_needed { serve::TRANSACTION_MARKER } else { &[] }
     }
 
     /// Says that nothing may come between the commands, not even what waits for one of them.
@@ -228,7 +245,7 @@ impl Batch {
     /// Returns how many bytes the commands take.
     #[must_use]
     pub fn size(&self) -> usize {
-        self.reads.len() + self.entry.len()
+        self.reads.len() + self.entry.len() + self.transaction_marker().len()
     }
 
     /// Returns whether a command changes the keyspace.
@@ -256,7 +273,11 @@ impl Batch {
     /// Returns the reads before the first write, and the payload of a log entry with all from the
     /// first write on.
     #[must_use]
-    pub fn into_parts(self, stamp: Stamp) -> (Reads, Option<Bytes>) {
+    pub fn into_parts(mut self, stamp: Stamp) -> (Reads, Option<Bytes>) {
+        if let marker @ [_, ..] = self.transaction_marker() {
+            self.entry.reserve_exact(marker.len());
+            self.entry.splice(HEADER_BYTES..HEADER_BYTES, marker.iter().copied());
+        }
         let (is_heavy, may_walk) = (self.is_heavy, self.may_walk);
         let is_atomic = self.is_atomic || self.has_writes();
         let reads = Reads { bytes: self.reads, is_heavy, may_walk, is_atomic, seed: stamp.seed };

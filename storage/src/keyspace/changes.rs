@@ -75,6 +75,11 @@ impl Changes {
         self.count
     }
 
+    /// Restores the count after a rollback. Recorded keys stay: naming too many is harmless.
+    pub(super) fn rewind(&mut self, count: u64) {
+        self.count = count;
+    }
+
     /// Takes what was recorded, in the order in which it happened.
     #[must_use]
     pub fn take(&mut self) -> Vec<Change> {

@@ -37,6 +37,9 @@ pub(super) trait Content: fmt::Debug {
     /// Returns how many entries there are, as clients count them.
     fn len(&self) -> usize;
 
+    /// Returns the bytes that count toward the memory limit, in O(1).
+    fn footprint(&self) -> usize;
+
     /// Returns whether a key with this value is to be removed.
     fn is_gone(&self) -> bool {
         self.len() == 0

@@ -5,6 +5,7 @@
 //! type; the table itself is put together in `table`, and the bytes of a command are defined in
 //! `batch`. The words are those of Redis' `COMMAND INFO`, and the rows say what Redis 7.0 says.
 
+use super::memory::Growth;
 use super::reply::{Reply, wrong_arity};
 use super::waits::Waits;
 use super::{FeatureLevel, Reader, Writer};
@@ -63,6 +64,8 @@ pub struct Spec {
     idles: Option<Condition>,
     /// Set if some calls need a feature level above 1.
     gate: Option<Gate>,
+    /// How much data it can add, where the `DENYOOM` flag alone does not tell.
+    pub(super) grows: Growth,
     /// Who carries it out.
     pub handler: Handler,
 }
@@ -125,6 +128,7 @@ impl Spec {
             reads_as: None,
             idles: None,
             gate: None,
+            grows: Growth::None,
             handler,
         }
     }
@@ -246,6 +250,12 @@ impl Spec {
     /// Puts the command, or some of its options, behind a feature level.
     pub(super) const fn gated(mut self, gate: Gate) -> Self {
         self.gate = Some(gate);
+        self
+    }
+
+    /// Sets how the memory limit treats the command.
+    pub(super) const fn grows(mut self, growth: Growth) -> Self {
+        self.grows = growth;
         self
     }
 

@@ -6,13 +6,13 @@
 //! a million keys at once stalls nobody.
 
 use std::any::Any;
-use std::collections::BTreeSet;
 
 use bytes::BytesMut;
 
 use super::changes::Changes;
 use super::cluster_state::ClusterState;
 use super::collection::Kind;
+use super::deadlines::Deadlines;
 use super::item::{Item, Written};
 use super::store::Store;
 use crate::types::Index;
@@ -24,12 +24,13 @@ pub(super) const REMOVED_MAX: usize = 1024;
 #[derive(Debug, Default)]
 pub(super) struct Database {
     store: Store,
-    /// Exactly the (deadline, key) pairs of the store.
     deadlines: Deadlines,
     /// How many of them are lent, and the first.
     lent: (usize, Option<u64>),
     /// What is gone for every reader, but not from memory.
     garbage: Vec<Garbage>,
+    /// Whether the current entry runs on a worker thread, which can free large values itself.
+    is_offloaded: bool,
     changes: Changes,
     cluster: ClusterState,
 }
@@ -37,8 +38,12 @@ pub(super) struct Database {
 /// Something large whose only use is to be dropped, where it holds nobody up.
 pub type Garbage = Box<dyn Any + Send>;
 
-/// Keys in the order in which they die.
-type Deadlines = BTreeSet<(u64, Box<[u8]>)>;
+/// The state that [`Database::roll_back`] restores.
+#[derive(Debug)]
+pub(super) struct Savepoint {
+    store: Store,
+    changed: u64,
+}
 
 impl Database {
     /// Returns the keys.
@@ -75,22 +80,56 @@ impl Database {
         let deadlines = std::mem::take(&mut self.deadlines);
         self.lent = (deadlines.len(), next);
         let (store, changes) = (self.store.clone(), self.changes.lend());
-        Self { store, deadlines, changes, cluster: self.cluster.clone(), ..Self::default() }
+        let cluster = self.cluster.clone();
+        Self { store, deadlines, changes, cluster, is_offloaded: true, ..Self::default() }
+    }
+
+    pub(super) fn end_entry(&mut self) {
+        self.is_offloaded = false;
+    }
+
+    /// Frees a large value off the event loop. A worker thread frees it at once: a pipeline that
+    /// overwrites one key many times must not hold every version.
+    fn discard(&mut self, large: impl Any + Send) {
+        if !self.is_offloaded {
+            self.garbage.push(Box::new(large));
+        }
+    }
+
+    /// Starts changes that end in a commit or a rollback. Savepoints do not nest.
+    pub(super) fn savepoint(&mut self) -> Savepoint {
+        self.deadlines.begin();
+        Savepoint { store: self.store.clone(), changed: self.changes.count() }
+    }
+
+    pub(super) fn commit(&mut self, savepoint: Savepoint) {
+        let undo = self.deadlines.commit();
+        // After FLUSHALL the savepoint holds the only reference to the old keys.
+        if self.changes.count() - savepoint.changed > REMOVED_MAX as u64 {
+            self.discard((savepoint, undo));
+        }
+    }
+
+    pub(super) fn roll_back(&mut self, savepoint: Savepoint) {
+        self.deadlines.roll_back();
+        self.changes.rewind(savepoint.changed);
+        // Freed here, so that a pipeline of refused commands holds one result at a time.
+        self.store = savepoint.store;
     }
 
     /// Returns the first deadline.
     pub(super) fn next_deadline(&self) -> Option<u64> {
-        self.deadlines.first().map(|(deadline, _)| *deadline).or(self.lent.1)
+        self.deadlines.first().or(self.lent.1)
     }
 
     /// Writes a key, whatever there was before.
     pub(super) fn put(&mut self, key: &[u8], written: Written<'_>) {
         let replaced = self.store.put(key, written);
         if let Some(large) = replaced.large {
-            self.garbage.push(Box::new(large));
+            self.discard(large);
         }
         self.changes.note(key);
-        change_deadline(&mut self.deadlines, key, replaced.deadline, written.deadline);
+        self.deadlines.change(key, replaced.deadline, written.deadline);
     }
 
     /// Changes the bytes of a string, if the key is there.
@@ -130,7 +169,7 @@ impl Database {
     pub(super) fn set_deadline(&mut self, key: &[u8], deadline: Option<u64>) {
         if let Some(replaced) = self.store.set_deadline(key, deadline) {
             self.changes.note(key);
-            change_deadline(&mut self.deadlines, key, replaced, deadline);
+            self.deadlines.change(key, replaced, deadline);
         }
     }
 
@@ -138,29 +177,22 @@ impl Database {
     pub(super) fn remove(&mut self, key: &[u8]) -> Option<Item> {
         let item = self.store.remove(key)?;
         if let Some(large) = item.large() {
-            self.garbage.push(Box::new(large));
+            self.discard(large);
         }
         self.changes.note(key);
-        if let Some(deadline) = item.deadline() {
-            let is_known = self.deadlines.remove(&(deadline, key.into()));
-            assert!(is_known, "every deadline of the store is among the deadlines");
-        }
+        self.deadlines.change(key, item.deadline(), None);
         Some(item)
     }
 
     /// Removes keys that are dead at a time, the longest dead first, up to a fixed number.
     pub(super) fn remove_dead(&mut self, now: u64) {
         for _ in 0..REMOVED_MAX {
-            let Some(first) = self.deadlines.first() else { return };
-            if first.0 > now {
-                return;
-            }
-            let Some((_, key)) = self.deadlines.pop_first() else { return };
+            let Some(key) = self.deadlines.pop_expired(now) else { return };
             self.changes.note_death(&key);
             let removed = self.store.remove(&key);
             let removed = removed.expect("every deadline belongs to a key of the store");
             if let Some(large) = removed.large() {
-                self.garbage.push(Box::new(large));
+                self.discard(large);
             }
         }
     }
@@ -168,12 +200,12 @@ impl Database {
     /// Removes every key that has expired at `now`, and moves the other deadlines back by
     /// `back_ms`, which is at most `now`.
     pub(super) fn shift_deadlines(&mut self, now: u64, back_ms: u64) {
-        while self.deadlines.first().is_some_and(|(deadline, _)| *deadline <= now) {
+        while self.deadlines.first().is_some_and(|deadline| deadline <= now) {
             self.remove_dead(now);
         }
-        for (deadline, key) in std::mem::take(&mut self.deadlines) {
+        for (deadline, key) in self.deadlines.clear() {
             self.store.set_deadline(&key, Some(deadline - back_ms));
-            self.deadlines.insert((deadline - back_ms, key));
+            self.deadlines.change(&key, None, Some(deadline - back_ms));
         }
         self.changes.note_all();
     }
@@ -182,28 +214,14 @@ impl Database {
     pub(super) fn clear(&mut self) {
         self.changes.note_flush(self.store.len());
         let store = std::mem::take(&mut self.store);
-        let deadlines = std::mem::take(&mut self.deadlines);
+        let deadlines = self.deadlines.clear();
         if store.len() > 0 {
-            self.garbage.push(Box::new((store, deadlines)));
+            self.discard((store, deadlines));
         }
     }
 
     /// Takes something to be dropped.
     pub(super) fn take_garbage(&mut self) -> Option<Garbage> {
         self.garbage.pop()
-    }
-}
-
-fn change_deadline(deadlines: &mut Deadlines, key: &[u8], old: Option<u64>, new: Option<u64>) {
-    if old == new {
-        return;
-    }
-    let mut key: Box<[u8]> = key.into();
-    if let Some(old) = old {
-        let pair = deadlines.take(&(old, key));
-        key = pair.expect("every deadline of the store is among the deadlines").1;
-    }
-    if let Some(new) = new {
-        deadlines.insert((new, key));
     }
 }

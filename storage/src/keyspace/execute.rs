@@ -6,10 +6,12 @@
 //! from there; in a transaction, where nothing may come between, the last ones are refused.
 
 use super::command::{Args, Commands, DecodeError, Handler, Reads, Spec};
+use super::idle::Access;
+use super::memory::{Admission, Growth, OUT_OF_MEMORY, Quota, TRANSACTION_OUT_OF_MEMORY};
 use super::serve::{self, Waiting};
 use super::store::{Ahead, Store};
 use super::waits::Call;
-use super::{Reader, Reply, Writer, watch};
+use super::{ClusterState, Reader, Reply, Writer, watch};
 
 /// The replies of a pipeline that are made at once, in bytes; the last of them may be larger.
 const PART_BYTES: usize = 16 << 20;
@@ -23,56 +25,159 @@ pub(super) fn entry(
     writer: &mut Writer<'_>,
     mut commands: Commands<'_>,
     is_heard: bool,
+    mut is_transaction: bool,
 ) -> Result<Vec<Reply>, DecodeError> {
-    let mut replies = Replies::new(WHOLE_BYTES);
-    let mut args = Args::default();
-    let mut waiting = None;
-    let mut is_done = true;
-    let mut ahead = Ahead::default();
-    while let Some(spec) = ahead.next(&mut commands, &mut args, writer.database.store())? {
-        if serve::is_announcement(spec) {
-            waiting = Some(Waiting::take(&args, &mut commands, writer)?);
-            continue;
-        }
-        if writer.database.refuses(spec, &args) {
-            break;
-        }
-        let reply = match spec.handler {
-            Handler::Write(handler) => checked(spec, &args, |args| {
-                writer.database.cluster().level.require(spec.required_level(args.from(0)))?;
-                handler(writer, args)
-            }),
-            Handler::Read(_) if !is_heard => Reply::Null,
-            Handler::Read(_) if replies.refuses(spec) => too_much(),
-            Handler::Read(handler) => checked(spec, &args, |args| handler(&writer.reader(), args)),
-            Handler::Session => unreachable!("session commands have no number in the log"),
-        };
-        let is_abort = watch::is_abort(spec, &reply);
-        if is_heard {
-            replies.add(spec, reply);
-        }
-        if is_abort || writer.database.has_refused() {
-            is_done = false;
-            break;
-        }
-        if let Some(waiting) = &mut waiting {
-            waiting.serve(writer);
-        }
-        writer.seed = next_seed(writer.seed);
+    let replies = Replies::new(writer.database.cluster().scratch_bytes(WHOLE_BYTES));
+    let mut run = Run { replies, waiting: None, quota: Quota::of(writer), is_heard };
+    if commands.peek_id() == Some(serve::SERVE) {
+        let mut args = Args::default();
+        commands.next(&mut args)?;
+        let waiting = Waiting::take(&args, &mut commands, writer)?;
+        is_transaction = waiting.is_transaction();
+        run.waiting = Some(waiting);
     }
-    if let Some(mut waiting) = waiting {
-        if is_done {
+    let end = if is_transaction {
+        run.transaction(writer, commands)?
+    } else {
+        run.commands(writer, commands, Check::EachCommand)?
+    };
+    if let Some(mut waiting) = run.waiting {
+        if end == End::Done {
             waiting.serve_all(writer);
         }
         let served = waiting.end(writer);
         if is_heard {
-            replies.all.extend(served);
+            run.replies.all.extend(served);
         }
     }
-    Ok(replies.all)
+    Ok(run.replies.all)
 }
 
-/// Carries out a call that writes.
+/// The execution of one entry.
+struct Run {
+    replies: Replies,
+    waiting: Option<Waiting>,
+    quota: Quota,
+    is_heard: bool,
+}
+
+/// How the memory limit applies to a run of commands.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Check {
+    /// A pipeline: each command is refused or accepted alone.
+    EachCommand,
+    /// A transaction with a savepoint: it ends at the ceiling.
+    Ceiling,
+    /// A transaction that cannot reach the ceiling.
+    Nothing,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum End {
+    Done,
+    /// A watched key has changed, or a dry run has met a change.
+    Stopped,
+    OutOfMemory,
+}
+
+impl Run {
+    /// Applies all of the commands or, if the memory limit refuses them, none.
+    fn transaction(
+        &mut self,
+        writer: &mut Writer<'_>,
+        mut commands: Commands<'_>,
+    ) -> Result<End, DecodeError> {
+        let end = match self.quota.admit_transaction(commands.clone(), writer) {
+            Admission::Refused => End::OutOfMemory,
+            Admission::Unchecked => self.commands(writer, commands.clone(), Check::Nothing)?,
+            Admission::WithSavepoint => tentatively(writer, |writer| {
+                let end = self.commands(writer, commands.clone(), Check::Ceiling);
+                (end != Ok(End::OutOfMemory)).then_some(end)
+            })
+            .unwrap_or(Ok(End::OutOfMemory))?,
+        };
+        if end == End::OutOfMemory && self.is_heard {
+            self.replies.all.clear();
+            while commands.skip()?.is_some() {
+                self.replies.all.push(TRANSACTION_OUT_OF_MEMORY);
+            }
+        }
+        Ok(end)
+    }
+
+    fn commands(
+        &mut self,
+        writer: &mut Writer<'_>,
+        mut commands: Commands<'_>,
+        check: Check,
+    ) -> Result<End, DecodeError> {
+        let (quota, is_pipeline) = (self.quota, check == Check::EachCommand);
+        let mut args = Args::default();
+        let mut ahead = Ahead::default();
+        while let Some(spec) = ahead.next(&mut commands, &mut args, writer.database.store())? {
+            let growth = spec.growth(args.from(0));
+            let reply = if is_pipeline && quota.refuses(growth, writer.used_memory()) {
+                OUT_OF_MEMORY
+            } else if writer.database.refuses(spec, &args) {
+                return Ok(End::Stopped);
+            } else if is_pipeline && growth == Growth::Derived {
+                tentatively(writer, |writer| {
+                    let reply = self.command(writer, spec, &args);
+                    (!quota.is_overrun(growth, writer.used_memory())).then_some(reply)
+                })
+                .unwrap_or(OUT_OF_MEMORY)
+            } else {
+                self.command(writer, spec, &args)
+            };
+            if check == Check::Ceiling && quota.is_overrun(growth, writer.used_memory()) {
+                return Ok(End::OutOfMemory);
+            }
+            let is_abort = watch::is_abort(spec, &reply);
+            if self.is_heard {
+                self.replies.add(spec, reply);
+            }
+            if is_abort || writer.database.has_refused() {
+                return Ok(End::Stopped);
+            }
+            if let Some(waiting) = &mut self.waiting {
+                waiting.serve(writer);
+            }
+            writer.seed = next_seed(writer.seed);
+        }
+        Ok(End::Done)
+    }
+
+    fn command(&self, writer: &mut Writer<'_>, spec: &Spec, args: &Args<'_>) -> Reply {
+        match spec.handler {
+            Handler::Write(handler) => checked(spec, args, |args| {
+                writer.database.cluster().level.require(spec.required_level(args.from(0)))?;
+                handler(writer, args)
+            }),
+            Handler::Read(_) if !self.is_heard => Reply::Null,
+            Handler::Read(_) if self.replies.refuses(spec) => too_much(),
+            Handler::Read(handler) => checked(spec, args, |args| handler(&writer.reader(), args)),
+            Handler::Session => unreachable!("session commands have no number in the log"),
+        }
+    }
+}
+
+/// Runs `change`, and rolls it back if it returns `None`.
+fn tentatively<R>(
+    writer: &mut Writer<'_>,
+    change: impl FnOnce(&mut Writer<'_>) -> Option<R>,
+) -> Option<R> {
+    let Access::Change(database) = &mut writer.database else { return change(writer) };
+    let savepoint = database.savepoint();
+    let result = change(writer);
+    let database = writer.database.change().expect("this is not a dry run");
+    match result {
+        Some(_) => database.commit(savepoint),
+        None => database.roll_back(savepoint),
+    }
+    result
+}
+
+/// Serves a blocked client. It only takes or moves data, so the memory limit does not apply.
 pub(super) fn call(call: &Call, writer: &mut Writer<'_>) -> Reply {
     let Handler::Write(handler) = call.spec.handler else { return Reply::Null };
     let mut args = Args::default();
@@ -81,9 +186,16 @@ pub(super) fn call(call: &Call, writer: &mut Writer<'_>) -> Reply {
 }
 
 /// Carries out reads.
-pub(super) fn reads(store: &Store, now: u64, reads: &Reads, clock_ms: u64) -> Vec<Reply> {
-    let mut reader = Reader { store, now, clock: clock_ms.max(now), seed: reads.seed() };
-    let mut replies = Replies::new(if reads.is_atomic() { WHOLE_BYTES } else { PART_BYTES });
+pub(super) fn reads(
+    store: &Store,
+    cluster: &ClusterState,
+    now: u64,
+    reads: &Reads,
+    clock_ms: u64,
+) -> Vec<Reply> {
+    let mut reader = Reader { store, cluster, now, clock: clock_ms.max(now), seed: reads.seed() };
+    let budget = if reads.is_atomic() { cluster.scratch_bytes(WHOLE_BYTES) } else { PART_BYTES };
+    let mut replies = Replies::new(budget);
     let mut commands = reads.commands();
     let mut args = Args::default();
     let mut ahead = Ahead::default();

@@ -3,6 +3,7 @@
 
 use super::command::{ANY, Args, Flags as F, Spec, WHOLE, at, from, upper};
 use super::container;
+use super::memory::Growth;
 use super::number::{self, integer, parse_i64};
 use super::reply::{NO_SUCH_KEY, SYNTAX};
 use super::scan::{keys, randomkey, scan};
@@ -56,17 +57,20 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:all_shards", "nondeterministic_output"]),
     Spec::write(72, "rename", 3, rename)
         .with(&[F::CAT_KEYSPACE])
+        .grows(Growth::Bookkeeping)
         .keys_at(1, 2, 1)
         .key_flags(&["RW access delete", "OW update"])
         .doc("generic", "1.0.0"),
     Spec::write(73, "renamenx", 3, renamenx)
         .with(&[F::FAST, F::CAT_KEYSPACE])
+        .grows(Growth::Bookkeeping)
         .keys_at(1, 2, 1)
         .key_flags(&["RW access delete", "OW insert"])
         .doc("generic", "1.0.0")
         .idles(ANY),
     Spec::write(74, "copy", -3, copy)
         .with(&[F::DENYOOM, F::CAT_KEYSPACE])
+        .grows(Growth::Derived)
         .keys_at(1, 2, 1)
         .key_flags(&["RO access", "OW update"])
         .doc("generic", "6.2.0")

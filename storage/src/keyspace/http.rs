@@ -15,6 +15,7 @@ use bytes::Bytes;
 
 use super::command::{ANY, Args, Batch, Flags as F, Spec, at, internal};
 use super::item::Item;
+use super::memory::Growth;
 use super::number::{self, parse_u64};
 use super::value::Value;
 use super::{Reader, Reply, Writer};
@@ -24,6 +25,7 @@ use crate::types::Index;
 pub(super) const ROWS: &[Spec] = &[
     Spec::write(128, "http.put", 5, put_command)
         .with(&[F::INTERNAL])
+        .grows(Growth::Arguments)
         .keys_at(1, 1, 1)
         .idles(|args| !at(args, 3).is_empty()),
     Spec::read(129, "http.get", 2, get_command).with(&[F::INTERNAL]).keys_at(1, 1, 1),

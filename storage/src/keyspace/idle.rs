@@ -136,7 +136,8 @@ impl Keyspace {
         let now = self.now.max(stamp.time_ms);
         // A key that is dead by then is one only when the log has said so.
         let is_due = || self.next_deadline().is_some_and(|deadline| deadline <= now);
-        if !batch.may_idle() || is_due() {
+        // Writes that the memory limit refuses change nothing either.
+        if !(batch.may_idle() || self.is_full()) || is_due() {
             return None;
         }
         let (reads, entry) = batch.parts();
@@ -158,7 +159,7 @@ impl Keyspace {
         let mut replies = Vec::new();
         for commands in is_heard.then_some(reads).into_iter().chain([entry]) {
             writer.seed = stamp.seed;
-            let more = execute::entry(&mut writer, commands, is_heard);
+            let more = execute::entry(&mut writer, commands, is_heard, batch.is_atomic());
             replies.extend(more.expect("a batch holds what it was given"));
         }
         (!writer.database.has_refused()).then_some(replies)

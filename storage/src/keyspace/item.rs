@@ -9,6 +9,7 @@ use std::ops::Range;
 use bytes::{Bytes, BytesMut};
 
 use super::collection::{Collection, Kind};
+use super::footprint;
 use super::record::{Content, Exclusive, Form, Record, SHORT_BYTES_MAX};
 use super::value::{Owned, Str, Value, edit};
 use crate::types::Index;
@@ -95,6 +96,17 @@ impl Item {
             }
             _ => None,
         }
+    }
+
+    /// Returns the bytes that count toward the memory limit.
+    pub(super) fn footprint(&self) -> usize {
+        let (key_end, value_end) = self.record.ends();
+        let value = match self.record.apart() {
+            None => footprint::string(value_end - key_end),
+            Some(Owned::Str(bytes)) => footprint::string(bytes.len()),
+            Some(Owned::Collection(value)) => footprint::BOXED + value.content().footprint(),
+        };
+        footprint::key(key_end, self.record.form().has_deadline) + value
     }
 
     /// Returns how many bytes it takes about, without what the allocator adds.

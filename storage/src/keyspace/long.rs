@@ -6,7 +6,7 @@ use super::value::Value;
 use super::{Keyspace, Reply};
 
 /// A string is as much work as a value of so many entries: one for each KiB.
-const BYTES_OF_ENTRY: usize = 1 << 10;
+pub(super) const BYTES_OF_ENTRY: usize = 1 << 10;
 
 /// Says how much work it is to change a string within its first `reach` bytes, that of it which is
 /// there counted already: the value of an entry, or of a snapshot that is being written, is copied

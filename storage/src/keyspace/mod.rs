@@ -15,6 +15,7 @@
 //!   rows and handlers · `session`: rows alone · [`waits`]: what commands wait for · `serve`: who
 //!   gets it
 //! - `idle`: writes that would change nothing, answered without an entry · `long`: what takes long
+//! - [`memory`]: the memory limit · `footprint`: the bytes that count toward it
 //! - `snapshot`: all of it as bytes, and its digest · [`changes`]: which keys an entry changed
 //!
 //! Only a clock reset ([`admin`]) moves log time back; else `now = max(now, entry's time)`. A key
@@ -31,11 +32,13 @@ mod collection;
 pub mod command;
 mod container;
 mod database;
+mod deadlines;
 mod decode;
 mod execute;
 mod expire;
 mod flags;
 mod float;
+mod footprint;
 mod generic;
 mod geo;
 pub mod glob;
@@ -51,6 +54,7 @@ mod lists;
 mod locks;
 mod long;
 mod members;
+pub mod memory;
 mod number;
 mod random;
 mod rdb;
@@ -142,9 +146,10 @@ impl Keyspace {
             payload,
             index,
         };
-        let replies = execute::entry(&mut writer, commands, is_heard)
+        let replies = execute::entry(&mut writer, commands, is_heard, false)
             .unwrap_or_else(|error| not_ours(index, error));
         (self.now, self.applied) = (writer.now, index);
+        self.database.end_entry();
         replies
     }
 
@@ -166,7 +171,7 @@ impl Keyspace {
     /// missing; [`Batch::divisible`](command::Batch::divisible) asks for those.
     #[must_use]
     pub fn read(&self, reads: &Reads, clock_ms: u64) -> Vec<Reply> {
-        execute::reads(self.database.store(), self.now, reads, clock_ms)
+        execute::reads(self.database.store(), self.cluster(), self.now, reads, clock_ms)
     }
 
     /// Returns for how many of those who wait in a lane there may be something.
@@ -179,7 +184,8 @@ impl Keyspace {
     }
 
     fn reader(&self) -> Reader<'_> {
-        Reader { store: self.database.store(), now: self.now, clock: self.now, seed: 0 }
+        let (store, cluster) = (self.database.store(), self.cluster());
+        Reader { store, cluster, now: self.now, clock: self.now, seed: 0 }
     }
 
     /// Lends all that changes the keyspace, to have an entry applied elsewhere. What stays can be
@@ -261,7 +267,7 @@ impl View {
     /// As [`Keyspace::read`].
     #[must_use]
     pub fn read(&self, reads: &Reads, clock_ms: u64) -> Vec<Reply> {
-        execute::reads(&self.store, self.now, reads, clock_ms)
+        execute::reads(&self.store, &self.cluster, self.now, reads, clock_ms)
     }
 
     /// Returns the index of the last entry applied.
@@ -274,6 +280,12 @@ impl View {
     #[must_use]
     pub fn len(&self) -> usize {
         self.store.len()
+    }
+
+    /// As [`Keyspace::used_memory`].
+    #[must_use]
+    pub fn used_memory(&self) -> u64 {
+        self.store.used_memory()
     }
 
     /// Returns whether there are none.
@@ -323,6 +335,7 @@ impl View {
 #[derive(Clone, Copy, Debug)]
 pub struct Reader<'a> {
     store: &'a Store,
+    cluster: &'a ClusterState,
     /// The time in the log: who is alive.
     now: u64,
     /// The time by the clock, or in the log where that is later: how long they have to live.
@@ -367,8 +380,8 @@ pub struct Writer<'a> {
 impl Writer<'_> {
     /// Returns what a command sees that reads at this point of the entry.
     fn reader(&self) -> Reader<'_> {
-        let store = self.database.store();
-        Reader { store, now: self.now, clock: self.now, seed: self.seed }
+        let (store, cluster) = (self.database.store(), self.database.cluster());
+        Reader { store, cluster, now: self.now, clock: self.now, seed: self.seed }
     }
 
     /// Returns a key that is alive.

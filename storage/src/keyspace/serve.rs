@@ -29,7 +29,10 @@ use super::{Reply, Writer, execute};
 /// The command that only the replica calls.
 pub(super) const ROWS: &[Spec] =
     &[Spec::write(SERVE, "serve", -2, |_, _| Ok(Reply::Null)).with(&[F::INTERNAL])];
-const SERVE: u16 = 136;
+pub(super) const SERVE: u16 = 136;
+
+/// `serve 0 end`, encoded: a transaction without blocked clients. Valid at every feature level.
+pub(super) const TRANSACTION_MARKER: &[u8] = b"\x88\x00\x02\x010\x03end";
 
 /// Says that the next commands of a batch are calls of those who wait, so many, and whether they
 /// have to wait for its end.
@@ -38,11 +41,6 @@ pub(super) fn announce(batch: &mut Batch, calls: usize, is_atomic: bool) {
     let (calls, at_end) = (calls.to_string(), is_atomic.then_some(&b"end"[..]));
     let args: Vec<&[u8]> = std::iter::once(calls.as_bytes()).chain(at_end).collect();
     batch.push(row, &args);
-}
-
-/// Returns whether a command says so.
-pub(super) fn is_announcement(spec: &Spec) -> bool {
-    spec.id == SERVE
 }
 
 /// Those who wait for what an entry brings.
@@ -76,8 +74,13 @@ impl Waiting {
             waiting.calls.push(call);
             waiting.replies.push(None);
         }
-        writer.follow(true);
+        writer.follow(count > 0);
         Ok(waiting)
+    }
+
+    /// Returns whether the commands of the entry are one transaction.
+    pub(super) fn is_transaction(&self) -> bool {
+        self.at_end
     }
 
     /// A command has been carried out: whoever waits for what it has brought gets it.

@@ -7,7 +7,7 @@
 //! sequence = count u64 | string*                 what other types are made of
 //! ```
 //!
-//! Version 2, written from feature level 2 on, has the sections of `cluster_state`.
+//! From feature level 2 on, the top bit of the version announces the sections of `cluster_state`.
 //!
 //! Items come in the order of their positions, so equal keyspaces give equal bytes. Dead keys that
 //! still wait to be removed are written too: a server that was restored then removes the same keys
@@ -23,7 +23,7 @@ use super::{ClusterState, Keyspace, View};
 use crate::types::INDEX_LIMIT;
 
 const VERSION: u8 = 1;
-const VERSION_WITH_SECTIONS: u8 = 2;
+const VERSION_WITH_SECTIONS: u8 = VERSION | 0x80;
 const END: u8 = 0;
 /// A length is believed this far before bytes are there to show for it.
 const BELIEVED_BYTES: usize = 64 << 10;
@@ -179,10 +179,14 @@ pub(super) fn read_bytes(
     if length > length_max {
         return Err(invalid(format!("{length} bytes where {length_max} may be")));
     }
-    let mut bytes = Vec::with_capacity(length.min(BELIEVED_BYTES));
-    input.take(length as u64).read_to_end(&mut bytes)?;
-    if bytes.len() < length {
-        return Err(io::ErrorKind::UnexpectedEof.into());
+    let mut bytes = Vec::new();
+    while bytes.len() < length {
+        // The buffer becomes the stored value, so it must end without spare capacity.
+        let start = bytes.len();
+        let more = (length - start).min(BELIEVED_BYTES.max(start.saturating_mul(15)));
+        bytes.reserve_exact(more);
+        bytes.resize(start + more, 0);
+        input.read_exact(&mut bytes[start..])?;
     }
     Ok(bytes)
 }

@@ -46,6 +46,8 @@ const LEAF_ITEMS_FEW: usize = 2;
 pub(super) struct Store {
     root: Node,
     len: usize,
+    /// The sum of [`Item::footprint`].
+    footprint: usize,
 }
 
 /// What was there before a write.
@@ -69,6 +71,10 @@ impl Store {
     /// Returns how many items there are.
     pub(super) fn len(&self) -> usize {
         self.len
+    }
+
+    pub(super) fn used_memory(&self) -> u64 {
+        self.footprint as u64
     }
 
     /// Returns the item of a key.
@@ -98,7 +104,7 @@ impl Store {
         version: Index,
         change: impl FnOnce(&mut BytesMut),
     ) -> bool {
-        self.get_mut(key).map(|item| item.edit_str(version, change)).is_some()
+        self.edit(key, |item| item.edit_str(version, change)).is_some()
     }
 
     /// Changes the entries of a key's value, if the key is there. It must be of that type.
@@ -108,7 +114,16 @@ impl Store {
         version: Index,
         change: impl FnOnce(&mut T) -> (R, bool),
     ) -> Option<R> {
-        self.get_mut(key).map(|item| item.edit_kind(version, change))
+        self.edit(key, |item| item.edit_kind(version, change))
+    }
+
+    /// Changes the item of a key, if there is one, and updates the memory count.
+    fn edit<R>(&mut self, key: &[u8], change: impl FnOnce(&mut Item) -> R) -> Option<R> {
+        let item = self.get_mut(key)?;
+        let before = item.footprint();
+        let result = change(item);
+        self.footprint = item.footprint() + self.footprint - before;
+        Some(result)
     }
 
     /// Returns the item of a key to be changed, if there is one.
@@ -141,7 +156,7 @@ impl Store {
         key: &[u8],
         deadline: Option<u64>,
     ) -> Option<Option<u64>> {
-        self.get_mut(key).map(|item| {
+        self.edit(key, |item| {
             let replaced = item.deadline();
             item.set_deadline(deadline);
             replaced
@@ -167,7 +182,9 @@ impl Store {
             Ok(place) => {
                 let item = &mut items[place];
                 let replaced = Replaced { deadline: item.deadline(), large: item.large() };
+                self.footprint -= item.footprint();
                 item.write(written);
+                self.footprint += item.footprint();
                 replaced
             }
             Err(place) => {
@@ -176,6 +193,7 @@ impl Store {
                 }
                 items.insert(place, Item::new(position, key, written));
                 self.len += 1;
+                self.footprint += items[place].footprint();
                 Replaced::default()
             }
         }
@@ -190,6 +208,7 @@ impl Store {
         self.get_at(position, key)?;
         let item = self.root.remove(position, key, 0);
         self.len -= 1;
+        self.footprint -= item.footprint();
         Some(item)
     }
 

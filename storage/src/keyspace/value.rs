@@ -187,5 +187,11 @@ pub(super) fn edit(bytes: &mut Bytes, change: impl FnOnce(&mut BytesMut)) {
         Err(shared) => BytesMut::from(&shared[..]),
     };
     change(&mut buffer);
+    // `BytesMut` doubles its capacity, but the memory limit counts little more than the length.
+    if buffer.capacity() - buffer.len() > buffer.len() / 4 {
+        let mut tight = BytesMut::with_capacity(buffer.len() + buffer.len() / 8);
+        tight.extend_from_slice(&buffer);
+        buffer = tight;
+    }
     *bytes = buffer.freeze();
 }

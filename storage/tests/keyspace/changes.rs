@@ -133,7 +133,8 @@ fn assert_told(before: &mut [Vec<Reply>], db: &mut Db, what: &str) -> usize {
 #[test]
 fn no_change_is_left_out() {
     let mut random = Random(seed());
-    let rows: Vec<_> = (0..=u16::MAX).filter_map(by_id).collect();
+    let rows = (0..=u16::MAX).filter_map(by_id);
+    let rows: Vec<_> = rows.filter(|spec| !spec.name.starts_with("cluster.")).collect();
     let mut db = Db::new();
     db.keyspace.changes().want(true);
     let mut changing = BTreeSet::new();

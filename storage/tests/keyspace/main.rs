@@ -22,6 +22,7 @@ mod hyperloglog;
 mod idle;
 mod limits;
 mod lists;
+mod memory;
 mod model;
 mod options;
 mod patterns;

@@ -4,6 +4,7 @@ use std::io;
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Batch, Spec};
+use raftkv_storage::keyspace::memory::TRANSACTION_OUT_OF_MEMORY;
 use raftkv_storage::keyspace::watch;
 
 use super::{Connection, Flow};
@@ -68,6 +69,10 @@ impl Connection<'_> {
                     return self.reply_to_exec(error, is_silent).await;
                 }
             }
+        }
+        if replies.last() == Some(&TRANSACTION_OUT_OF_MEMORY) {
+            self.tally.note(exec, Fate::Failed);
+            return self.reply_to_exec(TRANSACTION_OUT_OF_MEMORY, is_silent).await;
         }
         self.tally.note(exec, Fate::Done);
         let mut replies = Replies::from(replies);

@@ -10,6 +10,7 @@ mod range;
 
 use super::command::{Args, Flags as F, Spec, WHOLE, at};
 use super::long::edit;
+use super::memory::Growth;
 use super::number::parse_i64;
 use super::reply::Reply;
 use super::strings::VALUE_BYTES_MAX;
@@ -27,6 +28,7 @@ pub(super) const ROWS: &[Spec] = &[
         .doc("bitmap", "2.6.0"),
     Spec::write(353, "bitfield", -2, bitfield)
         .with(&[F::DENYOOM, F::CAT_BITMAP])
+        .grows(Growth::Offset)
         .keys_at(1, 1, 1)
         .key_flags(&["RW access update variable_flags"])
         .key_notes("The key is changed only if a field is written")
@@ -42,6 +44,7 @@ pub(super) const ROWS: &[Spec] = &[
         .doc("bitmap", "6.0.0"),
     Spec::write(355, "bitop", -4, bitop)
         .with(&[F::DENYOOM, F::CAT_BITMAP])
+        .grows(Growth::Derived)
         .keys_at(2, -1, 1)
         .key_flags(&["OW update", "RO access"])
         .walks(WHOLE)
@@ -58,6 +61,7 @@ pub(super) const ROWS: &[Spec] = &[
         .doc("bitmap", "2.2.0"),
     Spec::write(358, "setbit", 4, setbit)
         .with(&[F::DENYOOM, F::CAT_BITMAP])
+        .grows(Growth::Offset)
         .keys_at(1, 1, 1)
         .key_flags(&["RW access update"])
         .walks(|args, there| edit(there, new_bit(args).map_or(0, |(place, _)| place / 8)))

@@ -10,6 +10,7 @@ mod search;
 use super::command::{ANY, Args, Flags as F, KeySpec, Spec, WHOLE, at, from, upper};
 use super::float::double;
 use super::keys::{Begin, Find};
+use super::memory::Growth;
 use super::reply::{NOT_A_FLOAT, SYNTAX};
 use super::zsets::{Addition, Conditions, Zset};
 use super::{Reader, Reply, Writer};
@@ -37,6 +38,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::read(379, "geopos", -2, geopos).with(&[F::CAT_GEO]).keys_at(1, 1, 1).doc("geo", "3.2.0"),
     Spec::write(380, "georadius", -6, georadius)
         .with(&[F::DENYOOM, F::MOVABLEKEYS, F::CAT_GEO])
+        .grows(Growth::Derived)
         .keys_at(1, 1, 1)
         .key_flags(&["RO access"])
         .more_keys(&[kept_at("STORE", 6), kept_at("STOREDIST", 6)])
@@ -49,6 +51,7 @@ pub(super) const ROWS: &[Spec] = &[
         .walks(WHOLE),
     Spec::write(382, "georadiusbymember", -5, georadiusbymember)
         .with(&[F::DENYOOM, F::MOVABLEKEYS, F::CAT_GEO])
+        .grows(Growth::Derived)
         .keys_at(1, 1, 1)
         .key_flags(&["RO access"])
         .more_keys(&[kept_at("STORE", 5), kept_at("STOREDIST", 5)])
@@ -66,6 +69,7 @@ pub(super) const ROWS: &[Spec] = &[
         .walks(WHOLE),
     Spec::write(385, "geosearchstore", -8, geosearchstore)
         .with(&[F::DENYOOM, F::CAT_GEO])
+        .grows(Growth::Derived)
         .keys_at(1, 2, 1)
         .key_flags(&["OW update", "RO access"])
         .walks(WHOLE)

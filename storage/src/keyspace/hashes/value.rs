@@ -177,6 +177,10 @@ impl Content for Hash {
         self.entries.len()
     }
 
+    fn footprint(&self) -> usize {
+        self.entries.footprint()
+    }
+
     fn write_to(&self, output: &mut dyn Write) -> io::Result<()> {
         output.write_all(&[u8::from(self.is_ordered)])?;
         self.entries.write_to(output)

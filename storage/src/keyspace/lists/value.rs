@@ -173,6 +173,10 @@ impl Content for List {
         self.elements.len()
     }
 
+    fn footprint(&self) -> usize {
+        self.elements.footprint()
+    }
+
     fn write_to(&self, output: &mut dyn Write) -> io::Result<()> {
         self.elements.write_to(output)
     }

@@ -9,6 +9,7 @@
 
 use std::borrow::Cow;
 
+use super::super::ClusterState;
 use super::super::number::parse_i64;
 use super::super::reply::{Reply, TOO_LONG};
 use super::lzf;
@@ -74,8 +75,8 @@ enum Head {
 }
 
 impl<'a> Input<'a> {
-    pub(super) fn new(payload: &'a [u8], value_bytes_max: usize) -> Self {
-        let unpacked_left = UNPACKED_BYTES_MAX.max(2 * value_bytes_max);
+    pub(super) fn new(payload: &'a [u8], value_bytes_max: usize, cluster: &ClusterState) -> Self {
+        let unpacked_left = cluster.scratch_bytes(UNPACKED_BYTES_MAX).max(2 * value_bytes_max);
         Self { rest: payload, unpacked_left, value_bytes_max }
     }
 

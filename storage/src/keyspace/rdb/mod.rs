@@ -17,6 +17,7 @@ mod value;
 mod ziplist;
 
 use super::command::{Args, Flags as F, Spec, WHOLE, at, from, upper};
+use super::memory::Growth;
 use super::number::integer;
 use super::reply::{SYNTAX, TOO_LONG};
 use super::{Reader, Reply, Writer};
@@ -34,6 +35,7 @@ pub(super) const ROWS: &[Spec] = &[
         .walks(WHOLE),
     Spec::write(80, "restore", -4, restore)
         .with(&[F::DENYOOM, F::CAT_KEYSPACE, F::CAT_DANGEROUS])
+        .grows(Growth::Derived)
         .keys_at(1, 1, 1)
         .key_flags(&["OW update"])
         .walks(|args, _| at(args, 2).len() / BYTES_OF_ENTRY)
@@ -82,7 +84,8 @@ fn restore(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
         return Err(Reply::error("BUSYKEY Target key name already exists."));
     }
     let ttl = ttl(args.from(0))?;
-    let value = value::read(&mut Input::new(checked(args.at(2))?, writer.value_bytes_max))?;
+    let (payload, cluster) = (checked(args.at(2))?, writer.database.cluster());
+    let value = value::read(&mut Input::new(payload, writer.value_bytes_max, cluster))?;
     let deadline = match ttl {
         0 => None,
         _ if options.is_absolute => Some(ttl),

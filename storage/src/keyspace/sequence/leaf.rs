@@ -100,11 +100,13 @@ impl Leaf {
         self.count += 1;
     }
 
-    pub(super) fn remove(&mut self, range: Range<usize>) {
+    /// Removes entries and returns their size.
+    pub(super) fn remove(&mut self, range: Range<usize>) -> usize {
         self.mark_before(range.start);
         let bytes = self.start(range.start)..self.start(range.end);
-        self.splice(bytes, None);
+        self.splice(bytes.clone(), None);
         self.count -= range.len() as u32;
+        bytes.len()
     }
 
     /// Removes the entries of a range that are to go, and returns how many.
@@ -134,14 +136,14 @@ impl Leaf {
         removed as usize
     }
 
-    /// Puts an entry in the place of another, if the leaf does not grow too large by that.
-    pub(super) fn replace(&mut self, index: usize, entry: &[u8]) -> bool {
+    /// Replaces an entry if the new one fits, and returns the size of the old one.
+    pub(super) fn replace(&mut self, index: usize, entry: &[u8]) -> Option<usize> {
         let old = self.start(index)..self.start(index + 1);
         let fits = self.count == 1 || self.size() - old.len() + size(entry) <= BYTES_MAX;
         if fits {
-            self.splice(old, Some(entry));
+            self.splice(old.clone(), Some(entry));
         }
-        fits
+        fits.then_some(old.len())
     }
 
     /// Cuts off what is from an index on.
@@ -185,6 +187,10 @@ impl Leaf {
             varint::write(entry.len(), head);
             body.copy_from_slice(entry);
         }
+        // The memory limit counts content, so a leaf must not keep much more capacity than that.
+        if bytes.capacity() > 2 * bytes.len() + BYTES_MAX / 4 {
+            bytes.shrink_to_fit();
+        }
     }
 
     /// Returns the bytes to be changed: a copy if somebody shares them, with room for some more.
@@ -198,15 +204,13 @@ impl Leaf {
         if bytes.capacity() - bytes.len() < more {
             // Twice as much would be wasted on many small ones.
             bytes.reserve_exact(more.max(BYTES_MORE).max(bytes.len() / 4));
-        } else if bytes.capacity() > 2 * BYTES_MAX && bytes.len() <= BYTES_MAX {
-            bytes.shrink_to(BYTES_MAX);
         }
         bytes
     }
 }
 
 /// Returns how many bytes an entry takes in a leaf.
-fn size(entry: &[u8]) -> usize {
+pub(super) fn size(entry: &[u8]) -> usize {
     varint::len(entry.len()) + entry.len()
 }
 

@@ -28,6 +28,7 @@ use std::ops::Range;
 
 use triomphe::Arc;
 
+use super::footprint;
 use super::snapshot::{read_bytes, read_u64, write_bytes};
 pub(super) use iter::{Backward, Forward, Piece, Sharer};
 pub(super) use leaf::Ranges;
@@ -38,12 +39,19 @@ use node::{Child, Node};
 pub(super) struct Sequence {
     root: Node,
     len: usize,
+    /// The sum of the sizes of all leaves.
+    packed_bytes: usize,
 }
 
 impl Sequence {
     /// Returns how many entries there are.
     pub(super) fn len(&self) -> usize {
         self.len
+    }
+
+    /// Returns the bytes that count toward the memory limit.
+    pub(super) fn footprint(&self) -> usize {
+        footprint::sequence(self.len, self.packed_bytes)
     }
 
     /// Returns whether there are none.
@@ -102,6 +110,7 @@ impl Sequence {
         assert!(index <= self.len, "an entry is inserted at {index} of {}", self.len);
         let more = self.root.insert(index, entry);
         self.len += 1;
+        self.packed_bytes += leaf::size(entry);
         if !more.is_empty() {
             let root = std::mem::take(&mut self.root);
             let children = std::iter::once(root).chain(more).map(Child::from).collect();
@@ -117,7 +126,9 @@ impl Sequence {
     /// Puts an entry in the place of the one at an index.
     pub(super) fn replace(&mut self, index: usize, entry: &[u8]) {
         assert!(index < self.len, "the entry at {index} of {} is replaced", self.len);
-        if !self.root.replace(index, entry) {
+        if let Some(old_bytes) = self.root.replace(index, entry) {
+            self.packed_bytes = self.packed_bytes - old_bytes + leaf::size(entry);
+        } else {
             self.remove(index);
             self.insert(index, entry);
         }
@@ -140,7 +151,7 @@ impl Sequence {
         }
         self.len -= range.len();
         if self.len > 0 {
-            self.root.remove(range);
+            self.packed_bytes -= self.root.remove(range);
         }
         self.lower();
     }
@@ -156,7 +167,13 @@ impl Sequence {
         mut goes: impl FnMut(&[u8]) -> bool,
     ) -> usize {
         assert!(range.end <= self.len, "entries among {range:?} of {} are removed", self.len);
-        let removed = self.root.remove_if(range, &mut goes);
+        let removed = self.root.remove_if(range, &mut |entry| {
+            let goes = goes(entry);
+            if goes {
+                self.packed_bytes -= leaf::size(entry);
+            }
+            goes
+        });
         self.len -= removed;
         self.lower();
         removed
@@ -165,7 +182,7 @@ impl Sequence {
     /// Gives up what is above the only node of a level.
     fn lower(&mut self) {
         if self.len == 0 {
-            self.root = Node::default();
+            *self = Self::default();
         }
         while let Node::Inner(children) = &self.root
             && let [only] = &children[..]

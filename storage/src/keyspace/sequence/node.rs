@@ -45,6 +45,14 @@ impl Node {
         }
     }
 
+    /// Returns the bytes of all entries. Visits every leaf.
+    pub(super) fn size(&self) -> usize {
+        match self {
+            Self::Leaf(leaf) => leaf.size(),
+            Self::Inner(children) => children.iter().map(|child| child.node.size()).sum(),
+        }
+    }
+
     /// Returns the leaf with an index, and the index in it. The index is one of an entry.
     pub(super) fn find(&self, mut index: usize) -> (&Leaf, usize) {
         let mut node = self;
@@ -130,8 +138,8 @@ impl Node {
         }
     }
 
-    /// Puts an entry in the place of another, if there is room for it where that was.
-    pub(super) fn replace(&mut self, index: usize, entry: &[u8]) -> bool {
+    /// Replaces an entry if the new one fits in its leaf, and returns the size of the old one.
+    pub(super) fn replace(&mut self, index: usize, entry: &[u8]) -> Option<usize> {
         match self {
             Self::Leaf(leaf) => leaf.replace(index, entry),
             Self::Inner(children) => {
@@ -142,21 +150,23 @@ impl Node {
         }
     }
 
-    /// Removes entries. The node may be empty after that.
-    pub(super) fn remove(&mut self, range: Range<usize>) {
+    /// Removes entries and returns their size. The node may be empty after that.
+    pub(super) fn remove(&mut self, range: Range<usize>) -> usize {
         match self {
             Self::Leaf(leaf) => leaf.remove(range),
             Self::Inner(children) => {
                 let children = Arc::make_mut(children);
                 let (first, within) = locate(children, range.start);
                 let (mut at, mut start) = (first, within);
-                let mut left = range.len();
+                let (mut left, mut bytes) = (range.len(), 0);
                 while left > 0 {
                     let child = &mut children[at];
                     let removed = left.min(child.count - start);
-                    if removed < child.count {
-                        child.node.remove(start..start + removed);
-                    }
+                    bytes += if removed < child.count {
+                        child.node.remove(start..start + removed)
+                    } else {
+                        child.node.size()
+                    };
                     child.count -= removed;
                     left -= removed;
                     (at, start) = (at + 1, 0);
@@ -167,6 +177,7 @@ impl Node {
                 // At either end of the gap there may be one that is small now.
                 join(children, first + 1);
                 join(children, first);
+                bytes
             }
         }
     }

@@ -64,6 +64,7 @@ fn check(sequence: &Sequence) {
         }
     }
     depth(&sequence.root, true);
+    assert_eq!(sequence.packed_bytes, sequence.root.size());
     assert_eq!(sequence.root.count(), sequence.len);
 }
 

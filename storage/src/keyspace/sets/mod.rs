@@ -9,6 +9,7 @@ mod value;
 use super::collection::Content;
 use super::command::{ANY, Args, Flags as F, KeySpec, Spec, WHOLE, from};
 use super::members;
+use super::memory::Growth;
 use super::number::{self, NOT_A_COUNT, key_count, natural};
 use super::random::Random;
 use super::reply::SYNTAX;
@@ -40,6 +41,7 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output_order"]),
     Spec::write(227, "sdiffstore", -3, sdiffstore)
         .with(&[F::DENYOOM, F::CAT_SET])
+        .grows(Growth::Derived)
         .keys_at(1, -1, 1)
         .key_flags(&["OW update", "RO access"])
         .walks(WHOLE)
@@ -57,6 +59,7 @@ pub(super) const ROWS: &[Spec] = &[
         .doc("set", "7.0.0"),
     Spec::write(230, "sinterstore", -3, sinterstore)
         .with(&[F::DENYOOM, F::CAT_SET])
+        .grows(Growth::Derived)
         .keys_at(1, -1, 1)
         .key_flags(&["RW update", "RO access"])
         .walks(WHOLE)
@@ -78,6 +81,7 @@ pub(super) const ROWS: &[Spec] = &[
         .doc("set", "6.2.0"),
     Spec::write(234, "smove", 4, smove)
         .with(&[F::FAST, F::CAT_SET])
+        .grows(Growth::Bookkeeping)
         .keys_at(1, 2, 1)
         .key_flags(&["RW access delete", "RW insert"])
         .doc("set", "1.0.0")
@@ -116,6 +120,7 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["nondeterministic_output_order"]),
     Spec::write(240, "sunionstore", -3, sunionstore)
         .with(&[F::DENYOOM, F::CAT_SET])
+        .grows(Growth::Derived)
         .keys_at(1, -1, 1)
         .key_flags(&["OW update", "RO access"])
         .walks(WHOLE)

@@ -191,6 +191,10 @@ impl Content for Set {
         self.entries.len()
     }
 
+    fn footprint(&self) -> usize {
+        self.entries.footprint()
+    }
+
     fn write_to(&self, output: &mut dyn Write) -> io::Result<()> {
         output.write_all(&[u8::from(self.is_table)])?;
         self.entries.write_to(output)

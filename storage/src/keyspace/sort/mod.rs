@@ -20,6 +20,7 @@ use super::command::{Args, Flags as F, Spec, WHOLE};
 use super::float::double;
 use super::keys::{Find, KeySpec};
 use super::lists::List;
+use super::memory::Growth;
 use super::number;
 use super::reply::until_nul;
 use super::value::Value;
@@ -39,6 +40,7 @@ pub(super) const ROWS: &[Spec] = &[
             F::CAT_LIST,
             F::CAT_DANGEROUS,
         ])
+        .grows(Growth::Derived)
         .keys_at(1, 1, 1)
         .key_flags(&["RO access"])
         .more_keys(&[

@@ -61,7 +61,8 @@ pub(super) struct Finder<'a> {
 
 impl<'a> Finder<'a> {
     pub(super) fn new(reader: &Reader<'a>) -> Self {
-        Self { reader: *reader, key: Vec::new(), bytes_left: FOUND_BYTES_MAX }
+        let bytes_left = reader.cluster.scratch_bytes(FOUND_BYTES_MAX);
+        Self { reader: *reader, key: Vec::new(), bytes_left }
     }
 
     /// Returns what a pattern says of an element.

@@ -93,7 +93,9 @@ pub(super) fn xclaim(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, 
     let options = Options::parse(args.from(4 + ids.len()), now)?;
     edit_beside(writer, key, |stream| {
         let (mut claimed, mut sharer) = (Vec::new(), Sharer::default());
-        let Some((group, entries)) = stream.group_mut(name) else { return Reply::Array(claimed) };
+        let Some((mut group, entries)) = stream.group_mut(name) else {
+            return Reply::Array(claimed);
+        };
         group.last_id = group.last_id.max(options.last_id);
         for id in ids {
             let Some(piece) = entry(entries, id) else {
@@ -166,7 +168,9 @@ pub(super) fn xautoclaim(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Rep
     let now = writer.now;
     edit_beside(writer, key, |stream| {
         let (mut claimed, mut deleted, mut sharer) = (Vec::new(), Vec::new(), Sharer::default());
-        let Some((group, entries)) = stream.group_mut(name) else { return Reply::Array(claimed) };
+        let Some((mut group, entries)) = stream.group_mut(name) else {
+            return Reply::Array(claimed);
+        };
         let mut place = value::place(group.pending(), sweep.start).unwrap_or_else(|place| place);
         let (mut looks, mut left) = (sweep.count * LOOKS, sweep.count);
         while looks > 0 && left > 0 {

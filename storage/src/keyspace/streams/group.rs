@@ -19,6 +19,7 @@ use std::io::{self, Read, Write};
 use bytes::Bytes;
 use triomphe::Arc;
 
+use super::super::footprint;
 use super::super::sequence::Sequence;
 use super::super::snapshot::{invalid, read_array, read_bytes, read_u64, write_bytes};
 use super::id::{ID_BYTES, Id};
@@ -44,6 +45,7 @@ pub(super) struct Group {
 struct Consumers {
     numbers: BTreeMap<Bytes, u64>,
     by_number: BTreeMap<u64, Consumer>,
+    name_bytes: usize,
 }
 
 /// One of the readers.
@@ -111,6 +113,12 @@ impl Group {
         Self { last_id, entries_read, ..Self::default() }
     }
 
+    /// Returns the bytes that count toward the memory limit.
+    pub(super) fn footprint(&self) -> usize {
+        let consumers = self.consumers_len() * footprint::CONSUMER + self.consumers.name_bytes;
+        footprint::GROUP + consumers + self.pending.len() * footprint::PENDING
+    }
+
     /// Returns what is pending, as [`Delivery`] reads it.
     pub(super) fn pending(&self) -> &Sequence {
         &self.pending
@@ -162,6 +170,7 @@ impl Group {
         let number = *self.consumers.numbers.get(name)?;
         let consumers = Arc::make_mut(&mut self.consumers);
         consumers.numbers.remove(name);
+        consumers.name_bytes -= name.len();
         let consumer = consumers.by_number.remove(&number)?;
         for piece in consumer.pending.iter() {
             remove(&mut self.pending, Id::of(piece.as_bytes()));
@@ -261,6 +270,7 @@ impl Consumers {
     /// Adds a consumer of a new name, and returns its number: one that nobody has.
     fn add(&mut self, name: Bytes, seen: u64) -> u64 {
         let number = self.by_number.last_key_value().map_or(0, |(last, _)| last + 1);
+        self.name_bytes += name.len();
         self.numbers.insert(name.clone(), number);
         self.by_number.insert(number, Consumer { name, seen, pending: Sequence::default() });
         number

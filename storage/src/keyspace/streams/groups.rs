@@ -108,7 +108,7 @@ pub(super) fn xgroup(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, 
         ("createconsumer", _) => create_consumer(writer, args),
         ("delconsumer", _) => {
             let removed = edit_beside(writer, key, |stream| {
-                stream.group_mut(name).and_then(|(group, _)| group.remove_consumer(args.at(3)))
+                stream.group_mut(name).and_then(|(mut group, _)| group.remove_consumer(args.at(3)))
             })?;
             Ok(number::reply(removed.unwrap_or(0)))
         }
@@ -150,7 +150,7 @@ fn set_id(writer: &mut Writer<'_>, args: &Args<'_>, call: &Call) -> Result<Reply
     };
     edit_beside(writer, args.at(1), |stream| {
         let last_id = given.unwrap_or(stream.last_id);
-        if let Some((group, _)) = stream.group_mut(args.at(2)) {
+        if let Some((mut group, _)) = stream.group_mut(args.at(2)) {
             (group.last_id, group.entries_read) = (last_id, call.entries_read);
         }
     })?;
@@ -160,7 +160,7 @@ fn set_id(writer: &mut Writer<'_>, args: &Args<'_>, call: &Call) -> Result<Reply
 fn create_consumer(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let (now, consumer) = (writer.now, args.at(3));
     let is_new = edit_beside(writer, args.at(1), |stream| {
-        let Some((group, _)) = stream.group_mut(args.at(2)) else { return false };
+        let Some((mut group, _)) = stream.group_mut(args.at(2)) else { return false };
         let is_new = group.consumer(consumer).is_none();
         if is_new {
             group.see(consumer, now);

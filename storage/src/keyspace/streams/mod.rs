@@ -27,6 +27,7 @@ mod value;
 
 use super::collection::Content;
 use super::command::{ANY, Args, Begin, Find, Flags as F, KeySpec, Spec, WHOLE, at, from};
+use super::memory::Growth;
 use super::number::{self, integer};
 use super::reply::{NO_SUCH_KEY, SYNTAX, until_nul};
 use super::sequence::Sharer;
@@ -61,6 +62,7 @@ pub(super) const ROWS: &[Spec] = &[
         .validated_by(|args| add::Added::parse(args).map(drop)),
     Spec::write(306, "xautoclaim", -6, xautoclaim)
         .with(&[F::FAST, F::CAT_STREAM])
+        .grows(Growth::Bookkeeping)
         .keys_at(1, 1, 1)
         .key_flags(&["RW delete"])
         .walks(claim::swept)
@@ -69,6 +71,7 @@ pub(super) const ROWS: &[Spec] = &[
         .validated_by(|args| claim::Sweep::parse(args).map(drop)),
     Spec::write(307, "xclaim", -6, xclaim)
         .with(&[F::FAST, F::CAT_STREAM])
+        .grows(Growth::Bookkeeping)
         .keys_at(1, 1, 1)
         .doc("stream", "5.0.0")
         .tips(&["nondeterministic_output"]),
@@ -114,6 +117,7 @@ pub(super) const ROWS: &[Spec] = &[
         .doc("stream", "5.0.0"),
     Spec::write(325, "xreadgroup", -7, xreadgroup)
         .with(&[F::BLOCKING, F::MOVABLEKEYS, F::CAT_STREAM])
+        .grows(Growth::Bookkeeping)
         .key_flags(&["RO access"])
         .more_keys(&[behind_streams(4)])
         .waits(Waits::Streams)

@@ -19,7 +19,7 @@ pub(super) fn xack(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Re
         group.is_none_or(|group| ids.iter().all(|id| group.delivery(*id).is_none()))
     };
     let acknowledged = writer.edit_unless(key, is_idle, |stream| {
-        let Some((group, _)) = stream.group_mut(name) else { return (0, false) };
+        let Some((mut group, _)) = stream.group_mut(name) else { return (0, false) };
         (ids.iter().filter(|id| group.acknowledge(**id)).count(), false)
     })?;
     Ok(number::reply(acknowledged))

@@ -200,7 +200,8 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Rep
     for (key, wanted) in wanted {
         let entries = edit_beside(writer, key, |stream| {
             let past = stream.past();
-            let (group, entries) = stream.group_mut(name)?;
+            let (mut group, entries) = stream.group_mut(name)?;
+            let group = &mut *group;
             let reading = Reading { group, entries, past, consumer, now, count: call.count };
             match wanted {
                 Wanted::New => reading.give_new(call.is_acknowledged),

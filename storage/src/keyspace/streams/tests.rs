@@ -59,28 +59,31 @@ fn id(number: u64) -> Id {
     Id { ms: number / 3, sequence: number % 3 }
 }
 
+fn group(stream: &mut Stream) -> super::value::GroupMut<'_> {
+    stream.group_mut(GROUPS[0]).expect("a group that was made").0
+}
+
 fn apply(stream: &mut Stream, model: &mut Model, step: &Step) {
     let name = GROUPS[0];
     if stream.group(name).is_none() {
         stream.add_group(name, Group::default());
         *model = Model::default();
     }
-    let (group, _) = stream.group_mut(name).expect("a group that was made");
     match *step {
         Step::See(consumer) => {
-            group.see(CONSUMERS[consumer], 7);
+            group(stream).see(CONSUMERS[consumer], 7);
             model.consumers.insert(CONSUMERS[consumer].to_vec());
         }
         Step::Deliver { id: number, consumer, time, count } => {
             let name = CONSUMERS[consumer];
-            let (id, consumer) = (id(number), group.see(name, time));
-            group.deliver(Delivery { id, consumer, time, count });
+            let (id, consumer) = (id(number), group(stream).see(name, time));
+            group(stream).deliver(Delivery { id, consumer, time, count });
             model.consumers.insert(name.to_vec());
             model.pending.insert(id, (name.to_vec(), time, count));
         }
         Step::Acknowledge(number) => {
             let id = id(number);
-            assert_eq!(group.acknowledge(id), model.pending.remove(&id).is_some());
+            assert_eq!(group(stream).acknowledge(id), model.pending.remove(&id).is_some());
         }
         Step::RemoveConsumer(consumer) => {
             let name = CONSUMERS[consumer];
@@ -88,7 +91,7 @@ fn apply(stream: &mut Stream, model: &mut Model, step: &Step) {
             model.pending.retain(|_, (owner, ..)| owner != name);
             let is_known = model.consumers.remove(name);
             let removed = is_known.then_some(before - model.pending.len());
-            assert_eq!(group.remove_consumer(name), removed);
+            assert_eq!(group(stream).remove_consumer(name), removed);
         }
         Step::RemoveGroup => stream.remove_group(name),
         Step::Add(gap) => {
@@ -214,7 +217,7 @@ fn a_call_that_waits_can_be_made_again() {
     }
     let payload = batch.into_parts(Stamp::new(9, 0)).1.expect("writes");
     keyspace.apply(1, &payload);
-    let reader = Reader { store: keyspace.database.store(), now: 9, clock: 9, seed: 0 };
+    let reader = Reader { now: 9, clock: 9, ..keyspace.reader() };
     for (line, expected) in [
         ("BLOCK 0 STREAMS s n m x $ $ $ $", "BLOCK 0 STREAMS s n m x 5-1 0-0 0-0 $"),
         ("STREAMS $ s 0 $", "STREAMS $ s 0 5-1"),

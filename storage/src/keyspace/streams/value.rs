@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
-use std::ops::Range;
+use std::ops::{Deref, DerefMut, Range};
 
 use bytes::Bytes;
 use triomphe::Arc;
@@ -38,7 +38,40 @@ pub(in super::super) struct Stream {
     pub(super) max_deleted_id: Id,
     /// How many there ever were.
     pub(super) entries_added: u64,
-    groups: Arc<BTreeMap<Bytes, Group>>,
+    groups: Arc<Groups>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Groups {
+    by_name: BTreeMap<Bytes, Group>,
+    /// The counted bytes of all groups and their names.
+    footprint: usize,
+}
+
+/// Mutable access to a group. Its footprint is added back to the stream's on drop.
+pub(super) struct GroupMut<'a> {
+    group: &'a mut Group,
+    others_footprint: &'a mut usize,
+}
+
+impl Deref for GroupMut<'_> {
+    type Target = Group;
+
+    fn deref(&self) -> &Group {
+        self.group
+    }
+}
+
+impl DerefMut for GroupMut<'_> {
+    fn deref_mut(&mut self) -> &mut Group {
+        self.group
+    }
+}
+
+impl Drop for GroupMut<'_> {
+    fn drop(&mut self) {
+        *self.others_footprint += self.group.footprint();
+    }
 }
 
 impl Stream {
@@ -113,19 +146,25 @@ impl Stream {
 
     /// Returns the groups in the order of their names.
     pub(super) fn groups(&self) -> &BTreeMap<Bytes, Group> {
-        &self.groups
+        &self.groups.by_name
     }
 
     pub(super) fn add_group(&mut self, name: &[u8], group: Group) {
-        Arc::make_mut(&mut self.groups).insert(Bytes::copy_from_slice(name), group);
+        self.remove_group(name);
+        let groups = Arc::make_mut(&mut self.groups);
+        groups.footprint += name.len() + group.footprint();
+        groups.by_name.insert(Bytes::copy_from_slice(name), group);
     }
 
     pub(super) fn remove_group(&mut self, name: &[u8]) {
-        Arc::make_mut(&mut self.groups).remove(name);
+        let groups = Arc::make_mut(&mut self.groups);
+        if let Some(group) = groups.by_name.remove(name) {
+            groups.footprint -= name.len() + group.footprint();
+        }
     }
 
     pub(super) fn group(&self, name: &[u8]) -> Option<&Group> {
-        self.groups.get(name)
+        self.groups().get(name)
     }
 
     /// Returns how many entries nobody in a group has been given, if there is the group.
@@ -135,9 +174,11 @@ impl Stream {
     }
 
     /// Returns a group to be changed, and all entries, which it reads.
-    pub(super) fn group_mut(&mut self, name: &[u8]) -> Option<(&mut Group, &Sequence)> {
-        let group = Arc::make_mut(&mut self.groups).get_mut(name)?;
-        Some((group, &self.entries))
+    pub(super) fn group_mut(&mut self, name: &[u8]) -> Option<(GroupMut<'_>, &Sequence)> {
+        let groups = Arc::make_mut(&mut self.groups);
+        let group = groups.by_name.get_mut(name)?;
+        groups.footprint -= group.footprint();
+        Some((GroupMut { group, others_footprint: &mut groups.footprint }, &self.entries))
     }
 }
 
@@ -201,13 +242,17 @@ impl Content for Stream {
         false
     }
 
+    fn footprint(&self) -> usize {
+        self.entries.footprint() + self.groups.footprint
+    }
+
     fn write_to(&self, output: &mut dyn Write) -> io::Result<()> {
         output.write_all(&self.last_id.to_bytes())?;
         output.write_all(&self.max_deleted_id.to_bytes())?;
         output.write_all(&self.entries_added.to_le_bytes())?;
         self.entries.write_to(output)?;
-        output.write_all(&(self.groups.len() as u64).to_le_bytes())?;
-        self.groups.iter().try_for_each(|(name, group)| {
+        output.write_all(&(self.groups().len() as u64).to_le_bytes())?;
+        self.groups().iter().try_for_each(|(name, group)| {
             write_bytes(name, output)?;
             group.write_to(output)
         })
@@ -255,14 +300,15 @@ impl Kind for Stream {
         if top > last_id || entries_added < entries.len() as u64 {
             return Err(invalid("a stream that has more entries than it ever had"));
         }
-        let mut groups = BTreeMap::new();
+        let mut stream =
+            Self { entries, last_id, max_deleted_id, entries_added, ..Self::default() };
         for _ in 0..read_u64(input)? {
             let name = Bytes::from(read_bytes(input, usize::MAX)?);
-            if groups.last_key_value().is_some_and(|(last, _)| *last >= name) {
+            if stream.groups().last_key_value().is_some_and(|(last, _)| *last >= name) {
                 return Err(invalid("a stream with groups out of order"));
             }
-            groups.insert(name, Group::read_from(input)?);
+            stream.add_group(&name, Group::read_from(input)?);
         }
-        Ok(Self { entries, last_id, max_deleted_id, entries_added, groups: Arc::new(groups) })
+        Ok(stream)
     }
 }

@@ -12,6 +12,7 @@ mod set;
 
 use super::command::{ANY, Args, Flags as F, Spec, at};
 use super::long::edit;
+use super::memory::Growth;
 use super::reply::wrong_arity;
 use super::value::Str;
 use super::{Reader, Reply, Writer};
@@ -121,6 +122,7 @@ pub(super) const ROWS: &[Spec] = &[
         .doc("string", "1.0.0"),
     Spec::write(16, "setrange", 4, setrange)
         .with(&[F::DENYOOM, F::CAT_STRING])
+        .grows(Growth::Offset)
         .keys_at(1, 1, 1)
         .walks(|args, there| edit(there, offset(args).unwrap_or(0)))
         .doc("string", "2.2.0")

@@ -15,6 +15,7 @@ mod value;
 use super::collection::{Content, Kind};
 use super::command::{ANY, Args, Flags as F, KeySpec, Spec, WHOLE, at};
 use super::members;
+use super::memory::Growth;
 use super::number;
 use super::random::{Count, Random};
 use super::reply::double_text;
@@ -85,6 +86,7 @@ pub(super) const ROWS: &[Spec] = &[
         .doc("sorted-set", "6.2.0"),
     Spec::write(263, "zdiffstore", -4, zdiffstore)
         .with(&[F::DENYOOM, F::MOVABLEKEYS, F::CAT_SORTEDSET])
+        .grows(Growth::Derived)
         .keys_at(1, 1, 1)
         .key_flags(&["OW update"])
         .more_keys(&[KeySpec::counted(2, "RO access")])
@@ -109,6 +111,7 @@ pub(super) const ROWS: &[Spec] = &[
         .doc("sorted-set", "7.0.0"),
     Spec::write(267, "zinterstore", -4, zinterstore)
         .with(&[F::DENYOOM, F::MOVABLEKEYS, F::CAT_SORTEDSET])
+        .grows(Growth::Derived)
         .keys_at(1, 1, 1)
         .key_flags(&["OW update"])
         .more_keys(&[KeySpec::counted(2, "RO access")])
@@ -169,6 +172,7 @@ pub(super) const ROWS: &[Spec] = &[
         .doc("sorted-set", "1.0.5"),
     Spec::write(277, "zrangestore", -5, zrangestore)
         .with(&[F::DENYOOM, F::CAT_SORTEDSET])
+        .grows(Growth::Derived)
         .keys_at(1, 2, 1)
         .key_flags(&["OW update", "RO access"])
         .walks(WHOLE)
@@ -245,6 +249,7 @@ pub(super) const ROWS: &[Spec] = &[
         .doc("sorted-set", "6.2.0"),
     Spec::write(290, "zunionstore", -4, zunionstore)
         .with(&[F::DENYOOM, F::MOVABLEKEYS, F::CAT_SORTEDSET])
+        .grows(Growth::Derived)
         .keys_at(1, 1, 1)
         .key_flags(&["OW update"])
         .more_keys(&[KeySpec::counted(2, "RO access")])

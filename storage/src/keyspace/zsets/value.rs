@@ -324,6 +324,10 @@ impl Content for Zset {
         self.by_score.len()
     }
 
+    fn footprint(&self) -> usize {
+        self.by_score.footprint() + self.by_member.as_ref().map_or(0, Sequence::footprint)
+    }
+
     fn write_to(&self, output: &mut dyn Write) -> io::Result<()> {
         output.write_all(&[u8::from(self.by_member.is_some())])?;
         self.by_score.write_to(output)

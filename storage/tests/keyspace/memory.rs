@@ -1,0 +1,227 @@
+//! Memory accounting and the memory limit.
+
+use raftkv_storage::keyspace::admin::AdminEntry;
+use raftkv_storage::keyspace::command::{Batch, Stamp, lookup};
+use raftkv_storage::keyspace::memory::{OUT_OF_MEMORY, TRANSACTION_OUT_OF_MEMORY};
+use raftkv_storage::keyspace::waits::Call;
+use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
+
+use crate::keyspace_support::{Db, Random, push, seed, show, split};
+
+const MIB: u64 = 1 << 20;
+
+fn limited(bytes: u64) -> Db {
+    let mut db = Db::new();
+    db.execute(AdminEntry::Upgrade(FeatureLevel::V2).batch());
+    assert_eq!(db.execute(AdminEntry::DefaultMaxmemory(bytes).batch()), [Reply::Ok]);
+    db
+}
+
+fn set_limit(db: &mut Db, bytes: Option<u64>) {
+    assert_eq!(db.execute(AdminEntry::SetMaxmemory(bytes).batch()), [Reply::Ok]);
+}
+
+fn batch(commands: impl IntoIterator<Item = Vec<Vec<u8>>>) -> Batch {
+    let mut batch = Batch::new();
+    for args in commands {
+        push(&mut batch, &args.iter().map(Vec::as_slice).collect::<Vec<_>>());
+    }
+    batch
+}
+
+fn pipeline(lines: &str) -> Batch {
+    batch(lines.split("; ").map(split))
+}
+
+fn transaction(lines: &str) -> Batch {
+    let mut batch = pipeline(lines);
+    batch.set_atomic();
+    batch
+}
+
+/// Returns commands that each create a string of 7.5 MB.
+fn bitmaps(count: usize) -> String {
+    (0..count).map(|key| format!("SETBIT bits{key} 60000000 1")).collect::<Vec<_>>().join("; ")
+}
+
+fn reloaded(keyspace: &Keyspace) -> Keyspace {
+    let mut bytes = Vec::new();
+    keyspace.view().write_to(&mut bytes).unwrap();
+    Keyspace::read_from(&mut &bytes[..]).unwrap()
+}
+
+/// Replicas with different formulas diverge. A change needs a new feature level.
+#[test]
+fn accounting_formula_is_pinned() {
+    let long = "x".repeat(2000);
+    let used = [
+        "SET key value",
+        "SET key value EX 10",
+        &format!("SET key {long}"),
+        "RPUSH key a b",
+        &format!("RPUSH key {long}"),
+        "HSET key f v",
+        "SADD key 1",
+        "SADD key a",
+        "ZADD key 1 a",
+        &format!("ZADD key 1 {long}"),
+        "XADD key 1-1 f v",
+        "XADD key 1-1 f v; XGROUP CREATE key g 0; XREADGROUP GROUP g c STREAMS key >",
+    ]
+    .map(|lines| {
+        let mut db = Db::new();
+        db.execute(pipeline(lines));
+        db.keyspace.used_memory()
+    });
+    assert_eq!(used, [64, 131, 2421, 241, 2743, 248, 249, 244, 251, 5337, 268, 1638]);
+}
+
+/// The follower discards replies and is rebuilt from a snapshot, so it counts from scratch.
+#[test]
+fn leader_follower_and_dry_run_agree_under_a_changing_limit() {
+    let mut random = Random(seed());
+    for mut generator in crate::generators::all() {
+        let (mut db, mut refused) = (limited(0), 0);
+        db.execute(batch(generator.setup.clone()));
+        for _ in 0..60 {
+            let limit = [0, 0, 1, db.keyspace.used_memory() + 100][random.below(4)];
+            set_limit(&mut db, Some(limit));
+            let mut follower = reloaded(&db.keyspace);
+            for _ in 0..20 {
+                assert_eq!(follower.used_memory(), db.keyspace.used_memory(), "{generator:?}");
+                db.now += [0, 1, 2_000][random.below(3)];
+                let mut batch = batch((0..=random.below(3)).map(|_| generator.draw(&mut random)));
+                if random.below(2) == 0 {
+                    batch.set_atomic();
+                }
+                let stamp = Stamp::new(db.now, db.index + db.now);
+                let Some(payload) = batch.clone().into_parts(stamp).1 else { continue };
+                let dry_run = db.keyspace.read_idle(&batch, stamp, 1 << 20);
+                let replies = db.execute(batch);
+                follower.apply_unheard(db.index, &payload);
+                refused += usize::from(replies.contains(&OUT_OF_MEMORY));
+                assert!(dry_run.is_none_or(|dry_run| dry_run == replies), "{replies:?}");
+            }
+            assert_eq!(follower.view().digest(), db.keyspace.view().digest(), "{generator:?}");
+        }
+        assert!(refused > 0, "{generator:?}");
+        while let Reply::Bulk(key) = db.call(&[b"RANDOMKEY"]) {
+            db.call(&[b"DEL", &key]);
+        }
+        assert_eq!(db.keyspace.used_memory(), 0, "{generator:?}");
+    }
+}
+
+#[test]
+fn pipeline_stops_growing_at_the_limit_and_resumes_after_a_delete() {
+    let mut db = limited(20 * MIB);
+    let replies = db.execute(pipeline(&format!("{}; DEL bits0; SET k v", bitmaps(100))));
+    assert_eq!(replies[..3], vec![Reply::Integer(0); 3]);
+    assert_eq!(replies[3..100], vec![OUT_OF_MEMORY; 97]);
+    assert_eq!(replies[100..], [Reply::Integer(1), Reply::Ok]);
+}
+
+#[test]
+fn reads_deletes_pops_and_expiry_work_when_full() {
+    let mut db = limited(0);
+    db.execute(pipeline("SET k v; RPUSH l a b; XADD x 1-1 f v; XGROUP CREATE x g 0"));
+    set_limit(&mut db, Some(1));
+    for line in ["SET k w", "COPY k j", "LMOVE l m LEFT LEFT", "XGROUP CREATE x h 0"] {
+        let dry_run = db.keyspace.read_idle(&pipeline(line), Stamp::new(db.now, 0), 100);
+        assert_eq!(dry_run, Some(vec![OUT_OF_MEMORY]), "{line} needs no log entry");
+    }
+    db.script(
+        r#"GET k -> "v"
+        LPOP l -> "a"
+        XREADGROUP GROUP g c STREAMS x > -> {"x": [["1-1" ["f" "v"]]]}
+        XGROUP DESTROY x g -> 1
+        RENAME k j -> OK
+        PEXPIRE j 5 -> 1
+        +5"#,
+    );
+    assert_eq!(db.execute(transaction("DEL l; DEL x")), vec![Reply::Integer(1); 2]);
+    assert_eq!(db.run("SET k w"), "OK");
+}
+
+#[test]
+fn transaction_may_cross_the_limit_but_not_start_above_it() {
+    let mut db = limited(10);
+    assert_eq!(db.execute(transaction("SET a 1; SET b 2")), [Reply::Ok, Reply::Ok]);
+    assert_eq!(db.execute(transaction("DEL a; SET b 3")), vec![TRANSACTION_OUT_OF_MEMORY; 2]);
+    assert_eq!(db.run("MGET a b"), r#"["1" "2"]"#);
+}
+
+#[test]
+fn transaction_past_the_ceiling_is_rolled_back_with_its_deadlines() {
+    let mut db = limited(MIB);
+    db.execute(pipeline("SET a 1 PX 10; SET b 2 PX 20; SET c 3; RPUSH l x"));
+    let state = |db: &Db| {
+        let view = db.keyspace.view();
+        (view.digest(), view.used_memory(), view.expiring(), view.changed())
+    };
+    let before = state(&db);
+    let changes = "PERSIST a; PEXPIRE c 5; RPUSH l y; FLUSHALL; SET b 4 PX 1";
+    let replies = db.execute(transaction(&format!("{changes}; {}", bitmaps(1000))));
+    assert_eq!(replies, vec![TRANSACTION_OUT_OF_MEMORY; 1005]);
+    assert_eq!(state(&db), before);
+    db.script("+9\nDBSIZE -> 4\n+1\nDBSIZE -> 3\n+10\nDBSIZE -> 2");
+}
+
+#[test]
+fn derived_value_past_the_ceiling_leaves_its_destination_unchanged() {
+    let mut db = limited(24 * MIB);
+    for member in 0..20 {
+        db.call(&[b"SADD", b"set", &vec![member; 1 << 20]]);
+    }
+    db.run("SET to old PX 10");
+    for line in ["COPY set to REPLACE", "SUNIONSTORE to set", "SORT set ALPHA STORE to"] {
+        assert_eq!(db.execute(pipeline(line)), [OUT_OF_MEMORY], "{line}");
+    }
+    db.script("GET to -> \"old\"\n+10\nDBSIZE -> 1");
+}
+
+#[test]
+fn growth_through_consumer_names_is_bounded() {
+    let mut db = limited(MIB);
+    db.run("XGROUP CREATE x g 0 MKSTREAM");
+    let mut read = |name| {
+        db.call(&[b"XREADGROUP", b"GROUP", b"g", &vec![name; 1 << 20], b"STREAMS", b"x", b"0"])
+    };
+    assert_eq!((0..40).position(|name| read(name) == OUT_OF_MEMORY), Some(17));
+}
+
+#[test]
+fn blocked_move_is_served_by_the_push_that_fills_memory() {
+    let mut db = limited(10);
+    let call = Call::new(lookup(b"brpoplpush").unwrap(), &[b"from", b"to", b"0"]);
+    let mut batch = pipeline("RPUSH from a; RPUSH from b");
+    batch.serve(&[call.clone(), call]);
+    let expected = [Reply::Integer(1), OUT_OF_MEMORY, Reply::bulk("a"), Reply::NullArray];
+    assert_eq!(db.execute(batch), expected);
+    assert_eq!(db.run("LRANGE to 0 -1"), r#"["a"]"#);
+}
+
+#[test]
+fn configured_limit_overrides_the_default_and_survives_a_snapshot() {
+    let mut db = limited(100);
+    for (configured, expected) in [(Some(500), 500), (Some(0), 0), (None, 100)] {
+        set_limit(&mut db, configured);
+        db.run("FLUSHALL");
+        assert_eq!(reloaded(&db.keyspace).cluster().maxmemory(), expected);
+    }
+    let at_level_1 = Db::new().execute(AdminEntry::SetMaxmemory(Some(1)).batch());
+    assert!(show(&at_level_1[0]).contains("raftkv cluster upgrade"));
+}
+
+#[test]
+fn leader_side_check_estimates_values_that_small_commands_create() {
+    let mut db = Db::new();
+    db.execute(pipeline(&bitmaps(1)));
+    let fits =
+        |lines: &str, limit| db.keyspace.check_growth(&pipeline(lines), 0, limit, 8 << 20).is_ok();
+    assert!(fits(&["SETBIT one 60000000 1"; 100].join("; "), 10 * MIB));
+    assert!(!fits(&bitmaps(100), 10 * MIB));
+    assert!(fits("COPY bits0 a", 10 * MIB));
+    assert!(!fits("COPY bits0 a; COPY a b; COPY b c", 10 * MIB));
+    assert!(!fits("SET k v", MIB) && fits("DEL bits0", MIB));
+}
