@@ -5,6 +5,7 @@
 //! holds until a timeout; it cannot make the node hold more.
 
 use std::convert::Infallible;
+use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -18,6 +19,7 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use raftkv_storage::types::Index;
+use serde::de::{self, Deserializer, Unexpected, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -129,6 +131,41 @@ async fn collect(mut body: Body, limit: usize, budget: &Budget) -> Result<Receiv
     Ok(Received { bytes: bytes.freeze(), _held: held })
 }
 
+/// A non-negative integer in any JSON notation: `600000`, `600000.0` or `6e5`.
+pub(super) struct WholeNumber(pub(super) u64);
+
+impl<'de> Deserialize<'de> for WholeNumber {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_u64(WholeNumberVisitor).map(Self)
+    }
+}
+
+struct WholeNumberVisitor;
+
+impl Visitor<'_> for WholeNumberVisitor {
+    type Value = u64;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a whole number")
+    }
+
+    fn visit_u64<E: de::Error>(self, number: u64) -> Result<u64, E> {
+        Ok(number)
+    }
+
+    fn visit_i64<E: de::Error>(self, number: i64) -> Result<u64, E> {
+        u64::try_from(number).map_err(|_| E::invalid_value(Unexpected::Signed(number), &"u64"))
+    }
+
+    fn visit_f64<E: de::Error>(self, number: f64) -> Result<u64, E> {
+        if number.fract() == 0.0 && (0.0..u64::MAX as f64).contains(&number) {
+            Ok(number as u64)
+        } else {
+            Err(E::invalid_value(Unexpected::Float(number), &self))
+        }
+    }
+}
+
 /// What a PUT asks for.
 #[derive(Debug)]
 pub(super) struct Put {
@@ -146,11 +183,19 @@ impl Put {
         struct Fields {
             value: Option<String>,
             value_base64: Option<String>,
-            ttl_ms: Option<u64>,
+            ttl_ms: Option<WholeNumber>,
+        }
+        // Windows tools write a byte order mark, which a parser may ignore (RFC 8259, section 8.1).
+        let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
+        if json.starts_with(b"\xff\xfe") || json.starts_with(b"\xfe\xff") {
+            let message = "the body is UTF-16; send JSON as UTF-8".to_owned();
+            return Err(Failure::Invalid("invalid_json", message));
         }
         // Serde would take an array for the fields in their order.
-        if json.trim_ascii_start().first() == Some(&b'[') {
-            let message = "the body is an object, not an array".to_owned();
+        if json.trim_ascii_start().first() != Some(&b'{') {
+            let message = "the body must be a JSON object such as {\"value\":\"x\"}; for a raw \
+                           value send Content-Type: application/octet-stream"
+                .to_owned();
             return Err(Failure::Invalid("invalid_json", message));
         }
         let fields: Fields = serde_json::from_slice(json)
@@ -164,7 +209,7 @@ impl Put {
                 .into(),
             _ => return Err(invalid("give either value or value_base64")),
         };
-        Ok(Self { value, ttl_ms: fields.ttl_ms })
+        Ok(Self { value, ttl_ms: fields.ttl_ms.map(|WholeNumber(ttl_ms)| ttl_ms) })
     }
 
     /// Checks what both forms of the body have in common.

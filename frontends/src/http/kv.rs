@@ -13,10 +13,11 @@ use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use raftkv_storage::types::Index;
 
-use super::body::{self, Budget, Deleted, Item, MAX_TTL_MS, Put};
-use super::commands::{self, Listed, Outcome};
+use super::body::{self, Budget, Deleted, Item, MAX_TTL_MS, Put, WholeNumber};
+use super::commands::{self, Listed};
+use super::conditions::Preconditions;
 use super::error::Failure;
-use super::params::{self, Form, Preconditions};
+use super::params::{self, Form};
 use super::router::App;
 use crate::{Error, Unavailable};
 
@@ -41,7 +42,8 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 pub(super) async fn put(app: &App, request: Request) -> Result<Response, Failure> {
     let (head, content) = request.into_parts();
     let key = params::key(&head.uri)?;
-    let condition = Preconditions::parse(&head.headers)?.of_write()?;
+    params::check_write(&head.headers)?;
+    let conditions = Preconditions::parse_for_write(&head.headers)?;
     let form = Form::sent(&head.headers)?;
     // Bytes leave no room for a time to live in the body; JSON does, and takes it only there.
     let ttl_ms = match form {
@@ -61,22 +63,26 @@ pub(super) async fn put(app: &App, request: Request) -> Result<Response, Failure
             return Err(Failure::Store(Error::Unavailable(Unavailable::Stopping)));
         }
     };
-    let (max_value_bytes, written) = (app.options.max_value_bytes, key.clone());
+    let max_value_bytes = app.options.max_value_bytes;
     let bytes = received.bytes.clone();
-    let (put, batch) = body::work_on(bytes.len(), &app.budget, move || {
+    let put = body::work_on(bytes.len(), &app.budget, move || {
         let put = match form {
             Form::Json => Put::parse(&bytes)?,
             Form::Bytes => Put { value: bytes, ttl_ms },
         };
-        let put = put.check(max_value_bytes)?;
-        let batch = commands::put(&written, &put.value, put.ttl_ms, condition);
-        Ok((put, batch))
+        put.check(max_value_bytes)
     })
     .await?;
-    let version = match commands::read_put(&app.execute(batch, &head.uri).await?)? {
-        Outcome::Done(version) => version,
-        Outcome::Refused(version) => return Err(Failure::Precondition(version)),
+    let attempt = |condition| {
+        let (key, value, ttl_ms, uri) = (key.clone(), put.value.clone(), put.ttl_ms, &head.uri);
+        async move {
+            let bytes = value.len();
+            let encode = move || Ok(commands::put(&key, &value, ttl_ms, condition));
+            let batch = body::work_on(bytes, &app.budget, encode).await?;
+            commands::read_put(&app.execute(batch, uri).await?)
+        }
     };
+    let version = conditions.write(attempt).await?;
     let text = text(key.clone(), put.value, version, put.ttl_ms, &app.budget).await?;
     let response = body::respond("application/json", text, &app.budget);
     // The write is done, whatever becomes of its echo: what cannot be repeated back is left out.
@@ -104,7 +110,9 @@ async fn text(
 fn ttl_of_query(uri: &Uri) -> Result<Option<u64>, Failure> {
     let [ttl_ms] = params::query(uri, ["ttl_ms"])?;
     let Some(ttl_ms) = ttl_ms else { return Ok(None) };
-    params::number(&ttl_ms, 1, MAX_TTL_MS).map(Some).ok_or_else(|| {
+    let as_json = || serde_json::from_slice(&ttl_ms).ok().map(|WholeNumber(ttl_ms)| ttl_ms);
+    let ttl_ms = params::number(&ttl_ms, 0, u64::MAX).or_else(as_json);
+    ttl_ms.filter(|ttl_ms| (1..=MAX_TTL_MS).contains(ttl_ms)).map(Some).ok_or_else(|| {
         let message = format!("ttl_ms is a whole number from 1 to {MAX_TTL_MS}");
         Failure::Invalid("invalid_query", message)
     })
@@ -139,14 +147,14 @@ pub(super) async fn delete(app: &App, request: Request) -> Result<Response, Fail
     let uri = request.uri();
     let key = params::key(uri)?;
     params::query(uri, []).map(|[]| ())?;
-    let condition = Preconditions::parse(request.headers())?.of_write()?;
-    let reply = app.execute(commands::delete(&key, condition), uri).await?;
-    match commands::read_delete(&reply)? {
-        Outcome::Done(deleted) => {
-            Ok(body::json(StatusCode::OK, body::text(&Deleted { key: &key, deleted })?))
-        }
-        Outcome::Refused(version) => Err(Failure::Precondition(version)),
-    }
+    params::check_write(request.headers())?;
+    let conditions = Preconditions::parse_for_write(request.headers())?;
+    let attempt = |condition| {
+        let batch = commands::delete(&key, condition);
+        async move { commands::read_delete(&app.execute(batch, uri).await?) }
+    };
+    let deleted = conditions.write(attempt).await?;
+    Ok(body::json(StatusCode::OK, body::text(&Deleted { key: &key, deleted })?))
 }
 
 /// `GET /kv?prefix=&after=&limit=`: keys in the order of their bytes, each page from one moment of

@@ -2,7 +2,7 @@
 //!
 //! | request | does |
 //! |---|---|
-//! | `PUT /kv/{key}` | sets a key; `If-Match`, `If-None-Match: *` make it compare-and-set |
+//! | `PUT /kv/{key}` | sets a key; `If-Match`, `If-None-Match` make it compare-and-set |
 //! | `GET /kv/{key}` | reads it, as JSON or as bytes |
 //! | `DELETE /kv/{key}` | deletes it; asking twice is no error |
 //! | `GET /kv?prefix=&after=&limit=` | lists keys in order, a page at a time |
@@ -14,12 +14,12 @@
 //! as JSON strings; bytes that are not UTF-8 go as base64 in a field whose name says so
 //! (`value_base64`, `key_base64`).
 //!
-//! A browser cannot be tricked into writing: a write is a `PUT` with a content type that no form
-//! can send, or a `DELETE`; a page from elsewhere must ask first with a preflight, and the answer
-//! to that carries no leave.
+//! Cross-site requests cannot write: forms cannot send `PUT` or `DELETE`, scripts need a CORS
+//! preflight, which is never granted, and a browser's `PUT` must also name its content type.
 
 mod body;
 mod commands;
+mod conditions;
 mod error;
 mod guard;
 mod kv;

@@ -1,5 +1,5 @@
-//! What a request says outside its body: the key in its path, its query, its conditions, the form
-//! it wants back.
+//! What a request says outside its body: the key in its path, its query, and the headers that
+//! describe its content.
 //!
 //! Strict throughout: a parameter or a condition that is not understood is refused. To ignore it
 //! would be to list everything instead of a prefix, or to overwrite what was to be compared first.
@@ -7,14 +7,12 @@
 use std::borrow::Cow;
 
 use axum::http::header::{
-    ACCEPT, CONTENT_ENCODING, CONTENT_TYPE, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH,
+    ACCEPT, CONTENT_ENCODING, CONTENT_RANGE, CONTENT_TYPE, HeaderName, ORIGIN, TRANSFER_ENCODING,
 };
-use axum::http::{HeaderMap, Uri};
+use axum::http::{HeaderMap, StatusCode, Uri};
 use bytes::Bytes;
 use percent_encoding::percent_decode;
-use raftkv_storage::types::Index;
 
-use super::commands::Condition;
 use super::error::Failure;
 
 /// The longest key, as for the Redis protocol.
@@ -80,119 +78,36 @@ pub(super) fn number(value: &[u8], least: u64, most: u64) -> Option<u64> {
     digits.then(|| text.parse().ok()).flatten().filter(|number| (least..=most).contains(number))
 }
 
-/// An entity tag. `None` is one this server has never given out: it is no version of anything.
-type Tag = (Strength, Option<Index>);
-
-/// The versions a condition names.
-#[derive(Debug, PartialEq, Eq)]
-enum Tags {
-    /// `*`: any version at all.
-    Any,
-    /// Those of a list.
-    List(Vec<Tag>),
-}
-
-/// Whether a tag promises the same bytes, or only the same meaning. Ours are strong.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Strength {
-    Strong,
-    Weak,
-}
-
-/// The conditions of a request.
-#[derive(Debug)]
-pub(super) struct Preconditions {
-    if_match: Option<Tags>,
-    if_none_match: Option<Tags>,
-}
-
-impl Preconditions {
-    /// Reads them out of the headers.
-    pub(super) fn parse(headers: &HeaderMap) -> Result<Self, Failure> {
-        Ok(Self {
-            if_match: tags(headers, &IF_MATCH)?,
-            if_none_match: tags(headers, &IF_NONE_MATCH)?,
-        })
+/// Refuses a write whose headers would otherwise be ignored at the cost of data: a partial update
+/// (RFC 9110, section 14.5), or a transfer coding that is not decoded (RFC 9112, section 6.1).
+pub(super) fn check_write(headers: &HeaderMap) -> Result<(), Failure> {
+    let mut codings = elements(headers, &TRANSFER_ENCODING)
+        .filter(|coding| !coding.eq_ignore_ascii_case(b"identity"));
+    // Hyper has checked that the last coding is chunked, and decodes only that one.
+    if codings.nth(1).is_some() {
+        let reason = "the only supported Transfer-Encoding is chunked".to_owned();
+        return Err(Failure::Rejected(StatusCode::NOT_IMPLEMENTED, reason));
     }
-
-    /// Returns the condition of a write, which the store checks in the moment of writing.
-    pub(super) fn of_write(&self) -> Result<Condition, Failure> {
-        let invalid = |text: &str| Err(Failure::Invalid("invalid_condition", text.to_owned()));
-        match (&self.if_match, &self.if_none_match) {
-            (None, None) => Ok(Condition::None),
-            (None, Some(Tags::Any)) => Ok(Condition::Absent),
-            (Some(Tags::Any), None) => Ok(Condition::Present),
-            (Some(Tags::List(tags)), None) => {
-                let mut strong = tags
-                    .iter()
-                    .filter_map(|(strength, tag)| tag.filter(|_| *strength == Strength::Strong));
-                match (strong.next(), strong.next()) {
-                    (Some(version), None) => Ok(Condition::Version(version)),
-                    (Some(_), Some(_)) => invalid("a write can ask for one version, not for many"),
-                    // No version is zero, so this never holds: as it must be, of a tag that was
-                    // never given out.
-                    (None, _) => Ok(Condition::Version(0)),
-                }
-            }
-            (None, Some(Tags::List(_))) => {
-                invalid("of a write, If-None-Match can only ask that no key be there: *")
-            }
-            (Some(_), Some(_)) => invalid("a write takes If-Match or If-None-Match, not both"),
-        }
+    if headers.contains_key(CONTENT_RANGE) {
+        let message = "Content-Range is not supported: a write applies to the whole value";
+        return Err(Failure::Invalid("invalid_body", message.to_owned()));
     }
-
-    /// Returns whether a read of this version may go on (`If-Match`).
-    pub(super) fn admit(&self, version: Index) -> bool {
-        match &self.if_match {
-            None | Some(Tags::Any) => true,
-            Some(Tags::List(tags)) => tags.contains(&(Strength::Strong, Some(version))),
-        }
-    }
-
-    /// Returns whether the client has this version already (`If-None-Match`).
-    pub(super) fn has(&self, version: Index) -> bool {
-        match &self.if_none_match {
-            None => false,
-            Some(Tags::Any) => true,
-            Some(Tags::List(tags)) => tags.iter().any(|(_, tag)| *tag == Some(version)),
-        }
-    }
+    Ok(())
 }
 
-/// Reads a header that is `*` or a list of entity tags (RFC 9110, section 13.1).
-fn tags(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Tags>, Failure> {
-    let mut list = Vec::new();
-    for value in headers.get_all(name) {
-        let mut rest = value.as_bytes().trim_ascii();
-        if rest == b"*" && headers.get_all(name).iter().count() == 1 {
-            return Ok(Some(Tags::Any));
-        }
-        while !rest.is_empty() {
-            let Some((tag, after)) = tag(rest) else {
-                let message = format!("{name} takes * or a version in quotes, as ETag gives it");
-                return Err(Failure::Invalid("invalid_condition", message));
-            };
-            list.push(tag);
-            rest = after;
-        }
-    }
-    Ok(headers.contains_key(name).then_some(Tags::List(list)))
+/// Returns the elements of a comma-separated header, over all its lines.
+fn elements<'a>(
+    headers: &'a HeaderMap,
+    name: &HeaderName,
+) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    let lines = headers.get_all(name).into_iter();
+    let elements = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
+    elements.map(<[u8]>::trim_ascii).filter(|element| !element.is_empty())
 }
 
-/// Reads one entity tag and the comma after it; returns what is left.
-fn tag(text: &[u8]) -> Option<(Tag, &[u8])> {
-    let (strength, quoted) = match text.strip_prefix(b"W/") {
-        Some(rest) => (Strength::Weak, rest),
-        None => (Strength::Strong, text),
-    };
-    let opened = quoted.strip_prefix(b"\"")?;
-    let end = opened.iter().position(|byte| *byte == b'"')?;
-    let rest = opened[end + 1..].trim_ascii_start();
-    let rest = if rest.is_empty() { rest } else { rest.strip_prefix(b",")?.trim_ascii_start() };
-    // A leading zero makes another tag of it, though the number is the same.
-    let version = number(&opened[..end], 1, Index::MAX).filter(|_| opened[0] != b'0');
-    Some(((strength, version), rest))
-}
+/// The media types that clients send when the user names none: nothing, that of curl, wget and
+/// urllib, and that of `fetch`.
+const DEFAULT_TYPES: [&str; 3] = ["", "application/x-www-form-urlencoded", "text/plain"];
 
 /// The forms a body can have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -216,18 +131,28 @@ impl Form {
         }
     }
 
-    /// Returns the form of the request's body.
+    /// Returns the form of the request's body. A client's default type means JSON, except from a
+    /// browser, which marks every PUT with `Origin`.
     pub(super) fn sent(headers: &HeaderMap) -> Result<Self, Failure> {
-        // What is packed would be stored as it is, and read back by people who do not know.
-        let packed = |value: &HeaderValue| !value.as_bytes().eq_ignore_ascii_case(b"identity");
-        if headers.get_all(CONTENT_ENCODING).iter().any(packed) {
+        // Compressed bytes would be stored as they are, and served without their encoding.
+        if elements(headers, &CONTENT_ENCODING).any(|name| !name.eq_ignore_ascii_case(b"identity"))
+        {
             return Err(Failure::MediaType);
         }
         let mut values = headers.get_all(CONTENT_TYPE).iter();
-        let (Some(value), None) = (values.next(), values.next()) else {
+        let first = values.next();
+        if values.any(|other| Some(other) != first) {
             return Err(Failure::MediaType);
-        };
-        value.to_str().ok().and_then(Self::of).ok_or(Failure::MediaType)
+        }
+        let media_type = first.map_or(Ok(""), |value| value.to_str());
+        let media_type = media_type.map_err(|_| Failure::MediaType)?;
+        if let Some(form) = Self::of(media_type) {
+            return Ok(form);
+        }
+        let name = media_type.split(';').next().unwrap_or("").trim();
+        let is_default = DEFAULT_TYPES.iter().any(|known| known.eq_ignore_ascii_case(name));
+        let is_browser = headers.contains_key(ORIGIN) || headers.contains_key("sec-fetch-site");
+        if is_default && !is_browser { Ok(Self::Json) } else { Err(Failure::MediaType) }
     }
 
     /// Returns the form the client wants back: the one it weighs more, the first of equals, JSON if

@@ -160,20 +160,11 @@ async fn a_write_can_ask_for_the_version_it_replaces() {
 async fn a_condition_that_is_not_understood_is_refused() {
     let server = Server::start().await;
     let quoted = "takes * or a version in quotes, as ETag gives it";
-    let cases: [(&[&str], String); 7] = [
+    let cases: [(&[&str], String); 4] = [
         (&["if-match: 1"], format!("if-match {quoted}")),
         (&["if-none-match: \"1"], format!("if-none-match {quoted}")),
         (&["if-match: \"1\" \"2\""], format!("if-match {quoted}")),
         (&["if-match: *", "if-match: \"1\""], format!("if-match {quoted}")),
-        (&["if-match: \"1\", \"2\""], "a write can ask for one version, not for many".into()),
-        (
-            &["if-none-match: \"1\""],
-            "of a write, If-None-Match can only ask that no key be there: *".into(),
-        ),
-        (
-            &["if-match: \"1\"", "if-none-match: *"],
-            "a write takes If-Match or If-None-Match, not both".into(),
-        ),
     ];
     for (headers, message) in cases {
         let reply = server.put("/kv/a", headers, r#"{"value":"v"}"#).await;

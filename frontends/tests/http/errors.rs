@@ -211,12 +211,8 @@ async fn a_form_cannot_write() {
         "unsupported_media_type",
         "send Content-Type: application/json, or application/octet-stream for bytes",
     );
-    let types: [&[&str]; 8] = [
-        &[],
-        &["content-type: text/plain"],
-        &["content-type: application/x-www-form-urlencoded"],
+    let types: [&[&str]; 4] = [
         &["content-type: multipart/form-data; boundary=application/json"],
-        &["content-type: text/plain; application/json"],
         &["content-type: application/json-patch+json"],
         &["content-type: application/json", "content-type: text/plain"],
         &["content-type: application/json", "content-encoding: gzip"],

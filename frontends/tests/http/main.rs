@@ -8,3 +8,4 @@ mod errors;
 mod property;
 mod rejected;
 mod server;
+mod writes;

@@ -20,7 +20,7 @@ const CODES: &str = "\
     invalid_query key_too_long link_too_long loading malformed_request method_not_allowed \
     misdirected no_leader no_space not_found not_leader overloaded precondition_failed \
     stalled stopping timeout too_large unknown_route unsupported_media_type uri_too_long \
-    wrong_type";
+    unsupported_transfer_encoding wrong_type";
 
 /// So low that short inputs reach them.
 const MAX_VALUE_BYTES: usize = 200;
