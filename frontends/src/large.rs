@@ -13,6 +13,9 @@ const PART: usize = 4;
 /// So many parts of replies are freed in less than a millisecond.
 const FREED_AT_ONCE: usize = 4 << 10;
 
+/// How many arguments or keys of one request are processed before other tasks may run.
+pub(crate) const ITEMS_AT_ONCE: usize = 4 << 10;
+
 /// Replies that nobody may live to read. What is left of many is freed away from the loop: a client
 /// that has asked for millions and goes must not cost the node its leadership.
 #[derive(Debug, Default)]

@@ -209,7 +209,7 @@ fn bombs(cluster: &Cluster, leader: usize, scale: Scale) -> Result<Attack, Strin
         attack.spawn(move |orders| orders.reconnect(port, &bomb));
     }
     // These are allowed, and never end.
-    for head in ["*65536\r\n", "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$8388608\r\n"] {
+    for head in ["*1048576\r\n", "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$8388608\r\n"] {
         for _ in 0..scale.many {
             let mut stream = connect(port).map_err(|error| error.to_string())?;
             stream.write_all(head.as_bytes()).map_err(|error| error.to_string())?;
@@ -220,7 +220,7 @@ fn bombs(cluster: &Cluster, leader: usize, scale: Scale) -> Result<Attack, Strin
 }
 
 /// What a client is told whose request grows when all together are too large.
-const TOO_MUCH: &[u8] = b"-ERR too much input is held by all clients\r\n";
+const TOO_MUCH: &[u8] = b"-ERR too much input is held by all clients";
 /// What comes of a request. The buffer that it is read into is doubled when it is full: of a little
 /// less than 8 MiB nearly all that is reserved is used.
 const HALF_BYTES: usize = (8 << 20) - (512 << 10);

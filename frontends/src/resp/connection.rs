@@ -1,17 +1,19 @@
 //! One client: read much, run what is complete as few batches, answer with one write.
 //!
-//! Nothing is read while a batch is under way: that is the backpressure. Something is read while
-//! replies wait for a client that does not take them, up to the size of one request: a client that
-//! first sends a long pipeline and then reads would otherwise wait for us while we wait for it.
+//! Nothing is read while a batch executes: that is the backpressure. While replies wait for the
+//! client or a command blocks, input is read ahead within the client buffer limit (see `output`).
 
 mod blocking;
 mod call;
+mod close;
 mod delivery;
 mod exec;
 mod intake;
 mod leader;
+mod output;
+mod queues;
 
-pub(super) use delivery::Lingering;
+pub(super) use close::Lingering;
 
 use std::io;
 use std::sync::Arc;
@@ -23,7 +25,8 @@ use raftkv_storage::keyspace::waits;
 use raftkv_storage::types::Term;
 use tokio::sync::watch;
 
-use call::{Call, is_cross_protocol, is_http};
+use call::{Call, check_limits, is_cross_protocol, is_http};
+use queues::{Backlog, Unsent};
 
 use super::encode::Encoder;
 use super::registry::{Client, Share};
@@ -31,7 +34,7 @@ use super::scanner::{ProtocolError, Request, Scanner};
 use super::session::{self, Outcome, Session};
 use super::stats::{Fate, Tally};
 use super::turn::{Asked, Turn};
-use super::{Reader, Server, Writer, caching, encode, errors, inline, scripts};
+use super::{Reader, Server, Writer, caching, errors, inline, scripts};
 use crate::{Cluster, large};
 
 /// What a request costs beside its bytes, in bytes.
@@ -49,6 +52,12 @@ pub(super) struct Connection<'a> {
     scanner: Scanner,
     /// What has been read and not been run.
     input: Vec<u8>,
+    /// Input that follows `input`.
+    backlog: Backlog,
+    /// Replies that precede `output`.
+    unsent: Unsent,
+    /// Whether input is being dropped because the client buffer limit was exceeded.
+    has_overflowed: bool,
     /// What is held of requests that are under way, in bytes.
     under_way: usize,
     share: Share<'a>,
@@ -74,6 +83,8 @@ enum Flow {
     Close,
     /// As `Close`, but the client may still be sending: let it read the error first.
     Reject,
+    /// As `Reject`, for well-formed input over a size limit: much more of it may follow.
+    Oversized,
 }
 
 /// How a command for the keyspace is carried out.
@@ -102,6 +113,9 @@ impl<'a> Connection<'a> {
             session: Session::default(),
             scanner: Scanner::new(server.options.limits()),
             input: Vec::new(),
+            backlog: Backlog::default(),
+            unsent: Unsent::default(),
+            has_overflowed: false,
             under_way: 0,
             share: Share::of(&server.held),
             tally: Tally::of(&server.stats),
@@ -117,44 +131,37 @@ impl<'a> Connection<'a> {
     }
 
     pub(super) async fn run(mut self) -> io::Result<()> {
-        while self.fill().await? {
-            if self.is_too_much() {
-                encode::error(b"ERR too much input is held by all clients", &mut self.output);
-                self.flush().await?;
-                return self.close(Flow::Reject).await;
+        let mut flow = Flow::More;
+        while flow == Flow::More && self.fill().await? {
+            if self.has_overflowed || self.is_too_much() {
+                self.overflow();
+                break;
             }
-            let flow = self.drain().await?;
-            if flow != Flow::More {
-                return self.close(flow).await;
-            }
+            flow = self.drain().await?;
             self.shrink();
             self.note_held();
         }
-        self.close(Flow::Close).await
+        if self.has_overflowed {
+            let error = self.buffer_limit_error("too much input is held by all clients");
+            self.send(error, false).await?;
+            flow = Flow::Oversized;
+        }
+        self.close(flow).await
     }
 
-    /// Runs every request that has arrived completely, and sends the replies.
+    /// Runs every complete request in the input buffer, and flushes the replies.
     async fn drain(&mut self) -> io::Result<Flow> {
-        loop {
-            let mut input = std::mem::take(&mut self.input);
-            self.under_way = input.capacity();
-            let mut turn = Turn::default();
-            let mut start = 0;
-            let flow = self.run_requests(&input, &mut start, &mut turn).await?;
-            self.execute(&mut turn, &input).await?;
-            self.flush().await?;
-            input.drain(..start);
-            // What was read while replies were being sent comes behind what was not yet run.
-            let has_more = !self.input.is_empty();
-            if has_more {
-                input.append(&mut self.input);
-            }
-            self.input = input;
-            self.under_way = 0;
-            if flow != Flow::More || !has_more {
-                return Ok(flow);
-            }
-        }
+        let mut input = std::mem::take(&mut self.input);
+        self.under_way = input.capacity();
+        let mut turn = Turn::default();
+        let mut start = 0;
+        let flow = self.run_requests(&input, &mut start, &mut turn).await?;
+        self.execute(&mut turn, &input).await?;
+        self.flush().await?;
+        input.drain(..start);
+        self.input = input;
+        self.under_way = 0;
+        Ok(flow)
     }
 
     async fn run_requests(
@@ -214,14 +221,18 @@ impl<'a> Connection<'a> {
         // The scanner is not needed until this request is done; its list comes back then.
         let ranges = self.scanner.take_arguments();
         let mut few: [&[u8]; FEW] = [&[]; FEW];
-        let many: Vec<&[u8]>;
+        let mut many: Vec<&[u8]>;
         let args = if ranges.len() <= FEW {
             for (arg, range) in few.iter_mut().zip(&ranges) {
                 *arg = at(range);
             }
             &few[..ranges.len()]
         } else {
-            many = ranges.iter().map(at).collect();
+            many = Vec::with_capacity(ranges.len());
+            for ranges in ranges.chunks(large::ITEMS_AT_ONCE) {
+                many.extend(ranges.iter().map(at));
+                self.give_way(ranges.len()).await;
+            }
             &many
         };
         let call = Call { args, ranges: Some((start, &ranges)) };
@@ -246,8 +257,8 @@ impl<'a> Connection<'a> {
     /// After this nobody knows where the next request would begin.
     fn reject(&mut self, error: ProtocolError, turn: &mut Turn) -> Flow {
         let is_silent = self.session.is_silent_next();
-        self.answer(turn, error.reply(), is_silent);
-        Flow::Reject
+        self.answer(turn, self.scanner.explain(error), is_silent);
+        if self.scanner.is_oversized(error) { Flow::Oversized } else { Flow::Reject }
     }
 
     /// Answers a request, or adds it to the batch.
@@ -285,7 +296,8 @@ impl<'a> Connection<'a> {
         let Manner { is_silent, is_tracked } = manner;
         self.session.last_command = spec;
         let row = session::row(spec, args);
-        let checked = session::check(spec, args).and_then(|()| self.check_keys(spec, args));
+        let options = &self.server.options;
+        let checked = session::check(spec, args).and_then(|()| check_limits(spec, args, options));
         if let Err(error) = checked {
             let error = self.session.transaction.refuse(spec, error);
             self.answer_call(turn, row, Fate::Rejected, error, is_silent);
@@ -315,18 +327,6 @@ impl<'a> Connection<'a> {
             return self.session_command(spec, args, is_silent, turn, input).await;
         }
         self.keyspace_command(spec, call, manner, turn, input).await
-    }
-
-    /// Refuses keys that are too long.
-    fn check_keys(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
-        let max_bytes = self.server.options.max_key_bytes;
-        let is_long = |arg: &&[u8]| arg.len() > max_bytes;
-        // Most commands have no argument that is as long.
-        if args.iter().any(is_long) && spec.keys(args).any(|key| args.get(key).is_some_and(is_long))
-        {
-            return Err(Reply::error(format!("ERR key is longer than {max_bytes} bytes")));
-        }
-        Ok(())
     }
 
     fn answer(&mut self, turn: &mut Turn, reply: Reply, is_silent: bool) {
@@ -421,8 +421,7 @@ impl<'a> Connection<'a> {
         }
         // Not sooner: what was asked for before is answered, and its pushes have gone.
         if is_tracked {
-            let keys = spec.keys(args).filter_map(|key| args.get(key).copied());
-            self.server.tracking.remember(self.client.id, keys);
+            self.server.tracking.remember_keys(self.client.id, spec, args).await;
         }
         turn.ask(spec, args, Asked { row, key, is_silent }).await;
         if is_alone {

@@ -58,15 +58,16 @@ pub struct Options {
     pub version: &'static str,
     /// Connections at once; one more is told so and closed.
     pub max_connections: usize,
-    /// Arguments of one request, the command's name among them.
+    /// Arguments of one request, the command's name among them. By default only
+    /// `max_request_bytes` limits them.
     pub max_args: usize,
-    /// Bytes of one argument.
+    /// Bytes of one argument, except the payload of RESTORE.
     pub max_bulk_bytes: usize,
-    /// Bytes of one request. A connection holds the part of one that has arrived, and, while its
-    /// client does not take its replies, as much again.
+    /// Bytes of one request as sent, of one transaction, and of the keys one connection watches.
     pub max_request_bytes: usize,
-    /// Bytes of unfinished requests, and of commands that wait, that all connections together may
-    /// hold, beyond 128 KiB each. The one whose request grows past this is closed.
+    /// The client buffer limit: bytes of incomplete requests, pipelines with unread replies,
+    /// transactions and blocked commands over all connections, beyond 128 KiB each. A connection
+    /// that needs more is closed.
     pub max_held_bytes: u64,
     /// Bytes of one key.
     pub max_key_bytes: usize,
@@ -94,9 +95,9 @@ impl Default for Options {
         Self {
             version: env!("CARGO_PKG_VERSION"),
             max_connections: 10_000,
-            max_args: 65_536,
+            max_args: i32::MAX as usize,
             max_bulk_bytes: 8 << 20,
-            max_request_bytes: 16 << 20,
+            max_request_bytes: 60 << 20,
             max_held_bytes: 1 << 30,
             max_key_bytes: 64 << 10,
             max_inline_bytes: 64 << 10,
@@ -116,7 +117,7 @@ impl Options {
     #[must_use]
     pub fn limits(&self) -> Limits {
         Limits {
-            args: self.max_args,
+            args: self.max_args.min(self.max_request_bytes / scanner::ARGUMENT_BYTES_MIN),
             bulk_bytes: self.max_bulk_bytes,
             request_bytes: self.max_request_bytes,
             inline_bytes: self.max_inline_bytes,

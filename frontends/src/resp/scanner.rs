@@ -14,7 +14,7 @@ use raftkv_storage::keyspace::Reply;
 pub struct Limits {
     /// Arguments of one request, the command's name among them.
     pub args: usize,
-    /// Bytes of one argument.
+    /// Bytes of one argument, except the payload of RESTORE.
     pub bulk_bytes: usize,
     /// Bytes of one request as it was sent.
     pub request_bytes: usize,
@@ -93,7 +93,14 @@ pub struct Scanner {
     searched: usize,
     state: State,
     arguments: Vec<Range<u32>>,
+    /// The argument count or length that exceeded its limit.
+    excess: Option<usize>,
 }
+
+/// The encoded size of an empty argument.
+pub(super) const ARGUMENT_BYTES_MIN: usize = b"$0\r\n\r\n".len();
+/// The default of Redis' `proto-max-bulk-len`.
+const REDIS_BULK_BYTES_MAX: usize = 512 << 20;
 
 /// Lists of arguments up to this capacity are kept from one request to the next.
 const LIST_CAPACITY_MAX: usize = 1024;
@@ -116,7 +123,14 @@ impl Scanner {
             u32::try_from(limits.request_bytes).is_ok(),
             "positions within a request are held in 32 bits"
         );
-        Self { limits, position: 0, searched: 0, state: State::Start, arguments: Vec::new() }
+        Self {
+            limits,
+            position: 0,
+            searched: 0,
+            state: State::Start,
+            arguments: Vec::new(),
+            excess: None,
+        }
     }
 
     /// Returns the request at the start of `bytes`, or `None` if its end has not arrived.
@@ -200,12 +214,50 @@ impl Scanner {
         }
     }
 
+    /// Returns the reply for the error of the last scan: Redis' text, then the exceeded limit.
+    pub(super) fn explain(&self, error: ProtocolError) -> Reply {
+        let Limits { args, bulk_bytes, request_bytes, inline_bytes } = self.limits;
+        let limit = match (error, self.excess) {
+            (ProtocolError::InvalidCount, Some(_)) => {
+                format!("{args} arguments (grows with --max-value-bytes)")
+            }
+            (ProtocolError::InvalidLength, Some(_)) => {
+                format!("{bulk_bytes} bytes per argument (--max-value-bytes)")
+            }
+            (ProtocolError::RequestTooBig, _) => {
+                format!("{request_bytes} bytes (grows with --max-value-bytes)")
+            }
+            (ProtocolError::InlineTooBig, _) => {
+                format!("{inline_bytes} bytes; send longer commands as RESP arrays")
+            }
+            _ => return error.reply(),
+        };
+        Reply::error(format!("ERR {error}: the limit is {limit}"))
+    }
+
+    /// Returns whether the last scan failed on a size that a real Redis client may send.
+    pub(super) fn is_oversized(&self, error: ProtocolError) -> bool {
+        error == ProtocolError::RequestTooBig
+            || self.excess.is_some_and(|size| size <= REDIS_BULK_BYTES_MAX)
+    }
+
+    /// Returns whether the next argument is the payload of `RESTORE key ttl payload`. It holds a
+    /// whole collection, which may be larger than one value.
+    fn expects_dump(&self, bytes: &[u8]) -> bool {
+        let [name, _, _] = &self.arguments[..] else { return false };
+        bytes[name.start as usize..name.end as usize].eq_ignore_ascii_case(b"restore")
+    }
+
     /// Reads `*<count>\r\n`.
     fn count(&mut self, bytes: &[u8]) -> Result<Option<usize>, ProtocolError> {
         let Some(end) = self.line(bytes, ProtocolError::CountTooBig)? else { return Ok(None) };
         let count = bytes.get(1..end).and_then(integer).ok_or(ProtocolError::InvalidCount)?;
         let count = usize::try_from(count.max(0)).map_err(|_| ProtocolError::InvalidCount)?;
-        if count > self.limits.args || bytes[end + 1] != b'\n' {
+        if count > self.limits.args {
+            self.excess = Some(count);
+            return Err(ProtocolError::InvalidCount);
+        }
+        if bytes[end + 1] != b'\n' {
             return Err(ProtocolError::InvalidCount);
         }
         self.advance(end + 2)?;
@@ -223,7 +275,11 @@ impl Scanner {
         let Some(end) = self.line(bytes, ProtocolError::LengthTooBig)? else { return Ok(None) };
         let length = bytes.get(start..end).and_then(integer).ok_or(ProtocolError::InvalidLength)?;
         let length = usize::try_from(length).map_err(|_| ProtocolError::InvalidLength)?;
-        if length > self.limits.bulk_bytes || bytes[end + 1] != b'\n' {
+        if length > self.limits.bulk_bytes && !self.expects_dump(bytes) {
+            self.excess = Some(length);
+            return Err(ProtocolError::InvalidLength);
+        }
+        if bytes[end + 1] != b'\n' {
             return Err(ProtocolError::InvalidLength);
         }
         self.advance(end + 2)?;

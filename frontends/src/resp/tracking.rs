@@ -18,11 +18,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
 use raftkv_storage::keyspace::changes::Change;
+use raftkv_storage::keyspace::command::Spec;
 use tokio::runtime::Handle;
 
 use super::push;
 use super::registry::Registry;
-use crate::Observer;
+use crate::{Observer, large};
 
 /// As many keys as Redis remembers, unless it is told otherwise.
 pub(super) const KEYS_MAX: usize = 1_000_000;
@@ -165,6 +166,19 @@ impl Tracking {
                     self.tell_reader(&mut table, client, &message);
                 }
             }
+        }
+    }
+
+    /// Tracks the keys of a call for a client, yielding between groups of keys.
+    pub(super) async fn remember_keys(&self, client: u64, spec: &Spec, args: &[&[u8]]) {
+        let mut places = spec.keys(args).peekable();
+        loop {
+            let group = places.by_ref().take(large::ITEMS_AT_ONCE);
+            self.remember(client, group.filter_map(|key| args.get(key).copied()));
+            if places.peek().is_none() {
+                return;
+            }
+            tokio::task::yield_now().await;
         }
     }
 

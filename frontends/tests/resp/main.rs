@@ -9,6 +9,7 @@ mod keyspace_support;
 #[path = "../support/mod.rs"]
 mod support;
 
+mod bulk;
 mod cluster;
 mod command;
 mod differences;

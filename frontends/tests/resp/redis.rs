@@ -3,7 +3,7 @@
 //! must say what is written beside it.
 //!
 //! What is not here differs on purpose. HELP, LOLWUT alone, INFO and CONFIG GET * tell of raftkv.
-//! A name longer than 1 KiB, more than 65,536 arguments or 8 MiB in one are refused, and so are
+//! A name longer than 1 KiB, a request over 60 MiB or argument over 8 MiB are refused, and so are
 //! bytes in place of a line end, and a NUL in an inline request. HELLO takes all it is told or
 //! nothing; WAIT waits for no more followers than there are; an empty request does not use up
 //! CLIENT REPLY SKIP; QUIT and a broken protocol close the connection also when replies are off;

@@ -340,7 +340,7 @@ async fn protocol_errors_are_answered_in_order_and_close() {
     for (line, error) in [
         ("set \"\"\"a\"\"\" b\r\n", "unbalanced quotes in request"),
         ("*1\r\n$-1\r\n", "invalid bulk length"),
-        ("*70000\r\n", "invalid multibulk length"),
+        ("*7x\r\n", "invalid multibulk length"),
     ] {
         let expected = format!("+PONG\r\n-ERR Protocol error: {error}\r\n");
         assert_eq!(lines(&format!("PING\r\n{line}PING\r\n")).await, expected);

@@ -1,18 +1,17 @@
 //! A command that waits: BLPOP and its like, from the first attempt to the reply.
 //!
 //! While it waits the client is still listened to: it may leave, and then what comes is not for it;
-//! what it sends meanwhile is kept for later, within the size of one request.
+//! what it sends meanwhile is kept for later, within the client buffer limit.
 
 use std::io;
 use std::time::Duration;
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::waits::{Call, is_nothing};
-use tokio::io::AsyncReadExt;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
-use super::intake::space;
+use super::intake::STALL_TIME;
 use super::{Connection, Flow};
 use crate::resp::errors;
 use crate::resp::registry::{Client, Unblock};
@@ -46,12 +45,12 @@ impl Connection<'_> {
         is_silent: bool,
     ) -> io::Result<Flow> {
         // What is answered already is not to wait as well.
-        self.flush().await?;
+        self.flush_all().await?;
         let call_bytes = call.memory_bytes();
         self.under_way += call_bytes;
         if self.is_too_much() {
             self.forget(call_bytes);
-            let error = Reply::error("ERR too much is held by clients that wait");
+            let error = self.buffer_limit_error("too much is held by clients that wait");
             return self.end(error, is_silent).await;
         }
         let (server, client) = (self.server, self.client);
@@ -75,9 +74,11 @@ impl Connection<'_> {
             if self.is_at_end && waiting.is_some() {
                 return Ok(Flow::Close);
             }
-            // Whoever leaves is noticed whatever the others hold.
-            let may_read = !self.is_at_end;
-            let mut space = space(&mut self.input, may_read);
+            // Cancel and await the outcome: an element may have been popped already.
+            if self.has_overflowed {
+                stop = None;
+            }
+            let may_read = self.may_read();
             let has_deadline = deadline.is_some() && stop.is_some();
             tokio::select! {
                 biased;
@@ -95,19 +96,20 @@ impl Connection<'_> {
                         stop = None;
                     }
                     if self.take_pushes() {
-                        self.flush().await?;
+                        self.flush_all().await?;
                     }
                 }
-                read = self.reader.read_buf(&mut space), if may_read => {
-                    self.is_at_end = read? == 0;
-                    if self.is_too_much() || self.input.len() >= server.options.max_request_bytes {
-                        return self.end(too_much_input(), false).await.map(|_| Flow::Reject);
-                    }
+                read = self.backlog.read_from(&mut self.reader), if may_read => {
+                    self.note_read_ahead(read?).await?;
                 }
+                () = sleep(STALL_TIME), if !may_read && !self.is_at_end => self.check_overflow(),
             }
         };
         drop(waiting);
         self.forget(call_bytes);
+        if self.has_overflowed && outcome.as_ref().is_ok_and(is_nothing) {
+            return Ok(Flow::Close);
+        }
         let outcome = self.explained(outcome).await;
         let refused = outcome.as_ref().err().map(Fate::of_error);
         let reply = self.end_of_wait(outcome, unblocked, slot);
@@ -143,8 +145,4 @@ impl Connection<'_> {
             Err(error) => errors::reply(&error, &self.cluster, slot),
         }
     }
-}
-
-fn too_much_input() -> Reply {
-    Reply::error("ERR too much input is held by all clients")
 }

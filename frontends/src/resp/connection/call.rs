@@ -2,10 +2,15 @@
 
 use std::ops::Range;
 
-use raftkv_storage::keyspace::command::Spec;
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::command::{Flags, Spec};
 
-use crate::resp::errors;
 use crate::resp::turn::Key;
+use crate::resp::{Options, errors, session};
+
+/// The most arguments of a blocking or connection command, including its name. Unlike those of data
+/// commands, they are processed on the event loop in one step.
+const CONTROL_ARGS_MAX: usize = 65_536;
 
 /// A request that is complete: its arguments, and where they are in the input.
 pub(super) struct Call<'a> {
@@ -30,6 +35,26 @@ impl Call<'_> {
             ),
         }
     }
+}
+
+/// Checks the limits that depend on the command: key length and argument count.
+pub(super) fn check_limits(spec: &Spec, args: &[&[u8]], options: &Options) -> Result<(), Reply> {
+    if args.len() >= CONTROL_ARGS_MAX
+        && (spec.flags.contains(Flags::BLOCKING)
+            || session::answers(spec, args) && spec.keys(args).next().is_none())
+    {
+        let name = spec.name;
+        return Err(Reply::error(format!(
+            "ERR too many arguments for '{name}' command: the fixed limit is {CONTROL_ARGS_MAX}"
+        )));
+    }
+    let max_bytes = options.max_key_bytes;
+    let is_long = |arg: &&[u8]| arg.len() > max_bytes;
+    // Most commands have no argument that is as long.
+    if args.iter().any(is_long) && spec.keys(args).any(|key| args.get(key).is_some_and(is_long)) {
+        return Err(Reply::error(format!("ERR key is longer than {max_bytes} bytes")));
+    }
+    Ok(())
 }
 
 /// A browser can be made to send its user's requests here; what it sends must not be taken for

@@ -1,69 +1,22 @@
-//! The way back: what a turn asked for is carried out, encoded, and sent.
+//! Executes a pipeline batch and encodes its replies in request order.
 
-use std::future::{poll_fn, ready};
 use std::io;
-use std::pin::Pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::task::{self, Poll};
 
-use bytes::{Buf, BytesMut};
+use bytes::BytesMut;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Batch;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf};
-use tokio::time::{Duration, Instant, sleep_until, timeout};
 
-use super::intake::space;
-use super::{Connection, Flow};
+use super::Connection;
 use crate::large::{self, Replies};
-use crate::pace::Pace;
 use crate::resp::encode::{Protocol, Step};
 use crate::resp::errors;
 use crate::resp::stats::Fate;
 use crate::resp::turn::{Answer, Asked, Turn};
 use crate::{Error, Unavailable};
 
-/// What is copied to the socket at once. Between two pieces it is the turn of others: hundreds of
-/// clients that fetch large values at the same time must not hold up the loop that leads.
-const PIECE_BYTES: usize = 16 << 10;
 /// An output buffer up to this size is kept while the client is idle: there may be ten thousand of
 /// them.
 const OUTPUT_KEPT_BYTES: usize = 16 * 1024;
-/// For how long what a client still sends is thrown away after an error, so that the error reaches
-/// it.
-const LINGER_TIME: Duration = Duration::from_secs(1);
-/// What is thrown away before it is the turn of others.
-const LINGER_BYTES: usize = 64 << 10;
-/// What is thrown away at once, of all clients together.
-const LINGER_BYTES_AT_ONCE: u32 = 16 << 20;
-/// What is thrown away of them in each second after that: in pieces of a few bytes, that is work
-/// too.
-const LINGER_BYTES_PER_SECOND: u32 = 4 << 20;
-
-/// What all clients may still send after an error.
-#[derive(Debug)]
-pub(in crate::resp) struct Lingering(Mutex<Pace>);
-
-impl Default for Lingering {
-    fn default() -> Self {
-        Self(Mutex::new(Pace::new(LINGER_BYTES_PER_SECOND, LINGER_BYTES_AT_ONCE)))
-    }
-}
-
-impl Lingering {
-    fn pace(&self) -> MutexGuard<'_, Pace> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Returns whether more may be thrown away.
-    fn is_allowed(&self) -> bool {
-        self.pace().wait(Instant::now()).is_none()
-    }
-
-    fn note(&self, bytes: usize) {
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        let _ = self.pace().note(bytes, Instant::now());
-    }
-}
 
 impl Connection<'_> {
     /// Has the batch carried out and puts all answers into the output, in the order they were asked
@@ -172,8 +125,8 @@ impl Connection<'_> {
         let mut step = self.encoder.start(reply, protocol, &mut self.output, limit);
         while step != Step::Done {
             self.flush().await?;
-            if let Step::Large(bytes) = &step {
-                self.write(&mut &bytes[..]).await?;
+            if let Step::Large(bytes) = step {
+                self.write_large(bytes).await?;
             }
             step = self.encoder.resume(protocol, &mut self.output, limit);
         }
@@ -183,100 +136,16 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// Sends the output. After an error it still has what the client has not taken, so that nothing
-    /// can come before that.
-    pub(super) async fn flush(&mut self) -> io::Result<()> {
-        if self.output.is_empty() {
-            return Ok(());
-        }
-        let mut output = std::mem::take(&mut self.output);
-        let mut rest = &output[..];
-        let written = self.write(&mut rest).await;
-        match output.len() - rest.len() {
-            taken if taken == output.len() => output.clear(),
-            taken => output.advance(taken),
-        }
-        self.output = output;
-        written
-    }
-
-    /// Writes all, and meanwhile takes in what the client sends, within the size of one request.
-    /// After an error `bytes` is what is left.
-    async fn write(&mut self, bytes: &mut &[u8]) -> io::Result<()> {
-        self.server.stats.output_bytes.add(bytes.len() as u64);
-        let patience = self.server.options.write_timeout;
-        // Only what the client takes gives it more time, not what it sends.
-        let mut deadline = None;
-        // Nearly always all is taken at once, and nothing has to be ready for the other case.
-        let mut may_wait = false;
-        while !bytes.is_empty() {
-            let may_read = may_wait && self.may_read();
-            let mut space = space(&mut self.input, may_read);
-            tokio::select! {
-                biased;
-                written = self.writer.write(&bytes[..bytes.len().min(PIECE_BYTES)]) => {
-                    match written? {
-                        0 => return Err(io::ErrorKind::WriteZero.into()),
-                        written => *bytes = &bytes[written..],
-                    }
-                    deadline = None;
-                    if !bytes.is_empty() {
-                        tokio::task::yield_now().await;
-                    }
-                }
-                () = ready(()), if !may_wait => may_wait = true,
-                read = self.reader.read_buf(&mut space), if may_read => {
-                    self.is_at_end = read? == 0;
-                    self.note_held();
-                }
-                () = async {
-                    sleep_until(*deadline.get_or_insert_with(|| Instant::now() + patience)).await;
-                } => return Err(io::ErrorKind::TimedOut.into()),
-            }
-        }
-        Ok(())
-    }
-
     /// Memory that one large request or reply needed is not kept for the small ones that follow.
     pub(super) fn shrink(&mut self) {
         if self.input.is_empty() && self.input.capacity() > self.read_bytes {
             self.input = Vec::new();
         }
+        if self.backlog.bytes() == 0 {
+            self.backlog.clear();
+        }
         if self.output.capacity() > OUTPUT_KEPT_BYTES {
             self.output = BytesMut::new();
         }
-    }
-
-    /// Ends the stream. Closing a socket with unread input makes the kernel throw away what is on
-    /// its way to the client; so after an error what still comes is read for a moment.
-    pub(super) async fn close(mut self, flow: Flow) -> io::Result<()> {
-        timeout(self.server.options.write_timeout, self.writer.shutdown()).await??;
-        if flow != Flow::Reject {
-            return Ok(());
-        }
-        let linger = async {
-            let mut scratch = vec![0; LINGER_BYTES];
-            // Looked at when something has come: many may wait for that at once.
-            let mut discard = poll_fn(|context| {
-                if !self.server.lingering.is_allowed() {
-                    return Poll::Ready(0);
-                }
-                let mut buffer = ReadBuf::new(&mut scratch);
-                let read = task::ready!(Pin::new(&mut self.reader).poll_read(context, &mut buffer));
-                let bytes = read.map_or(0, |()| buffer.filled().len());
-                self.server.lingering.note(bytes);
-                Poll::Ready(bytes)
-            });
-            while (&mut discard).await > 0 {
-                // Between two pieces it is the turn of others.
-                tokio::task::yield_now().await;
-            }
-        };
-        // Out of time is as good as out of input.
-        tokio::select! {
-            _ = timeout(LINGER_TIME, linger) => {}
-            () = self.client.asked_to_stop() => {}
-        }
-        Ok(())
     }
 }

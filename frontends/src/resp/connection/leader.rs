@@ -8,11 +8,9 @@
 use std::sync::Arc;
 
 use raftkv_storage::keyspace::command::Spec;
-use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
 
 use super::Connection;
-use super::intake::space;
 use crate::resp::errors;
 use crate::{Cluster, Error, Unavailable};
 
@@ -79,18 +77,19 @@ impl Connection<'_> {
         let _ = self.flush().await;
         let mut watch = self.watch.clone();
         let is_known = |cluster: &Arc<Cluster>| !passes(errors::refusal(cluster).as_ref());
-        let elected = timeout(self.server.options.leader_patience, watch.wait_for(is_known));
+        let known = async { watch.wait_for(is_known).await.is_ok() };
+        let elected = timeout(self.server.options.leader_patience, known);
         tokio::pin!(elected);
         while !self.is_at_end {
             let may_read = self.may_read();
-            let mut space = space(&mut self.input, may_read);
             tokio::select! {
                 biased;
                 _ = &mut elected => break,
                 () = self.client.asked_to_stop() => break,
-                read = self.reader.read_buf(&mut space), if may_read => {
-                    self.is_at_end = read.map_or(true, |read| read == 0);
-                    self.note_held();
+                read = self.backlog.read_from(&mut self.reader), if may_read => {
+                    if self.note_read_ahead(read.unwrap_or(0)).await.is_err() {
+                        break;
+                    }
                 }
             }
         }
