@@ -123,8 +123,7 @@ fn a_damaged_node_says_what_is_wrong_and_is_repaired_from_the_leader() {
     assert_eq!(read.text(), Some("during 3"));
 }
 
-/// A node on a new disk, and one that was started on it as if there had never been another: it has
-/// acknowledged what it does not have, so the leader sends it nothing.
+/// `--repair` is accepted on an empty directory, also after a start without it.
 #[test]
 fn a_node_whose_directory_is_lost_comes_back_on_an_empty_one() {
     let mut cluster = stopped();
@@ -136,9 +135,11 @@ fn a_node_whose_directory_is_lost_comes_back_on_an_empty_one() {
         assert!(cluster.nodes[at].stop().success());
         std::fs::remove_dir_all(&cluster.nodes[at].data_dir).unwrap();
         if was_started_without {
+            let warnings = |node: &Node| node.log().matches("has lost entries").count();
+            let before = warnings(&cluster.nodes[leader]);
             cluster.nodes[at].start();
             wait_for("the leader to notice", || {
-                cluster.nodes[leader].log().contains("has lost entries").then_some(())
+                (warnings(&cluster.nodes[leader]) > before).then_some(())
             });
             assert!(cluster.nodes[at].stop().success());
         }

@@ -115,6 +115,8 @@ enum Command {
     Sync(String),
     Crash(String),
     Restart(String),
+    /// Restarts one server, or `all`, with disk loss detection.
+    DetectDiskLoss(String),
     Snapshot(String),
     Unreachable(String, String),
     StepDown(String),
@@ -295,6 +297,9 @@ impl Script {
                 let vote = vote.as_deref().map(id);
                 let hard_state = HardState { term: term.unwrap_or(0), vote };
                 self.recover(node, log, hard_state, snapshot, recovering == "yes")?;
+            }
+            Command::DetectDiskLoss(name) => {
+                self.nodes(name).into_iter().for_each(|id| self.cluster.detect_disk_loss(id));
             }
             _ => return Ok(false),
         }

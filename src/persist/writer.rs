@@ -12,7 +12,7 @@ use raftkv_storage::types::{ClusterId, Index, SnapshotMeta};
 use raftkv_storage::wal::{Record, Wal};
 
 use super::{Job, WriteJob, Written, feature_level, size};
-use crate::raft::Write;
+use crate::raft::{Envelope, Write};
 
 /// Owns the log and the data directory, and carries out jobs in their order.
 pub struct Writer {
@@ -169,6 +169,11 @@ impl Writer {
             match job {
                 Job::Write(job) => {
                     let WriteJob { write, received, promises } = *job;
+                    if promises.iter().any(Envelope::is_recovery_mark) {
+                        // Before the term is stored: a term without the mark identifies a voter.
+                        self.data_dir.record_vote(self.data_dir.hard_state(), true)?;
+                        batch.writes.iter_mut().for_each(|earlier| earlier.recovered = false);
+                    }
                     written.writes += 1;
                     written.bytes += size(&write);
                     written.promises.extend(promises);

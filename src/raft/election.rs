@@ -42,7 +42,7 @@ impl Raft {
     /// Sounds out the voters.
     fn campaign(&mut self) {
         self.reset_election_timer();
-        if !self.may_lead() {
+        if !self.may_lead() || self.awaits_bootstrap() {
             return;
         }
         let next_term = self.term() + 1;
@@ -74,6 +74,7 @@ impl Raft {
     /// Asks for votes in a new term, the first its own. With `transfer`, because the leader wants
     /// it.
     pub(super) fn become_candidate(&mut self, transfer: bool) {
+        self.bootstrap = None;
         self.reset_election_timer();
         self.hard_state.term += 1;
         self.hard_state.vote = Some(self.id);

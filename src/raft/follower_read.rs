@@ -180,7 +180,9 @@ impl Raft {
             return;
         }
         let mut reads = std::mem::take(&mut question.asked);
-        if index == 0 || index > self.log.last().index {
+        // A read index is of the leader's term. A rolled-back log may hold another entry there.
+        let is_held = index <= self.commit_index || self.log.term_at(index) == Some(self.term());
+        if index == 0 || !is_held {
             self.effects.refused.append(&mut reads);
         } else {
             self.commit_to(index);

@@ -19,6 +19,16 @@ pub struct Envelope {
     pub message: Message,
 }
 
+impl Envelope {
+    /// Returns whether this promise is the recovery mark: a `RequestRecovery` to the sender itself.
+    /// [`Recovered::is_recovering`](super::Recovered::is_recovering) must be stored before the
+    /// write of the same turn; the promise is then stepped back into the core.
+    #[must_use]
+    pub fn is_recovery_mark(&self) -> bool {
+        matches!(self.message, Message::RequestRecovery { .. }) && self.from == self.to
+    }
+}
+
 /// Counts the rounds in which a leader proves that it still leads. Starts at zero in each term and
 /// never repeats within one, so that a late answer confirms nothing newer than what it answers.
 pub type Round = u64;
@@ -71,6 +81,7 @@ pub enum Message {
     /// but what is committed, so the answer never waits for a disk.
     Heartbeat {
         /// The last committed entry that this follower is known to hold; zero if there is none.
+        /// Its term is zero if the leader has compacted the entry.
         commit: EntryId,
         /// The newest read round that this heartbeat can confirm.
         round: Round,

@@ -37,6 +37,8 @@
 //!  snapshot.rs       §7           how the log stays short
 //!  transfer.rs                    how a leader hands over (thesis §3.10)
 //!  recovery.rs                    how a server with a damaged disk gets its vote back
+//!  bootstrap.rs                   whether an empty server may found a cluster
+//!  disk_loss.rs                   how a lost or rolled-back disk is detected and fenced
 //!  configuration.rs  §6           who counts
 //!  ready.rs          the effects of a turn
 //!  options.rs        timeouts and limits                status.rs  a look inside
@@ -93,11 +95,11 @@
 //! Raft tolerates servers that stop and messages that are lost, repeated, late or out of order. It
 //! does not tolerate servers that lie: the checks here keep a broken peer from crashing us, not
 //! from misleading us. The members of a cluster cannot be changed yet: of §6 there is only the
-//! arithmetic. A server that has lost its log may come back without a vote, and earn it
-//! (`recovery.rs`); one that has forgotten whom it voted for, too, may do so only while all others
-//! run and reach each other.
+//! arithmetic. `docs/disk-loss.md` lists the losses of a disk that cannot be detected.
 
+mod bootstrap;
 mod configuration;
+mod disk_loss;
 mod election;
 mod entries;
 mod follower_read;
@@ -138,24 +140,8 @@ pub use message::{Envelope, Message, Round};
 pub use options::Options;
 pub use progress::ProgressState;
 pub use ready::{ReadId, Ready, Write};
+pub use recovery::Recovered;
 pub use status::{PeerStatus, Role, Status};
-
-/// What the disk gave back after a restart. Empty at the first start.
-#[derive(Clone, Debug, Default)]
-pub struct Recovered {
-    /// Term and vote.
-    pub hard_state: HardState,
-    /// The newest snapshot.
-    pub snapshot: Option<SnapshotMeta>,
-    /// The entry right before `entries`: at or below the snapshot's last, or zero.
-    pub base: EntryId,
-    /// The log from there on, without a gap.
-    pub entries: Vec<Entry>,
-    /// Whether more was acknowledged than this, and lost.
-    pub is_recovering: bool,
-    /// The longest pledge it may have given, in microseconds; the most there is if nobody knows.
-    pub pledged_us: u64,
-}
 
 /// This server does not lead, so it has done nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -192,6 +178,10 @@ pub struct Raft {
     role: RoleState,
     /// Set while this server has no vote, because it has lost what it acknowledged.
     recovering: Option<Recovering>,
+    /// See [`Raft::with_disk_loss_detection`].
+    detects_disk_loss: bool,
+    bootstrap: Option<bootstrap::Bootstrap>,
+    fence: Option<disk_loss::Fence>,
     /// See [`Raft::set_may_campaign`].
     may_campaign: bool,
     /// Ticks since the leader was heard from, a vote was given, or a campaign began.
@@ -270,6 +260,9 @@ impl Raft {
             applied_bytes: 0,
             role: RoleState::Follower { leader: None },
             recovering: None,
+            detects_disk_loss: false,
+            bootstrap: None,
+            fence: None,
             may_campaign: true,
             election_elapsed: 0,
             election_timeout: 0,
@@ -302,12 +295,17 @@ impl Raft {
             _ => {
                 self.tick_election();
                 self.tick_question();
+                self.tick_bootstrap();
+                self.tick_fence();
             }
         }
     }
 
     /// Takes in a message. Whoever brings it vouches for the sender being who it says.
     pub fn step(&mut self, envelope: Envelope) {
+        if self.step_disk_loss(&envelope) {
+            return;
+        }
         let Envelope { from, to, term, message } = envelope;
         let own_vote = matches!(message, Message::RequestVoteResponse { pre: false, .. });
         if to != self.id || (from == self.id && !own_vote) || term == 0 {
@@ -342,6 +340,7 @@ impl Raft {
     /// Handles a message of our own term.
     fn handle(&mut self, from: NodeId, message: Message) {
         match message {
+            _ if self.handle_fenced(from, &message) => {}
             Message::RequestVote { pre: false, last, transfer } => {
                 self.handle_request_vote(from, last, transfer);
             }

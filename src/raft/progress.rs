@@ -144,6 +144,11 @@ impl Progress {
         }
     }
 
+    /// Returns whether a recovery request is the first to show that acknowledged entries are gone.
+    pub(super) fn is_new_loss(&self, nonce: u64, reaches: Index) -> bool {
+        self.nonce != Some(nonce) && reaches < self.match_index
+    }
+
     /// Takes in that the follower has lost its log, which reaches up to `reaches` by now, and
     /// starts anew, as a new leader would: once in each life of the follower, and again if an
     /// acknowledgement of its earlier life has arrived since.

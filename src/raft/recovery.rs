@@ -17,7 +17,8 @@
 //! 3. When the follower's log agrees with the leader's up to there, durably, it votes again.
 //!
 //! Why that is enough: let e be an entry that was acknowledged, to a leader of term t, and lost.
-//! The server follows nobody of a term before t, because it remembers its own.
+//! The server follows nobody of a term before t, because it remembers its own or has learnt it
+//! again (`disk_loss.rs`).
 //!
 //! - It follows the leader of t itself. A leader sends only what it has and removes nothing, so e
 //!   is in its log, at or below an index that it tells *after* e was acknowledged. That the number
@@ -27,7 +28,24 @@
 //!   was not, it never will be: a majority has left t.
 
 use super::message::Message;
-use super::{Index, NodeId, Raft, RoleState, Term};
+use super::{Entry, EntryId, HardState, Index, NodeId, Raft, RoleState, SnapshotMeta, Term};
+
+/// What the disk gave back after a restart. Empty at the first start.
+#[derive(Clone, Debug, Default)]
+pub struct Recovered {
+    /// Term and vote.
+    pub hard_state: HardState,
+    /// The newest snapshot.
+    pub snapshot: Option<SnapshotMeta>,
+    /// The entry right before `entries`: at or below the snapshot's last, or zero.
+    pub base: EntryId,
+    /// The log from there on, without a gap.
+    pub entries: Vec<Entry>,
+    /// Whether more was acknowledged than this, and lost.
+    pub is_recovering: bool,
+    /// The longest pledge it may have given, in microseconds; the most there is if nobody knows.
+    pub pledged_us: u64,
+}
 
 /// What a recovering server knows.
 #[derive(Clone, Copy, Debug)]
@@ -69,7 +87,15 @@ impl Raft {
         let last = self.log.last().index;
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.peers.get_mut(&from) else { return };
-        progress.silent_ticks = 0;
+        // The request does not count for check-quorum: a fenced follower sends it too.
+        if progress.is_new_loss(nonce, reaches) {
+            tracing::warn!(
+                peer = %from,
+                acknowledged = progress.match_index,
+                last = reaches,
+                "the peer has lost entries that it acknowledged; sending them again"
+            );
+        }
         progress.begins_anew(nonce, reaches, last);
         self.send(from, Message::RequestRecoveryResponse { nonce, last });
     }

@@ -105,8 +105,8 @@ impl Raft {
             .map(|(id, progress)| (*id, self.commit_index.min(progress.match_index)))
             .collect();
         for (to, index) in commits {
-            // An entry that is no longer in memory is none that the follower waits to hear of.
-            let term = self.log.term_at(index);
+            // Without its term a compacted entry commits nothing, but still exposes a rollback.
+            let term = self.log.term_at(index).or(self.detects_disk_loss.then_some(0));
             let commit = term.map_or(EntryId::default(), |term| EntryId { term, index });
             self.send(to, Message::Heartbeat { commit, round });
         }

@@ -164,8 +164,9 @@ impl Raft {
     }
 
     fn peer_status(&self, progress: &Progress) -> PeerStatus {
+        let is_lost = progress.state() == ProgressState::Lost;
         PeerStatus {
-            match_index: progress.match_index,
+            match_index: if is_lost { 0 } else { progress.match_index },
             next_index: progress.next_index,
             state: progress.state(),
             active: progress.is_heard(&self.options),

@@ -51,6 +51,8 @@ pub(crate) struct Cluster {
     pub(crate) options: Options,
     pub(crate) configuration: Configuration,
     pub(crate) sync_at_once: bool,
+    /// The servers that start with [`Raft::with_disk_loss_detection`].
+    pub(crate) detecting: BTreeSet<NodeId>,
     /// What has happened, if anybody wants to read it.
     pub(crate) trace: Vec<String>,
     pub(crate) traced: bool,
@@ -72,6 +74,7 @@ impl Cluster {
             options,
             configuration,
             sync_at_once: true,
+            detecting: BTreeSet::new(),
             trace: Vec::new(),
             traced: true,
             events: 0,
@@ -108,6 +111,12 @@ impl Cluster {
         self.restart(id);
     }
 
+    /// Restarts a server with disk loss detection, which it keeps from now on.
+    pub(crate) fn detect_disk_loss(&mut self, id: NodeId) {
+        self.detecting.insert(id);
+        self.restart(id);
+    }
+
     pub(crate) fn crash(&mut self, id: NodeId) {
         let node = self.node_mut(id);
         node.raft = None;
@@ -120,14 +129,15 @@ impl Cluster {
         self.crash(id);
         let (options, bootstrap) = (self.options.clone(), self.configuration.clone());
         let number = self.nodes.keys().take_while(|other| **other < id).count() as u64;
-        let seed = self.seed;
+        let (seed, detects) = (self.seed, self.detecting.contains(&id));
         let node = self.node_mut(id);
         node.starts += 1;
         // Before anything can be promised that a crash must not make forgotten.
         let recovered = node.disk.durable.start(options.pledge_us());
         let snapshot = recovered.snapshot.as_ref().map(|meta| meta.last).unwrap_or_default();
         let seed = seed * 10_000 + node.starts * 100 + number;
-        node.raft = Some(Raft::new(id, options, bootstrap, recovered, seed));
+        let raft = Raft::new(id, options, bootstrap, recovered, seed);
+        node.raft = Some(if detects { raft.with_disk_loss_detection() } else { raft });
         node.applied = snapshot.index;
         let state = self.safety.state_at(snapshot);
         self.node_mut(id).state = state;
@@ -245,6 +255,10 @@ impl Cluster {
         let pending = std::mem::take(&mut self.node_mut(id).disk.pending);
         let mut own = Vec::new();
         for Pending { write, promises } in pending {
+            if promises.iter().any(Envelope::is_recovery_mark) {
+                self.node_mut(id).disk.durable.recovered.is_recovering = true;
+                self.note(|| format!("{id} syncs recovering"));
+            }
             self.node_mut(id).disk.durable.write(&write);
             if !write.is_empty() {
                 self.note(|| notation::write(id, &write));
