@@ -3,6 +3,8 @@
 //! Everything that can be wrong with what the operator said is found here, before a file is touched
 //! or a port is opened, and said in one line that names the flag.
 
+pub(crate) mod addresses;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
@@ -13,11 +15,16 @@ use raftkv_frontends::Member;
 use raftkv_storage::types::NodeId;
 
 use crate::limits::Limits;
+pub use addresses::Defaulted;
+use addresses::{check_distinct, parse_host_port, parse_peers, port_variable, url_host};
 
 /// What `raftkv serve` was told. Every flag can also be given by an environment variable:
 /// `--node-id` by `RAFTKV_NODE_ID`, and so on.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ServeArgs {
+    /// The flags that were not given. First, because parsing a field consumes its match.
+    #[command(flatten)]
+    pub defaulted: Defaulted,
     /// This node's name, unique in its cluster: 1 to 32 characters out of A-Z a-z 0-9 _ . -
     #[arg(long, env = "RAFTKV_NODE_ID", value_name = "ID")]
     pub node_id: NodeId,
@@ -25,15 +32,19 @@ pub struct ServeArgs {
     #[arg(long, env = "RAFTKV_HOST", default_value = "127.0.0.1", value_name = "HOST")]
     pub host: String,
     /// The port for the other nodes
-    #[arg(long, env = "RAFTKV_GRPC_PORT", default_value_t = 9001, value_name = "PORT")]
+    #[arg(long, env = port_variable("RAFTKV_GRPC_PORT"))]
+    #[arg(default_value_t = 9001, value_name = "PORT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     pub grpc_port: u16,
     /// The port for HTTP clients
-    #[arg(long, env = "RAFTKV_HTTP_PORT", default_value_t = 8001, value_name = "PORT")]
+    #[arg(long, env = port_variable("RAFTKV_HTTP_PORT"))]
+    #[arg(default_value_t = 8001, value_name = "PORT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     pub http_port: u16,
-    /// The port for Redis clients
-    #[arg(long, env = "RAFTKV_RESP_PORT", default_value_t = 7001, value_name = "PORT")]
+    /// The port for Redis clients. Without this flag, nodes on one host take consecutive ports, and
+    /// a port that is in use is skipped
+    #[arg(long, env = port_variable("RAFTKV_RESP_PORT"))]
+    #[arg(default_value_t = 7001, value_name = "PORT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     pub resp_port: u16,
     /// Where this node keeps its log and snapshots; created if it is not there
@@ -43,12 +54,12 @@ pub struct ServeArgs {
     /// of one
     #[arg(long, env = "RAFTKV_GRPC_PEERS", default_value = "", value_name = "ID=HOST:PORT,…")]
     pub grpc_peers: String,
-    /// Where HTTP clients reach each node (this one may be among them), for redirects: ID=URL,
-    /// separated by commas
+    /// HTTP addresses for redirects: ID=URL, separated by commas. Nodes tell each other theirs, so
+    /// this is needed only behind NAT or a proxy
     #[arg(long, env = "RAFTKV_HTTP_PEERS", default_value = "", value_name = "ID=URL,…")]
     pub http_peers: String,
-    /// Where Redis clients reach each node (this one may be among them), for redirects:
-    /// ID=HOST:PORT, separated by commas
+    /// Redis addresses for redirects: ID=HOST:PORT, separated by commas. Nodes tell each other
+    /// theirs, so this is needed only behind NAT or a proxy
     #[arg(long, env = "RAFTKV_RESP_PEERS", default_value = "", value_name = "ID=HOST:PORT,…")]
     pub resp_peers: String,
     /// Allow a --host that is not loopback: anyone who reaches the ports can read and write
@@ -74,6 +85,9 @@ pub struct ServeArgs {
     #[arg(long, env = "RAFTKV_ELECTION_TIMEOUT_MS", default_value_t = 400, value_name = "MS")]
     #[arg(value_parser = clap::value_parser!(u32).range(100..=60_000))]
     pub election_timeout_ms: u32,
+    /// Leadership moves to a caught-up, stable node of higher priority
+    #[arg(long, env = "RAFTKV_PRIORITY", default_value_t = 0, value_name = "N")]
+    pub priority: u32,
     /// How a leader makes sure before a read that it still leads: by a round of messages, or by
     /// a lease, which costs none but relies on clocks that run alike within 10 %, and delays
     /// failover by up to an election timeout
@@ -137,6 +151,10 @@ pub struct Config {
     pub http_port: u16,
     /// Port for RESP.
     pub resp_port: u16,
+    /// Whether the next free port is used if `resp_port` is taken.
+    pub resp_port_is_automatic: bool,
+    /// This node's leader priority.
+    pub priority: u32,
     /// The data directory.
     pub data_dir: PathBuf,
     /// gRPC addresses of the other nodes, `host:port`.
@@ -182,14 +200,18 @@ fn invalid(flag: &'static str, reason: impl Into<String>) -> ConfigError {
 
 impl ServeArgs {
     /// Checks all flags, each alone and all together.
-    pub fn check(self) -> Result<Config, ConfigError> {
+    pub fn check(mut self) -> Result<Config, ConfigError> {
         check_exposure(&self.host, self.insecure_listen)?;
+        let grpc = parse_peers("--grpc-peers", &self.grpc_peers, parse_host_port)?;
+        let resp = parse_peers("--resp-peers", &self.resp_peers, parse_host_port)?;
+        let resp_port_is_automatic;
+        (self.resp_port, resp_port_is_automatic) = self.choose_resp_port(&grpc, &resp);
         let ports = [self.grpc_port, self.http_port, self.resp_port];
         if ports[0] == ports[1] || ports[0] == ports[2] || ports[1] == ports[2] {
             let reason = "the three ports --grpc-port, --http-port and --resp-port must differ";
             return Err(invalid("--resp-port", reason));
         }
-        let mut peers = parse_peers("--grpc-peers", &self.grpc_peers, parse_host_port)?;
+        let mut peers = grpc.clone();
         if let Some((_, port)) = peers.remove(&self.node_id)
             && port != self.grpc_port
         {
@@ -200,24 +222,12 @@ impl ServeArgs {
             let reason = "there is no other node to take anything from (--grpc-peers)";
             return Err(invalid("--repair", reason));
         }
-        let resp = parse_peers("--resp-peers", &self.resp_peers, parse_host_port)?;
-        let http = parse_peers("--http-peers", &self.http_peers, parse_url)?;
-        let own_host = url_host(&self.host);
-        let own_resp = (self.host.clone(), self.resp_port);
-        let own_http = format!("http://{own_host}:{}", self.http_port);
-        let resp = complete("--resp-peers", resp, self.node_id, &peers, own_resp)?;
-        let http = complete("--http-peers", http, self.node_id, &peers, own_http)?;
         let own_grpc = [(self.node_id, (self.host.clone(), self.grpc_port))];
         check_distinct(
             "--grpc-peers",
             peers.iter().chain(own_grpc.iter().map(|(id, at)| (id, at))),
         )?;
-        check_distinct("--resp-peers", resp.iter())?;
-        check_distinct("--http-peers", http.iter())?;
-        let members = resp.into_iter().zip(http.into_values()).map(|((id, resp), http_url)| {
-            let (resp_host, resp_port) = resp;
-            Member { id, resp_host, resp_port, http_url, live: id == self.node_id }
-        });
+        let members = self.members(&grpc, resp)?;
         let limits = Limits::of_values(self.max_value_bytes);
         Ok(Config {
             node: self.node_id,
@@ -226,7 +236,9 @@ impl ServeArgs {
             http_port: self.http_port,
             resp_port: self.resp_port,
             data_dir: self.data_dir,
-            members: members.collect(),
+            members,
+            resp_port_is_automatic,
+            priority: self.priority,
             peers: peers
                 .into_iter()
                 .map(|(id, (host, port))| (id, format!("{}:{port}", url_host(&host))))
@@ -276,93 +288,6 @@ fn check_exposure(host: &str, allowed: bool) -> Result<(), ConfigError> {
     if loopback || allowed { Ok(()) } else { Err(ConfigError::Exposed(host.to_owned())) }
 }
 
-/// Writes a host as it stands in a URL: IPv6 in brackets.
-fn url_host(host: &str) -> String {
-    if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
-}
-
-fn parse_peers<T>(
-    flag: &'static str,
-    list: &str,
-    parse: impl Fn(&str) -> Result<T, String>,
-) -> Result<BTreeMap<NodeId, T>, ConfigError> {
-    let mut peers = BTreeMap::new();
-    for item in list.split(',').map(str::trim).filter(|item| !item.is_empty()) {
-        let Some((id, address)) = item.split_once('=') else {
-            return Err(invalid(flag, format!("{item:?} is not of the form ID=ADDRESS")));
-        };
-        let id: NodeId = id.trim().parse().map_err(|error| invalid(flag, format!("{error}")))?;
-        let address = parse(address.trim()).map_err(|reason| invalid(flag, reason))?;
-        if peers.insert(id, address).is_some() {
-            return Err(invalid(flag, format!("names {id} twice")));
-        }
-    }
-    Ok(peers)
-}
-
-fn parse_host_port(text: &str) -> Result<(String, u16), String> {
-    let error = || format!("{text:?} is not of the form HOST:PORT");
-    let (host, port) = text.rsplit_once(':').ok_or_else(error)?;
-    let host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
-        Some(inner) => inner,
-        None if host.contains(':') => return Err(format!("{text:?}: IPv6 needs brackets")),
-        None => host,
-    };
-    let port: u16 = port.parse().map_err(|_| error())?;
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:%".contains(&byte);
-    if host.is_empty() || port == 0 || !host.bytes().all(plain) {
-        return Err(error());
-    }
-    Ok((host.to_owned(), port))
-}
-
-fn parse_url(text: &str) -> Result<String, String> {
-    let url = text.trim_end_matches('/');
-    let parsed = url.parse::<tonic::transport::Uri>().ok().filter(|uri| {
-        matches!(uri.scheme_str(), Some("http" | "https"))
-            && uri.host().is_some_and(|host| !host.is_empty())
-            && uri.query().is_none()
-    });
-    match parsed {
-        Some(_) if !url.contains(['"', '#']) => Ok(url.to_owned()),
-        _ => Err(format!("{text:?} is not an http:// URL")),
-    }
-}
-
-/// Makes a list of client addresses name exactly the nodes of the cluster, or says which it misses
-/// or has too many.
-fn complete<T, P>(
-    flag: &'static str,
-    mut addresses: BTreeMap<NodeId, T>,
-    node: NodeId,
-    peers: &BTreeMap<NodeId, P>,
-    own: T,
-) -> Result<BTreeMap<NodeId, T>, ConfigError> {
-    addresses.entry(node).or_insert(own);
-    if let Some(missing) = peers.keys().find(|id| !addresses.contains_key(id)) {
-        return Err(invalid(flag, format!("does not name {missing}, which --grpc-peers does")));
-    }
-    let extra = addresses.keys().find(|id| **id != node && !peers.contains_key(id));
-    if let Some(extra) = extra {
-        return Err(invalid(flag, format!("names {extra}, which --grpc-peers does not")));
-    }
-    Ok(addresses)
-}
-
-/// Refuses a list in which two nodes have one address.
-fn check_distinct<'a, T: Ord + 'a>(
-    flag: &'static str,
-    addresses: impl Iterator<Item = (&'a NodeId, &'a T)>,
-) -> Result<(), ConfigError> {
-    let mut seen = BTreeMap::new();
-    for (id, address) in addresses {
-        if let Some(other) = seen.insert(address, id) {
-            return Err(invalid(flag, format!("{other} and {id} have the same address")));
-        }
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use clap::Parser;
@@ -408,8 +333,7 @@ mod tests {
         let cases = [
             ("--host 0.0.0.0", "--host 0.0.0.0 is not a loopback address"),
             ("--host example.com", "--host example.com is not a loopback address"),
-            ("--http-port 7001", "must differ"),
-            ("--grpc-peers B=1.2.3.4:5", "--resp-peers: does not name B"),
+            ("--http-port 7001 --resp-port 7001", "must differ"),
             ("--grpc-peers B", "--grpc-peers: \"B\" is not of the form ID=ADDRESS"),
             ("--grpc-peers B=:5", "--grpc-peers: \":5\" is not of the form HOST:PORT"),
             ("--grpc-peers B=x:70000", "not of the form HOST:PORT"),

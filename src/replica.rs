@@ -14,9 +14,14 @@
 //! is applied elsewhere, and they may have to wait for it. Reads on a lease come last, and are told
 //! only if it still holds when they are done.
 
+mod admin;
 mod apply;
 mod clock;
+mod digests;
+mod health;
 mod lease;
+mod peers;
+mod priority;
 mod reads;
 mod turn;
 mod waiters;
@@ -34,9 +39,15 @@ use raftkv_storage::types::{
 use crate::limits::Limits;
 use crate::raft::{Envelope, Message, NotLeader, Options, Raft, ReadId, Recovered, Role, Status};
 
+use admin::Admin;
 pub use apply::{Done, Work};
 use clock::Clock;
+pub use digests::Checkpoint;
+use digests::Digests;
 pub use lease::LeaseReads;
+use peers::Peers;
+pub use peers::{Polled, Report, Settings};
+use priority::Priority;
 use reads::Asked;
 pub use reads::HeavyReads;
 pub use turn::Turn;
@@ -99,6 +110,10 @@ pub struct Replica {
     /// The entry that moves the time past the next deadline, while it is under way.
     time_entry: Option<EntryId>,
     clock: Clock,
+    peers: Peers,
+    admin: Admin,
+    digests: Digests,
+    priority: Priority,
     leases: LeaseReads,
     /// The snapshot whose installation the core decides about in this turn.
     incoming: Option<(SnapshotMeta, Keyspace)>,
@@ -121,8 +136,10 @@ impl Replica {
         keyspace: Keyspace,
         seed: u64,
     ) -> Self {
+        let raft = Raft::new(id, options, bootstrap, recovered, seed);
+        let clock = Clock::new(majority(&raft));
         Self {
-            raft: Raft::new(id, options, bootstrap, recovered, seed),
+            raft,
             keyspace,
             lent: None,
             backlog: VecDeque::new(),
@@ -138,7 +155,11 @@ impl Replica {
             reads_at: None,
             has_more: false,
             time_entry: None,
-            clock: Clock::default(),
+            clock,
+            peers: Peers::default(),
+            admin: Admin::default(),
+            digests: Digests::default(),
+            priority: Priority::default(),
             leases: LeaseReads::default(),
             incoming: None,
             garbage: Vec::new(),
@@ -154,10 +175,17 @@ impl Replica {
         Self { limits, ..self }
     }
 
-    /// Tells the time, in milliseconds since 1970 by this server's clock. Before other events of a
-    /// turn.
+    /// Sets the wall clock, in milliseconds since 1970, and the monotonic clock of
+    /// [`Replica::set_now`]. Call it before the other events of a turn.
+    pub fn set_clocks(&mut self, wall_ms: u64, now_us: u64) {
+        self.clock.advance(wall_ms, now_us / 1_000);
+        self.set_now(now_us);
+    }
+
+    /// Sets the wall clock alone. Every forward step then counts as elapsed time, also one that
+    /// corrects a step back, so prefer [`Replica::set_clocks`].
     pub fn set_time(&mut self, wall_ms: u64) {
-        self.clock.advance(wall_ms);
+        self.clock.advance_wall(wall_ms);
     }
 
     /// Says whether the changes of this turn are to be recorded.
@@ -171,6 +199,11 @@ impl Replica {
     /// there is anybody else, does not depend on that. And who cannot write cannot vote for itself:
     /// its campaigns would only keep others from being elected.
     pub fn tick(&mut self, disk_hangs: bool) {
+        self.priority.tick(&self.raft, &self.peers);
+        self.update_candidacy();
+        if self.compares_digests() && self.raft.leader().is_some() && self.lent.is_none() {
+            self.digests.tick(&self.keyspace, self.clock.monotonic_ms());
+        }
         let leads_alone =
             self.raft.role() == Role::Leader && self.raft.configuration().members().len() == 1;
         if disk_hangs && !leads_alone {
@@ -189,11 +222,6 @@ impl Replica {
         self.raft.ask_everybody();
     }
 
-    /// This server is about to stop: somebody else is to lead. Returns who, if there is anybody.
-    pub fn transfer_leadership(&mut self) -> Option<NodeId> {
-        self.raft.transfer_leadership()
-    }
-
     /// A message has arrived. Entries that this version cannot apply are not taken: once in the log
     /// they would stop every server that comes to them. Returns the first of them, if there is one.
     pub fn step(&mut self, envelope: Envelope) -> Option<EntryId> {
@@ -202,7 +230,7 @@ impl Replica {
         {
             return Some(entry.id);
         }
-        self.raft.step(envelope);
+        self.step_or_hold(envelope);
         None
     }
 
@@ -214,11 +242,17 @@ impl Replica {
         // Who waits for what is there already comes before who comes now.
         self.try_again();
         let stamp = self.stamp();
-        if !batch.has_writes() {
+        if self.diverged_at().is_some() {
+            self.outcomes.push((request, Err(not_done(self.raft.leader()))));
+        } else if let Err(gated) = self.proposal_level().require(batch.required_level()) {
+            // A follower may not have applied the upgrade yet.
+            let refused = self.leads.map(|_| vec![gated; batch.len()]);
+            self.outcomes.push((request, refused.ok_or(not_done(self.raft.leader()))));
+        } else if !batch.has_writes() {
             let ask = if batch.is_for_any() { Raft::read_anywhere } else { Raft::read };
             let (reads, _) = batch.into_parts(stamp);
             self.ask(request, Asked::Reads(reads), ask);
-        } else if batch.size() > self.limits.entry_bytes() {
+        } else if batch.size() > self.entry_bytes_max() {
             let error = Error::Unavailable(Unavailable::TooLarge);
             self.outcomes.push((request, Err(error)));
         } else {
@@ -245,7 +279,7 @@ impl Replica {
 
     /// Makes an entry of a batch that writes, if this server leads.
     fn propose(&mut self, request: RequestId, mut batch: Batch) -> bool {
-        let served = self.waiters.attach(&mut batch, self.limits.entry_bytes());
+        let served = self.waiters.attach(&mut batch, self.entry_bytes_max());
         self.append(request, batch, served)
     }
 
@@ -339,7 +373,8 @@ impl Replica {
         if self.time_entry.is_some() || self.raft.is_transferring() {
             return None;
         }
-        Some(self.keyspace.next_deadline()?.saturating_sub(self.clock.ahead_ms))
+        let wait_ms = self.keyspace.next_deadline()?.saturating_sub(self.clock.now_ms());
+        Some(self.clock.wall_ms().saturating_add(wait_ms))
     }
 
     /// Returns the core's figures.
@@ -426,10 +461,9 @@ impl Replica {
             // What is changed elsewhere from now on is not known here in time.
             self.keyspace.changes().note_all();
         }
-        if leads.is_some() {
-            self.clock.restart(self.keyspace.time_ms());
-        }
         self.leads = leads;
+        self.clock.set_leader(leads.is_some(), self.raft.applied());
+        self.restart_admin();
     }
 }
 
@@ -440,6 +474,10 @@ fn is_applicable(entry: &Entry, limits: Limits) -> bool {
         }
         Payload::Noop | Payload::Configuration(_) => true,
     }
+}
+
+fn majority(raft: &Raft) -> usize {
+    raft.configuration().voters.len() / 2 + 1
 }
 
 fn not_done(leader: Option<NodeId>) -> Error {

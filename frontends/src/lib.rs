@@ -4,12 +4,14 @@
 //! whether this node may answer, and whether an answer is the latest, is decided behind [`Kv`], on
 //! one path for all frontends.
 
+mod health;
 pub mod http;
 mod large;
 pub mod pace;
 pub mod resp;
 
 use std::fmt;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -19,6 +21,8 @@ use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::waits::Call;
 use raftkv_storage::types::{ClusterId, Index, NodeId, Term};
 use tokio::sync::{oneshot, watch};
+
+pub use health::{AdminAction, Alarm, Health, PeerHealth};
 
 /// What a store is asked for, until it answers.
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;
@@ -64,6 +68,17 @@ pub trait Kv: Send + Sync + 'static {
 
     /// Hands over who is told of changed keys; once for each store.
     fn observe(&self, observer: Arc<dyn Observer>);
+
+    /// Returns the node's health, if the store tracks it.
+    fn health(&self) -> Pending<'_, Option<Health>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    /// Carries out an operator's request. The reply is an integer, or an error with the reason for
+    /// a refusal.
+    fn administer(&self, _action: AdminAction) -> Pending<'_, Reply> {
+        Box::pin(async { Ok(Reply::error("ERR this store cannot be administered")) })
+    }
 }
 
 /// What a leader has committed, and how far its followers are from then on.
@@ -137,7 +152,7 @@ pub enum Unavailable {
     #[error("no space left on the disk for the log; the node is read-only")]
     NoSpace,
     /// The batch is larger than a log entry may be.
-    #[error("the request is too large for one log entry")]
+    #[error("the request is too large for one log entry; raise --max-value-bytes on every node")]
     TooLarge,
 }
 
@@ -177,12 +192,32 @@ pub struct Member {
     pub id: NodeId,
     /// Host of its RESP listener, without brackets for IPv6.
     pub resp_host: String,
-    /// Port of its RESP listener.
+    /// Port of its RESP listener; zero while the address is unknown.
     pub resp_port: u16,
-    /// The base URL of its HTTP listener, without a slash at the end.
+    /// The base URL of its HTTP listener, without a trailing slash; empty while it is unknown.
     pub http_url: String,
     /// Whether it answered its leader lately, by what the leader said last.
     pub live: bool,
+}
+
+impl Member {
+    /// Replaces a wildcard address such as `0.0.0.0`, which clients cannot connect to, by `host`.
+    pub fn replace_wildcard(&mut self, host: &str) {
+        let is_wildcard = |host: &str| {
+            host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_unspecified())
+        };
+        let host = host.trim_matches(['[', ']']);
+        let host = if is_wildcard(host) { "localhost" } else { host };
+        if is_wildcard(&self.resp_host) {
+            host.clone_into(&mut self.resp_host);
+        }
+        if let Ok(url) = self.http_url.parse::<axum::http::Uri>()
+            && let Some(wildcard) = url.host().filter(|host| is_wildcard(host))
+        {
+            let host = if host.contains(':') { &format!("[{host}]") } else { host };
+            self.http_url = self.http_url.replacen(wildcard, host, 1);
+        }
+    }
 }
 
 /// What a node is in its term (§5.1).

@@ -20,11 +20,15 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, ChildStderr, Command};
 use tokio::sync::mpsc;
 
+use super::cluster::{UPGRADE_PATH, post_to_leader};
+use crate::config::addresses::port_variable;
 use crate::config::{ReadMode, value_bytes};
 use crate::limits::Limits;
 
 /// How long the nodes may take to stop before they are killed.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
+/// The wait after an upgrade that failed, mostly because a node is still loading.
+const UPGRADE_RETRY: Duration = Duration::from_secs(1);
 
 /// What cluster to run.
 #[derive(Clone, Debug, clap::Args)]
@@ -38,15 +42,18 @@ pub struct DevArgs {
     #[arg(long, env = "RAFTKV_DATA_DIR", default_value = "data", value_name = "DIR")]
     data_dir: PathBuf,
     /// The gRPC port of the first node; the next ones follow
-    #[arg(long, env = "RAFTKV_GRPC_PORT", default_value_t = 9001, value_name = "PORT")]
+    #[arg(long, env = port_variable("RAFTKV_GRPC_PORT"))]
+    #[arg(default_value_t = 9001, value_name = "PORT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=65526))]
     grpc_port: u16,
     /// The HTTP port of the first node
-    #[arg(long, env = "RAFTKV_HTTP_PORT", default_value_t = 8001, value_name = "PORT")]
+    #[arg(long, env = port_variable("RAFTKV_HTTP_PORT"))]
+    #[arg(default_value_t = 8001, value_name = "PORT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=65526))]
     http_port: u16,
     /// The Redis port of the first node
-    #[arg(long, env = "RAFTKV_RESP_PORT", default_value_t = 7001, value_name = "PORT")]
+    #[arg(long, env = port_variable("RAFTKV_RESP_PORT"))]
+    #[arg(default_value_t = 7001, value_name = "PORT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=65526))]
     resp_port: u16,
     /// How a leader makes sure before a read that it still leads; see `raftkv serve --help`
@@ -99,11 +106,7 @@ impl Node {
 
 /// Runs the cluster until Ctrl-C, or until no node is left.
 pub fn run(args: DevArgs) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("starting the runtime")?;
-    runtime.block_on(run_cluster(&args))
+    super::runtime()?.block_on(run_cluster(&args))
 }
 
 async fn run_cluster(args: &DevArgs) -> anyhow::Result<()> {
@@ -181,6 +184,8 @@ struct Cluster {
     /// The leader of the newest term that any node has told of.
     leader: Option<String>,
     term: u64,
+    /// Whether the first node, which has the highest priority, has led.
+    is_announced: bool,
 }
 
 impl Cluster {
@@ -215,6 +220,7 @@ impl Cluster {
                 ("--grpc-peers", list(2, Some(*id))),
                 ("--http-peers", list(1, None)),
                 ("--resp-peers", list(0, None)),
+                ("--priority", u8::from(at == 0).to_string()),
                 ("--read-mode", args.read_mode.to_string()),
                 ("--max-value-bytes", args.max_value_bytes.to_string()),
             ];
@@ -229,7 +235,7 @@ impl Cluster {
             };
             (*id, node)
         });
-        Ok(Self { nodes: nodes.collect(), leader: None, term: 0 })
+        Ok(Self { nodes: nodes.collect(), leader: None, term: 0, is_announced: false })
     }
 
     fn start(&mut self, program: &Path, events: &mpsc::Sender<Event>) -> anyhow::Result<()> {
@@ -281,6 +287,12 @@ impl Cluster {
         if leader != self.leader {
             self.leader = leader;
             say(format_args!("\n{self}"));
+        }
+        if let Some((first, node)) = self.nodes.first_key_value()
+            && self.leader.as_deref() == Some(first.as_str())
+            && !std::mem::replace(&mut self.is_announced, true)
+        {
+            tokio::spawn(announce(*first, node.addresses.clone()));
         }
     }
 
@@ -376,6 +388,20 @@ impl fmt::Display for Cluster {
             write!(f, "\n{id:<5} {role:<10} {resp:<16} {http:<22} {grpc:<16} {pid}")?;
         }
         Ok(())
+    }
+}
+
+/// Upgrades a cluster that an older version has created, then prints that it is ready.
+async fn announce(leader: NodeId, [resp, http, _]: [String; 3]) {
+    let upgrade = || post_to_leader(&http, UPGRADE_PATH);
+    let mut upgraded = upgrade().await;
+    say(format_args!("\nready: {leader} leads; Redis at {resp}, HTTP at {http}"));
+    if let Err(error) = &upgraded {
+        say(format_args!("the upgrade will be retried: {error:#}"));
+    }
+    while upgraded.is_err() {
+        tokio::time::sleep(UPGRADE_RETRY).await;
+        upgraded = upgrade().await;
     }
 }
 

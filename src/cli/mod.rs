@@ -1,10 +1,12 @@
 //! The command line: one file for each subcommand.
 
+pub mod cluster;
 pub mod dev;
 pub mod inspect;
 mod log;
 pub mod serve;
 
+use anyhow::Context;
 use clap::{Parser, Subcommand};
 
 /// A replicated key-value store that speaks the Redis protocol and HTTP, and loses nothing it
@@ -26,6 +28,8 @@ pub enum Command {
     Dev(dev::DevArgs),
     /// Show what is on disk, without changing it
     Inspect(inspect::InspectArgs),
+    /// Administer a running cluster
+    Cluster(cluster::ClusterArgs),
 }
 
 impl Cli {
@@ -35,6 +39,14 @@ impl Cli {
             Command::Serve(args) => serve::run(*args),
             Command::Dev(args) => dev::run(args),
             Command::Inspect(args) => inspect::run(&args),
+            Command::Cluster(args) => cluster::run(&args),
         }
     }
+}
+
+fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .context("starting the runtime")
 }

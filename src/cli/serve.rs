@@ -22,10 +22,7 @@ pub fn run(args: ServeArgs) -> anyhow::Result<()> {
     let stdin_end = args.stop_on_stdin_end.then(watch_stdin).transpose()?;
     let config = args.check()?;
     // One thread for everything that only passes bytes on: see `node`.
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("starting the runtime")?;
+    let runtime = super::runtime()?;
     let result = runtime.block_on(async {
         let mut terminate = signal(SignalKind::terminate()).context("watching SIGTERM")?;
         let mut interrupt = signal(SignalKind::interrupt()).context("watching SIGINT")?;

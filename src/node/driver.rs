@@ -10,8 +10,10 @@ mod blocked;
 mod counted;
 mod gather;
 mod hand_over;
+mod monitor;
 mod regulars;
 mod report;
+mod requests;
 mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -30,19 +32,20 @@ use super::clock;
 use super::disk::{Disk, Done};
 use super::followers::Following;
 use super::handle::{Observed, Request};
+use super::reports::ReportEvent;
 use super::snapshots::{Snapshots, Taken};
 use crate::allocator;
 use crate::raft;
-use crate::replica::{self, Replica, RequestId};
+use crate::replica::{self, Outcome, Replica, RequestId};
 use crate::transport::{Inbound, Transport};
 use admission::Execute;
 use alarm::Alarm;
-use blocked::{Blocked, Blocking};
+use blocked::Blocked;
 use counted::CountedMap;
 pub(super) use counted::Spread;
 use gather::{Gathering, gather};
 use hand_over::HandOver;
-use regulars::Client;
+pub(super) use monitor::Monitor;
 use waiting::Waiting;
 
 /// The unit of the core's timeouts.
@@ -91,6 +94,7 @@ pub(crate) enum Fatal {
 pub(crate) struct Sources {
     pub(crate) requests: mpsc::Receiver<Request>,
     pub(crate) inbound: mpsc::Receiver<Inbound>,
+    pub(crate) reports: mpsc::Receiver<ReportEvent>,
     pub(crate) done: mpsc::UnboundedReceiver<Done>,
     pub(crate) taken: mpsc::UnboundedReceiver<Taken>,
 }
@@ -109,6 +113,9 @@ pub(crate) struct Driver {
     pub(crate) cluster: watch::Sender<Arc<Cluster>>,
     observed: Observed,
     following: Following,
+    monitor: Monitor,
+    /// Administrative requests that wait for their outcome.
+    administering: CountedMap<RequestId, oneshot::Sender<Outcome>>,
     /// Requests that wait for their outcome.
     waiting: CountedMap<RequestId, Waiting>,
     /// Writes that wait until there is room for them.
@@ -151,6 +158,7 @@ enum Event {
     Inbound,
     Requests,
     Taken(Taken),
+    Report(ReportEvent),
     Applied(Result<replica::Done, JoinError>),
     Wake,
 }
@@ -163,8 +171,9 @@ impl Driver {
         snapshots: Snapshots,
         cluster: watch::Sender<Arc<Cluster>>,
         observed: Observed,
-        identity: Option<ClusterId>,
+        monitor: Monitor,
     ) -> Self {
+        let identity = cluster.borrow().cluster;
         Self {
             identity,
             replica: ManuallyDrop::new(replica),
@@ -174,6 +183,8 @@ impl Driver {
             cluster,
             observed,
             following: Following::new(),
+            monitor,
+            administering: CountedMap::default(),
             waiting: CountedMap::default(),
             postponed: VecDeque::new(),
             had_room: Instant::now(),
@@ -216,6 +227,7 @@ impl Driver {
                 Some(taken) = sources.taken.recv() => Event::Taken(taken),
                 Some(applied) = self.work.join_next() => Event::Applied(applied),
                 _ = ticks.tick() => Event::Tick,
+                Some(report) = sources.reports.recv() => Event::Report(report),
                 done = sources.done.recv() => Event::Done(done.ok_or(Fatal::DiskThread)?),
                 _ = sources.inbound.recv_many(&mut inbound, EVENTS_MAX) => Event::Inbound,
                 _ = sources.requests.recv_many(&mut requests, EVENTS_MAX),
@@ -237,6 +249,7 @@ impl Driver {
                 }
                 Event::Done(done) => self.handle_done(done)?,
                 Event::Taken(taken) => self.handle_taken(taken),
+                Event::Report(report) => self.handle_report(report),
                 Event::Applied(Ok(done)) => self.replica.finish(done),
                 // A bug that ends the node, as it does on the loop.
                 Event::Applied(Err(error)) => std::panic::resume_unwind(error.into_panic()),
@@ -263,8 +276,7 @@ impl Driver {
 
     fn read_clocks(&mut self) {
         self.now = Instant::now();
-        self.replica.set_time(clock::wall_ms());
-        self.replica.set_now(clock::now_us());
+        self.replica.set_clocks(clock::wall_ms(), clock::now_us());
     }
 
     /// Returns when the next turn is due though nothing has happened.
@@ -305,6 +317,8 @@ impl Driver {
         if led && hangs && !self.leads() {
             tracing::error!("the disk hangs: the node gives up leading");
         }
+        self.monitor.tick(&mut self.replica, self.now);
+        self.hand_over_to_preferred();
         self.publish();
         self.answer_late();
         self.report_lost();
@@ -384,39 +398,6 @@ impl Driver {
                 Err(Fatal::Foreign { ours, theirs })
             }
             _ => Ok(()),
-        }
-    }
-
-    fn handle_request(&mut self, request: Request, client: Client) {
-        match request {
-            Request::Execute { batch, reply, share, .. } => {
-                self.admit(Execute { batch, reply, share, client });
-            }
-            Request::Wait { ticket, call, origin, begun, reply, .. } => {
-                self.wait(ticket, call, origin, Blocking { begun: Some(begun), reply });
-            }
-            Request::Leave { ticket } => {
-                if let Some(request) = self.blocked.request(ticket) {
-                    self.replica.stop_waiting(request);
-                }
-            }
-            Request::HandOver { done } => self.hand_over = Some(HandOver::wanted(done)),
-            Request::Follow { reply } => {
-                self.replica.ask_everybody();
-                let _ = reply.send(self.following.follow(self.replica.raft()));
-            }
-            Request::Status { digest, reply } => {
-                let mut status = self.status();
-                if !digest {
-                    let _ = reply.send(status);
-                    return;
-                }
-                let view = self.replica.view();
-                self.answer_away(reply, move || {
-                    status.digest = Some(view.digest());
-                    status
-                });
-            }
         }
     }
 

@@ -5,14 +5,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use raftkv_frontends::{
-    Cluster, Error, Followers, Kv, Observer, Pending, Role, Status, Unavailable,
+    AdminAction, Cluster, Error, Followers, Health, Kv, Observer, Pending, Role, Status,
+    Unavailable,
 };
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::waits::Call;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::clock;
 use super::driver::{REQUEST_DEADLINE, Spread};
@@ -60,6 +61,10 @@ pub(crate) enum Request {
     Leave { ticket: Ticket },
     /// Return the figures of this moment.
     Status { digest: bool, reply: oneshot::Sender<Status> },
+    /// Return the node's health.
+    Health { reply: oneshot::Sender<Option<Health>> },
+    /// Carry out an operator's request.
+    Administer { action: AdminAction, reply: oneshot::Sender<Outcome> },
     /// Hand leadership over, and say when that has come to an end.
     HandOver { done: oneshot::Sender<()> },
     /// Tell from now on how far the followers are.
@@ -284,6 +289,21 @@ impl Kv for Handle {
 
     fn followers(&self) -> Pending<'_, Followers> {
         Box::pin(self.ask(|reply| Request::Follow { reply }))
+    }
+
+    fn health(&self) -> Pending<'_, Option<Health>> {
+        Box::pin(self.ask(|reply| Request::Health { reply }))
+    }
+
+    fn administer(&self, action: AdminAction) -> Pending<'_, Reply> {
+        Box::pin(async move {
+            self.check_loaded()?;
+            let asked = self.ask(|reply| Request::Administer { action, reply });
+            let Ok(Ok(outcome)) = timeout(REQUEST_DEADLINE, asked).await else {
+                return Err(Error::Unknown);
+            };
+            Ok(outcome?.pop().unwrap_or(Reply::Null))
+        })
     }
 
     fn observe(&self, observer: Arc<dyn Observer>) {

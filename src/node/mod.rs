@@ -13,44 +13,41 @@ mod accept;
 mod clock;
 mod connections;
 mod disk;
+mod diverged;
 mod driver;
 mod followers;
 mod frames;
 mod handle;
+mod listen;
+mod reports;
 mod snapshots;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, bail};
 use raftkv_frontends::{Cluster, Role, http, resp};
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::types::{Configuration, NodeId};
 use raftkv_storage::wal::WalOptions;
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{mpsc, oneshot, watch};
+use tonic::service::Routes;
 use tonic::transport::Endpoint;
 
 use crate::config::{Config, ReadMode};
 use crate::persist::{self, Writer};
 use crate::raft::{Options, Recovered};
-use crate::replica::Replica;
+use crate::replica::{Replica, Settings};
 use crate::transport::Transport;
 use crate::vital::vital;
 use disk::Disk;
-use driver::{Driver, Sources, TICK};
+use driver::{Driver, Monitor, Sources, TICK};
 use handle::{Handle, Observed};
 use snapshots::Snapshots;
 
 /// Messages from peers that wait for the loop; when it is full, the peers' streams wait.
 const INBOUND_MAX: usize = 4096;
-/// Connections that wait to be accepted: a burst of clients, such as all of them after a failover.
-const BACKLOG: u32 = 4096;
-/// How long a port is waited for that a connection has had, and how often it is tried.
-const PORT_PATIENCE: Duration = Duration::from_secs(70);
-const PORT_RETRY: Duration = Duration::from_secs(1);
 /// How long a node that has led still tells clients who leads now, before it stops. Many look for
 /// the leader only when they are told so: one whose connection just ends has to wait for its next
 /// look at the cluster, ten seconds with some.
@@ -69,7 +66,7 @@ pub enum Stop {
 
 /// Runs a node until `stop` resolves, or something happens after which it must not go on.
 pub async fn run(
-    config: Config,
+    mut config: Config,
     stop: impl Future<Output = Stop> + Send + 'static,
 ) -> anyhow::Result<()> {
     let data_dir = if config.repair {
@@ -80,9 +77,10 @@ pub async fn run(
     let data_dir = data_dir.map_err(|error| advise(error, &config))?;
     let mut stop = Box::pin(stop);
     let [resp_listener, http_listener, grpc_listener] = tokio::select! {
-        listening = listen_to_all(&config) => listening?,
+        listening = listen::listen_to_all(&config) => listening?,
         _ = &mut stop => return Ok(()),
     };
+    config.set_resp_port(resp_listener.local_addr()?.port());
 
     let (stop_frontends, frontends_stop) = watch::channel(false);
     let (stop_driver, driver_stop) = oneshot::channel();
@@ -104,12 +102,11 @@ pub async fn run(
         stopped(frontends_stop),
     )));
 
-    let (mut driver, sources) = tokio::select! {
+    let (mut driver, sources, services) = tokio::select! {
         opened = open(&config, data_dir, cluster, observed, requests) => opened?,
         _ = &mut stop => return Ok(()),
     };
-    let service = tonic::service::Routes::new(driver.transport.service());
-    let grpc = tokio::spawn(accept::serve_grpc(grpc_listener, service));
+    let grpc = tokio::spawn(accept::serve_grpc(grpc_listener, services));
     driver.cluster.send_modify(|cluster| Arc::make_mut(cluster).loading = false);
     tracing::info!(
         node = %config.node, grpc = config.grpc_port, http = config.http_port,
@@ -184,56 +181,6 @@ async fn stopped(mut stop: watch::Receiver<bool>) {
     let _ = stop.wait_for(|stop| *stop).await;
 }
 
-/// Listens for Redis clients, HTTP clients, and the other nodes.
-async fn listen_to_all(config: &Config) -> anyhow::Result<[TcpListener; 3]> {
-    let (resp, http, grpc) = tokio::try_join!(
-        listen(config, config.resp_port, "--resp-port"),
-        listen(config, config.http_port, "--http-port"),
-        listen(config, config.grpc_port, "--grpc-port"),
-    )?;
-    Ok([resp, http, grpc])
-}
-
-async fn listen(config: &Config, port: u16, flag: &str) -> anyhow::Result<TcpListener> {
-    let host = config.host.as_str();
-    let bind = async {
-        let mut last = std::io::Error::from(std::io::ErrorKind::AddrNotAvailable);
-        for address in tokio::net::lookup_host((host, port)).await? {
-            match listen_at(address).await {
-                Ok(listener) => return Ok(listener),
-                Err(error) => last = error,
-            }
-        }
-        Err(last)
-    };
-    bind.await.with_context(|| format!("cannot listen on {host}:{port} ({flag})"))
-}
-
-/// Listens at an address. Many systems give clients ports from 32768 on, and keep each for a minute
-/// after its connection has ended: such a one is waited for, one that has a listener is not.
-async fn listen_at(address: SocketAddr) -> std::io::Result<TcpListener> {
-    let begun = Instant::now();
-    let mut is_told = false;
-    loop {
-        let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-        socket.set_reuseaddr(true)?;
-        let error = match socket.bind(address).and_then(|()| socket.listen(BACKLOG)) {
-            Ok(listener) => return Ok(listener),
-            Err(error) => error,
-        };
-        let is_left = error.kind() == std::io::ErrorKind::AddrInUse
-            && begun.elapsed() < PORT_PATIENCE
-            && TcpStream::connect(address).await.is_err();
-        if !is_left {
-            return Err(error);
-        }
-        if !std::mem::replace(&mut is_told, true) {
-            tracing::warn!("waiting for the port of {address}: a client's connection had it last");
-        }
-        tokio::time::sleep(PORT_RETRY).await;
-    }
-}
-
 /// What the frontends know while the log is replayed.
 fn loading(config: &Config) -> Cluster {
     Cluster {
@@ -255,7 +202,7 @@ async fn open(
     cluster: watch::Sender<Arc<Cluster>>,
     observed: Observed,
     requests: mpsc::Receiver<handle::Request>,
-) -> anyhow::Result<(Driver, Sources)> {
+) -> anyhow::Result<(Driver, Sources, Routes)> {
     let snapshot_dir = data_dir.snapshot_dir();
     let wal_options =
         WalOptions { segment_bytes: config.wal_segment_bytes, ..WalOptions::new(config.node) };
@@ -281,12 +228,18 @@ async fn open(
     let snapshots =
         Snapshots::new(snapshot_dir.clone(), config.snapshot_log_bytes, limits, last, taken_sender);
     let newest = opened.snapshot.zip(opened.recovered.snapshot.clone());
+    let diverged_at = diverged::open(&config.data_dir).context("reading the DIVERGED file")?;
     let replica =
         Replica::new(config.node, options, bootstrap, opened.recovered, opened.keyspace, seed())
-            .with_limits(limits);
+            .with_limits(limits)
+            .with_settings(Settings { priority: config.priority, ..Settings::default() })
+            .with_diverged_at(*diverged_at.borrow());
     // What the directory says: a log without a snapshot has to be committed anew before it counts.
     let identity = opened.data_dir.cluster();
+    cluster.send_modify(|cluster| Arc::make_mut(cluster).cluster = identity);
     let endpoints = endpoints(config)?;
+    let election_timeout = Duration::from_millis(config.election_timeout_ms.into());
+    let (report_service, reports) = reports::start(endpoints.clone(), election_timeout);
     let transport = Transport::new(
         config.node,
         identity,
@@ -304,8 +257,10 @@ async fn open(
     if let Some(cluster) = identity {
         disk.set_cluster(cluster);
     }
-    let driver = Driver::new(replica, disk, transport, snapshots, cluster, observed, identity);
-    Ok((driver, Sources { requests, inbound, done, taken }))
+    let services = Routes::new(transport.service()).add_service(report_service);
+    let monitor = Monitor::new(config.clone(), diverged_at);
+    let driver = Driver::new(replica, disk, transport, snapshots, cluster, observed, monitor);
+    Ok((driver, Sources { requests, inbound, reports, done, taken }, services))
 }
 
 /// Says what can be done about a disk that has not kept what it was given.

@@ -21,7 +21,7 @@ use raftkv_storage::keyspace::changes::NOBODY;
 use raftkv_storage::keyspace::{Keyspace, Reply};
 use raftkv_storage::types::{Entry, EntryId, Index, Payload};
 
-use super::{PendingWrite, Replica, not_done};
+use super::{PendingWrite, Replica, admin, not_done};
 
 /// An entry that takes long to apply, with the keyspace that it is applied to.
 #[derive(Debug)]
@@ -100,6 +100,9 @@ impl Replica {
             let write = self.take_write(entry.id);
             let clock_ms = self.clock.now_ms();
             let Some(length) = self.length(&entry, write.as_ref()) else {
+                if let Some(admin) = admin::decode(&entry) {
+                    self.note_admin_entry(entry.id.index, admin);
+                }
                 self.lent = Some(entry.id);
                 return Some(Work { write, clock_ms, keyspace: self.keyspace.lend(), entry });
             };
@@ -139,6 +142,9 @@ impl Replica {
     fn end_entry(&mut self, entry: EntryId, write: Option<PendingWrite>, replies: Replies) {
         if self.time_entry.is_some_and(|time| time.index <= entry.index) {
             self.time_entry = None;
+        }
+        if self.compares_digests() {
+            self.digests.note_entry(&self.keyspace, self.clock.now_ms());
         }
         self.answer_write(write, replies);
     }

@@ -4,7 +4,7 @@ use raftkv_storage::keyspace::Garbage;
 use raftkv_storage::keyspace::changes::Change;
 
 use super::{HeavyReads, Outcome, Replica, RequestId, Work};
-use crate::raft::{Envelope, Ready, Write};
+use crate::raft::{Envelope, Ready, Role, Write};
 
 /// What a turn has brought about, to be carried out in the order of [`Ready`](crate::raft::Ready).
 #[derive(Debug, Default)]
@@ -44,6 +44,10 @@ impl Replica {
     /// and be on its way while [`Replica::end_turn`] does the rest.
     pub fn begin_turn(&mut self) -> Ready {
         self.keyspace.changes().want(self.tells_changes || !self.waiters.is_empty());
+        if self.raft.role() == Role::Leader {
+            self.note_leadership();
+        }
+        self.decide_admin_requests();
         self.move_time();
         self.try_again();
         self.has_more = false;
@@ -61,7 +65,7 @@ impl Replica {
         let work = self.apply_committed(ready.committed);
         // A new leader may have entries of the last one still to apply, stamped by a clock that was
         // ahead of its own.
-        self.clock.catch_up(self.keyspace.time_ms());
+        self.clock.catch_up(self.keyspace.time_ms(), self.applied());
         self.answer_reads(&ready.reads);
         self.refuse_reads(&ready.refused);
         self.answer_on_lease(&ready.leased, now_us);

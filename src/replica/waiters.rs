@@ -324,7 +324,7 @@ impl Replica {
             }
         }
         let mut batch = Batch::new();
-        let served = self.waiters.serve(chosen, &mut batch, self.limits.entry_bytes());
+        let served = self.waiters.serve(chosen, &mut batch, self.entry_bytes_max());
         // The first of them is the one who asks for the entry.
         if let Some((first, others)) = served.split_first() {
             self.append(*first, batch, others.to_vec());

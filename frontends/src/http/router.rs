@@ -1,5 +1,7 @@
 //! Which path leads where, and what holds for all of them.
 
+pub(super) mod admin;
+
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,7 +14,7 @@ use axum::extract::Request;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{get, post};
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
 use raftkv_storage::keyspace::Reply;
@@ -23,7 +25,7 @@ use tower::ServiceExt;
 use super::body::Budget;
 use super::error::Failure;
 use super::{Options, body, kv, status};
-use crate::{Cluster, Kv, Member};
+use crate::{Cluster, Error, Kv, Member};
 
 /// What every handler shares.
 pub(super) struct App {
@@ -43,7 +45,15 @@ impl App {
     /// Carries out a batch of one command; an error points to the leader with the same request.
     pub(super) async fn execute(&self, batch: Batch, uri: &Uri) -> Result<Vec<Reply>, Failure> {
         let outcome = self.kv.execute(batch).await;
-        outcome.map_err(|error| Failure::from_store(error, &self.kv.cluster().borrow(), uri))
+        outcome.map_err(|error| self.failure(error, uri))
+    }
+
+    fn failure(&self, error: Error, uri: &Uri) -> Failure {
+        match Failure::from_store(error, &self.kv.cluster().borrow(), uri) {
+            // The leader's address is not known yet.
+            Failure::NotLeader { http, .. } if http.is_empty() => Failure::Store(Error::NoLeader),
+            failure => failure,
+        }
     }
 
     /// Waits until the server stops.
@@ -77,6 +87,8 @@ impl Service {
             .route("/status", get(status::status))
             .route("/livez", get(status::livez))
             .route("/readyz", get(status::readyz))
+            .route("/cluster/upgrade", post(admin::upgrade))
+            .route("/cluster/reset-clock", post(admin::reset_clock))
             .fallback(async || Failure::UnknownRoute)
             .method_not_allowed_fallback(async || Failure::Method)
             .with_state(Arc::clone(&app));
@@ -222,7 +234,8 @@ async fn index() -> Response {
         r#"{"name":"raftkv","version":""#,
         env!("CARGO_PKG_VERSION"),
         r#"","routes":["PUT /kv/{key}","GET /kv/{key}","DELETE /kv/{key}","#,
-        r#""GET /kv?prefix=&after=&limit=","GET /status","GET /livez","GET /readyz"]}"#,
+        r#""GET /kv?prefix=&after=&limit=","GET /status","GET /livez","GET /readyz","#,
+        r#""POST /cluster/upgrade","POST /cluster/reset-clock"]}"#,
     );
     body::json(StatusCode::OK, ROUTES)
 }

@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use axum::http::{StatusCode, Uri};
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::Response;
 use raftkv_storage::types::{Index, Term};
 use serde::Serialize;
@@ -12,8 +13,9 @@ use tokio::time::timeout;
 
 use super::error::Failure;
 use super::router::App;
+use super::router::admin::refusal;
 use super::{body, params};
-use crate::{Cluster, Error, Member, PeerStatus, Unavailable};
+use crate::{Cluster, Error, Health, Member, PeerHealth, PeerStatus, Unavailable};
 
 /// The answer of `GET /status`.
 #[derive(Serialize)]
@@ -36,6 +38,8 @@ struct Status<'a> {
     log_bytes: usize,
     keys: usize,
     expiring_keys: usize,
+    #[serde(flatten)]
+    health: Option<&'a Health>,
     peers: Vec<Peer<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     digest: Option<String>,
@@ -56,6 +60,8 @@ struct Peer<'a> {
     match_index: Option<Index>,
     behind: Option<u64>,
     state: Option<&'a str>,
+    #[serde(flatten)]
+    health: Option<PeerHealth>,
 }
 
 impl<'a> Leader<'a> {
@@ -70,11 +76,12 @@ impl<'a> Leader<'a> {
 }
 
 impl<'a> Peer<'a> {
-    fn new(peer: &'a PeerStatus, cluster: &Cluster) -> Self {
+    fn new(peer: &'a PeerStatus, cluster: &Cluster, health: Option<&Health>) -> Self {
+        let health = health.and_then(|health| health.peers.get(&peer.id).copied());
         let PeerStatus { id, live, match_index, behind, state } = peer;
         let live = cluster.leader.or(cluster.last_leader).map(|_| *live);
         let (id, match_index, behind) = (id.as_str(), *match_index, *behind);
-        Self { id, live, match_index, behind, state: *state }
+        Self { id, live, match_index, behind, state: *state, health }
     }
 }
 
@@ -85,7 +92,11 @@ fn leader(cluster: &Cluster) -> Option<&Member> {
 
 /// `GET /status`, and with `?digest=true` a digest of all keys at `applied_index`, which costs a
 /// walk over them.
-pub(super) async fn status(State(app): State<Arc<App>>, uri: Uri) -> Result<Response, Failure> {
+pub(super) async fn status(
+    State(app): State<Arc<App>>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Failure> {
     let [digest] = params::query(&uri, ["digest"])?;
     let digest = match digest.as_deref() {
         None | Some(b"false") => false,
@@ -96,7 +107,12 @@ pub(super) async fn status(State(app): State<Arc<App>>, uri: Uri) -> Result<Resp
         }
     };
     let figures = app.kv.status(digest).await.map_err(Failure::Store)?;
-    let cluster = app.kv.cluster().borrow().clone();
+    let health = app.kv.health().await.map_err(Failure::Store)?;
+    let mut cluster = Cluster::clone(&app.kv.cluster().borrow());
+    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()?.parse().ok());
+    for member in &mut cluster.members {
+        member.replace_wildcard(host.as_ref().map_or("localhost", Authority::host));
+    }
     let status = Status {
         id: cluster.node.as_str(),
         cluster_id: cluster.cluster.map(|id| id.to_string()),
@@ -115,7 +131,12 @@ pub(super) async fn status(State(app): State<Arc<App>>, uri: Uri) -> Result<Resp
         log_bytes: figures.log_bytes,
         keys: figures.keys,
         expiring_keys: figures.expiring_keys,
-        peers: figures.peers.iter().map(|peer| Peer::new(peer, &cluster)).collect(),
+        health: health.as_ref(),
+        peers: figures
+            .peers
+            .iter()
+            .map(|peer| Peer::new(peer, &cluster, health.as_ref()))
+            .collect(),
         digest: figures.digest.map(|digest| format!("{digest:032x}")),
     };
     Ok(body::json(StatusCode::OK, body::text(&status)?))
@@ -139,7 +160,20 @@ pub(super) async fn readyz(State(app): State<Arc<App>>) -> Result<Response, Fail
     if cluster.loading {
         return Err(Failure::Store(Error::Unavailable(Unavailable::Loading)));
     }
-    let Some(leader) = leader(&cluster) else { return Err(Failure::Store(Error::NoLeader)) };
+    let figures = async { Ok((app.kv.status(false).await?, app.kv.health().await?)) };
+    let figures =
+        timeout(app.options.probe_timeout, figures).await.map_err(|_| Failure::Stalled)?;
+    let (figures, health) = figures.map_err(Failure::Store)?;
+    if figures.recovering {
+        let message = "the node is catching up from the leader, and does not vote yet";
+        return Ok(refusal(StatusCode::SERVICE_UNAVAILABLE, "recovering", message));
+    }
+    if health.is_some_and(|health| health.diverged) {
+        let message = "the node's keyspace differs from the majority's; see the alarms in /status";
+        return Ok(refusal(StatusCode::SERVICE_UNAVAILABLE, "diverged", message));
+    }
+    let leader = leader(&cluster).filter(|leader| !leader.http_url.is_empty());
+    let Some(leader) = leader else { return Err(Failure::Store(Error::NoLeader)) };
     // A node id is made of letters, digits, and `_.-`: nothing in it needs an escape.
     let ready = format!(r#"{{"status":"ready","leader":"{}"}}"#, leader.id);
     Ok(body::json(StatusCode::OK, ready))

@@ -21,7 +21,9 @@ const SLOTS: u16 = 16_384;
 const BUS_OFFSET: u32 = 10_000;
 
 pub(super) async fn run(server: &Server, subcommand: &str, args: &[&[u8]]) -> Reply {
-    let cluster = std::sync::Arc::clone(&server.kv.cluster().borrow());
+    let mut cluster = Cluster::clone(&server.kv.cluster().borrow());
+    // A member that has not reported its address is of no use to a client.
+    cluster.members.retain(|member| member.resp_port != 0);
     match subcommand {
         // Who loads the log knows neither who leads nor who lives. Clients ask another node then.
         "slots" | "nodes" | "shards" | "replicas" | "slaves" if cluster.loading => {

@@ -36,12 +36,13 @@ pub fn refusal(cluster: &Cluster) -> Option<Error> {
 #[must_use]
 pub fn reply(error: &Error, cluster: &Cluster, slot: u16) -> Reply {
     match error {
-        Error::NotLeader { leader } => match cluster.member(*leader) {
+        Error::NotLeader { leader } => match cluster.member(*leader).filter(|at| at.resp_port != 0)
+        {
             Some(leader) => {
                 let (host, port) = (&leader.resp_host, leader.resp_port);
                 Reply::error(format!("MOVED {slot} {host}:{port}"))
             }
-            // A leader that left the cluster in this moment: there will be another.
+            // The leader's address is not known yet.
             None => reply(&Error::NoLeader, cluster, slot),
         },
         Error::NoLeader => Reply::error("CLUSTERDOWN The cluster is down"),
@@ -62,9 +63,9 @@ pub fn reply(error: &Error, cluster: &Cluster, slot: u16) -> Reply {
         Error::Unavailable(Unavailable::NoSpace) => Reply::error(
             "MISCONF No space left on the disk for the log: writes are refused, nothing was done",
         ),
-        Error::Unavailable(Unavailable::TooLarge) => {
-            Reply::error("ERR the request is too large for one log entry, nothing was done")
-        }
+        Error::Unavailable(Unavailable::TooLarge) => Reply::error(
+            "ERR the request is too large for one log entry, nothing was done; raise --max-value-bytes on every node",
+        ),
         Error::Unknown => Reply::error(
             "TIMEOUT The outcome is unknown: the command may have been done, or may still be",
         ),

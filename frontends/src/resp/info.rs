@@ -1,5 +1,6 @@
 //! INFO: what a node says of itself, in the fields that tools look for.
 
+use std::collections::BTreeSet;
 use std::fmt::{self, Write};
 use std::time::Instant;
 
@@ -8,7 +9,7 @@ use raftkv_storage::types::Index;
 
 use super::registry::Seen;
 use super::{Server, cluster, process};
-use crate::{Cluster, Member, Role, Status};
+use crate::{Cluster, Health, Member, Role, Status};
 
 /// The Redis whose protocol and commands this is.
 pub(super) const REDIS_VERSION: &str = "7.0.15";
@@ -23,6 +24,7 @@ struct Facts<'a> {
     server: &'a Server,
     cluster: Cluster,
     status: Status,
+    health: Option<Health>,
 }
 
 type Section = (&'static str, fn(&Facts<'_>, &mut String) -> fmt::Result);
@@ -52,7 +54,8 @@ const SECTIONS: [Section; 13] = [
 pub(super) async fn run(server: &Server, args: &[&[u8]]) -> Reply {
     let status = server.kv.status(false).await.unwrap_or(UNKNOWN);
     let cluster = Cluster::clone(&server.kv.cluster().borrow());
-    let facts = Facts { server, cluster, status };
+    let health = server.kv.health().await.unwrap_or_default();
+    let facts = Facts { server, cluster, status, health };
     let asks = |name: &str| args.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
     let all = asks("all") || asks("everything");
     let default = all || args.is_empty() || asks("default");
@@ -401,6 +404,10 @@ fn raftkv(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
         status.last_log_index,
         status.snapshot_index,
     )?;
+    if let Some(health) = &facts.health {
+        write!(text, "recovering:{}\r\n", u8::from(status.recovering))?;
+        write_health(health, text)?;
+    }
     let Some(lease) = status.lease else { return write!(text, "read_mode:read-index\r\n") };
     write!(
         text,
@@ -411,5 +418,30 @@ fn raftkv(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
         u8::from(lease.held),
         lease.reads,
         lease.reads_too_late,
+    )
+}
+
+fn write_health(health: &Health, text: &mut String) -> fmt::Result {
+    let alarms: BTreeSet<&str> = health.alarms.iter().map(|alarm| alarm.code).collect();
+    write!(
+        text,
+        "feature_level:{}\r\n\
+         supported_feature_level:{}\r\n\
+         priority:{}\r\n\
+         diverged:{}\r\n\
+         clock_quorum:{}\r\n\
+         clock_skew_ms:{}\r\n\
+         clock_offset_ms:{}\r\n\
+         log_time_ahead_ms:{}\r\n\
+         alarms:{}\r\n",
+        health.feature_level,
+        health.supported_feature_level,
+        health.priority,
+        u8::from(health.diverged),
+        u8::from(health.clock_quorum),
+        health.clock_skew_ms,
+        health.clock_offset_ms,
+        health.log_time_ahead_ms,
+        Vec::from_iter(alarms).join(","),
     )
 }

@@ -1,5 +1,4 @@
-//! Handing leadership over when the node is about to stop, so that clients miss a moment, not an
-//! election timeout.
+//! Leadership transfer: before the node stops, or to a node of higher priority.
 //!
 //! Requests that come meanwhile wait in their queue: they are carried out if nothing comes of it,
 //! and are told of the new leader otherwise.
@@ -19,18 +18,28 @@ const DEADLINE: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct HandOver {
     /// Told when it has come to an end, by being dropped.
-    _done: oneshot::Sender<()>,
+    _done: Option<oneshot::Sender<()>>,
     since: Instant,
     has_begun: bool,
 }
 
 impl HandOver {
     pub(super) fn wanted(done: oneshot::Sender<()>) -> Self {
-        Self { _done: done, since: Instant::now(), has_begun: false }
+        Self { _done: Some(done), since: Instant::now(), has_begun: false }
     }
 }
 
 impl Driver {
+    /// Begins a transfer if a node of higher priority is ready to lead.
+    pub(super) fn hand_over_to_preferred(&mut self) {
+        if self.hand_over.is_none()
+            && let Some(to) = self.replica.transfer_to_preferred()
+        {
+            tracing::info!(%to, "transferring leadership to a node of higher priority");
+            self.hand_over = Some(HandOver { _done: None, since: self.now, has_begun: true });
+        }
+    }
+
     /// Begins what was asked for. What came before it in the same turn goes first.
     pub(super) fn begin_hand_over(&mut self) {
         if let Some(hand_over) = &mut self.hand_over

@@ -29,7 +29,8 @@ impl Driver {
                 self.gathering.regulars.note_answer(client, since, self.now);
                 reply
             });
-        if let Some(reply) = waiting.or_else(|| self.blocked.remove(request)) {
+        let waiting = waiting.or_else(|| self.blocked.remove(request));
+        if let Some(reply) = waiting.or_else(|| self.administering.remove(&request)) {
             // A client that has gone does not hear of it.
             let _ = reply.send(outcome);
         }

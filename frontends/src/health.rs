@@ -1,0 +1,75 @@
+//! Types for operators: a node's health, its alarms, and administrative actions.
+
+use std::collections::BTreeMap;
+
+use raftkv_storage::types::NodeId;
+use serde::Serialize;
+
+/// A node's health. The fields appear under these names in `/status` and INFO.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Health {
+    /// The cluster feature level, as applied here.
+    pub feature_level: u32,
+    /// The highest feature level that this node supports.
+    pub supported_feature_level: u32,
+    /// This node's `--priority`.
+    pub priority: u32,
+    /// Whether the keyspace differs from the majority's.
+    pub diverged: bool,
+    /// Whether a majority of wall clocks agrees.
+    pub clock_quorum: bool,
+    /// The largest difference between this node's wall clock and a peer's.
+    pub clock_skew_ms: u64,
+    /// How far this node's wall clock is ahead of the agreed time; zero without agreement.
+    pub clock_offset_ms: i64,
+    /// How far log time is ahead of the agreed time; zero without agreement.
+    pub log_time_ahead_ms: u64,
+    /// The conditions that need an operator.
+    pub alarms: Vec<Alarm>,
+    /// The peers that have answered since this node started.
+    #[serde(skip)]
+    pub peers: BTreeMap<NodeId, PeerHealth>,
+}
+
+/// One peer, as this node sees it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct PeerHealth {
+    /// The highest feature level that it supports.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub supported_feature_level: Option<u32>,
+    /// How far its wall clock is ahead of this node's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub clock_skew_ms: Option<i64>,
+}
+
+/// A condition that needs an operator. It clears when its cause is gone.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Alarm {
+    /// The kind, for programs.
+    pub code: &'static str,
+    /// The id of the peer that it concerns, if any.
+    pub peer: Option<String>,
+    /// The cause and the next step, for people.
+    pub message: String,
+}
+
+impl Alarm {
+    /// Creates an alarm.
+    #[must_use]
+    pub fn new(code: &'static str, peer: Option<NodeId>, message: String) -> Self {
+        Self { code, peer: peer.map(|id| id.to_string()), message }
+    }
+}
+
+/// An operator's request to the leader. Repeating one is harmless.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum AdminAction {
+    /// Raise the feature level to the leader's highest. The reply is the level.
+    Upgrade,
+    /// Move log time back to the agreed time. The reply is the distance in milliseconds.
+    ResetClock,
+}

@@ -1,0 +1,84 @@
+//! Binds the three listeners.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+
+use crate::config::Config;
+
+/// Connections that wait to be accepted: a burst of clients, such as all of them after a failover.
+const BACKLOG: u32 = 4096;
+/// How long a port is waited for that a connection has had, and how often it is tried.
+const PORT_PATIENCE: Duration = Duration::from_secs(70);
+const PORT_RETRY: Duration = Duration::from_secs(1);
+/// How many ports above a default RESP port are tried when it is in use.
+const RESP_FALLBACK_PORTS: u16 = 100;
+
+/// Listens for Redis clients, HTTP clients, and the other nodes.
+pub(super) async fn listen_to_all(config: &Config) -> anyhow::Result<[TcpListener; 3]> {
+    let (resp, http, grpc) = tokio::try_join!(
+        listen_for_resp(config),
+        listen(config, config.http_port, "--http-port"),
+        listen(config, config.grpc_port, "--grpc-port"),
+    )?;
+    Ok([resp, http, grpc])
+}
+
+/// Listens on the RESP port, or on the next free one if no flag has chosen it.
+async fn listen_for_resp(config: &Config) -> anyhow::Result<TcpListener> {
+    let first = config.resp_port;
+    let error = match listen(config, first, "--resp-port").await {
+        Err(error) if config.resp_port_is_automatic => error,
+        result => return result,
+    };
+    let ports = (first..=first.saturating_add(RESP_FALLBACK_PORTS)).skip(1);
+    for port in ports.filter(|port| ![config.http_port, config.grpc_port].contains(port)) {
+        if let Ok(listener) = listen(config, port, "--resp-port").await {
+            tracing::warn!("port {first} is in use: Redis clients connect to {port} (--resp-port)");
+            return Ok(listener);
+        }
+    }
+    Err(error)
+}
+
+async fn listen(config: &Config, port: u16, flag: &str) -> anyhow::Result<TcpListener> {
+    let host = config.host.as_str();
+    let bind = async {
+        let mut last = std::io::Error::from(std::io::ErrorKind::AddrNotAvailable);
+        for address in tokio::net::lookup_host((host, port)).await? {
+            match listen_at(address).await {
+                Ok(listener) => return Ok(listener),
+                Err(error) => last = error,
+            }
+        }
+        Err(last)
+    };
+    bind.await.with_context(|| format!("cannot listen on {host}:{port} ({flag})"))
+}
+
+/// Listens at an address. Many systems give clients ports from 32768 on, and keep each for a minute
+/// after its connection has ended: such a one is waited for, one that has a listener is not.
+async fn listen_at(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let begun = Instant::now();
+    let mut is_told = false;
+    loop {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+        socket.set_reuseaddr(true)?;
+        let error = match socket.bind(address).and_then(|()| socket.listen(BACKLOG)) {
+            Ok(listener) => return Ok(listener),
+            Err(error) => error,
+        };
+        let is_left = error.kind() == std::io::ErrorKind::AddrInUse
+            && begun.elapsed() < PORT_PATIENCE
+            && TcpStream::connect(address).await.is_err();
+        if !is_left {
+            return Err(error);
+        }
+        if !std::mem::replace(&mut is_told, true) {
+            tracing::warn!("waiting for the port of {address}: a client's connection had it last");
+        }
+        tokio::time::sleep(PORT_RETRY).await;
+    }
+}
