@@ -163,6 +163,7 @@ fn describe_rejected(status: StatusCode, reason: &str) -> (&'static str, Cow<'st
         StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE => {
             ("head_too_large", "the head of a request has at most 256 KiB and 100 headers".into())
         }
+        StatusCode::NOT_IMPLEMENTED => ("unsupported_transfer_encoding", reason.to_owned().into()),
         _ => ("malformed_request", format!("not an HTTP/1 request: {reason}").into()),
     }
 }

@@ -8,6 +8,10 @@ use super::{Keyspace, Reply};
 /// A string is as much work as a value of so many entries: one for each KiB.
 pub(super) const BYTES_OF_ENTRY: usize = 1 << 10;
 
+/// Reads of this encoded size have their arguments counted: MGET of a million keys takes longer
+/// than an election timeout.
+const MANY_ARGUMENTS_BYTES: usize = 64 << 10;
+
 /// Says how much work it is to change a string within its first `reach` bytes, that of it which is
 /// there counted already: the value of an entry, or of a snapshot that is being written, is copied
 /// first, and a gap is filled.
@@ -23,7 +27,7 @@ impl Keyspace {
     pub fn length(&self, reads: &Reads, entries_max: usize) -> Option<usize> {
         if reads.is_heavy() {
             None
-        } else if reads.may_walk() {
+        } else if reads.may_walk() || reads.commands().rest.len() > MANY_ARGUMENTS_BYTES {
             self.length_of(reads.commands(), entries_max)
         } else {
             Some(0)
