@@ -20,10 +20,15 @@ const SLOTS: u16 = 16_384;
 /// is part of the format.
 const BUS_OFFSET: u32 = 10_000;
 
-pub(super) async fn run(server: &Server, subcommand: &str, args: &[&[u8]]) -> Reply {
+/// Runs a subcommand for a client that has connected to the address `local`.
+pub(super) async fn run(server: &Server, local: &str, subcommand: &str, args: &[&[u8]]) -> Reply {
     let mut cluster = Cluster::clone(&server.kv.cluster().borrow());
     // A member that has not reported its address is of no use to a client.
     cluster.members.retain(|member| member.resp_port != 0);
+    if let Ok(local) = local.parse::<std::net::SocketAddr>() {
+        let host = local.ip().to_canonical().to_string();
+        cluster.members.iter_mut().for_each(|member| member.replace_wildcard(&host));
+    }
     match subcommand {
         // Who loads the log knows neither who leads nor who lives. Clients ask another node then.
         "slots" | "nodes" | "shards" | "replicas" | "slaves" if cluster.loading => {

@@ -195,7 +195,7 @@ impl Session {
             "config" => config::run(server, subcommand, &args[1..]),
             "info" => info::run(server, args).await,
             "role" => info::role(server).await,
-            "cluster" => cluster::run(server, subcommand, &args[1..]).await,
+            "cluster" => cluster::run(server, &client.local, subcommand, &args[1..]).await,
             "wait" => wait::run(server, client, args, self.in_exec.is_none()).await,
             "function" => function(subcommand, args),
             name => Reply::error(format!("ERR '{name}' is not supported")),
