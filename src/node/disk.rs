@@ -9,6 +9,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use raftkv_storage::Error;
+use raftkv_storage::fs::Check;
 use raftkv_storage::snapshot::Received;
 use raftkv_storage::types::{ClusterId, Index};
 use tokio::sync::mpsc::UnboundedSender;
@@ -22,6 +23,8 @@ const NO_SPACE_RETRY: Duration = Duration::from_millis(200);
 /// The thread marks the end of the log when nothing came for so long: for longer than from one
 /// heartbeat to the next, with which some followers are sent all that was written since.
 const QUIET: Duration = Duration::from_millis(100);
+/// How often all files are checked for outside changes, also on an idle node.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A disk that is given something to do and reports nothing for so long hangs.
 const HUNG: Duration = Duration::from_secs(3);
@@ -62,7 +65,13 @@ impl Disk {
     ) -> std::io::Result<Self> {
         let (jobs, receiver) = channel();
         let full = Arc::new(AtomicBool::new(false));
-        let thread = DiskThread { writer, jobs: receiver, done, full: Arc::clone(&full) };
+        let thread = DiskThread {
+            writer,
+            jobs: receiver,
+            done,
+            full: Arc::clone(&full),
+            checked: Instant::now(),
+        };
         let thread = std::thread::Builder::new().name("disk".into()).spawn(move || thread.run())?;
         Ok(Self {
             jobs: Some(jobs),
@@ -146,12 +155,17 @@ struct DiskThread {
     jobs: Receiver<Job>,
     done: UnboundedSender<Done>,
     full: Arc<AtomicBool>,
+    /// When all files were last checked.
+    checked: Instant,
 }
 
 impl DiskThread {
     fn run(mut self) -> bool {
         self.write_until_closed().map_or_else(
             |error| {
+                // A removed directory is the cause of any I/O error that follows it.
+                let removed = self.writer.data_dir().check_files(Check::Periodic).err();
+                let error = removed.unwrap_or(error);
                 tracing::error!(%error, "the disk failed");
                 let _ = self.done.send(Done::Failed(error));
                 false
@@ -165,12 +179,14 @@ impl DiskThread {
         let mut marked = false;
         loop {
             if self.writer.is_idle() {
-                let quiet = if marked { Duration::MAX } else { QUIET };
+                let quiet = if marked { CHECK_INTERVAL } else { QUIET };
                 match self.jobs.recv_timeout(quiet) {
                     Ok(job) => self.writer.push(job),
                     Err(RecvTimeoutError::Timeout) => {
-                        self.writer.mark()?;
-                        marked = true;
+                        self.check_files()?;
+                        if !std::mem::replace(&mut marked, true) {
+                            self.writer.mark()?;
+                        }
                         continue;
                     }
                     Err(RecvTimeoutError::Disconnected) if marked => return Ok(()),
@@ -180,7 +196,9 @@ impl DiskThread {
             for job in self.jobs.try_iter() {
                 self.writer.push(job);
             }
-            match self.writer.run()? {
+            let progress = self.writer.run()?;
+            self.check_files()?;
+            match progress {
                 Progress::Written(written) => {
                     if self.full.swap(false, Ordering::AcqRel) {
                         tracing::info!("there is space for the log again");
@@ -191,6 +209,15 @@ impl DiskThread {
                 Progress::Full(error) => self.wait_for_room(error)?,
             }
         }
+    }
+
+    /// Fails if a restart would not find the files that were written.
+    fn check_files(&mut self) -> Result<(), Error> {
+        let mut check = Check::EverySync;
+        if self.checked.elapsed() >= CHECK_INTERVAL {
+            (self.checked, check) = (Instant::now(), Check::Periodic);
+        }
+        self.writer.data_dir().check_files(check)
     }
 
     /// Waits for what may make room. The driver takes no proposals meanwhile.

@@ -15,7 +15,8 @@ use std::io::Read;
 use std::path::Path;
 
 use crate::error::Error;
-use crate::fs::{self, FileReader, Guard, Place};
+use crate::fs::{self, Check, FileReader, Guard, Place};
+use crate::snapshot;
 use crate::types::{ClusterId, HardState, NodeId};
 use crate::vote::{FIRST_SEGMENT, UNKNOWN_PLEDGE, VoteFile};
 
@@ -122,24 +123,39 @@ impl DataDir {
         place.create_dir()?;
         let lock = place.join("LOCK").lock()?;
         let lock = lock.ok_or_else(|| Error::refused(&place, "in use by another process"))?;
-        place.take_over()?;
+        place.join("LOCK").watch(Check::EverySync);
+        place.take_over(|name| ["IDENTITY.tmp", "VOTE.tmp"].contains(&name))?;
+        place.disable_copy_on_write()?;
         let mut dir =
             Self { place, identity: None, format_floor: FORMAT, node, vote: None, _lock: lock };
         if dir.is_new()? {
             // IDENTITY comes last: with it the directory has an owner.
-            dir.vote = Some(VoteFile::create(dir.vote_file(), HardState::default(), false, 0)?);
+            dir.create_vote(HardState::default(), false, 0)?;
             dir.record_identity(None)?;
         } else {
             let excused = |error| excuse(error).map(|()| None);
             dir.identity = dir.read_identity().map(Some).or_else(excused)?;
+            dir.vote_file().disable_copy_on_write()?;
             let excused = |error| excuse(error).map(|()| None);
             dir.vote = VoteFile::open(dir.vote_file()).map(Some).or_else(excused)?;
+            if dir.identity.is_some() {
+                dir.identity_file().watch(Check::EverySync);
+            }
+            if dir.vote.is_some() {
+                dir.vote_file().watch(Check::EverySync);
+            }
         }
         let snapshots = dir.snapshot_dir();
         if snapshots.is_there()? {
-            snapshots.take_over()?;
+            snapshots.take_over(snapshot::is_temporary)?;
         }
         Ok(dir)
+    }
+
+    /// Fails if a file that recovery needs was removed, renamed, replaced or truncated from outside.
+    /// Call it between a sync and its acknowledgement.
+    pub fn check_files(&self, check: Check) -> Result<(), Error> {
+        self.place.check_watched(check)
     }
 
     /// Returns the directory of the log.
@@ -256,13 +272,7 @@ impl DataDir {
     pub fn record_vote(&mut self, hard_state: HardState, is_recovering: bool) -> Result<(), Error> {
         match &mut self.vote {
             Some(vote) => vote.record(hard_state, is_recovering),
-            None => {
-                let pledge_us = self.pledge_us();
-                let vote =
-                    VoteFile::create(self.vote_file(), hard_state, is_recovering, pledge_us)?;
-                self.vote = Some(vote);
-                Ok(())
-            }
+            None => self.create_vote(hard_state, is_recovering, self.pledge_us()),
         }
     }
 
@@ -274,7 +284,7 @@ impl DataDir {
         // In a new file, whole or not at all: one that was torn now could not be told from one that
         // has decayed, and would vouch for nothing any more.
         let (hard_state, pledge_us) = (self.hard_state(), self.pledge_us());
-        self.vote = Some(VoteFile::create(self.vote_file(), hard_state, true, pledge_us)?);
+        self.create_vote(hard_state, true, pledge_us)?;
         for number in 1_u32.. {
             let mut name = damaged.file_name().unwrap_or_default().to_owned();
             name.push(format!(".damaged-{number}"));
@@ -285,6 +295,17 @@ impl DataDir {
             }
         }
         unreachable!("no directory has so many names")
+    }
+
+    fn create_vote(
+        &mut self,
+        hard_state: HardState,
+        is_recovering: bool,
+        pledge_us: u64,
+    ) -> Result<(), Error> {
+        self.vote = Some(VoteFile::create(self.vote_file(), hard_state, is_recovering, pledge_us)?);
+        self.vote_file().watch(Check::EverySync);
+        Ok(())
     }
 
     fn identity_file(&self) -> Place {
@@ -335,6 +356,7 @@ impl DataDir {
         file.write_all_at(text.as_bytes(), 0).map_err(Error::io("write", &temporary))?;
         file.sync_all().map_err(Error::io("sync", &temporary))?;
         temporary.rename(&path)?;
+        path.watch(Check::EverySync);
         self.identity = Some(identity);
         Ok(())
     }

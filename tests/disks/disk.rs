@@ -1,4 +1,4 @@
-//! A disk: an ext4 file system in a file, on a loop device, that can be made to fail.
+//! A disk: a file system in a file, on a loop device, that can be made to fail.
 
 use std::fs::File;
 use std::io::{ErrorKind, Write};
@@ -31,15 +31,24 @@ impl Disk {
 
     /// The same, where it may be that this cannot be done.
     pub(crate) fn try_create(dir: &Path, name: &str, bytes: u64) -> Result<Self, String> {
-        let (image, mount_point) = (dir.join(name).with_extension("ext4"), dir.join(name));
-        let file = File::create_new(&image).map_err(|error| error.to_string())?;
-        file.set_len(bytes).map_err(|error| error.to_string())?;
-        std::fs::create_dir(&mount_point).map_err(|error| error.to_string())?;
         // No reserve for root: these nodes are root, and would be given it. What is not data comes
         // first: where a disk is broken at a file, nothing else is.
         let block = BLOCK.to_string();
         let options = ["-q", "-F", "-m", "0", "-b", &block, "-E", "packed_meta_blocks=1"];
-        finish(Command::new("mkfs.ext4").args(options).arg(&image))?;
+        Self::format(dir, name, bytes, Command::new("mkfs.ext4").args(options))
+    }
+
+    /// Makes and mounts a btrfs file system instead of ext4.
+    pub(crate) fn try_create_btrfs(dir: &Path, bytes: u64) -> Result<Self, String> {
+        Self::format(dir, "btrfs", bytes, Command::new("mkfs.btrfs").arg("-q"))
+    }
+
+    fn format(dir: &Path, name: &str, bytes: u64, mkfs: &mut Command) -> Result<Self, String> {
+        let (image, mount_point) = (dir.join(name).with_extension("img"), dir.join(name));
+        let file = File::create_new(&image).map_err(|error| error.to_string())?;
+        file.set_len(bytes).map_err(|error| error.to_string())?;
+        std::fs::create_dir(&mount_point).map_err(|error| error.to_string())?;
+        finish(mkfs.arg(&image))?;
         let disk = Self { image, mount_point, broken: None, thaw: None };
         finish(&mut disk.mount_command())?;
         Ok(disk)

@@ -17,6 +17,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
 mod broken;
+mod btrfs;
 mod descriptors;
 mod disk;
 mod full;
@@ -49,7 +50,8 @@ struct Case {
     run: fn(&Lab),
 }
 
-const CASES: [Case; 10] = [
+const CASES: [Case; 11] = [
+    Case { name: "full_btrfs", is_cheap: false, run: btrfs::full },
     Case { name: "full_disk", is_cheap: false, run: full::leader },
     Case { name: "full_disk_follower", is_cheap: false, run: full::follower },
     Case { name: "failed_writeback", is_cheap: true, run: broken::writeback },

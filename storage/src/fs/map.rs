@@ -14,6 +14,7 @@
 //! ago, and a system that is short of memory, or thrifty with it, has dropped them since. They are
 //! read back some way ahead of the stores, not by the one that needs them.
 
+use std::cell::Cell;
 use std::fs::File;
 use std::io;
 
@@ -27,6 +28,9 @@ pub(super) struct Mapped {
     map: MmapMut,
     /// Up to here pages have been asked for.
     wanted: usize,
+    /// The offset and first bytes of the last flush. They change if an older copy of the file is
+    /// written over it, which keeps the inode and the length.
+    flushed: Cell<Option<(usize, [u8; 16])>>,
 }
 
 impl Mapped {
@@ -45,7 +49,7 @@ impl Mapped {
         // folios, and then each sync would write far more than is dirty. Only advice; without it
         // the log is slower, not wrong.
         let _ = map.advise(Advice::Random);
-        Ok(Self { map, wanted: 0 })
+        Ok(Self { map, wanted: 0, flushed: Cell::new(None) })
     }
 
     /// Has the pages from `begin` to some way behind `end` read back that have left the memory.
@@ -69,6 +73,15 @@ impl super::Map for Mapped {
     }
 
     fn flush(&self, offset: usize, length: usize) -> io::Result<()> {
-        self.map.flush_range(offset, length)
+        self.map.flush_range(offset, length)?;
+        let first = self.map[offset..offset + length].first_chunk().map(|bytes| (offset, *bytes));
+        match self.flushed.replace(first) {
+            Some((at, bytes))
+                if at + bytes.len() <= offset && !self.map[at..].starts_with(&bytes) =>
+            {
+                Err(io::Error::other("the file was overwritten while the node was running"))
+            }
+            _ => Ok(()),
+        }
     }
 }

@@ -13,11 +13,13 @@
 //! Log, snapshots and data directory reach the disk through [`FileSystem`] alone. Nothing above it
 //! knows whether the disk is one ([`Os`]) or a simulated one that tears, loses and lies.
 
+mod btrfs;
 mod map;
 mod os;
 mod reclaim;
 mod sigbus;
 mod stream;
+mod watch;
 
 use std::fmt;
 use std::io;
@@ -31,6 +33,7 @@ pub use self::sigbus::explain_sigbus;
 use self::stream::PIECE;
 pub use self::stream::{DirectReader, FileReader};
 pub(crate) use self::stream::{FileWriter, errno};
+pub use self::watch::Check;
 use crate::background::Pace;
 use crate::error::Error;
 
@@ -41,8 +44,7 @@ use crate::error::Error;
 /// `benches/log.rs` keeps watch.
 pub const PAGE: usize = 4096;
 
-/// What the names of files end with that are not finished, or done with. Whoever opens the
-/// directory removes them, or has a use for them.
+/// The suffix of unfinished and retired files. Start-up removes or reuses those that a node wrote.
 pub(crate) const TEMPORARY: &str = ".tmp";
 
 /// A file system: names, and the files behind them. Symbolic links are never followed to a file.
@@ -74,6 +76,23 @@ pub trait FileSystem: fmt::Debug + Send + Sync {
 
     /// Returns the names in a directory that are text, in no order.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
+
+    /// Makes overwrites of a closed file, or of a directory's future files, need no free space, as
+    /// far as the file system allows.
+    fn disable_copy_on_write(&self, _path: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Watches a file for outside changes, until it is renamed or removed through this trait.
+    fn watch(&self, _path: &Path, _check: Check) {}
+
+    /// Stops watching a file, or all files in a directory.
+    fn unwatch(&self, _path: &Path) {}
+
+    /// Fails if a watched file was removed, renamed, replaced or truncated.
+    fn check_watched(&self, _check: Check) -> Result<(), Error> {
+        Ok(())
+    }
 }
 
 /// What a name stands for.
@@ -208,26 +227,51 @@ impl Place {
         self.system.lock(self).map_err(Error::io("lock", self))
     }
 
+    pub(crate) fn disable_copy_on_write(&self) -> Result<(), Error> {
+        let disabled = self.system.disable_copy_on_write(self);
+        disabled.map_err(Error::io("disable copy-on-write for", self))
+    }
+
+    pub(crate) fn watch(&self, check: Check) {
+        self.system.watch(self, check);
+    }
+
+    pub(crate) fn unwatch(&self) {
+        self.system.unwatch(self);
+    }
+
+    pub(crate) fn check_watched(&self, check: Check) -> Result<(), Error> {
+        self.system.check_watched(check)
+    }
+
     /// Creates the directory, and those above it, if they are not there. Their names are durable
     /// afterwards.
     pub(crate) fn create_dir(&self) -> Result<(), Error> {
         let parent = self.dir();
         if self.kind()? == Kind::Directory {
-            return match parent.system.sync_dir(&parent) {
-                // Where we may not look we have made nothing, or would have failed then.
-                Err(error) if error.kind() != io::ErrorKind::PermissionDenied => {
-                    Err(Error::io("sync directory", &parent)(error))
-                }
-                // What is there may be what a process made that was killed before it could sync.
-                _ => Ok(()),
-            };
+            // A process may have created it and been killed before the sync.
+            return parent.sync_parent();
         }
+        // A snapshot must not recreate a data directory that was removed.
+        self.check_watched(Check::EverySync)?;
         parent.create_dir()?;
         match self.system.create_dir(self) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
                 Err(Error::io("create directory", self)(error))
             }
-            _ => parent.sync_dir(),
+            _ => parent.sync_parent(),
+        }
+    }
+
+    /// Syncs a directory that may lie outside the data directory, where it can be unreadable or on
+    /// a read-only file system.
+    fn sync_parent(&self) -> Result<(), Error> {
+        use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
+
+        let tolerated = [InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported];
+        match self.system.sync_dir(self) {
+            Err(error) if tolerated.contains(&error.kind()) => Ok(()),
+            synced => synced.map_err(Error::io("sync directory", self)),
         }
     }
 
@@ -269,18 +313,16 @@ impl Place {
         Ok(names.into_iter().map(|name| (name.clone(), self.join(name))).collect())
     }
 
-    /// Takes over the directory from a process that has ended: removes what it did not finish, and
-    /// makes the names that are left durable. One that was killed leaves names that no sync has
-    /// covered; what is built on them would go with them when the power fails.
-    pub(crate) fn take_over(&self) -> Result<(), Error> {
-        self.take_over_except(|_| false)
-    }
-
-    /// Does the same, but for the temporary files whose names `keep` wants.
-    pub(crate) fn take_over_except(&self, mut keep: impl FnMut(&str) -> bool) -> Result<(), Error> {
+    /// Takes over the directory from an earlier process: removes its temporary files, and syncs the
+    /// remaining names, which a killed process may not have done. `is_leftover` recognises the
+    /// caller's temporary files by name. Files that no node wrote are left alone.
+    pub(crate) fn take_over(&self, mut is_leftover: impl FnMut(&str) -> bool) -> Result<(), Error> {
         let mut removed = 0;
         for (name, place) in self.list()? {
-            if name.ends_with(TEMPORARY) && !keep(&name) {
+            let Some(stem) = name.strip_suffix(TEMPORARY) else { continue };
+            let is_ours =
+                name == btrfs::COPY || is_numbered(stem, reclaim::PREFIX) || is_leftover(&name);
+            if is_ours && place.kind()? != Kind::Directory {
                 place.remove_name()?;
                 removed += 1;
             }
@@ -334,6 +376,12 @@ impl From<&Self> for Place {
     fn from(place: &Self) -> Self {
         place.clone()
     }
+}
+
+/// Returns whether a name is this prefix followed by a decimal number.
+pub(crate) fn is_numbered(name: &str, prefix: &str) -> bool {
+    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    name.strip_prefix(prefix).is_some_and(is_number)
 }
 
 /// Allocates the file and fills it with zeros, so that no later store into it can fail for want of

@@ -12,7 +12,9 @@ use rustix::fs::{Advice, FallocateFlags, OFlags};
 use rustix::io::Errno;
 
 use super::reclaim::{self, Reclaimer};
-use super::{File, FileSystem, Guard, Kind, Map, map};
+use super::watch::Watched;
+use super::{Check, File, FileSystem, Guard, Kind, Map, btrfs, map};
+use crate::error::Error;
 
 /// The file system of the operating system.
 #[derive(Debug, Default)]
@@ -21,6 +23,7 @@ pub struct Os {
     /// durable also when there is no file descriptor left to open its directory with.
     directories: Mutex<BTreeMap<PathBuf, Arc<std::fs::File>>>,
     removed: Reclaimer,
+    watched: Watched,
 }
 
 impl Os {
@@ -86,10 +89,13 @@ impl FileSystem for Os {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.watched.forget(from);
+        self.watched.forget(to);
         std::fs::rename(from, to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
+        self.watched.forget(path);
         self.removed.remove(path)
     }
 
@@ -99,6 +105,30 @@ impl FileSystem for Os {
             names.extend(item?.file_name().into_string());
         }
         Ok(names)
+    }
+
+    fn disable_copy_on_write(&self, path: &Path) -> io::Result<()> {
+        match btrfs::disable_copy_on_write(path) {
+            Ok(true) => path.parent().map_or(Ok(()), |dir| self.sync_dir(dir)),
+            Ok(false) => Ok(()),
+            Err(error) => {
+                let path = path.display();
+                tracing::warn!(%path, %error, "copy-on-write stays on; a full disk stops the node");
+                Ok(())
+            }
+        }
+    }
+
+    fn watch(&self, path: &Path, check: Check) {
+        self.watched.add(path, check);
+    }
+
+    fn unwatch(&self, path: &Path) {
+        self.watched.forget(path);
+    }
+
+    fn check_watched(&self, check: Check) -> Result<(), Error> {
+        self.watched.check(check)
     }
 }
 
@@ -129,7 +159,7 @@ impl File for std::fs::File {
 
     fn is_free(&self) -> io::Result<bool> {
         let metadata = self.metadata()?;
-        if metadata.nlink() != 1 || !reclaim::is_alone(self) {
+        if metadata.nlink() != 1 || !reclaim::is_alone(self) || btrfs::is_copy_on_write(self) {
             return Ok(false);
         }
         // A store must not have to find a block first: where a backup shares the one there was, or

@@ -25,6 +25,9 @@ use std::time::Duration;
 use super::os::no_follow;
 use super::{PAGE, TEMPORARY};
 
+/// A file that is being reclaimed is named by this prefix and its inode number.
+pub(super) const PREFIX: &str = "removed-";
+
 /// The least that is given back at once, and how long the device rests between two steps. Three
 /// nodes that gave back 1 MiB each in that time kept syncs waiting for 80 to 130 ms, one in a
 /// thousand, and a few in each second; at this pace syncs take as long as without it.
@@ -62,7 +65,7 @@ impl Reclaimer {
         let metadata = std::fs::symlink_metadata(path)?;
         let is_worth_it = metadata.is_file() && metadata.nlink() == 1 && metadata.len() > STEP;
         // Only a file that is removed, too, can have this name already.
-        let aside = path.with_file_name(format!("removed-{}{TEMPORARY}", metadata.ino()));
+        let aside = path.with_file_name(format!("{PREFIX}{}{TEMPORARY}", metadata.ino()));
         // Another name may take space, and this may be to make some.
         if !is_worth_it || std::fs::rename(path, &aside).is_err() {
             return std::fs::remove_file(path);

@@ -7,7 +7,7 @@
 use std::io;
 
 const MESSAGE: &[u8] = b"raftkv: the disk failed under a mapped segment of the log (SIGBUS), or \
-the file was cut short; the node stops\n";
+the file was cut short, or a copy-on-write file system is full; the node stops\n";
 
 /// Sees to it that SIGBUS is explained before it ends the process.
 ///

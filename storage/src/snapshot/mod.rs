@@ -22,7 +22,7 @@ pub use self::reader::SnapshotReader;
 pub use self::receiver::{Received, SnapshotReceiver};
 pub use self::writer::SnapshotWriter;
 use crate::error::Error;
-use crate::fs::Place;
+use crate::fs::{self, Check, Place};
 use crate::types::{EntryId, SnapshotMeta};
 
 /// The largest snapshot that is taken from a leader, in bytes of its file. A full disk usually
@@ -62,7 +62,10 @@ pub fn latest(dir: impl Into<Place>) -> Result<Option<Latest>, Error> {
     let mut newest_error = None;
     for (_, place) in snapshots {
         match verify(&place) {
-            Ok(meta) => return Ok(Some(Latest { place, meta, newest })),
+            Ok(meta) => {
+                place.watch(Check::EverySync);
+                return Ok(Some(Latest { place, meta, newest }));
+            }
             Err(error) => {
                 tracing::warn!(%error, "a snapshot is bad; trying the one before");
                 newest_error.get_or_insert(error);
@@ -130,6 +133,13 @@ fn parse_name(name: &str) -> Option<EntryId> {
     (file_name(last) == name).then_some(last)
 }
 
+/// Returns whether a name is that of an unfinished snapshot.
+pub(crate) fn is_temporary(name: &str) -> bool {
+    let stem = name.strip_prefix("snap-").and_then(|name| name.strip_suffix(fs::TEMPORARY));
+    let is_part = |part| ["written", "received"].contains(&part) || fs::is_numbered(part, "");
+    stem.is_some_and(|stem| stem.split('-').all(is_part))
+}
+
 /// Returns the snapshots of a directory, newest first.
 fn list(dir: &Place) -> Result<Vec<(EntryId, Place)>, Error> {
     let mut snapshots: Vec<_> = dir
@@ -146,7 +156,11 @@ fn list(dir: &Place) -> Result<Vec<(EntryId, Place)>, Error> {
 fn publish(dir: &Place, temporary: &Place, last: EntryId) -> Result<Place, Error> {
     let place = dir.join(file_name(last));
     temporary.rename(&place)?;
-    for (_, old) in list(dir)?.into_iter().skip(KEEP) {
+    let snapshots = list(dir)?;
+    // Recovery needs only the newest. An operator may delete the other to free space.
+    dir.unwatch();
+    snapshots.first().map_or(&place, |(_, newest)| newest).watch(Check::EverySync);
+    for (_, old) in snapshots.into_iter().skip(KEEP) {
         old.remove()?;
     }
     Ok(place)

@@ -159,7 +159,7 @@ impl Wal {
         }
         dir.create_dir()?;
         let mut preparer = Preparer::new(&dir, bytes);
-        dir.take_over_except(|name| preparer.adopt(name))?;
+        preparer.take_over()?;
         let found = recovery::recover(&dir, options.node)?;
         let replay = found.replay;
         let active = if let Some((place, header, end, highest)) = found.last {
@@ -191,6 +191,8 @@ impl Wal {
             next_batch: replay.next_batch,
             poison: None,
         };
+        wal.sealed.iter().for_each(|sealed| sealed.place.watch(fs::Check::Periodic));
+        wal.active.place.watch(fs::Check::EverySync);
         wal.prepare();
         Ok((wal, replay.into_recovered()))
     }
@@ -420,6 +422,10 @@ impl Wal {
         let next = Segment::create(&self.dir, &self.preparer.take(), header)?;
         let full = std::mem::replace(&mut self.active, next);
         let Segment { place, highest, .. } = full;
+        // The sealed segment may hold records that are not acknowledged yet.
+        self.dir.check_watched(fs::Check::EverySync)?;
+        place.watch(fs::Check::Periodic);
+        self.active.place.watch(fs::Check::EverySync);
         self.sealed.push_back(Sealed { place, is_recovered: false, highest });
         Ok(())
     }

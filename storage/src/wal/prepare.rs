@@ -53,6 +53,14 @@ pub(super) fn is_due(position: usize, length: usize) -> bool {
     position >= length / 100 * READY
 }
 
+/// Returns whether a name is that of a prepared or retired segment.
+fn is_temporary(name: &str) -> bool {
+    let Some(stem) = name.strip_suffix(fs::TEMPORARY) else { return false };
+    name == NEW
+        || fs::is_numbered(name.strip_suffix(SPARE).unwrap_or(stem), READY_NAME)
+        || matches!(super::header::parse_name(stem), Some(Ok(_)))
+}
+
 /// A file under its temporary name that has a block behind every byte.
 pub(super) struct Prepared {
     pub(super) file: Box<dyn File>,
@@ -164,9 +172,16 @@ impl Preparer {
         self.ready.pop_front().expect("as many segments were prepared as the batch needs")
     }
 
+    /// Reuses or removes the temporary files that an earlier process left.
+    pub(super) fn take_over(&mut self) -> Result<(), Error> {
+        let dir = self.dir.clone();
+        dir.disable_copy_on_write()?;
+        dir.take_over(|name| is_temporary(name) && !self.adopt(name))
+    }
+
     /// Takes over a temporary file that an earlier process has left, and returns whether it has a
     /// use.
-    pub(super) fn adopt(&mut self, name: &str) -> bool {
+    fn adopt(&mut self, name: &str) -> bool {
         let Some(stem) = name.strip_suffix(SPARE) else {
             // Spare files, which come first by name, are used before it; it might wait for ever.
             return name == NEW && self.spare.is_empty();

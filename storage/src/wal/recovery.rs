@@ -383,6 +383,7 @@ pub(super) fn recover(dir: &Place, node: NodeId) -> Result<Found, Error> {
         let (replay, place) = (&found.replay, path.clone());
         let Some(header) = replay.header.clone() else { unreachable!("a segment was replayed") };
         if is_last {
+            place.disable_copy_on_write()?;
             renew(&place, &buffer, end)?;
             found.last = Some((place, header, end, replay.highest));
         } else {
