@@ -325,9 +325,11 @@ impl Wal {
         self.limit() - 2 * record::HEAD
     }
 
-    /// A record takes at most half a segment, so it always fits into a new one.
+    /// Returns the largest record size, which always fits into a new segment. A record of more than
+    /// half a segment may have to wait while the next segment is prepared.
     fn limit(&self) -> usize {
-        self.options.segment_bytes / 2
+        let segment_bytes = self.options.segment_bytes;
+        segment_bytes - (segment_bytes / 2).min(1 << 20)
     }
 
     /// Decides what each record replaces, and refuses before anything is stored.

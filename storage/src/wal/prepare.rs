@@ -31,7 +31,7 @@ use crate::fs::{self, File, Place};
 
 /// The next segment is begun when so many bytes in a hundred of the one before are written,
 const BEGIN: usize = 12;
-/// and ready when so many are: one record may take the other half.
+/// and ready when so many are: a record of up to half a segment never waits.
 const READY: usize = 50;
 
 /// The most bytes of files that wait to be used again, unless a single one has more: they take room

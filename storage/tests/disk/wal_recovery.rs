@@ -418,7 +418,20 @@ fn write_hard_state(wal: &mut Wal, term: u64) {
     wal.sync().unwrap();
 }
 
-/// The usual segment, and the largest entries that the frontends let through.
+#[test]
+fn entry_may_fill_most_of_a_segment() {
+    let dir = directory();
+    let options = WalOptions { segment_bytes: 4 << 20, ..WalOptions::new(node("A")) };
+    let (mut wal, _) = Wal::open(dir.path(), options.clone()).unwrap();
+    let most = wal.max_record_bytes();
+    assert!(most > 3_000_000);
+    let entries = [command(1, 1, 1 << 20), command(2, 1, most), command(3, 1, most)];
+    write(&mut wal, &entries);
+    drop(wal);
+    assert!(Wal::open(dir.path(), options).unwrap().1.entries == entries);
+}
+
+/// Large entries in a segment of the default size.
 #[test]
 fn entries_of_20_mib_fit() {
     let dir = directory();
