@@ -329,6 +329,34 @@ mod tests {
     }
 
     #[test]
+    fn default_resp_port_depends_on_the_other_nodes_of_the_host() {
+        let cases = [
+            ("", 7001, true),
+            ("--resp-port 7001", 7001, false),
+            ("--http-port 7001", 7002, true),
+            ("--grpc-peers 1=localhost:1,2=127.0.0.1:2,B=127.0.0.1:3", 7003, true),
+            ("--grpc-peers 1=other:1", 7001, true),
+            ("--resp-peers A=127.0.0.1:6379", 7001, false),
+            ("--grpc-peers B=x:1 --resp-peers A=localhost:7002,B=localhost:7001", 7002, false),
+        ];
+        for (flags, port, is_automatic) in cases {
+            let config = check(flags).unwrap();
+            let chosen = (config.resp_port, config.resp_port_is_automatic);
+            assert_eq!(chosen, (port, is_automatic), "{flags}");
+        }
+    }
+
+    #[test]
+    fn reported_wildcard_becomes_the_grpc_host_and_flags_win() {
+        let mut reported = check("--host 0.0.0.0 --insecure-listen").unwrap().members.remove(0);
+        reported.id = "B".parse().unwrap();
+        let config = check("--grpc-peers B=[fd00::2]:9001 --resp-peers B=proxy:6379").unwrap();
+        let member = config.resolve_addresses(reported);
+        assert_eq!(member.http_url, "http://[fd00::2]:8001");
+        assert_eq!((member.resp_host.as_str(), member.resp_port), ("proxy", 6379));
+    }
+
+    #[test]
     fn each_contradiction_names_its_flag() {
         let cases = [
             ("--host 0.0.0.0", "--host 0.0.0.0 is not a loopback address"),

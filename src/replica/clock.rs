@@ -19,7 +19,7 @@ use raftkv_storage::types::{Index, NodeId};
 
 /// Two clocks agree if they differ by no more than this, plus the round trip of the sample.
 const TOLERANCE_MS: u64 = 250;
-/// The longest round trip that widens the tolerance.
+/// A sample with a longer round trip confirms no time, and counts only as a lower bound.
 const ROUND_TRIP_MS_MAX: u64 = 750;
 /// A log clock that is no further ahead of the agreed time waits for it. This absorbs rounding,
 /// drift and the difference between two leaders, which would otherwise add up.
@@ -51,8 +51,8 @@ impl Estimate {
     }
 
     fn confirms(self, time_ms: u64) -> bool {
-        let narrowed = Self { uncertainty_ms: self.uncertainty_ms.min(ROUND_TRIP_MS_MAX), ..self };
-        narrowed.closest_to(time_ms).abs_diff(time_ms) <= TOLERANCE_MS
+        self.uncertainty_ms <= ROUND_TRIP_MS_MAX
+            && self.closest_to(time_ms).abs_diff(time_ms) <= TOLERANCE_MS
     }
 }
 
@@ -83,6 +83,7 @@ pub(super) struct Clock {
     majority: usize,
     samples: BTreeMap<NodeId, Sample>,
     quorum: Quorum,
+    was_compared: bool,
 }
 
 impl Clock {
@@ -109,6 +110,7 @@ impl Clock {
         let round_trip_ms = received_ms.saturating_sub(sent_ms);
         self.samples
             .insert(peer, Sample { wall_ms, received_ms, round_trip_ms, is_expired: false });
+        self.was_compared |= self.has_majority(|_| true);
         self.update(0);
     }
 
@@ -211,6 +213,11 @@ impl Clock {
             Quorum::Unchecked => self.now_ms.max(self.wall_ms),
             Quorum::Agreed(_) | Quorum::Reached(_) => self.now_ms,
         }
+    }
+
+    /// Returns whether a majority of clocks has been sampled together since the start.
+    pub(super) fn was_compared(&self) -> bool {
+        self.was_compared
     }
 
     pub(super) fn wall_ms(&self) -> u64 {

@@ -58,7 +58,7 @@ pub(super) struct Digests {
 }
 
 fn period_ms(keyspace: &Keyspace) -> u64 {
-    let bytes = keyspace.view().len() as u64 * 128;
+    let bytes = keyspace.used_memory();
     PERIOD_MS_MIN * bytes.div_ceil(PERIOD_BYTES).next_power_of_two()
 }
 

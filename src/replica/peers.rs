@@ -121,10 +121,12 @@ impl Peers {
 
 impl Replica {
     /// Turns on node reports. The caller must then poll every peer for its [`Replica::report`],
-    /// several times a second, and pass each result to [`Replica::handle_polled`].
+    /// several times a second, and pass each result to [`Replica::handle_polled`]. Also turns on
+    /// [disk loss detection](crate::raft::Raft::with_disk_loss_detection).
     #[must_use]
     pub fn with_settings(mut self, settings: Settings) -> Self {
         self.peers.own = Some(settings);
+        self.raft = self.raft.with_disk_loss_detection();
         self
     }
 
@@ -184,10 +186,11 @@ impl Replica {
 
     fn counts_vote_of(&self, voter: NodeId) -> bool {
         let Some(peer) = self.peers.get(voter) else { return self.peers.own.is_none() };
+        let Some(report) = &peer.report else { return true };
+        let knows_time = self.clock.was_compared() || self.clock.skew_ms(voter).is_some();
         // Founders that were given different members could form disjoint majorities.
         let configuration = self.raft.configuration();
-        configuration.cluster.is_some()
-            || peer.report.as_ref().is_none_or(|report| report.members == configuration.members())
+        knows_time && (configuration.cluster.is_some() || report.members == configuration.members())
     }
 
     /// Returns the largest entry that every member accepts.

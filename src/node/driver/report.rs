@@ -173,8 +173,8 @@ impl Driver {
             if lost && self.lost.insert(member.id) {
                 tracing::error!(
                     peer = %member.id,
-                    "the peer has lost entries that it acknowledged: stop it, move its wal and \
-                     snapshots away if there are any, and start it with --repair"
+                    "the peer has lost entries that it acknowledged; if it runs an older release \
+                     it cannot catch up by itself: update its binary"
                 );
             } else if !lost {
                 self.lost.remove(&member.id);
