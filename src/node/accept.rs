@@ -1,9 +1,7 @@
-//! The gRPC listener: who may hand a connection to HTTP/2, and how many may.
+//! The gRPC listener: connection limit, liveness and fairness.
 //!
-//! HTTP/2 itself has no time limit for a peer that connects and says nothing. So a connection must
-//! show the preface of HTTP/2 first, soon; after that, keep-alive pings find the dead ones. Nor has
-//! it a limit for one that talks without end; so after some bytes it is the turn of others, and one
-//! whose frames say nothing is read slowly ([`Frames`]).
+//! A connection must send the HTTP/2 preface soon, and is closed when it goes silent ([`Socket`]).
+//! A busy connection yields to other tasks, and control frames are rate-limited ([`Frames`]).
 
 use std::io;
 use std::pin::Pin;
@@ -23,12 +21,18 @@ use tonic::transport::Server;
 use tonic::transport::server::Connected;
 
 use super::frames::Frames;
+use crate::transport::Timeouts;
+use crate::transport::incoming::BulkBytes;
+use crate::transport::socket::Socket;
 
-/// The most connections from peers; a peer needs two, and one more while a broken one is found
+/// The most connections from peers; a peer needs three, and one more while a broken one is found
 /// dead.
 pub(super) const CONNECTIONS_MAX: usize = 256;
-/// How soon a connection must show that it speaks HTTP/2.
-const PREFACE_DEADLINE: Duration = Duration::from_secs(5);
+/// An empty frame of an unassigned type, which HTTP/2 ignores (RFC 9113, section 5.5). It shows a
+/// sender that its data is arriving while its pings are queued behind that data.
+const PROGRESS_FRAME: &[u8] = &[0, 0, 0, 0xf0, 0, 0, 0, 0, 0];
+/// The interval between progress frames. It is below every peer's silence timeout.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 /// The first bytes of every HTTP/2 connection (RFC 9113, section 3.4).
 const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// What is read at once, before it is the turn of others: frames of a few bytes that each want an
@@ -44,13 +48,14 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// Serves peers until it is dropped, or fails.
 pub(super) async fn serve_grpc(listener: TcpListener, services: Routes) -> anyhow::Error {
+    let timeouts = Timeouts::default();
     let (sender, connections) = mpsc::channel(1);
-    let accepting = accept(listener, sender);
+    let accepting = accept(listener, sender, timeouts);
     let serving = Server::builder()
         .initial_stream_window_size(8 << 20)
         .initial_connection_window_size(16 << 20)
-        .http2_keepalive_interval(Some(Duration::from_millis(500)))
-        .http2_keepalive_timeout(Some(Duration::from_secs(1)))
+        .http2_keepalive_interval(Some(timeouts.ping()))
+        .http2_keepalive_timeout(Some(Timeouts::PING_REPLY))
         .max_concurrent_streams(Some(32))
         .add_routes(services)
         .serve_with_incoming(ReceiverStream::new(connections));
@@ -63,7 +68,11 @@ pub(super) async fn serve_grpc(listener: TcpListener, services: Routes) -> anyho
     }
 }
 
-async fn accept(listener: TcpListener, sender: mpsc::Sender<io::Result<Connection>>) {
+async fn accept(
+    listener: TcpListener,
+    sender: mpsc::Sender<io::Result<Connection>>,
+    timeouts: Timeouts,
+) {
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };
@@ -71,7 +80,8 @@ async fn accept(listener: TcpListener, sender: mpsc::Sender<io::Result<Connectio
             Ok((stream, _)) => {
                 let sender = sender.clone();
                 tokio::spawn(async move {
-                    let connection = tokio::time::timeout(PREFACE_DEADLINE, check(stream, slot));
+                    let connection =
+                        tokio::time::timeout(timeouts.stall(), check(stream, slot, timeouts));
                     if let Ok(Ok(Some(connection))) = connection.await {
                         let _ = sender.send(Ok(connection)).await;
                     }
@@ -89,13 +99,20 @@ async fn accept(listener: TcpListener, sender: mpsc::Sender<io::Result<Connectio
 async fn check(
     mut stream: TcpStream,
     slot: OwnedSemaphorePermit,
+    timeouts: Timeouts,
 ) -> io::Result<Option<Connection>> {
     stream.set_nodelay(true)?;
     let mut begin = [0; PREFACE.len()];
     stream.read_exact(&mut begin).await?;
     let connection = Connection {
         unread: PREFACE,
-        stream,
+        stream: Socket::new(stream, timeouts.silence()),
+        timeouts,
+        bulk_bytes: BulkBytes::default(),
+        sent: Frames::default(),
+        sent_at: Instant::now(),
+        unsent: &[],
+        throttled: Duration::ZERO,
         frames: Frames::default(),
         pace: Pace::new(FRAMES_PER_SECOND, FRAMES_AT_ONCE),
         read_bytes: 0,
@@ -109,7 +126,16 @@ async fn check(
 struct Connection {
     /// What is read before the rest of the stream: the preface, or what is left of it.
     unread: &'static [u8],
-    stream: TcpStream,
+    stream: Socket,
+    timeouts: Timeouts,
+    bulk_bytes: BulkBytes,
+    /// The outgoing frames, and when the last was written.
+    sent: Frames,
+    sent_at: Instant,
+    /// The rest of a progress frame, which precedes any other output.
+    unsent: &'static [u8],
+    /// How long the peer has been over the rate limit without a break.
+    throttled: Duration,
     frames: Frames,
     /// Of frames without data.
     pace: Pace,
@@ -120,10 +146,32 @@ struct Connection {
     _slot: OwnedSemaphorePermit,
 }
 
-impl Connected for Connection {
-    type ConnectInfo = ();
+impl Connection {
+    /// Sends a progress frame if nothing else was sent lately.
+    fn report_progress(&mut self, context: &mut Context<'_>, now: Instant) {
+        let is_due = now >= self.sent_at + PROGRESS_INTERVAL;
+        if is_due && self.unsent.is_empty() && self.sent.is_at_boundary() {
+            (self.unsent, self.sent_at) = (PROGRESS_FRAME, now);
+        }
+        // The next write retries it, and reports any error.
+        let _ = self.poll_unsent(context);
+    }
 
-    fn connect_info(&self) {}
+    fn poll_unsent(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.unsent.is_empty() {
+            let written = ready!(Pin::new(&mut self.stream).poll_write(context, self.unsent))?;
+            self.unsent = &self.unsent[written..];
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl Connected for Connection {
+    type ConnectInfo = BulkBytes;
+
+    fn connect_info(&self) -> BulkBytes {
+        self.bulk_bytes.clone()
+    }
 }
 
 impl AsyncRead for Connection {
@@ -142,6 +190,9 @@ impl AsyncRead for Connection {
             ready!(waiting.as_mut().poll(context));
             self.waiting = None;
         }
+        if self.throttled > self.timeouts.stall() {
+            return Poll::Ready(Err(io::Error::other("too many HTTP/2 control frames")));
+        }
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
         let bytes = &buffer.filled()[before..];
@@ -149,8 +200,15 @@ impl AsyncRead for Connection {
             return read;
         }
         self.read_bytes += bytes.len();
+        let (now, bulk_before) = (Instant::now(), self.frames.bulk_bytes());
         let frames = self.frames.count(bytes);
-        if let Some(wait) = self.pace.note(frames, Instant::now()) {
+        if self.frames.bulk_bytes() > bulk_before {
+            self.bulk_bytes.set(self.frames.bulk_bytes());
+            self.report_progress(context, now);
+        }
+        let wait = self.pace.note(frames, now);
+        self.throttled = wait.map_or(Duration::ZERO, |wait| self.throttled + wait);
+        if let Some(wait) = wait {
             self.read_bytes = 0;
             self.waiting = Some(Box::pin(tokio::time::sleep(wait)));
         } else if self.read_bytes >= TURN_BYTES {
@@ -163,11 +221,11 @@ impl AsyncRead for Connection {
 
 impl AsyncWrite for Connection {
     fn poll_write(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
+        self.poll_write_vectored(context, &[io::IoSlice::new(bytes)])
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -183,7 +241,16 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+        ready!(self.poll_unsent(context))?;
+        let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(context, slices))?;
+        let mut left = written;
+        for slice in slices {
+            let bytes = &slice[..left.min(slice.len())];
+            self.sent.count(bytes);
+            left -= bytes.len();
+        }
+        self.sent_at = Instant::now();
+        Poll::Ready(Ok(written))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -207,7 +274,8 @@ mod tests {
         let slot = Arc::new(Semaphore::new(1)).acquire_owned().await.expect("one is free");
         peer.write_all(PREFACE).await?;
         peer.write_all(&said).await?;
-        let connection = check(stream, slot).await?.expect("it begins as HTTP/2 does");
+        let connection =
+            check(stream, slot, Timeouts::default()).await?.expect("it begins as HTTP/2 does");
         Ok((peer, connection))
     }
 

@@ -1,10 +1,9 @@
-//! HTTP/2 frames that carry nothing, found in a stream to set its pace.
+//! HTTP/2 frame scanner: finds frame boundaries, bulk data, and control frames to rate-limit.
 //!
 //! SETTINGS and PING want an answer each, RST_STREAM takes a stream down that was just set up: a
 //! few bytes from whoever reaches the port, and work for the loop that leads (CVE-2019-9512,
 //! CVE-2019-9515, CVE-2023-44487). A peer that means well sends a few of them a second. One that
-//! sends more is read more slowly; if it goes on, our pings find it without an answer, and it is
-//! cut off.
+//! sends more is read more slowly; if it goes on, it is disconnected.
 
 /// The type of a frame that carries what the protocol is there for (RFC 9113, section 6.1).
 const DATA: u8 = 0;
@@ -12,6 +11,11 @@ const DATA: u8 = 0;
 const PADDED: u8 = 8;
 /// What comes before the payload: its length in three bytes, then the type, flags and stream.
 const HEAD_BYTES: usize = 9;
+/// The frame types of a header block, which no other frame may interrupt, and the flag that ends it.
+const HEADER_BLOCK: [u8; 2] = [1, 9];
+const END_HEADERS: u8 = 4;
+/// DATA frames of this size carry entries or a snapshot; a vote request is much smaller.
+const BULK_BYTES_MIN: usize = 1024;
 
 /// Finds the frames in a stream of bytes.
 #[derive(Debug, Default)]
@@ -21,15 +25,30 @@ pub(super) struct Frames {
     filled: usize,
     /// What is still to come of the payload.
     payload: usize,
+    is_bulk: bool,
+    bulk_bytes: u64,
+    /// Whether any frame may follow the current one. The first frame must be SETTINGS.
+    allows_any_next: bool,
 }
 
 impl Frames {
+    /// Returns the payload bytes seen in large DATA frames.
+    pub(super) fn bulk_bytes(&self) -> u64 {
+        self.bulk_bytes
+    }
+
+    /// Returns whether a frame can be inserted at this point of the stream.
+    pub(super) fn is_at_boundary(&self) -> bool {
+        self.allows_any_next && self.filled == 0 && self.payload == 0
+    }
+
     /// Returns how many frames have begun in these bytes, but for those with data in them.
     pub(super) fn count(&mut self, mut bytes: &[u8]) -> u32 {
         let mut count = 0;
         while !bytes.is_empty() {
             let of_payload = self.payload.min(bytes.len());
             self.payload -= of_payload;
+            self.bulk_bytes += if self.is_bulk { of_payload as u64 } else { 0 };
             bytes = &bytes[of_payload..];
             let of_head = (HEAD_BYTES - self.filled).min(bytes.len());
             self.head[self.filled..self.filled + of_head].copy_from_slice(&bytes[..of_head]);
@@ -41,6 +60,8 @@ impl Frames {
                 self.payload = u32::from_be_bytes([0, high, middle, low]) as usize;
                 let has_data = kind == DATA && self.payload > 0 && flags & PADDED == 0;
                 count += u32::from(!has_data);
+                self.is_bulk = has_data && self.payload >= BULK_BYTES_MIN;
+                self.allows_any_next = !HEADER_BLOCK.contains(&kind) || flags & END_HEADERS != 0;
             }
         }
         count
@@ -57,6 +78,21 @@ mod tests {
     fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
         let length = u32::try_from(payload.len()).expect("short").to_be_bytes();
         [&length[1..], &[kind, flags, 0, 0, 0, 0], payload].concat()
+    }
+
+    #[test]
+    fn boundaries_lie_between_frames_and_outside_header_blocks() {
+        let headers = [frame(1, 0, &[0; 5]), frame(9, END_HEADERS, &[0; 5])].concat();
+        let data = |bytes| frame(DATA, 0, &vec![0; bytes]);
+        let mut frames = Frames::default();
+        assert!(!frames.is_at_boundary());
+        for unit in [frame(SETTINGS, 0, &[]), headers, data(100), data(2000)] {
+            for (at, byte) in unit.iter().enumerate() {
+                frames.count(&[*byte]);
+                assert_eq!(frames.is_at_boundary(), at + 1 == unit.len());
+            }
+        }
+        assert_eq!(frames.bulk_bytes(), 2000);
     }
 
     #[test]

@@ -13,9 +13,13 @@
 //!  InstallSnapshot, its answer  InstallSnapshot          one call, on a connection of its own
 //! ```
 
+pub(crate) mod incoming;
 mod parts;
 pub mod peer;
+mod sent;
 pub mod service;
+pub(crate) mod socket;
+mod timeouts;
 pub mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +35,7 @@ use tonic::transport::Endpoint;
 
 use crate::raft::{Envelope, Message};
 use peer::Peer;
+pub use timeouts::Timeouts;
 use wire::{Header, Outgoing};
 
 /// What the transport tells the node.
@@ -47,7 +52,7 @@ pub enum Inbound {
         /// The members it has not heard from lately.
         members: BTreeSet<NodeId>,
     },
-    /// A part of a large entry has arrived: the leader lives.
+    /// Part of a large message has arrived, which shows that the leader is alive.
     Receiving {
         /// The leader.
         from: NodeId,
@@ -110,6 +115,7 @@ pub(crate) struct Shared {
     pub(crate) snapshot_dir: Place,
     /// The most bytes of one gRPC message.
     pub(crate) message_bytes_max: usize,
+    timeouts: Timeouts,
     /// The bytes of all log there was.
     log_bytes: AtomicUsize,
     /// Whether writes are done without those who take snapshots.
@@ -130,7 +136,30 @@ impl Transport {
         message_bytes_max: usize,
         inbound: mpsc::Sender<Inbound>,
     ) -> Self {
-        let peers = peers.into_iter().map(|(id, at)| (id, Peer::new(id, at))).collect();
+        let timeouts = Timeouts::default();
+        Self::with_timeouts(
+            node,
+            cluster,
+            peers,
+            snapshot_dir,
+            message_bytes_max,
+            inbound,
+            timeouts,
+        )
+    }
+
+    /// Like [`Transport::new`], for a node with another election timeout than the default.
+    #[must_use]
+    pub fn with_timeouts(
+        node: NodeId,
+        cluster: Option<ClusterId>,
+        peers: BTreeMap<NodeId, Endpoint>,
+        snapshot_dir: Place,
+        message_bytes_max: usize,
+        inbound: mpsc::Sender<Inbound>,
+        timeouts: Timeouts,
+    ) -> Self {
+        let peers = peers.into_iter().map(|(id, at)| (id, Peer::new(id, at, timeouts))).collect();
         let shared = Arc::new(Shared {
             node,
             cluster: RwLock::new(cluster),
@@ -140,6 +169,7 @@ impl Transport {
             answers: service::Answers::default(),
             snapshot_dir,
             message_bytes_max,
+            timeouts,
             log_bytes: AtomicUsize::new(0),
             has_majority_at_hand: AtomicBool::new(false),
             snapshot: Mutex::new(None),
@@ -196,7 +226,7 @@ impl Transport {
     }
 
     /// Sends a message, or drops it.
-    pub fn send(&self, envelope: Envelope) {
+    pub fn send(&self, mut envelope: Envelope) {
         let to = envelope.to;
         if matches!(envelope.message, Message::InstallSnapshot { .. }) {
             match self.shared.peers.get(&to) {
@@ -204,6 +234,11 @@ impl Transport {
                 None => tracing::debug!(%to, "no such peer"),
             }
             return;
+        }
+        if let Message::AppendEntries { prev, entries, .. } = &mut envelope.message
+            && let Some(peer) = self.shared.peers.get(&to)
+        {
+            peer.sent().trim(envelope.term, prev, entries);
         }
         let envelope = match envelope {
             Envelope {

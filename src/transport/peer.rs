@@ -18,10 +18,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
+use super::sent::Sent;
 use super::service::CLUSTER_METADATA;
 use super::wire::{self, Header, proto};
-use super::{Inbound, Shared};
-use crate::raft::Envelope;
+use super::{Inbound, Shared, Timeouts, socket};
+use crate::raft::{Envelope, Message};
 use crate::vital::vital;
 use proto::raft_client::RaftClient;
 
@@ -29,13 +30,9 @@ use proto::raft_client::RaftClient;
 const STREAM_MESSAGES_MAX: usize = 1024;
 /// Vote calls under way to one peer; a candidate that times out asks again.
 const VOTE_CALLS_MAX: usize = 4;
-/// A vote that takes longer belongs to an election that is over.
-const VOTE_DEADLINE: Duration = Duration::from_secs(1);
 /// Who misses so many votes in a row is called unreachable. One that starts a little later, or a
 /// leader that has just died, is not worth a word.
 const VOTES_MISSED: u32 = 5;
-/// A peer that does not accept within this time is treated as down.
-const CONNECT_DEADLINE: Duration = Duration::from_secs(1);
 /// The wait before a broken stream is opened again: doubled each time up to the most, so that a
 /// peer that comes back is met soon and one that is gone costs nothing.
 const BACKOFF: std::ops::RangeInclusive<Duration> =
@@ -62,6 +59,7 @@ struct Link {
     /// The connection for votes and AppendEntries. Connects when first used, and again when lost.
     channel: Channel,
     stream: Mutex<Stream>,
+    sent: Mutex<Sent>,
     /// Told when a message waits for a stream to be opened.
     wanted: Notify,
     votes: Arc<Semaphore>,
@@ -86,20 +84,13 @@ enum Stream {
 }
 
 impl Peer {
-    pub(crate) fn new(id: NodeId, endpoint: Endpoint) -> Self {
-        let endpoint = endpoint
-            .tcp_nodelay(true)
-            .connect_timeout(CONNECT_DEADLINE)
-            .initial_stream_window_size(8 << 20)
-            .initial_connection_window_size(16 << 20)
-            .http2_keep_alive_interval(Duration::from_millis(500))
-            .keep_alive_timeout(Duration::from_secs(1))
-            .keep_alive_while_idle(true);
+    pub(crate) fn new(id: NodeId, endpoint: Endpoint, timeouts: Timeouts) -> Self {
         Self(Arc::new(Link {
             id,
-            channel: endpoint.connect_lazy(),
+            channel: socket::channel(endpoint.clone(), timeouts),
             endpoint,
             stream: Mutex::new(Stream::Closed),
+            sent: Mutex::default(),
             wanted: Notify::new(),
             votes: Arc::new(Semaphore::new(VOTE_CALLS_MAX)),
             votes_missed: AtomicU32::new(0),
@@ -114,6 +105,11 @@ impl Peer {
     pub(crate) fn run(&self, shared: Weak<Shared>) {
         let link = Arc::clone(&self.0);
         self.0.runtime.spawn(vital(async move { link.keep_stream(shared).await }));
+    }
+
+    /// Returns the record of the entries that the stream has carried.
+    pub(super) fn sent(&self) -> MutexGuard<'_, Sent> {
+        self.0.sent()
     }
 
     /// Puts a message into the stream, which is opened if there is none, or drops it.
@@ -137,7 +133,8 @@ impl Peer {
         self.0.runtime.spawn(async move {
             let _permit = permit;
             let mut client = RaftClient::new(link.channel.clone());
-            let answer = tokio::time::timeout(VOTE_DEADLINE, client.request_vote(request)).await;
+            let answer =
+                tokio::time::timeout(shared.timeouts.call(), client.request_vote(request)).await;
             match &answer {
                 Ok(Ok(_)) => link.note_reachable(),
                 Ok(Err(status)) => link.note_missed_vote(status),
@@ -167,7 +164,7 @@ impl Peer {
                 () = link.stop_snapshot.notified() => Err(Status::cancelled("not the leader")),
             };
             if let Err(status) = &answer {
-                tracing::warn!(peer = %link.id, error = status.message(), "snapshot not sent");
+                tracing::warn!(peer = %link.id, error = reason(status), "snapshot not sent");
                 link.report(&shared, status).await;
                 tokio::time::sleep(SNAPSHOT_RETRY).await;
             }
@@ -220,6 +217,7 @@ impl Link {
                 reach.backoff = *BACKOFF.start();
             }
             tokio::time::sleep(reach.backoff).await;
+            *self.sent() = Sent::default();
             *self.stream() = Stream::Closed;
             reach.backoff = (reach.backoff * 2).min(*BACKOFF.end());
         }
@@ -243,6 +241,10 @@ impl Link {
         if self.is_reported.swap(false, Ordering::Relaxed) {
             tracing::info!(peer = %self.id, "peer reachable again");
         }
+    }
+
+    fn sent(&self) -> MutexGuard<'_, Sent> {
+        self.sent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn stream(&self) -> MutexGuard<'_, Stream> {
@@ -275,7 +277,7 @@ impl Link {
             .max_decoding_message_size(shared.message_bytes_max)
             .max_encoding_message_size(shared.message_bytes_max);
         let opening = client.append_entries(ReceiverStream::new(messages));
-        let mut answers = tokio::time::timeout(CONNECT_DEADLINE, opening)
+        let mut answers = tokio::time::timeout(shared.timeouts.silence(), opening)
             .await
             .map_err(|_| Status::unavailable("no connection in time"))??
             .into_inner();
@@ -286,6 +288,9 @@ impl Link {
             }
             let (header, envelope) = wire::decode_append_entries_response(answer)
                 .map_err(|malformed| Status::invalid_argument(malformed.to_string()))?;
+            if matches!(envelope.message, Message::AppendEntriesRejected { .. }) {
+                *self.sent() = Sent::default();
+            }
             reach.answered = true;
             self.note_reachable();
             shared.deliver_from(self.id, header, envelope).await;
@@ -301,11 +306,7 @@ impl Link {
     ) -> Result<proto::InstallSnapshotResponse, Status> {
         let (path, meta) =
             shared.snapshot().ok_or_else(|| Status::not_found("there is no snapshot yet"))?;
-        let channel = self
-            .endpoint
-            .connect()
-            .await
-            .map_err(|error| Status::unavailable(error.to_string()))?;
+        let channel = socket::channel(self.endpoint.clone(), shared.timeouts);
         tracing::info!(peer = %self.id, snapshot = %meta.last, "sending snapshot");
         let header = Header::of(envelope, shared.cluster());
         let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
@@ -315,8 +316,11 @@ impl Link {
         let mut client = RaftClient::new(channel);
         let answer = client.install_snapshot(ReceiverStream::new(receiver)).await;
         // A failed read ends the stream early, which the peer reports only as an incomplete file.
-        let read = reading.await.map_err(|error| Status::internal(error.to_string()))?;
-        read.map_err(|error| Status::internal(format!("reading the snapshot: {error}")))?;
+        // A read that hangs must not block the next attempt.
+        if let Ok(read) = tokio::time::timeout(shared.timeouts.call(), reading).await {
+            let read = read.map_err(|error| Status::internal(error.to_string()))?;
+            read.map_err(|error| Status::internal(format!("reading the snapshot: {error}")))?;
+        }
         Ok(answer?.into_inner())
     }
 

@@ -6,16 +6,16 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use raftkv_storage::background::{Due, Pace};
 use raftkv_storage::keyspace::Keyspace;
 use raftkv_storage::snapshot::{Received, SnapshotReceiver};
-use raftkv_storage::types::{NodeId, SnapshotMeta};
+use raftkv_storage::types::{NodeId, SnapshotMeta, Term};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
+use super::incoming::{Event, Incoming};
 use super::parts::Assembly;
 use super::wire::{self, Header, Malformed, proto};
 use super::{Inbound, ReceivedSnapshot, Shared};
@@ -29,9 +29,6 @@ pub(super) const CLUSTER_METADATA: &str = "raftkv-cluster";
 const ANSWERS_MAX: usize = 4096;
 /// Vote calls of one candidate that wait for an answer.
 const VOTES_WAITING_MAX: usize = 8;
-/// How long a snapshot may take from its last byte until it is installed. The core does not answer
-/// what it does not want.
-const INSTALL_DEADLINE: Duration = Duration::from_secs(60);
 /// Chunks of a snapshot on the way to the disk.
 const CHUNKS_WAITING_MAX: usize = 4;
 /// For so many times as long as a chunk takes, to come and to be worked on, a follower rests if the
@@ -47,12 +44,14 @@ pub struct Service {
     shared: Arc<Shared>,
     /// One snapshot is received at a time: each costs a file and a keyspace.
     receiving: Arc<Semaphore>,
+    /// The term of the latest transfer. Dropping the sender cancels that transfer.
+    transfer: Mutex<Option<(Term, oneshot::Sender<()>)>>,
 }
 
 pub(super) fn server(shared: Arc<Shared>) -> Server {
     let receiving = Arc::new(Semaphore::new(1));
     let bytes_max = shared.message_bytes_max;
-    RaftServer::new(Service { shared, receiving })
+    RaftServer::new(Service { shared, receiving, transfer: Mutex::default() })
         .max_decoding_message_size(bytes_max)
         .max_encoding_message_size(bytes_max)
 }
@@ -200,13 +199,22 @@ impl Shared {
     /// Hands the core a leader's stream, and fails with what is wrong with it.
     async fn receive_appends(
         &self,
-        mut inbound: Streaming<proto::AppendEntriesRequest>,
+        mut inbound: Incoming<proto::AppendEntriesRequest>,
         answers: &mpsc::Sender<AppendAnswer>,
         leader: &mut Option<NodeId>,
     ) -> Result<(), Status> {
         let mut said = None;
         let mut assembly = Assembly::new(self.message_bytes_max);
-        while let Some(mut request) = inbound.message().await? {
+        let mut latest = None;
+        loop {
+            let mut request = match inbound.next().await? {
+                Event::Message(request) => request,
+                Event::Progress => {
+                    self.report_progress(latest).await?;
+                    continue;
+                }
+                Event::End => return Ok(()),
+            };
             // What only a newer version says is as good as lost.
             if request.message.is_none() {
                 continue;
@@ -214,16 +222,17 @@ impl Shared {
             if let Some(proto::append_entries_request::Message::Part(part)) = request.message {
                 let header = Header::decode(request.header.clone()).map_err(malformed)?;
                 self.admit(header, answers, leader)?;
+                latest = Some(header);
                 request.message = assembly.add(part).map_err(malformed)?;
                 if request.message.is_none() {
-                    let (from, term) = (header.from, header.term);
-                    self.deliver(Inbound::Receiving { from, term }).await?;
+                    self.report_progress(latest).await?;
                     continue;
                 }
             }
             let (header, envelope, silent) =
                 wire::decode_append_entries(request).map_err(malformed)?;
             self.admit(header, answers, leader)?;
+            latest = Some(header);
             self.deliver(Inbound::Message(envelope)).await?;
             // After the heartbeat itself: by that the core knows whether this is the leader.
             let says = silent.map(|members| (header.term, members));
@@ -233,7 +242,31 @@ impl Shared {
                 self.deliver(Inbound::Silent { from: header.from, term, members }).await?;
             }
         }
-        Ok(())
+    }
+
+    /// Tells Raft that data from a leader is arriving. After its AppendEntries stream has ended, the
+    /// data may be draining from a buffer and must not delay an election.
+    async fn report_progress(&self, sender: Option<Header>) -> Result<(), Status> {
+        let sender = sender.filter(|header| lock(&self.answers.appends).contains_key(&header.from));
+        let Some(Header { from, term, .. }) = sender else { return Ok(()) };
+        self.deliver(Inbound::Receiving { from, term }).await
+    }
+
+    /// Waits for the next chunk of a snapshot for as long as its bytes keep arriving.
+    async fn next_chunk(
+        &self,
+        inbound: &mut Incoming<proto::InstallSnapshotRequest>,
+        sender: Option<Header>,
+    ) -> Result<Option<proto::InstallSnapshotRequest>, Status> {
+        let stall = self.timeouts.stall();
+        let stalled = |_| Status::deadline_exceeded(format!("no snapshot data for {stall:?}"));
+        loop {
+            match tokio::time::timeout(stall, inbound.next()).await.map_err(stalled)?? {
+                Event::Message(chunk) => return Ok(Some(chunk)),
+                Event::Progress => self.report_progress(sender).await?,
+                Event::End => return Ok(None),
+            }
+        }
     }
 }
 
@@ -267,7 +300,7 @@ impl Raft for Service {
         &self,
         request: Request<Streaming<proto::AppendEntriesRequest>>,
     ) -> Result<Response<Self::AppendEntriesStream>, Status> {
-        let inbound = request.into_inner();
+        let inbound = Incoming::new(request, self.shared.timeouts.progress());
         let (sender, receiver) = mpsc::channel(ANSWERS_MAX);
         let shared = Arc::clone(&self.shared);
         // The client sees the stream open only when this returns: the messages are read in a task
@@ -298,16 +331,18 @@ impl Raft for Service {
         &self,
         request: Request<Streaming<proto::InstallSnapshotRequest>>,
     ) -> Result<Response<proto::InstallSnapshotResponse>, Status> {
-        let mut inbound = request.into_inner();
-        let first = inbound.message().await?.ok_or_else(|| malformed(Malformed("no chunk")))?;
+        let mut inbound = Incoming::new(request, self.shared.timeouts.progress());
+        let first = self.shared.next_chunk(&mut inbound, None).await?;
+        let first = first.ok_or_else(|| malformed(Malformed("no chunk")))?;
         let header = Header::decode(first.header.clone()).map_err(malformed)?;
         self.shared.check(header)?;
-        let one = Arc::clone(&self.receiving)
-            .try_acquire_owned()
-            .map_err(|_| Status::resource_exhausted("a snapshot is being received already"))?;
         let meta = wire::decode_snapshot_meta(first.meta.clone()).map_err(malformed)?;
+        let (one, superseded) = self.begin_transfer(header.term).await?;
         tracing::info!(from = %header.from, snapshot = %meta.last, "receiving snapshot");
-        let received = self.receive_snapshot(meta.clone(), first, inbound, one).await;
+        let received = tokio::select! {
+            received = self.receive_snapshot(header, meta.clone(), first, inbound, one) => received,
+            _ = superseded => Err(Status::aborted("superseded by a newer snapshot transfer")),
+        };
         let (file, keyspace, one) = received.inspect_err(|status| {
             // The leader tells it too, but whose disk is full is looked at here.
             tracing::error!(from = %header.from, reason = status.message(), "no snapshot received");
@@ -317,7 +352,7 @@ impl Raft for Service {
         let envelope = Envelope { from: header.from, to: header.to, term: header.term, message };
         let snapshot = ReceivedSnapshot { envelope, file, keyspace, _one: one };
         self.shared.deliver(Inbound::Snapshot(Box::new(snapshot))).await?;
-        let answer = tokio::time::timeout(INSTALL_DEADLINE, answer)
+        let answer = tokio::time::timeout(self.shared.timeouts.install(), answer)
             .await
             .map_err(|_| Status::deadline_exceeded("the snapshot was not installed in time"))?;
         Ok(Response::new(answer.map_err(|_| Status::aborted("the snapshot was not needed"))?))
@@ -325,13 +360,30 @@ impl Raft for Service {
 }
 
 impl Service {
+    /// Takes the slot for receiving a snapshot. A leader sends one at a time, so a transfer of the
+    /// same or an earlier term is obsolete and is cancelled. The receiver signals cancellation.
+    async fn begin_transfer(
+        &self,
+        term: Term,
+    ) -> Result<(OwnedSemaphorePermit, oneshot::Receiver<()>), Status> {
+        lock(&self.transfer).take_if(|(current, _)| *current <= term);
+        let slot = Arc::clone(&self.receiving).acquire_owned();
+        let Ok(Ok(slot)) = tokio::time::timeout(self.shared.timeouts.call(), slot).await else {
+            return Err(Status::resource_exhausted("a snapshot is being received already"));
+        };
+        let (cancel, cancelled) = oneshot::channel();
+        *lock(&self.transfer) = Some((term, cancel));
+        Ok((slot, cancelled))
+    }
+
     /// Writes the chunks into a file beside the others, verifies it, and rebuilds the keyspace from
     /// it: all away from the runtime, and before the core hears of it.
     async fn receive_snapshot(
         &self,
+        header: Header,
         meta: SnapshotMeta,
         first: proto::InstallSnapshotRequest,
-        mut inbound: Streaming<proto::InstallSnapshotRequest>,
+        mut inbound: Incoming<proto::InstallSnapshotRequest>,
         one: OwnedSemaphorePermit,
     ) -> Result<(Received, Keyspace, OwnedSemaphorePermit), Status> {
         let (sender, mut chunks) =
@@ -369,7 +421,7 @@ impl Service {
             if sender.send(chunk).await.is_err() || done {
                 break;
             }
-            next = inbound.message().await?;
+            next = self.shared.next_chunk(&mut inbound, Some(header)).await?;
         }
         drop(sender);
         let written = writing.await.map_err(|error| Status::internal(error.to_string()))?;

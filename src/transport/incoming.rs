@@ -1,0 +1,64 @@
+//! A request stream that also reports progress within a message.
+//!
+//! On a slow link one message can take longer than an election timeout, and the heartbeats queue
+//! behind it. Its arriving bytes stand in for them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::time::{Interval, MissedTickBehavior};
+use tonic::{Request, Status, Streaming};
+
+/// The bytes of large messages that a connection has received. The listener updates it and
+/// attaches it to each request.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct BulkBytes(Arc<AtomicU64>);
+
+impl BulkBytes {
+    pub(crate) fn set(&self, bytes: u64) {
+        self.0.store(bytes, Ordering::Relaxed);
+    }
+
+    fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+pub(super) enum Event<T> {
+    Message(T),
+    /// Part of a message has arrived since the last event.
+    Progress,
+    End,
+}
+
+pub(super) struct Incoming<T> {
+    stream: Streaming<T>,
+    bytes: BulkBytes,
+    ticks: Interval,
+}
+
+impl<T> Incoming<T> {
+    /// Progress is reported at most once per `interval`.
+    pub(super) fn new(request: Request<Streaming<T>>, interval: Duration) -> Self {
+        let bytes = request.extensions().get().cloned().unwrap_or_default();
+        let mut ticks = tokio::time::interval(interval);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Self { stream: request.into_inner(), bytes, ticks }
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Event<T>, Status> {
+        let before = self.bytes.get();
+        loop {
+            tokio::select! {
+                biased;
+                message = self.stream.message() => {
+                    return Ok(message?.map_or(Event::End, Event::Message));
+                }
+                _ = self.ticks.tick() => if self.bytes.get() != before {
+                    return Ok(Event::Progress);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! A TCP connection between nodes that fails when the peer goes silent.
+//!
+//! Any received byte counts as life. An idle connection carries HTTP/2 pings; during a one-way
+//! transfer, where pings queue behind the data, the listener sends progress frames back.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, Sleep};
+use tonic::transport::{Channel, Endpoint};
+use tower::ServiceExt;
+
+use super::Timeouts;
+
+/// Returns a channel to a peer. It connects on first use, and again after a failure.
+pub(crate) fn channel(endpoint: Endpoint, timeouts: Timeouts) -> Channel {
+    let mut connector = HttpConnector::new();
+    connector.set_nodelay(true);
+    connector.set_connect_timeout(Some(timeouts.call()));
+    let connector = connector.map_response(move |stream: TokioIo<TcpStream>| {
+        TokioIo::new(Socket::new(stream.into_inner(), timeouts.silence()))
+    });
+    endpoint
+        .initial_stream_window_size(8 << 20)
+        .initial_connection_window_size(16 << 20)
+        .http2_keep_alive_interval(timeouts.ping())
+        .keep_alive_timeout(Timeouts::PING_REPLY)
+        .keep_alive_while_idle(true)
+        .connect_with_connector_lazy(connector)
+}
+
+/// A stream whose blocked reads and writes fail once nothing has arrived for `silence`.
+pub(crate) struct Socket {
+    stream: TcpStream,
+    silence: Duration,
+    heard: Instant,
+    /// The bytes in the kernel's receive queue when the timer last fired.
+    queued: u64,
+    /// Moved only when it fires, which keeps timer updates off the request path.
+    timer: Pin<Box<Sleep>>,
+}
+
+impl Socket {
+    pub(crate) fn new(stream: TcpStream, silence: Duration) -> Self {
+        let timer = Box::pin(tokio::time::sleep(silence));
+        Self { stream, silence, heard: Instant::now(), queued: 0, timer }
+    }
+
+    fn or_timeout<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        poll: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        if poll.is_ready() {
+            return poll;
+        }
+        loop {
+            ready!(self.timer.as_mut().poll(context));
+            // Bytes may have arrived unread: HTTP/2 stops reading while it cannot write a control
+            // frame, and this process may have been paused.
+            let queued = rustix::io::ioctl_fionread(&self.stream)?;
+            if queued > std::mem::replace(&mut self.queued, queued) {
+                self.heard = Instant::now();
+            }
+            if self.heard.elapsed() >= self.silence {
+                let reason =
+                    format!("nothing received for {:?} (see --election-timeout-ms)", self.silence);
+                return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, reason)));
+            }
+            self.timer.as_mut().reset(self.heard + self.silence);
+        }
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let read = Pin::new(&mut self.stream).poll_read(context, buffer);
+        if read.is_ready() {
+            (self.heard, self.queued) = (Instant::now(), 0);
+        }
+        self.or_timeout(context, read)
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.stream).poll_write(context, bytes);
+        self.or_timeout(context, written)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
+        self.or_timeout(context, written)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
