@@ -14,7 +14,7 @@ use clap::builder::FalseyValueParser;
 use raftkv_frontends::Member;
 use raftkv_storage::types::NodeId;
 
-use crate::limits::Limits;
+use crate::limits::{Limits, MemoryArgs};
 pub use addresses::Defaulted;
 use addresses::{check_distinct, parse_host_port, parse_peers, port_variable, url_host};
 
@@ -71,6 +71,9 @@ pub struct ServeArgs {
     #[arg(long, env = "RAFTKV_MAX_VALUE_BYTES", value_name = "BYTES")]
     #[arg(default_value_t = Limits::default().value_bytes(), value_parser = value_bytes())]
     pub max_value_bytes: u32,
+    /// The memory flags.
+    #[command(flatten)]
+    pub memory: MemoryArgs,
     /// The size of one segment of the log, in bytes: 48 MiB (the largest request fits twice) to 1
     /// GiB [default: 64 MiB, or what --max-value-bytes needs]
     #[arg(long, env = "RAFTKV_WAL_SEGMENT_BYTES", value_name = "BYTES")]
@@ -78,7 +81,8 @@ pub struct ServeArgs {
     pub wal_segment_bytes: Option<u64>,
     /// Take a snapshot after this many bytes of log (later, when the last snapshot was larger than
     /// that)
-    #[arg(long, env = "RAFTKV_SNAPSHOT_LOG_BYTES", default_value_t = 32 << 20, value_name = "BYTES")]
+    #[arg(long, env = "RAFTKV_SNAPSHOT_LOG_BYTES", value_name = "BYTES")]
+    #[arg(default_value_t = SNAPSHOT_LOG_BYTES)]
     #[arg(value_parser = clap::value_parser!(u64).range((64 << 10)..=(1 << 40)))]
     pub snapshot_log_bytes: u64,
     /// A node campaigns after this many to twice as many milliseconds without a leader
@@ -108,6 +112,9 @@ pub struct ServeArgs {
     #[arg(long, hide = true)]
     pub stop_on_stdin_end: bool,
 }
+
+/// The default of `--snapshot-log-bytes`. A node with less than 512 MiB of memory lowers it.
+const SNAPSHOT_LOG_BYTES: u64 = 32 << 20;
 
 /// How log lines look.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -229,6 +236,12 @@ impl ServeArgs {
         )?;
         let members = self.members(&grpc, resp)?;
         let limits = Limits::of_values(self.max_value_bytes);
+        let wal_segment_bytes = segment_bytes(self.wal_segment_bytes, limits)?;
+        let limits = self.memory.apply(limits, wal_segment_bytes);
+        let snapshot_log_bytes = match self.snapshot_log_bytes {
+            SNAPSHOT_LOG_BYTES => SNAPSHOT_LOG_BYTES.min(limits.log_bytes() as u64),
+            given => given,
+        };
         Ok(Config {
             node: self.node_id,
             host: self.host.clone(),
@@ -244,8 +257,8 @@ impl ServeArgs {
                 .map(|(id, (host, port))| (id, format!("{}:{port}", url_host(&host))))
                 .collect(),
             limits,
-            wal_segment_bytes: segment_bytes(self.wal_segment_bytes, limits)?,
-            snapshot_log_bytes: to_usize("--snapshot-log-bytes", self.snapshot_log_bytes)?,
+            wal_segment_bytes,
+            snapshot_log_bytes: to_usize("--snapshot-log-bytes", snapshot_log_bytes)?,
             election_timeout_ms: self.election_timeout_ms,
             read_mode: self.read_mode,
             repair: self.repair,

@@ -1,16 +1,25 @@
-//! What follows from the length of the longest value: the limits of requests, entries, messages,
-//! segments and queues.
+//! Size limits. Requests, entries, messages and segments follow from the longest value; buffers,
+//! the log and the default `maxmemory` also follow from the node's memory (docs/memory.md).
+
+mod args;
+mod system;
 
 use std::time::Duration;
 
 use raftkv_storage::fs::PAGE;
 use raftkv_storage::keyspace::command::Stamp;
 
+pub use args::MemoryArgs;
+
 /// How long a value may be, and what must be larger for that reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     value_bytes: u32,
     entries_on_loop: usize,
+    /// The bytes that the process may use, if known.
+    node_memory: Option<u64>,
+    /// The value of `--maxmemory`, if given.
+    maxmemory: Option<u64>,
 }
 
 impl Default for Limits {
@@ -29,7 +38,7 @@ impl Limits {
     /// Returns the limits for values of up to so many bytes.
     #[must_use]
     pub fn of_values(value_bytes: u32) -> Self {
-        Self { value_bytes, entries_on_loop: 16 << 10 }
+        Self { value_bytes, entries_on_loop: 16 << 10, node_memory: None, maxmemory: None }
     }
 
     /// Returns the same limits but for [`Limits::entries_on_loop`].
@@ -87,19 +96,21 @@ impl Limits {
     /// Returns the bytes of all batches under way, and of all that waits for the disk.
     #[must_use]
     pub fn waiting_bytes(self) -> usize {
-        (64 << 20).max(2 * self.entry_bytes())
+        let unscaled = (64 << 20).max(2 * self.value_entry_bytes());
+        self.share(16, unscaled).max(self.value_entry_bytes())
     }
 
     /// Returns the bytes that Redis clients may hold of requests that are not complete.
     #[must_use]
     pub fn held_bytes(self) -> u64 {
-        (1 << 30).max(8 * self.request_bytes() as u64)
+        let unscaled = (1 << 30).max(8 * (self.value_bytes as usize + (8 << 20)));
+        self.share(6, unscaled).max(2 * self.value_entry_bytes()) as u64
     }
 
     /// Returns the bytes of bodies that HTTP clients may hold: of a few of the longest, in base64.
     #[must_use]
     pub fn http_bytes(self) -> usize {
-        (256 << 20).max(6 * self.value_bytes as usize)
+        self.share(12, 256 << 20).max(6 * self.value_bytes as usize)
     }
 
     /// Returns how long the body of an HTTP request may take to arrive: a MiB a second is enough.
@@ -113,6 +124,40 @@ impl Limits {
     /// much of them is committed.
     #[must_use]
     pub fn log_bytes(self) -> usize {
-        (512 << 20).max(4 * self.entry_bytes())
+        let unscaled = (512 << 20).max(4 * self.value_entry_bytes());
+        self.share(16, unscaled).max(2 * self.value_bytes as usize)
+    }
+
+    /// Returns the bytes of applied entries that stay in memory for slow followers.
+    #[must_use]
+    pub fn cached_log_bytes(self) -> usize {
+        self.share(16, 128 << 20)
+    }
+
+    /// Returns the most worker threads. An rlimit counts the whole 2 MiB stack of each.
+    #[must_use]
+    pub fn worker_threads(self) -> usize {
+        (self.share(16, 1 << 30) / (2 << 20)).max(16)
+    }
+
+    /// Returns the most bytes of data that this node can hold. Zero means no limit.
+    ///
+    /// The default leaves room for a second copy of the data, which exists while a follower loads a
+    /// snapshot, or when every key is overwritten during one.
+    #[must_use]
+    pub fn maxmemory(self) -> u64 {
+        let default =
+            |memory: u64| (memory.saturating_sub(192 << 20) / 5 * 2).max(memory / 6).max(1 << 20);
+        self.maxmemory.or(self.node_memory.map(default)).unwrap_or(0)
+    }
+
+    /// Returns the bytes of an entry with one longest value and the small commands around it.
+    fn value_entry_bytes(self) -> usize {
+        self.value_bytes as usize + (12 << 20)
+    }
+
+    /// Returns the node's memory divided by `parts`, or `most` if that is less.
+    fn share(self, parts: u64, most: usize) -> usize {
+        self.node_memory.map_or(most, |memory| (memory / parts).min(most as u64) as usize)
     }
 }

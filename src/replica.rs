@@ -20,6 +20,7 @@ mod clock;
 mod digests;
 mod health;
 mod lease;
+mod memory;
 mod peers;
 mod priority;
 mod reads;
@@ -112,6 +113,7 @@ pub struct Replica {
     clock: Clock,
     peers: Peers,
     admin: Admin,
+    memory: memory::Memory,
     digests: Digests,
     priority: Priority,
     leases: LeaseReads,
@@ -158,6 +160,7 @@ impl Replica {
             clock,
             peers: Peers::default(),
             admin: Admin::default(),
+            memory: memory::Memory::default(),
             digests: Digests::default(),
             priority: Priority::default(),
             leases: LeaseReads::default(),
@@ -247,6 +250,7 @@ impl Replica {
         } else if let Err(gated) = self.proposal_level().require(batch.required_level()) {
             // A follower may not have applied the upgrade yet.
             let refused = self.leads.map(|_| vec![gated; batch.len()]);
+            let refused = self.lift_local_limit(&batch).then(|| vec![Reply::Ok]).or(refused);
             self.outcomes.push((request, refused.ok_or(not_done(self.raft.leader()))));
         } else if !batch.has_writes() {
             let ask = if batch.is_for_any() { Raft::read_anywhere } else { Raft::read };
@@ -279,6 +283,10 @@ impl Replica {
 
     /// Makes an entry of a batch that writes, if this server leads.
     fn propose(&mut self, request: RequestId, mut batch: Batch) -> bool {
+        if let Err(replies) = self.reserve_memory(&batch) {
+            self.outcomes.push((request, Ok(replies)));
+            return false;
+        }
         let served = self.waiters.attach(&mut batch, self.entry_bytes_max());
         self.append(request, batch, served)
     }

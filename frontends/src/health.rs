@@ -25,6 +25,10 @@ pub struct Health {
     pub clock_offset_ms: i64,
     /// How far log time is ahead of the agreed time; zero without agreement.
     pub log_time_ahead_ms: u64,
+    /// The bytes of data that count toward `maxmemory`.
+    pub used_memory_dataset: u64,
+    /// The memory limit in bytes; zero for none.
+    pub maxmemory: u64,
     /// The conditions that need an operator.
     pub alarms: Vec<Alarm>,
     /// The peers that have answered since this node started.

@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 use super::cluster::{UPGRADE_PATH, post_to_leader};
 use crate::config::addresses::port_variable;
 use crate::config::{ReadMode, value_bytes};
-use crate::limits::Limits;
+use crate::limits::{Limits, MemoryArgs};
 
 /// How long the nodes may take to stop before they are killed.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
@@ -63,6 +63,8 @@ pub struct DevArgs {
     #[arg(long, env = "RAFTKV_MAX_VALUE_BYTES", value_name = "BYTES")]
     #[arg(default_value_t = Limits::default().value_bytes(), value_parser = value_bytes())]
     max_value_bytes: u32,
+    #[command(flatten)]
+    memory: MemoryArgs,
 }
 
 /// Signals that come closer together are one wish to stop: some programs send it to a process and
@@ -224,7 +226,8 @@ impl Cluster {
                 ("--read-mode", args.read_mode.to_string()),
                 ("--max-value-bytes", args.max_value_bytes.to_string()),
             ];
-            let flags = flags.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]);
+            let flags = flags.into_iter().chain(args.memory.flags_for(args.nodes));
+            let flags = flags.flat_map(|(flag, value)| [flag.to_owned(), value]);
             let role = "starting".to_owned();
             let node = Node {
                 flags: flags.collect(),

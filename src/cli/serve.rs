@@ -14,6 +14,7 @@ use crate::node::{self, Stop};
 
 /// Runs a node until SIGTERM or SIGINT.
 pub fn run(args: ServeArgs) -> anyhow::Result<()> {
+    crate::allocator::limit_libc_arenas();
     init_log(&args.log, args.log_format)?;
     raftkv_storage::fs::explain_sigbus().context("watching SIGBUS")?;
     // Of a huge page nothing is given back as long as a single key is left in it: a million small
@@ -22,7 +23,11 @@ pub fn run(args: ServeArgs) -> anyhow::Result<()> {
     let stdin_end = args.stop_on_stdin_end.then(watch_stdin).transpose()?;
     let config = args.check()?;
     // One thread for everything that only passes bytes on: see `node`.
-    let runtime = super::runtime()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .max_blocking_threads(config.limits.worker_threads())
+        .enable_all()
+        .build()
+        .context("starting the runtime")?;
     let result = runtime.block_on(async {
         let mut terminate = signal(SignalKind::terminate()).context("watching SIGTERM")?;
         let mut interrupt = signal(SignalKind::interrupt()).context("watching SIGINT")?;

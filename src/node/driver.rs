@@ -427,9 +427,7 @@ impl Driver {
         }
         if !turn.garbage.is_empty() {
             self.give_back = Some((self.now + GIVE_BACK_AFTER, GIVE_BACKS));
-        }
-        for garbage in turn.garbage {
-            tokio::task::spawn_blocking(move || drop(garbage));
+            tokio::task::spawn_blocking(move || drop(turn.garbage));
         }
         self.note_changes();
         self.following.publish(self.replica.raft());

@@ -232,7 +232,11 @@ async fn open(
     let replica =
         Replica::new(config.node, options, bootstrap, opened.recovered, opened.keyspace, seed())
             .with_limits(limits)
-            .with_settings(Settings { priority: config.priority, ..Settings::default() })
+            .with_settings(Settings {
+                priority: config.priority,
+                maxmemory: limits.maxmemory(),
+                ..Settings::default()
+            })
             .with_diverged_at(*diverged_at.borrow());
     // What the directory says: a log without a snapshot has to be committed anew before it counts.
     let identity = opened.data_dir.cluster();
@@ -325,6 +329,7 @@ fn options(config: &Config) -> Options {
         // built up finds the log after it still there, however long all that takes.
         catch_up_bytes: config.snapshot_log_bytes.max(config.limits.log_bytes()).saturating_mul(5)
             / 2,
+        memory_bytes: config.limits.cached_log_bytes(),
         ..Options::default()
     }
 }

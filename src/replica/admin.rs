@@ -56,6 +56,7 @@ impl Replica {
     /// apply, and the first leader of a cluster sets the feature level.
     pub(super) fn restart_admin(&mut self) {
         self.admin.logged_level = FeatureLevel::V1;
+        self.memory.restart();
         if self.leads.is_none() {
             return;
         }
@@ -71,6 +72,7 @@ impl Replica {
         if is_founder && level > FeatureLevel::V1 {
             self.propose_admin_entry(AdminEntry::Upgrade(level));
         }
+        self.replicate_maxmemory();
     }
 
     /// Proposes an entry for which no client waits.
@@ -88,6 +90,7 @@ impl Replica {
                 self.admin.logged_level = self.admin.logged_level.max(level);
             }
             AdminEntry::ResetClock(time_ms) => self.clock.reset(index, time_ms),
+            AdminEntry::DefaultMaxmemory(bytes) => self.memory.logged_default = Some(bytes),
             _ => {}
         }
     }

@@ -33,6 +33,7 @@ impl Replica {
             self.check_peer(id, peer, &mut health.alarms);
         }
         self.check_clock(&mut health);
+        self.check_memory(&mut health);
         health
     }
 

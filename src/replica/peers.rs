@@ -112,7 +112,6 @@ impl Peers {
     }
 
     /// Returns the smallest memory limit of this node and all known peers.
-    #[expect(dead_code, reason = "for the memory limit")]
     pub(super) fn smallest_maxmemory(&self) -> Option<u64> {
         let settings = self.reports().map(|report| report.settings).chain(self.own);
         settings.map(|settings| settings.maxmemory).filter(|bytes| *bytes > 0).min()

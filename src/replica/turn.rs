@@ -48,6 +48,7 @@ impl Replica {
             self.note_leadership();
         }
         self.decide_admin_requests();
+        self.replicate_maxmemory();
         self.move_time();
         self.try_again();
         self.has_more = false;

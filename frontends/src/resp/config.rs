@@ -2,18 +2,21 @@
 //!
 //! raftkv is configured by flags. Here it shows what corresponds to parameters that Redis has, and
 //! takes note of some that tools insist on setting, to no effect; every other parameter is refused.
-//! One does what it says: how many keys are tracked for clients that cache.
+//! Two take effect: `tracking-table-max-keys` on this node, and `maxmemory` on the whole cluster.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::glob;
+use raftkv_storage::keyspace::memory::parse_size;
 use raftkv_storage::keyspace::reply::TOO_MANY_STEPS;
+use raftkv_storage::keyspace::{FeatureLevel, Reply};
 
 use super::help::help;
 use super::tracking::KEYS_MAX;
 use super::{Options, Server, errors, scanner};
+use crate::Error;
 
 /// A list of SAVE points is kept for CONFIG GET, so it is short.
 const SAVE_BYTES_MAX: usize = 1024;
@@ -25,6 +28,8 @@ enum Kind {
     Integer(i64, i64),
     /// At least so many bytes, with or without a unit.
     Memory(i64),
+    /// A size, or `default`.
+    MemoryOrDefault,
     /// `yes` or `no`.
     YesNo,
     /// One of these.
@@ -35,7 +40,7 @@ enum Kind {
     SavePoints,
 }
 
-/// The one parameter that has an effect.
+const MAXMEMORY: &str = "maxmemory";
 const TRACKING: &str = "tracking-table-max-keys";
 
 const COUNT: Kind = Kind::Integer(0, i64::MAX);
@@ -59,10 +64,13 @@ impl Kind {
                 None => Err("argument couldn't be parsed into an integer".to_owned()),
                 Some(number) => between(Some(number), least, most),
             },
-            Self::Memory(least) => match memory(value) {
+            Self::Memory(least) => match parse_size(value) {
                 None => Err("argument must be a memory value".to_owned()),
                 Some(bytes) => between(i64::try_from(bytes).ok(), least, i64::MAX),
             },
+            Self::MemoryOrDefault => {
+                one_of(&["default"], value).map_or_else(|| SIZE.check(value), Ok)
+            }
             Self::Events => events(value)
                 .ok_or_else(|| "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".to_owned()),
             Self::SavePoints => {
@@ -82,25 +90,6 @@ fn between(number: Option<i64>, least: i64, most: i64) -> Result<String, String>
         .filter(|number| (least..=most).contains(number))
         .map(|number| number.to_string())
         .ok_or_else(|| format!("argument must be between {least} and {most} inclusive"))
-}
-
-/// Reads a number of bytes: `k`, `m` and `g` count by thousands, `kb`, `mb` and `gb` by 1024. No
-/// digit is zero, and what is too large for a number is the largest.
-fn memory(value: &[u8]) -> Option<u64> {
-    let digits = value.iter().take_while(|byte| byte.is_ascii_digit()).count();
-    let (number, unit) = value.split_at(digits);
-    let factor: u64 = match unit.to_ascii_lowercase().as_slice() {
-        b"" | b"b" => 1,
-        b"k" => 1_000,
-        b"kb" => 1 << 10,
-        b"m" => 1_000_000,
-        b"mb" => 1 << 20,
-        b"g" => 1_000_000_000,
-        b"gb" => 1 << 30,
-        _ => return None,
-    };
-    let add = |sum: u64, digit: &u8| sum.saturating_mul(10).saturating_add((digit - b'0').into());
-    Some(number.iter().fold(0, add).saturating_mul(factor))
 }
 
 /// Brings classes of events into the order that Redis shows. As there, `n` is lost beside `A`.
@@ -168,7 +157,7 @@ const FIXED: &[(&str, &str)] = &[
     ("appendonly", "yes"),
     ("cluster-enabled", "yes"),
     ("databases", "1"),
-    ("maxmemory", "0"),
+    (MAXMEMORY, "0"),
     ("maxmemory-policy", "noeviction"),
     ("replica-read-only", "yes"),
     ("tcp-keepalive", "300"),
@@ -228,10 +217,13 @@ impl Parameters {
     }
 }
 
-pub(super) fn run(server: &Server, subcommand: &str, args: &[&[u8]]) -> Reply {
+pub(super) async fn run(server: &Server, subcommand: &str, args: &[&[u8]]) -> Reply {
+    if args.iter().any(|arg| is_pattern(arg) || arg.eq_ignore_ascii_case(MAXMEMORY.as_bytes())) {
+        refresh_maxmemory(server).await;
+    }
     match subcommand {
         "get" => get(&server.parameters, args),
-        "set" => set(server, args),
+        "set" => set(server, args).await.err().unwrap_or(Reply::Ok),
         "resetstat" => {
             server.stats.reset();
             Reply::Ok
@@ -242,13 +234,43 @@ pub(super) fn run(server: &Server, subcommand: &str, args: &[&[u8]]) -> Reply {
     }
 }
 
+fn is_pattern(name: &[u8]) -> bool {
+    name.iter().any(|byte| matches!(byte, b'[' | b'*' | b'?'))
+}
+
+/// Fetches the replicated limit. It stays fixed at zero for a store that does not report one.
+async fn refresh_maxmemory(server: &Server) {
+    let Some(health) = server.kv.health().await.transpose() else { return };
+    let value = health.map_or(0, |health| health.maxmemory).to_string();
+    server
+        .parameters
+        .lock()
+        .insert(MAXMEMORY, Parameter { value, kind: Some(Kind::MemoryOrDefault) });
+}
+
+/// Replicates a new limit; `None` returns to the default.
+async fn set_maxmemory(server: &Server, bytes: Option<u64>) -> Result<(), Reply> {
+    let outcome = server.kv.execute(AdminEntry::SetMaxmemory(bytes).batch()).await;
+    // Tools write back the value they have read, and cluster clients send it to every node.
+    let health = server.kv.health().await.unwrap_or_default();
+    let in_force = health.filter(|health| Some(health.maxmemory) == bytes);
+    match (outcome.map(|mut replies| replies.pop()), in_force) {
+        (Ok(_), Some(health)) if health.feature_level == FeatureLevel::V1.0 => Ok(()),
+        (Ok(Some(error @ Reply::Error(_))), _) => Err(error),
+        (Ok(_), _) | (Err(Error::NotLeader { .. } | Error::NoLeader), Some(_)) => Ok(()),
+        (Err(error), _) => {
+            Err(errors::reply(&error, &server.kv.cluster().borrow(), errors::NO_KEY_SLOT))
+        }
+    }
+}
+
 /// Shows each parameter once: one that was asked for by name as it was written, one that fits a
 /// pattern by its own name.
 fn get(parameters: &Parameters, asked: &[&[u8]]) -> Reply {
     let (all, mut steps) = (parameters.lock(), glob::STEPS_MAX);
     let mut shown: BTreeMap<&str, &[u8]> = BTreeMap::new();
     for wanted in asked {
-        if wanted.iter().any(|byte| matches!(byte, b'[' | b'*' | b'?')) {
+        if is_pattern(wanted) {
             let pattern = wanted.to_ascii_lowercase();
             let mut fits = |name: &str| glob::matches(&pattern, name.as_bytes(), &mut steps);
             for name in all.keys().filter(|name| fits(name)) {
@@ -271,22 +293,21 @@ fn find<'a>(all: &'a Names, name: &[u8]) -> Option<(&'static str, &'a Parameter)
     Some((*name, parameter))
 }
 
-/// All or nothing. As in Redis, all names are judged before any value is.
-fn set(server: &Server, args: &[&[u8]]) -> Reply {
+/// Validates the arguments of CONFIG SET: as in Redis, all names before any value.
+fn changes(all: &Names, args: &[&[u8]]) -> Result<Vec<(&'static str, String)>, Reply> {
     let (pairs, rest) = args.as_chunks::<2>();
     if !rest.is_empty() {
-        return errors::syntax();
+        return Err(errors::syntax());
     }
     let failed = |name: &[u8], why: &str| {
         let before = "ERR CONFIG SET failed (possibly related to argument '";
-        Reply::error_quoting(before, name, &format!("') - {why}"))
+        Err(Reply::error_quoting(before, name, &format!("') - {why}")))
     };
-    let mut all = server.parameters.lock();
     let mut wanted: Vec<(&str, Option<Kind>, &[u8])> = Vec::new();
     for [typed, value] in pairs {
-        let Some((name, parameter)) = find(&all, typed) else {
+        let Some((name, parameter)) = find(all, typed) else {
             let before = "ERR Unknown option or number of arguments for CONFIG SET - '";
-            return Reply::error_quoting(before, typed, "'");
+            return Err(Reply::error_quoting(before, typed, "'"));
         };
         if parameter.kind.is_none() && parameter.value.as_bytes() != *value {
             return failed(typed, "can't set immutable config");
@@ -304,6 +325,16 @@ fn set(server: &Server, args: &[&[u8]]) -> Reply {
             None => {}
         }
     }
+    Ok(changes)
+}
+
+/// Sets all parameters or none. Only `maxmemory` can fail after validation, so it goes first.
+async fn set(server: &Server, args: &[&[u8]]) -> Result<(), Reply> {
+    let mut changes = changes(&server.parameters.lock(), args)?;
+    if let Some(at) = changes.iter().position(|(name, _)| *name == MAXMEMORY) {
+        set_maxmemory(server, changes.remove(at).1.parse().ok()).await?;
+    }
+    let mut all = server.parameters.lock();
     for (name, value) in changes {
         if name == TRACKING {
             server.tracking.set_keys_max(value.parse().unwrap_or(KEYS_MAX));
@@ -316,7 +347,7 @@ fn set(server: &Server, args: &[&[u8]]) -> Reply {
             }
         }
     }
-    Reply::Ok
+    Ok(())
 }
 
 const HELP: &[&str] = &[
@@ -324,8 +355,7 @@ const HELP: &[&str] = &[
     "GET <pattern>",
     "    Return parameters matching the glob-like <pattern> and their values.",
     "SET <directive> <value>",
-    "    Take note of <value>, to no effect but for tracking-table-max-keys: raftkv is configured \
-     by flags.",
+    "    Set maxmemory or tracking-table-max-keys. Other values are recorded without effect.",
     "RESETSTAT",
     "    Reset statistics reported by the INFO command.",
     "REWRITE",

@@ -153,20 +153,24 @@ fn memory(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
     let log_bytes = facts.status.log_bytes;
     let guess = process::Memory { resident: log_bytes as u64, peak: log_bytes as u64 };
     let process::Memory { resident, peak } = process::memory().unwrap_or(guess);
+    let health = facts.health.as_ref();
     for (name, bytes) in [
         ("used_memory", Some(resident)),
         ("used_memory_rss", Some(resident)),
         ("used_memory_peak", Some(peak)),
         ("total_system_memory", process::memory_of_machine()),
+        ("maxmemory", Some(health.map_or(0, |health| health.maxmemory))),
     ] {
         let Some(bytes) = bytes else { continue };
         write!(text, "{name}:{bytes}\r\n{name}_human:{}\r\n", human(bytes))?;
     }
+    if let Some(dataset) = health.map(|health| health.used_memory_dataset) {
+        let rest = resident.saturating_sub(dataset);
+        write!(text, "used_memory_dataset:{dataset}\r\nmem_not_counted_for_evict:{rest}\r\n")?;
+    }
     write!(
         text,
         "used_memory_lua:0\r\n\
-         maxmemory:0\r\n\
-         maxmemory_human:0B\r\n\
          maxmemory_policy:noeviction\r\n\
          mem_fragmentation_ratio:1.00\r\n\
          mem_allocator:system\r\n\

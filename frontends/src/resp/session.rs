@@ -192,7 +192,7 @@ impl Session {
                 return client::run(self, server, client, subcommand, args);
             }
             "command" => command::run(args.first().map(|_| subcommand), args),
-            "config" => config::run(server, subcommand, &args[1..]),
+            "config" => config::run(server, subcommand, &args[1..]).await,
             "info" => info::run(server, args).await,
             "role" => info::role(server).await,
             "cluster" => cluster::run(server, &client.local, subcommand, &args[1..]).await,

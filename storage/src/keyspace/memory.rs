@@ -159,7 +159,7 @@ impl Writer<'_> {
 }
 
 impl Keyspace {
-    /// Returns the bytes that count toward `maxmemory`, in O(1). Equal on all replicas at one index.
+    /// Returns the bytes that count toward `maxmemory`, in O(1). All replicas agree on it.
     #[must_use]
     pub fn used_memory(&self) -> u64 {
         self.database.store().used_memory()

@@ -1,0 +1,70 @@
+//! The memory flags of `raftkv serve` and `raftkv dev`.
+
+use raftkv_storage::keyspace::memory::parse_size;
+
+use super::{Limits, system};
+
+// Not a doc comment: clap would show it as the description of the subcommand.
+#[allow(missing_docs)]
+#[derive(Clone, Copy, Debug, Default, clap::Args)]
+pub struct MemoryArgs {
+    /// Refuse writes that add data above this size, such as 500mb or 4gb; 0 for no limit. The
+    /// cluster uses the smallest value among its nodes, unless CONFIG SET maxmemory overrides it
+    /// [default: up to 40% of --node-memory]
+    #[arg(long, env = "RAFTKV_MAXMEMORY", value_name = "SIZE", value_parser = size)]
+    maxmemory: Option<u64>,
+    /// The memory that one node may use in all, which sizes its buffers and its log [default: the
+    /// cgroup limit, the rlimit or the machine's memory]
+    #[arg(long, env = "RAFTKV_NODE_MEMORY", value_name = "SIZE", value_parser = node_size)]
+    node_memory: Option<u64>,
+}
+
+impl MemoryArgs {
+    /// Scales the limits to the memory of this process.
+    pub(crate) fn apply(self, limits: Limits, segment_bytes: usize) -> Limits {
+        let shared = self.node_memory.or_else(system::shared_memory);
+        let memory = shared.into_iter().chain(system::process_memory(segment_bytes as u64)).min();
+        Limits { node_memory: memory, maxmemory: self.maxmemory, ..limits }
+    }
+
+    /// Returns the flags for each of several nodes that share this process' memory.
+    pub(crate) fn flags_for(self, nodes: u8) -> impl Iterator<Item = (&'static str, String)> {
+        let share = || Some((system::shared_memory()? / u64::from(nodes)).max(NODE_MEMORY_MIN));
+        [("--maxmemory", self.maxmemory), ("--node-memory", self.node_memory.or_else(share))]
+            .into_iter()
+            .filter_map(|(flag, bytes)| Some((flag, bytes?.to_string())))
+    }
+}
+
+const NODE_MEMORY_MIN: u64 = 64 << 20;
+
+/// Reads Redis' units, and also the binary ones as Kubernetes (`Mi`) and IEC (`MiB`) write them.
+fn size(text: &str) -> Result<u64, &'static str> {
+    let text = text.to_ascii_lowercase();
+    let binary = text.strip_suffix("ib").or_else(|| text.strip_suffix('i'));
+    let binary =
+        binary.filter(|rest| rest.ends_with(['k', 'm', 'g'])).map(|rest| format!("{rest}b"));
+    parse_size(binary.as_ref().unwrap_or(&text).as_bytes())
+        .filter(|bytes| text.starts_with(|first: char| first.is_ascii_digit()) && *bytes < 1 << 63)
+        .ok_or("expected a whole number of bytes, or a size such as 500mb or 4gb")
+}
+
+fn node_size(text: &str) -> Result<u64, &'static str> {
+    Some(size(text)?).filter(|bytes| *bytes >= NODE_MEMORY_MIN).ok_or("must be at least 64mb")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_take_redis_and_binary_units() {
+        for text in ["2097152", "2mb", "2MB", "2Mi", "2MiB", "2048kb"] {
+            assert_eq!(size(text), Ok(2 << 20), "{text}");
+        }
+        assert_eq!((size("0"), size("2m")), (Ok(0), Ok(2_000_000)));
+        for text in ["", "mb", "-1", "1.5gb", "2i", "50%", "99999999999999999999"] {
+            assert!(size(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! The memory limit on real processes: flags, CONFIG, both protocols, and nodes under an rlimit.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
+
+mod process;
+mod replicas;
+
+use process::client::{Resp, Value, encode, http};
+use process::{Cluster, Host, Node, ONE_LEADER, wait_for};
+use raftkv::replica::{RequestId, Settings};
+use raftkv_storage::keyspace::admin::AdminEntry;
+use raftkv_storage::keyspace::memory::OUT_OF_MEMORY;
+use raftkv_storage::keyspace::{FeatureLevel, Reply};
+
+const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+
+fn call(resp: &mut Resp, line: &str) -> Value {
+    resp.call(&line.split(' ').collect::<Vec<_>>()).unwrap()
+}
+
+fn ok() -> Value {
+    Value::Simple("OK".into())
+}
+
+/// Finds the leader with a write that a full cluster accepts.
+fn leader(cluster: &Cluster) -> usize {
+    let leads = |mut resp: Resp| resp.call(&["DEL", "none"]) == Ok(Value::Integer(0));
+    wait_for("a leader", || {
+        cluster.nodes.iter().position(|node| node.try_resp().is_some_and(leads))
+    })
+}
+
+fn maxmemory(node: &Node) -> u64 {
+    let Value::Array(pair) = call(&mut node.resp(), "CONFIG GET maxmemory") else { panic!() };
+    pair[1].text().unwrap().parse().unwrap()
+}
+
+#[test]
+fn node_under_an_rlimit_survives_filling_a_snapshot_and_a_restart() {
+    for limit in ["--data=536870912", "--as=536870912"] {
+        let enter = ["prlimit", "--core=0", limit].map(str::to_owned).to_vec();
+        let hosts = vec![Host { enter, ..Host::default() }];
+        let mut cluster = Cluster::on(hosts, tempfile::tempdir().unwrap());
+        cluster.connect_directly(&["--snapshot-log-bytes=65536"]);
+        cluster.start_all();
+        let mut resp = cluster.nodes[leader(&cluster)].resp();
+        let mut pipeline = Vec::new();
+        for key in 0..100 {
+            encode(&["SETBIT", &key.to_string(), "60000000", "1"], &mut pipeline);
+        }
+        resp.send_raw(&pipeline).unwrap();
+        let replies: Vec<_> = (0..100).map(|_| resp.receive().unwrap()).collect();
+        let stored = replies.iter().take_while(|reply| **reply == Value::Integer(0)).count();
+        assert!((5..20).contains(&stored), "{limit}: {stored}");
+        assert!(replies[stored..].iter().all(|reply| *reply == Value::Error(OOM.into())));
+
+        // This entry is long enough to trigger a snapshot.
+        let padding = "x".repeat(60_000);
+        assert_eq!(resp.call(&["DEL", "0", &padding, &padding]), Ok(Value::Integer(1)));
+        let node = &mut cluster.nodes[0];
+        wait_for("a snapshot", || (node.status()?["snapshot_index"] != 0).then_some(()));
+        node.kill();
+        node.start();
+        let mut resp = cluster.nodes[leader(&cluster)].resp();
+        assert_eq!(call(&mut resp, "DBSIZE"), Value::Integer(stored as i64 - 1));
+        assert_eq!(call(&mut resp, "SET k v"), ok());
+    }
+}
+
+#[test]
+fn configured_limit_refuses_writes_after_failover_and_restart() {
+    let mut cluster = Cluster::start(3, &[ONE_LEADER]);
+    let first = leader(&cluster);
+    let default = maxmemory(&cluster.nodes[first]);
+    let mut resp = cluster.nodes[first].resp();
+    assert_eq!(call(&mut resp, "CONFIG SET maxmemory 1kb maxmemory-policy noeviction"), ok());
+    assert_eq!(call(&mut resp, "SETRANGE k 1999 x"), Value::Integer(2000));
+    cluster.nodes[first].stop();
+    let node = &cluster.nodes[leader(&cluster)];
+    let (mut resp, port) = (node.resp(), node.resp);
+    assert_eq!(call(&mut resp, "SET a b"), Value::Error(OOM.into()));
+    assert_eq!(http(node.http, "PUT", "/kv/a", br#"{"value":"b"}"#).unwrap().0, 507);
+    let [.., exec] = ["MULTI", "DEL k", "SET a b", "EXEC"].map(|line| call(&mut resp, line));
+    assert_eq!(exec, Value::Error(format!("EXECABORT Transaction discarded because of: {OOM}")));
+    let info = call(&mut resp, "INFO memory");
+    for line in ["maxmemory:1024", "used_memory_dataset:2419"] {
+        assert!(info.text().unwrap().lines().any(|shown| shown == line), "{info:?}");
+    }
+
+    cluster.nodes[first].start();
+    cluster.assert_converged();
+    let mut follower = cluster.nodes[first].resp();
+    assert_eq!(call(&mut follower, "CONFIG SET maxmemory 1024"), ok());
+    let moved = wait_for("MOVED", || call(&mut follower, "CONFIG SET maxmemory 1mb").moved_to());
+    assert_eq!(moved, port);
+    assert_eq!(call(&mut resp, "CONFIG SET maxmemory 0"), ok());
+    assert_eq!(call(&mut resp, "SET a b"), ok());
+    assert_eq!(call(&mut resp, "CONFIG SET maxmemory default"), ok());
+    assert_eq!(maxmemory(&cluster.nodes[leader(&cluster)]), default);
+}
+
+#[test]
+fn smallest_flag_holds_while_its_node_is_down() {
+    let mut cluster = Cluster::on(vec![Host::default(); 3], tempfile::tempdir().unwrap());
+    cluster.connect_directly(&[]);
+    for (node, size) in cluster.nodes.iter_mut().zip(["0", "20mb", "10mb"]) {
+        node.add_flag(&format!("--maxmemory={size}"));
+    }
+    let wait_for_limit = |cluster: &Cluster, bytes| {
+        wait_for("the limit", || {
+            cluster.nodes.iter().all(|node| maxmemory(node) == bytes).then_some(())
+        });
+    };
+    cluster.start_all();
+    leader(&cluster);
+    wait_for_limit(&cluster, 10 << 20);
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    cluster.nodes[..2].iter_mut().for_each(Node::start);
+    assert_eq!(maxmemory(&cluster.nodes[cluster.leader()]), 10 << 20);
+    cluster.nodes[2].remove_flag("--maxmemory=10mb");
+    cluster.nodes[2].start();
+    wait_for_limit(&cluster, 20 << 20);
+}
+
+#[test]
+fn leader_at_level_1_refuses_growth_before_proposing() {
+    let mut cluster = replicas::Cluster::new(&["A"]);
+    let mut settings = Settings::default();
+    (settings.supported_level, settings.maxmemory) = (FeatureLevel::V1, 2 << 20);
+    let (id, replica) = cluster.replicas.pop_first().unwrap();
+    cluster.replicas.insert(id, replica.with_settings(settings));
+    cluster.elect();
+    let before = cluster.replicas[&id].status().last.index;
+    // None of them is applied before the last is submitted.
+    let requests = [0, 1, 2].map(|key| cluster.submit(id, &format!("SETBIT {key} 60000000 1")));
+    cluster.settle();
+    assert_eq!(cluster.outcome(requests[2]), Some(&Ok(vec![OUT_OF_MEMORY])));
+    assert_eq!(cluster.run(id, "SET k v"), Ok(vec![OUT_OF_MEMORY]));
+    assert_eq!(cluster.replicas[&id].status().last.index, before + 2);
+    assert_eq!(cluster.run(id, "DEL 0"), Ok(vec![Reply::Integer(1)]));
+
+    let lift = AdminEntry::SetMaxmemory(Some(0)).batch();
+    assert!(!cluster.replicas.get_mut(&id).unwrap().submit(RequestId(1000), lift));
+    assert_eq!(cluster.run(id, "SET k v"), Ok(vec![Reply::Ok]));
+}
