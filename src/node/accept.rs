@@ -47,8 +47,11 @@ const FRAMES_AT_ONCE: u32 = 500;
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// Serves peers until it is dropped, or fails.
-pub(super) async fn serve_grpc(listener: TcpListener, services: Routes) -> anyhow::Error {
-    let timeouts = Timeouts::default();
+pub(super) async fn serve_grpc(
+    listener: TcpListener,
+    services: Routes,
+    timeouts: Timeouts,
+) -> anyhow::Error {
     let (sender, connections) = mpsc::channel(1);
     let accepting = accept(listener, sender, timeouts);
     let serving = Server::builder()

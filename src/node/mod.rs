@@ -39,7 +39,7 @@ use crate::config::{Config, ReadMode};
 use crate::persist::{self, Writer};
 use crate::raft::{Options, Recovered};
 use crate::replica::{Replica, Settings};
-use crate::transport::Transport;
+use crate::transport::{Timeouts, Transport};
 use crate::vital::vital;
 use disk::Disk;
 use driver::{Driver, Monitor, Sources, TICK};
@@ -106,7 +106,8 @@ pub async fn run(
         opened = open(&config, data_dir, cluster, observed, requests) => opened?,
         _ = &mut stop => return Ok(()),
     };
-    let grpc = tokio::spawn(accept::serve_grpc(grpc_listener, services));
+    let timeouts = Timeouts::from_election_ms(config.election_timeout_ms);
+    let grpc = tokio::spawn(accept::serve_grpc(grpc_listener, services, timeouts));
     driver.cluster.send_modify(|cluster| Arc::make_mut(cluster).loading = false);
     tracing::info!(
         node = %config.node, grpc = config.grpc_port, http = config.http_port,
@@ -244,13 +245,14 @@ async fn open(
     let endpoints = endpoints(config)?;
     let election_timeout = Duration::from_millis(config.election_timeout_ms.into());
     let (report_service, reports) = reports::start(endpoints.clone(), election_timeout);
-    let transport = Transport::new(
+    let transport = Transport::with_timeouts(
         config.node,
         identity,
         endpoints,
         snapshot_dir,
         limits.message_bytes(),
         inbound_sender,
+        Timeouts::from_election_ms(config.election_timeout_ms),
     );
     if let Some((path, meta)) = newest {
         transport.set_snapshot(path, meta);
