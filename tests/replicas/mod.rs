@@ -10,12 +10,16 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use raftkv::raft::{Envelope, Options, Recovered, Role};
-use raftkv::replica::{Outcome, Replica, RequestId, Turn, Work};
+use raftkv::replica::{Checkpoint, Outcome, Polled, Replica, RequestId, Settings, Turn, Work};
+use raftkv_frontends::AdminAction;
 use raftkv_storage::keyspace::changes::Change;
 use raftkv_storage::keyspace::command::{self, Batch};
 use raftkv_storage::keyspace::waits::Call;
 use raftkv_storage::keyspace::{Keyspace, Reply};
 use raftkv_storage::types::{Configuration, NodeId};
+
+/// The correct time at the start of a cluster that exchanges reports.
+const EPOCH_MS: u64 = 1_800_000_000_000;
 
 pub fn node(name: &str) -> NodeId {
     name.parse().unwrap()
@@ -64,6 +68,10 @@ pub struct Cluster {
     /// Whether entries that take long are left to [`Cluster::finish`].
     pub holds_work: bool,
     pub work: BTreeMap<NodeId, Vec<Work>>,
+    /// Whether ticks advance the wall clocks, and the replicas exchange reports and digests.
+    pub exchanges_reports: bool,
+    /// The nodes that answer polls as the first release does.
+    pub old: BTreeSet<NodeId>,
 }
 
 impl Cluster {
@@ -91,7 +99,85 @@ impl Cluster {
             next: 0,
             holds_work: false,
             work: BTreeMap::new(),
+            exchanges_reports: false,
+            old: BTreeSet::new(),
         }
+    }
+
+    /// Returns nodes A, B, … with these priorities, which exchange reports.
+    pub fn reporting(priorities: &[u32]) -> Self {
+        let mut cluster = Self::new(&["A", "B", "C", "D", "E"][..priorities.len()]);
+        for ((id, replica), priority) in
+            std::mem::take(&mut cluster.replicas).into_iter().zip(priorities)
+        {
+            let mut settings = Settings::default();
+            settings.priority = *priority;
+            cluster.replicas.insert(id, replica.with_settings(settings));
+            cluster.wall_ms.insert(id, EPOCH_MS);
+        }
+        Self { exchanges_reports: true, ..cluster }
+    }
+
+    /// Returns the time by a correct clock, in a cluster that exchanges reports.
+    pub fn true_ms(&self) -> u64 {
+        EPOCH_MS + self.now_us / 1_000
+    }
+
+    /// Steps a wall clock to this distance from the correct time.
+    pub fn skew(&mut self, id: NodeId, skew_ms: i64) {
+        let wall_ms = self.true_ms().strict_add_signed(skew_ms);
+        self.wall_ms.insert(id, wall_ms);
+        self.replicas.get_mut(&id).unwrap().set_clocks(wall_ms, self.now_us);
+    }
+
+    /// Does the periodic work of the node around each replica.
+    fn exchange_reports(&mut self) {
+        let mut reports = Vec::new();
+        for ((id, replica), wall_ms) in self.replicas.iter_mut().zip(self.wall_ms.values_mut()) {
+            *wall_ms += 10;
+            replica.set_clocks(*wall_ms, self.now_us);
+            if let Some(view) = replica.take_digest_work() {
+                replica.finish_digest(Checkpoint::of(view));
+            }
+            replica.transfer_to_preferred();
+            reports.push((*id, replica.report()));
+        }
+        for (to, replica) in &mut self.replicas {
+            for (from, report) in reports.iter().filter(|(from, _)| from != to) {
+                let polled = if self.cut_off.contains(from) || self.cut_off.contains(to) {
+                    Polled::Unreachable
+                } else if self.old.contains(from) {
+                    Polled::Unsupported
+                } else {
+                    Polled::Report(report.clone())
+                };
+                replica.handle_polled(*from, self.now_us, polled);
+            }
+        }
+    }
+
+    pub fn begin_admin(&mut self, at: NodeId, action: AdminAction) -> RequestId {
+        self.next += 1;
+        self.replicas.get_mut(&at).unwrap().administer(RequestId(self.next), action);
+        RequestId(self.next)
+    }
+
+    /// Returns the integer that an administrative request answers, or the text of its refusal.
+    pub fn administer(&mut self, at: NodeId, action: AdminAction) -> Result<i64, String> {
+        let request = self.begin_admin(at, action);
+        for _ in 0..1_000 {
+            self.tick(1);
+            match self.outcome(request).map(|outcome| &outcome.as_ref().unwrap()[0]) {
+                Some(Reply::Integer(result)) => return Ok(*result),
+                Some(Reply::Error(text)) => return Err(String::from_utf8_lossy(text).into()),
+                other => assert_eq!(other, None),
+            }
+        }
+        panic!("no outcome in 1,000 ticks");
+    }
+
+    pub fn alarms(&self, id: NodeId) -> Vec<&'static str> {
+        self.replicas[&id].health().alarms.iter().map(|alarm| alarm.code).collect()
     }
 
     /// Takes turns and delivers until nothing happens any more.
@@ -117,8 +203,10 @@ impl Cluster {
     /// Takes one turn, and returns whether it did anything.
     pub fn turn(&mut self, id: NodeId) -> bool {
         let replica = self.replicas.get_mut(&id).unwrap();
-        replica.set_time(self.wall_ms[&id]);
-        replica.set_now(self.now_us);
+        if !self.exchanges_reports {
+            replica.set_time(self.wall_ms[&id]);
+            replica.set_now(self.now_us);
+        }
         let Turn { messages, write, promises, outcomes, heavy, work, changes, .. } =
             replica.turn(|| self.now_us);
         let quiet = messages.is_empty()
@@ -157,6 +245,9 @@ impl Cluster {
     pub fn tick(&mut self, ticks: usize) {
         for _ in 0..ticks {
             self.now_us += 10_000;
+            if self.exchanges_reports {
+                self.exchange_reports();
+            }
             self.replicas.values_mut().for_each(|replica| replica.tick(false));
             self.settle();
         }
