@@ -47,6 +47,9 @@ pub(crate) enum Fault {
     KillNode,
     KillMajority,
     KillAll,
+    /// A node is killed, and restarts with its usual flags on an empty directory.
+    WipeNode,
+    WipeLeader,
     /// SIGTERM: a clean stop.
     StopLeader,
     /// A node is killed as soon as it runs again.
@@ -77,7 +80,7 @@ pub(crate) enum Family {
 }
 
 impl Fault {
-    pub(crate) const ALL: [Self; 34] = [
+    pub(crate) const ALL: [Self; 36] = [
         Self::IsolateNode,
         Self::IsolateLeader,
         Self::IsolateLeaderFromAll,
@@ -99,6 +102,8 @@ impl Fault {
         Self::KillNode,
         Self::KillMajority,
         Self::KillAll,
+        Self::WipeNode,
+        Self::WipeLeader,
         Self::StopLeader,
         Self::RestartLoop,
         Self::PauseShort,

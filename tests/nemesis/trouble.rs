@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use crate::links::{Links, Map, Weather};
 use crate::plan::{Fault, Step};
 use crate::process::client::Http;
-use crate::process::{Cluster, End, Port};
+use crate::process::{Cluster, End, Node, Port};
 use crate::random::Random;
 use crate::shim::Shim;
 
@@ -46,7 +46,7 @@ impl Nemesis {
 
     /// Returns which nodes have ended by themselves, or not as they were asked to.
     pub(crate) fn ended(&mut self) -> Vec<String> {
-        let ended = |node: &mut crate::process::Node| {
+        let ended = |node: &mut Node| {
             node.ended().map(|status| format!("{} ended by itself: {status}", node.id))
         };
         let by_themselves = self.cluster.nodes.iter_mut().filter_map(ended);
@@ -57,10 +57,7 @@ impl Nemesis {
     pub(crate) fn leader(&mut self) -> (u64, usize) {
         let mut newest = (0, self.leader);
         for (at, node) in self.cluster.nodes.iter().enumerate() {
-            let asked = Http::connect_within(node.address(Port::Http), PATIENCE)
-                .and_then(|mut http| http.call("GET", "/status", &[], b""));
-            let Ok((200, body)) = asked else { continue };
-            let status: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+            let Some(status) = status(node) else { continue };
             let term = status["term"].as_u64().unwrap_or(0);
             if status["role"] == "leader" && term >= newest.0 {
                 newest = (term, at);
@@ -95,6 +92,8 @@ impl Nemesis {
             Fault::KillNode => self.kill(&order[..1], damage),
             Fault::KillMajority => self.kill(&order[..majority], damage),
             Fault::KillAll => self.kill(&order, damage),
+            Fault::WipeNode => self.wipe(order[0], damage),
+            Fault::WipeLeader => self.wipe(leader, damage),
             Fault::StopLeader => self.stop(leader, damage),
             Fault::RestartLoop => self.restart_often(order[0], random),
             Fault::PauseShort | Fault::PauseLeader => self.pause(&[leader], damage),
@@ -139,6 +138,18 @@ impl Nemesis {
         for at in nodes {
             self.cluster.nodes[*at].kill();
             damage.killed.push(*at);
+        }
+    }
+
+    /// Only a minority may lack its data, so the directory is kept unless every node has recovered.
+    fn wipe(&mut self, at: usize, damage: &mut Damage) {
+        let has_data = |node| {
+            status(node).is_some_and(|now| now["recovering"] == false && now["applied_index"] != 0)
+        };
+        let is_safe = self.cluster.nodes.len() >= 3 && self.cluster.nodes.iter().all(has_data);
+        self.kill(&[at], damage);
+        if is_safe {
+            std::fs::remove_dir_all(&self.cluster.nodes[at].data_dir).unwrap();
         }
     }
 
@@ -191,6 +202,13 @@ impl Nemesis {
             std::thread::sleep(Duration::from_millis(120));
         }
     }
+}
+
+/// Returns `/status`, if the node answers promptly.
+fn status(node: &Node) -> Option<serde_json::Value> {
+    let mut http = Http::connect_within(node.address(Port::Http), PATIENCE).ok()?;
+    let (200, body) = http.call("GET", "/status", &[], b"").ok()? else { return None };
+    serde_json::from_slice(&body).ok()
 }
 
 /// Waits, and looks around ten times a second.
