@@ -11,7 +11,7 @@ const DATA: u8 = 0;
 const PADDED: u8 = 8;
 /// What comes before the payload: its length in three bytes, then the type, flags and stream.
 const HEAD_BYTES: usize = 9;
-/// The frame types of a header block, which no other frame may interrupt, and the flag that ends it.
+/// The frame types of a header block, which no other frame may interrupt, and its end flag.
 const HEADER_BLOCK: [u8; 2] = [1, 9];
 const END_HEADERS: u8 = 4;
 /// DATA frames of this size carry entries or a snapshot; a vote request is much smaller.

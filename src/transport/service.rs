@@ -244,7 +244,7 @@ impl Shared {
         }
     }
 
-    /// Tells Raft that data from a leader is arriving. After its AppendEntries stream has ended, the
+    /// Tells Raft that data from a leader is arriving. Once its AppendEntries stream has ended, the
     /// data may be draining from a buffer and must not delay an election.
     async fn report_progress(&self, sender: Option<Header>) -> Result<(), Status> {
         let sender = sender.filter(|header| lock(&self.answers.appends).contains_key(&header.from));

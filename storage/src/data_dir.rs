@@ -152,7 +152,7 @@ impl DataDir {
         Ok(dir)
     }
 
-    /// Fails if a file that recovery needs was removed, renamed, replaced or truncated from outside.
+    /// Fails if a file that recovery needs was removed, renamed, replaced or truncated.
     /// Call it between a sync and its acknowledgement.
     pub fn check_files(&self, check: Check) -> Result<(), Error> {
         self.place.check_watched(check)

@@ -32,7 +32,10 @@ fn fill_and_recover(machines: &mut Machines) {
     let mut client = machines.cluster.nodes[machines.cluster.leader()].resp();
     let (value, mut acknowledged) = ("x".repeat(1 << 20), 0);
     wait_for("a refused write", || {
-        machines.disks[0].fill();
+        // Filling is slow, but btrfs releases some space late.
+        if acknowledged % 20 == 0 {
+            machines.disks[0].fill();
+        }
         let reply = client.call(&["RPUSH", "list", &value]).expect("the node keeps running");
         acknowledged += i64::from(matches!(reply, Value::Integer(_)));
         reply.text()?.starts_with("MISCONF").then_some(())
