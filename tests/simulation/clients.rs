@@ -8,7 +8,7 @@ use raftkv_storage::keyspace;
 
 use crate::check::Checks;
 use crate::linearizability::{Condition, Op, OpId, Reply};
-use crate::plan::{MS, Plan, SECOND, Workload};
+use crate::plan::{Fault, MS, Plan, SECOND, Workload};
 use crate::random::Random;
 use crate::requests::{Operations, Request};
 use crate::workers::{Heard, Worker};
@@ -356,6 +356,15 @@ impl World {
             let is_write = !matches!(asked, Op::Get);
             client.owed_writes = client.owed_writes.saturating_sub(is_write.into());
             client.has_written |= is_write && self.network.laggard.is_some();
+            let Some(reply) = reply else {
+                assert!(
+                    self.plan.faults.contains(&Fault::FullMemory),
+                    "replies: OOM without a limit"
+                );
+                *self.faults.entry(Fault::FullMemory).or_default() += 1;
+                self.history.fail(*op);
+                continue;
+            };
             match &reply {
                 Reply::Number(_) => self.checks.counters.acknowledged(*key),
                 Reply::Found { value, version } => {

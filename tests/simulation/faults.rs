@@ -60,7 +60,7 @@ impl World {
             return;
         }
         *self.faults.entry(Fault::ClockSkew).or_default() += 1;
-        for server in &mut self.servers {
+        for server in &mut self.servers[..self.plan.wrong_clocks_max()] {
             let by = self.fault_random.below(20 * SECOND).cast_signed() - 10 * 1_000_000;
             server.clock.set(0, by, 1000);
         }
@@ -84,6 +84,7 @@ impl World {
         self.trace.note(self.now, &[7, fault as u64, at as u64], || {
             format!("{} ({name}) for {} ms", fault.name(), length / MS)
         });
+        self.take_backups();
         let applied = self.apply(fault, at, length);
         self.try_promises(fault);
         match applied {
@@ -147,7 +148,7 @@ impl World {
                 Applied::Until(Effect::Slowness(at))
             }
             // At the start of the run.
-            F::ClockSkew => Applied::No,
+            F::ClockSkew | F::LateStart | F::CrashInBootstrap | F::Priorities => Applied::No,
             F::ClockForward => self.set_clock(at, 3_600_000_000, 1000),
             F::ClockBack => self.set_clock(at, -3_600_000_000, 1000),
             F::FastClock => self.set_clock(at, 0, self.plan.leases.bound(3000)),
@@ -165,6 +166,17 @@ impl World {
             F::ZeroSector => Applied::done(self.rot(at, Rot::Zero)),
             F::GarbageSector => Applied::done(self.rot(at, Rot::Garbage)),
             F::LoseDisk => Applied::done(self.lose_disk(at)),
+            F::WipeDisk => Applied::done(self.wipe(at)),
+            F::RollBackDisk => Applied::done(self.roll_back(at)),
+            F::ResetClock => Applied::done(self.reset_clock()),
+            F::RollingUpgrade => {
+                self.continue_upgrade();
+                Applied::No
+            }
+            F::FullMemory => {
+                self.change_maxmemory();
+                Applied::No
+            }
             F::ManySnapshots => {
                 self.servers[at].eager_snapshots = true;
                 Applied::Until(Effect::EagerSnapshots(at))
@@ -326,7 +338,7 @@ impl World {
     }
 
     /// Returns whether there was a process.
-    fn crash_and_restart(&mut self, at: usize, survival: Survival) -> bool {
+    pub(crate) fn crash_and_restart(&mut self, at: usize, survival: Survival) -> bool {
         let is_running = self.servers[at].process.is_some();
         if is_running {
             self.crash(at, survival);
@@ -354,6 +366,10 @@ impl World {
     }
 
     fn set_clock(&mut self, at: usize, by_us: i64, rate: u64) -> Applied {
+        if self.plan.keeps_clock_majority && rate != 1000 {
+            return Applied::No;
+        }
+        let at = at % self.plan.wrong_clocks_max();
         self.servers[at].set_clock(self.now, by_us, rate);
         Applied::Until(Effect::ClockRate(at))
     }
@@ -395,10 +411,10 @@ impl World {
         may
     }
 
-    /// Returns whether what a server holds may be spoiled: those that are must stay a minority.
-    fn may_spoil(&self, at: usize) -> bool {
-        let spoiled = self.servers.iter().filter(|server| server.is_rotten).count();
-        self.servers[at].is_rotten || spoiled < self.servers.len().saturating_sub(1) / 2
+    /// Returns whether a server's disk may be damaged: a majority must remain able to vote.
+    pub(crate) fn may_spoil(&self, at: usize) -> bool {
+        let others = self.servers.iter().enumerate().filter(|(other, _)| *other != at);
+        others.filter(|(_, server)| server.is_sound()).count() > self.servers.len() / 2
     }
 
     /// Spoils a sector at rest, and lets the server find out.

@@ -19,6 +19,7 @@ mod check;
 mod clients;
 mod commands;
 mod disk;
+mod disk_loss;
 mod faults;
 #[path = "../../storage/tests/generators/mod.rs"]
 mod generators;
@@ -27,6 +28,7 @@ mod keyspace_support;
 mod leases;
 mod linearizability;
 mod network;
+mod operator;
 mod plan;
 mod process;
 mod queue;

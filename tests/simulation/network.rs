@@ -131,6 +131,11 @@ impl Network {
         Some(self.arrival(now, link) + self.snapshot_delay + bytes as u64 / 100)
     }
 
+    /// Stops replaying what has been sent to a node so far.
+    pub(crate) fn forget_messages_to(&mut self, node: usize) {
+        self.old.retain(|(to, _)| *to != node);
+    }
+
     /// Keeps some messages, and now and then returns one of long ago.
     pub(crate) fn replay(&mut self, to: usize, envelope: &Envelope) -> Option<(usize, Envelope)> {
         if self.replay_per_mille == 0 {

@@ -143,6 +143,23 @@ faults! {
     LoseDisk,
     /// Snapshots are taken again and again.
     ManySnapshots,
+    /// A node restarts on an empty directory, without `--repair`.
+    WipeDisk,
+    /// A node restarts on an old copy of its directory, and its first message exposes that.
+    RollBackDisk,
+    /// Some nodes first start after the others may have founded the cluster.
+    LateStart,
+    /// Nodes crash at random steps of the first election, or of their first catch-up.
+    CrashInBootstrap,
+    // Operators.
+    /// Nodes have priorities. Counted for each transfer to a preferred node.
+    Priorities,
+    /// The cluster starts at feature level 1 and is upgraded. Counted for each upgrade entry.
+    RollingUpgrade,
+    /// Log time is reset to the wall clocks.
+    ResetClock,
+    /// The memory limit is small at times. Counted for each refused write.
+    FullMemory,
 }
 
 /// What clients ask for.
@@ -184,6 +201,8 @@ pub(crate) struct Plan {
     /// How long trouble lasts before everything is mended.
     pub(crate) chaos: u64,
     pub(crate) faults: Vec<Fault>,
+    /// Clock faults only set the wall clocks of a fixed minority, and change no clock's rate.
+    pub(crate) keeps_clock_majority: bool,
     /// The time between two faults.
     pub(crate) fault_gap: Range<u64>,
     /// How long one lasts, where it lasts.
@@ -214,6 +233,15 @@ impl Plan {
         u64::from(self.options.election_ticks.end) * self.tick
     }
 
+    pub(crate) fn has_wrong_clocks(&self) -> bool {
+        self.faults.iter().any(|fault| (Fault::ClockSkew..=Fault::LeaderClockStops).contains(fault))
+    }
+
+    /// Returns how many servers, from the first on, may have a wrong clock.
+    pub(crate) fn wrong_clocks_max(&self) -> usize {
+        if self.keeps_clock_majority { (self.nodes - 1) / 2 } else { self.nodes }
+    }
+
     pub(crate) fn draw(seed: u64) -> Self {
         let mut random = Random::for_part(seed, "plan");
         let nodes = random.pick(&[1, 2, 3, 3, 3, 3, 3, 4, 5, 5]);
@@ -235,7 +263,12 @@ impl Plan {
         };
         // Few kinds, many, or none at all.
         let share = random.pick(&[0, 60, 120, 120, 250, 500]);
-        let faults = Fault::ALL.iter().copied().filter(|_| random.per_mille(share)).collect();
+        // Later kinds have generators of their own, so that a new one changes no seed's plan.
+        let is_drawn = |fault: &Fault| match *fault <= Fault::ManySnapshots {
+            true => random.per_mille(share),
+            false => Random::for_part(seed, fault.name()).per_mille(share),
+        };
+        let faults = Fault::ALL.iter().copied().filter(is_drawn).collect();
         let gap = random.pick(&[100 * MS, 500 * MS, 2 * SECOND]);
         let length = random.pick(&[200 * MS, SECOND, 4 * SECOND]);
         let latency = random.pick(&[100, 500, 5 * MS, 30 * MS]);
@@ -270,6 +303,7 @@ impl Plan {
             think: 100..think,
             chaos: chaos * SECOND,
             faults,
+            keeps_clock_majority: nodes >= 3 && Random::for_part(seed, "clocks").one_in(2),
             fault_gap: gap / 2..gap * 2,
             fault_length: length / 4..length * 2,
             latency: latency / 2..latency * 2,

@@ -1,6 +1,7 @@
 //! The process of a simulated server: the small loop that the real one has around a `Replica`,
 //! with the same order of steps.
 
+mod reports;
 mod serving;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +28,7 @@ const HUNG: u64 = 3 * SECOND;
 /// A running process.
 pub(crate) struct Process {
     pub(crate) replica: Replica,
+    reports: reports::Reports,
     writer: Writer,
     queue: Queue,
     /// Jobs that came while the disk was busy.
@@ -62,6 +64,7 @@ impl Process {
     ) -> Self {
         Self {
             replica,
+            reports: reports::Reports::default(),
             writer,
             queue: Queue::default(),
             jobs: Vec::new(),
@@ -115,22 +118,30 @@ impl World {
             let behind = match event {
                 ServerEvent::Turn => 1,
                 ServerEvent::Message(_) if server.reads_peers_late => 2,
+                ServerEvent::Poll { .. } | ServerEvent::Report { .. } => 2,
                 _ => 0,
             };
             return self.at(ready + behind, Event::Server(at, life, event));
         }
+        let is_step = matches!(event, ServerEvent::Message(_) | ServerEvent::Write);
+        if is_step && self.crash_in_bootstrap(at) {
+            return;
+        }
+        let server = &mut self.servers[at];
         server.busy_until = self.now + server.event_cost;
         let wall_ms = server.clock.now_ms(self.now);
         let Some(process) = &mut server.process else { return };
-        process.replica.set_time(wall_ms);
-        // Once in a turn, and what is gathered later is judged by that, as in the real loop.
-        if !process.is_gathering {
-            process.replica.set_now(server.clock.monotonic_us(self.now));
+        // Reads that join a turn are judged by the time at its start, as in the real loop.
+        if !process.is_gathering || event.needs_time() {
+            process.replica.set_clocks(wall_ms, server.clock.monotonic_us(self.now));
         }
         match event {
             ServerEvent::Tick => self.tick(at),
             ServerEvent::Message(envelope) => {
                 self.trace.note(self.now, &[4, at as u64, envelope.term], || show(&envelope));
+                if let Some(backup) = &mut server.backup {
+                    backup.observe(&envelope);
+                }
                 process.replica.step(envelope);
             }
             ServerEvent::Snapshot { from, term, meta, bytes } => {
@@ -146,6 +157,10 @@ impl World {
             ServerEvent::Unreachable(peer) => process.replica.report_unreachable(self.names[peer]),
             ServerEvent::StreamEnded(peer) => {
                 process.replica.report_stream_ended(self.names[peer]);
+            }
+            ServerEvent::Poll { from, sent_us } => return self.answer_poll(at, from, sent_us),
+            ServerEvent::Report { from, sent_us, report } => {
+                self.end_poll(at, from, sent_us, report.map(|report| *report));
             }
             ServerEvent::HandOver => drop(process.replica.transfer_leadership()),
             ServerEvent::Write => {
@@ -195,6 +210,8 @@ impl World {
     fn lost_event(&mut self, at: usize, event: ServerEvent) {
         if let ServerEvent::Request { client, id, .. } = event {
             self.reply(at, client, id, Some(Err(Error::NoLeader)));
+        } else if let ServerEvent::Poll { from, sent_us } = event {
+            self.transmit(at, from, ServerEvent::Report { from: at, sent_us, report: None });
         }
     }
 
@@ -213,6 +230,7 @@ impl World {
             process.is_taking_snapshot = true;
             Box::new(process.replica.snapshot())
         });
+        self.tick_reports(at);
         self.answer_late(at);
         if let Some(snapshot) = snapshot {
             self.compare(at);
@@ -230,9 +248,20 @@ impl World {
             process.replica.turn(|| read_us);
         let raft = process.replica.raft();
         let leads = (raft.role() == Role::Leader).then(|| raft.term());
+        if leads.is_some()
+            && !write.is_empty()
+            && self.plan.nodes > 1
+            && !process.reports.is_clock_confirmed
+        {
+            self.history.allow_early_expiry();
+        }
         if !write.is_empty() {
             self.checks.logs.writes(name, &write, leads);
         }
+        for entry in write.entries.iter().filter(|entry| leads == Some(entry.id.term)) {
+            self.check_proposal(name, entry);
+        }
+        let Some(process) = &mut self.servers[at].process else { return };
         let installs = write.snapshot.is_some();
         let received = process.incoming.take().filter(|_| installs);
         let (job, free) = process.queue.write(write, received, promises);

@@ -108,12 +108,18 @@ impl Operations {
     }
 
     /// Reads the replies, one for each operation. `None` if they do not belong to this request.
-    pub(crate) fn parse(&self, replies: &[keyspace::Reply]) -> Option<Vec<Reply>> {
+    /// A write that the memory limit refused has no reply.
+    pub(crate) fn parse(&self, replies: &[keyspace::Reply]) -> Option<Vec<Option<Reply>>> {
         if replies.len() != self.ops.len() {
             return None;
         }
-        let parse = |(reply, (_, op)): (&keyspace::Reply, &(u32, Op))| {
-            if self.http { parse_http(op, reply) } else { parse_resp(op, reply) }
+        // At feature level 1 the leader refuses a whole batch.
+        let grows = |op: &Op| matches!(op, Op::Set { .. } | Op::Append(_) | Op::Increment(_));
+        let may_grow = self.ops.iter().any(|(_, op)| grows(op));
+        let parse = |(reply, (_, op)): (&keyspace::Reply, &(u32, Op))| match reply {
+            keyspace::Reply::Error(text) if may_grow && text.starts_with(b"OOM") => Some(None),
+            _ if self.http => parse_http(op, reply).map(Some),
+            _ => parse_resp(op, reply).map(Some),
         };
         replies.iter().zip(&self.ops).map(parse).collect()
     }

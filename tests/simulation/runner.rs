@@ -305,7 +305,8 @@ fn play_many(arguments: &Arguments) -> ExitCode {
             let _ = std::io::stdout().flush();
         }
     }
-    let is_doubtful = total.undecided as u64 * UNDECIDED_ONE_IN > total.runs.max(UNDECIDED_ONE_IN);
+    // Among a few hundred runs, three may be undecided by chance.
+    let is_doubtful = total.undecided as u64 > (total.runs / UNDECIDED_ONE_IN).max(3);
     let outcome = if is_doubtful { "FAILED: too many undecided" } else { "ok" };
     println!("{outcome}: {}", total.line(started.elapsed()));
     for (fault, count) in &total.faults {

@@ -2,19 +2,20 @@
 
 use raftkv::limits::Limits;
 use raftkv::persist::{self, Writer};
-use raftkv::raft::Role;
-use raftkv::replica::Replica;
+use raftkv::raft::{Envelope, Role};
+use raftkv::replica::{Replica, Settings};
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::types::{Configuration, Index};
 use raftkv_storage::wal::WalOptions;
 
 use crate::disk::{SimDisk, Survival};
+use crate::disk_loss::Backup;
 use crate::plan::{Fault, MS, Plan, SECOND};
 use crate::process::Process;
 use crate::world::{Event, ServerEvent, World};
 
 /// The time of day at which every run begins, in milliseconds.
-const EPOCH_MS: u64 = 1_700_000_000_000;
+pub(crate) const EPOCH_MS: u64 = 1_700_000_000_000;
 /// How long the machines have run by then.
 const UPTIME_US: u64 = 1_000_000_000;
 
@@ -22,6 +23,7 @@ const UPTIME_US: u64 = 1_000_000_000;
 pub(crate) struct Server {
     pub(crate) disk: SimDisk,
     pub(crate) process: Option<Process>,
+    pub(crate) settings: Settings,
     /// Counts its processes.
     pub(crate) life: u32,
     pub(crate) is_starting: bool,
@@ -51,6 +53,11 @@ pub(crate) struct Server {
     needs_repair: bool,
     /// The process was repaired, and has no vote yet.
     is_repaired: bool,
+    /// It has stored entries and the right to vote since its disk was last replaced.
+    pub(crate) has_joined: bool,
+    pub(crate) backup: Option<Backup>,
+    /// Delivered at each start until the server has recovered from a rollback.
+    pub(crate) first_message: Option<Envelope>,
     /// The fault by which the power is about to fail in the middle of a call.
     fails_by: Option<Fault>,
     /// The power fails within so many calls of the next recovery.
@@ -99,6 +106,7 @@ impl Server {
         Self {
             disk: SimDisk::new(plan.seed.wrapping_mul(31).wrapping_add(at as u64)),
             process: None,
+            settings: crate::operator::settings(plan, at),
             life: 0,
             is_starting: true,
             clock: WallClock { base_us: 0, since: 0, set_us: -(at as i64) * 7_777_777, rate: 1000 },
@@ -115,6 +123,9 @@ impl Server {
             has_refused: false,
             needs_repair: false,
             is_repaired: false,
+            has_joined: false,
+            backup: None,
+            first_message: None,
             fail_recovery_at: None,
             persisted: 0,
         }
@@ -135,14 +146,30 @@ impl Server {
         }
     }
 
-    /// Takes note that a server that was repaired has everything back, and durably so.
+    /// Returns whether it can be counted on to vote, with a log that is not empty.
+    pub(crate) fn is_sound(&self) -> bool {
+        self.has_joined && !self.is_rotten
+    }
+
+    /// Notes that its disk is being replaced.
+    pub(crate) fn expect_recovery(&mut self) {
+        (self.is_rotten, self.is_repaired, self.has_joined) = (true, true, false);
+        self.persisted = 0;
+    }
+
+    /// Notes when a new or repaired server has caught up durably. Any other must not be recovering.
     pub(crate) fn note_recovery(&mut self) {
-        let Some(process) = self.process.as_ref().filter(|_| self.is_repaired) else { return };
+        let Some(process) = &self.process else { return };
+        if self.has_joined && !self.is_repaired {
+            let is_recovering = process.replica.raft().is_recovering();
+            return assert!(!is_recovering, "disk loss: a server that lost nothing is recovering");
+        }
         let status = process.replica.status();
         // The core knows it before the disk does.
         let is_durable = status.persisted == status.last.index && !process.is_writing();
-        if !status.recovering && is_durable {
-            (self.is_repaired, self.is_rotten) = (false, false);
+        if !status.recovering && is_durable && status.persisted > 0 {
+            (self.is_repaired, self.is_rotten, self.has_joined) = (false, false, true);
+            self.first_message = None;
         }
     }
 
@@ -224,7 +251,7 @@ impl World {
         let configuration = Configuration::bootstrap(self.names.iter().copied());
         let identity = opened.data_dir.cluster();
         let snapshot = opened.snapshot.zip(opened.recovered.snapshot.clone());
-        let replica = Replica::new(
+        let mut replica = Replica::new(
             name,
             behaviour,
             configuration,
@@ -232,7 +259,12 @@ impl World {
             opened.keyspace,
             self.random.next(),
         )
-        .with_limits(Limits::default().with_entries_on_loop(self.plan.entries_on_loop));
+        .with_limits(Limits::default().with_entries_on_loop(self.plan.entries_on_loop))
+        .with_settings(server.settings);
+        replica.set_clocks(server.clock.now_ms(self.now), server.clock.monotonic_us(self.now));
+        if let Some(envelope) = server.first_message.clone() {
+            replica.step(envelope);
+        }
         let writer = Writer::new(opened.data_dir, opened.wal);
         server.process = Some(Process::new(replica, writer, snapshot));
         self.trace.note(self.now, &[1, at as u64], || format!("{name} starts"));

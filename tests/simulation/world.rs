@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use raftkv::raft::Envelope;
-use raftkv::replica::{RequestId, Work};
+use raftkv::raft::{Envelope, Message};
+use raftkv::replica::{Report, RequestId, Work};
 use raftkv_frontends::Error;
 use raftkv_storage::keyspace::{self, View};
 use raftkv_storage::types::{NodeId, SnapshotMeta, Term};
@@ -68,6 +68,17 @@ pub(crate) enum ServerEvent {
         delivered: bool,
     },
     Unreachable(usize),
+    /// A peer asks for the server's report.
+    Poll {
+        from: usize,
+        sent_us: u64,
+    },
+    /// The answer to a poll; `None` if the peer does not run.
+    Report {
+        from: usize,
+        sent_us: u64,
+        report: Option<Box<Report>>,
+    },
     /// The stream from a server has ended.
     StreamEnded(usize),
     /// The process is asked to hand leadership over.
@@ -94,6 +105,18 @@ pub(crate) enum ServerEvent {
         client: usize,
         id: u64,
     },
+}
+
+impl ServerEvent {
+    /// Returns whether the event carries a timestamp or is assigned one.
+    pub(crate) fn needs_time(&self) -> bool {
+        match self {
+            Self::Message(envelope) => matches!(envelope.message, Message::AppendEntries { .. }),
+            Self::Request { request, .. } => !request.only_reads(),
+            Self::Snapshot { .. } | Self::Poll { .. } | Self::Report { .. } => true,
+            _ => false,
+        }
+    }
 }
 
 /// Everything there is.
@@ -138,18 +161,11 @@ impl World {
         let names: Vec<NodeId> =
             (0..plan.nodes).map(|at| format!("n{}", at + 1).parse().expect("a name")).collect();
         let servers = (0..plan.nodes).map(|at| Server::new(&plan, at)).collect();
-        // When clocks are wrong, nothing is known of when a key dies.
-        let clocks = [
-            Fault::ClockSkew,
-            Fault::ClockForward,
-            Fault::ClockBack,
-            Fault::FastClock,
-            Fault::SlowClock,
-            Fault::LeaderClockStops,
-        ];
-        let wrong = plan.faults.iter().any(|fault| clocks.contains(fault));
-        let early = if wrong { u64::MAX / 4 } else { 2 * MS };
-        let mut history = History::new(Clock { early, late: None });
+        // Each leader rounds log time to a millisecond.
+        let mut history = History::new(Clock { early: 10 * MS, late: None });
+        if plan.has_wrong_clocks() {
+            history.allow_early_expiry();
+        }
         history.steps_max(SEARCH_STEPS_MAX);
         Self {
             now: 0,
@@ -197,7 +213,7 @@ impl World {
 
     fn start_all(&mut self) {
         for at in 0..self.servers.len() {
-            let delay = self.random.below(50 * MS);
+            let delay = self.random.below(50 * MS) + self.start_delay();
             self.at(delay, Event::Start(at));
         }
         for at in 0..self.clients.len() {
@@ -246,7 +262,7 @@ impl World {
     /// make room for one that does. Those with rotten disks may still turn out to be lost.
     fn keep_leader_deaf(&mut self) {
         let nodes = self.servers.len();
-        let well = self.servers.iter().filter(|server| !server.is_rotten).count();
+        let well = self.servers.iter().filter(|server| server.is_sound()).count();
         let leader = self.servers.iter().position(Server::leads);
         if self.plan.faults.contains(&Fault::DeafLeader)
             && well > nodes / 2 + 1
@@ -339,6 +355,7 @@ impl World {
         let same = |status: &Option<raftkv::raft::Status>| {
             status
                 .as_ref()
+                .filter(|status| !status.recovering)
                 .is_some_and(|status| status.applied == first.applied && status.last == first.last)
         };
         !waiting && first.applied == first.last.index && statuses.iter().all(same)

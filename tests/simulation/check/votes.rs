@@ -1,7 +1,7 @@
 //! One vote in a term, and neither vote nor term is forgotten: what has left a server is still
 //! known to it after a crash.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raftkv::raft::{Envelope, Message};
 use raftkv_storage::types::{HardState, NodeId, Term};
@@ -12,6 +12,8 @@ use super::violation;
 pub(crate) struct Votes {
     /// Whom a server has promised its vote, by what it sent.
     votes: BTreeMap<(NodeId, Term), NodeId>,
+    /// Votes that were lost with a disk. Their candidates may still count them.
+    forgotten: Vec<((NodeId, Term), NodeId)>,
     /// The newest term in which a server has promised anything.
     promised: BTreeMap<NodeId, Term>,
 }
@@ -19,7 +21,15 @@ pub(crate) struct Votes {
 impl Votes {
     /// Returns how many have voted for a server in a term.
     pub(super) fn count(&self, node: NodeId, term: Term) -> usize {
-        self.votes.iter().filter(|((_, of), vote)| *of == term && **vote == node).count()
+        let all = self.votes.iter().chain(self.forgotten.iter().map(|(key, vote)| (key, vote)));
+        let votes = all.filter(|((_, of), vote)| *of == term && **vote == node);
+        votes.collect::<BTreeSet<_>>().len()
+    }
+
+    /// A server's disk is replaced: it cannot remember its term or its votes.
+    pub(crate) fn loses_disk(&mut self, node: NodeId) {
+        self.promised.remove(&node);
+        self.forgotten.extend(self.votes.extract_if(.., |(voter, _), _| *voter == node));
     }
 
     /// A message leaves that promises something.

@@ -180,6 +180,11 @@ impl History {
         self.steps_max = steps;
     }
 
+    /// Accepts the expiry of a key at any time after it was written.
+    pub(crate) fn allow_early_expiry(&mut self) {
+        self.clock.early = u64::MAX / 4;
+    }
+
     fn event(&mut self, time: u64) -> Event {
         self.events += 1;
         Event { time, order: self.events }

@@ -35,6 +35,11 @@ pub(super) struct Blocked {
 }
 
 impl Process {
+    pub(crate) fn next_request(&mut self) -> RequestId {
+        self.requests += 1;
+        RequestId(self.requests)
+    }
+
     /// Returns which requests of which clients have not been answered.
     pub(crate) fn who_waits(&self) -> Vec<(usize, u64)> {
         let blocked = self.blocked.values().map(|blocked| &blocked.waiting);
@@ -64,8 +69,7 @@ impl World {
         let life = self.servers[at].life;
         let Some(process) = &mut self.servers[at].process else { return };
         let (batch, call) = (request.batch(), request.call());
-        process.requests += 1;
-        let key = RequestId(process.requests);
+        let key = process.next_request();
         self.checks.replies.takes((at, life, key.0), u32::try_from(client).expect("few clients"));
         let late = if batch.has_writes() { Error::Unknown } else { Error::NoLeader };
         let waiting = Waiting { client, id, late, since: self.now };

@@ -31,6 +31,11 @@ impl Logs {
         self.servers.insert(node, log);
     }
 
+    /// A server's disk is replaced: it may come back with less than was durable.
+    pub(crate) fn loses_disk(&mut self, node: NodeId) {
+        self.servers.remove(&node);
+    }
+
     fn replay(&mut self, node: NodeId, recovered: &Recovered) -> Log {
         let mut log = Log { base: recovered.base, ..Log::default() };
         for entry in &recovered.entries {

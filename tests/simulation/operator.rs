@@ -1,0 +1,104 @@
+//! Operator actions (priorities, rolling upgrade, clock reset, memory limit), and the checks on the
+//! feature level and on log time.
+
+use raftkv::replica::{Replica, RequestId, Settings};
+use raftkv_frontends::AdminAction;
+use raftkv_storage::keyspace::admin::AdminEntry;
+use raftkv_storage::keyspace::{FeatureLevel, command};
+use raftkv_storage::types::{Entry, NodeId, Payload};
+
+use crate::check::violation;
+use crate::disk::Survival;
+use crate::plan::{Fault, MS, Plan};
+use crate::random::Random;
+use crate::server::EPOCH_MS;
+use crate::workers::Work;
+use crate::world::World;
+
+/// A wrong clock passes for correct if it is at most a second ahead. The rest is for rounding.
+const AHEAD_MS_MAX: u64 = 1_050;
+
+/// Returns the settings with which a server first starts.
+pub(crate) fn settings(plan: &Plan, at: usize) -> Settings {
+    let mut settings = Settings::default();
+    if plan.faults.contains(&Fault::RollingUpgrade) {
+        settings.supported_level = FeatureLevel::V1;
+    }
+    if plan.faults.contains(&Fault::Priorities) {
+        settings.priority = Random::for_part(plan.seed, &format!("priority {at}")).pick(&[0, 1, 2]);
+    }
+    if limits_memory(plan) {
+        let mut random = Random::for_part(plan.seed, &format!("maxmemory {at}"));
+        settings.maxmemory = random.pick(&[0, 5_000, 50_000]);
+    }
+    settings
+}
+
+/// Workers on queues and transactions have no model of a refused write.
+fn limits_memory(plan: &Plan) -> bool {
+    plan.faults.contains(&Fault::FullMemory) && plan.workers.iter().all(|work| *work == Work::Types)
+}
+
+impl World {
+    /// Restarts one old server on the new release, and asks for an upgrade, mostly too early.
+    pub(crate) fn continue_upgrade(&mut self) {
+        // Founders choose the level without waiting for all members.
+        if self.checks.logs.committed() == 0 {
+            return;
+        }
+        if let Some(at) = self.server_below(FeatureLevel::LATEST) {
+            self.crash_and_restart(at, Survival::KeepAll);
+            self.servers[at].settings.supported_level = FeatureLevel::LATEST;
+        }
+        self.ask_leader(|replica, request| replica.administer(request, AdminAction::Upgrade));
+    }
+
+    /// Asks for a clock reset. Returns whether there was a leader to ask.
+    pub(crate) fn reset_clock(&mut self) -> bool {
+        self.ask_leader(|replica, request| replica.administer(request, AdminAction::ResetClock))
+    }
+
+    /// Sets a small memory limit, or returns to the default.
+    pub(crate) fn change_maxmemory(&mut self) {
+        if limits_memory(&self.plan) {
+            let bytes = self.fault_random.pick(&[None, Some(500), Some(3_000), Some(20_000)]);
+            self.ask_leader(|replica, request| {
+                replica.submit(request, AdminEntry::SetMaxmemory(bytes).batch());
+            });
+        }
+    }
+
+    /// Hands a leader a request whose outcome nobody waits for.
+    fn ask_leader(&mut self, ask: impl FnOnce(&mut Replica, RequestId)) -> bool {
+        let mut awake = self.servers.iter_mut().filter(|server| server.paused_until <= self.now);
+        let leader = awake.find(|server| server.leads()).and_then(|server| server.process.as_mut());
+        let Some(process) = leader else { return false };
+        let request = process.next_request();
+        ask(&mut process.replica, request);
+        true
+    }
+
+    fn server_below(&self, level: FeatureLevel) -> Option<usize> {
+        self.servers.iter().position(|server| server.settings.supported_level < level)
+    }
+
+    /// Checks a new entry: every member supports its feature level, and its timestamp is not ahead
+    /// of the correct clocks if those are a majority.
+    pub(crate) fn check_proposal(&mut self, name: NodeId, entry: &Entry) {
+        let Payload::Command(payload) = &entry.payload else { return };
+        if let Some(AdminEntry::Upgrade(level)) = AdminEntry::decode(payload) {
+            if let Some(old) = self.server_below(level) {
+                violation!("feature level", "{name} proposes {level}, beyond {}", self.names[old]);
+            }
+            if self.plan.faults.contains(&Fault::RollingUpgrade) {
+                self.count_fault(Fault::RollingUpgrade);
+            }
+        }
+        let (stamp, _) = command::decode(payload).expect("a leader proposes valid entries");
+        let ahead_ms = stamp.time_ms.saturating_sub(EPOCH_MS + self.now / MS);
+        let is_bounded = self.plan.keeps_clock_majority || !self.plan.has_wrong_clocks();
+        if is_bounded && ahead_ms > AHEAD_MS_MAX {
+            violation!("log time", "{name} is {ahead_ms} ms ahead of the correct clocks");
+        }
+    }
+}

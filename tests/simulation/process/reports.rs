@@ -1,0 +1,102 @@
+//! Node reports: polls over the simulated network, digests and transfers to a preferred leader.
+
+use std::collections::BTreeMap;
+
+use raftkv::replica::{Checkpoint, Polled, Report};
+use raftkv_storage::keyspace::View;
+
+use crate::check::violation;
+use crate::plan::{Fault, MS};
+use crate::world::{Event, ServerEvent, World};
+
+/// Longer than in a real node, so that polls do not dominate a run.
+const POLL_INTERVAL: u64 = 300 * MS;
+/// A correct clock sample with a longer round trip may not confirm a correct clock.
+const ROUND_TRIP_MAX: u64 = 700 * MS;
+
+/// The background work of one process.
+#[derive(Default)]
+pub(super) struct Reports {
+    polls: BTreeMap<usize, Poll>,
+    /// The view that is being hashed.
+    digest: Option<View>,
+    /// A majority has confirmed the wall clock since the start, and since the last slow sample.
+    /// Until then the log clock may lag, and then jump forward.
+    pub(super) is_clock_confirmed: bool,
+}
+
+/// The polling of one peer.
+#[derive(Default)]
+struct Poll {
+    /// When the next poll begins, or the open one times out.
+    due: u64,
+    /// When the open poll began, by the server's monotonic clock.
+    sent_us: Option<u64>,
+    was_slow: bool,
+}
+
+impl World {
+    pub(super) fn tick_reports(&mut self, at: usize) {
+        (0..self.servers.len()).filter(|peer| *peer != at).for_each(|peer| self.poll(at, peer));
+        let Some(process) = &mut self.servers[at].process else { return };
+        if let Some(view) = process.reports.digest.take() {
+            process.replica.finish_digest(Checkpoint::of(view));
+        }
+        process.reports.digest = process.replica.take_digest_work();
+        if let Some(index) = process.replica.diverged_at() {
+            violation!("divergence", "{} is declared diverged at {index}", self.names[at]);
+        }
+        if process.replica.transfer_to_preferred().is_some() {
+            self.count_fault(Fault::Priorities);
+        }
+    }
+
+    fn poll(&mut self, at: usize, peer: usize) {
+        let server = &mut self.servers[at];
+        let Some(process) = &mut server.process else { return };
+        let poll = process.reports.polls.entry(peer).or_default();
+        if self.now < poll.due {
+            return;
+        }
+        let sent_us = server.clock.monotonic_us(self.now);
+        if let Some(timed_out) = poll.sent_us.replace(sent_us) {
+            process.replica.handle_polled(self.names[peer], timed_out, Polled::Unreachable);
+        }
+        let timeout = self.plan.election() * 5 / 2;
+        poll.due = self.now + timeout;
+        self.transmit(at, peer, ServerEvent::Poll { from: at, sent_us });
+    }
+
+    pub(super) fn answer_poll(&mut self, at: usize, to: usize, sent_us: u64) {
+        let process = self.servers[at].process.as_ref();
+        let report = process.map(|process| Box::new(process.replica.report()));
+        self.transmit(at, to, ServerEvent::Report { from: at, sent_us, report });
+    }
+
+    /// Ends a poll. There is no report if the peer refused the connection.
+    pub(super) fn end_poll(
+        &mut self,
+        at: usize,
+        from: usize,
+        sent_us: u64,
+        report: Option<Report>,
+    ) {
+        let server = &mut self.servers[at];
+        let Some(process) = &mut server.process else { return };
+        let (replica, reports) = (&mut process.replica, &mut process.reports);
+        let poll = reports.polls.get_mut(&from).filter(|poll| poll.sent_us == Some(sent_us));
+        let Some(poll) = poll else { return };
+        let was_slow = server.clock.monotonic_us(self.now) - sent_us > ROUND_TRIP_MAX;
+        *poll = Poll { due: self.now + POLL_INTERVAL, sent_us: None, was_slow };
+        let polled = report.map_or(Polled::Unreachable, Polled::Report);
+        replica.handle_polled(self.names[from], sent_us, polled);
+        reports.is_clock_confirmed = !reports.polls.values().any(|poll| poll.was_slow)
+            && (reports.is_clock_confirmed || replica.health().clock_quorum);
+    }
+
+    pub(super) fn transmit(&mut self, from: usize, to: usize, event: ServerEvent) {
+        if let Some(time) = self.network.route(self.now, (from, to)).first() {
+            self.at(*time, Event::Server(to, self.servers[to].life, event));
+        }
+    }
+}
