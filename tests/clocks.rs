@@ -4,10 +4,11 @@
 
 mod replicas;
 
+use raftkv::replica::RequestId;
 use raftkv_frontends::AdminAction;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::types::NodeId;
-use replicas::{Cluster, bulk, node};
+use replicas::{Cluster, batch, bulk, node};
 
 const HOUR_MS: i64 = 3_600_000;
 
@@ -143,6 +144,25 @@ fn new_leader_without_clock_quorum_continues_from_its_time_as_follower() {
     cluster.cut_off.insert(old);
     let new = cluster.elect();
     assert_eq!(log_skew_ms(&mut cluster, new), 0);
+}
+
+#[test]
+fn node_that_boots_a_day_behind_continues_from_a_peers_verified_time() {
+    let (mut cluster, c) = (Cluster::reporting(&[0, 0, 0]), node("C"));
+    cluster.cut_off.insert(c);
+    cluster.skew(c, -24 * HOUR_MS);
+    let leader = cluster.elect();
+    cluster.run(leader, "SET lock mine PX 60000").unwrap();
+    cluster.tick(1_000);
+    // C hears the leader's report only, so it sees no two clocks agree.
+    cluster.old.extend(["A", "B"].map(node).into_iter().filter(|id| *id != leader));
+    cluster.cut_off.clear();
+    cluster.tick(100);
+    let mut read = batch("PTTL lock");
+    read.set_for_any();
+    cluster.replicas.get_mut(&c).unwrap().submit(RequestId(0), read);
+    cluster.settle();
+    assert_eq!(cluster.outcome(RequestId(0)), Some(&Ok(vec![Reply::Integer(49_000)])));
 }
 
 #[test]

@@ -134,6 +134,7 @@ fn encode(NodeReport { member, cluster, report }: NodeReport) -> proto::Report {
         value_bytes_max: report.value_bytes_max,
         entry_bytes_max: report.entry_bytes_max as u64,
         wall_ms: report.wall_ms,
+        verified_ms: report.verified_ms,
         can_lead: report.can_lead,
         checkpoints: report.checkpoints.iter().map(checkpoint).collect(),
         resp_address: format!("{}:{}", url_host(&member.resp_host), member.resp_port),
@@ -163,6 +164,7 @@ fn decode(wire: &proto::Report) -> Option<NodeReport> {
         value_bytes_max: wire.value_bytes_max,
         entry_bytes_max: wire.entry_bytes_max.try_into().ok()?,
         wall_ms: wire.wall_ms,
+        verified_ms: wire.verified_ms,
         can_lead: wire.can_lead,
         checkpoints: wire.checkpoints.iter().map(checkpoint).collect(),
     };

@@ -84,6 +84,8 @@ pub(super) struct Clock {
     samples: BTreeMap<NodeId, Sample>,
     quorum: Quorum,
     was_compared: bool,
+    /// Whether `now_ms` continues a time on which a majority agreed.
+    is_verified: bool,
 }
 
 impl Clock {
@@ -112,6 +114,19 @@ impl Clock {
             .insert(peer, Sample { wall_ms, received_ms, round_trip_ms, is_expired: false });
         self.was_compared |= self.has_majority(|_| true);
         self.update(0);
+    }
+
+    /// Continues from a peer's [`Clock::verified_ms`] if we have none. After a restart with a slow
+    /// clock in the quorum, log time would otherwise lag, and its later jump would shorten TTLs.
+    pub(super) fn inherit(&mut self, verified_ms: u64, peer_wall_ms: u64) {
+        if !self.is_verified {
+            self.now_ms = self.now_ms.max(verified_ms.min(self.wall_ms.max(peer_wall_ms)));
+        }
+    }
+
+    /// Returns the log clock if it continues a time on which a majority agreed, or else zero.
+    pub(super) fn verified_ms(&self) -> u64 {
+        if self.is_verified { self.now_ms } else { 0 }
     }
 
     /// Stops counting the sample of a peer that is unreachable.
@@ -156,6 +171,7 @@ impl Clock {
 
     fn update(&mut self, elapsed_ms: u64) {
         self.quorum = self.compare();
+        self.is_verified |= self.agreed_ms().is_some();
         let running_ms = self.now_ms.saturating_add(elapsed_ms);
         let agreed_ms = match self.quorum {
             Quorum::Agreed(time_ms) => time_ms,

@@ -47,6 +47,8 @@ pub struct Report {
     pub entry_bytes_max: usize,
     /// Its wall clock, in milliseconds since 1970.
     pub wall_ms: u64,
+    /// Its log clock, if that continues a time on which a majority agreed; otherwise zero.
+    pub verified_ms: u64,
     /// Whether it is fit to take over leadership.
     pub can_lead: bool,
     /// Its latest keyspace digests, oldest first.
@@ -138,6 +140,7 @@ impl Replica {
             value_bytes_max: self.limits.value_bytes(),
             entry_bytes_max: self.limits.entry_bytes(),
             wall_ms: self.clock.wall_ms(),
+            verified_ms: self.clock.verified_ms(),
             can_lead: self.can_lead(),
             checkpoints: self.digests.checkpoints().collect(),
         }
@@ -153,6 +156,7 @@ impl Replica {
         let report = match polled {
             Polled::Report(report) => {
                 self.clock.record_sample(from, report.wall_ms, polled_ms);
+                self.clock.inherit(report.verified_ms, report.wall_ms);
                 Some(report)
             }
             Polled::Unsupported => {
