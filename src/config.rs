@@ -66,7 +66,7 @@ pub struct ServeArgs {
     /// everything
     #[arg(long, env = "RAFTKV_INSECURE_LISTEN", value_parser = FalseyValueParser::new())]
     pub insecure_listen: bool,
-    /// The longest value, in bytes: 1 to 256 MiB. A request may have 8 MiB more. The same on all
+    /// The longest value, in bytes: 1 to 256 MiB. A request may have 52 MiB more. The same on all
     /// nodes: what one has accepted the others must be able to take
     #[arg(long, env = "RAFTKV_MAX_VALUE_BYTES", value_name = "BYTES")]
     #[arg(default_value_t = Limits::default().value_bytes(), value_parser = value_bytes())]
@@ -74,8 +74,8 @@ pub struct ServeArgs {
     /// The memory flags.
     #[command(flatten)]
     pub memory: MemoryArgs,
-    /// The size of one segment of the log, in bytes: 48 MiB (the largest request fits twice) to 1
-    /// GiB [default: 64 MiB, or what --max-value-bytes needs]
+    /// The size of one segment of the log, in bytes: 48 MiB to 1 GiB. A request is at least 4 MiB
+    /// smaller [default: 64 MiB, or what --max-value-bytes needs]
     #[arg(long, env = "RAFTKV_WAL_SEGMENT_BYTES", value_name = "BYTES")]
     #[arg(value_parser = clap::value_parser!(u64).range((48 << 20)..=(1 << 30)))]
     pub wal_segment_bytes: Option<u64>,
@@ -237,7 +237,7 @@ impl ServeArgs {
         let members = self.members(&grpc, resp)?;
         let limits = Limits::of_values(self.max_value_bytes);
         let wal_segment_bytes = segment_bytes(self.wal_segment_bytes, limits)?;
-        let limits = self.memory.apply(limits, wal_segment_bytes);
+        let limits = self.memory.apply(limits.within_segment(wal_segment_bytes), wal_segment_bytes);
         let snapshot_log_bytes = match self.snapshot_log_bytes {
             SNAPSHOT_LOG_BYTES => SNAPSHOT_LOG_BYTES.min(limits.log_bytes() as u64),
             given => given,
@@ -272,10 +272,10 @@ pub(crate) fn value_bytes() -> impl clap::builder::TypedValueParser<Value = u32>
     clap::value_parser!(u32).range(range)
 }
 
-/// Returns how long segments are; the largest entry must fit into half of one.
+/// Checks `--wal-segment-bytes`, or returns its default.
 fn segment_bytes(flag: Option<u64>, limits: Limits) -> Result<usize, ConfigError> {
     let least = limits.segment_bytes_min();
-    let Some(bytes) = flag else { return Ok(least.max(64 << 20)) };
+    let Some(bytes) = flag else { return Ok(limits.segment_bytes_default()) };
     let bytes = to_usize("--wal-segment-bytes", bytes)?;
     if bytes < least {
         let reason = format!("values of {} bytes need {least}", limits.value_bytes());

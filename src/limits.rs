@@ -11,10 +11,14 @@ use raftkv_storage::keyspace::command::Stamp;
 
 pub use args::MemoryArgs;
 
+/// How much larger than a request a segment must be: the slack of an entry, and the log's own.
+const SEGMENT_SLACK_BYTES: usize = 4 << 20;
+
 /// How long a value may be, and what must be larger for that reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     value_bytes: u32,
+    request_bytes: usize,
     entries_on_loop: usize,
     /// The bytes that the process may use, if known.
     node_memory: Option<u64>,
@@ -38,7 +42,20 @@ impl Limits {
     /// Returns the limits for values of up to so many bytes.
     #[must_use]
     pub fn of_values(value_bytes: u32) -> Self {
-        Self { value_bytes, entries_on_loop: 16 << 10, node_memory: None, maxmemory: None }
+        Self {
+            value_bytes,
+            request_bytes: value_bytes as usize + (52 << 20),
+            entries_on_loop: 16 << 10,
+            node_memory: None,
+            maxmemory: None,
+        }
+    }
+
+    /// Lowers the request size, if necessary, so that an entry fits into a segment of this size.
+    #[must_use]
+    pub fn within_segment(self, segment_bytes: usize) -> Self {
+        let fitting = segment_bytes.saturating_sub(SEGMENT_SLACK_BYTES);
+        Self { request_bytes: self.request_bytes.min(fitting), ..self }
     }
 
     /// Returns the same limits but for [`Limits::entries_on_loop`].
@@ -67,17 +84,19 @@ impl Limits {
         self.value_bytes
     }
 
-    /// Returns the bytes of the largest request: a value, and as much else as most requests have.
+    /// Returns the bytes of the largest request: by default a million arguments of 50 bytes.
     #[must_use]
     pub fn request_bytes(self) -> usize {
-        self.value_bytes as usize + (8 << 20)
+        // Several copies of a request exist at once, so little memory lowers the limit.
+        self.share(16, self.request_bytes).max(self.value_bytes as usize + (8 << 20))
     }
 
     /// Returns the bytes of the largest payload of an entry. A batch is at most one request large
     /// and the batches of small ones before it, and encodes to little more.
     #[must_use]
     pub fn entry_bytes(self) -> usize {
-        self.request_bytes() + (4 << 20)
+        // Independent of memory: a follower must accept what a larger leader has logged.
+        self.request_bytes + (2 << 20)
     }
 
     /// Returns the bytes of the largest message: an AppendEntries with one entry of the largest
@@ -87,10 +106,17 @@ impl Limits {
         self.entry_bytes() + (1 << 20)
     }
 
-    /// Returns the bytes of the shortest segment, of which an entry may take half.
+    /// Returns the bytes of the shortest segment, which holds two of the longest values.
     #[must_use]
     pub fn segment_bytes_min(self) -> usize {
-        (2 * self.message_bytes() + (6 << 20)).next_multiple_of(PAGE)
+        (2 * self.value_bytes as usize + (32 << 20)).next_multiple_of(PAGE)
+    }
+
+    /// Returns the default segment size, which holds the largest request.
+    #[must_use]
+    pub fn segment_bytes_default(self) -> usize {
+        let fitting = (self.request_bytes + SEGMENT_SLACK_BYTES).next_multiple_of(PAGE);
+        fitting.max(self.segment_bytes_min()).max(64 << 20)
     }
 
     /// Returns the bytes of all batches under way, and of all that waits for the disk.

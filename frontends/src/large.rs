@@ -70,19 +70,20 @@ pub(crate) fn room(arrived: usize, missing: usize) -> usize {
     if missing / PART <= arrived { missing } else { 0 }
 }
 
-/// Copies bytes; between two pieces it is the turn of others.
-pub(crate) async fn copy(bytes: &[u8]) -> Vec<u8> {
-    let mut copy = Vec::with_capacity(bytes.len());
-    for piece in bytes.chunks(Pieces::BYTES) {
-        if !copy.is_empty() {
-            tokio::task::yield_now().await;
-        }
-        copy.extend_from_slice(piece);
+/// As [`Vec::reserve_exact`], but yields while it moves a large buffer.
+pub(crate) async fn grow(buffer: &mut Vec<u8>, additional: usize) {
+    if buffer.len() <= Pieces::BYTES {
+        return buffer.reserve_exact(additional);
     }
-    copy
+    let mut grown = Vec::with_capacity(buffer.len() + additional);
+    for piece in buffer.chunks(Pieces::BYTES) {
+        grown.extend_from_slice(piece);
+        tokio::task::yield_now().await;
+    }
+    *buffer = grown;
 }
 
-/// Copies the arguments of a command into a batch, in the same way.
+/// Copies the arguments of a command into a batch, yielding between pieces.
 pub(crate) async fn push(pieces: Pieces<'_>) {
     for () in pieces {
         tokio::task::yield_now().await;

@@ -305,12 +305,8 @@ impl<'a> Connection<'a> {
         }
         if self.session.transaction.queues(spec) {
             let max_bytes = self.server.options.max_request_bytes;
-            let mut copies = Vec::with_capacity(args.len());
-            for arg in args {
-                copies.push(large::copy(arg).await);
-            }
             caching::note_queued(&mut self.session, spec, args);
-            let reply = self.session.transaction.queue(spec, copies, is_tracked, max_bytes);
+            let reply = self.session.transaction.queue(spec, args, is_tracked, max_bytes).await;
             self.answer(turn, reply, is_silent);
             return Ok(Flow::More);
         }

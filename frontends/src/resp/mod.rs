@@ -10,6 +10,7 @@ mod caching;
 mod client;
 mod cluster;
 mod command;
+mod command_queue;
 mod config;
 mod connection;
 pub mod encode;

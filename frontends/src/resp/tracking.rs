@@ -155,7 +155,7 @@ impl Tracking {
     }
 
     /// A client is about to read these keys.
-    pub(super) fn remember<'a>(&self, client: u64, keys: impl Iterator<Item = &'a [u8]>) {
+    fn remember<'a>(&self, client: u64, keys: impl Iterator<Item = &'a [u8]>) {
         let mut table = self.lock();
         for key in keys {
             table.remember(client, key);

@@ -4,21 +4,16 @@
 //! asks the cluster: MULTI, what is queued and DISCARD never fail because there is no leader. Only
 //! EXEC may, and then nothing was done.
 
+use std::collections::HashSet;
+
 use bytes::Bytes;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
 
-/// What the keys and values of a queued command cost beside their bytes.
-const ARGUMENT_COST_BYTES: usize = 32;
+use super::command_queue::CommandQueue;
 
-/// A command that waits.
-#[derive(Debug)]
-pub(super) struct Queued {
-    pub(super) spec: &'static Spec,
-    pub(super) args: Vec<Vec<u8>>,
-    /// Whether the client is told when its keys change.
-    pub(super) is_tracked: bool,
-}
+/// Memory per watched key, in addition to its bytes.
+const WATCH_COST_BYTES: usize = 192;
 
 /// Watched keys, and what each was like.
 pub(super) type Watched = Vec<(Bytes, Bytes)>;
@@ -27,17 +22,19 @@ pub(super) type Watched = Vec<(Bytes, Bytes)>;
 #[derive(Debug, Default)]
 pub(super) struct Transaction {
     /// The commands since MULTI, if there was one.
-    queue: Option<Vec<Queued>>,
-    bytes: usize,
+    queue: Option<CommandQueue>,
     /// Whether a command since MULTI was refused: then EXEC carries out none.
     has_failed: bool,
     watched: Watched,
+    /// The keys of `watched`, to find duplicates.
+    watched_keys: HashSet<Bytes>,
+    watched_bytes: usize,
 }
 
 impl Transaction {
     /// Returns how many commands wait, if MULTI was said.
     pub(super) fn queued(&self) -> Option<usize> {
-        self.queue.as_ref().map(Vec::len)
+        self.queue.as_ref().map(CommandQueue::len)
     }
 
     /// Returns how many keys are watched.
@@ -47,8 +44,7 @@ impl Transaction {
 
     /// Returns how many bytes all that takes.
     pub(super) fn bytes(&self) -> usize {
-        let watched = self.watched.iter();
-        self.bytes + watched.map(|(key, _)| key.len() + 2 * ARGUMENT_COST_BYTES).sum::<usize>()
+        self.queue.as_ref().map_or(0, CommandQueue::bytes) + self.watched_bytes
     }
 
     /// Returns whether a command has to wait for EXEC.
@@ -63,33 +59,35 @@ impl Transaction {
         if self.queue.is_some() {
             return Reply::error("ERR MULTI calls can not be nested");
         }
-        self.queue = Some(Vec::new());
+        self.queue = Some(CommandQueue::default());
         Reply::Ok
     }
 
     /// Lets a command wait, unless all would be larger than a batch may be.
-    pub(super) fn queue(
+    pub(super) async fn queue(
         &mut self,
         spec: &'static Spec,
-        args: Vec<Vec<u8>>,
+        args: &[&[u8]],
         is_tracked: bool,
         max_bytes: usize,
     ) -> Reply {
-        let bytes = args.iter().map(|arg| arg.len() + ARGUMENT_COST_BYTES).sum::<usize>();
-        self.bytes += bytes + size_of::<Queued>();
-        if self.bytes > max_bytes {
+        let queue = self.queue.get_or_insert_default();
+        if queue.bytes() + CommandQueue::cost(args) > max_bytes {
             self.fail();
-            return Reply::error(format!("ERR the transaction has more than {max_bytes} bytes"));
+            return Reply::error(format!(
+                "ERR the transaction has more than {max_bytes} bytes (grows with --max-value-bytes)"
+            ));
         }
-        self.queue.get_or_insert_default().push(Queued { spec, args, is_tracked });
+        if !self.has_failed {
+            queue.push(spec, args, is_tracked).await;
+        }
         Reply::Simple("QUEUED")
     }
 
     /// A command was refused: if it was to be queued, so is EXEC.
     pub(super) fn fail(&mut self) {
         if let Some(queue) = &mut self.queue {
-            queue.clear();
-            self.bytes = 0;
+            *queue = CommandQueue::default();
             self.has_failed = true;
         }
     }
@@ -118,20 +116,38 @@ impl Transaction {
 
     /// UNWATCH.
     pub(super) fn unwatch(&mut self) -> Reply {
-        self.watched.clear();
+        (self.watched, self.watched_keys, self.watched_bytes) = Default::default();
         Reply::Ok
+    }
+
+    /// Refuses a WATCH that would take the watched keys over `max_bytes`.
+    pub(super) fn check_watch(&self, keys: &[&[u8]], max_bytes: usize) -> Result<(), Reply> {
+        let mut bytes = self.watched_bytes;
+        let Some(fitting) = keys.iter().position(|key| {
+            bytes += key.len() + WATCH_COST_BYTES;
+            bytes > max_bytes
+        }) else {
+            return Ok(());
+        };
+        Err(Reply::error(format!(
+            "ERR more than {} keys are watched: the limit is {max_bytes} bytes (grows with \
+             --max-value-bytes)",
+            self.watched.len() + fitting
+        )))
     }
 
     /// Takes note of what a key is like. One that is watched already stays as it was.
     pub(super) fn watch(&mut self, key: &[u8], seen: Bytes) {
-        if !self.watched.iter().any(|(watched, _)| watched == key) {
-            self.watched.push((Bytes::copy_from_slice(key), seen));
+        let key = Bytes::copy_from_slice(key);
+        if self.watched_keys.insert(key.clone()) {
+            self.watched_bytes += key.len() + WATCH_COST_BYTES;
+            self.watched.push((key, seen));
         }
     }
 
     /// EXEC: takes the commands and the watched keys, each with what it was like; or tells why
     /// there is nothing to carry out.
-    pub(super) fn end(&mut self) -> Result<(Vec<Queued>, Watched), Reply> {
+    pub(super) fn end(&mut self) -> Result<(CommandQueue, Watched), Reply> {
         let Some(queue) = self.queue.take() else {
             return Err(Reply::error("ERR EXEC without MULTI"));
         };

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use crate::support::{Memory, ask, request, talk, talk_to, words};
 
 const OVER_LIMIT: &str = "-ERR too much input is held by all clients: the client buffer limit is \
-                          4194304 bytes (set by the node's memory)\r\n";
+                          4194304 bytes (grows with --node-memory)\r\n";
 
 fn small_server(kv: &Memory) -> Arc<Server> {
     let options = Options {
@@ -157,5 +157,29 @@ async fn only_data_commands_take_more_than_65536_arguments() {
     for command in ["BLPOP", "CONFIG GET"] {
         let reply = ask(&kv, &format!("{command}{args}")).await;
         assert!(reply.ends_with("the fixed limit is 65536\r\n"), "{reply}");
+    }
+}
+
+#[tokio::test]
+async fn large_command_leaves_the_same_value_as_many_small_ones() {
+    for (add, remove) in [("SADD", "SREM"), ("HSET", "HDEL")] {
+        // Members repeat, and the value ends up in its small or in its large encoding.
+        for distinct in [301, 3001] {
+            let args: Vec<_> =
+                (0..10_000).map(|n| ((n + n / 999) % distinct).to_string()).collect();
+            let removed: Vec<_> = (0..5000).map(|n| (n * 3).to_string()).collect();
+            let mut dumps = Vec::new();
+            for at_once in [10_000, 100] {
+                let kv = Memory::new();
+                for (name, args) in [(add, &args), (remove, &removed)] {
+                    for args in args.chunks(at_once) {
+                        let reply = ask(&kv, &format!("{name} k {}", args.join(" "))).await;
+                        assert!(reply.starts_with(':'), "{reply}");
+                    }
+                }
+                dumps.push(talk(&kv, &words("DUMP k")).await);
+            }
+            assert!(dumps[0].len() > 100 && dumps[0] == dumps[1], "{add} of {distinct}");
+        }
     }
 }

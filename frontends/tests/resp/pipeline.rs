@@ -205,7 +205,7 @@ async fn unfinished_requests_share_a_limit() {
     let half = [b"*2\r\n$3\r\nGET\r\n$4000000\r\n".to_vec(), vec![b'x'; 3_000_000]].concat();
     let answers = talk_to(&server, &[&half]).await;
     let expected = "-ERR too much input is held by all clients: the client buffer limit is \
-                    1048576 bytes (set by the node's memory)\r\n";
+                    1048576 bytes (grows with --node-memory)\r\n";
     assert_eq!(String::from_utf8(answers).unwrap(), expected);
     // With it went what it held.
     let large = request(&[b"SET", b"a", &vec![b'x'; 900_000]]);
@@ -225,7 +225,7 @@ async fn commands_that_wait_share_the_limit() {
     let many = [request(&wait), words("PING")].concat();
     let answers = talk_to(&server, &[&many]).await;
     let expected = "-ERR too much is held by clients that wait: the client buffer limit is \
-                    1048576 bytes (set by the node's memory)\r\n+PONG\r\n";
+                    1048576 bytes (grows with --node-memory)\r\n+PONG\r\n";
     assert_eq!(String::from_utf8(answers).unwrap(), expected);
     // A timeout that is a key's name is none: an error, and not that there is no room.
     let answers = talk_to(&server, &[&few]).await;

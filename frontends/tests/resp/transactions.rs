@@ -173,11 +173,24 @@ async fn a_transaction_has_a_size() {
     let large = format!("SET k {}", "x".repeat(4_000));
     let commands = lines(&["MULTI", &large, &large, &large, "EXEC", "GET k"]);
     let answers = String::from_utf8(talk_to(&server, &[&commands]).await).unwrap();
-    let expected = "+OK\r\n+QUEUED\r\n+QUEUED\r\n-ERR the transaction has more than 10000 bytes\r\n\
+    let expected = "+OK\r\n+QUEUED\r\n+QUEUED\r\n-ERR the transaction has more than 10000 bytes \
+                    (grows with --max-value-bytes)\r\n\
                     -EXECABORT Transaction discarded because of previous errors.\r\n$-1\r\n";
     assert_eq!(answers, expected);
     // Also of what has no arguments.
     let commands = lines(&[&["MULTI"][..], &["PING"; 1_000], &["EXEC"]].concat());
     let answers = String::from_utf8(talk_to(&server, &[&commands]).await).unwrap();
     assert!(answers.contains("-ERR the transaction has more than 10000 bytes"), "{answers}");
+}
+
+#[tokio::test]
+async fn watched_keys_are_limited_by_bytes() {
+    let keys: String = (0..20_000).map(|key| format!(" {key}")).collect();
+    let watch = crate::support::words(&format!("WATCH{keys}"));
+    let input = [watch.clone(), lines(&["SET 19999 v", "MULTI", "EXEC"])].concat();
+    let server = Server::new(Memory::new(), Options::default(), 7001);
+    assert_eq!(talk_to(&server, &[&input]).await, b"+OK\r\n+OK\r\n+OK\r\n*-1\r\n");
+    let options = Options { max_request_bytes: 1_000_000, ..Options::default() };
+    let reply = talk_to(&Server::new(Memory::new(), options, 7001), &[&watch]).await;
+    assert!(reply.ends_with(b"the limit is 1000000 bytes (grows with --max-value-bytes)\r\n"));
 }

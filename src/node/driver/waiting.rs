@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use raftkv_frontends::Error;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
-use tokio::time::Instant;
+use tokio::time::{Duration, Instant};
 
 use super::regulars::Client;
 use super::{Driver, REQUEST_DEADLINE};
@@ -14,12 +14,19 @@ use crate::replica::{HeavyReads, Outcome, RequestId};
 #[derive(Debug)]
 pub(super) struct Waiting {
     pub(super) reply: oneshot::Sender<Outcome>,
-    /// What is answered when the outcome takes longer than [`REQUEST_DEADLINE`].
+    /// What is answered when the outcome takes longer than [`Waiting::timeout`].
     pub(super) late: Error,
     pub(super) since: Instant,
     /// Who asked.
     pub(super) client: Client,
     pub(super) share: OwnedSemaphorePermit,
+}
+
+impl Waiting {
+    /// Allows two more seconds per MiB of the request: a million members take seconds to apply.
+    fn timeout(&self) -> Duration {
+        REQUEST_DEADLINE + Duration::from_secs(2 * (self.share.num_permits() >> 20) as u64)
+    }
 }
 
 impl Driver {
@@ -39,7 +46,7 @@ impl Driver {
     /// Answers the requests that have waited too long. Their entries may still be committed.
     pub(super) fn answer_late(&mut self) {
         let now = self.now;
-        let late = self.waiting.extract_if(|_, one| now - one.since > REQUEST_DEADLINE);
+        let late = self.waiting.extract_if(|_, one| now - one.since > one.timeout());
         for (_, waiting) in late {
             let _ = waiting.reply.send(Err(waiting.late));
         }

@@ -133,6 +133,14 @@ impl Batch {
         Pieces { buffer, args, copied: 0 }
     }
 
+    /// Reserves capacity for more commands after the first write, so that a large entry is not
+    /// copied each time it grows.
+    pub fn reserve(&mut self, bytes: usize) {
+        if self.has_writes() {
+            self.entry.reserve(bytes);
+        }
+    }
+
     /// Returns the highest feature level that one of the commands needs.
     #[must_use]
     pub fn required_level(&self) -> FeatureLevel {

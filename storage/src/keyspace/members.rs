@@ -9,6 +9,7 @@
 //! cursor (the hash to go on from) meets every entry that was there all the time once. Names are
 //! compared only where hashes are equal.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use super::hash;
@@ -24,6 +25,17 @@ pub(super) const HEAD_BYTES: usize = 4;
 /// Returns the hash of a name.
 pub(super) fn head(name: &[u8]) -> [u8; HEAD_BYTES] {
     ((hash::position(name) >> (hash::BITS - 32)) as u32).to_be_bytes()
+}
+
+/// Sorts the items of a large command into storage order, which avoids a cache miss at each level
+/// of the tree. Items with the same name keep their order.
+pub(super) fn in_storage_order<T: Clone>(items: &[T], name: impl Fn(&T) -> &[u8]) -> Cow<'_, [T]> {
+    const SORTED_ITEMS_MIN: usize = 4096;
+    let mut items = Cow::Borrowed(items);
+    if items.len() >= SORTED_ITEMS_MIN {
+        items.to_mut().sort_by_cached_key(|item| u32::from_be_bytes(head(name(item))));
+    }
+    items
 }
 
 /// Returns how an entry with a name stands to one that is sought.

@@ -3,20 +3,18 @@
 use std::io;
 
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::keyspace::command::{Batch, Spec};
+use raftkv_storage::keyspace::command::{Batch, Pieces, Spec};
 use raftkv_storage::keyspace::memory::TRANSACTION_OUT_OF_MEMORY;
 use raftkv_storage::keyspace::watch;
 
-use super::{Connection, Flow};
+use super::{Connection, Flow, REQUEST_BYTES};
 use crate::large::{self, Replies};
+use crate::resp::command_queue::CommandQueue;
 use crate::resp::registry::Client;
 use crate::resp::session::{self, Outcome, answers};
 use crate::resp::stats::Fate;
-use crate::resp::transaction::{Queued, Watched};
+use crate::resp::transaction::Watched;
 use crate::resp::{Server, encode, errors};
-
-/// The most keys that a connection watches.
-const WATCHED_MAX: usize = 4096;
 
 impl Connection<'_> {
     /// WATCH: sees what the keys are like, as any read does.
@@ -24,12 +22,9 @@ impl Connection<'_> {
         if self.session.transaction.queued().is_some() {
             return Reply::error("ERR WATCH inside MULTI is not allowed");
         }
-        if self.session.transaction.watched() + keys.len() > WATCHED_MAX {
-            return Reply::error(format!("ERR more than {WATCHED_MAX} keys are watched"));
-        }
-        let max_key_bytes = self.server.options.max_key_bytes;
-        if keys.iter().any(|key| key.len() > max_key_bytes) {
-            return Reply::error(format!("ERR key is longer than {max_key_bytes} bytes"));
+        let max_bytes = self.server.options.max_request_bytes;
+        if let Err(error) = self.session.transaction.check_watch(keys, max_bytes) {
+            return error;
         }
         let slot = keys.first().map_or(errors::NO_KEY_SLOT, |key| errors::slot(key));
         let replies = match self.submit(watch::see(keys)).await {
@@ -43,6 +38,7 @@ impl Connection<'_> {
             if let Reply::Bulk(seen) = seen {
                 self.session.transaction.watch(key, seen);
             }
+            self.give_way(key.len() + REQUEST_BYTES).await;
         }
         Reply::Ok
     }
@@ -86,7 +82,7 @@ impl Connection<'_> {
     /// holds where its command stands: one of those before it may have been HELLO.
     async fn reply_to_each(
         &mut self,
-        queue: &[Queued],
+        queue: &CommandQueue,
         mut replies: Replies,
         is_silent: bool,
     ) -> io::Result<Flow> {
@@ -95,8 +91,9 @@ impl Connection<'_> {
         }
         let mut flow = Flow::More;
         self.session.in_exec = Some(queue.len());
-        for queued in queue {
-            let args: Vec<&[u8]> = queued.args.iter().map(Vec::as_slice).collect();
+        for queued in queue.iter() {
+            self.give_way(REQUEST_BYTES).await;
+            let args = queued.args;
             let reply = if answers(queued.spec, &args) {
                 let reply =
                     match self.session.run(self.server, self.client, queued.spec, &args).await {
@@ -136,7 +133,7 @@ impl Connection<'_> {
 async fn batch_of(
     server: &Server,
     client: &Client,
-    queue: &[Queued],
+    queue: &CommandQueue,
     watched: &Watched,
 ) -> (Batch, u16) {
     let mut batch = Batch::new();
@@ -147,15 +144,23 @@ async fn batch_of(
             watched.iter().flat_map(|(key, seen)| [&key[..], &seen[..]]).collect();
         watch::guard(&mut batch, &seen);
     }
-    for queued in queue {
-        let args: Vec<&[u8]> = queued.args.iter().map(Vec::as_slice).collect();
+    let (mut copied, mut remaining) = (0, queue.bytes());
+    for queued in queue.iter() {
+        let args = queued.args;
+        let bytes = CommandQueue::cost(&args);
+        batch.reserve(remaining);
+        remaining -= bytes;
+        copied += bytes + REQUEST_BYTES;
+        if copied >= Pieces::BYTES {
+            copied = 0;
+            tokio::task::yield_now().await;
+        }
         if answers(queued.spec, &args) {
             continue;
         }
         slot = slot.or_else(|| first_slot(queued.spec, &args));
         if queued.is_tracked {
-            let keys = queued.spec.keys(&args).filter_map(|key| args.get(key).copied());
-            server.tracking.remember(client.id, keys);
+            server.tracking.remember_keys(client.id, queued.spec, &args).await;
         }
         large::push(batch.push_in_pieces(queued.spec.in_effect(&args), &args)).await;
     }

@@ -41,7 +41,7 @@ impl Connection<'_> {
                     continue;
                 }
             }
-            self.reserve_input(self.read_bytes);
+            self.reserve_input(self.read_bytes).await;
             // The space may be more: a large request has it before it comes.
             let mut space = (&mut self.input).limit(self.read_bytes);
             tokio::select! {
@@ -72,7 +72,7 @@ impl Connection<'_> {
         while taken as u64 <= wanted
             && let Some(chunk) = self.backlog.pop()
         {
-            self.reserve_input(chunk.len());
+            self.reserve_input(chunk.len()).await;
             self.input.extend_from_slice(&chunk);
             taken += chunk.len();
         }
@@ -80,7 +80,7 @@ impl Connection<'_> {
     }
 
     /// Reserves input capacity for `bytes` more, or for the rest of a large argument.
-    fn reserve_input(&mut self, bytes: usize) {
+    async fn reserve_input(&mut self, bytes: usize) {
         let (length, capacity) = (self.input.len(), self.input.capacity());
         let needed = match large::room(length, self.scanner.missing(length)) {
             // One read more, or the last read would grow the buffer again.
@@ -90,7 +90,7 @@ impl Connection<'_> {
         if needed > capacity - length {
             // Capacity counts against the limit, so doubling stops at a fraction of it.
             let step = (self.server.options.max_held_bytes / 16).min(capacity as u64);
-            self.input.reserve_exact(needed.max(capacity - length + step as usize));
+            large::grow(&mut self.input, needed.max(capacity - length + step as usize)).await;
         }
     }
 
@@ -163,7 +163,7 @@ impl Connection<'_> {
                 held_by_all_bytes = self.server.held.bytes(),
                 pipeline_bytes = self.backlog.bytes() + self.unsent.bytes(),
                 "closing a client: the client buffer limit is reached; send smaller pipelines or \
-                 requests, or give the node more memory"
+                 requests, or raise --node-memory"
             );
         }
         self.backlog.clear();
@@ -174,7 +174,7 @@ impl Connection<'_> {
     pub(super) fn buffer_limit_error(&self, cause: &str) -> Reply {
         let limit = self.server.options.max_held_bytes;
         Reply::error(format!(
-            "ERR {cause}: the client buffer limit is {limit} bytes (set by the node's memory)"
+            "ERR {cause}: the client buffer limit is {limit} bytes (grows with --node-memory)"
         ))
     }
 }

@@ -135,8 +135,15 @@ fn hmset(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 fn set_pairs(writer: &mut Writer<'_>, args: &Args<'_>, command: &str) -> Result<usize, Reply> {
     let pairs = pairs(args.from(0), command)?;
     writer.edit(args.at(0), |hash: &mut Hash| {
-        let is_new = |[name, value]: &&[&[u8]; 2]| hash.set(name, value);
-        (pairs.iter().filter(is_new).count(), true)
+        // A small hash keeps its fields in insertion order.
+        let (mut rest, mut added) = (pairs, 0);
+        while hash.ordered().is_none()
+            && let Some([name, value]) = rest.split_off_first()
+        {
+            added += usize::from(hash.set(name, value));
+        }
+        let rest = members::in_storage_order(rest, |[name, _]| name);
+        (added + rest.iter().filter(|[name, value]| hash.set(name, value)).count(), true)
     })
 }
 
@@ -179,6 +186,7 @@ fn hdel(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let names = args.from(1);
     let is_idle = |hash: &Hash| names.iter().all(|name| hash.get(name).is_none());
     let removed = writer.edit_unless(args.at(0), is_idle, |hash| {
+        let names = members::in_storage_order(names, |name| name);
         let removed = names.iter().filter(|name| hash.remove(name)).count();
         (removed, removed > 0)
     })?;

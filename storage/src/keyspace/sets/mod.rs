@@ -134,6 +134,7 @@ fn sadd(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let names = args.from(1);
     let is_idle = |set: &Set| names.iter().all(|name| set.contains(name));
     let added = writer.edit_unless(args.at(0), is_idle, |set| {
+        let names = members::in_storage_order(names, |name| name);
         let added = names.iter().filter(|name| set.add(name)).count();
         (added, added > 0)
     })?;
@@ -147,6 +148,7 @@ fn srem(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let names = args.from(1);
     let is_idle = |set: &Set| !names.iter().any(|name| set.contains(name));
     let removed = writer.edit_unless(args.at(0), is_idle, |set| {
+        let names = members::in_storage_order(names, |name| name);
         let removed = names.iter().filter(|name| set.remove(name)).count();
         (removed, removed > 0)
     })?;
