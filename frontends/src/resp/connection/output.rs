@@ -78,37 +78,37 @@ impl Connection<'_> {
             let may_return = !must_finish && self.unsent.bytes() <= self.backlog.bytes();
             let may_read = self.may_read();
             tokio::select! {
-                            biased;
-                            written = self.writer.write(self.unsent.front(PIECE_BYTES)) => {
-                                match written? {
-             0 => return Err(io::ErrorKind::WriteZero.into()),
-             written => self.unsent.advance(written),
+                biased;
+                written = self.writer.write(self.unsent.front(PIECE_BYTES)) => {
+                    match written? {
+                        0 => return Err(io::ErrorKind::WriteZero.into()),
+                        written => self.unsent.advance(written),
+                    }
+                    self.note_held();
+                    deadline = None;
+                    if self.unsent.bytes() > 0 {
+                        tokio::task::yield_now().await;
+                    }
+                }
+                () = ready(()), if may_return => break,
+                read = self.backlog.read_from(&mut self.reader), if may_read => {
+                    received += self.note_read_ahead(read?).await?;
+                    // An upload in progress restarts the timeout; a trickle of bytes does not.
+                    if received >= READ_BYTES_MAX && !self.has_overflowed {
+                        (received, deadline) = (0, None);
+                    }
+                }
+                () = async { sleep(STALL_TIME).await }, if !may_read && !self.is_at_end => {
+                    self.check_overflow();
+                }
+                () = async {
+                    sleep_until(*deadline.get_or_insert_with(|| Instant::now() + timeout)).await;
+                } => {
+                    let client = &self.client.peer;
+                    tracing::warn!(%client, ?timeout, "closing a client that reads no replies");
+                    return Err(io::ErrorKind::TimedOut.into());
+                }
             }
-                                self.note_held();
-                                deadline = None;
-                                if self.unsent.bytes() > 0 {
-                                    tokio::task::yield_now().await;
-                                }
-                            }
-                            () = ready(()), if may_return => break,
-                            read = self.backlog.read_from(&mut self.reader), if may_read => {
-                                received += self.note_read_ahead(read?).await?;
-                                // An upload in progress restarts the timeout; a trickle of bytes does not.
-                                if received >= READ_BYTES_MAX && !self.has_overflowed {
-                                    (received, deadline) = (0, None);
-                                }
-                            }
-                            () = async { sleep(STALL_TIME).await }, if !may_read && !self.is_at_end => {
-                                self.check_overflow();
-                            }
-                            () = async {
-                                sleep_until(*deadline.get_or_insert_with(|| Instant::now() + timeout)).await;
-                            } => {
-                                let client = &self.client.peer;
-                                tracing::warn!(%client, ?timeout, "closing a client that reads no replies");
-                                return Err(io::ErrorKind::TimedOut.into());
-                            }
-                        }
         }
         Ok(())
     }
