@@ -168,20 +168,23 @@ impl World {
             F::LoseDisk => Applied::done(self.lose_disk(at)),
             F::WipeDisk => Applied::done(self.wipe(at)),
             F::RollBackDisk => Applied::done(self.roll_back(at)),
-            F::ResetClock => Applied::done(self.reset_clock()),
-            F::RollingUpgrade => {
-                self.continue_upgrade();
-                Applied::No
-            }
-            F::FullMemory => {
-                self.change_maxmemory();
-                Applied::No
-            }
+            F::ResetClock | F::RollingUpgrade | F::FullMemory => self.operate(fault),
             F::ManySnapshots => {
                 self.servers[at].eager_snapshots = true;
                 Applied::Until(Effect::EagerSnapshots(at))
             }
         }
+    }
+
+    /// Carries out an operator's action. Upgrades and memory limits are counted by their effects.
+    fn operate(&mut self, fault: Fault) -> Applied {
+        match fault {
+            Fault::ResetClock => return Applied::done(self.reset_clock()),
+            Fault::RollingUpgrade => self.continue_upgrade(),
+            Fault::FullMemory => self.change_maxmemory(),
+            _ => unreachable!("an operator's action"),
+        }
+        Applied::No
     }
 
     fn hand_over(&mut self) -> Applied {

@@ -127,6 +127,10 @@ impl World {
         if is_step && self.crash_in_bootstrap(at) {
             return;
         }
+        self.handle_event(at, event);
+    }
+
+    fn handle_event(&mut self, at: usize, event: ServerEvent) {
         let server = &mut self.servers[at];
         server.busy_until = self.now + server.event_cost;
         let wall_ms = server.clock.now_ms(self.now);
