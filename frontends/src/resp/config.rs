@@ -250,6 +250,10 @@ async fn refresh_maxmemory(server: &Server) {
 
 /// Replicates a new limit; `None` returns to the default.
 async fn set_maxmemory(server: &Server, bytes: Option<u64>) -> Result<(), Reply> {
+    // Like any other write, it waits briefly for an election.
+    let mut cluster = server.kv.cluster();
+    let elected = cluster.wait_for(|cluster| cluster.leader.is_some());
+    drop(tokio::time::timeout(server.options.leader_patience, elected).await);
     let outcome = server.kv.execute(AdminEntry::SetMaxmemory(bytes).batch()).await;
     // Tools write back the value they have read, and cluster clients send it to every node.
     let health = server.kv.health().await.unwrap_or_default();
@@ -258,9 +262,7 @@ async fn set_maxmemory(server: &Server, bytes: Option<u64>) -> Result<(), Reply>
         (Ok(_), Some(health)) if health.feature_level == FeatureLevel::V1.0 => Ok(()),
         (Ok(Some(error @ Reply::Error(_))), _) => Err(error),
         (Ok(_), _) | (Err(Error::NotLeader { .. } | Error::NoLeader), Some(_)) => Ok(()),
-        (Err(error), _) => {
-            Err(errors::reply(&error, &server.kv.cluster().borrow(), errors::NO_KEY_SLOT))
-        }
+        (Err(error), _) => Err(errors::reply(&error, &cluster.borrow(), errors::NO_KEY_SLOT)),
     }
 }
 
