@@ -257,15 +257,15 @@ impl Zset {
         if self.by_member.is_some() {
             return;
         }
-        let members = self.by_score.iter().map(Member::by_score);
-        let mut members: Vec<_> =
-            members.map(|member| (members::head(member.name()), member)).collect();
-        members.sort_unstable_by(|(head, member), (other_head, other)| {
-            head.cmp(other_head).then_with(|| member.name().cmp(other.name()))
-        });
+        // Kept small: a follower builds this beside two copies of the data.
+        let mut sorted = Vec::with_capacity(self.len());
+        let entries = self.by_score.iter().map(|piece| piece.as_bytes());
+        sorted.extend(entries.map(|entry| (members::head(split(entry).1), entry)));
+        sorted.sort_unstable_by_key(|(head, entry)| (*head, &entry[SCORE_BYTES..]));
         let mut by_member = Sequence::default();
-        for (_, member) in &members {
-            by_member.push(&member_entry(member.name(), member.score));
+        for (_, entry) in sorted {
+            let (score, name) = split(entry);
+            by_member.push(&member_entry(name, score));
         }
         self.by_member = Some(by_member);
     }
