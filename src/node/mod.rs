@@ -69,6 +69,8 @@ pub async fn run(
     mut config: Config,
     stop: impl Future<Output = Stop> + Send + 'static,
 ) -> anyhow::Result<()> {
+    // A caller may have lowered the segment size of a checked configuration.
+    config.limits = config.limits.within_segment(config.wal_segment_bytes);
     let data_dir = if config.repair {
         DataDir::open_for_repair(&config.data_dir, config.node)
     } else {

@@ -127,7 +127,7 @@ impl Failure {
             Self::TooLarge(limit) => (
                 S::PAYLOAD_TOO_LARGE,
                 "too_large",
-                format!("the limit is {limit} bytes for this").into(),
+                format!("the limit is {limit} bytes for this (--max-value-bytes)").into(),
             ),
             Self::MediaType => (
                 S::UNSUPPORTED_MEDIA_TYPE,

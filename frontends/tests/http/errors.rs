@@ -235,7 +235,7 @@ async fn a_form_cannot_write() {
 async fn too_large_is_said_before_it_is_read() {
     let server = Server::with(Options { max_value_bytes: 10, ..Options::default() }).await;
     let too_large = |limit: u64| {
-        let message = format!("the limit is {limit} bytes for this");
+        let message = format!("the limit is {limit} bytes for this (--max-value-bytes)");
         error("413 Payload Too Large", &["connection: close"], "too_large", &message)
     };
     let limit = 16 + (64 << 10);
