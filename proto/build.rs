@@ -2,7 +2,10 @@
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
-    let descriptors = protox::compile(["proto/raft.proto", "proto/report.proto"], ["proto"])?;
+    let descriptors = protox::compile(
+        ["proto/raft.proto", "proto/report.proto", "proto/settings.proto"],
+        ["proto"],
+    )?;
     tonic_prost_build::configure().bytes(".").compile_fds(descriptors)?;
     Ok(())
 }

@@ -77,7 +77,7 @@ fn configured_limit_refuses_writes_after_failover_and_restart() {
     assert_eq!(call(&mut resp, "SETRANGE k 1999 x"), Value::Integer(2000));
     cluster.nodes[first].stop();
     let node = &cluster.nodes[leader(&cluster)];
-    let (mut resp, port) = (node.resp(), node.resp);
+    let mut resp = node.resp();
     assert_eq!(call(&mut resp, "SET a b"), Value::Error(OOM.into()));
     assert_eq!(http(node.http, "PUT", "/kv/a", br#"{"value":"b"}"#).unwrap().0, 507);
     let [.., exec] = ["MULTI", "DEL k", "SET a b", "EXEC"].map(|line| call(&mut resp, line));
@@ -90,10 +90,9 @@ fn configured_limit_refuses_writes_after_failover_and_restart() {
     cluster.nodes[first].start();
     cluster.assert_converged();
     let mut follower = cluster.nodes[first].resp();
-    assert_eq!(call(&mut follower, "CONFIG SET maxmemory 1024"), ok());
-    let moved = wait_for("MOVED", || call(&mut follower, "CONFIG SET maxmemory 1mb").moved_to());
-    assert_eq!(moved, port);
-    assert_eq!(call(&mut resp, "CONFIG SET maxmemory 0"), ok());
+    assert_eq!(call(&mut follower, "CONFIG SET maxmemory 1mb"), ok());
+    assert_eq!(maxmemory(&cluster.nodes[first]), 1 << 20);
+    assert_eq!(call(&mut follower, "CONFIG SET maxmemory 0"), ok());
     assert_eq!(call(&mut resp, "SET a b"), ok());
     assert_eq!(call(&mut resp, "CONFIG SET maxmemory default"), ok());
     assert_eq!(maxmemory(&cluster.nodes[leader(&cluster)]), default);

@@ -1,5 +1,6 @@
 //! What the frontends hold of a node: a queue into its loop, and what is known of the cluster.
 
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -9,14 +10,18 @@ use raftkv_frontends::{
     Unavailable,
 };
 use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::waits::Call;
+use raftkv_storage::types::NodeId;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
+use tonic::transport::Endpoint;
 
 use super::clock;
 use super::driver::{REQUEST_DEADLINE, Spread};
+use super::settings::forward_maxmemory;
 use crate::limits::Limits;
 use crate::raft::Ready;
 use crate::replica::{Outcome, Replica, Turn};
@@ -117,6 +122,8 @@ pub(crate) struct Handle {
     reads: Arc<Semaphore>,
     limits: Limits,
     observed: Observed,
+    /// The peers to which a change of settings may be forwarded.
+    peers: Arc<BTreeMap<NodeId, Endpoint>>,
 }
 
 /// Who is told of changes, once a frontend has said so.
@@ -155,8 +162,14 @@ impl Handle {
             reads: Arc::new(Semaphore::new(limits.waiting_bytes())),
             limits,
             observed: Observed::default(),
+            peers: Arc::default(),
         };
         (handle, receiver)
+    }
+
+    /// Returns a handle that forwards changes of settings to the leader.
+    pub(crate) fn forwarding_to(&self, peers: BTreeMap<NodeId, Endpoint>) -> Self {
+        Self { peers: Arc::new(peers), ..self.clone() }
     }
 
     /// Returns where the loop finds who is told of changes.
@@ -266,7 +279,17 @@ impl Handle {
 
 impl Kv for Handle {
     fn execute(&self, batch: Batch) -> Pending<'_, Vec<Reply>> {
-        Box::pin(self.carry_out(batch))
+        let Some(AdminEntry::SetMaxmemory(bytes)) = AdminEntry::of_batch(&batch) else {
+            return Box::pin(self.carry_out(batch));
+        };
+        Box::pin(async move {
+            match self.carry_out(batch).await {
+                Err(Error::NotLeader { leader }) => {
+                    forward_maxmemory(self, &self.peers, leader, bytes).await
+                }
+                outcome => outcome,
+            }
+        })
     }
 
     fn wait(

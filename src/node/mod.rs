@@ -20,6 +20,7 @@ mod frames;
 mod handle;
 mod listen;
 mod reports;
+mod settings;
 mod snapshots;
 
 use std::collections::BTreeMap;
@@ -93,7 +94,7 @@ pub async fn run(
     let connections = connections::limits()?;
     let resp = tokio::spawn(vital(resp::serve(
         resp_listener,
-        handle.clone(),
+        handle.forwarding_to(endpoints(&config)?),
         resp_options(&config, &connections),
         stopped(frontends_stop.clone()),
     )));
@@ -108,6 +109,7 @@ pub async fn run(
         opened = open(&config, data_dir, cluster, observed, requests) => opened?,
         _ = &mut stop => return Ok(()),
     };
+    let services = services.add_service(settings::service(handle.clone()));
     let timeouts = Timeouts::from_election_ms(config.election_timeout_ms);
     let grpc = tokio::spawn(accept::serve_grpc(grpc_listener, services, timeouts));
     driver.cluster.send_modify(|cluster| Arc::make_mut(cluster).loading = false);
