@@ -166,6 +166,32 @@ fn mismatch_without_a_majority_raises_an_alarm_and_blames_no_node() {
     assert_eq!((diverged(&cluster), cluster.alarms(leader)), (vec![], vec!["digest_mismatch"]));
 }
 
+/// Only A has the last write: B is rolled back, and C was down.
+#[test]
+fn most_recent_log_wins_after_a_restart_whatever_the_priority() {
+    for (seed, c_restarts) in (0..20).flat_map(|seed| [(seed, true), (seed, false)]) {
+        let (mut cluster, [a, b, c]) = (Cluster::reporting(&[1, 0, 0]), ["A", "B", "C"].map(node));
+        assert_eq!(cluster.elect(), a);
+        cluster.cut_off.insert(c);
+        cluster.run(a, "SET k v").unwrap();
+        cluster.tick(100);
+        cluster.logs.get_mut(&b).unwrap().pop();
+        for (priority, id) in (0..).zip([a, b].into_iter().chain(c_restarts.then_some(c))) {
+            let mut settings = Settings::default();
+            settings.priority = priority;
+            let members = Configuration::bootstrap([a, b, c]);
+            let disk = Recovered { entries: cluster.logs[&id].clone(), ..Recovered::default() };
+            let seed = seed * 3 + u64::from(priority);
+            let replica =
+                Replica::new(id, Options::default(), members, disk, Keyspace::default(), seed);
+            cluster.replicas.insert(id, replica.with_settings(settings));
+        }
+        cluster.cut_off.clear();
+        let leader = cluster.elect();
+        assert_eq!(cluster.run(leader, "GET k"), Ok(vec![Reply::bulk("v")]), "seed {seed}");
+    }
+}
+
 #[test]
 fn leadership_moves_to_the_highest_priority_once_it_is_stable() {
     let (mut cluster, [b, c]) = (Cluster::reporting(&[0, 1, 2]), ["B", "C"].map(node));

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use raftkv_frontends::Member;
 use raftkv_storage::keyspace::FeatureLevel;
-use raftkv_storage::types::{ClusterId, NodeId};
+use raftkv_storage::types::{ClusterId, EntryId, NodeId};
 use tokio::sync::{mpsc, oneshot};
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Response, Status};
@@ -134,6 +134,8 @@ fn encode(NodeReport { member, cluster, report }: NodeReport) -> proto::Report {
         value_bytes_max: report.value_bytes_max,
         entry_bytes_max: report.entry_bytes_max as u64,
         wall_ms: report.wall_ms,
+        last_term: report.last.term,
+        last_index: report.last.index,
         verified_ms: report.verified_ms,
         can_lead: report.can_lead,
         checkpoints: report.checkpoints.iter().map(checkpoint).collect(),
@@ -164,6 +166,7 @@ fn decode(wire: &proto::Report) -> Option<NodeReport> {
         value_bytes_max: wire.value_bytes_max,
         entry_bytes_max: wire.entry_bytes_max.try_into().ok()?,
         wall_ms: wire.wall_ms,
+        last: EntryId { term: wire.last_term, index: wire.last_index },
         verified_ms: wire.verified_ms,
         can_lead: wire.can_lead,
         checkpoints: wire.checkpoints.iter().map(checkpoint).collect(),

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftkv_storage::keyspace::FeatureLevel;
-use raftkv_storage::types::NodeId;
+use raftkv_storage::types::{EntryId, NodeId};
 
 use super::{Checkpoint, Replica};
 use crate::raft::{Envelope, Message};
@@ -49,6 +49,8 @@ pub struct Report {
     pub wall_ms: u64,
     /// Its log clock, if that continues a time on which a majority agreed; otherwise zero.
     pub verified_ms: u64,
+    /// The last entry of its log.
+    pub last: EntryId,
     /// Whether it is fit to take over leadership.
     pub can_lead: bool,
     /// Its latest keyspace digests, oldest first.
@@ -141,6 +143,7 @@ impl Replica {
             entry_bytes_max: self.limits.entry_bytes(),
             wall_ms: self.clock.wall_ms(),
             verified_ms: self.clock.verified_ms(),
+            last: self.raft.last(),
             can_lead: self.can_lead(),
             checkpoints: self.digests.checkpoints().collect(),
         }
@@ -182,7 +185,7 @@ impl Replica {
             matches!(envelope.message, Message::RequestVoteResponse { granted: true, .. });
         if is_vote && envelope.from != envelope.to && !self.counts_vote_of(envelope.from) {
             self.peers.held_votes.insert(envelope.from, envelope);
-        } else {
+        } else if !self.defers_pre_vote(&envelope.message) {
             self.raft.step(envelope);
         }
     }

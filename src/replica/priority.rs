@@ -2,27 +2,30 @@
 //!
 //! Priority never affects a vote, so it cannot affect safety. A leader transfers leadership (thesis
 //! §3.10), and a node that has just started lets a preferred peer campaign first.
+//!
+//! A starting node prefers a more recent log to any priority. It may run on an old copy of its data
+//! directory, and that log may then hold the only copy of acknowledged writes.
 
 use std::collections::BTreeMap;
 
-use raftkv_storage::types::{Index, NodeId};
+use raftkv_storage::types::{EntryId, Index, NodeId};
 
 use super::Replica;
-use super::peers::Peers;
-use crate::raft::{ProgressState, Raft, Role};
+use super::peers::{Peers, Report};
+use crate::raft::{Message, ProgressState, Raft, Role};
 
 /// A successor must keep up for this many election timeouts in a row.
 const STABLE_TIMEOUTS: u32 = 5;
 /// Each failed transfer pauses writes, so it doubles that wait, up to this many times.
 const BACKOFF_DOUBLINGS_MAX: u32 = 6;
 /// A starting node waits this many election timeouts for a preferred peer to win.
-const DEFERRAL_TIMEOUTS: u32 = 3;
+const DEFERRAL_TIMEOUTS: u32 = 5;
 
 /// The search for a preferred leader.
 #[derive(Debug, Default)]
 pub(super) struct Priority {
-    /// Ticks since the start; the maximum once a leader was seen.
-    leaderless_ticks: u32,
+    /// Ticks spent waiting for a preferred peer to win; the maximum once a leader was seen.
+    deferred_ticks: u32,
     /// The peers of higher priority that are healthy, while this node leads.
     candidates: BTreeMap<NodeId, Candidate>,
     /// Transfers begun since this node was elected.
@@ -37,19 +40,36 @@ struct Candidate {
     target: Index,
 }
 
-/// Returns the reachable peers that are fit to lead and have a higher priority than this node.
-fn preferred(peers: &Peers) -> impl Iterator<Item = (NodeId, u32)> {
-    let own = peers.own.unwrap_or_default().priority;
-    peers.iter().filter_map(move |(id, peer)| {
-        let report = peer.report.as_ref().filter(|report| peer.is_reachable && report.can_lead)?;
-        (report.settings.priority > own).then_some((id, report.settings.priority))
+/// Returns the reachable peers that are fit to lead.
+fn fit(peers: &Peers) -> impl Iterator<Item = (NodeId, &Report)> {
+    peers.iter().filter_map(|(id, peer)| {
+        Some((id, peer.report.as_ref().filter(|report| peer.is_reachable && report.can_lead)?))
     })
 }
 
+/// Returns the fit peers that have a higher priority than this node.
+fn preferred(peers: &Peers) -> impl Iterator<Item = (NodeId, u32)> {
+    let own = peers.own.unwrap_or_default().priority;
+    let priorities = fit(peers).map(|(id, report)| (id, report.settings.priority));
+    priorities.filter(move |(_, priority)| *priority > own)
+}
+
 impl Priority {
+    /// Returns the last entry of the peer that this starting node wants to win the election.
+    fn defers_to(&self, raft: &Raft, peers: &Peers) -> Option<EntryId> {
+        if self.deferred_ticks >= DEFERRAL_TIMEOUTS * raft.options().election_ticks.start {
+            return None;
+        }
+        let best = fit(peers).map(|(_, report)| (report.last, report.settings.priority)).max()?;
+        (best > (raft.last(), peers.own?.priority)).then_some(best.0)
+    }
+
     pub(super) fn tick(&mut self, raft: &Raft, peers: &Peers) {
-        self.leaderless_ticks =
-            raft.leader().map_or(self.leaderless_ticks.saturating_add(1), |_| u32::MAX);
+        if raft.leader().is_some() {
+            self.deferred_ticks = u32::MAX;
+        } else if self.defers_to(raft, peers).is_some() {
+            self.deferred_ticks += 1;
+        }
         if raft.role() != Role::Leader {
             self.attempts = 0;
         }
@@ -102,12 +122,20 @@ impl Replica {
         self.diverged_at().is_none() && !self.raft.is_recovering() && !is_replaying
     }
 
+    /// Returns whether a message is a pre-vote that this starting node would grant, but ignores
+    /// because a peer has a more recent log than the sender.
+    pub(super) fn defers_pre_vote(&self, message: &Message) -> bool {
+        let Message::RequestVote { pre: true, last, .. } = *message else { return false };
+        let best = self.priority.defers_to(&self.raft, &self.peers);
+        // An empty or recovering node grants none, and needs them to learn of the cluster.
+        let may_grant = self.raft.last().index > 0 && !self.raft.is_recovering();
+        may_grant && best.is_some_and(|best| (self.raft.last()..best).contains(&last))
+    }
+
     /// Tells the core whether it may campaign.
     pub(super) fn update_candidacy(&mut self) {
-        let deferral_ticks = DEFERRAL_TIMEOUTS * self.raft.options().election_ticks.start;
-        let defers = self.priority.leaderless_ticks < deferral_ticks
-            && self.raft.role() == Role::Follower
-            && preferred(&self.peers).next().is_some();
+        let defers = matches!(self.raft.role(), Role::Follower | Role::PreCandidate)
+            && self.priority.defers_to(&self.raft, &self.peers).is_some();
         self.raft.set_may_campaign(self.diverged_at().is_none() && !defers);
     }
 }

@@ -16,7 +16,7 @@ use raftkv_storage::keyspace::changes::Change;
 use raftkv_storage::keyspace::command::{self, Batch};
 use raftkv_storage::keyspace::waits::Call;
 use raftkv_storage::keyspace::{Keyspace, Reply};
-use raftkv_storage::types::{Configuration, NodeId};
+use raftkv_storage::types::{Configuration, Entry, NodeId};
 
 /// The correct time at the start of a cluster that exchanges reports.
 const EPOCH_MS: u64 = 1_800_000_000_000;
@@ -72,6 +72,8 @@ pub struct Cluster {
     pub exchanges_reports: bool,
     /// The nodes that answer polls as the first release does.
     pub old: BTreeSet<NodeId>,
+    /// Every entry that each node has written.
+    pub logs: BTreeMap<NodeId, Vec<Entry>>,
 }
 
 impl Cluster {
@@ -101,6 +103,7 @@ impl Cluster {
             work: BTreeMap::new(),
             exchanges_reports: false,
             old: BTreeSet::new(),
+            logs: BTreeMap::new(),
         }
     }
 
@@ -218,6 +221,7 @@ impl Cluster {
         if let Some(last) = write.entries.last() {
             replica.persisted(last.id);
         }
+        self.logs.entry(id).or_default().extend(write.entries);
         self.work.entry(id).or_default().extend(work);
         if !self.holds_work {
             self.finish(id);
