@@ -407,7 +407,8 @@ impl<'a> Connection<'a> {
         let spec = spec.in_effect(args);
         let size: usize = args.iter().map(|arg| arg.len()).sum();
         let is_full = turn.batch.len() >= options.max_batch_commands
-            || turn.batch.size() + size > options.max_batch_bytes;
+            || turn.batch.size() + size > options.max_batch_bytes
+            || turn.batch.should_end_before(spec);
         let is_alone = spec.is_heavy() || spec.is_alone();
         // What may walk over much is kept apart from writes, and can leave the loop then.
         let is_apart =

@@ -296,3 +296,12 @@ async fn large_replies_of_a_pipeline_come_in_parts() {
     assert!(parts.len() > 3, "{parts:?}");
     assert!(parts.windows(2).all(|pair| pair[1] < pair[0]), "what is left is less: {parts:?}");
 }
+
+#[tokio::test]
+async fn bitmap_pipeline_is_split_only_if_replies_hold_old_versions() {
+    for (read, entries) in [("GETBIT k 7", 1), ("GET k", 5), ("GETDEL k", 5)] {
+        let kv = Memory::new();
+        talk(&kv, format!("SETBIT k 7 1\r\n{read}\r\n").repeat(20).as_bytes()).await;
+        assert_eq!(kv.index(), entries, "{read}");
+    }
+}

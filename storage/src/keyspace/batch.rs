@@ -71,6 +71,11 @@ pub struct Batch {
     required_level: FeatureLevel,
     /// The largest growth among the commands.
     growth: Growth,
+    /// Whether a write may need much working memory.
+    may_be_costly: bool,
+    /// How many commands may copy a large value, and how many of them precede a returned string.
+    copies: u8,
+    held_copies: u8,
 }
 
 impl Batch {
@@ -129,6 +134,12 @@ impl Batch {
         self.len += 1;
         self.required_level = self.required_level.max(spec.required_level(args));
         self.growth = self.growth.max(spec.growth(args));
+        self.may_be_costly |= spec.may_be_costly(args) || spec.grows == Growth::Bookkeeping;
+        if spec.copies() {
+            self.copies = self.copies.saturating_add(1);
+        } else if self.copies > 0 && spec.returns_string(args) {
+            self.held_copies = self.copies;
+        }
         self.has_reads |= !spec.is_write();
         Pieces { buffer, args, copied: 0 }
     }
@@ -147,6 +158,19 @@ impl Batch {
         self.required_level
     }
 
+    /// Returns whether a pipeline should start a new batch for this command. Otherwise the replies
+    /// to SETBIT, GET, SETBIT, GET and so on would keep every version of a string alive.
+    #[must_use]
+    pub fn should_end_before(&self, spec: &Spec) -> bool {
+        const HELD_COPIES_MAX: u8 = 4;
+        self.held_copies >= HELD_COPIES_MAX && spec.copies()
+    }
+
+    /// Returns whether the writes may exceed the budget for working memory.
+    pub(super) fn may_be_costly(&self) -> bool {
+        self.may_be_costly || self.held_copies > 0
+    }
+
     pub(super) fn growth(&self) -> Growth {
         self.growth
     }
@@ -155,7 +179,7 @@ impl Batch {
     /// one transaction.
     fn transaction_marker(&self) -> &'static [u8] {
         let is_needed = self.is_atomic
-            && self.growth != Growth::None
+            && (self.growth != Growth::None || self.may_be_costly)
             && self.written().peek_id() != Some(serve::SERVE);
         if is_needed { serve::TRANSACTION_MARKER } else { &[] }
     }

@@ -7,6 +7,7 @@
 
 use super::memory::Growth;
 use super::reply::{Reply, wrong_arity};
+use super::scratch::Estimate;
 use super::waits::Waits;
 use super::{FeatureLevel, Reader, Writer};
 
@@ -66,6 +67,8 @@ pub struct Spec {
     gate: Option<Gate>,
     /// How much data it can add, where the `DENYOOM` flag alone does not tell.
     pub(super) grows: Growth,
+    /// Set if a short call can need much working memory.
+    pub(super) scratch: Option<Estimate>,
     /// Who carries it out.
     pub handler: Handler,
 }
@@ -129,6 +132,7 @@ impl Spec {
             idles: None,
             gate: None,
             grows: Growth::None,
+            scratch: None,
             handler,
         }
     }
@@ -256,6 +260,12 @@ impl Spec {
     /// Sets how the memory limit treats the command.
     pub(super) const fn grows(mut self, growth: Growth) -> Self {
         self.grows = growth;
+        self
+    }
+
+    /// Sets the estimate of its working memory.
+    pub(super) const fn scratch(mut self, estimate: Estimate) -> Self {
+        self.scratch = Some(estimate);
         self
     }
 

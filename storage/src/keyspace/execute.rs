@@ -8,6 +8,7 @@
 use super::command::{Args, Commands, DecodeError, Handler, Reads, Spec};
 use super::idle::Access;
 use super::memory::{Admission, Growth, OUT_OF_MEMORY, Quota, TRANSACTION_OUT_OF_MEMORY};
+use super::scratch::{self, NO_WORKING_MEMORY, Usage};
 use super::serve::{self, Waiting};
 use super::store::{Ahead, Store};
 use super::waits::Call;
@@ -17,6 +18,8 @@ use super::{ClusterState, Reader, Reply, Writer, watch};
 const PART_BYTES: usize = 16 << 20;
 /// The replies of an entry or a transaction, in bytes; the last of them may be larger.
 const WHOLE_BYTES: usize = 256 << 20;
+/// A reply up to this size is returned even beyond that budget.
+const SMALL_BYTES: usize = 1 << 10;
 
 /// Carries out the commands of an entry. Without anybody to hear the replies, reads are left out,
 /// and there are none. Where nothing may be changed, it ends with the first one that would. Behind
@@ -28,6 +31,7 @@ pub(super) fn entry(
     mut is_transaction: bool,
 ) -> Result<Vec<Reply>, DecodeError> {
     let replies = Replies::new(writer.database.cluster().scratch_bytes(WHOLE_BYTES));
+    writer.usage = Usage { data_before: writer.used_memory(), replies: 0 };
     let mut run = Run { replies, waiting: None, quota: Quota::of(writer), is_heard };
     if commands.peek_id() == Some(serve::SERVE) {
         let mut args = Args::default();
@@ -120,6 +124,8 @@ impl Run {
                 OUT_OF_MEMORY
             } else if writer.database.refuses(spec, &args) {
                 return Ok(End::Stopped);
+            } else if check != Check::Nothing && writer.lacks_working_memory(spec, args.from(0)) {
+                NO_WORKING_MEMORY
             } else if is_pipeline && growth == Growth::Derived {
                 tentatively(writer, |writer| {
                     let reply = self.command(writer, spec, &args);
@@ -129,8 +135,15 @@ impl Run {
             } else {
                 self.command(writer, spec, &args)
             };
-            if check == Check::Ceiling && quota.is_overrun(growth, writer.used_memory()) {
-                return Ok(End::OutOfMemory);
+            if spec.is_write() {
+                if check == Check::Ceiling
+                    && (reply == NO_WORKING_MEMORY
+                        || quota.is_overrun(growth, writer.used_memory()))
+                {
+                    return Ok(End::OutOfMemory);
+                }
+                writer.usage.replies += scratch::weight(&reply);
+                self.replies.may_hold_copies |= !is_pipeline && spec.copies();
             }
             let is_abort = watch::is_abort(spec, &reply);
             if self.is_heard {
@@ -155,7 +168,11 @@ impl Run {
             }),
             Handler::Read(_) if !self.is_heard => Reply::Null,
             Handler::Read(_) if self.replies.refuses(spec) => too_much(),
-            Handler::Read(handler) => checked(spec, args, |args| handler(&writer.reader(), args)),
+            Handler::Read(handler) => checked(spec, args, |args| {
+                let reader = writer.reader();
+                reader.check_read(reader.cost(spec, args.from(0)))?;
+                handler(&reader, args)
+            }),
             Handler::Session => unreachable!("session commands have no number in the log"),
         }
     }
@@ -177,12 +194,17 @@ fn tentatively<R>(
     result
 }
 
-/// Serves a blocked client. It only takes or moves data, so the memory limit does not apply.
+/// Serves a blocked client. It only takes or moves data, so only its working memory is limited.
 pub(super) fn call(call: &Call, writer: &mut Writer<'_>) -> Reply {
     let Handler::Write(handler) = call.spec.handler else { return Reply::Null };
     let mut args = Args::default();
     call.args.iter().for_each(|arg| args.push(arg));
-    checked(call.spec, &args, |args| handler(writer, args))
+    if writer.lacks_working_memory(call.spec, args.from(0)) {
+        return NO_WORKING_MEMORY;
+    }
+    let reply = checked(call.spec, &args, |args| handler(writer, args));
+    writer.usage.replies += scratch::weight(&reply);
+    reply
 }
 
 /// Carries out reads.
@@ -210,7 +232,10 @@ pub(super) fn reads(
         let reply = if replies.refuses(spec) {
             too_much()
         } else {
-            checked(spec, &args, |args| handler(&reader, args))
+            checked(spec, &args, |args| {
+                reader.check_read(reader.cost(spec, args.from(0)))?;
+                handler(&reader, args)
+            })
         };
         replies.add(spec, reply);
         reader.seed = next_seed(reader.seed);
@@ -245,11 +270,14 @@ fn too_much() -> Reply {
 struct Replies {
     all: Vec<Reply>,
     bytes_left: usize,
+    /// Set once a transaction may have copied a value. Until then, replies such as GET's only share
+    /// stored data.
+    may_hold_copies: bool,
 }
 
 impl Replies {
     fn new(bytes: usize) -> Self {
-        Self { all: Vec::new(), bytes_left: bytes }
+        Self { all: Vec::new(), bytes_left: bytes, may_hold_copies: false }
     }
 
     fn is_full(&self) -> bool {
@@ -261,8 +289,16 @@ impl Replies {
         self.is_full() && (spec.may_walk() || spec.is_heavy())
     }
 
-    fn add(&mut self, spec: &Spec, reply: Reply) {
+    fn add(&mut self, spec: &Spec, mut reply: Reply) {
         if spec.may_walk() || spec.is_heavy() || spec.is_write() {
+            self.bytes_left = self.bytes_left.saturating_sub(reply.bytes());
+        } else if self.may_hold_copies {
+            if self.is_full() && reply.bytes() > SMALL_BYTES {
+                reply = too_much();
+            } else if let ("getrange" | "substr", Reply::Bulk(slice)) = (spec.name, &reply) {
+                // A slice would keep the whole string alive.
+                reply = Reply::bulk(slice);
+            }
             self.bytes_left = self.bytes_left.saturating_sub(reply.bytes());
         }
         self.all.push(reply);

@@ -14,6 +14,7 @@ use super::command::{Args, Batch, Spec, Stamp};
 use super::database::Database;
 use super::execute;
 use super::item::Item;
+use super::scratch::Usage;
 use super::store::Store;
 use super::{ClusterState, Keyspace, Kind, Reply, Writer};
 use crate::types::Index;
@@ -155,6 +156,7 @@ impl Keyspace {
             value_bytes_max: stamp.value_bytes_max as usize,
             payload: &Bytes::new(),
             index: self.applied,
+            usage: Usage::default(),
         };
         let mut replies = Vec::new();
         for commands in is_heard.then_some(reads).into_iter().chain([entry]) {

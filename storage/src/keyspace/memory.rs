@@ -12,7 +12,9 @@ use std::collections::BTreeMap;
 use super::command::{Args, Batch, Commands, Flags, Spec};
 use super::item::Item;
 use super::long::BYTES_OF_ENTRY;
-use super::{Keyspace, Reply, Writer, footprint};
+use super::{Keyspace, Reply, Writer, footprint, scratch, streams};
+
+pub use super::scratch::NO_WORKING_MEMORY;
 
 /// The reply to a write that the memory limit refuses.
 pub const OUT_OF_MEMORY: Reply =
@@ -131,10 +133,15 @@ impl Quota {
         let used = writer.used_memory();
         let mut at_most = used + 4 * commands.rest.len() as u64;
         let (mut args, mut grows) = (Args::default(), false);
+        let (mut may_be_costly, mut copied) = (false, 0usize);
         while let Ok(Some(spec)) = commands.next(&mut args) {
             let growth = spec.growth(args.from(0));
             if self.refuses(growth, used) {
                 return Admission::Refused;
+            }
+            may_be_costly |= spec.may_be_costly(args.from(0));
+            if spec.copies() {
+                copied = copied.saturating_add(writer.value_bytes_max);
             }
             grows |= growth != Growth::None;
             at_most = at_most.saturating_add(match growth {
@@ -144,7 +151,9 @@ impl Quota {
                 Growth::Bookkeeping | Growth::Derived => u64::MAX,
             });
         }
-        if grows && at_most > self.ceiling {
+        let budget = writer.database.cluster().working_memory();
+        let may_exceed_budget = budget < usize::MAX && (may_be_costly || copied > budget);
+        if may_exceed_budget || (grows && at_most > self.ceiling) {
             Admission::WithSavepoint
         } else {
             Admission::Unchecked
@@ -183,6 +192,18 @@ impl Keyspace {
         limit: u64,
         value_bytes_max: usize,
     ) -> Result<u64, Vec<Reply>> {
+        let refuse = |reply| {
+            Err(vec![
+                if batch.is_atomic() { TRANSACTION_OUT_OF_MEMORY } else { reply };
+                batch.len()
+            ])
+        };
+        if batch.may_be_costly()
+            && self.estimate_working_memory(batch.written(), value_bytes_max)
+                > scratch::budget(limit)
+        {
+            return refuse(NO_WORKING_MEMORY);
+        }
         let growth = match batch.growth() {
             Growth::None | Growth::Bookkeeping => return Ok(0),
             Growth::Arguments => batch.size(),
@@ -192,8 +213,29 @@ impl Keyspace {
         if used <= limit && used + pending + growth <= ceiling(limit, value_bytes_max) {
             return Ok(growth);
         }
-        let reply = if batch.is_atomic() { TRANSACTION_OUT_OF_MEMORY } else { OUT_OF_MEMORY };
-        Err(vec![reply; batch.len()])
+        refuse(OUT_OF_MEMORY)
+    }
+
+    /// Estimates the peak working memory of commands, from the keys as they are now.
+    fn estimate_working_memory(&self, mut commands: Commands<'_>, value_bytes_max: usize) -> usize {
+        let (reader, mut call) = (self.reader(), Args::default());
+        let (mut replies, mut temporary, mut edited) = (0usize, 0, BTreeMap::new());
+        while let Ok(Some(spec)) = commands.next(&mut call) {
+            let (key, args) = (call.at(0), call.from(0));
+            if spec.grows == Growth::Derived {
+                temporary = reader.cost(spec, args).max(temporary);
+            } else if let Some(walk) = spec.walks.filter(|_| spec.copies()) {
+                let reach = walk(args, 0).saturating_mul(BYTES_OF_ENTRY).min(value_bytes_max);
+                let size = edited.entry(key).or_insert(reader.get(key).map_or(0, Item::footprint));
+                *size = reach.max(*size);
+            } else if spec.returns_string(args) {
+                replies = replies.saturating_add(edited.remove(key).unwrap_or(0));
+            } else if spec.is_write() {
+                let cost = streams::delivery_cost(&reader, spec, args);
+                replies = replies.saturating_add(cost.unwrap_or_else(|| reader.cost(spec, args)));
+            }
+        }
+        replies.saturating_add(temporary)
     }
 
     /// Estimates the bytes that commands add beyond their arguments.

@@ -61,6 +61,7 @@ mod rdb;
 mod record;
 pub mod reply;
 mod scan;
+mod scratch;
 mod sequence;
 mod serve;
 mod server;
@@ -144,6 +145,7 @@ impl Keyspace {
             seed: stamp.seed,
             value_bytes_max: stamp.value_bytes_max as usize,
             payload,
+            usage: scratch::Usage::default(),
             index,
         };
         let replies = execute::entry(&mut writer, commands, is_heard, false)
@@ -375,6 +377,7 @@ pub struct Writer<'a> {
     payload: &'a Bytes,
     /// The index of the entry.
     index: Index,
+    usage: scratch::Usage,
 }
 
 impl Writer<'_> {

@@ -225,3 +225,83 @@ fn leader_side_check_estimates_values_that_small_commands_create() {
     assert!(!fits("COPY bits0 a; COPY a b; COPY b c", 10 * MIB));
     assert!(!fits("SET k v", MIB) && fits("DEL bits0", MIB));
 }
+
+fn lacks_working_memory(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(text) if text.starts_with(b"OOM command needs more working"))
+}
+
+/// Runs a command with `count` more arguments, each `1`.
+fn call_with_ones(db: &mut Db, line: &str, count: usize) {
+    let words = line.split(' ').map(str::as_bytes);
+    db.call(&words.chain(std::iter::repeat_n(&b"1"[..], count)).collect::<Vec<_>>());
+}
+
+#[test]
+fn working_memory_limits_large_pops_and_sorts_but_not_small_ones() {
+    let mut db = limited(32 * MIB);
+    call_with_ones(&mut db, "RPUSH l", 1_200_000);
+    for line in ["LPOP l 1000000", "LMPOP 2 none l RIGHT COUNT 1000000", "SORT l STORE d"] {
+        assert!(lacks_working_memory(&db.execute(pipeline(line))[0]), "{line}");
+        assert!(db.keyspace.check_growth(&pipeline(line), 0, 32 * MIB, 8 << 20).is_err());
+    }
+    assert!(lacks_working_memory(&db.execute(pipeline("SORT_RO l"))[0]));
+    let replies = db.execute(transaction("LPOP l 600000; LPOP l 600000"));
+    assert!(replies == vec![TRANSACTION_OUT_OF_MEMORY; 2]);
+    let mut wake = pipeline("DEL none");
+    let args: [&[u8]; 6] = [b"0", b"1", b"l", b"LEFT", b"COUNT", b"1000000"];
+    wake.serve(&[Call::new(lookup(b"blmpop").unwrap(), &args)]);
+    assert!(lacks_working_memory(&db.execute(wake)[1]));
+    db.script(
+        r#"LLEN l -> 1200000
+        SORT l BY nosort LIMIT 0 5 STORE d -> 5
+        LPOP l 2 -> ["1" "1"]
+        LTRIM l 0 0 -> OK
+        LPOP l 1000000 -> ["1"]"#,
+    );
+}
+
+#[test]
+fn working_memory_follows_the_nodes_and_not_a_small_override() {
+    for (default, is_refused) in [(MIB, true), (1024 * MIB, false)] {
+        let mut db = limited(default);
+        set_limit(&mut db, Some(MIB));
+        db.call(&[b"ZADD", b"z", b"1", &vec![0; 100_000]]);
+        let union = pipeline(&format!("ZUNIONSTORE d 1000{}", " z".repeat(1000)));
+        assert_eq!(lacks_working_memory(&db.execute(union)[0]), is_refused);
+    }
+}
+
+#[test]
+fn working_memory_splits_stream_delivery_without_losing_entries() {
+    let mut db = limited(32 * MIB);
+    db.run("XGROUP CREATE s g 0 MKSTREAM");
+    (0..100).for_each(|_| call_with_ones(&mut db, "XADD s *", 20_000));
+    let read = pipeline("XREADGROUP GROUP g c STREAMS s >");
+    assert!(db.keyspace.check_growth(&read, 0, 32 * MIB, 8 << 20).is_err());
+    let mut counts = Vec::new();
+    while let [Reply::ByKey(streams)] = &db.execute(read.clone())[..] {
+        let Reply::Array(entries) = &streams[0].1 else { panic!("no entries") };
+        counts.push(entries.len());
+    }
+    assert_eq!(counts, [42, 42, 16]);
+    assert!(db.keyspace.check_growth(&read, 0, 32 * MIB, 8 << 20).is_ok());
+    for line in ["XREADGROUP GROUP g c STREAMS s 0", "XAUTOCLAIM s g d 0 0"] {
+        assert!((20 << 20..40 << 20).contains(&db.execute(pipeline(line))[0].bytes()), "{line}");
+    }
+}
+
+#[test]
+fn working_memory_bounds_the_versions_that_replies_keep_alive() {
+    for read in ["GET k", "GETDEL k", "GET k; GETEX k PERSIST"] {
+        let mut db = limited(32 * MIB);
+        let mut follower = reloaded(&db.keyspace);
+        let batch = transaction(&vec![format!("SETBIT k 60000000 1; {read}"); 20].join("; "));
+        let payload = batch.clone().into_parts(Stamp::new(db.now, 0)).1.unwrap();
+        let replies = db.execute(batch.clone());
+        assert!(replies.iter().map(Reply::bytes).sum::<usize>() < 64 << 20, "{read}");
+        assert_eq!(replies[0] == TRANSACTION_OUT_OF_MEMORY, read != "GET k");
+        follower.apply_unheard(db.index, &payload);
+        assert_eq!(follower.view().digest(), db.keyspace.view().digest());
+        assert!(db.keyspace.check_growth(&batch, 0, 32 * MIB, 8 << 20).is_err());
+    }
+}

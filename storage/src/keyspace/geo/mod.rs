@@ -42,6 +42,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys_at(1, 1, 1)
         .key_flags(&["RO access"])
         .more_keys(&[kept_at("STORE", 6), kept_at("STOREDIST", 6)])
+        .scratch(search::radius_cost)
         .walks(WHOLE)
         .doc("geo", "3.2.0"),
     Spec::read(381, "georadius_ro", -6, georadius_ro)
@@ -55,6 +56,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys_at(1, 1, 1)
         .key_flags(&["RO access"])
         .more_keys(&[kept_at("STORE", 5), kept_at("STOREDIST", 5)])
+        .scratch(search::by_member_cost)
         .walks(WHOLE)
         .doc("geo", "3.2.0"),
     Spec::read(383, "georadiusbymember_ro", -5, georadiusbymember_ro)
@@ -72,6 +74,7 @@ pub(super) const ROWS: &[Spec] = &[
         .grows(Growth::Derived)
         .keys_at(1, 2, 1)
         .key_flags(&["OW update", "RO access"])
+        .scratch(search::store_cost)
         .walks(WHOLE)
         .doc("geo", "6.2.0"),
 ];

@@ -357,3 +357,28 @@ pub(super) fn geosearch(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, R
 pub(super) fn geosearchstore(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     show_or_keep(writer, args, Form::SearchStore)
 }
+
+/// Estimates the working memory of a search from the members in the cells that it visits.
+fn cost(reader: &Reader<'_>, args: &[&[u8]], form: Form) -> Option<usize> {
+    let (request, _) = Request::parse(reader, args, form).ok()?;
+    let (zset, center, (shape, unit)) = (request.zset?, request.center?, request.shape?);
+    let below = |bound| zset.partition_point(|score, _| score < bound);
+    let (area, mut members) = (Area { center, shape, unit }, 0);
+    for cell in area.cells() {
+        members += below(cell.scores().end).saturating_sub(below(cell.scores().start));
+    }
+    let key = args.get(usize::from(form == Form::SearchStore))?;
+    reader.sorting(key, if request.is_any { members.min(request.count) } else { members })
+}
+
+pub(super) fn radius_cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
+    cost(reader, args, Form::Radius { may_store: true })
+}
+
+pub(super) fn by_member_cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
+    cost(reader, args, Form::ByMember { may_store: true })
+}
+
+pub(super) fn store_cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
+    cost(reader, args, Form::SearchStore)
+}

@@ -12,6 +12,7 @@ use super::number::{self, integer, parse_i64};
 use super::random::Random;
 use super::reply::wrong_arity;
 use super::scan;
+use super::scratch;
 use super::sequence::Sharer;
 use super::strings::extended;
 use super::{Reader, Reply, Writer};
@@ -37,6 +38,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::read(163, "hgetall", 2, hgetall)
         .with(&[F::CAT_HASH])
         .keys_at(1, 1, 1)
+        .scratch(scratch::whole::<2>)
         .walks(WHOLE)
         .doc("hash", "2.0.0")
         .tips(&["nondeterministic_output_order"]),
@@ -55,6 +57,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::read(166, "hkeys", 2, hkeys)
         .with(&[F::CAT_HASH])
         .keys_at(1, 1, 1)
+        .scratch(scratch::whole::<1>)
         .walks(WHOLE)
         .doc("hash", "2.0.0")
         .tips(&["nondeterministic_output_order"]),
@@ -102,6 +105,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::read(175, "hvals", 2, hvals)
         .with(&[F::CAT_HASH])
         .keys_at(1, 1, 1)
+        .scratch(scratch::whole::<1>)
         .walks(WHOLE)
         .doc("hash", "2.0.0")
         .tips(&["nondeterministic_output_order"]),

@@ -14,6 +14,7 @@ use super::collection::Content;
 use super::command::{ANY, Args, Flags as F, KeySpec, Spec, WHOLE, at};
 use super::number::{self, integer};
 use super::reply::NO_SUCH_KEY;
+use super::scratch::{self, POPPED};
 use super::sequence::{Piece, Sharer};
 use super::timeout::timeout_ms;
 use super::waits::Waits;
@@ -37,6 +38,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::write(193, "blmpop", -5, blmpop)
         .with(&[F::BLOCKING, F::MOVABLEKEYS, F::CAT_LIST])
         .more_keys(&[KeySpec::counted(2, "RW access delete")])
+        .scratch(|reader, args| scratch::pop_first(reader, args.get(1..)?, POPPED))
         .walks(|args, there| number::count(args.last()).min(there))
         .doc("list", "7.0.0")
         .waits(Waits::Counted)
@@ -89,6 +91,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::write(201, "lmpop", -4, lmpop)
         .with(&[F::MOVABLEKEYS, F::CAT_LIST])
         .more_keys(&[KeySpec::counted(1, "RW access delete")])
+        .scratch(|reader, args| scratch::pop_first(reader, args, POPPED))
         .walks(|args, there| number::count(args.last()).min(there))
         .doc("list", "7.0.0")
         .validated_by(|args| pops::FirstOf::parse(args).map(drop))
@@ -97,6 +100,7 @@ pub(super) const ROWS: &[Spec] = &[
         .with(&[F::FAST, F::CAT_LIST])
         .keys_at(1, 1, 1)
         .key_flags(&["RW access delete"])
+        .scratch(scratch::pop::<POPPED>)
         .walks(|args, there| number::count(args.get(1)).min(there))
         .doc("list", "1.0.0")
         .validated_by(|args| pops::pop_count(args, "lpop").map(drop))
@@ -120,6 +124,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::read(206, "lrange", 4, lrange)
         .with(&[F::CAT_LIST])
         .keys_at(1, 1, 1)
+        .scratch(scratch::range)
         .walks(number::between)
         .doc("list", "1.0.0"),
     Spec::write(207, "lrem", 4, lrem)
@@ -146,6 +151,7 @@ pub(super) const ROWS: &[Spec] = &[
         .with(&[F::FAST, F::CAT_LIST])
         .keys_at(1, 1, 1)
         .key_flags(&["RW access delete"])
+        .scratch(scratch::pop::<POPPED>)
         .walks(|args, there| number::count(args.get(1)).min(there))
         .doc("list", "1.0.0")
         .validated_by(|args| pops::pop_count(args, "rpop").map(drop))

@@ -65,6 +65,8 @@ pub(in super::super) struct Input<'a> {
     unpacked_left: usize,
     /// How long a value that is a string may be.
     value_bytes_max: usize,
+    /// The working memory for building the value.
+    pub(super) budget: usize,
 }
 
 /// What a string begins with.
@@ -77,7 +79,7 @@ enum Head {
 impl<'a> Input<'a> {
     pub(super) fn new(payload: &'a [u8], value_bytes_max: usize, cluster: &ClusterState) -> Self {
         let unpacked_left = cluster.scratch_bytes(UNPACKED_BYTES_MAX).max(2 * value_bytes_max);
-        Self { rest: payload, unpacked_left, value_bytes_max }
+        Self { rest: payload, unpacked_left, value_bytes_max, budget: cluster.working_memory() }
     }
 
     pub(super) fn value_bytes_max(&self) -> usize {

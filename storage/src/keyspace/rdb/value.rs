@@ -24,6 +24,7 @@ use super::super::float::double;
 use super::super::hashes::Hash;
 use super::super::lists::List;
 use super::super::reply::{Reply, TOO_LONG};
+use super::super::scratch::{self, SORTED};
 use super::super::sets::{Member, Set};
 use super::super::streams::{self, Stream};
 use super::super::value::{Owned, Value};
@@ -151,16 +152,16 @@ pub(super) fn read(input: &mut Input<'_>) -> Result<Owned, Reply> {
         SET => not_empty(read_set(input)?)?,
         INTSET => not_empty(read_intset(&input.string()?)?)?,
         HASH => not_empty(read_hash(input)?)?,
-        HASH_ZIPMAP => not_empty(hash_of(Zipmap::new(&input.string()?)?)?)?,
-        HASH_ZIPLIST => not_empty(hash_of(Ziplist::new(&input.string()?)?)?)?,
-        HASH_LISTPACK => not_empty(hash_of(Listpack::new(&input.string()?)?)?)?,
+        HASH_ZIPMAP => not_empty(hash_of(Zipmap::new(&input.string()?)?, input.budget)?)?,
+        HASH_ZIPLIST => not_empty(hash_of(Ziplist::new(&input.string()?)?, input.budget)?)?,
+        HASH_LISTPACK => not_empty(hash_of(Listpack::new(&input.string()?)?, input.budget)?)?,
         ZSET_OF_TEXTS => not_empty(read_zset(input, read_score_text)?)?,
         ZSET => {
             let score = |input: &mut Input<'_>| input.array().map(f64::from_le_bytes);
             not_empty(read_zset(input, score)?)?
         }
-        ZSET_ZIPLIST => not_empty(zset_of_pairs(Ziplist::new(&input.string()?)?)?)?,
-        ZSET_LISTPACK => not_empty(zset_of_pairs(Listpack::new(&input.string()?)?)?)?,
+        ZSET_ZIPLIST => not_empty(zset_of_pairs(Ziplist::new(&input.string()?)?, input.budget)?)?,
+        ZSET_LISTPACK => not_empty(zset_of_pairs(Listpack::new(&input.string()?)?, input.budget)?)?,
         number => match streams::Form::of(number) {
             Some(form) => streams::read_rdb(input, form).map(Stream::into_collection)?,
             None => return Err(bad_data()),
@@ -180,14 +181,19 @@ fn read_list(input: &mut Input<'_>) -> Result<List, Reply> {
 fn read_ziplists(input: &mut Input<'_>, count: u64) -> Result<List, Reply> {
     let mut list = List::default();
     for _ in 0..count {
-        append_all(&mut list, Ziplist::new(&input.string()?)?)?;
+        append_all(&mut list, Ziplist::new(&input.string()?)?, input.budget)?;
     }
     Ok(list)
 }
 
-fn append_all<'a>(list: &mut List, mut entries: impl Packed<'a>) -> Result<(), Reply> {
+fn append_all<'a>(
+    list: &mut List,
+    mut entries: impl Packed<'a>,
+    budget: usize,
+) -> Result<(), Reply> {
     while let Some(element) = entries.next()? {
         list.append(&element.text());
+        scratch::check(list.footprint(), budget)?;
     }
     Ok(())
 }
@@ -199,7 +205,7 @@ fn read_nodes(input: &mut Input<'_>) -> Result<List, Reply> {
         let node = input.string()?;
         match kind {
             NODE_ELEMENT => list.append(&node),
-            NODE_LISTPACK => append_all(&mut list, Listpack::new(&node)?)?,
+            NODE_LISTPACK => append_all(&mut list, Listpack::new(&node)?, input.budget)?,
             _ => return Err(bad_data()),
         }
     }
@@ -251,9 +257,10 @@ fn read_hash(input: &mut Input<'_>) -> Result<Hash, Reply> {
     Ok(hash)
 }
 
-fn hash_of<'a>(mut entries: impl Packed<'a>) -> Result<Hash, Reply> {
+fn hash_of<'a>(mut entries: impl Packed<'a>, budget: usize) -> Result<Hash, Reply> {
     let mut hash = Hash::default();
     while let Some(field) = entries.next()? {
+        scratch::check(hash.footprint(), budget)?;
         if !hash.set(&field.text(), &entries.expect()?.text()) {
             return Err(bad_data());
         }
@@ -269,6 +276,7 @@ fn read_zset(
     for _ in 0..input.length()? {
         let name = input.string()?;
         members.push((score(input)?, name));
+        scratch::check(members.len() * SORTED, input.budget)?;
     }
     zset_of(members)
 }
@@ -281,7 +289,7 @@ fn read_score_text(input: &mut Input<'_>) -> Result<f64, Reply> {
     }
 }
 
-fn zset_of_pairs<'a>(mut entries: impl Packed<'a>) -> Result<Zset, Reply> {
+fn zset_of_pairs<'a>(mut entries: impl Packed<'a>, budget: usize) -> Result<Zset, Reply> {
     let mut members = Vec::new();
     while let Some(name) = entries.next()? {
         let score = match entries.expect()? {
@@ -289,6 +297,7 @@ fn zset_of_pairs<'a>(mut entries: impl Packed<'a>) -> Result<Zset, Reply> {
             Entry::String(text) => double::parse(text).ok_or_else(bad_data)?,
         };
         members.push((score, name.text()));
+        scratch::check(members.len() * SORTED, budget)?;
     }
     zset_of(members)
 }

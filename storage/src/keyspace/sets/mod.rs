@@ -14,6 +14,7 @@ use super::number::{self, NOT_A_COUNT, key_count, natural};
 use super::random::Random;
 use super::reply::SYNTAX;
 use super::scan;
+use super::scratch::{self, POPPED};
 use super::sequence::Sharer;
 use super::value::Value;
 use super::{Kind, Reader, Reply, Writer};
@@ -72,6 +73,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::read(232, "smembers", 2, smembers)
         .with(&[F::CAT_SET])
         .keys_at(1, 1, 1)
+        .scratch(scratch::whole::<1>)
         .walks(WHOLE)
         .doc("set", "1.0.0")
         .tips(&["nondeterministic_output_order"]),
@@ -90,6 +92,7 @@ pub(super) const ROWS: &[Spec] = &[
         .with(&[F::FAST, F::CAT_SET])
         .keys_at(1, 1, 1)
         .key_flags(&["RW access delete"])
+        .scratch(scratch::pop::<POPPED>)
         .walks(|args, there| number::count(args.get(1)).min(there))
         .doc("set", "1.0.0")
         .tips(&["nondeterministic_output"])

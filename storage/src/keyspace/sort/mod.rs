@@ -23,6 +23,7 @@ use super::lists::List;
 use super::memory::Growth;
 use super::number;
 use super::reply::until_nul;
+use super::scratch::SORTED;
 use super::value::Value;
 use super::{Reader, Reply, Writer};
 use element::{Element, Source};
@@ -53,6 +54,7 @@ pub(super) const ROWS: &[Spec] = &[
                 )
             },
         ])
+        .scratch(cost)
         .walks(WHOLE)
         .doc("generic", "1.0.0")
         .validated_by(|args| Options::parse(args).map(drop))
@@ -62,6 +64,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys_at(1, 1, 1)
         .more_keys(&[KeySpec::unknown("RO access", PATTERN_NOTES)])
         .doc("generic", "7.0.0")
+        .scratch(cost)
         .walks(WHOLE),
 ];
 
@@ -77,6 +80,16 @@ enum Weight<'a> {
 struct Weighed<'a> {
     element: Element<'a>,
     weight: Weight<'a>,
+}
+
+/// Estimates the working memory. What patterns find has its own limit.
+fn cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
+    let (key, options) = (args.first()?, Options::parse(args).ok()?);
+    let source = Source::of(reader, key).ok()?;
+    let kept = options.range(source.len()).len();
+    let is_sorted = !options.is_unsorted || (options.store.is_some() && source.is_set());
+    let dropped = if is_sorted { source.len() - kept } else { 0 };
+    Some(reader.sorting(key, kept)? + dropped * SORTED)
 }
 
 fn sort_ro(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {

@@ -3,8 +3,9 @@
 use super::super::command::{Args, at, from, upper};
 use super::super::number::parse_i64;
 use super::super::reply::SYNTAX;
+use super::super::scratch::PART;
 use super::super::sequence::{Piece, Sharer};
-use super::super::{Reply, Writer};
+use super::super::{Reader, Reply, Writer};
 use super::group::Delivery;
 use super::id::{self, Id};
 use super::value::{self, entry, show};
@@ -165,7 +166,7 @@ pub(super) fn xautoclaim(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Rep
     let (key, name, consumer) = (args.at(0), args.at(1), args.at(2));
     let sweep = Sweep::parse(args.from(0))?;
     check_group(writer, key, name)?;
-    let now = writer.now;
+    let (now, budget, mut spent) = (writer.now, writer.working_memory_left() / 2, 0);
     edit_beside(writer, key, |stream| {
         let (mut claimed, mut deleted, mut sharer) = (Vec::new(), Vec::new(), Sharer::default());
         let Some((mut group, entries)) = stream.group_mut(name) else {
@@ -173,12 +174,13 @@ pub(super) fn xautoclaim(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Rep
         };
         let mut place = value::place(group.pending(), sweep.start).unwrap_or_else(|place| place);
         let (mut looks, mut left) = (sweep.count * LOOKS, sweep.count);
-        while looks > 0 && left > 0 {
+        while looks > 0 && left > 0 && spent <= budget {
             let Some(delivery) = group.delivery_at(place) else { break };
             looks -= 1;
             let Some(piece) = entry(entries, delivery.id) else {
                 group.acknowledge(delivery.id);
                 deleted.push(delivery.id.reply());
+                spent += 2 * PART;
                 left -= 1;
                 continue;
             };
@@ -190,9 +192,17 @@ pub(super) fn xautoclaim(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Rep
             let consumer = group.see(consumer, now);
             group.deliver(Delivery { consumer, time: now, count, ..delivery });
             claimed.push(claim(&piece, sweep.is_id_enough, &mut sharer));
+            spent += value::cost(&piece);
             left -= 1;
         }
         let next = group.delivery_at(place).map_or(Id::MIN, |delivery| delivery.id);
         Reply::Array(vec![next.reply(), Reply::Array(claimed), Reply::Array(deleted)])
     })
+}
+
+/// Estimates the working memory of XAUTOCLAIM if nothing but COUNT limits it.
+pub(super) fn sweep_cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
+    let (sweep, stream) = (Sweep::parse(args).ok()?, reader.kind::<Stream>(at(args, 0)).ok()??);
+    let pending = stream.group(at(args, 1))?.pending().len();
+    Some(value::cost_from(stream, sweep.start, pending.min(sweep.count.try_into().ok()?)))
 }

@@ -220,6 +220,7 @@ fn range(reader: &Reader<'_>, args: &Args<'_>, is_reverse: bool) -> Result<Reply
         Some(count) => usize::try_from(count).unwrap_or(usize::MAX),
     };
     let (places, mut sharer) = (stream.places(start, end), Sharer::default());
+    reader.check_read(value::cost_from(stream, start, most.min(places.len())))?;
     Ok(Reply::Array(if is_reverse {
         stream.iter_back(places).take(most).map(|piece| show(&piece, &mut sharer)).collect()
     } else {
@@ -303,4 +304,14 @@ fn xsetid(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
         }
     })?;
     Ok(Reply::Ok)
+}
+
+/// Estimates the working memory of the commands that deliver fewer entries when it is short. At
+/// level 1 they cannot, so the leader refuses them.
+pub(super) fn delivery_cost(reader: &Reader<'_>, spec: &Spec, args: &[&[u8]]) -> Option<usize> {
+    match spec.name {
+        "xreadgroup" => read::group_cost(reader, args),
+        "xautoclaim" => claim::sweep_cost(reader, args),
+        _ => None,
+    }
 }

@@ -7,12 +7,13 @@
 use super::super::command::{Args, from, upper};
 use super::super::number::{self, integer, parse_i64};
 use super::super::reply::SYNTAX;
+use super::super::scratch::PART;
 use super::super::sequence::{Piece, Sequence, Sharer};
 use super::super::{Reader, Reply, Writer};
 use super::group::{Delivery, Group};
 use super::id::{self, Id};
 use super::past::Past;
-use super::value::{entry, places, show};
+use super::value::{cost, cost_from, entry, places, show};
 use super::{Stream, edit_beside, no_group};
 
 /// What is asked for.
@@ -163,6 +164,8 @@ pub(super) fn xread(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply
         };
         wanted.extend(stream.zip(id.next()).map(|(stream, start)| (key, stream, start)));
     }
+    let costs = wanted.iter().map(|(_, stream, start)| cost_from(stream, *start, call.count));
+    reader.check_read(costs.fold(0, usize::saturating_add))?;
     let mut found = Vec::new();
     for (key, stream, start) in wanted {
         let places = stream.places(start, Id::MAX);
@@ -197,12 +200,15 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Rep
         wanted.push((key, wanted_by(id)?));
     }
     let (now, mut found) = (writer.now, Vec::new());
+    // Half, so that other consumers that this log entry serves get a share.
+    let budget = writer.working_memory_left() / 2 / wanted.len();
     for (key, wanted) in wanted {
         let entries = edit_beside(writer, key, |stream| {
             let past = stream.past();
             let (mut group, entries) = stream.group_mut(name)?;
             let group = &mut *group;
-            let reading = Reading { group, entries, past, consumer, now, count: call.count };
+            let reading =
+                Reading { group, entries, past, consumer, now, count: call.count, budget };
             match wanted {
                 Wanted::New => reading.give_new(call.is_acknowledged),
                 Wanted::Own(start) => Some(reading.give_own(start)),
@@ -211,6 +217,23 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Rep
         found.extend(entries.map(|entries| (Reply::bulk(key), Reply::Array(entries))));
     }
     Ok(if found.is_empty() { Reply::NullArray } else { Reply::ByKey(found) })
+}
+
+/// Estimates the working memory of XREADGROUP if nothing but COUNT limits it.
+pub(super) fn group_cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
+    let call = Call::parse(args, true).ok()?;
+    let [name, consumer] = call.group?;
+    let costs = call.streams().filter_map(|(key, id)| {
+        let stream = reader.kind::<Stream>(key).ok()??;
+        let group = stream.group(name)?;
+        Some(match wanted_by(id).ok()? {
+            Wanted::New => cost_from(stream, group.last_id.next()?, call.count),
+            Wanted::Own(start) => {
+                cost_from(stream, start, call.count.min(group.consumer(consumer)?.pending().len()))
+            }
+        })
+    });
+    costs.reduce(usize::saturating_add)
 }
 
 fn wanted_by(text: &[u8]) -> Result<Wanted, Reply> {
@@ -234,6 +257,8 @@ struct Reading<'a> {
     consumer: &'a [u8],
     now: u64,
     count: usize,
+    /// Delivery ends with the entry that exceeds this much working memory.
+    budget: usize,
 }
 
 impl Reading<'_> {
@@ -246,16 +271,21 @@ impl Reading<'_> {
             return None;
         }
         let (consumer, mut sharer) = (group.see(self.consumer, now), Sharer::default());
+        let mut spent = 0;
         let give = |piece: Piece<'_>| {
+            if spent > self.budget {
+                return None;
+            }
             let id = Id::of(piece.as_bytes());
             group.entries_read = past.read_one(group.entries_read, id);
             group.last_id = id;
             if !is_acknowledged {
                 group.deliver(Delivery { id, consumer, time: now, count: 1 });
             }
-            show(&piece, &mut sharer)
+            spent += cost(&piece);
+            Some(show(&piece, &mut sharer))
         };
-        Some(entries.iter_from(places.start).take(self.count).map(give).collect())
+        Some(entries.iter_from(places.start).take(self.count).map_while(give).collect())
     }
 
     /// Gives it again what it was given behind an ID and has not acknowledged; of what was deleted,
@@ -265,18 +295,24 @@ impl Reading<'_> {
         let consumer = group.see(self.consumer, now);
         let own = group.numbered(consumer).map(|consumer| consumer.pending().clone());
         let (own, mut sharer) = (own.unwrap_or_default(), Sharer::default());
+        let mut spent = 0;
         let give = |piece: Piece<'_>| {
+            if spent > self.budget {
+                return None;
+            }
             let id = Id::of(piece.as_bytes());
             let Some(piece) = entry(entries, id) else {
-                return Reply::Array(vec![id.reply(), Reply::NullArray]);
+                spent += 4 * PART;
+                return Some(Reply::Array(vec![id.reply(), Reply::NullArray]));
             };
             if let Some(delivery) = group.delivery(id) {
                 let count = delivery.count.wrapping_add(1);
                 group.deliver(Delivery { time: now, count, ..delivery });
             }
-            show(&piece, &mut sharer)
+            spent += cost(&piece);
+            Some(show(&piece, &mut sharer))
         };
         let places = places(&own, start, Id::MAX);
-        own.iter_from(places.start).take(self.count).map(give).collect()
+        own.iter_from(places.start).take(self.count).map_while(give).collect()
     }
 }

@@ -20,6 +20,7 @@ use triomphe::Arc;
 
 use super::super::Reply;
 use super::super::collection::{Collection, Content, Kind};
+use super::super::scratch::PART;
 use super::super::sequence::{Piece, Ranges, Sequence, Sharer};
 use super::super::snapshot::{invalid, read_array, read_bytes, read_u64, write_bytes};
 use super::super::varint;
@@ -311,4 +312,18 @@ impl Kind for Stream {
         }
         Ok(stream)
     }
+}
+
+/// Returns the working memory that delivering an entry takes: its reply and its pending record.
+pub(super) fn cost(piece: &Piece<'_>) -> usize {
+    (6 + Ranges::from(piece.as_bytes(), ID_BYTES).count()) * PART
+}
+
+/// Estimates that for `count` entries, from a sample that starts at `start`.
+pub(super) fn cost_from(stream: &Stream, start: Id, count: usize) -> usize {
+    let places = stream.places(start, Id::MAX);
+    let count = count.min(places.len());
+    let sample = count.min(8);
+    let sum: usize = stream.iter(places).take(sample).map(|piece| cost(&piece)).sum();
+    sum / sample.max(1) * count
 }

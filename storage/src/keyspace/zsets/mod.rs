@@ -20,6 +20,7 @@ use super::number;
 use super::random::{Count, Random};
 use super::reply::double_text;
 use super::scan;
+use super::scratch::{self, POPPED_PAIR};
 use super::sequence::Sharer;
 use super::value::Value;
 use super::waits::Waits;
@@ -44,6 +45,7 @@ pub(super) const ROWS: &[Spec] = &[
         .with(&[F::BLOCKING, F::MOVABLEKEYS, F::CAT_SORTEDSET])
         .more_keys(&[KeySpec::counted(2, "RW access delete")])
         .waits(Waits::Counted)
+        .scratch(|reader, args| scratch::pop_first(reader, args.get(1..)?, POPPED_PAIR))
         .walks(|args, there| number::count(args.last()).min(there))
         .doc("sorted-set", "7.0.0")
         .idles(ANY)
@@ -90,6 +92,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys_at(1, 1, 1)
         .key_flags(&["OW update"])
         .more_keys(&[KeySpec::counted(2, "RO access")])
+        .scratch(|reader, args| reader.sorting(args.get(2)?, usize::MAX))
         .walks(WHOLE)
         .doc("sorted-set", "6.2.0")
         .validated_by(|args| check_sources(args, "zdiffstore")),
@@ -115,6 +118,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys_at(1, 1, 1)
         .key_flags(&["OW update"])
         .more_keys(&[KeySpec::counted(2, "RO access")])
+        .scratch(|reader, args| scratch::intersection(reader, args.get(1..)?))
         .walks(WHOLE)
         .doc("sorted-set", "2.0.0")
         .validated_by(|args| check_sources(args, "zinterstore")),
@@ -125,6 +129,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::write(269, "zmpop", -4, zmpop)
         .with(&[F::MOVABLEKEYS, F::CAT_SORTEDSET])
         .more_keys(&[KeySpec::counted(1, "RW access delete")])
+        .scratch(|reader, args| scratch::pop_first(reader, args, POPPED_PAIR))
         .walks(|args, there| number::count(args.last()).min(there))
         .doc("sorted-set", "7.0.0")
         .validated_by(|args| Many::parse(args).map(drop))
@@ -137,6 +142,7 @@ pub(super) const ROWS: &[Spec] = &[
         .with(&[F::FAST, F::CAT_SORTEDSET])
         .keys_at(1, 1, 1)
         .key_flags(&["RW access delete"])
+        .scratch(scratch::pop::<POPPED_PAIR>)
         .walks(|args, there| number::count(args.get(1)).min(there))
         .doc("sorted-set", "5.0.0")
         .validated_by(|args| pop_count(args).map(drop))
@@ -145,6 +151,7 @@ pub(super) const ROWS: &[Spec] = &[
         .with(&[F::FAST, F::CAT_SORTEDSET])
         .keys_at(1, 1, 1)
         .key_flags(&["RW access delete"])
+        .scratch(scratch::pop::<POPPED_PAIR>)
         .walks(|args, there| number::count(args.get(1)).min(there))
         .doc("sorted-set", "5.0.0")
         .validated_by(|args| pop_count(args).map(drop))
@@ -175,6 +182,7 @@ pub(super) const ROWS: &[Spec] = &[
         .grows(Growth::Derived)
         .keys_at(1, 2, 1)
         .key_flags(&["OW update", "RO access"])
+        .scratch(show::store_cost)
         .walks(WHOLE)
         .doc("sorted-set", "6.2.0")
         .validated_by(check_zrangestore),
@@ -245,6 +253,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::read(289, "zunion", -3, zunion)
         .with(&[F::MOVABLEKEYS, F::CAT_SORTEDSET])
         .more_keys(&[KeySpec::counted(1, "RO access")])
+        .scratch(scratch::union)
         .walks(WHOLE)
         .doc("sorted-set", "6.2.0"),
     Spec::write(290, "zunionstore", -4, zunionstore)
@@ -253,6 +262,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys_at(1, 1, 1)
         .key_flags(&["OW update"])
         .more_keys(&[KeySpec::counted(2, "RO access")])
+        .scratch(|reader, args| scratch::union(reader, args.get(1..)?))
         .walks(WHOLE)
         .doc("sorted-set", "2.0.0")
         .validated_by(|args| check_sources(args, "zunionstore")),

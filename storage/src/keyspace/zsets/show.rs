@@ -5,6 +5,7 @@ use std::ops::Range as Places;
 use super::super::command::{Args, at, from, upper};
 use super::super::number::{self, integer};
 use super::super::reply::{Reply, SYNTAX};
+use super::super::scratch::PART;
 use super::super::sequence::Sharer;
 use super::super::{Reader, Writer};
 use super::range::{By, Range};
@@ -120,6 +121,7 @@ fn show(reader: &Reader<'_>, args: &Args<'_>, form: Form) -> Result<Reply, Reply
     let request = Request::parse(args.from(0), form)?;
     let Some(zset) = reader.kind::<Zset>(args.at(0))? else { return Ok(Reply::Array(Vec::new())) };
     let places = request.places(zset);
+    reader.check_read(places.len() * PART * (1 + usize::from(request.with_scores)))?;
     Ok(if request.is_back {
         reply(zset.iter_back(places), request.with_scores)
     } else {
@@ -167,4 +169,10 @@ pub(super) fn count(reader: &Reader<'_>, args: &Args<'_>, by: By) -> Result<Repl
     let range = Range::parse(by, args.at(1), args.at(2))?;
     let zset = reader.kind::<Zset>(args.at(0))?;
     Ok(number::reply(zset.map_or(0, |zset| range.places(zset, false).len())))
+}
+
+/// Estimates the working memory of ZRANGESTORE.
+pub(super) fn store_cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
+    let zset = reader.kind::<Zset>(at(args, 1)).ok()??;
+    reader.sorting(at(args, 1), to_be_stored(args).ok()?.places(zset).len())
 }
