@@ -152,7 +152,10 @@ pub enum Unavailable {
     #[error("no space left on the disk for the log; the node is read-only")]
     NoSpace,
     /// The batch is larger than a log entry may be.
-    #[error("the request is too large for one log entry; raise --max-value-bytes on every node")]
+    #[error(
+        "the request is too large for one log entry; \
+             run 'raftkv cluster upgrade', or raise --max-value-bytes on every node"
+    )]
     TooLarge,
 }
 

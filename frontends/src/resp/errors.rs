@@ -64,7 +64,8 @@ pub fn reply(error: &Error, cluster: &Cluster, slot: u16) -> Reply {
             "MISCONF No space left on the disk for the log: writes are refused, nothing was done",
         ),
         Error::Unavailable(Unavailable::TooLarge) => Reply::error(
-            "ERR the request is too large for one log entry, nothing was done; raise --max-value-bytes on every node",
+            "ERR the request is too large for one log entry, nothing was done; \
+             run 'raftkv cluster upgrade', or raise --max-value-bytes on every node",
         ),
         Error::Unknown => Reply::error(
             "TIMEOUT The outcome is unknown: the command may have been done, or may still be",

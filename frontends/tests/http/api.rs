@@ -316,7 +316,7 @@ async fn the_index_lists_the_routes() {
         concat!(
             r#"{{"name":"raftkv","version":"{}","routes":["PUT /kv/{{key}}","GET /kv/{{key}}","#,
             r#""DELETE /kv/{{key}}","GET /kv?prefix=&after=&limit=","GET /status","GET /livez","#,
-            r#""GET /readyz"]}}"#
+            r#""GET /readyz","POST /cluster/upgrade","POST /cluster/reset-clock"]}}"#
         ),
         env!("CARGO_PKG_VERSION")
     );

@@ -74,7 +74,7 @@ async fn what_the_store_cannot_do_now_has_a_status_each() {
             "413 Payload Too Large",
             &[],
             "too_large",
-            "the request is too large for one log entry",
+            "the request is too large for one log entry; run 'raftkv cluster upgrade', or raise --max-value-bytes on every node",
         ),
     ];
     for (cause, status, headers, code, message) in cases {

@@ -389,7 +389,7 @@ async fn errors_of_the_store_have_the_words_clients_act_on() {
         ),
         (
             unavailable(Unavailable::TooLarge),
-            "ERR the request is too large for one log entry, nothing was done",
+            "ERR the request is too large for one log entry, nothing was done; run 'raftkv cluster upgrade', or raise --max-value-bytes on every node",
         ),
         (
             Error::Unknown,
