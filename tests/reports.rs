@@ -186,6 +186,11 @@ fn most_recent_log_wins_after_a_restart_whatever_the_priority() {
                 Replica::new(id, Options::default(), members, disk, Keyspace::default(), seed);
             cluster.replicas.insert(id, replica.with_settings(settings));
         }
+        if c_restarts {
+            // A takes a second longer to load its log.
+            cluster.cut_off = [a].into();
+            cluster.tick(100);
+        }
         cluster.cut_off.clear();
         let leader = cluster.elect();
         assert_eq!(cluster.run(leader, "GET k"), Ok(vec![Reply::bulk("v")]), "seed {seed}");

@@ -20,12 +20,16 @@ const STABLE_TIMEOUTS: u32 = 5;
 const BACKOFF_DOUBLINGS_MAX: u32 = 6;
 /// A starting node waits this many election timeouts for a preferred peer to win.
 const DEFERRAL_TIMEOUTS: u32 = 5;
+/// A restarted node waits this many election timeouts for the first report of every peer.
+const REPORTS_TIMEOUTS: u32 = 4;
 
 /// The search for a preferred leader.
 #[derive(Debug, Default)]
 pub(super) struct Priority {
     /// Ticks spent waiting for a preferred peer to win; the maximum once a leader was seen.
     deferred_ticks: u32,
+    /// Ticks since the start; the maximum once a leader was seen.
+    leaderless_ticks: u32,
     /// The peers of higher priority that are healthy, while this node leads.
     candidates: BTreeMap<NodeId, Candidate>,
     /// Transfers begun since this node was elected.
@@ -64,9 +68,18 @@ impl Priority {
         (best > (raft.last(), peers.own?.priority)).then_some(best.0)
     }
 
+    /// Returns whether a peer that is still starting may have a more recent log.
+    fn awaits_reports(&self, raft: &Raft, peers: &Peers) -> bool {
+        self.leaderless_ticks < REPORTS_TIMEOUTS * raft.options().election_ticks.start
+            && peers.own.is_some()
+            && raft.last().index > 0
+            && peers.iter().count() + 1 < raft.configuration().voters.len()
+    }
+
     pub(super) fn tick(&mut self, raft: &Raft, peers: &Peers) {
+        self.leaderless_ticks = self.leaderless_ticks.saturating_add(1);
         if raft.leader().is_some() {
-            self.deferred_ticks = u32::MAX;
+            (self.deferred_ticks, self.leaderless_ticks) = (u32::MAX, u32::MAX);
         } else if self.defers_to(raft, peers).is_some() {
             self.deferred_ticks += 1;
         }
@@ -135,7 +148,8 @@ impl Replica {
     /// Tells the core whether it may campaign.
     pub(super) fn update_candidacy(&mut self) {
         let defers = matches!(self.raft.role(), Role::Follower | Role::PreCandidate)
-            && self.priority.defers_to(&self.raft, &self.peers).is_some();
+            && (self.priority.defers_to(&self.raft, &self.peers).is_some()
+                || self.priority.awaits_reports(&self.raft, &self.peers));
         self.raft.set_may_campaign(self.diverged_at().is_none() && !defers);
     }
 }
