@@ -15,6 +15,9 @@ pub struct Health {
     pub supported_feature_level: u32,
     /// This node's `--priority`.
     pub priority: u32,
+    /// As [`Status::recovering`](crate::Status::recovering), which `/status` shows.
+    #[serde(skip)]
+    pub recovering: bool,
     /// Whether the keyspace differs from the majority's.
     pub diverged: bool,
     /// Whether a majority of wall clocks agrees.

@@ -54,10 +54,6 @@ impl Raft {
 
     /// Gives up voting until the log has caught up, and raises the fence.
     pub(super) fn begin_recovery(&mut self) {
-        tracing::info!(
-            last = %self.log.last(),
-            "the data directory is empty or rolled back; not voting until caught up with a leader"
-        );
         let nonce = self.random.next();
         self.bootstrap = None;
         self.recovering = Some(Recovering::new(nonce));

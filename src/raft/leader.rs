@@ -13,6 +13,8 @@ use super::{Index, NodeId, Progress};
 #[derive(Debug)]
 pub(super) struct Leader {
     pub(super) peers: BTreeMap<NodeId, Progress>,
+    /// See [`Raft::take_lost_peer`](super::Raft::take_lost_peer).
+    pub(super) lost_peers: BTreeSet<NodeId>,
     pub(super) front: Front,
     pub(super) heartbeat_elapsed: u32,
     pub(super) heartbeat_due: bool,
@@ -26,6 +28,7 @@ impl Leader {
         let peers = peers.into_iter().map(|id| (id, Progress::new(last))).collect();
         Self {
             peers,
+            lost_peers: BTreeSet::new(),
             front: Front::default(),
             heartbeat_elapsed: 0,
             heartbeat_due: false,

@@ -73,6 +73,12 @@ impl Raft {
         self.recovering.is_some()
     }
 
+    /// Takes the next follower that has told this leader of losing acknowledged entries.
+    pub fn take_lost_peer(&mut self) -> Option<NodeId> {
+        let RoleState::Leader(leader) = &mut self.role else { return None };
+        leader.lost_peers.pop_first()
+    }
+
     /// Tells the leader that this server is recovering, if it is. Again and again, for an answer
     /// may be lost, and the leader may take an acknowledgement of an earlier life for a new one.
     pub(super) fn request_recovery(&mut self, leader: NodeId) {
@@ -89,12 +95,7 @@ impl Raft {
         let Some(progress) = leader.peers.get_mut(&from) else { return };
         // The request does not count for check-quorum: a fenced follower sends it too.
         if progress.is_new_loss(nonce, reaches) {
-            tracing::warn!(
-                peer = %from,
-                acknowledged = progress.match_index,
-                last = reaches,
-                "the peer has lost entries that it acknowledged; sending them again"
-            );
+            leader.lost_peers.insert(from);
         }
         progress.begins_anew(nonce, reaches, last);
         self.send(from, Message::RequestRecoveryResponse { nonce, last });

@@ -8,6 +8,11 @@ use super::clock::{ABSORBED_MS, difference_ms, is_skewed};
 use super::peers::Peer;
 
 impl Replica {
+    /// See [`Raft::take_lost_peer`](crate::raft::Raft::take_lost_peer).
+    pub(crate) fn take_lost_peer(&mut self) -> Option<NodeId> {
+        self.raft.take_lost_peer()
+    }
+
     /// Returns the health of this replica, and its view of the others.
     #[must_use]
     pub fn health(&self) -> Health {
@@ -16,6 +21,7 @@ impl Replica {
         health.feature_level = self.keyspace.cluster().level.0;
         health.supported_feature_level = own.supported_level.0;
         health.priority = own.priority;
+        health.recovering = self.raft.is_recovering();
         health.diverged = self.diverged_at().is_some();
         if let Some(index) = self.diverged_at() {
             let message = format!(

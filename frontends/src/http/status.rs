@@ -160,15 +160,13 @@ pub(super) async fn readyz(State(app): State<Arc<App>>) -> Result<Response, Fail
     if cluster.loading {
         return Err(Failure::Store(Error::Unavailable(Unavailable::Loading)));
     }
-    let figures = async { Ok((app.kv.status(false).await?, app.kv.health().await?)) };
-    let figures =
-        timeout(app.options.probe_timeout, figures).await.map_err(|_| Failure::Stalled)?;
-    let (figures, health) = figures.map_err(Failure::Store)?;
-    if figures.recovering {
+    let health = timeout(app.options.probe_timeout, app.kv.health()).await;
+    let health = health.map_err(|_| Failure::Stalled)?.map_err(Failure::Store)?.unwrap_or_default();
+    if health.recovering {
         let message = "the node is catching up from the leader, and does not vote yet";
         return Ok(refusal(StatusCode::SERVICE_UNAVAILABLE, "recovering", message));
     }
-    if health.is_some_and(|health| health.diverged) {
+    if health.diverged {
         let message = "the node's keyspace differs from the majority's; see the alarms in /status";
         return Ok(refusal(StatusCode::SERVICE_UNAVAILABLE, "diverged", message));
     }

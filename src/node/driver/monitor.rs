@@ -27,6 +27,7 @@ pub(crate) struct Monitor {
     digests: JoinSet<Checkpoint>,
     alarms: Vec<Alarm>,
     alarms_due: Instant,
+    was_recovering: bool,
     /// Whether the node was told to stop, and must not be handed leadership again.
     pub(super) is_stopping: bool,
 }
@@ -34,7 +35,15 @@ pub(crate) struct Monitor {
 impl Monitor {
     pub(crate) fn new(config: Config, diverged_at: watch::Sender<Option<Index>>) -> Self {
         let (digests, alarms, alarms_due) = (JoinSet::new(), Vec::new(), Instant::now());
-        Self { config, diverged_at, digests, alarms, alarms_due, is_stopping: false }
+        Self {
+            config,
+            diverged_at,
+            digests,
+            alarms,
+            alarms_due,
+            was_recovering: false,
+            is_stopping: false,
+        }
     }
 
     pub(super) fn tick(&mut self, replica: &mut Replica, now: Instant) {
@@ -46,11 +55,27 @@ impl Monitor {
         if let Some(view) = replica.take_digest_work() {
             self.digests.spawn_blocking(move || Checkpoint::of(view));
         }
+        self.log_recovery(replica);
         let index = replica.diverged_at();
         self.diverged_at.send_if_modified(|stored| std::mem::replace(stored, index) != index);
         if now >= self.alarms_due {
             self.alarms_due = now + ALARM_INTERVAL;
             self.log_alarms(replica.health().alarms);
+        }
+    }
+
+    fn log_recovery(&mut self, replica: &mut Replica) {
+        while let Some(peer) = replica.take_lost_peer() {
+            tracing::warn!(%peer, "the peer has lost entries that it acknowledged; sending them again");
+        }
+        let is_recovering = replica.raft().is_recovering();
+        match (std::mem::replace(&mut self.was_recovering, is_recovering), is_recovering) {
+            (false, true) => tracing::info!(
+                "the data directory is empty, rolled back or repaired; not voting until caught up \
+                 with a leader"
+            ),
+            (true, false) => tracing::info!("caught up with the leader; voting again"),
+            _ => {}
         }
     }
 
