@@ -53,8 +53,18 @@ pub(crate) fn backing_store(lab: &Lab) {
     disks.extend((1..3).map(|at| Disk::create(room.path(), &format!("disk{at}"), DISK_BYTES)));
     let mut machines = Machines::on(disks, room);
     let load = Load::start(&machines.cluster, MIX);
-    let why = machines.end_of(0);
-    assert!(why.contains("; the node stops"), "{why}");
+    // A failed sync of the log stops the node. If a new segment fails first, it becomes read-only.
+    let node = &mut machines.cluster.nodes[0];
+    let has_ended = wait_for("the node to stop or become read-only", || {
+        let has_ended = node.ended().is_some();
+        (has_ended || node.log().contains("the node is read-only")).then_some(has_ended)
+    });
+    if has_ended {
+        let why = machines.end_of(0);
+        assert!(why.contains("; the node stops"), "{why}");
+    } else {
+        node.kill();
+    }
     load.wait_for_progress();
 
     must("mount", &["-o", "remount,size=2g", small.0.to_str().unwrap()]);
