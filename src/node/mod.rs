@@ -72,12 +72,7 @@ pub async fn run(
 ) -> anyhow::Result<()> {
     // A caller may have lowered the segment size of a checked configuration.
     config.limits = config.limits.within_segment(config.wal_segment_bytes);
-    let data_dir = if config.repair {
-        DataDir::open_for_repair(&config.data_dir, config.node)
-    } else {
-        DataDir::open(&config.data_dir, config.node)
-    };
-    let data_dir = data_dir.map_err(|error| advise(error, &config))?;
+    let data_dir = open_data_dir(&config)?;
     let mut stop = Box::pin(stop);
     let [resp_listener, http_listener, grpc_listener] = tokio::select! {
         listening = listen::listen_to_all(&config) => listening?,
@@ -147,6 +142,15 @@ pub async fn run(
     }
     tracing::info!("stopped");
     Ok(())
+}
+
+fn open_data_dir(config: &Config) -> anyhow::Result<DataDir> {
+    let data_dir = if config.repair {
+        DataDir::open_for_repair(&config.data_dir, config.node)
+    } else {
+        DataDir::open(&config.data_dir, config.node)
+    };
+    data_dir.map_err(|error| advise(error, config))
 }
 
 /// The longest that a Redis client waits for a leader. Some give up after two seconds.
