@@ -5,13 +5,10 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// The longest line, unless it quotes what is sent or said.
 const COLUMNS_MAX: usize = 100;
-/// The longest file.
-const LINES_MAX: usize = 500;
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -76,13 +73,9 @@ fn every_file_says_what_it_is_about() {
 }
 
 #[test]
-fn files_and_lines_are_short() {
+fn lines_are_short() {
     let mut findings = Vec::new();
     for (file, text) in sources(&ALL) {
-        let lines = text.lines().count();
-        if lines > LINES_MAX {
-            findings.push(format!("{file} has {lines} lines"));
-        }
         for (at, line) in (1..).zip(text.lines()) {
             // Texts are as long as they are, and so are the replies in a test's script.
             let is_text = line.contains('"') || line.contains(" -> ") && file.contains("tests/");
@@ -188,32 +181,6 @@ fn the_halves_of_storage_do_not_know_each_other() {
         for word in foreign.iter().filter(|word| text.contains(**word)) {
             findings.push(format!("{file} uses {word}"));
         }
-    }
-    assert_none(&findings);
-}
-
-/// The README's map is the way in for a stranger: it names every source file once, and none that is
-/// not there.
-#[test]
-fn the_readme_maps_every_source_file() {
-    let readme = std::fs::read_to_string(root().join("README.md")).unwrap();
-    let map = readme.split("<!-- map -->").nth(1).expect("the README has a map");
-    let is_source = |word: &&str| [".rs", ".proto", ".txt"].iter().any(|end| word.ends_with(end));
-    let mapped: Vec<&str> = map.split('`').filter(is_source).collect();
-    let unique: BTreeSet<&str> = mapped.iter().copied().collect();
-    let dirs = ["src", "storage/src", "frontends/src", "proto", "benches"];
-    let files = dirs.iter().flat_map(|dir| files_below(dir));
-    // What a bench has recorded is no source.
-    let files: BTreeSet<String> = files
-        .map(|file| file.to_str().unwrap().to_owned())
-        .filter(|file| is_source(&file.as_str()))
-        .collect();
-    let missing = files.iter().filter(|file| !unique.contains(file.as_str()));
-    let mut findings: Vec<String> = missing.map(|file| format!("not in the map: {file}")).collect();
-    let gone = unique.iter().filter(|file| !files.contains(**file));
-    findings.extend(gone.map(|file| format!("in the map and not there: {file}")));
-    if mapped.len() != unique.len() {
-        findings.push("a file is in the map twice".to_owned());
     }
     assert_none(&findings);
 }

@@ -4,7 +4,6 @@
 //! whether this node may answer, and whether an answer is the latest, is decided behind [`Kv`], on
 //! one path for all frontends.
 
-mod health;
 pub mod http;
 mod large;
 pub mod pace;
@@ -22,7 +21,8 @@ use raftkv_storage::keyspace::waits::Call;
 use raftkv_storage::types::{ClusterId, Index, NodeId, Term};
 use tokio::sync::{oneshot, watch};
 
-pub use health::{AdminAction, Alarm, Health, PeerHealth};
+pub use raftkv_storage::health::{AdminAction, Alarm, Health, PeerHealth};
+pub use raftkv_storage::outcome::{Error, Unavailable};
 
 /// What a store is asked for, until it answers.
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;
@@ -109,54 +109,6 @@ pub trait Observer: fmt::Debug + Send + Sync {
     /// Takes note of changes, before those who made them are answered. The store's own thread calls
     /// this, so it must not wait.
     fn changed(&self, changes: &[Change]);
-}
-
-/// Why a batch was not carried out.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Error {
-    /// Another node leads. Nothing was done: safe to send there.
-    #[error("not the leader")]
-    NotLeader {
-        /// The leader: one of [`Cluster::members`].
-        leader: NodeId,
-    },
-    /// No leader is known. Nothing was done: safe to send again.
-    #[error("no leader is known")]
-    NoLeader,
-    /// The node cannot take it now: still loading, stopping, overloaded, or out of disk space.
-    /// Nothing was done.
-    #[error("{0}")]
-    Unavailable(Unavailable),
-    /// The write may have been done, or may still be, or not: leadership was lost before it was
-    /// known. Not safe to repeat.
-    #[error("the outcome of the write is unknown")]
-    Unknown,
-}
-
-/// Why a node cannot take a request now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unavailable {
-    /// It still replays its log.
-    #[error("the node is loading its log")]
-    Loading,
-    /// It is shutting down.
-    #[error("the node is stopping")]
-    Stopping,
-    /// What was asked for before takes too long.
-    #[error("what was asked for before takes too long")]
-    Busy,
-    /// More writes are under way than the node may hold.
-    #[error("too many writes are under way")]
-    Overloaded,
-    /// The disk is full; reads still work.
-    #[error("no space left on the disk for the log; the node is read-only")]
-    NoSpace,
-    /// The batch is larger than a log entry may be.
-    #[error(
-        "the request is too large for one log entry; \
-             run 'raftkv cluster upgrade', or raise --max-value-bytes on every node"
-    )]
-    TooLarge,
 }
 
 /// What a node knows of its cluster. Changes seldom.

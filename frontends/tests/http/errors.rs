@@ -59,14 +59,14 @@ async fn what_the_store_cannot_do_now_has_a_status_each() {
             busy,
             again,
             "busy",
-            "what was asked for before takes too long",
+            "timed out waiting behind earlier requests",
         ),
         (
             unavailable(Unavailable::Overloaded),
             busy,
             again,
             "overloaded",
-            "too many writes are under way",
+            "too many writes are in flight",
         ),
         (unavailable(Unavailable::NoSpace), "507 Insufficient Storage", &[], "no_space", no_space),
         (

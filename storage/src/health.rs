@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use raftkv_storage::types::NodeId;
 use serde::Serialize;
+
+use crate::types::NodeId;
 
 /// A node's health. The fields appear under these names in `/status` and INFO.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -15,7 +16,7 @@ pub struct Health {
     pub supported_feature_level: u32,
     /// This node's `--priority`.
     pub priority: u32,
-    /// As [`Status::recovering`](crate::Status::recovering), which `/status` shows.
+    /// Whether the node has lost acknowledged entries and is fetching them again.
     #[serde(skip)]
     pub recovering: bool,
     /// Whether the keyspace differs from the majority's.
