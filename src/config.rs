@@ -18,97 +18,99 @@ use crate::limits::{Limits, MemoryArgs};
 pub use addresses::Defaulted;
 use addresses::{check_distinct, parse_host_port, parse_peers, port_variable, url_host};
 
-/// What `raftkv serve` was told. Every flag can also be given by an environment variable:
-/// `--node-id` by `RAFTKV_NODE_ID`, and so on.
+/// The arguments of `raftkv serve`. Each flag has an environment variable: `RAFTKV_NODE_ID` for
+/// `--node-id`, and so on.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ServeArgs {
     /// The flags that were not given. First, because parsing a field consumes its match.
     #[command(flatten)]
     pub defaulted: Defaulted,
-    /// This node's name, unique in its cluster: 1 to 32 characters out of A-Z a-z 0-9 _ . -
+    /// Node id, unique in the cluster: 1 to 32 characters from A-Z a-z 0-9 _ . -
     #[arg(long, env = "RAFTKV_NODE_ID", value_name = "ID")]
     pub node_id: NodeId,
-    /// The address to listen on, for all three ports
+    /// IP address or host name to listen on, for all three ports. Anything but loopback also needs
+    /// --insecure-listen
     #[arg(long, env = "RAFTKV_HOST", default_value = "127.0.0.1", value_name = "HOST")]
     pub host: String,
-    /// The port for the other nodes
+    /// Port for Raft traffic between nodes (gRPC)
     #[arg(long, env = port_variable("RAFTKV_GRPC_PORT"))]
     #[arg(default_value_t = 9001, value_name = "PORT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     pub grpc_port: u16,
-    /// The port for HTTP clients
+    /// Port for the HTTP API
     #[arg(long, env = port_variable("RAFTKV_HTTP_PORT"))]
     #[arg(default_value_t = 8001, value_name = "PORT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     pub http_port: u16,
-    /// The port for Redis clients. Without this flag, nodes on one host take consecutive ports, and
-    /// a port that is in use is skipped
+    /// Port for Redis clients (RESP). Without this flag, nodes on one host take consecutive ports
+    /// and skip any that is in use
     #[arg(long, env = port_variable("RAFTKV_RESP_PORT"))]
     #[arg(default_value_t = 7001, value_name = "PORT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     pub resp_port: u16,
-    /// Where this node keeps its log and snapshots; created if it is not there
+    /// Directory for the write-ahead log and snapshots; created if missing
     #[arg(long, env = "RAFTKV_DATA_DIR", value_name = "DIR")]
     pub data_dir: PathBuf,
-    /// The other nodes: ID=HOST:PORT of their gRPC ports, separated by commas; none for a cluster
-    /// of one
+    /// Comma-separated gRPC addresses of the other nodes. Omit for a single-node cluster
     #[arg(long, env = "RAFTKV_GRPC_PEERS", default_value = "", value_name = "ID=HOST:PORT,…")]
     pub grpc_peers: String,
-    /// HTTP addresses for redirects: ID=URL, separated by commas. Nodes tell each other theirs, so
+    /// Comma-separated HTTP URLs to use in redirects. By default each node advertises its own, so
     /// this is needed only behind NAT or a proxy
     #[arg(long, env = "RAFTKV_HTTP_PEERS", default_value = "", value_name = "ID=URL,…")]
     pub http_peers: String,
-    /// Redis addresses for redirects: ID=HOST:PORT, separated by commas. Nodes tell each other
-    /// theirs, so this is needed only behind NAT or a proxy
+    /// Comma-separated Redis addresses to use in redirects. By default each node advertises its
+    /// own, so this is needed only behind NAT or a proxy
     #[arg(long, env = "RAFTKV_RESP_PEERS", default_value = "", value_name = "ID=HOST:PORT,…")]
     pub resp_peers: String,
-    /// Allow a --host that is not loopback: anyone who reaches the ports can read and write
-    /// everything
+    /// Allow a non-loopback --host. There is no TLS or authentication: anyone who can reach the
+    /// ports can read and write all data
     #[arg(long, env = "RAFTKV_INSECURE_LISTEN", value_parser = FalseyValueParser::new())]
     pub insecure_listen: bool,
-    /// The longest value, in bytes: 1 to 256 MiB. A request may have 52 MiB more. The same on all
-    /// nodes: what one has accepted the others must be able to take
+    /// Maximum size of a value, in bytes (1 MiB to 256 MiB). A request may be up to 52 MiB larger.
+    /// Must be the same on all nodes
     #[arg(long, env = "RAFTKV_MAX_VALUE_BYTES", value_name = "BYTES")]
     #[arg(default_value_t = Limits::default().value_bytes(), value_parser = value_bytes())]
     pub max_value_bytes: u32,
     /// The memory flags.
     #[command(flatten)]
     pub memory: MemoryArgs,
-    /// The size of one segment of the log, in bytes: 48 MiB to 1 GiB. A request is at least 4 MiB
-    /// smaller [default: 64 MiB, or what --max-value-bytes needs]
+    /// Size of a write-ahead log segment, in bytes (48 MiB to 1 GiB). Also limits a request to 4
+    /// MiB less than this [default: 64 MiB, or more if --max-value-bytes requires it]
     #[arg(long, env = "RAFTKV_WAL_SEGMENT_BYTES", value_name = "BYTES")]
     #[arg(value_parser = clap::value_parser!(u64).range((48 << 20)..=(1 << 30)))]
     pub wal_segment_bytes: Option<u64>,
-    /// Take a snapshot after this many bytes of log (later, when the last snapshot was larger than
-    /// that)
+    /// Log growth that triggers a snapshot, in bytes (64 KiB to 1 TiB). The threshold rises if the
+    /// previous snapshot was larger. The default is lowered on nodes with less than 512 MiB of
+    /// memory
     #[arg(long, env = "RAFTKV_SNAPSHOT_LOG_BYTES", value_name = "BYTES")]
     #[arg(default_value_t = SNAPSHOT_LOG_BYTES)]
     #[arg(value_parser = clap::value_parser!(u64).range((64 << 10)..=(1 << 40)))]
     pub snapshot_log_bytes: u64,
-    /// A node campaigns after this many to twice as many milliseconds without a leader
+    /// Minimum election timeout, in milliseconds (100 to 60000). A follower starts an election
+    /// after a random time of one to two timeouts without hearing from a leader
     #[arg(long, env = "RAFTKV_ELECTION_TIMEOUT_MS", default_value_t = 400, value_name = "MS")]
     #[arg(value_parser = clap::value_parser!(u32).range(100..=60_000))]
     pub election_timeout_ms: u32,
-    /// Leadership moves to a caught-up, stable node of higher priority
+    /// Leader priority. The leader transfers leadership to a stable, caught-up node with a higher
+    /// value
     #[arg(long, env = "RAFTKV_PRIORITY", default_value_t = 0, value_name = "N")]
     pub priority: u32,
-    /// How a leader makes sure before a read that it still leads: by a round of messages, or by
-    /// a lease, which costs none but relies on clocks that run alike within 10 %, and delays
-    /// failover by up to an election timeout
+    /// How the leader keeps reads linearizable. A lease saves a round trip, but requires clock
+    /// rates within 10% of each other and delays failover by up to one election timeout
     #[arg(long, env = "RAFTKV_READ_MODE", value_enum, default_value_t, value_name = "MODE")]
     pub read_mode: ReadMode,
-    /// If the log or a snapshot is damaged or gone, set it aside and take everything from the
-    /// leader; a log without damage stays as it is. On an empty directory: everything that was
-    /// there is lost. Never for a new cluster
+    /// Recover from a corrupt or missing log or snapshot: quarantine the damaged files and
+    /// resynchronise from the leader. An intact log is kept. An empty data directory is treated as
+    /// a lost disk, so never use this flag to create a cluster
     #[arg(long, env = "RAFTKV_REPAIR", value_parser = FalseyValueParser::new())]
     pub repair: bool,
-    /// The format of the log lines on standard error
+    /// Format of the log lines on standard error
     #[arg(long, env = "RAFTKV_LOG_FORMAT", value_enum, default_value_t, value_name = "FORMAT")]
     pub log_format: LogFormat,
-    /// What is logged: error, warn, info, debug, or a filter such as raftkv=debug,h2=warn
+    /// Log level (off, error, warn, info, debug), or a filter such as raftkv=debug,h2=warn
     #[arg(long, env = "RAFTKV_LOG", default_value = "info", value_name = "FILTER")]
     pub log: String,
-    /// Stop when standard input ends, as it does when the program that started this one is gone
+    /// Stop when standard input closes, for example because the parent process exited
     #[arg(long, hide = true)]
     pub stop_on_stdin_end: bool,
 }
@@ -116,23 +118,23 @@ pub struct ServeArgs {
 /// The default of `--snapshot-log-bytes`. A node with less than 512 MiB of memory lowers it.
 const SNAPSHOT_LOG_BYTES: u64 = 32 << 20;
 
-/// How log lines look.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// How a leader makes sure, before it answers a read, that it still leads.
+/// How a leader confirms its leadership before it serves a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum ReadMode {
-    /// It asks, and a majority answers.
+    /// Confirm leadership with a majority before each batch of reads (ReadIndex).
     #[default]
     ReadIndex,
-    /// A majority has promised it some time. Without that, it asks.
+    /// Serve reads under a leader lease; fall back to ReadIndex when it has expired.
     Lease,
 }
 
@@ -176,13 +178,13 @@ pub struct Config {
     pub snapshot_log_bytes: usize,
     /// The least election timeout in milliseconds.
     pub election_timeout_ms: u32,
-    /// How reads are made sure of.
+    /// How reads are kept linearizable.
     pub read_mode: ReadMode,
-    /// Whether what is damaged on the disk is set aside and taken from the leader.
+    /// Whether to quarantine corrupt files and resynchronise from the leader.
     pub repair: bool,
 }
 
-/// What is wrong with the flags.
+/// An invalid flag or combination of flags.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// A value cannot be understood.

@@ -30,16 +30,17 @@ pub struct ClusterArgs {
 
 #[derive(Clone, Debug, clap::Subcommand)]
 enum Action {
-    /// Raise the cluster feature level. Every member must run the new version, and none can go
-    /// back to the old one afterwards
+    /// Raise the cluster feature level. Every node must run the new version, and none can be
+    /// downgraded afterwards
     Upgrade(Target),
-    /// Move log time back to the nodes' wall clocks. Keys keep their remaining TTL
+    /// Move log time (the replicated clock that expires keys) back to the nodes' wall clocks. Keys
+    /// keep their remaining TTL
     ResetClock(Target),
 }
 
 #[derive(Clone, Debug, clap::Args)]
 struct Target {
-    /// The HTTP address of any node, such as `http://127.0.0.1:8001`
+    /// HTTP address of any node, such as `http://127.0.0.1:8001`
     #[arg(long, env = "RAFTKV_ENDPOINT", value_name = "URL")]
     endpoint: String,
     /// Print the result as JSON

@@ -30,36 +30,35 @@ const STOP_DEADLINE: Duration = Duration::from_secs(10);
 /// The wait after an upgrade that failed, mostly because a node is still loading.
 const UPGRADE_RETRY: Duration = Duration::from_secs(1);
 
-/// What cluster to run.
+/// The arguments of `raftkv dev`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct DevArgs {
-    /// How many nodes, called A, B, C, …
+    /// Number of nodes (1 to 9), named A, B, C, …
     #[arg(long, env = "RAFTKV_DEV_NODES", default_value_t = 3, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=9))]
     nodes: u8,
-    /// Where the nodes keep their data, each in a directory of its own; what is there is used
-    /// again
+    /// Parent of the nodes' data directories. Existing data is reused
     #[arg(long, env = "RAFTKV_DATA_DIR", default_value = "data", value_name = "DIR")]
     data_dir: PathBuf,
-    /// The gRPC port of the first node; the next ones follow
+    /// gRPC port of the first node; the other nodes use the following ports
     #[arg(long, env = port_variable("RAFTKV_GRPC_PORT"))]
     #[arg(default_value_t = 9001, value_name = "PORT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=65526))]
     grpc_port: u16,
-    /// The HTTP port of the first node
+    /// HTTP port of the first node; the other nodes use the following ports
     #[arg(long, env = port_variable("RAFTKV_HTTP_PORT"))]
     #[arg(default_value_t = 8001, value_name = "PORT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=65526))]
     http_port: u16,
-    /// The Redis port of the first node
+    /// Redis port of the first node; the other nodes use the following ports
     #[arg(long, env = port_variable("RAFTKV_RESP_PORT"))]
     #[arg(default_value_t = 7001, value_name = "PORT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=65526))]
     resp_port: u16,
-    /// How a leader makes sure before a read that it still leads; see `raftkv serve --help`
+    /// How the leader keeps reads linearizable; see `raftkv serve --help`
     #[arg(long, env = "RAFTKV_READ_MODE", value_enum, default_value_t, value_name = "MODE")]
     read_mode: ReadMode,
-    /// The longest value, in bytes: 1 to 256 MiB
+    /// Maximum size of a value, in bytes (1 MiB to 256 MiB)
     #[arg(long, env = "RAFTKV_MAX_VALUE_BYTES", value_name = "BYTES")]
     #[arg(default_value_t = Limits::default().value_bytes(), value_parser = value_bytes())]
     max_value_bytes: u32,

@@ -5,39 +5,39 @@ use std::path::PathBuf;
 
 use raftkv_storage::{Error, snapshot, wal};
 
-/// What to look at.
+/// The arguments of `raftkv inspect`.
 #[derive(Debug, clap::Args)]
 pub struct InspectArgs {
     /// The kind of file.
     #[command(subcommand)]
-    what: What,
+    target: Target,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
-    /// A log: its directory (DATA_DIR/wal), or one segment of it
+enum Target {
+    /// Print and verify the records of a write-ahead log
     Wal {
-        /// The directory or the segment
+        /// Log directory (DATA_DIR/wal), or one segment file
         path: PathBuf,
     },
-    /// A snapshot file, and the digest of the keyspace in it
+    /// Verify a snapshot and print its metadata, key count and keyspace digest
     Snapshot {
-        /// The file
+        /// Snapshot file
         path: PathBuf,
     },
 }
 
-/// Prints what is in the file. Fails, naming the first bad byte, if it is not whole.
+/// Prints the contents of the file. If it is corrupt, fails with the offset of the first bad byte.
 pub fn run(args: &InspectArgs) -> anyhow::Result<()> {
     let mut out = BufWriter::new(std::io::stdout().lock());
-    let result = match &args.what {
-        What::Wal { path } => wal::inspect(path, &mut out),
-        What::Snapshot { path } => inspect_snapshot(path, &mut out),
+    let result = match &args.target {
+        Target::Wal { path } => wal::inspect(path, &mut out),
+        Target::Snapshot { path } => inspect_snapshot(path, &mut out),
     };
-    // What was printed before the bad byte is worth as much as the error.
+    // Keep the output that precedes an error.
     let flushed = out.flush();
     match result {
-        // Whoever reads has seen enough (`| head`).
+        // The reader closed the pipe (`| head`).
         Err(Error::Io { source, .. }) if source.kind() == ErrorKind::BrokenPipe => Ok(()),
         Err(error) => Err(error.into()),
         Ok(()) => Ok(flushed?),

@@ -9,31 +9,30 @@ pub mod serve;
 use anyhow::Context;
 use clap::{Parser, Subcommand};
 
-/// A replicated key-value store that speaks the Redis protocol and HTTP, and loses nothing it
-/// acknowledged.
+/// A Raft-replicated key-value store that serves the Redis protocol and HTTP.
 #[derive(Debug, Parser)]
 #[command(version, max_term_width = 100)]
 pub struct Cli {
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// What the program can do.
+/// The subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run one node of a cluster
     Serve(Box<crate::config::ServeArgs>),
-    /// Run a whole cluster on this machine, to try it and to develop against it
+    /// Run a local cluster for development, one process per node
     Dev(dev::DevArgs),
-    /// Show what is on disk, without changing it
+    /// Print and verify a write-ahead log or a snapshot (read-only)
     Inspect(inspect::InspectArgs),
     /// Administer a running cluster
     Cluster(cluster::ClusterArgs),
 }
 
 impl Cli {
-    /// Carries out what was asked for.
+    /// Runs the subcommand.
     pub fn run(self) -> anyhow::Result<()> {
         match self.command {
             Command::Serve(args) => serve::run(*args),

@@ -8,13 +8,14 @@ use super::{Limits, system};
 #[allow(missing_docs)]
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub struct MemoryArgs {
-    /// Refuse writes that add data above this size, such as 500mb or 4gb; 0 for no limit. The
-    /// cluster uses the smallest value among its nodes, unless CONFIG SET maxmemory overrides it
-    /// [default: up to 40% of --node-memory]
+    /// Data size above which writes that add data are rejected, in bytes or with a unit (500mb,
+    /// 4gb); 0 for no limit. The cluster uses the smallest value among its nodes, unless CONFIG SET
+    /// maxmemory overrides it [default: up to 40% of --node-memory]
     #[arg(long, env = "RAFTKV_MAXMEMORY", value_name = "SIZE", value_parser = size)]
     maxmemory: Option<u64>,
-    /// The memory that one node may use in all, which sizes its buffers and its log [default: the
-    /// cgroup limit, the rlimit or the machine's memory]
+    /// Total memory available to one node, in bytes or with a unit (at least 64mb). Sizes the
+    /// buffers and the log [default: the smallest of the cgroup limit, the rlimits and physical
+    /// memory; `raftkv dev` shares the memory among its nodes]
     #[arg(long, env = "RAFTKV_NODE_MEMORY", value_name = "SIZE", value_parser = node_size)]
     node_memory: Option<u64>,
 }
