@@ -6,6 +6,7 @@
 //! after a restart what was promised before it. The process runs a writer on a thread of its own
 //! ([`crate::node`]); a simulation runs it wherever it likes.
 
+mod received;
 mod recovery;
 mod writer;
 
@@ -14,6 +15,7 @@ use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::snapshot::Received;
 use raftkv_storage::types::{ClusterId, Entry, EntryId, Index, Payload, SnapshotMeta};
 
+pub use self::received::ReceivedSnapshot;
 pub(crate) use self::recovery::last_configuration;
 pub use self::recovery::{Opened, recover, repair, restore};
 pub use self::writer::{Progress, Writer, write_snapshot, write_snapshot_with};
