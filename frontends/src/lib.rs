@@ -4,6 +4,7 @@
 //! whether this node may answer, and whether an answer is the latest, is decided behind [`Kv`], on
 //! one path for all frontends.
 
+mod client_id;
 pub mod http;
 mod large;
 pub mod pace;
@@ -21,6 +22,7 @@ use raftkv_storage::keyspace::waits::Call;
 use raftkv_storage::types::{ClusterId, Index, NodeId, Term};
 use tokio::sync::{oneshot, watch};
 
+pub use client_id::ClientId;
 pub use raftkv_storage::health::{AdminAction, Alarm, Health, PeerHealth};
 pub use raftkv_storage::outcome::{Error, Unavailable};
 
@@ -40,6 +42,12 @@ pub trait Kv: Send + Sync + 'static {
     /// the whole batch.
     fn execute(&self, batch: Batch) -> Pending<'_, Vec<Reply>>;
 
+    /// Like [`Kv::execute`], and names the connection that sent the batch. The frontends call this
+    /// method; a store that does not tell clients apart can keep the default.
+    fn execute_for(&self, _client: ClientId, batch: Batch) -> Pending<'_, Vec<Reply>> {
+        self.execute(batch)
+    }
+
     /// Carries out a command that waits, if there is nothing for it, until there is; or until
     /// `stop`'s sender is gone: then it is answered what there was until then, or the reply for
     /// nothing. To drop the future is to wait no longer, too. `begun` is told when there is nothing
@@ -54,6 +62,18 @@ pub trait Kv: Send + Sync + 'static {
         begun: oneshot::Sender<()>,
         stop: oneshot::Receiver<()>,
     ) -> Pending<'_, Reply>;
+
+    /// Like [`Kv::wait`], and names the connection that sent the command.
+    fn wait_for(
+        &self,
+        _client: ClientId,
+        call: Call,
+        origin: u64,
+        begun: oneshot::Sender<()>,
+        stop: oneshot::Receiver<()>,
+    ) -> Pending<'_, Reply> {
+        self.wait(call, origin, begun, stop)
+    }
 
     /// Returns the cluster as this node sees it, and a way to wait for changes of role, leader, or
     /// liveness.

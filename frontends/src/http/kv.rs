@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use axum::extract::{Request, State};
+use axum::extract::{Extension, Request, State};
 use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use super::conditions::Preconditions;
 use super::error::Failure;
 use super::params::{self, Form};
 use super::router::App;
-use crate::{Error, Unavailable};
+use crate::{ClientId, Error, Unavailable};
 
 /// How many keys a page has if the request does not say.
 const PAGE_KEYS: u64 = 100;
@@ -39,7 +39,11 @@ const LINK_BYTES_MAX: usize = 65_000;
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// `PUT /kv/{key}`.
-pub(super) async fn put(app: &App, request: Request) -> Result<Response, Failure> {
+pub(super) async fn put(
+    app: &App,
+    client: ClientId,
+    request: Request,
+) -> Result<Response, Failure> {
     let (head, content) = request.into_parts();
     let key = params::key(&head.uri)?;
     params::check_write(&head.headers)?;
@@ -79,7 +83,7 @@ pub(super) async fn put(app: &App, request: Request) -> Result<Response, Failure
             let bytes = value.len();
             let encode = move || Ok(commands::put(&key, &value, ttl_ms, condition));
             let batch = body::work_on(bytes, &app.budget, encode).await?;
-            commands::read_put(&app.execute(batch, uri).await?)
+            commands::read_put(&app.execute(client, batch, uri).await?)
         }
     };
     let version = conditions.write(attempt).await?;
@@ -119,12 +123,16 @@ fn ttl_of_query(uri: &Uri) -> Result<Option<u64>, Failure> {
 }
 
 /// `GET /kv/{key}`.
-pub(super) async fn get(app: &App, request: Request) -> Result<Response, Failure> {
+pub(super) async fn get(
+    app: &App,
+    client: ClientId,
+    request: Request,
+) -> Result<Response, Failure> {
     let (uri, headers) = (request.uri(), request.headers());
     let key = params::key(uri)?;
     params::query(uri, []).map(|[]| ())?;
     let conditions = Preconditions::parse(headers)?;
-    let reply = commands::read_get(&app.execute(commands::get(&key), uri).await?)?;
+    let reply = commands::read_get(&app.execute(client, commands::get(&key), uri).await?)?;
     let Some(found) = reply else { return Err(Failure::NotFound(key)) };
     let Some(value) = found.value else { return Err(Failure::WrongType) };
     if !conditions.admit(found.version) {
@@ -143,7 +151,11 @@ pub(super) async fn get(app: &App, request: Request) -> Result<Response, Failure
 
 /// `DELETE /kv/{key}`: the key is gone afterwards, and `deleted` says whether it was there. It
 /// needs no body, and so no content type.
-pub(super) async fn delete(app: &App, request: Request) -> Result<Response, Failure> {
+pub(super) async fn delete(
+    app: &App,
+    client: ClientId,
+    request: Request,
+) -> Result<Response, Failure> {
     let uri = request.uri();
     let key = params::key(uri)?;
     params::query(uri, []).map(|[]| ())?;
@@ -151,7 +163,7 @@ pub(super) async fn delete(app: &App, request: Request) -> Result<Response, Fail
     let conditions = Preconditions::parse_for_write(request.headers())?;
     let attempt = |condition| {
         let batch = commands::delete(&key, condition);
-        async move { commands::read_delete(&app.execute(batch, uri).await?) }
+        async move { commands::read_delete(&app.execute(client, batch, uri).await?) }
     };
     let deleted = conditions.write(attempt).await?;
     Ok(body::json(StatusCode::OK, body::text(&Deleted { key: &key, deleted })?))
@@ -159,7 +171,11 @@ pub(super) async fn delete(app: &App, request: Request) -> Result<Response, Fail
 
 /// `GET /kv?prefix=&after=&limit=`: keys in the order of their bytes, each page from one moment of
 /// the store.
-pub(super) async fn list(State(app): State<Arc<App>>, uri: Uri) -> Result<Response, Failure> {
+pub(super) async fn list(
+    State(app): State<Arc<App>>,
+    Extension(client): Extension<ClientId>,
+    uri: Uri,
+) -> Result<Response, Failure> {
     let [prefix, after, limit] = params::query(&uri, ["prefix", "after", "limit"])?;
     let prefix = prefix.unwrap_or_default();
     if prefix.len().max(after.as_ref().map_or(0, |after| after.len())) > params::MAX_KEY_BYTES {
@@ -172,7 +188,7 @@ pub(super) async fn list(State(app): State<Arc<App>>, uri: Uri) -> Result<Respon
             Failure::Invalid("invalid_query", message)
         })?,
     };
-    let reply = app.execute(commands::list(&prefix, after.as_deref(), limit), &uri).await?;
+    let reply = app.execute(client, commands::list(&prefix, after.as_deref(), limit), &uri).await?;
     let listed = commands::read_list(&reply)?;
     let of_item = |found: &commands::Found| {
         ITEM_BYTES + found.key.len() + found.value.as_ref().map_or(0, Bytes::len)

@@ -25,7 +25,7 @@ use tower::ServiceExt;
 use super::body::Budget;
 use super::error::Failure;
 use super::{Options, body, kv, status};
-use crate::{Cluster, Error, Kv, Member};
+use crate::{ClientId, Cluster, Error, Kv, Member};
 
 /// What every handler shares.
 pub(super) struct App {
@@ -43,8 +43,13 @@ pub(super) struct App {
 
 impl App {
     /// Carries out a batch of one command; an error points to the leader with the same request.
-    pub(super) async fn execute(&self, batch: Batch, uri: &Uri) -> Result<Vec<Reply>, Failure> {
-        let outcome = self.kv.execute(batch).await;
+    pub(super) async fn execute(
+        &self,
+        client: ClientId,
+        batch: Batch,
+        uri: &Uri,
+    ) -> Result<Vec<Reply>, Failure> {
+        let outcome = self.kv.execute_for(client, batch).await;
         outcome.map_err(|error| self.failure(error, uri))
     }
 
@@ -110,15 +115,16 @@ impl Service {
     /// Hands a request to who answers it. Those for keys, which are most, take no way through the
     /// routes: there a key is decoded and kept once more, and the request's future boxed three
     /// times, which is a tenth of what a PUT costs here.
-    async fn dispatch(&self, request: Request) -> Response {
+    async fn dispatch(&self, client: ClientId, mut request: Request) -> Response {
         if !request.uri().path().starts_with("/kv/") {
+            request.extensions_mut().insert(client);
             let Ok(response) = self.routes.clone().oneshot(request).await;
             return response;
         }
         let answered = match *request.method() {
-            Method::GET | Method::HEAD => kv::get(&self.app, request).await,
-            Method::PUT => kv::put(&self.app, request).await,
-            Method::DELETE => kv::delete(&self.app, request).await,
+            Method::GET | Method::HEAD => kv::get(&self.app, client, request).await,
+            Method::PUT => kv::put(&self.app, client, request).await,
+            Method::DELETE => kv::delete(&self.app, client, request).await,
             _ => {
                 let allowed = [(header::ALLOW, HeaderValue::from_static("GET,HEAD,PUT,DELETE"))];
                 return (allowed, Failure::Method).into_response();
@@ -129,7 +135,7 @@ impl Service {
 
     /// Answers a request, with what every response carries. One that leaves a body unread says that
     /// the connection ends, as it then must, and so does one to what is no request.
-    pub(super) async fn answer(&self, request: Request) -> Response {
+    pub(super) async fn answer(&self, client: ClientId, request: Request) -> Response {
         let is_read = (!request.body().is_end_stream()).then(Arc::<AtomicBool>::default);
         let request = match is_read.clone() {
             Some(is_read) => request.map(|body| Body::new(Watched { body, is_read })),
@@ -138,7 +144,7 @@ impl Service {
         let admitted = self.admit(&request);
         let is_rejected = matches!(admitted, Err(Failure::Rejected(..)));
         let mut response = match admitted {
-            Ok(_held) => self.dispatch(request).await,
+            Ok(_held) => self.dispatch(client, request).await,
             Err(failure) => failure.into_response(),
         };
         let headers = response.headers_mut();

@@ -28,7 +28,7 @@ use super::Options;
 use super::error::Failure;
 use super::guard::{End, Guard, LastBody, Stream, Turns};
 use super::router::Service;
-use crate::Kv;
+use crate::{ClientId, Kv};
 
 /// How long accepting rests when the process has run out of something, such as file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -184,11 +184,12 @@ async fn answer_all(
     let turns = Turns::default();
     let (head, stall) = (options.header_timeout, options.write_timeout);
     let guard = Guard::new(stream, head, stall, turns.clone());
+    let client = ClientId::unique();
     let ours = turns.clone();
     let service = service_fn(move |request: Request<Incoming>| {
         let (routes, turn) = (Arc::clone(&routes), ours.begin());
         Box::pin(async move {
-            let response = routes.answer(request.map(Body::new)).await;
+            let response = routes.answer(client, request.map(Body::new)).await;
             Ok::<_, Infallible>(response.map(|body| LastBody::new(body, turn)))
         })
     });

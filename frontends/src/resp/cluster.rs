@@ -11,6 +11,7 @@ use raftkv_storage::keyspace::{Reply, slots};
 use raftkv_storage::types::NodeId;
 
 use super::help::help;
+use super::registry::Client;
 use super::{Server, errors, scanner};
 use crate::{Cluster, Error, Member, Status, Unavailable};
 
@@ -20,12 +21,17 @@ const SLOTS: u16 = 16_384;
 /// is part of the format.
 const BUS_OFFSET: u32 = 10_000;
 
-/// Runs a subcommand for a client that has connected to the address `local`.
-pub(super) async fn run(server: &Server, local: &str, subcommand: &str, args: &[&[u8]]) -> Reply {
+/// Runs a CLUSTER subcommand.
+pub(super) async fn run(
+    server: &Server,
+    client: &Client,
+    subcommand: &str,
+    args: &[&[u8]],
+) -> Reply {
     let mut cluster = Cluster::clone(&server.kv.cluster().borrow());
     // A member that has not reported its address is of no use to a client.
     cluster.members.retain(|member| member.resp_port != 0);
-    if let Ok(local) = local.parse::<std::net::SocketAddr>() {
+    if let Ok(local) = client.local.parse::<std::net::SocketAddr>() {
         let host = local.ip().to_canonical().to_string();
         cluster.members.iter_mut().for_each(|member| member.replace_wildcard(&host));
     }
@@ -42,14 +48,14 @@ pub(super) async fn run(server: &Server, local: &str, subcommand: &str, args: &[
         "myshardid" => Reply::bulk(shard_id(&cluster)),
         "keyslot" => Reply::Integer(errors::slot(args[0]).into()),
         "countkeysinslot" => match slot(args[0]) {
-            Ok(Some(slot)) => ask(server, slot, slots::count(slot)).await,
+            Ok(Some(slot)) => ask(server, client, slot, slots::count(slot)).await,
             Ok(None) => Reply::error("ERR Invalid slot"),
             Err(error) => error,
         },
         "getkeysinslot" => match (slot(args[0]), scanner::integer(args[1])) {
             (Ok(Some(slot)), Some(count @ 0..)) => {
                 let limit = usize::try_from(count).unwrap_or(usize::MAX);
-                ask(server, slot, slots::keys(slot, limit)).await
+                ask(server, client, slot, slots::keys(slot, limit)).await
             }
             (Ok(_), Some(_)) => Reply::error("ERR Invalid slot or number of keys"),
             (Err(error), _) => error,
@@ -69,9 +75,9 @@ fn slot(text: &[u8]) -> Result<Option<u16>, Reply> {
 
 /// Asks the keyspace about the keys of a slot. It is not divided by slots, since nothing is ever
 /// moved by slot: this walks over all keys.
-async fn ask(server: &Server, slot: u16, mut question: Batch) -> Reply {
+async fn ask(server: &Server, client: &Client, slot: u16, mut question: Batch) -> Reply {
     question.set_for_any();
-    match server.kv.execute(question).await {
+    match server.kv.execute_for(client.global_id, question).await {
         Ok(mut replies) => replies.pop().unwrap_or(Reply::Null),
         Err(error) => errors::reply(&error, &server.kv.cluster().borrow(), slot),
     }

@@ -16,7 +16,7 @@ use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use super::help::help;
 use super::tracking::KEYS_MAX;
 use super::{Options, Server, errors, scanner};
-use crate::Error;
+use crate::{ClientId, Error};
 
 /// A list of SAVE points is kept for CONFIG GET, so it is short.
 const SAVE_BYTES_MAX: usize = 1024;
@@ -217,13 +217,18 @@ impl Parameters {
     }
 }
 
-pub(super) async fn run(server: &Server, subcommand: &str, args: &[&[u8]]) -> Reply {
+pub(super) async fn run(
+    server: &Server,
+    client: ClientId,
+    subcommand: &str,
+    args: &[&[u8]],
+) -> Reply {
     if args.iter().any(|arg| is_pattern(arg) || arg.eq_ignore_ascii_case(MAXMEMORY.as_bytes())) {
         refresh_maxmemory(server).await;
     }
     match subcommand {
         "get" => get(&server.parameters, args),
-        "set" => set(server, args).await.err().unwrap_or(Reply::Ok),
+        "set" => set(server, client, args).await.err().unwrap_or(Reply::Ok),
         "resetstat" => {
             server.stats.reset();
             Reply::Ok
@@ -249,12 +254,12 @@ async fn refresh_maxmemory(server: &Server) {
 }
 
 /// Replicates a new limit; `None` returns to the default.
-async fn set_maxmemory(server: &Server, bytes: Option<u64>) -> Result<(), Reply> {
+async fn set_maxmemory(server: &Server, client: ClientId, bytes: Option<u64>) -> Result<(), Reply> {
     // Like any other write, it waits briefly for an election.
     let mut cluster = server.kv.cluster();
     let elected = cluster.wait_for(|cluster| cluster.leader.is_some());
     drop(tokio::time::timeout(server.options.leader_patience, elected).await);
-    let outcome = server.kv.execute(AdminEntry::SetMaxmemory(bytes).batch()).await;
+    let outcome = server.kv.execute_for(client, AdminEntry::SetMaxmemory(bytes).batch()).await;
     // Tools write back the value they have read, and cluster clients send it to every node.
     let health = server.kv.health().await.unwrap_or_default();
     let in_force = health.filter(|health| Some(health.maxmemory) == bytes);
@@ -331,10 +336,10 @@ fn changes(all: &Names, args: &[&[u8]]) -> Result<Vec<(&'static str, String)>, R
 }
 
 /// Sets all parameters or none. Only `maxmemory` can fail after validation, so it goes first.
-async fn set(server: &Server, args: &[&[u8]]) -> Result<(), Reply> {
+async fn set(server: &Server, client: ClientId, args: &[&[u8]]) -> Result<(), Reply> {
     let mut changes = changes(&server.parameters.lock(), args)?;
     if let Some(at) = changes.iter().position(|(name, _)| *name == MAXMEMORY) {
-        set_maxmemory(server, changes.remove(at).1.parse().ok()).await?;
+        set_maxmemory(server, client, changes.remove(at).1.parse().ok()).await?;
     }
     let mut all = server.parameters.lock();
     for (name, value) in changes {

@@ -13,6 +13,7 @@ use atomic_waker::AtomicWaker;
 
 use super::encode::Protocol;
 use super::push::Pushes;
+use crate::ClientId;
 
 /// Bytes of unfinished requests that all connections hold together, beyond what each may hold for
 /// nothing.
@@ -71,6 +72,7 @@ impl Registry {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
         let client = Arc::new(Client {
             id,
+            global_id: ClientId::unique(),
             peer,
             local,
             since: Instant::now(),
@@ -117,7 +119,10 @@ impl Registry {
 /// One connection, as the others may see it.
 #[derive(Debug)]
 pub(super) struct Client {
+    /// The number that CLIENT ID returns.
     pub(super) id: u64,
+    /// Identifies the connection to the store.
+    pub(super) global_id: ClientId,
     pub(super) peer: String,
     pub(super) local: String,
     pub(super) since: Instant,

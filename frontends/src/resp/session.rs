@@ -192,10 +192,10 @@ impl Session {
                 return client::run(self, server, client, subcommand, args);
             }
             "command" => command::run(args.first().map(|_| subcommand), args),
-            "config" => config::run(server, subcommand, &args[1..]).await,
+            "config" => config::run(server, client.global_id, subcommand, &args[1..]).await,
             "info" => info::run(server, args).await,
             "role" => info::role(server).await,
-            "cluster" => cluster::run(server, &client.local, subcommand, &args[1..]).await,
+            "cluster" => cluster::run(server, client, subcommand, &args[1..]).await,
             "wait" => wait::run(server, client, args, self.in_exec.is_none()).await,
             "function" => function(subcommand, args),
             name => Reply::error(format!("ERR '{name}' is not supported")),

@@ -65,7 +65,7 @@ impl Connection<'_> {
         let (spec, is_write) = (call.spec, call.spec.is_write());
         let outcome = async {
             server.paused.wait(is_write).await;
-            server.kv.wait(call, client.id, begin, stopped).await
+            server.kv.wait_for(client.global_id, call, client.id, begin, stopped).await
         };
         tokio::pin!(outcome);
         let mut unblocked = None;

@@ -92,7 +92,7 @@ impl Connection<'_> {
         let result = tokio::select! {
             biased;
             () = self.server.paused.wait(batch.has_writes()) => {
-                self.server.kv.execute(batch).await
+                self.server.kv.execute_for(self.client.global_id, batch).await
             }
             // What is paused has not begun.
             () = self.client.asked_to_stop() => Err(Error::Unavailable(Unavailable::Stopping)),
