@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::front::Front;
 use super::lease::Lease;
+use super::preferred_quorum::Front;
 use super::read::Reads;
 use super::transfer::Transfer;
 use super::{Index, NodeId, Progress};

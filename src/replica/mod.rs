@@ -15,7 +15,7 @@
 //! only if it still holds when they are done.
 
 mod admin;
-mod apply;
+mod blocked;
 mod clock;
 mod digests;
 mod health;
@@ -24,8 +24,8 @@ mod memory;
 mod peers;
 mod priority;
 mod reads;
+mod state_machine;
 mod turn;
-mod waiters;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -41,7 +41,7 @@ use crate::limits::Limits;
 use crate::raft::{Envelope, Message, NotLeader, Options, Raft, ReadId, Recovered, Role, Status};
 
 use admin::Admin;
-pub use apply::{Done, Work};
+use blocked::Waiters;
 use clock::Clock;
 pub use digests::Checkpoint;
 use digests::Digests;
@@ -51,8 +51,8 @@ pub use peers::{Polled, Report, Settings};
 use priority::Priority;
 use reads::Asked;
 pub use reads::HeavyReads;
+pub use state_machine::{Done, Work};
 pub use turn::Turn;
-use waiters::Waiters;
 
 /// Identifies a request; chosen by whoever submits it, never twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
