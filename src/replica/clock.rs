@@ -15,7 +15,11 @@
 
 use std::collections::BTreeMap;
 
+use raftkv_storage::keyspace::command::Stamp;
+use raftkv_storage::random::SplitMix64;
 use raftkv_storage::types::{Index, NodeId};
+
+use crate::limits::Limits;
 
 /// Two clocks agree if they differ by no more than this, plus the round trip of the sample.
 const TOLERANCE_MS: u64 = 250;
@@ -57,11 +61,10 @@ impl Estimate {
 }
 
 /// The result of comparing the wall clocks.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 enum Quorum {
     /// Too few members report a clock. A leader has heard from its voters, so on a leader this
     /// means that they run the first release, and its own clock is the only one.
-    #[default]
     Unchecked,
     /// A majority agrees on this time.
     Agreed(u64),
@@ -70,7 +73,7 @@ enum Quorum {
 }
 
 /// The log clock of one replica. Followers keep theirs running, to continue from it when elected.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Clock {
     wall_ms: u64,
     monotonic_ms: Option<u64>,
@@ -86,11 +89,32 @@ pub(super) struct Clock {
     was_compared: bool,
     /// Whether `now_ms` continues a time on which a majority agreed.
     is_verified: bool,
+    /// Draws the seed that accompanies each timestamp.
+    seeds: SplitMix64,
 }
 
 impl Clock {
-    pub(super) fn new(majority: usize) -> Self {
-        Self { majority, ..Self::default() }
+    pub(super) fn new(majority: usize, seed: u64) -> Self {
+        Self {
+            wall_ms: 0,
+            monotonic_ms: None,
+            now_ms: 0,
+            log_ms: 0,
+            reset_index: 0,
+            is_leader: false,
+            majority,
+            samples: BTreeMap::new(),
+            quorum: Quorum::Unchecked,
+            was_compared: false,
+            is_verified: false,
+            seeds: SplitMix64::new(seed),
+        }
+    }
+
+    /// Returns the leader-assigned timestamp, random seed and size limit for the next batch.
+    pub(super) fn stamp(&mut self, limits: Limits) -> Stamp {
+        let value_bytes_max = limits.value_bytes();
+        Stamp { time_ms: self.now_ms(), seed: self.seeds.next_u64(), value_bytes_max }
     }
 
     /// Takes a reading of both local clocks.

@@ -1,134 +1,95 @@
-//! One deterministic replica: a [`Raft`], the [`Keyspace`] it feeds, and the clients that wait on
-//! either.
+//! Replicated state machine: a [`Raft`] core, the [`Keyspace`] it feeds, and the pending requests.
 //!
-//! Like the core it is pure: events in, a [`Turn`] out, and time is only what it is told. This is
-//! where a request becomes a log entry or, if it changes nothing, a read round, and where each gets
-//! exactly one of three answers:
+//! Like the core, a [`Replica`] is deterministic. It does no I/O and reads no clock: the caller
+//! passes in events and the time, then collects the effects as a [`Turn`] (one iteration of the
+//! event loop). A write becomes a log entry; a read or no-op write waits for ReadIndex or a lease.
+//! Every request gets exactly one of three outcomes:
 //!
-//! - *done*: the replies;
-//! - *not done*: it was never appended, or was replaced before it was committed;
+//! - *done*: its replies;
+//! - *not done*: it was never appended, or its entry was overwritten before it committed;
 //! - *unknown*: it was appended, and leadership was lost before it was known to be committed.
 //!
-//! Order within a turn: committed entries are applied, then the reads are answered that were
-//! confirmed with them, or before, and have applied ≥ read index by now: an entry that takes long
-//! is applied elsewhere, and they may have to wait for it. Reads on a lease come last, and are told
-//! only if it still holds when they are done.
+//! A turn first applies committed entries, then serves the confirmed reads whose read index is
+//! applied, and serves lease reads last.
+//!
+//! This file routes events between the parts, each of which owns its state:
+//!
+//! | Module | State |
+//! |---|---|
+//! | `state_machine` | the keyspace, and committed entries that are not applied yet |
+//! | `writes` | requests that wait for their log entry |
+//! | `reads`, `lease` | requests that wait for ReadIndex or the lease check |
+//! | `blocked` | clients blocked in `BLPOP` and similar commands |
+//! | `clock` | the timestamps and random seeds of new entries |
+//! | `monitor` | peer reports, divergence detection and leader priority |
+//! | `admin`, `memory` | administrative requests and the memory limit |
+//! | `outbox` | outcomes and garbage, until the turn ends |
 
 mod admin;
 mod blocked;
 mod clock;
-mod digests;
-mod health;
 mod lease;
 mod memory;
-mod peers;
-mod priority;
+mod monitor;
+mod outbox;
 mod reads;
 mod state_machine;
 mod turn;
+mod writes;
 
-use std::collections::{BTreeMap, VecDeque};
-
-use raftkv_frontends::{Error, Unavailable};
-use raftkv_storage::keyspace::changes::Change;
-use raftkv_storage::keyspace::command::{self, Batch, Reads, Stamp, time_entry};
-use raftkv_storage::keyspace::{Garbage, Keyspace, Reply, View};
+use raftkv_storage::health::{AdminAction, Health};
+use raftkv_storage::keyspace::command::{self, Batch};
+use raftkv_storage::keyspace::waits::{Call, Lane, is_nothing};
+use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply, View};
+use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{
     Configuration, Entry, EntryId, Index, NodeId, Payload, SnapshotMeta, Term,
 };
 
 use crate::limits::Limits;
-use crate::raft::{Envelope, Message, NotLeader, Options, Raft, ReadId, Recovered, Role, Status};
+use crate::raft::{Envelope, Message, Options, Raft, ReadId, Ready, Recovered, Role, Status};
 
 use admin::Admin;
-use blocked::Waiters;
+use blocked::{BlockedClients, Selection, batch_of};
 use clock::Clock;
-pub use digests::Checkpoint;
-use digests::Digests;
+use lease::LeaseCheck;
+use memory::MemoryLimit;
+use monitor::Monitor;
+use outbox::{Outbox, not_done};
+use reads::{PendingRead, PendingReads};
+use state_machine::{ApplyBudget, StateMachine};
+use writes::{Applied, PendingWrites};
+
 pub use lease::LeaseReads;
-use peers::Peers;
-pub use peers::{Polled, Report, Settings};
-use priority::Priority;
-use reads::Asked;
+pub use monitor::report::{Checkpoint, Polled, Report, Settings};
+pub use outbox::{Outcome, RequestId};
 pub use reads::HeavyReads;
 pub use state_machine::{Done, Work};
 pub use turn::Turn;
-
-/// Identifies a request; chosen by whoever submits it, never twice.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RequestId(pub u64);
-
-/// How a request ended.
-pub type Outcome = Result<Vec<Reply>, Error>;
-
-/// A request whose entry is in the log and not yet applied.
-#[derive(Debug)]
-struct PendingWrite {
-    entry: EntryId,
-    request: RequestId,
-    /// Who asked, where that matters ([`Batch::origin`]).
-    origin: u64,
-    /// The reads that stand before the first write of the batch. They are answered right before
-    /// the entry is applied: that it was committed in this leader's term proves as much as a
-    /// read round would.
-    reads: Reads,
-    /// Those who wait for what the batch brings. The last replies are theirs.
-    served: Vec<RequestId>,
-}
 
 /// A replica of the keyspace.
 #[derive(Debug)]
 pub struct Replica {
     raft: Raft,
-    keyspace: Keyspace,
-    /// The entry for which the keyspace is away; what is here shows how it was before.
-    lent: Option<EntryId>,
-    /// Committed entries that wait for it to be back, or for the next turn.
-    backlog: VecDeque<Entry>,
-    /// Confirmed reads, and up to which entry the keyspace they are answered from must be applied.
-    confirmed: VecDeque<(Index, RequestId)>,
-    /// Waiting writes, in the order of the log.
-    writes: VecDeque<PendingWrite>,
-    /// What waits for a read round, by who asks.
-    reads: BTreeMap<RequestId, Asked>,
-    /// Over how many entries the reads of this turn have walked.
-    walked: usize,
-    /// Requests that wait for something to come.
-    waiters: Waiters,
-    /// Whether somebody else wants to know the changes of this turn.
-    tells_changes: bool,
-    /// Changes that the keyspace has brought back, to be told with the next turn.
-    changes: Vec<Change>,
-    /// Requests that ended since the last turn.
-    outcomes: Vec<(RequestId, Outcome)>,
-    /// The term this server leads in, as of the end of the last turn.
-    leads: Option<Term>,
-    /// Whom reads have been asked of: the leader, and its term.
-    reads_at: Option<(Term, NodeId)>,
-    /// Whether the next turn is to come at once: entries were proposed when this one had been taken
-    /// from the core, or others wait to be applied.
-    has_more: bool,
-    /// The entry that moves the time past the next deadline, while it is under way.
-    time_entry: Option<EntryId>,
+    machine: StateMachine,
+    writes: PendingWrites,
+    reads: PendingReads,
+    lease: LeaseCheck,
+    blocked: BlockedClients,
     clock: Clock,
-    peers: Peers,
+    monitor: Monitor,
     admin: Admin,
-    memory: memory::Memory,
-    digests: Digests,
-    priority: Priority,
-    leases: LeaseReads,
-    /// The snapshot whose installation the core decides about in this turn.
-    incoming: Option<(SnapshotMeta, Keyspace)>,
-    garbage: Vec<Garbage>,
-    /// Reads to be carried out away from the loop.
-    heavy: Vec<HeavyReads>,
-    seed: u64,
+    memory: MemoryLimit,
+    outbox: Outbox,
+    /// The term in which this node leads, as of the last [`Replica::sync_leadership`].
+    leader_term: Option<Term>,
     limits: Limits,
 }
 
+/// Construction and inspection.
 impl Replica {
-    /// Creates a replica from what the disk gave back; `keyspace` is what the newest snapshot
-    /// contains.
+    /// Creates a replica from the state recovered from disk. `keyspace` holds the contents of the
+    /// newest snapshot.
     #[must_use]
     pub fn new(
         id: NodeId,
@@ -139,45 +100,81 @@ impl Replica {
         seed: u64,
     ) -> Self {
         let raft = Raft::new(id, options, bootstrap, recovered, seed);
-        let clock = Clock::new(majority(&raft));
+        let clock = Clock::new(monitor::majority(&raft), seed);
         Self {
             raft,
-            keyspace,
-            lent: None,
-            backlog: VecDeque::new(),
-            confirmed: VecDeque::new(),
-            writes: VecDeque::new(),
-            reads: BTreeMap::new(),
-            walked: 0,
-            waiters: Waiters::default(),
-            tells_changes: false,
-            changes: Vec::new(),
-            outcomes: Vec::new(),
-            leads: None,
-            reads_at: None,
-            has_more: false,
-            time_entry: None,
+            machine: StateMachine::new(keyspace),
+            writes: PendingWrites::default(),
+            reads: PendingReads::default(),
+            lease: LeaseCheck::default(),
+            blocked: BlockedClients::default(),
             clock,
-            peers: Peers::default(),
+            monitor: Monitor::default(),
             admin: Admin::default(),
-            memory: memory::Memory::default(),
-            digests: Digests::default(),
-            priority: Priority::default(),
-            leases: LeaseReads::default(),
-            incoming: None,
-            garbage: Vec::new(),
-            heavy: Vec::new(),
-            seed,
+            memory: MemoryLimit::default(),
+            outbox: Outbox::default(),
+            leader_term: None,
             limits: Limits::default(),
         }
     }
 
-    /// Sets other limits than the usual ones.
+    /// Replaces the default limits.
     #[must_use]
     pub fn with_limits(self, limits: Limits) -> Self {
         Self { limits, ..self }
     }
 
+    /// Turns on node reports. The caller must then poll every peer for its [`Replica::report`],
+    /// several times a second, and pass each result to [`Replica::handle_polled`]. Also turns on
+    /// [disk loss detection](Raft::with_disk_loss_detection).
+    #[must_use]
+    pub fn with_settings(mut self, settings: Settings) -> Self {
+        self.monitor.enable_reports(settings);
+        self.raft = self.raft.with_disk_loss_detection();
+        self
+    }
+
+    /// Restores [`Replica::diverged_at`] from before a restart.
+    #[must_use]
+    pub fn with_diverged_at(mut self, index: Option<Index>) -> Self {
+        self.monitor.set_diverged_at(index, &mut self.raft);
+        self
+    }
+
+    /// Returns the Raft status, with the applied index of the keyspace.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        Status { applied: self.applied(), ..self.raft.status() }
+    }
+
+    /// Returns the Raft core.
+    #[must_use]
+    pub fn raft(&self) -> &Raft {
+        &self.raft
+    }
+
+    /// Returns a view of the keyspace as applied.
+    #[must_use]
+    pub fn view(&self) -> View {
+        self.machine.keyspace().view()
+    }
+
+    /// Returns the last index applied to the keyspace. [`Raft::applied`] may be higher: it includes
+    /// entries that are queued or being applied on a worker thread.
+    #[must_use]
+    pub fn applied(&self) -> Index {
+        self.machine.applied(&self.raft)
+    }
+
+    /// Returns the lease read counters.
+    #[must_use]
+    pub fn lease_reads(&self) -> LeaseReads {
+        self.lease.counters()
+    }
+}
+
+/// Time, network and disk events.
+impl Replica {
     /// Sets the wall clock, in milliseconds since 1970, and the monotonic clock of
     /// [`Replica::set_now`]. Call it before the other events of a turn.
     pub fn set_clocks(&mut self, wall_ms: u64, now_us: u64) {
@@ -191,22 +188,19 @@ impl Replica {
         self.clock.advance_wall(wall_ms);
     }
 
-    /// Says whether the changes of this turn are to be recorded.
-    pub fn want_changes(&mut self, is_wanted: bool) {
-        self.tells_changes = is_wanted;
+    /// Sets the monotonic clock for leases, in microseconds ([`Raft::set_now`]). Call it before the
+    /// other events of a turn.
+    pub fn set_now(&mut self, now_us: u64) {
+        self.raft.set_now(now_us);
     }
 
-    /// A tick of the core's timers has passed, and the disk hangs, or does not.
+    /// Advances the Raft timers by one tick.
     ///
-    /// A leader whose disk hangs still commits while all its followers are well; another one, if
-    /// there is anybody else, does not depend on that. And who cannot write cannot vote for itself:
-    /// its campaigns would only keep others from being elected.
+    /// While `disk_hangs`, a leader with peers steps down, because it can commit only as long as
+    /// enough followers stay healthy. The node does not campaign either: it could not persist its
+    /// own vote, and would only delay the election of another.
     pub fn tick(&mut self, disk_hangs: bool) {
-        self.priority.tick(&self.raft, &self.peers);
-        self.update_candidacy();
-        if self.compares_digests() && self.raft.leader().is_some() && self.lent.is_none() {
-            self.digests.tick(&self.keyspace, self.clock.monotonic_ms());
-        }
+        self.monitor.tick(&mut self.raft, &self.machine, &self.clock);
         let leads_alone =
             self.raft.role() == Role::Leader && self.raft.configuration().members().len() == 1;
         if disk_hangs && !leads_alone {
@@ -216,123 +210,410 @@ impl Replica {
         }
         let cut = self.raft.trim(self.applied());
         if !cut.is_empty() {
-            self.garbage.push(Box::new(cut));
+            self.outbox.discard(Box::new(cut));
         }
     }
 
-    /// Somebody waits for all followers, not only for a majority.
-    pub fn ask_everybody(&mut self) {
-        self.raft.ask_everybody();
-    }
-
-    /// A message has arrived. Entries that this version cannot apply are not taken: once in the log
-    /// they would stop every server that comes to them. Returns the first of them, if there is one.
+    /// Handles a message from a peer. If it carries an entry that this version cannot apply, drops
+    /// the message and returns that entry's id: once committed, it would stop the node.
     pub fn step(&mut self, envelope: Envelope) -> Option<EntryId> {
         if let Message::AppendEntries { entries, .. } = &envelope.message
             && let Some(entry) = entries.iter().find(|entry| !is_applicable(entry, self.limits))
         {
             return Some(entry.id);
         }
-        self.step_or_hold(envelope);
+        self.monitor.step_or_hold(envelope, &mut self.raft, &self.clock);
         None
     }
 
-    /// A client asks for a batch to be carried out. The answer comes with a turn. Returns whether
-    /// it waits for an entry of the log.
-    pub fn submit(&mut self, request: RequestId, batch: Batch) -> bool {
-        // Leadership may be won and lost within a turn: what comes in between must hear of its end.
-        self.note_leadership();
-        // Who waits for what is there already comes before who comes now.
-        self.try_again();
-        let stamp = self.stamp();
-        if self.diverged_at().is_some() {
-            self.outcomes.push((request, Err(not_done(self.raft.leader()))));
-        } else if let Err(gated) = self.proposal_level().require(batch.required_level()) {
-            // A follower may not have applied the upgrade yet.
-            let refused = self.leads.map(|_| vec![gated; batch.len()]);
-            let refused = self.lift_local_limit(&batch).then(|| vec![Reply::Ok]).or(refused);
-            self.outcomes.push((request, refused.ok_or(not_done(self.raft.leader()))));
-        } else if !batch.has_writes() {
-            let ask = if batch.is_for_any() { Raft::read_anywhere } else { Raft::read };
-            let (reads, _) = batch.into_parts(stamp);
-            self.ask(request, Asked::Reads(reads), ask);
-        } else if batch.size() > self.entry_bytes_max() {
-            let error = Error::Unavailable(Unavailable::TooLarge);
-            self.outcomes.push((request, Err(error)));
-        } else {
-            match self.keyspace.foretell(&batch, stamp, self.limits.entries_on_loop()) {
-                Some(foretold) => self.ask(request, Asked::Idle(batch, foretold), Raft::read),
-                None => return self.propose(request, batch),
-            }
-        }
-        false
+    /// Replicates to all followers in the next turn, not only to the preferred quorum.
+    pub fn ask_everybody(&mut self) {
+        self.raft.ask_everybody();
     }
 
-    /// Has what only reads wait until a majority has confirmed who leads.
-    fn ask(
-        &mut self,
-        request: RequestId,
-        asked: Asked,
-        ask: fn(&mut Raft, ReadId) -> Result<(), NotLeader>,
-    ) {
-        match ask(&mut self.raft, ReadId(request.0)) {
-            Ok(()) => drop(self.reads.insert(request, asked)),
-            Err(error) => self.refuse(request, &error),
-        }
-    }
-
-    /// Makes an entry of a batch that writes, if this server leads.
-    fn propose(&mut self, request: RequestId, mut batch: Batch) -> bool {
-        if let Err(replies) = self.reserve_memory(&batch) {
-            self.outcomes.push((request, Ok(replies)));
-            return false;
-        }
-        let served = self.waiters.attach(&mut batch, self.entry_bytes_max());
-        self.append(request, batch, served)
-    }
-
-    /// Appends an entry that serves others, too.
-    fn append(&mut self, request: RequestId, batch: Batch, served: Vec<RequestId>) -> bool {
-        let origin = batch.origin();
-        let (reads, payload) = batch.into_parts(self.stamp());
-        let payload = payload.expect("a batch with writes has a payload");
-        match self.raft.propose(payload) {
-            Ok(entry) => {
-                self.writes.push_back(PendingWrite { entry, request, origin, reads, served });
-                true
-            }
-            Err(error) => {
-                for waiter in served {
-                    self.refuse(waiter, &error);
-                }
-                self.refuse(request, &error);
-                false
-            }
-        }
-    }
-
-    /// The log is durable up to this entry.
+    /// Reports that the log is durable up to this entry.
     pub fn persisted(&mut self, last: EntryId) {
         self.raft.persisted(last);
     }
 
-    /// A snapshot from the leader has arrived; the core decides whether it is installed
-    /// ([`Turn::write`]).
-    pub fn install(&mut self, envelope: Envelope, keyspace: Keyspace) {
-        let Message::InstallSnapshot { meta } = &envelope.message else { return };
-        self.discard_incoming();
-        self.incoming = Some((meta.clone(), keyspace));
-        self.raft.step(envelope);
+    /// Reports that the stream to a peer broke.
+    pub fn report_unreachable(&mut self, to: NodeId) {
+        self.raft.report_unreachable(to);
     }
 
-    /// Returns what a snapshot of this moment contains.
+    /// Reports that a chunk of a large entry has arrived from a leader.
+    pub fn report_receiving(&mut self, from: NodeId, term: Term) {
+        self.raft.report_receiving(from, term);
+    }
+
+    /// Reports that the stream from a peer has ended.
+    pub fn report_stream_ended(&mut self, from: NodeId) {
+        self.raft.report_stream_ended(from);
+    }
+}
+
+/// Client requests.
+impl Replica {
+    /// Submits a batch, whose outcome is returned by a later turn. Returns whether the batch was
+    /// appended to the log.
+    pub fn submit(&mut self, request: RequestId, batch: Batch) -> bool {
+        // Leadership may be won and lost within one turn, and a request in between must still end.
+        self.sync_leadership();
+        // Blocked clients get available elements before a new request does.
+        self.retry_blocked();
+        let stamp = self.clock.stamp(self.limits);
+        let level = self.proposal_level();
+        if self.diverged_at().is_some() {
+            self.outbox.redirect(request, self.raft.leader());
+        } else if let Err(gated) = level.require(batch.required_level()) {
+            // A follower may not have applied the upgrade yet.
+            let refused = self.leader_term.map(|_| vec![gated; batch.len()]);
+            let replies = self.memory.try_lift(&batch, level).then(|| vec![Reply::Ok]).or(refused);
+            self.outbox.respond(request, replies.ok_or(not_done(self.raft.leader())));
+        } else if !batch.has_writes() {
+            let confirm = if batch.is_for_any() { Raft::read_anywhere } else { Raft::read };
+            let read = PendingRead::ReadOnly(batch.into_parts(stamp).0);
+            self.reads.submit(request, read, confirm, &mut self.raft, &mut self.outbox);
+        } else if batch.size() > self.entry_bytes_max() {
+            self.outbox.respond(request, Err(Error::Unavailable(Unavailable::TooLarge)));
+        } else if let Some(dry_run) =
+            self.machine.keyspace().foretell(&batch, stamp, self.limits.entries_on_loop())
+        {
+            let read = PendingRead::NoopWrite(batch, dry_run);
+            self.reads.submit(request, read, Raft::read, &mut self.raft, &mut self.outbox);
+        } else {
+            return self.propose(request, batch);
+        }
+        false
+    }
+
+    /// Checks a write against the memory limit, adds the blocked clients that it may unblock, and
+    /// appends it. Returns whether it was appended.
+    fn propose(&mut self, request: RequestId, mut batch: Batch) -> bool {
+        let peers = self.monitor.peers();
+        if self.proposal_level() < FeatureLevel::V2
+            && self.leader_term.is_some()
+            && let Err(replies) =
+                self.memory.reserve(&batch, &self.raft, &self.machine, peers, self.limits)
+        {
+            self.outbox.respond(request, Ok(replies));
+            return false;
+        }
+        let served = self.blocked.attach(&mut batch, self.entry_bytes_max());
+        self.append(request, batch, served)
+    }
+
+    fn append(&mut self, request: RequestId, batch: Batch, served: Vec<RequestId>) -> bool {
+        let stamp = self.clock.stamp(self.limits);
+        self.writes.propose(request, batch, served, stamp, &mut self.raft, &mut self.outbox)
+    }
+
+    fn proposal_level(&self) -> FeatureLevel {
+        self.admin.proposal_level(self.machine.keyspace())
+    }
+
+    fn entry_bytes_max(&self) -> usize {
+        self.monitor.peers().entry_bytes_max(self.proposal_level(), self.limits)
+    }
+
+    /// Submits a blocking command. If it finds nothing, the client stays blocked until data
+    /// arrives or [`Replica::stop_waiting`] is called.
+    pub fn wait(&mut self, request: RequestId, call: Call, origin: u64) {
+        let mut batch = batch_of(&call);
+        batch.set_origin(origin);
+        self.blocked.insert(request, call);
+        self.submit(request, batch);
+    }
+
+    /// Unblocks a client. It gets the result of its attempt if one is in flight, or else nil.
+    pub fn stop_waiting(&mut self, request: RequestId) {
+        self.blocked.cancel(request, &mut self.outbox);
+    }
+
+    /// Returns whether any state about blocked clients remains.
+    #[must_use]
+    pub fn remembers_waiters(&self) -> bool {
+        self.blocked.holds_state()
+    }
+
+    /// Retries the blocked clients whose keys have changed.
+    fn retry_blocked(&mut self) {
+        // A deposed leader redirects its blocked clients at the end of this turn.
+        let leads = self.leader_term.is_some() && self.raft.role() == Role::Leader;
+        if !self.blocked.has_ready() || !leads || self.machine.is_offloaded() {
+            return;
+        }
+        let mut selection = Selection::default();
+        for lane in self.blocked.take_ready() {
+            match self.machine.keyspace().there_is(&lane) {
+                Ok(0) => {}
+                Ok(_) if lane.only_reads() => self.retry_stream_readers(&lane),
+                Ok(count) => self.blocked.select(&lane, count, &mut selection),
+                Err(error) => self.blocked.fail_lane(&lane, &error, &mut self.outbox),
+            }
+        }
+        let mut batch = Batch::new();
+        let served = self.blocked.serve(selection, &mut batch, self.entry_bytes_max());
+        // The entry is proposed on behalf of the first client.
+        if let Some((first, others)) = served.split_first() {
+            self.append(*first, batch, others.to_vec());
+        }
+    }
+
+    /// Serves blocked `XREAD` clients from a stream that has changed. This needs no ReadIndex
+    /// round: the change was committed in this leader's term, after the requests arrived.
+    fn retry_stream_readers(&mut self, lane: &Lane) {
+        let keyspace = self.machine.keyspace();
+        for request in self.blocked.queued_in(lane) {
+            let Some(call) = self.blocked.call(request) else { continue };
+            let [all_keys, this_key] = [call, &call.on(|key| key == lane.key)]
+                .map(|call| batch_of(call).into_parts(self.clock.stamp(self.limits)).0);
+            if !self.reads.admit_inline(request, &all_keys, keyspace, &self.blocked, self.limits) {
+                self.blocked.remove(request);
+                self.reads.offload(request, all_keys, keyspace, &self.clock);
+                continue;
+            }
+            let replies = keyspace.read(&this_key, self.clock.now_ms());
+            if !replies.iter().all(is_nothing) {
+                self.blocked.begin_attempt(request, false);
+                self.outbox.respond(request, Ok(replies));
+            }
+        }
+    }
+}
+
+/// Turns: applying entries and serving reads.
+impl Replica {
+    /// Sets whether this turn records [`Turn::changes`].
+    pub fn want_changes(&mut self, is_wanted: bool) {
+        self.machine.set_observed(is_wanted);
+    }
+
+    /// Returns the wall-clock time at which a turn is due even without an event: zero if work is
+    /// left over, or on the leader the next key expiry. `None` if nothing is due, or the entry that
+    /// expires the key is in flight.
+    #[must_use]
+    pub fn wake_at_ms(&self) -> Option<u64> {
+        if self.outbox.is_turn_requested() {
+            return Some(0);
+        }
+        self.leader_term?;
+        if self.blocked.has_ready() && !self.machine.is_offloaded() {
+            return Some(0);
+        }
+        if self.writes.has_time_entry() || self.raft.is_transferring() {
+            return None;
+        }
+        let wait_ms = self.machine.keyspace().next_deadline()?.saturating_sub(self.clock.now_ms());
+        Some(self.clock.wall_ms().saturating_add(wait_ms))
+    }
+
+    /// Takes the effects of all events since the last turn. `now_us` reads the clock of
+    /// [`Replica::set_now`].
+    pub fn turn(&mut self, now_us: impl FnOnce() -> u64) -> Turn {
+        let ready = self.begin_turn();
+        self.end_turn(ready, now_us)
+    }
+
+    /// Runs the first half of a turn. The caller may take the messages and the write out of the
+    /// result, so that their I/O overlaps [`Replica::end_turn`].
+    pub fn begin_turn(&mut self) -> Ready {
+        self.machine.record_changes(!self.blocked.is_empty());
+        if self.raft.role() == Role::Leader {
+            self.sync_leadership();
+        }
+        self.decide_admin_requests();
+        if self.leader_term.is_some() {
+            let Self { admin, raft, machine, monitor, clock, limits, .. } = self;
+            admin.replicate_maxmemory(raft, machine.keyspace(), monitor.peers(), clock, *limits);
+            self.expire_keys();
+        }
+        self.retry_blocked();
+        self.outbox.clear_turn_request();
+        self.reads.reset_budget();
+        let ready = self.raft.ready();
+        if let Some(meta) = &ready.write.snapshot {
+            self.writes.abandon_all(&mut self.outbox);
+            self.machine.install_staged(meta, &mut self.outbox);
+        }
+        self.machine.discard_staged(&mut self.outbox);
+        ready
+    }
+
+    /// Runs the second half of a turn: applies committed entries and serves reads.
+    pub fn end_turn(&mut self, ready: Ready, now_us: impl FnOnce() -> u64) -> Turn {
+        let work = self.apply_committed(ready.committed);
+        // A new leader may just have applied entries of a predecessor whose clock was ahead.
+        self.clock.catch_up(self.machine.keyspace().time_ms(), self.applied());
+        self.serve_reads(&ready.reads);
+        self.reads.redirect(&ready.refused, &self.raft, &mut self.outbox);
+        self.serve_lease_reads(&ready.leased, now_us);
+        self.sync_leadership();
+        let changes = self.machine.take_changes();
+        self.blocked.mark_ready(&changes);
+        self.blocked.finish_attempts(self.machine.keyspace(), &mut self.outbox);
+        if self.leader_term.is_none() {
+            // An attempt may have ended in the turn in which leadership was lost.
+            self.blocked.redirect_queued(self.raft.leader(), &mut self.outbox);
+        }
+        self.machine.collect_garbage(&mut self.outbox);
+        Turn {
+            messages: ready.messages,
+            write: ready.write,
+            promises: ready.promises,
+            begun: self.blocked.take_newly_blocked(),
+            outcomes: self.outbox.take_outcomes(),
+            heavy: self.reads.take_offloaded(),
+            work,
+            changes,
+            garbage: self.outbox.take_garbage(),
+        }
+    }
+
+    /// Updates the parts after a change of leader, and ends the requests that relied on the old one.
+    fn sync_leadership(&mut self) {
+        self.reads.sync_leader(&self.raft, &mut self.outbox);
+        let leader_term = (self.raft.role() == Role::Leader).then(|| self.raft.term());
+        if leader_term == self.leader_term {
+            return;
+        }
+        if self.leader_term.is_some() {
+            // All pending writes are of the old term, because `submit` calls this function first.
+            self.writes.abandon_uncommitted(&self.raft, &mut self.outbox);
+            self.blocked.redirect_queued(self.raft.leader(), &mut self.outbox);
+            // A follower learns of changes too late to keep client caches current.
+            self.machine.mark_all_changed();
+        }
+        self.leader_term = leader_term;
+        self.clock.set_leader(leader_term.is_some(), self.raft.applied());
+        self.admin.forget_log();
+        self.memory.clear_reservations();
+        if leader_term.is_some() {
+            let Self { admin, raft, machine, monitor, clock, limits, .. } = self;
+            admin.become_leader(raft, machine, monitor.peers(), clock, *limits);
+        }
+    }
+
+    /// Proposes an entry that advances log time, if a key is due to expire.
+    fn expire_keys(&mut self) {
+        let deadline = self.machine.keyspace().next_deadline();
+        let is_due = deadline.is_some_and(|deadline| deadline <= self.clock.now_ms());
+        if is_due && !self.writes.has_time_entry() {
+            self.writes.propose_time_entry(self.clock.stamp(self.limits), &mut self.raft);
+        }
+    }
+
+    /// Applies committed entries until the turn's budget is spent, or one has to be offloaded.
+    fn apply_committed(&mut self, committed: Vec<Entry>) -> Option<Work> {
+        self.machine.enqueue(committed);
+        let mut budget = ApplyBudget::new(self.limits);
+        while let Some(entry) = self.machine.next_entry(&budget) {
+            let write = self.writes.take(entry.id, &self.raft, &mut self.outbox);
+            let clock_ms = self.clock.now_ms();
+            if !self.machine.admit_inline(&entry, write.as_ref(), &mut budget) {
+                self.admin.observe(&entry, &mut self.clock);
+                return Some(self.machine.offload(entry, write, clock_ms));
+            }
+            let applied = self.machine.apply(&entry, write, clock_ms);
+            self.finish_entry(applied);
+        }
+        if self.machine.can_apply() {
+            self.outbox.request_turn();
+        }
+        None
+    }
+
+    /// Takes the result of [`Work::run`]. Its replies are valid even if a snapshot has replaced the
+    /// keyspace in the meantime.
+    pub fn finish(&mut self, done: Done) {
+        let applied = self.machine.finish_offloaded(done, &mut self.outbox);
+        self.finish_entry(applied);
+    }
+
+    fn finish_entry(&mut self, applied: Applied) {
+        self.monitor.note_applied(self.machine.keyspace(), &self.clock);
+        self.writes.complete(applied, &mut self.outbox);
+    }
+
+    /// Serves the confirmed reads whose read index is applied, within the turn's budget.
+    fn serve_reads(&mut self, confirmed: &[ReadId]) {
+        self.reads.confirm(confirmed, self.raft.applied());
+        let applied = self.applied();
+        while let Some((request, mut read)) = self.reads.next_ready(applied, self.limits) {
+            let replies = self.execute_read(request, &mut read);
+            self.finish_read(request, read, replies);
+        }
+        if self.reads.has_ready(applied) {
+            self.outbox.request_turn();
+        }
+    }
+
+    /// Executes reads, then replies if the lease still holds. Reads that fail the check or exceed
+    /// the turn's budget go back to Raft.
+    fn serve_lease_reads(&mut self, leased: &[ReadId], now_us: impl FnOnce() -> u64) {
+        if leased.is_empty() {
+            return;
+        }
+        if self.applied() < self.raft.applied() {
+            // They cannot run yet, but a valid lease confirms the commit index as their read index.
+            if self.lease.confirm(leased.iter().copied(), &mut self.raft, now_us()) {
+                self.serve_reads(leased);
+            }
+            return;
+        }
+        let mut executed = Vec::new();
+        for &id in leased {
+            if !self.reads.has_budget(self.limits) {
+                lease::requeue(id, &mut self.raft);
+                self.outbox.request_turn();
+            } else if let Some((request, mut read)) = self.reads.take(id) {
+                let replies = self.execute_read(request, &mut read);
+                executed.push((request, read, replies));
+            }
+        }
+        let ids = executed.iter().map(|(request, ..)| ReadId(request.0));
+        let is_confirmed = self.lease.confirm(ids, &mut self.raft, now_us());
+        for (request, read, replies) in executed {
+            if is_confirmed {
+                self.finish_read(request, read, replies);
+            } else {
+                self.reads.insert(request, read);
+            }
+        }
+    }
+
+    fn execute_read(&mut self, request: RequestId, read: &mut PendingRead) -> Option<Vec<Reply>> {
+        let keyspace = self.machine.keyspace();
+        self.reads.execute(request, read, keyspace, &self.blocked, &mut self.clock, self.limits)
+    }
+
+    /// Sends the replies. Without any, offloads the read, or proposes the write that is no longer a
+    /// no-op.
+    fn finish_read(&mut self, request: RequestId, read: PendingRead, replies: Option<Vec<Reply>>) {
+        match (replies, read) {
+            (Some(replies), _) => self.outbox.respond(request, Ok(replies)),
+            (None, PendingRead::ReadOnly(reads)) => {
+                self.blocked.remove(request);
+                self.reads.offload(request, reads, self.machine.keyspace(), &self.clock);
+            }
+            (None, PendingRead::NoopWrite(batch, _)) => {
+                self.propose(request, batch);
+                self.outbox.request_turn();
+            }
+        }
+    }
+}
+
+/// Snapshots.
+impl Replica {
+    /// Returns the metadata and contents of a snapshot at the applied index.
     #[must_use]
     pub fn snapshot(&self) -> (SnapshotMeta, View) {
-        (self.raft.snapshot_meta(self.applied()), self.keyspace.view())
+        (self.raft.snapshot_meta(self.applied()), self.view())
     }
 
-    /// Returns how many bytes of log a snapshot of this moment would spare, about: what is not
-    /// applied yet is taken to be like the rest. After a start that is most of the log.
+    /// Estimates the bytes of log that a snapshot taken now would cover. Entries that are not
+    /// applied yet, most of the log after a restart, are assumed to be of average size.
     #[must_use]
     pub fn bytes_since_snapshot(&self) -> usize {
         let since = |index: Index| index.saturating_sub(self.raft.snapshot().index) as f64;
@@ -340,138 +621,105 @@ impl Replica {
         (self.raft.bytes_since_snapshot() as f64 * applied) as usize
     }
 
-    /// A snapshot up to this entry is durable: the log below it may go.
+    /// Compacts the log. A snapshot up to this entry must be durable.
     pub fn compact(&mut self, last: EntryId) {
-        let cut = self.raft.compact(last);
-        self.garbage.push(Box::new(cut));
+        self.outbox.discard(Box::new(self.raft.compact(last)));
     }
 
-    /// The transport has handed over a snapshot, or could not.
+    /// Handles a snapshot from the leader. [`Turn::write`] shows whether it is installed.
+    pub fn install(&mut self, envelope: Envelope, keyspace: Keyspace) {
+        let Message::InstallSnapshot { meta } = &envelope.message else { return };
+        self.machine.stage_snapshot(meta.clone(), keyspace, &mut self.outbox);
+        self.raft.step(envelope);
+    }
+
+    /// Reports whether the transport has delivered a snapshot to a follower.
     pub fn report_snapshot(&mut self, to: NodeId, delivered: bool) {
         self.raft.report_snapshot(to, delivered);
     }
+}
 
-    /// The stream to a peer broke.
-    pub fn report_unreachable(&mut self, to: NodeId) {
-        self.raft.report_unreachable(to);
-    }
-
-    /// A part of an entry from a leader has arrived.
-    pub fn report_receiving(&mut self, from: NodeId, term: Term) {
-        self.raft.report_receiving(from, term);
-    }
-
-    /// The stream from a peer has ended.
-    pub fn report_stream_ended(&mut self, from: NodeId) {
-        self.raft.report_stream_ended(from);
-    }
-
-    /// Returns when, by this server's clock, the next turn is due though nothing has happened: at
-    /// once, if there is more to do than one may take, or when the leader has to move the time
-    /// because a key dies. `None` if nothing is due, or the entry that does it is on its way.
+/// Cluster monitoring and administration.
+impl Replica {
+    /// Returns this node's report.
     #[must_use]
-    pub fn wake_at_ms(&self) -> Option<u64> {
-        if self.has_more {
-            return Some(0);
-        }
-        self.leads?;
-        if self.waiters.is_ready() && self.lent.is_none() {
-            return Some(0);
-        }
-        if self.time_entry.is_some() || self.raft.is_transferring() {
-            return None;
-        }
-        let wait_ms = self.keyspace.next_deadline()?.saturating_sub(self.clock.now_ms());
-        Some(self.clock.wall_ms().saturating_add(wait_ms))
+    pub fn report(&self) -> Report {
+        self.monitor.report(&self.raft, &self.machine, &self.clock, self.limits)
     }
 
-    /// Returns the core's figures.
+    /// Takes the result of a poll that began at `sent_us`, by the monotonic clock of
+    /// [`Replica::set_clocks`].
+    pub fn handle_polled(&mut self, from: NodeId, sent_us: u64, polled: Polled) {
+        self.monitor.handle_polled(from, sent_us / 1_000, polled, &mut self.raft, &mut self.clock);
+    }
+
+    /// Returns the health of this replica, and its view of the others.
     #[must_use]
-    pub fn status(&self) -> Status {
-        Status { applied: self.applied(), ..self.raft.status() }
+    pub fn health(&self) -> Health {
+        let keyspace = self.machine.keyspace();
+        let mut health = self.monitor.health(&self.raft, keyspace, &self.clock, self.limits);
+        self.memory.check(keyspace, self.monitor.peers(), &mut health);
+        health
     }
 
-    /// Returns the core, to ask it questions.
+    /// See [`Raft::take_lost_peer`].
+    pub(crate) fn take_lost_peer(&mut self) -> Option<NodeId> {
+        self.raft.take_lost_peer()
+    }
+
+    /// Returns a view whose digest is due. The caller hashes it on a worker thread with
+    /// [`Checkpoint::of`], and passes the result to [`Replica::finish_digest`].
+    pub fn take_digest_work(&mut self) -> Option<View> {
+        self.monitor.take_digest_work()
+    }
+
+    /// Records a digest, and compares it with those of the peers.
+    pub fn finish_digest(&mut self, checkpoint: Checkpoint) {
+        self.monitor.finish_digest(checkpoint, &mut self.raft);
+    }
+
+    /// Returns the index at which this replica was found to differ from a majority.
     #[must_use]
-    pub fn raft(&self) -> &Raft {
-        &self.raft
+    pub fn diverged_at(&self) -> Option<Index> {
+        self.monitor.diverged_at()
     }
 
-    /// Returns a view of the keyspace as applied.
-    #[must_use]
-    pub fn view(&self) -> View {
-        self.keyspace.view()
+    /// Begins a leadership transfer if a node of higher priority is ready for it, and returns that
+    /// node. To be called after a tick. Writes are refused until the transfer ends, so the caller
+    /// should hold them back.
+    pub fn transfer_to_preferred(&mut self) -> Option<NodeId> {
+        self.monitor.transfer_to_preferred(&mut self.raft)
     }
 
-    fn stamp(&mut self) -> Stamp {
-        // SplitMix64: what matters is that the leader chooses it, not how well.
-        self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut seed = self.seed;
-        seed = (seed ^ (seed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        seed = (seed ^ (seed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        let value_bytes_max = self.limits.value_bytes();
-        Stamp { time_ms: self.clock.now_ms(), seed: seed ^ (seed >> 31), value_bytes_max }
+    /// Begins a leadership transfer because this node is about to stop. Returns the successor, if
+    /// there is one.
+    pub fn transfer_leadership(&mut self) -> Option<NodeId> {
+        self.monitor.transfer_leadership(&mut self.raft)
     }
 
-    fn refuse(&mut self, request: RequestId, error: &NotLeader) {
-        self.outcomes.push((request, Err(not_done(error.leader))));
+    /// Takes an operator's request. Its outcome is one reply: an integer as [`AdminAction`]
+    /// describes it, or an error with the reason for the refusal.
+    pub fn administer(&mut self, request: RequestId, action: AdminAction) {
+        self.admin.submit(request, action, &self.clock, &mut self.outbox);
     }
 
-    /// Proposes that the time moves past the next deadline, once it is due.
-    fn move_time(&mut self) {
-        let deadline = self.keyspace.next_deadline().filter(|_| self.leads.is_some());
-        let is_due = deadline.is_some_and(|deadline| deadline <= self.clock.now_ms());
-        if is_due && self.time_entry.is_none() {
-            let payload = time_entry(self.stamp());
-            self.time_entry = self.raft.propose(payload).ok();
-        }
-    }
-
-    /// Replaces the keyspace by an installed snapshot's.
-    fn restore(&mut self, meta: &SnapshotMeta) {
-        let (incoming, keyspace) =
-            self.incoming.take().expect("the core installs only what it was given");
-        assert!(incoming == *meta, "the core installs the snapshot it was given in this turn");
-        self.lent = None;
-        self.backlog.clear();
-        for write in std::mem::take(&mut self.writes) {
-            self.end_write(write, &Error::Unknown);
-        }
-        let mut old = std::mem::replace(&mut self.keyspace, keyspace);
-        std::mem::swap(self.keyspace.changes(), old.changes());
-        self.keyspace.changes().begin_anew();
-        self.garbage.push(Box::new(old));
-    }
-
-    fn discard_incoming(&mut self) {
-        if let Some((_, keyspace)) = self.incoming.take() {
-            self.garbage.push(Box::new(keyspace));
-        }
-    }
-
-    /// Ends what waits on leadership when it was lost, and takes up the clock when it was won.
-    fn note_leadership(&mut self) {
-        self.note_leader();
-        let leads = (self.raft.role() == Role::Leader).then(|| self.raft.term());
-        if leads == self.leads {
-            return;
-        }
-        if self.leads.is_some() {
-            // Nothing that waits can be of a newer term: it would have been noted before. What is
-            // committed and not yet applied will be answered then.
-            let committed = self.raft.applied();
-            let known = self.writes.partition_point(|write| write.entry.index <= committed);
-            for write in self.writes.split_off(known) {
-                self.end_write(write, &Error::Unknown);
+    /// Decides the operator requests whose reports have arrived or timed out.
+    fn decide_admin_requests(&mut self) {
+        for pending in self.admin.take_pending() {
+            let request = pending.request();
+            if self.leader_term.is_none() {
+                self.outbox.redirect(request, self.raft.leader());
+                continue;
             }
-            self.end_waiting();
-            self.time_entry = None;
-            // What is changed elsewhere from now on is not known here in time.
-            self.keyspace.changes().note_all();
+            let (keyspace, peers) = (self.machine.keyspace(), self.monitor.peers());
+            match self.admin.decide(pending, &self.raft, keyspace, peers, &self.clock) {
+                Some(Ok(entry)) if self.append(request, entry.batch(), Vec::new()) => {
+                    self.admin.note_entry(self.raft.last().index, entry, &mut self.clock);
+                }
+                Some(Err(reply)) => self.outbox.respond(request, Ok(vec![reply])),
+                Some(Ok(_)) | None => {}
+            }
         }
-        self.leads = leads;
-        self.clock.set_leader(leads.is_some(), self.raft.applied());
-        self.restart_admin();
     }
 }
 
@@ -482,12 +730,4 @@ fn is_applicable(entry: &Entry, limits: Limits) -> bool {
         }
         Payload::Noop | Payload::Configuration(_) => true,
     }
-}
-
-fn majority(raft: &Raft) -> usize {
-    raft.configuration().voters.len() / 2 + 1
-}
-
-fn not_done(leader: Option<NodeId>) -> Error {
-    leader.map_or(Error::NoLeader, |leader| Error::NotLeader { leader })
 }

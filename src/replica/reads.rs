@@ -1,35 +1,43 @@
-//! Reads that are confirmed: answered at once, or, where there is much to be read, on a view and
-//! away from the loop.
+//! Pending reads: linearizable reads that wait for Raft's confirmation (thesis §6.4).
 //!
-//! A batch whose writes would change nothing is such a read, too. That is seen when it comes, and
-//! looked at again when the round is over, if anything has been applied meanwhile: only what is
-//! applied by then is known to be no older than the request. If there is something to change after
-//! all, it becomes an entry, as it would have at once.
+//! A confirmed read runs once its read index is applied. It does not wait for later entries, or a
+//! series of expensive ones could starve it. Cheap reads run on the event loop, within a budget per
+//! turn. Expensive reads are offloaded to a worker thread with a view of the keyspace.
+//!
+//! A no-op write is handled as a read. A dry run detects it on arrival, and is repeated after the
+//! confirmation if entries were applied in between: only that state is known to be no older than
+//! the request. If the write has an effect after all, it is proposed like any other.
+
+use std::collections::{BTreeMap, VecDeque};
 
 use raftkv_storage::keyspace::command::{Batch, Reads, Stamp};
-use raftkv_storage::keyspace::{Foretold, Reply, View};
+use raftkv_storage::keyspace::waits::Call;
+use raftkv_storage::keyspace::{Foretold, Keyspace, Reply, View};
+use raftkv_storage::types::{Index, NodeId, Term};
 
-use super::{Replica, RequestId, not_done};
-use crate::raft::ReadId;
+use super::blocked::{BlockedClients, batch_of};
+use super::clock::Clock;
+use super::outbox::{Outbox, RequestId};
+use crate::limits::Limits;
+use crate::raft::{NotLeader, Raft, ReadId};
 
-/// So many entries of all streams together are soon read.
-const FEW_ENTRIES: usize = 1024;
+/// The most stream entries that a blocking read returns from the event loop, over all its keys.
+const INLINE_STREAM_ENTRIES_MAX: usize = 1024;
 
-/// What is asked for without an entry of the log.
+/// A request that needs no log entry.
 #[derive(Debug)]
-pub(super) enum Asked {
-    /// Reads.
-    Reads(Reads),
-    /// Writes, and reads among them, that would have changed nothing when they came.
-    Idle(Batch, Foretold),
+pub(super) enum PendingRead {
+    ReadOnly(Reads),
+    /// A batch whose writes had no effect in a dry run, with the result of that run.
+    NoopWrite(Batch, Foretold),
 }
 
-/// Confirmed reads with the view they are to be answered from.
+/// Confirmed, expensive reads and the view to run them on, for a worker thread.
 #[derive(Debug)]
 pub struct HeavyReads {
-    /// Who waits.
+    /// The request that waits for the replies.
     pub request: RequestId,
-    /// What is asked.
+    /// The commands.
     pub reads: Reads,
     /// The keyspace at or after the read index.
     pub view: View,
@@ -37,112 +45,160 @@ pub struct HeavyReads {
     pub clock_ms: u64,
 }
 
-impl Replica {
-    /// Answers what is confirmed: what was committed by then is applied now, or soon. What there is
-    /// no time for in this turn is left for the next.
-    pub(super) fn answer_reads(&mut self, confirmed: &[ReadId]) {
-        let committed = self.raft.applied();
-        self.confirmed.extend(confirmed.iter().map(|id| (committed, RequestId(id.0))));
-        let applied = self.applied();
-        while self.has_time()
-            && let Some((_, request)) = self.confirmed.pop_front_if(|(index, _)| *index <= applied)
-        {
-            if let Some(mut asked) = self.reads.remove(&request) {
-                let replies = self.read(request, &mut asked);
-                self.end_read(request, asked, replies);
-            }
-        }
-        self.has_more |= self.confirmed.front().is_some_and(|(index, _)| *index <= applied);
-    }
+/// The reads that have no outcome yet.
+#[derive(Debug, Default)]
+pub(super) struct PendingReads {
+    pending: BTreeMap<RequestId, PendingRead>,
+    /// Confirmed reads with their read index, in order.
+    confirmed: VecDeque<(Index, ReadId)>,
+    /// The term and leader on which the pending reads rely.
+    leader: Option<(Term, NodeId)>,
+    /// The estimated number of elements that reads have visited in this turn.
+    cost: usize,
+    offloaded: Vec<HeavyReads>,
+}
 
-    /// Sends reads to the leader that this follower cannot answer soon.
-    pub(super) fn refuse_reads(&mut self, refused: &[ReadId]) {
-        let refused = refused.iter().filter_map(|id| self.reads.remove_entry(&RequestId(id.0)));
-        let error = not_done(self.raft.leader());
-        self.outcomes.extend(refused.map(|(request, _)| (request, Err(error.clone()))));
-    }
-
-    /// Ends the reads that wait for a leader who leads no longer, be it this server or another.
-    pub(super) fn note_leader(&mut self) {
-        let leader = self.raft.leader();
-        let reads_at = leader.map(|leader| (self.raft.term(), leader));
-        if reads_at != self.reads_at {
-            self.reads_at = reads_at;
-            let ended = std::mem::take(&mut self.reads).into_keys();
-            self.outcomes.extend(ended.map(|request| (request, Err(not_done(leader)))));
-        }
-    }
-
-    /// Returns whether this turn has time for more reads: many that are not long each hold up the
-    /// loop together.
-    pub(super) fn has_time(&self) -> bool {
-        self.walked <= self.limits.entries_on_loop()
-    }
-
-    /// Carries out what is asked for, unless it takes too long for the loop, or would change
-    /// something.
-    pub(super) fn read(&mut self, request: RequestId, asked: &mut Asked) -> Option<Vec<Reply>> {
-        match asked {
-            Asked::Reads(reads) if self.leaves_loop(request, reads) => None,
-            Asked::Reads(reads) => Some(self.keyspace.read(reads, self.clock.now_ms())),
-            Asked::Idle(batch, foretold) => foretold.take(&self.keyspace).or_else(|| {
-                let stamp = self.stamp();
-                self.keyspace.read_idle(batch, stamp, self.limits.entries_on_loop())
-            }),
-        }
-    }
-
-    /// Answers with the replies; what [`Replica::read`] has left goes where it belongs.
-    pub(super) fn end_read(
+impl PendingReads {
+    /// Asks Raft to confirm a read, or redirects it. `confirm` is [`Raft::read`] or
+    /// [`Raft::read_anywhere`].
+    pub(super) fn submit(
         &mut self,
         request: RequestId,
-        asked: Asked,
-        replies: Option<Vec<Reply>>,
+        read: PendingRead,
+        confirm: fn(&mut Raft, ReadId) -> Result<(), NotLeader>,
+        raft: &mut Raft,
+        outbox: &mut Outbox,
     ) {
-        match (replies, asked) {
-            (Some(replies), _) => self.outcomes.push((request, Ok(replies))),
-            (None, Asked::Reads(reads)) => self.do_away(request, reads),
-            (None, Asked::Idle(batch, _)) => {
-                self.propose(request, batch);
-                self.has_more = true;
+        match confirm(raft, ReadId(request.0)) {
+            Ok(()) => self.insert(request, read),
+            Err(error) => outbox.redirect(request, error.leader),
+        }
+    }
+
+    /// Holds a read that is queued in Raft.
+    pub(super) fn insert(&mut self, request: RequestId, read: PendingRead) {
+        self.pending.insert(request, read);
+    }
+
+    /// Takes a read, unless it has ended already.
+    pub(super) fn take(&mut self, id: ReadId) -> Option<(RequestId, PendingRead)> {
+        self.pending.remove_entry(&RequestId(id.0))
+    }
+
+    pub(super) fn confirm(&mut self, ids: &[ReadId], read_index: Index) {
+        self.confirmed.extend(ids.iter().map(|id| (read_index, *id)));
+    }
+
+    /// Returns whether the read index of a confirmed read is applied.
+    pub(super) fn has_ready(&self, applied: Index) -> bool {
+        self.confirmed.front().is_some_and(|(index, _)| *index <= applied)
+    }
+
+    /// Takes the next confirmed read that can run in this turn.
+    pub(super) fn next_ready(
+        &mut self,
+        applied: Index,
+        limits: Limits,
+    ) -> Option<(RequestId, PendingRead)> {
+        while self.has_budget(limits) && self.has_ready(applied) {
+            let (_, id) = self.confirmed.pop_front()?;
+            if let Some(ready) = self.take(id) {
+                return Some(ready);
+            }
+        }
+        None
+    }
+
+    /// Redirects follower reads that Raft has refused.
+    pub(super) fn redirect(&mut self, refused: &[ReadId], raft: &Raft, outbox: &mut Outbox) {
+        for (request, _) in refused.iter().filter_map(|id| self.take(*id)) {
+            outbox.redirect(request, raft.leader());
+        }
+    }
+
+    /// Redirects all reads if the leader has changed, because Raft may never confirm them.
+    pub(super) fn sync_leader(&mut self, raft: &Raft, outbox: &mut Outbox) {
+        let leader = raft.leader().map(|leader| (raft.term(), leader));
+        if leader != self.leader {
+            self.leader = leader;
+            for request in std::mem::take(&mut self.pending).into_keys() {
+                outbox.redirect(request, raft.leader());
             }
         }
     }
 
-    /// Returns whether reads take so long that they are not for the loop. Of those who wait if
-    /// there is nothing, this is so if there is much.
-    pub(super) fn leaves_loop(&mut self, request: RequestId, reads: &Reads) -> bool {
-        match self.keyspace.length(reads, self.limits.entries_on_loop()) {
-            Some(entries) => {
-                self.walked += entries;
-                false
-            }
-            None => self.finds_much(request),
-        }
+    /// Returns whether this turn may run more reads. Many cheap ones also stall the event loop.
+    pub(super) fn has_budget(&self, limits: Limits) -> bool {
+        self.cost <= limits.entries_on_loop()
     }
 
-    /// Has reads carried out away from the loop.
-    pub(super) fn do_away(&mut self, request: RequestId, reads: Reads) {
-        self.waiters.remove(request);
-        let clock_ms = self.clock.now_ms();
-        self.heavy.push(HeavyReads { request, reads, view: self.keyspace.view(), clock_ms });
+    pub(super) fn reset_budget(&mut self) {
+        self.cost = 0;
     }
 
-    /// Returns whether a command that would wait finds so much that it had better not be read on
-    /// the loop. Who follows a long stream finds little each time.
-    fn finds_much(&self, request: RequestId) -> bool {
-        let Some(call) = self.waiters.call(request) else { return true };
-        let count = (FEW_ENTRIES / call.waited_keys().len().max(1)).max(1);
-        let probe = call.counted(count);
-        let mut batch = Batch::new();
-        batch.push(probe.spec, &probe.args());
-        let (reads, _) = batch.into_parts(Stamp::new(0, 0));
-        match &self.keyspace.read(&reads, 0)[..] {
-            [Reply::ByKey(found)] => found.iter().any(|(_, entries)| match entries {
-                Reply::Array(entries) => entries.len() >= count,
-                _ => true,
+    /// Runs a read. Returns `None` if it must be offloaded, or is a write that is no longer a no-op.
+    pub(super) fn execute(
+        &mut self,
+        request: RequestId,
+        read: &mut PendingRead,
+        keyspace: &Keyspace,
+        blocked: &BlockedClients,
+        clock: &mut Clock,
+        limits: Limits,
+    ) -> Option<Vec<Reply>> {
+        match read {
+            PendingRead::ReadOnly(reads) => self
+                .admit_inline(request, reads, keyspace, blocked, limits)
+                .then(|| keyspace.read(reads, clock.now_ms())),
+            PendingRead::NoopWrite(batch, dry_run) => dry_run.take(keyspace).or_else(|| {
+                keyspace.read_idle(batch, clock.stamp(limits), limits.entries_on_loop())
             }),
-            _ => false,
         }
+    }
+
+    /// Charges reads to the budget. Returns false if they are too expensive for the event loop.
+    pub(super) fn admit_inline(
+        &mut self,
+        request: RequestId,
+        reads: &Reads,
+        keyspace: &Keyspace,
+        blocked: &BlockedClients,
+        limits: Limits,
+    ) -> bool {
+        let Some(cost) = keyspace.length(reads, limits.entries_on_loop()) else {
+            // A client that tails a long stream gets few entries each time.
+            return blocked.call(request).is_some_and(|call| !has_large_reply(call, keyspace));
+        };
+        self.cost += cost;
+        true
+    }
+
+    /// Queues confirmed reads for a worker thread.
+    pub(super) fn offload(
+        &mut self,
+        request: RequestId,
+        reads: Reads,
+        keyspace: &Keyspace,
+        clock: &Clock,
+    ) {
+        let (view, clock_ms) = (keyspace.view(), clock.now_ms());
+        self.offloaded.push(HeavyReads { request, reads, view, clock_ms });
+    }
+
+    pub(super) fn take_offloaded(&mut self) -> Vec<HeavyReads> {
+        std::mem::take(&mut self.offloaded)
+    }
+}
+
+/// Probes whether a blocking stream read would return too many entries for the event loop.
+fn has_large_reply(call: &Call, keyspace: &Keyspace) -> bool {
+    let count = (INLINE_STREAM_ENTRIES_MAX / call.waited_keys().len().max(1)).max(1);
+    let (probe, _) = batch_of(&call.counted(count)).into_parts(Stamp::new(0, 0));
+    match &keyspace.read(&probe, 0)[..] {
+        [Reply::ByKey(found)] => found.iter().any(|(_, entries)| match entries {
+            Reply::Array(entries) => entries.len() >= count,
+            _ => true,
+        }),
+        _ => false,
     }
 }

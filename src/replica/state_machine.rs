@@ -1,29 +1,31 @@
-//! Entries that are committed: applied in the turn that hears of them, or, where that takes long,
-//! away from the loop.
+//! State machine: applies committed entries to the keyspace, in log order.
 //!
-//! An entry that takes long gets the keyspace lent. Until it is back, this server goes on in
-//! everything that Raft asks of it, and what needs the applied state waits:
+//! Cheap entries are applied on the event loop, within a budget per turn. An expensive entry is
+//! offloaded to a worker thread together with the keyspace. Raft keeps running meanwhile, and later
+//! entries queue up:
 //!
 //! ```text
-//!  turn    committed 5 6 7    5 is applied; 6 takes long: it leaves as Work, and 7 waits
-//!  turns   committed 8 …      heartbeats, elections, entries and commits go on; 8 waits, too
-//!  finish                     the keyspace is back, and 6 is in it
-//!  turn    committed …        7, 8 and what has come since are applied
+//!  turn    committed 5 6 7    5 is applied; 6 is expensive and leaves as Work; 7 is queued
+//!  turns   committed 8 …      heartbeats, elections and replication continue; 8 is queued
+//!  finish                     the keyspace returns with 6 applied
+//!  turn    committed …        7, 8 and later entries are applied
 //! ```
 //!
-//! Meanwhile the keyspace shows what it was before 6, and so does a snapshot of it. Reads that are
-//! confirmed wait for what was committed by then, and for no more: entries that take long may
-//! follow each other for ever. A snapshot that the leader sends is installed at once, and takes the
-//! place of whatever comes back.
+//! Until `finish`, reads and snapshots see the state before entry 6. A snapshot from the leader is
+//! installed at once, and the keyspace that the worker returns is then discarded.
 
-use raftkv_frontends::Error;
-use raftkv_storage::keyspace::changes::NOBODY;
-use raftkv_storage::keyspace::{Keyspace, Reply};
-use raftkv_storage::types::{Entry, EntryId, Index, Payload};
+use std::collections::VecDeque;
 
-use super::{PendingWrite, Replica, admin, not_done};
+use raftkv_storage::keyspace::Keyspace;
+use raftkv_storage::keyspace::changes::{Change, NOBODY};
+use raftkv_storage::types::{Entry, EntryId, Index, Payload, SnapshotMeta};
 
-/// An entry that takes long to apply, with the keyspace that it is applied to.
+use super::outbox::Outbox;
+use super::writes::{Applied, PendingWrite};
+use crate::limits::Limits;
+use crate::raft::Raft;
+
+/// An expensive entry and the keyspace to apply it to, for a worker thread.
 #[derive(Debug)]
 pub struct Work {
     entry: Entry,
@@ -32,43 +34,33 @@ pub struct Work {
     keyspace: Keyspace,
 }
 
-/// What has come of it.
+/// The result of [`Work::run`].
 #[derive(Debug)]
 pub struct Done {
-    entry: EntryId,
-    write: Option<PendingWrite>,
-    replies: Replies,
+    applied: Applied,
     keyspace: Keyspace,
 }
 
-/// The replies of an entry, and of the reads that stand before the first write of its batch.
-#[derive(Debug, Default)]
-struct Replies {
-    before: Vec<Reply>,
-    entry: Vec<Reply>,
-}
-
 impl Work {
-    /// Applies the entry, for as long as it takes.
+    /// Applies the entry. This may take long.
     #[must_use]
     pub fn run(self) -> Done {
         let Self { entry, write, clock_ms, mut keyspace } = self;
-        let replies = apply(&mut keyspace, &entry, write.as_ref(), clock_ms);
-        Done { entry: entry.id, write, replies, keyspace }
+        Done { applied: apply(&mut keyspace, &entry, write, clock_ms), keyspace }
     }
 }
 
-/// Applies an entry, for whoever waits for it.
+/// Applies an entry. Replies are built only if a client of this node waits for them.
 fn apply(
     keyspace: &mut Keyspace,
     entry: &Entry,
-    write: Option<&PendingWrite>,
+    write: Option<PendingWrite>,
     clock_ms: u64,
-) -> Replies {
-    let leading = write.filter(|write| !write.reads.is_empty());
-    let before = leading.map(|write| keyspace.read(&write.reads, clock_ms)).unwrap_or_default();
-    keyspace.changes().attribute(write.map_or(NOBODY, |write| write.origin));
-    let entry = match &entry.payload {
+) -> Applied {
+    let reads = write.as_ref().map(PendingWrite::leading_reads).filter(|reads| !reads.is_empty());
+    let read_replies = reads.map(|reads| keyspace.read(reads, clock_ms)).unwrap_or_default();
+    keyspace.changes().attribute(write.as_ref().map_or(NOBODY, PendingWrite::origin));
+    let replies = match &entry.payload {
         Payload::Command(payload) if write.is_some() => keyspace.apply(entry.id.index, payload),
         Payload::Command(payload) => {
             keyspace.apply_unheard(entry.id.index, payload);
@@ -76,122 +68,204 @@ fn apply(
         }
         Payload::Noop | Payload::Configuration(_) => Vec::new(),
     };
-    Replies { before, entry }
+    Applied { entry: entry.id, write, read_replies, replies }
 }
 
-impl Replica {
-    /// Applies what is committed, up to the first entry that takes long, or as much as one turn may
-    /// take.
-    pub(super) fn apply_committed(&mut self, committed: Vec<Entry>) -> Option<Work> {
+/// The apply work of one turn. It is limited because many cheap entries also stall the event loop.
+pub(super) struct ApplyBudget {
+    limits: Limits,
+    bytes: usize,
+    /// The estimated number of elements visited.
+    cost: usize,
+}
+
+impl ApplyBudget {
+    pub(super) fn new(limits: Limits) -> Self {
+        Self { limits, bytes: 0, cost: 0 }
+    }
+
+    fn is_spent(&self) -> bool {
+        self.bytes > self.limits.turn_bytes() || self.cost > self.limits.entries_on_loop()
+    }
+}
+
+/// The keyspace and its apply queue.
+#[derive(Debug)]
+pub(super) struct StateMachine {
+    keyspace: Keyspace,
+    /// The entry that a worker thread is applying.
+    offloaded: Option<EntryId>,
+    /// Committed entries that wait for the worker or for the next turn.
+    backlog: VecDeque<Entry>,
+    /// A received snapshot, until Raft decides in this turn whether to install it.
+    staged: Option<(SnapshotMeta, Keyspace)>,
+    /// Whether the replica's caller wants the changed keys.
+    is_observed: bool,
+    /// Changes collected when the worker finished, for the next turn.
+    changes: Vec<Change>,
+}
+
+impl StateMachine {
+    pub(super) fn new(keyspace: Keyspace) -> Self {
+        Self {
+            keyspace,
+            offloaded: None,
+            backlog: VecDeque::new(),
+            staged: None,
+            is_observed: false,
+            changes: Vec::new(),
+        }
+    }
+
+    pub(super) fn keyspace(&self) -> &Keyspace {
+        &self.keyspace
+    }
+
+    /// Returns the last index that the keyspace reflects.
+    pub(super) fn applied(&self, raft: &Raft) -> Index {
+        let next = self.offloaded.or_else(|| self.backlog.front().map(|entry| entry.id));
+        next.map_or(raft.applied(), |entry| entry.index - 1)
+    }
+
+    pub(super) fn backlog(&self) -> impl ExactSizeIterator<Item = &Entry> {
+        self.backlog.iter()
+    }
+
+    pub(super) fn is_offloaded(&self) -> bool {
+        self.offloaded.is_some()
+    }
+
+    /// Returns whether an entry is queued and no worker has the keyspace.
+    pub(super) fn can_apply(&self) -> bool {
+        !self.is_offloaded() && !self.backlog.is_empty()
+    }
+
+    pub(super) fn enqueue(&mut self, committed: Vec<Entry>) {
         if self.backlog.is_empty() {
             self.backlog = committed.into();
         } else {
             self.backlog.extend(committed);
         }
-        // Behind an entry that took long there may be much, and many that are not long each hold up
-        // the loop together.
-        let (mut bytes, mut walked) = (0, 0);
-        while bytes <= self.limits.turn_bytes()
-            && walked <= self.limits.entries_on_loop()
-            && self.lent.is_none()
-            && let Some(entry) = self.backlog.pop_front()
-        {
-            bytes += entry.payload.size();
-            let write = self.take_write(entry.id);
-            let clock_ms = self.clock.now_ms();
-            let Some(length) = self.length(&entry, write.as_ref()) else {
-                if let Some(admin) = admin::decode(&entry) {
-                    self.note_admin_entry(entry.id.index, admin);
-                }
-                self.lent = Some(entry.id);
-                return Some(Work { write, clock_ms, keyspace: self.keyspace.lend(), entry });
-            };
-            walked += length;
-            let replies = apply(&mut self.keyspace, &entry, write.as_ref(), clock_ms);
-            self.end_entry(entry.id, write, replies);
-        }
-        self.has_more |= self.lent.is_none() && !self.backlog.is_empty();
-        None
     }
 
-    /// Returns the last index whose entry the keyspace shows. The core's is that of the last one it
-    /// has handed out.
-    #[must_use]
-    pub fn applied(&self) -> Index {
-        let next = self.lent.or_else(|| self.backlog.front().map(|entry| entry.id));
-        next.map_or(self.raft.applied(), |entry| entry.index - 1)
+    /// Takes the next entry for this turn. The caller must apply or offload it.
+    pub(super) fn next_entry(&mut self, budget: &ApplyBudget) -> Option<Entry> {
+        if budget.is_spent() || self.is_offloaded() { None } else { self.backlog.pop_front() }
     }
 
-    /// An entry that took long is applied. Where a snapshot has taken the place of the keyspace
-    /// that was lent, what the entry has answered is true all the same.
-    pub fn finish(&mut self, done: Done) {
-        let Done { entry, write, replies, mut keyspace } = done;
-        if self.lent == Some(entry) {
-            self.lent = None;
+    /// Charges an entry to the budget. Returns false if it is too expensive for the event loop.
+    pub(super) fn admit_inline(
+        &self,
+        entry: &Entry,
+        write: Option<&PendingWrite>,
+        budget: &mut ApplyBudget,
+    ) -> bool {
+        let cost_max = budget.limits.entries_on_loop();
+        let Some(cost) = self.estimate_cost(entry, write, cost_max) else { return false };
+        budget.bytes += entry.payload.size();
+        budget.cost += cost;
+        true
+    }
+
+    /// Returns how many elements an entry adds or visits; `None` if it must be offloaded.
+    fn estimate_cost(
+        &self,
+        entry: &Entry,
+        write: Option<&PendingWrite>,
+        cost_max: usize,
+    ) -> Option<usize> {
+        let Payload::Command(payload) = &entry.payload else { return Some(0) };
+        let reads = write.map(|write| self.keyspace.length(write.leading_reads(), cost_max));
+        Some(reads.unwrap_or(Some(0))? + self.keyspace.length_of_entry(payload, cost_max)?)
+    }
+
+    pub(super) fn apply(
+        &mut self,
+        entry: &Entry,
+        write: Option<PendingWrite>,
+        clock_ms: u64,
+    ) -> Applied {
+        apply(&mut self.keyspace, entry, write, clock_ms)
+    }
+
+    /// Packs an entry and the keyspace for a worker thread. A read-only copy stays here.
+    pub(super) fn offload(
+        &mut self,
+        entry: Entry,
+        write: Option<PendingWrite>,
+        clock_ms: u64,
+    ) -> Work {
+        self.offloaded = Some(entry.id);
+        Work { entry, write, clock_ms, keyspace: self.keyspace.lend() }
+    }
+
+    /// Takes the keyspace back from the worker, unless a snapshot has replaced it.
+    pub(super) fn finish_offloaded(&mut self, done: Done, outbox: &mut Outbox) -> Applied {
+        let Done { applied, mut keyspace } = done;
+        if self.offloaded == Some(applied.entry) {
+            self.offloaded = None;
             std::mem::swap(&mut self.keyspace, &mut keyspace);
             self.changes.append(&mut keyspace.changes().take());
             self.changes.append(&mut self.keyspace.changes().take());
         } else {
-            // Who waited for what it has looked at may have missed what came with the snapshot.
-            self.keyspace.changes().note_all();
+            // The entry's clients saw the old keyspace, and may have missed the snapshot's changes.
+            self.mark_all_changed();
         }
-        self.garbage.push(Box::new(keyspace));
-        self.end_entry(entry, write, replies);
+        outbox.discard(Box::new(keyspace));
+        applied
     }
 
-    fn end_entry(&mut self, entry: EntryId, write: Option<PendingWrite>, replies: Replies) {
-        if self.time_entry.is_some_and(|time| time.index <= entry.index) {
-            self.time_entry = None;
-        }
-        if self.compares_digests() {
-            self.digests.note_entry(&self.keyspace, self.clock.now_ms());
-        }
-        self.answer_write(write, replies);
+    /// Holds a received snapshot until it is installed or discarded.
+    pub(super) fn stage_snapshot(
+        &mut self,
+        meta: SnapshotMeta,
+        keyspace: Keyspace,
+        outbox: &mut Outbox,
+    ) {
+        self.discard_staged(outbox);
+        self.staged = Some((meta, keyspace));
     }
 
-    /// Returns how many entries of values an entry brings or walks over, unless that takes long.
-    fn length(&self, entry: &Entry, write: Option<&PendingWrite>) -> Option<usize> {
-        let Payload::Command(payload) = &entry.payload else { return Some(0) };
-        let entries_max = self.limits.entries_on_loop();
-        let before = write.map(|write| self.keyspace.length(&write.reads, entries_max));
-        Some(before.unwrap_or(Some(0))? + self.keyspace.length_of_entry(payload, entries_max)?)
+    /// Replaces the keyspace and all queued entries by the staged snapshot.
+    pub(super) fn install_staged(&mut self, meta: &SnapshotMeta, outbox: &mut Outbox) {
+        let (staged, keyspace) = self.staged.take().expect("an installed snapshot must be staged");
+        assert!(staged == *meta, "the installed snapshot must be the one staged in this turn");
+        self.offloaded = None;
+        self.backlog.clear();
+        let mut old = std::mem::replace(&mut self.keyspace, keyspace);
+        std::mem::swap(self.keyspace.changes(), old.changes());
+        self.keyspace.changes().begin_anew();
+        outbox.discard(Box::new(old));
     }
 
-    /// Returns who waits for an entry.
-    fn take_write(&mut self, entry: EntryId) -> Option<PendingWrite> {
-        while let Some(overtaken) =
-            self.writes.pop_front_if(|write| write.entry.index < entry.index)
-        {
-            // Cannot be: a leader applies every entry it appended. Not known to be done, so not
-            // said to be.
-            self.end_write(overtaken, &Error::Unknown);
+    pub(super) fn discard_staged(&mut self, outbox: &mut Outbox) {
+        if let Some((_, keyspace)) = self.staged.take() {
+            outbox.discard(Box::new(keyspace));
         }
-        let write = self.writes.pop_front_if(|write| write.entry.index == entry.index)?;
-        if write.entry == entry {
-            return Some(write);
-        }
-        // Another leader's entry took the place: ours was never committed and never will be.
-        self.end_write(write, &not_done(self.raft.leader()));
-        None
     }
 
-    /// Tells all who wait for an entry what it has answered.
-    fn answer_write(&mut self, write: Option<PendingWrite>, replies: Replies) {
-        let Some(write) = write else { return };
-        let Replies { mut before, entry: mut all } = replies;
-        let served = all.split_off(all.len() - write.served.len());
-        let served = served.into_iter().map(|reply| Ok(vec![reply]));
-        self.outcomes.extend(write.served.into_iter().zip(served));
-        if !before.is_empty() {
-            before.extend(all);
-            all = before;
-        }
-        self.outcomes.push((write.request, Ok(all)));
+    pub(super) fn set_observed(&mut self, is_observed: bool) {
+        self.is_observed = is_observed;
     }
 
-    /// Tells all who wait for an entry how it ended.
-    pub(super) fn end_write(&mut self, write: PendingWrite, error: &Error) {
-        let ended = std::iter::once(write.request).chain(write.served);
-        self.outcomes.extend(ended.map(|request| (request, Err(error.clone()))));
+    /// Records this turn's changed keys only if an observer or a blocked client needs them.
+    pub(super) fn record_changes(&mut self, has_blocked_clients: bool) {
+        self.keyspace.changes().want(self.is_observed || has_blocked_clients);
+    }
+
+    pub(super) fn mark_all_changed(&mut self) {
+        self.keyspace.changes().note_all();
+    }
+
+    pub(super) fn take_changes(&mut self) -> Vec<Change> {
+        self.changes.append(&mut self.keyspace.changes().take());
+        std::mem::take(&mut self.changes)
+    }
+
+    /// Moves large deleted values to the outbox.
+    pub(super) fn collect_garbage(&mut self, outbox: &mut Outbox) {
+        while let Some(unlinked) = self.keyspace.take_garbage() {
+            outbox.discard(unlinked);
+        }
     }
 }

@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 
 use raftkv_storage::types::{EntryId, Index, NodeId};
 
-use super::Replica;
-use super::peers::{Peers, Report};
+use super::peers::Peers;
+use super::report::Report;
 use crate::raft::{Message, ProgressState, Raft, Role};
 
 /// A successor must keep up for this many election timeouts in a row.
@@ -47,13 +47,13 @@ struct Candidate {
 /// Returns the reachable peers that are fit to lead.
 fn fit(peers: &Peers) -> impl Iterator<Item = (NodeId, &Report)> {
     peers.iter().filter_map(|(id, peer)| {
-        Some((id, peer.report.as_ref().filter(|report| peer.is_reachable && report.can_lead)?))
+        Some((id, peer.report().filter(|report| peer.is_reachable() && report.can_lead)?))
     })
 }
 
 /// Returns the fit peers that have a higher priority than this node.
 fn preferred(peers: &Peers) -> impl Iterator<Item = (NodeId, u32)> {
-    let own = peers.own.unwrap_or_default().priority;
+    let own = peers.own().unwrap_or_default().priority;
     let priorities = fit(peers).map(|(id, report)| (id, report.settings.priority));
     priorities.filter(move |(_, priority)| *priority > own)
 }
@@ -65,13 +65,13 @@ impl Priority {
             return None;
         }
         let best = fit(peers).map(|(_, report)| (report.last, report.settings.priority)).max()?;
-        (best > (raft.last(), peers.own?.priority)).then_some(best.0)
+        (best > (raft.last(), peers.own()?.priority)).then_some(best.0)
     }
 
     /// Returns whether a peer that is still starting may have a more recent log.
     fn awaits_reports(&self, raft: &Raft, peers: &Peers) -> bool {
         self.leaderless_ticks < REPORTS_TIMEOUTS * raft.options().election_ticks.start
-            && peers.own.is_some()
+            && peers.own().is_some()
             && raft.last().index > 0
             && peers.iter().count() + 1 < raft.configuration().voters.len()
     }
@@ -103,53 +103,31 @@ impl Priority {
         };
         self.candidates = preferred(peers).filter_map(advance).collect();
     }
-}
 
-impl Replica {
-    /// Begins a leadership transfer if a node of higher priority is ready for it, and returns that
-    /// node. To be called after a tick. Writes are refused until the transfer ends, so the caller
-    /// should hold them back.
-    pub fn transfer_to_preferred(&mut self) -> Option<NodeId> {
-        let priority = &mut self.priority;
-        let timeouts = STABLE_TIMEOUTS << priority.attempts.min(BACKOFF_DOUBLINGS_MAX);
-        let ticks = timeouts.saturating_mul(self.raft.options().election_ticks.start);
-        let stable = priority.candidates.iter().filter(|(_, peer)| peer.stable_ticks >= ticks);
+    /// Returns the stable candidate of the highest priority, and counts a transfer attempt.
+    pub(super) fn take_successor(&mut self, raft: &Raft) -> Option<NodeId> {
+        let timeouts = STABLE_TIMEOUTS << self.attempts.min(BACKOFF_DOUBLINGS_MAX);
+        let ticks = timeouts.saturating_mul(raft.options().election_ticks.start);
+        let stable = self.candidates.iter().filter(|(_, peer)| peer.stable_ticks >= ticks);
         let (&successor, _) = stable.max_by_key(|(_, peer)| peer.priority)?;
-        priority.candidates.clear();
-        priority.attempts = priority.attempts.saturating_add(1);
-        self.raft.transfer_leadership_among(|id| id == successor)
-    }
-
-    /// Begins a leadership transfer because this node is about to stop. Returns the successor, if
-    /// there is one.
-    pub fn transfer_leadership(&mut self) -> Option<NodeId> {
-        let report = |id| self.peers.get(id)?.report.as_ref();
-        let is_fit = |id| report(id).is_none_or(|report| report.can_lead);
-        // A report may be out of date, and any successor is better than an election timeout.
-        self.raft.transfer_leadership_among(is_fit).or_else(|| self.raft.transfer_leadership())
-    }
-
-    /// Returns whether this replica could serve at once if it were elected.
-    pub(super) fn can_lead(&self) -> bool {
-        let is_replaying = self.backlog.len() > self.limits.entries_on_loop();
-        self.diverged_at().is_none() && !self.raft.is_recovering() && !is_replaying
+        self.candidates.clear();
+        self.attempts = self.attempts.saturating_add(1);
+        Some(successor)
     }
 
     /// Returns whether a message is a pre-vote that this starting node would grant, but ignores
     /// because a peer has a more recent log than the sender.
-    pub(super) fn defers_pre_vote(&self, message: &Message) -> bool {
+    pub(super) fn defers_pre_vote(&self, message: &Message, raft: &Raft, peers: &Peers) -> bool {
         let Message::RequestVote { pre: true, last, .. } = *message else { return false };
-        let best = self.priority.defers_to(&self.raft, &self.peers);
+        let best = self.defers_to(raft, peers);
         // An empty or recovering node grants none, and needs them to learn of the cluster.
-        let may_grant = self.raft.last().index > 0 && !self.raft.is_recovering();
-        may_grant && best.is_some_and(|best| (self.raft.last()..best).contains(&last))
+        let may_grant = raft.last().index > 0 && !raft.is_recovering();
+        may_grant && best.is_some_and(|best| (raft.last()..best).contains(&last))
     }
 
-    /// Tells the core whether it may campaign.
-    pub(super) fn update_candidacy(&mut self) {
-        let defers = matches!(self.raft.role(), Role::Follower | Role::PreCandidate)
-            && (self.priority.defers_to(&self.raft, &self.peers).is_some()
-                || self.priority.awaits_reports(&self.raft, &self.peers));
-        self.raft.set_may_campaign(self.diverged_at().is_none() && !defers);
+    /// Returns whether this starting node should let a peer campaign first.
+    pub(super) fn defers_campaign(&self, raft: &Raft, peers: &Peers) -> bool {
+        matches!(raft.role(), Role::Follower | Role::PreCandidate)
+            && (self.defers_to(raft, peers).is_some() || self.awaits_reports(raft, peers))
     }
 }

@@ -13,33 +13,13 @@ use std::collections::VecDeque;
 use raftkv_storage::keyspace::{Keyspace, View};
 use raftkv_storage::types::Index;
 
-use super::{Replica, Report, majority};
+use super::report::{Checkpoint, Report};
 
 /// The period for up to [`PERIOD_BYTES`] of data.
 const PERIOD_MS_MIN: u64 = 1 << 13;
 const PERIOD_BYTES: u64 = 16 << 20;
 /// Writes have paused when nothing was applied for this long.
 const PAUSE_MS: u64 = 1_000;
-
-/// The digest of a keyspace after one entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Checkpoint {
-    /// The last command entry that was applied.
-    pub index: Index,
-    /// See [`View::digest`].
-    pub digest: u128,
-}
-
-impl Checkpoint {
-    /// The number of checkpoints that a replica keeps and reports.
-    pub const KEPT: usize = 4;
-
-    /// Hashes a view. Takes time in proportion to its size.
-    #[must_use]
-    pub fn of(view: View) -> Self {
-        Self { index: view.applied(), digest: view.into_digest() }
-    }
-}
 
 /// A replica's checkpoints, and the schedule of the next one.
 #[derive(Debug, Default)]
@@ -101,6 +81,28 @@ impl Digests {
         starts
     }
 
+    /// Takes the view that is to be hashed.
+    pub(super) fn take_due(&mut self) -> Option<View> {
+        self.due.take()
+    }
+
+    /// Records the digest of the view that was taken.
+    pub(super) fn finish(&mut self, checkpoint: Checkpoint) {
+        self.is_running = false;
+        self.checkpoints.push_back(checkpoint);
+        if self.checkpoints.len() > Checkpoint::KEPT {
+            self.checkpoints.pop_front();
+        }
+    }
+
+    pub(super) fn diverged_at(&self) -> Option<Index> {
+        self.diverged_at
+    }
+
+    pub(super) fn set_diverged_at(&mut self, index: Option<Index>) {
+        self.diverged_at = index;
+    }
+
     /// Returns the latest index that both have hashed, if the digests differ there.
     pub(super) fn mismatch_with(&self, report: &Report) -> Option<Index> {
         let compare = |own: Checkpoint| Some((own, digest_at(report, own.index)?));
@@ -109,7 +111,11 @@ impl Digests {
     }
 
     /// Decides by the latest checkpoint on which a majority agrees.
-    fn compare<'a>(&mut self, reports: impl Iterator<Item = &'a Report> + Clone, majority: usize) {
+    pub(super) fn compare<'a>(
+        &mut self,
+        reports: impl Iterator<Item = &'a Report> + Clone,
+        majority: usize,
+    ) {
         let from = self.diverged_at.unwrap_or(0);
         for own in self.checkpoints.iter().rev().take_while(|own| own.index >= from) {
             let theirs = reports.clone().filter_map(|report| digest_at(report, own.index));
@@ -126,47 +132,4 @@ impl Digests {
 
 fn digest_at(report: &Report, index: Index) -> Option<u128> {
     Some(report.checkpoints.iter().find(|checkpoint| checkpoint.index == index)?.digest)
-}
-
-impl Replica {
-    /// Returns a view whose digest is due. The caller hashes it on a worker thread with
-    /// [`Checkpoint::of`], and passes the result to [`Replica::finish_digest`].
-    pub fn take_digest_work(&mut self) -> Option<View> {
-        self.digests.due.take()
-    }
-
-    /// Records a digest, and compares it with those of the peers.
-    pub fn finish_digest(&mut self, checkpoint: Checkpoint) {
-        let digests = &mut self.digests;
-        digests.is_running = false;
-        digests.checkpoints.push_back(checkpoint);
-        if digests.checkpoints.len() > Checkpoint::KEPT {
-            digests.checkpoints.pop_front();
-        }
-        self.compare_digests();
-    }
-
-    /// Returns the index at which this replica was found to differ from a majority.
-    #[must_use]
-    pub fn diverged_at(&self) -> Option<Index> {
-        self.digests.diverged_at
-    }
-
-    /// Restores [`Replica::diverged_at`] from before a restart.
-    #[must_use]
-    pub fn with_diverged_at(mut self, index: Option<Index>) -> Self {
-        self.digests.diverged_at = index;
-        self.update_candidacy();
-        self
-    }
-
-    /// Returns whether there is a peer to compare digests with.
-    pub(super) fn compares_digests(&self) -> bool {
-        self.peers.reports().next().is_some()
-    }
-
-    pub(super) fn compare_digests(&mut self) {
-        self.digests.compare(self.peers.reports(), majority(&self.raft));
-        self.update_candidacy();
-    }
 }

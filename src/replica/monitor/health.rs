@@ -1,29 +1,37 @@
 //! Health: the feature level, clock skew and alarms that `/status`, INFO and the log show.
 
-use raftkv_frontends::{Alarm, Health, PeerHealth};
+use raftkv_storage::health::{Alarm, Health, PeerHealth};
+use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::types::NodeId;
 
-use super::Replica;
-use super::clock::{ABSORBED_MS, difference_ms, is_skewed};
-use super::peers::Peer;
+use super::digests::Digests;
+use super::peers::{Peer, Peers};
+use crate::limits::Limits;
+use crate::raft::Raft;
+use crate::replica::clock::{ABSORBED_MS, Clock, difference_ms, is_skewed};
 
-impl Replica {
-    /// See [`Raft::take_lost_peer`](crate::raft::Raft::take_lost_peer).
-    pub(crate) fn take_lost_peer(&mut self) -> Option<NodeId> {
-        self.raft.take_lost_peer()
-    }
+/// The inputs of one health check.
+pub(super) struct HealthCheck<'a> {
+    pub(super) raft: &'a Raft,
+    pub(super) peers: &'a Peers,
+    pub(super) digests: &'a Digests,
+    pub(super) clock: &'a Clock,
+    /// The applied feature level.
+    pub(super) level: FeatureLevel,
+    pub(super) limits: Limits,
+}
 
-    /// Returns the health of this replica, and its view of the others.
-    #[must_use]
-    pub fn health(&self) -> Health {
-        let own = self.peers.own.unwrap_or_default();
+impl HealthCheck<'_> {
+    /// Returns this node's health, except for its memory use.
+    pub(super) fn run(&self) -> Health {
+        let own = self.peers.own().unwrap_or_default();
         let mut health = Health::default();
-        health.feature_level = self.keyspace.cluster().level.0;
+        health.feature_level = self.level.0;
         health.supported_feature_level = own.supported_level.0;
         health.priority = own.priority;
         health.recovering = self.raft.is_recovering();
-        health.diverged = self.diverged_at().is_some();
-        if let Some(index) = self.diverged_at() {
+        health.diverged = self.digests.diverged_at().is_some();
+        if let Some(index) = self.digests.diverged_at() {
             let message = format!(
                 "replica diverged: its keyspace digest at index {index} differs from the \
                  majority's, so it neither serves nor leads; stop this node, move its data \
@@ -39,7 +47,6 @@ impl Replica {
             self.check_peer(id, peer, &mut health.alarms);
         }
         self.check_clock(&mut health);
-        self.check_memory(&mut health);
         health
     }
 
@@ -62,7 +69,7 @@ impl Replica {
 
     fn check_peer(&self, id: NodeId, peer: &Peer, alarms: &mut Vec<Alarm>) {
         let mut raise = |code, message| alarms.push(Alarm::new(code, Some(id), message));
-        let (supported, level) = (peer.supported_level(), self.keyspace.cluster().level);
+        let (supported, level) = (peer.supported_level(), self.level);
         if supported < level {
             let message = format!(
                 "node {id} supports feature level {supported}, and the cluster is at level \
@@ -78,7 +85,7 @@ impl Replica {
             );
             raise("clock_skew", message);
         }
-        let Some(report) = &peer.report else { return };
+        let Some(report) = peer.report() else { return };
         if let Some(index) = self.digests.mismatch_with(report) {
             let message = format!(
                 "replicas diverged: the keyspace digests of this node and node {id} differ at \

@@ -1,0 +1,199 @@
+//! Cluster monitor: exchanges node reports, and decides from them whether this node may lead.
+//!
+//! Each node polls all others, outside of Raft and whatever its role. A candidate counts a vote
+//! only once it has the voter's report, so a leader always knows a majority's clocks and feature
+//! levels before it proposes its first entry. The reports also drive divergence detection
+//! (`digests`), leader priority (`priority`) and alarms (`health`).
+
+mod digests;
+mod health;
+pub(super) mod peers;
+mod priority;
+pub(super) mod report;
+
+use std::collections::BTreeMap;
+
+use raftkv_storage::health::Health;
+use raftkv_storage::keyspace::{Keyspace, View};
+use raftkv_storage::types::{Index, NodeId};
+
+use super::clock::Clock;
+use super::state_machine::StateMachine;
+use crate::limits::Limits;
+use crate::raft::{Envelope, Message, Raft};
+
+use digests::Digests;
+use health::HealthCheck;
+use peers::Peers;
+use priority::Priority;
+use report::{Checkpoint, Polled, Report, Settings};
+
+/// This node's knowledge of the cluster beyond Raft.
+#[derive(Debug, Default)]
+pub(super) struct Monitor {
+    peers: Peers,
+    digests: Digests,
+    priority: Priority,
+    /// The latest vote of each peer whose report is still missing.
+    held_votes: BTreeMap<NodeId, Envelope>,
+}
+
+impl Monitor {
+    pub(super) fn enable_reports(&mut self, settings: Settings) {
+        self.peers.set_own(settings);
+    }
+
+    pub(super) fn peers(&self) -> &Peers {
+        &self.peers
+    }
+
+    pub(super) fn tick(&mut self, raft: &mut Raft, machine: &StateMachine, clock: &Clock) {
+        self.priority.tick(raft, &self.peers);
+        self.update_candidacy(raft);
+        if self.peers.has_reports() && raft.leader().is_some() && !machine.is_offloaded() {
+            self.digests.tick(machine.keyspace(), clock.monotonic_ms());
+        }
+    }
+
+    pub(super) fn report(
+        &self,
+        raft: &Raft,
+        machine: &StateMachine,
+        clock: &Clock,
+        limits: Limits,
+    ) -> Report {
+        let is_replaying = machine.backlog().len() > limits.entries_on_loop();
+        Report {
+            settings: self.peers.own().unwrap_or_default(),
+            members: raft.configuration().members(),
+            value_bytes_max: limits.value_bytes(),
+            entry_bytes_max: limits.entry_bytes(),
+            wall_ms: clock.wall_ms(),
+            verified_ms: clock.verified_ms(),
+            last: raft.last(),
+            can_lead: self.diverged_at().is_none() && !raft.is_recovering() && !is_replaying,
+            checkpoints: self.digests.checkpoints().collect(),
+        }
+    }
+
+    pub(super) fn health(
+        &self,
+        raft: &Raft,
+        keyspace: &Keyspace,
+        clock: &Clock,
+        limits: Limits,
+    ) -> Health {
+        let level = keyspace.cluster().level;
+        HealthCheck { raft, peers: &self.peers, digests: &self.digests, clock, level, limits }.run()
+    }
+
+    /// Takes the result of a poll that began at monotonic time `polled_ms`.
+    pub(super) fn handle_polled(
+        &mut self,
+        from: NodeId,
+        polled_ms: u64,
+        polled: Polled,
+        raft: &mut Raft,
+        clock: &mut Clock,
+    ) {
+        if self.peers.has_answered_since(from, polled_ms) {
+            return;
+        }
+        let report = match polled {
+            Polled::Report(report) => {
+                clock.record_sample(from, report.wall_ms, polled_ms);
+                clock.inherit(report.verified_ms, report.wall_ms);
+                Some(report)
+            }
+            Polled::Unsupported => {
+                clock.forget(from);
+                None
+            }
+            Polled::Unreachable => {
+                clock.expire_sample(from);
+                self.peers.mark_unreachable(from);
+                return;
+            }
+        };
+        self.peers.record(from, report, polled_ms);
+        self.compare_digests(raft);
+        if let Some(vote) = self.held_votes.remove(&from) {
+            self.step_or_hold(vote, raft, clock);
+        }
+    }
+
+    /// Passes a message to Raft, unless it is a vote that has to wait for its sender's report.
+    pub(super) fn step_or_hold(&mut self, envelope: Envelope, raft: &mut Raft, clock: &Clock) {
+        let Envelope { from, to, ref message, .. } = envelope;
+        let is_vote = matches!(message, Message::RequestVoteResponse { granted: true, .. });
+        if is_vote && from != to && !self.counts_vote_of(from, raft, clock) {
+            self.held_votes.insert(from, envelope);
+        } else if !self.priority.defers_pre_vote(message, raft, &self.peers) {
+            raft.step(envelope);
+        }
+    }
+
+    fn counts_vote_of(&self, voter: NodeId, raft: &Raft, clock: &Clock) -> bool {
+        let Some(peer) = self.peers.get(voter) else { return self.peers.own().is_none() };
+        let Some(report) = peer.report() else { return true };
+        let knows_time = clock.was_compared() || clock.skew_ms(voter).is_some();
+        // Founders that were given different members could form disjoint majorities.
+        let configuration = raft.configuration();
+        knows_time && (configuration.cluster.is_some() || report.members == configuration.members())
+    }
+
+    /// Starts a digest if one is due after the entry that was just applied.
+    pub(super) fn note_applied(&mut self, keyspace: &Keyspace, clock: &Clock) {
+        if self.peers.has_reports() {
+            self.digests.note_entry(keyspace, clock.now_ms());
+        }
+    }
+
+    pub(super) fn take_digest_work(&mut self) -> Option<View> {
+        self.digests.take_due()
+    }
+
+    pub(super) fn finish_digest(&mut self, checkpoint: Checkpoint, raft: &mut Raft) {
+        self.digests.finish(checkpoint);
+        self.compare_digests(raft);
+    }
+
+    fn compare_digests(&mut self, raft: &mut Raft) {
+        self.digests.compare(self.peers.reports(), majority(raft));
+        self.update_candidacy(raft);
+    }
+
+    pub(super) fn diverged_at(&self) -> Option<Index> {
+        self.digests.diverged_at()
+    }
+
+    pub(super) fn set_diverged_at(&mut self, index: Option<Index>, raft: &mut Raft) {
+        self.digests.set_diverged_at(index);
+        self.update_candidacy(raft);
+    }
+
+    /// Tells Raft whether it may campaign.
+    fn update_candidacy(&self, raft: &mut Raft) {
+        let defers = self.priority.defers_campaign(raft, &self.peers);
+        raft.set_may_campaign(self.diverged_at().is_none() && !defers);
+    }
+
+    /// Transfers leadership to a stable peer of higher priority, if there is one.
+    pub(super) fn transfer_to_preferred(&mut self, raft: &mut Raft) -> Option<NodeId> {
+        let successor = self.priority.take_successor(raft)?;
+        raft.transfer_leadership_among(|id| id == successor)
+    }
+
+    /// Transfers leadership, if possible to a peer that reports itself fit to lead.
+    pub(super) fn transfer_leadership(&self, raft: &mut Raft) -> Option<NodeId> {
+        let report = |id| self.peers.get(id)?.report();
+        let is_fit = |id| report(id).is_none_or(|report| report.can_lead);
+        // A report may be out of date, and any successor is better than an election timeout.
+        raft.transfer_leadership_among(is_fit).or_else(|| raft.transfer_leadership())
+    }
+}
+
+/// Returns the size of a majority of the voters.
+pub(super) fn majority(raft: &Raft) -> usize {
+    raft.configuration().voters.len() / 2 + 1
+}

@@ -1,0 +1,109 @@
+//! Peer table: the latest report of each member, and the cluster-wide limits derived from them.
+
+use std::collections::BTreeMap;
+
+use raftkv_storage::keyspace::FeatureLevel;
+use raftkv_storage::types::NodeId;
+
+use super::report::{Report, Settings};
+use crate::limits::Limits;
+
+/// At feature level 1 an entry is at most this much larger than the longest value.
+const V1_ENTRY_OVERHEAD_BYTES: usize = 12 << 20;
+
+/// The last answer of a peer.
+#[derive(Debug)]
+pub(crate) struct Peer {
+    report: Option<Report>,
+    /// Our monotonic time when the answer was requested.
+    polled_ms: u64,
+    is_reachable: bool,
+}
+
+impl Peer {
+    /// Returns its report; `None` if it runs the first release.
+    pub(super) fn report(&self) -> Option<&Report> {
+        self.report.as_ref()
+    }
+
+    /// Returns whether no poll has failed since the answer.
+    pub(super) fn is_reachable(&self) -> bool {
+        self.is_reachable
+    }
+
+    pub(crate) fn supported_level(&self) -> FeatureLevel {
+        self.report.as_ref().map_or(FeatureLevel::V1, |report| report.settings.supported_level)
+    }
+}
+
+/// The peers that have answered since this node started.
+#[derive(Debug, Default)]
+pub(crate) struct Peers {
+    own: Option<Settings>,
+    known: BTreeMap<NodeId, Peer>,
+}
+
+impl Peers {
+    /// Returns this node's settings; `None` if it exchanges no reports.
+    pub(crate) fn own(&self) -> Option<Settings> {
+        self.own
+    }
+
+    pub(super) fn set_own(&mut self, settings: Settings) {
+        self.own = Some(settings);
+    }
+
+    pub(super) fn record(&mut self, id: NodeId, report: Option<Report>, polled_ms: u64) {
+        self.known.insert(id, Peer { report, polled_ms, is_reachable: true });
+    }
+
+    pub(super) fn mark_unreachable(&mut self, id: NodeId) {
+        self.known.entry(id).and_modify(|peer| peer.is_reachable = false);
+    }
+
+    /// Returns whether a peer has answered a poll that began after this monotonic time.
+    pub(crate) fn has_answered_since(&self, id: NodeId, since_ms: u64) -> bool {
+        self.get(id).is_some_and(|peer| peer.polled_ms > since_ms)
+    }
+
+    pub(super) fn has_reports(&self) -> bool {
+        self.reports().next().is_some()
+    }
+
+    pub(super) fn get(&self, id: NodeId) -> Option<&Peer> {
+        self.known.get(&id)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (NodeId, &Peer)> {
+        self.known.iter().map(|(id, peer)| (*id, peer))
+    }
+
+    /// Returns the last report of each peer, also of those that are down now.
+    pub(crate) fn reports(&self) -> impl Iterator<Item = &Report> + Clone {
+        self.known.values().filter_map(|peer| peer.report.as_ref())
+    }
+
+    /// Returns the highest feature level that this node and all known peers support.
+    pub(crate) fn common_level(&self) -> FeatureLevel {
+        let own = self.own.map_or(FeatureLevel::V1, |own| own.supported_level);
+        self.known.values().map(Peer::supported_level).fold(own, FeatureLevel::min)
+    }
+
+    /// Returns the smallest memory limit of this node and all known peers.
+    pub(crate) fn smallest_maxmemory(&self) -> Option<u64> {
+        let settings = self.reports().map(|report| report.settings).chain(self.own);
+        settings.map(|settings| settings.maxmemory).filter(|bytes| *bytes > 0).min()
+    }
+
+    /// Returns the largest entry that every member accepts at a feature level.
+    pub(crate) fn entry_bytes_max(&self, level: FeatureLevel, limits: Limits) -> usize {
+        let is_v1 = level == FeatureLevel::V1;
+        let limit = |entry_bytes: usize, value_bytes: u32| match is_v1 {
+            true => entry_bytes.min(value_bytes as usize + V1_ENTRY_OVERHEAD_BYTES),
+            false => entry_bytes,
+        };
+        let own = limit(limits.entry_bytes(), limits.value_bytes());
+        let reports = self.reports();
+        reports.map(|peer| limit(peer.entry_bytes_max, peer.value_bytes_max)).fold(own, usize::min)
+    }
+}

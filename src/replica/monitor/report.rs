@@ -1,0 +1,79 @@
+//! Node reports: the version, settings, clock and digests that members exchange outside of Raft.
+
+use std::collections::BTreeSet;
+
+use raftkv_storage::keyspace::{FeatureLevel, View};
+use raftkv_storage::types::{EntryId, Index, NodeId};
+
+/// The local settings that other members need to know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The highest feature level that the node can apply.
+    pub supported_level: FeatureLevel,
+    /// Leadership moves to the healthy node with the highest priority.
+    pub priority: u32,
+    /// The most bytes of data that the node can hold; zero for no limit.
+    pub maxmemory: u64,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self { supported_level: FeatureLevel::LATEST, priority: 0, maxmemory: 0 }
+    }
+}
+
+/// A node's description of itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Report {
+    /// Its settings.
+    pub settings: Settings,
+    /// The members of its configuration.
+    pub members: BTreeSet<NodeId>,
+    /// Its `--max-value-bytes`.
+    pub value_bytes_max: u32,
+    /// The largest entry that it accepts.
+    pub entry_bytes_max: usize,
+    /// Its wall clock, in milliseconds since 1970.
+    pub wall_ms: u64,
+    /// Its log clock, if that continues a time on which a majority agreed; otherwise zero.
+    pub verified_ms: u64,
+    /// The last entry of its log.
+    pub last: EntryId,
+    /// Whether it is fit to take over leadership.
+    pub can_lead: bool,
+    /// Its latest keyspace digests, oldest first.
+    pub checkpoints: Vec<Checkpoint>,
+}
+
+/// The result of asking a peer for its report.
+#[derive(Clone, Debug)]
+pub enum Polled {
+    /// It answered.
+    Report(Report),
+    /// It runs the first release, which has no reports and supports feature level 1.
+    Unsupported,
+    /// It did not answer.
+    Unreachable,
+}
+
+/// The digest of a keyspace after one entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Checkpoint {
+    /// The last command entry that was applied.
+    pub index: Index,
+    /// See [`View::digest`].
+    pub digest: u128,
+}
+
+impl Checkpoint {
+    /// The number of checkpoints that a replica keeps and reports.
+    pub const KEPT: usize = 4;
+
+    /// Hashes a view. Takes time in proportion to its size.
+    #[must_use]
+    pub fn of(view: View) -> Self {
+        Self { index: view.applied(), digest: view.into_digest() }
+    }
+}
