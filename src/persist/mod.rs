@@ -37,7 +37,7 @@ pub enum Job {
 pub struct WriteJob {
     write: Write,
     received: Option<Received>,
-    promises: Vec<Envelope>,
+    after_sync: Vec<Envelope>,
 }
 
 /// One sync, and all that it makes true.
@@ -98,7 +98,7 @@ impl Queue {
         }
         self.pending += 1;
         self.pending_bytes += size(&write);
-        (Some(Job::Write(Box::new(WriteJob { write, received, promises }))), Vec::new())
+        (Some(Job::Write(Box::new(WriteJob { write, received, after_sync: promises }))), Vec::new())
     }
 
     /// Takes note that writes were reported.
@@ -140,7 +140,7 @@ mod tests {
     use crate::raft::Message;
 
     #[test]
-    fn behind_a_full_disk_no_answers_gather() {
+    fn responses_queued_behind_a_full_disk_are_bounded() {
         let mut queue = Queue::default();
         let node = "A".parse().expect("a name");
         let answer = || {

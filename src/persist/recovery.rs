@@ -52,7 +52,7 @@ pub fn repair(mut data_dir: DataDir, options: WalOptions) -> Result<Opened, Erro
                     if found.log.hard_state == HardState::default() {
                         data_dir.check_vote()?;
                     }
-                    let hard_state = later(&data_dir, found.log.hard_state)?;
+                    let hard_state = latest_hard_state(&data_dir, found.log.hard_state)?;
                     data_dir.record_vote(hard_state, true)?;
                 }
                 return reconcile(data_dir, found);
@@ -64,8 +64,8 @@ pub fn repair(mut data_dir: DataDir, options: WalOptions) -> Result<Opened, Erro
         let Some(damaged) = damaged.filter(|_| data_dir.check_vote().is_ok()) else {
             return Err(error);
         };
-        let aside = data_dir.set_aside(damaged)?;
-        tracing::warn!(%error, aside = %aside.display(), "damaged, and set aside");
+        let quarantined = data_dir.set_aside(damaged)?;
+        tracing::warn!(%error, aside = %quarantined.display(), "damaged, and set aside");
     }
 }
 
@@ -143,7 +143,7 @@ fn reconcile(mut data_dir: DataDir, found: Found) -> Result<Opened, Error> {
     let Found { newest, keyspace, mut wal, log } = found;
     let mut records = Vec::new();
     // The process may have ended between the one and the other; nothing was promised then.
-    let hard_state = later(&data_dir, log.hard_state)?;
+    let hard_state = latest_hard_state(&data_dir, log.hard_state)?;
     if hard_state != log.hard_state {
         records.push(Record::HardState(hard_state));
     }
@@ -187,7 +187,7 @@ fn reconcile(mut data_dir: DataDir, found: Found) -> Result<Opened, Error> {
 }
 
 /// Returns the later of the states that VOTE and the log have.
-fn later(data_dir: &DataDir, logged: HardState) -> Result<HardState, Error> {
+fn latest_hard_state(data_dir: &DataDir, logged: HardState) -> Result<HardState, Error> {
     let voted = data_dir.hard_state();
     let both = [voted, logged];
     if voted.term == logged.term && both.iter().all(|state| state.vote.is_some()) && voted != logged

@@ -95,7 +95,7 @@ impl Writer {
             match self.wal.append(&records) {
                 Err(error) if error.is_no_space() && !self.wal.is_poisoned() => {
                     if let Some(through) = batch.compact {
-                        self.make_room(through, &records)?;
+                        self.free_space(through, &records)?;
                     }
                     drop(records);
                     self.stalled = Some(batch);
@@ -158,7 +158,7 @@ impl Writer {
             Job::Compact(through) => Some(*through),
             _ => None,
         });
-        through.max().map_or(Ok(()), |through| self.make_room(through, &[]))
+        through.max().map_or(Ok(()), |through| self.free_space(through, &[]))
     }
 
     /// Gathers the jobs that wait, and puts the snapshots among them in place.
@@ -168,15 +168,15 @@ impl Writer {
         for job in self.waiting.drain(..) {
             match job {
                 Job::Write(job) => {
-                    let WriteJob { write, received, promises } = *job;
-                    if promises.iter().any(Envelope::is_recovery_mark) {
+                    let WriteJob { write, received, after_sync } = *job;
+                    if after_sync.iter().any(Envelope::is_recovery_mark) {
                         // Before the term is stored: a term without the mark identifies a voter.
                         self.data_dir.record_vote(self.data_dir.hard_state(), true)?;
                         batch.writes.iter_mut().for_each(|earlier| earlier.recovered = false);
                     }
                     written.writes += 1;
                     written.bytes += size(&write);
-                    written.promises.extend(promises);
+                    written.promises.extend(after_sync);
                     if let Some(received) = received {
                         // In place before the log says that it starts there: a snapshot newer
                         // than the log is a state that recovery knows, a log without its
@@ -198,17 +198,17 @@ impl Writer {
 
     /// Drops what a durable snapshot covers, as far as the records that wait for room leave it be,
     /// and those behind them.
-    fn make_room(&mut self, through: Index, records: &[Record<'_>]) -> Result<(), Error> {
-        let mut behind = Vec::new();
+    fn free_space(&mut self, through: Index, records: &[Record<'_>]) -> Result<(), Error> {
+        let mut queued = Vec::new();
         for job in &self.waiting {
             let Job::Write(job) = job else { continue };
             if job.write.snapshot.is_some() {
                 // From here on nothing of the log is needed.
                 break;
             }
-            push_records(&job.write, &mut behind);
+            push_records(&job.write, &mut queued);
         }
-        match first_index(records).min(first_index(&behind)).checked_sub(1) {
+        match first_index(records).min(first_index(&queued)).checked_sub(1) {
             Some(kept) => self.wal.compact(through.min(kept)),
             None => Ok(()),
         }
@@ -229,10 +229,10 @@ pub fn write_snapshot_with(
     dir: impl Into<Place>,
     meta: &SnapshotMeta,
     view: View,
-    rest: impl FnMut(usize) + Send + 'static,
+    throttle: impl FnMut(usize) + Send + 'static,
 ) -> Result<Place, Error> {
     let dir = dir.into();
-    let mut writer = SnapshotWriter::create(&dir, meta)?.with_rest(rest);
+    let mut writer = SnapshotWriter::create(&dir, meta)?.with_rest(throttle);
     view.write_to(&mut writer).map_err(Error::io("write", &dir))?;
     writer.finish()
 }
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_room_spares_what_waiting_entries_replace() {
+    fn early_compaction_keeps_segments_that_queued_writes_overwrite() {
         let node: NodeId = "A".parse().expect("a name");
         let dir = tempfile::tempdir().expect("a directory");
         let data_dir = DataDir::open(dir.path(), node).expect("it is new");
@@ -284,7 +284,7 @@ mod tests {
         writer.run().expect("there is room");
         // Of another leader's entries, which are committed, a snapshot was taken already.
         writer.push(job(2, 5..=12));
-        writer.make_room(12, &[]).expect("segments can be removed");
+        writer.free_space(12, &[]).expect("segments can be removed");
         writer.run().expect("there is room");
         drop(writer);
         let (_, recovered) = Wal::open(dir.path().join("wal"), options).expect("it is whole");

@@ -45,7 +45,7 @@ impl Raft {
         self.detects_disk_loss = true;
         if self.is_recovering() {
             self.fence = Some(Fence { is_mark_durable: true, ..Fence::default() });
-            self.give_pledge();
+            self.grant_lease();
         } else if self.term() == 0 {
             self.bootstrap = Some(Bootstrap::default());
         }
@@ -59,11 +59,14 @@ impl Raft {
         self.recovering = Some(Recovering::new(nonce));
         self.fence = Some(Fence::default());
         // A forgotten lease grant ends no later than one given now.
-        self.give_pledge();
+        self.grant_lease();
         self.effects.write.recovered = false;
         // The mark must reach the writer, and a turn without a write does not.
         self.effects.write.hard_state = Some(self.hard_state);
-        self.promise(self.id, Message::RequestRecovery { nonce, last: self.log.last().index });
+        self.send_after_sync(
+            self.id,
+            Message::RequestRecovery { nonce, last: self.log.last().index },
+        );
         self.request_terms();
     }
 
@@ -122,7 +125,7 @@ impl Raft {
             }
             // The sender's transport waits for an answer.
             Message::InstallSnapshot { .. } => {
-                self.send_answer(from, Message::InstallSnapshotResponse { matched: 0 });
+                self.send_response(from, Message::InstallSnapshotResponse { matched: 0 });
             }
             Message::RequestRecoveryResponse { .. } => {}
             _ => return false,

@@ -27,7 +27,7 @@ impl Raft {
     /// Lets time pass for a server that does not lead.
     pub(super) fn tick_election(&mut self) {
         self.election_elapsed = self.election_elapsed.saturating_add(1);
-        if self.election_elapsed >= self.election_timeout && !self.has_pledged() {
+        if self.election_elapsed >= self.election_timeout && !self.has_granted_lease() {
             self.campaign();
         }
     }
@@ -80,10 +80,10 @@ impl Raft {
         self.hard_state.vote = Some(self.id);
         self.role = RoleState::Candidate { granted: BTreeSet::new() };
         // The requests are promises too: who receives one learns that this server has voted.
-        self.promise(self.id, Message::RequestVoteResponse { pre: false, granted: true });
+        self.send_after_sync(self.id, Message::RequestVoteResponse { pre: false, granted: true });
         let last = self.log.last();
         for to in self.other_voters() {
-            self.promise(to, Message::RequestVote { pre: false, last, transfer });
+            self.send_after_sync(to, Message::RequestVote { pre: false, last, transfer });
         }
     }
 
@@ -113,13 +113,13 @@ impl Raft {
     /// Who asks need not be a member as far as we know: our configuration may be the older one
     /// (thesis §4.1). The votes are weighed by whoever counts them.
     pub(super) fn handle_pre_vote(&mut self, from: NodeId, term: Term, last: EntryId) {
-        let granted = term > self.term() && self.would_vote_for(last) && !self.has_pledged();
+        let granted = term > self.term() && self.would_vote_for(last) && !self.has_granted_lease();
         let message = Message::RequestVoteResponse { pre: true, granted };
         if granted {
             // In the term that was asked for, which is not ours.
             self.effects.messages.push(Envelope { from: self.id, to: from, term, message });
         } else {
-            self.send_answer(from, message);
+            self.send_response(from, message);
         }
     }
 
@@ -127,15 +127,15 @@ impl Raft {
     /// when it is durable. A pledge to the leader does not bind when the leader itself wants it.
     pub(super) fn handle_request_vote(&mut self, from: NodeId, last: EntryId, transfer: bool) {
         let free = self.hard_state.vote.is_none_or(|vote| vote == from);
-        let free = free && (transfer || !self.has_pledged());
+        let free = free && (transfer || !self.has_granted_lease());
         let granted = free && self.would_vote_for(last);
         let message = Message::RequestVoteResponse { pre: false, granted };
         if granted {
             self.hard_state.vote = Some(from);
             self.reset_election_timer();
-            self.promise(from, message);
+            self.send_after_sync(from, message);
         } else {
-            self.send_answer(from, message);
+            self.send_response(from, message);
         }
     }
 
@@ -189,7 +189,7 @@ impl Raft {
         self.role = RoleState::Leader(Box::new(Leader::new(peers, last)));
         if last == 0 && self.configuration().cluster.is_none() {
             let mut named = self.configuration().clone();
-            named.cluster = Some(super::ClusterId(self.random.wide()));
+            named.cluster = Some(super::ClusterId(self.random.next_u128()));
             self.append(Payload::Configuration(named));
         }
         self.append(Payload::Noop);
@@ -203,12 +203,12 @@ impl Raft {
         if leader.heartbeat_elapsed >= self.options.heartbeat_ticks {
             leader.heartbeat_elapsed = 0;
             leader.heartbeat_due = true;
-            leader.front.ask_everybody();
+            leader.preferred.request_broadcast();
         }
-        leader.front.tick(self.commit_index, self.log.last().index);
+        leader.preferred.tick(self.commit_index, self.log.last().index);
         // A round that the front has not answered yet is everybody's.
-        if leader.reads.is_asking() {
-            leader.heartbeat_due |= leader.front.ask_everybody();
+        if leader.reads.is_round_in_flight() {
+            leader.heartbeat_due |= leader.preferred.request_broadcast();
         }
         self.tick_transfer();
         self.check_quorum();
@@ -219,7 +219,8 @@ impl Raft {
     fn check_quorum(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
         let followed = quorum_reached(self.configurations.in_force(), |id| {
-            id == self.id || leader.peers.get(&id).is_some_and(|peer| peer.is_heard(&self.options))
+            id == self.id
+                || leader.peers.get(&id).is_some_and(|peer| peer.is_recently_active(&self.options))
         });
         if !followed {
             self.become_follower(self.term());

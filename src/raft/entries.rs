@@ -17,15 +17,15 @@ use std::ops::{Index, Range};
 use super::Entry;
 
 /// How many entries a piece has: some tens of kilobytes.
-const PIECE: usize = 1024;
+const CHUNK: usize = 1024;
 
 /// Entries in order.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Entries {
     /// The first has lost `gone` entries; all but the last are full otherwise.
-    pieces: VecDeque<Vec<Entry>>,
+    chunks: VecDeque<Vec<Entry>>,
     /// Always less than a piece.
-    gone: usize,
+    removed: usize,
     len: usize,
 }
 
@@ -57,21 +57,21 @@ impl Entries {
     }
 
     pub(super) fn push(&mut self, entry: Entry) {
-        if (self.gone + self.len).is_multiple_of(PIECE) {
-            self.pieces.push_back(Vec::new());
+        if (self.removed + self.len).is_multiple_of(CHUNK) {
+            self.chunks.push_back(Vec::new());
         }
-        self.pieces.back_mut().expect("there is a piece with room").push(entry);
+        self.chunks.back_mut().expect("there is a piece with room").push(entry);
         self.len += 1;
     }
 
     /// Drops all but the first so many.
     pub(super) fn truncate(&mut self, len: usize) {
         assert!(len <= self.len, "there are no more");
-        let end = self.gone + len;
-        self.pieces.truncate(end.div_ceil(PIECE));
-        if !end.is_multiple_of(PIECE) {
-            let before = self.gone_of(end / PIECE);
-            self.pieces[end / PIECE].truncate(end % PIECE - before);
+        let end = self.removed + len;
+        self.chunks.truncate(end.div_ceil(CHUNK));
+        if !end.is_multiple_of(CHUNK) {
+            let before = self.removed_from(end / CHUNK);
+            self.chunks[end / CHUNK].truncate(end % CHUNK - before);
         }
         self.len = len;
     }
@@ -79,20 +79,20 @@ impl Entries {
     /// Removes the first so many, and returns them in pieces.
     pub(super) fn cut_off(&mut self, count: usize) -> VecDeque<Vec<Entry>> {
         assert!(count <= self.len, "there are no more");
-        let end = self.gone + count;
-        let before = self.gone_of(end / PIECE);
-        let left = self.pieces.split_off(end / PIECE);
-        let mut cut = std::mem::replace(&mut self.pieces, left);
-        (self.gone, self.len) = (end % PIECE, self.len - count);
-        if let Some(first) = self.pieces.front_mut() {
-            cut.push_back(first.drain(..self.gone - before).collect());
+        let end = self.removed + count;
+        let before = self.removed_from(end / CHUNK);
+        let left = self.chunks.split_off(end / CHUNK);
+        let mut cut = std::mem::replace(&mut self.chunks, left);
+        (self.removed, self.len) = (end % CHUNK, self.len - count);
+        if let Some(first) = self.chunks.front_mut() {
+            cut.push_back(first.drain(..self.removed - before).collect());
         }
         cut
     }
 
     /// Returns how many entries a piece has lost.
-    fn gone_of(&self, piece: usize) -> usize {
-        if piece == 0 { self.gone } else { 0 }
+    fn removed_from(&self, chunk: usize) -> usize {
+        if chunk == 0 { self.removed } else { 0 }
     }
 }
 
@@ -100,9 +100,9 @@ impl Index<usize> for Entries {
     type Output = Entry;
 
     fn index(&self, at: usize) -> &Entry {
-        let place = self.gone + at;
-        let piece = place / PIECE;
-        &self.pieces[piece][place % PIECE - self.gone_of(piece)]
+        let position = self.removed + at;
+        let chunk = position / CHUNK;
+        &self.chunks[chunk][position % CHUNK - self.removed_from(chunk)]
     }
 }
 
@@ -119,7 +119,7 @@ mod tests {
     #[test]
     fn it_is_a_queue() {
         let entry = |index| Entry { id: EntryId { term: 1, index }, payload: Payload::Noop };
-        let ends = [0, 1, PIECE - 1, PIECE, PIECE + 1, 2 * PIECE, 2 * PIECE + 5];
+        let ends = [0, 1, CHUNK - 1, CHUNK, CHUNK + 1, 2 * CHUNK, 2 * CHUNK + 5];
         for len in ends {
             for (cut, again) in ends.iter().flat_map(|cut| ends.map(|again| (*cut, again))) {
                 let (mut entries, mut expected) = (Entries::default(), VecDeque::new());
@@ -129,9 +129,9 @@ mod tests {
                     expected.push_back(index);
                 }
                 for cut in cuts {
-                    let gone: Vec<Entry> = entries.cut_off(cut).into_iter().flatten().collect();
-                    let gone: Vec<u64> = gone.iter().map(|entry| entry.id.index).collect();
-                    assert_eq!(gone, expected.drain(..cut).collect::<Vec<_>>());
+                    let removed: Vec<Entry> = entries.cut_off(cut).into_iter().flatten().collect();
+                    let removed: Vec<u64> = removed.iter().map(|entry| entry.id.index).collect();
+                    assert_eq!(removed, expected.drain(..cut).collect::<Vec<_>>());
                     assert_eq!(expected, indexes(&entries));
                 }
                 let kept = entries.len() / 2;

@@ -29,12 +29,12 @@ use super::{Index, NodeId, NotLeader, Raft, ReadId, RoleState, Term};
 
 /// What a follower asks the leader of its term.
 #[derive(Debug, Default)]
-pub(super) struct Question {
+pub(super) struct FollowerReads {
     term: Term,
     /// Reads for which nobody has been asked yet.
     queued: Vec<ReadId>,
     /// Those that wait for the answer.
-    asked: Vec<ReadId>,
+    in_flight: Vec<ReadId>,
     nonce: u64,
     /// Ticks since the question was sent first, and last.
     waited: u32,
@@ -43,7 +43,7 @@ pub(super) struct Question {
 
 /// The questions of a leader's followers, by who asks: their numbers.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Questions {
+pub(super) struct ReadIndexRequests {
     /// For which no round has begun yet.
     pub(super) queued: BTreeMap<NodeId, u64>,
     /// For which one is on its way.
@@ -52,7 +52,7 @@ pub(super) struct Questions {
     confirmed: BTreeMap<NodeId, (u64, Index)>,
 }
 
-impl Questions {
+impl ReadIndexRequests {
     /// Returns whether a follower is to have all entries soon.
     pub(super) fn awaits(&self, follower: NodeId) -> bool {
         self.confirmed.contains_key(&follower)
@@ -62,7 +62,7 @@ impl Questions {
 
     /// Takes a question, unless it is one that is being dealt with: asked again, it is about no
     /// more than before.
-    fn ask(&mut self, follower: NodeId, nonce: u64) {
+    fn enqueue(&mut self, follower: NodeId, nonce: u64) {
         let confirmed = self.confirmed.get(&follower).map(|(nonce, _)| nonce);
         if self.waiting.get(&follower).or(confirmed) != Some(&nonce) {
             self.queued.insert(follower, nonce);
@@ -87,54 +87,56 @@ impl Raft {
         if !matches!(self.role, RoleState::Follower { leader: Some(_) }) {
             return self.read(id);
         }
-        self.question().queued.push(id);
+        self.follower_reads().queued.push(id);
         Ok(())
     }
 
     /// Returns what is asked of the leader of this term.
-    fn question(&mut self) -> &mut Question {
+    fn follower_reads(&mut self) -> &mut FollowerReads {
         let term = self.term();
-        if self.question.term != term {
-            self.question = Question { term, ..Question::default() };
+        if self.follower_reads.term != term {
+            self.follower_reads = FollowerReads { term, ..FollowerReads::default() };
         }
-        &mut self.question
+        &mut self.follower_reads
     }
 
     /// Asks the leader for all reads that are queued, unless a question is on its way.
-    pub(super) fn ask_leader(&mut self) {
+    pub(super) fn request_read_index(&mut self) {
         let RoleState::Follower { leader: Some(_) } = self.role else { return };
-        let question = self.question();
-        if question.queued.is_empty() || !question.asked.is_empty() {
+        let pending = self.follower_reads();
+        if pending.queued.is_empty() || !pending.in_flight.is_empty() {
             return;
         }
-        std::mem::swap(&mut question.queued, &mut question.asked);
-        (self.question.nonce, self.question.waited) = (self.random.next(), 0);
-        self.send_question();
+        std::mem::swap(&mut pending.queued, &mut pending.in_flight);
+        (self.follower_reads.nonce, self.follower_reads.waited) = (self.random.next(), 0);
+        self.send_read_index_request();
     }
 
     /// Asks again what has had no answer for as long as it takes to hear from a leader that lives,
     /// and gives up after the least election timeout.
-    pub(super) fn tick_question(&mut self) {
-        let (again, too_long) = (self.options.heartbeat_ticks, self.options.election_ticks.start);
-        let question = self.question();
-        if question.asked.is_empty() {
+    pub(super) fn tick_follower_reads(&mut self) {
+        let (retry_ticks, timeout_ticks) =
+            (self.options.heartbeat_ticks, self.options.election_ticks.start);
+        let pending = self.follower_reads();
+        if pending.in_flight.is_empty() {
             return;
         }
-        question.waited += 1;
-        question.elapsed += 1;
-        let (is_over, is_late) = (question.waited >= too_long, question.elapsed > again);
-        if is_over {
-            self.effects.refused.append(&mut self.question.asked);
+        pending.waited += 1;
+        pending.elapsed += 1;
+        let (has_timed_out, is_late) =
+            (pending.waited >= timeout_ticks, pending.elapsed > retry_ticks);
+        if has_timed_out {
+            self.effects.refused.append(&mut self.follower_reads.in_flight);
         } else if is_late {
-            self.send_question();
+            self.send_read_index_request();
         }
     }
 
-    fn send_question(&mut self) {
+    fn send_read_index_request(&mut self) {
         let RoleState::Follower { leader: Some(leader) } = self.role else { return };
-        self.question.elapsed = 0;
-        let nonce = self.question.nonce;
-        self.send_answer(leader, Message::RequestReadIndex { nonce });
+        self.follower_reads.elapsed = 0;
+        let nonce = self.follower_reads.nonce;
+        self.send_response(leader, Message::RequestReadIndex { nonce });
     }
 
     /// Takes the question of a follower. A newer one takes the place of an older one.
@@ -142,22 +144,22 @@ impl Raft {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.peers.get_mut(&from) else { return };
         progress.silent_ticks = 0;
-        leader.reads.questions.ask(from, nonce);
+        leader.reads.follower_requests.enqueue(from, nonce);
     }
 
     /// Answers the followers that have all they need; and with zero those that will not have it
     /// soon, or of which that is not certain: who has been away may have lost it.
-    pub(super) fn answer_questions(&mut self) {
+    pub(super) fn answer_read_index_requests(&mut self) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let mut answers = Vec::new();
-        leader.reads.questions.confirmed.retain(|follower, (nonce, index)| {
+        leader.reads.follower_requests.confirmed.retain(|follower, (nonce, index)| {
             let Some(progress) = leader.peers.get(follower) else { return false };
-            let is_well = progress.state() == ProgressState::Replicate;
-            let is_there = progress.match_index >= *index;
-            if is_there || !is_well {
-                answers.push((*follower, *nonce, if is_well { *index } else { 0 }));
+            let is_replicating = progress.state() == ProgressState::Replicate;
+            let is_caught_up = progress.match_index >= *index;
+            if is_caught_up || !is_replicating {
+                answers.push((*follower, *nonce, if is_replicating { *index } else { 0 }));
             }
-            !is_there && is_well
+            !is_caught_up && is_replicating
         });
         for (to, nonce, index) in answers {
             self.send(to, Message::RequestReadIndexResponse { nonce, index });
@@ -175,11 +177,11 @@ impl Raft {
         if !self.follow(from) {
             return;
         }
-        let question = self.question();
-        if question.nonce != nonce || question.asked.is_empty() {
+        let pending = self.follower_reads();
+        if pending.nonce != nonce || pending.in_flight.is_empty() {
             return;
         }
-        let mut reads = std::mem::take(&mut question.asked);
+        let mut reads = std::mem::take(&mut pending.in_flight);
         // A read index is of the leader's term. A rolled-back log may hold another entry there.
         let is_held = index <= self.commit_index || self.log.term_at(index) == Some(self.term());
         if index == 0 || !is_held {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::lease::Lease;
-use super::preferred_quorum::Front;
+use super::preferred_quorum::PreferredQuorum;
 use super::read::Reads;
 use super::transfer::Transfer;
 use super::{Index, NodeId, Progress};
@@ -15,7 +15,7 @@ pub(super) struct Leader {
     pub(super) peers: BTreeMap<NodeId, Progress>,
     /// See [`Raft::take_lost_peer`](super::Raft::take_lost_peer).
     pub(super) lost_peers: BTreeSet<NodeId>,
-    pub(super) front: Front,
+    pub(super) preferred: PreferredQuorum,
     pub(super) heartbeat_elapsed: u32,
     pub(super) heartbeat_due: bool,
     pub(super) reads: Reads,
@@ -29,7 +29,7 @@ impl Leader {
         Self {
             peers,
             lost_peers: BTreeSet::new(),
-            front: Front::default(),
+            preferred: PreferredQuorum::default(),
             heartbeat_elapsed: 0,
             heartbeat_due: false,
             reads: Reads::default(),

@@ -53,12 +53,12 @@ use super::{NodeId, Raft, RoleState};
 const DRIFT: u64 = 10;
 /// So many ticks more than a pledge is long a server keeps it: the first tick may have been due
 /// already, and each may come late, which brings the next one nearer.
-const TICKS_OF_GRACE: u32 = 2;
+const MARGIN_TICKS: u32 = 2;
 /// Rounds of which it is remembered when they were sent. Where a pledge comes so late that it is
 /// to an older one, it does not count.
 const ROUNDS_MAX: usize = 64;
 /// No server waits longer for a leader, so no pledge counts for more, whoever says so.
-const PLEDGE_US_MAX: u64 = 60_000_000;
+const GRANT_US_MAX: u64 = 60_000_000;
 
 /// What a leader has been pledged.
 #[derive(Clone, Debug, Default)]
@@ -68,7 +68,7 @@ pub(super) struct Lease {
     /// Up to when each follower elects nobody else.
     until: BTreeMap<NodeId, u64>,
     /// Somebody was told to campaign, which breaks every pledge of this term.
-    pub(super) is_void: bool,
+    pub(super) is_revoked: bool,
 }
 
 impl Options {
@@ -76,17 +76,17 @@ impl Options {
     /// Zero is none.
     #[must_use]
     pub fn pledge_us(&self) -> u64 {
-        let ticks = self.election_ticks.start.saturating_sub(TICKS_OF_GRACE);
+        let ticks = self.election_ticks.start.saturating_sub(MARGIN_TICKS);
         if self.lease_reads { u64::from(ticks) * self.tick_us } else { 0 }
     }
 
     /// Returns after how many ticks a pledge has been kept.
-    fn ticks_of_pledge(&self, pledge_us: u64) -> u32 {
-        if pledge_us == 0 {
+    fn grant_ticks(&self, grant_us: u64) -> u32 {
+        if grant_us == 0 {
             return 0;
         }
-        let ticks = u32::try_from(pledge_us.div_ceil(self.tick_us)).unwrap_or(u32::MAX);
-        ticks.saturating_add(TICKS_OF_GRACE)
+        let ticks = u32::try_from(grant_us.div_ceil(self.tick_us)).unwrap_or(u32::MAX);
+        ticks.saturating_add(MARGIN_TICKS)
     }
 }
 
@@ -101,26 +101,26 @@ impl Raft {
 
     /// Keeps what was pledged before the restart. A server that does not know any more how long
     /// that was takes it to be as long as what it could pledge now.
-    pub(super) fn keep_pledge(&mut self, pledged_us: u64) {
+    pub(super) fn restore_lease_grant(&mut self, granted_us: u64) {
         if self.other_voters().is_empty() {
             return; // There was nobody to pledge anything to.
         }
-        self.pledged_ticks = match pledged_us {
+        self.lease_grant_ticks = match granted_us {
             u64::MAX => self.options.election_ticks.start,
-            known => self.options.ticks_of_pledge(known),
+            known => self.options.grant_ticks(known),
         };
     }
 
     /// Pledges the leader, who has just been heard, to elect nobody else for so many microseconds.
-    pub(super) fn give_pledge(&mut self) -> u64 {
-        let pledge_us = self.options.pledge_us();
-        self.pledged_ticks = self.pledged_ticks.max(self.options.ticks_of_pledge(pledge_us));
-        pledge_us
+    pub(super) fn grant_lease(&mut self) -> u64 {
+        let grant_us = self.options.pledge_us();
+        self.lease_grant_ticks = self.lease_grant_ticks.max(self.options.grant_ticks(grant_us));
+        grant_us
     }
 
     /// Returns whether this server has pledged to elect nobody yet.
-    pub(super) fn has_pledged(&self) -> bool {
-        self.pledged_ticks > 0
+    pub(super) fn has_granted_lease(&self) -> bool {
+        self.lease_grant_ticks > 0
     }
 
     /// Returns the round of the heartbeat that is about to be sent. On leases it is one that no
@@ -141,14 +141,14 @@ impl Raft {
     }
 
     /// Counts a pledge that came with the answer to a round.
-    pub(super) fn handle_pledge(&mut self, from: NodeId, round: Round, pledge_us: u64) {
+    pub(super) fn handle_lease_grant(&mut self, from: NodeId, round: Round, grant_us: u64) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let lease = &mut leader.lease;
-        let pledge_us = pledge_us.min(PLEDGE_US_MAX);
+        let grant_us = grant_us.min(GRANT_US_MAX);
         // From when the round was sent: the follower began to count after that, nobody knows when.
         let sent = lease.sent.iter().find(|(sent, _)| *sent == round);
-        if let Some((_, sent)) = sent.filter(|_| pledge_us > 0) {
-            let until = sent.saturating_add(pledge_us - pledge_us.div_ceil(DRIFT));
+        if let Some((_, sent)) = sent.filter(|_| grant_us > 0) {
+            let until = sent.saturating_add(grant_us - grant_us.div_ceil(DRIFT));
             let known = lease.until.entry(from).or_default();
             *known = until.max(*known);
         }
@@ -167,7 +167,7 @@ impl Raft {
     pub fn lease_ends_us(&self) -> Option<u64> {
         let RoleState::Leader(leader) = &self.role else { return None };
         let lease = &leader.lease;
-        let is_over = lease.is_void || leader.transfer.is_some();
+        let is_over = lease.is_revoked || leader.transfer.is_some();
         if is_over || !self.options.lease_reads || !self.knows_commit() {
             return None;
         }

@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_forgets_what_memory_has_no_room_for_and_still_knows_how_long_it_is() {
+    fn trim_evicts_entries_but_still_counts_their_bytes() {
         let mut log = log(id(0, 0), &[1; 8]);
         let options = Options { trailing_bytes: 26, memory_bytes: 100, ..Options::default() };
         log.compact(2, [].into_iter(), &options);
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_is_remembered_for_who_catches_up_while_there_is_some_room() {
+    fn trim_keeps_entries_for_a_lagging_follower_up_to_the_limit() {
         let whole = log(id(0, 0), &[1; 6]);
         let base_with = |catch_up_bytes, followers: &[Index]| {
             let mut log = whole.clone();

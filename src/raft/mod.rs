@@ -129,7 +129,7 @@ use raftkv_storage::types::{
 };
 
 use configuration::Configurations;
-use follower_read::Question;
+use follower_read::FollowerReads;
 use leader::Leader;
 use log::Log;
 use progress::Progress;
@@ -189,12 +189,12 @@ pub struct Raft {
     /// How many of them are too many, this time.
     election_timeout: u32,
     /// For so many ticks more this server has pledged to elect nobody (thesis §6.4.1).
-    pledged_ticks: u32,
+    lease_grant_ticks: u32,
     /// The time that was last told.
     now_us: Option<u64>,
 
     /// What its clients make a follower ask the leader.
-    question: Question,
+    follower_reads: FollowerReads,
 
     /// The hard state as it was last handed out to be written.
     written_hard_state: HardState,
@@ -266,16 +266,16 @@ impl Raft {
             may_campaign: true,
             election_elapsed: 0,
             election_timeout: 0,
-            pledged_ticks: 0,
+            lease_grant_ticks: 0,
             now_us: None,
-            question: Question::default(),
+            follower_reads: FollowerReads::default(),
             written_hard_state: recovered.hard_state,
             written_index: last.index,
             persisted_index: last.index,
             effects: Ready::default(),
         };
         raft.reset_election_timer();
-        raft.keep_pledge(recovered.pledged_us);
+        raft.restore_lease_grant(recovered.pledged_us);
         if recovered.is_recovering {
             let nonce = raft.random.next();
             raft.recovering = Some(Recovering::new(nonce));
@@ -289,12 +289,12 @@ impl Raft {
 
     /// Lets one tick of time pass: in no time more than two too many, or a pledge ends too early.
     pub fn tick(&mut self) {
-        self.pledged_ticks = self.pledged_ticks.saturating_sub(1);
+        self.lease_grant_ticks = self.lease_grant_ticks.saturating_sub(1);
         match self.role {
             RoleState::Leader(_) => self.tick_leader(),
             _ => {
                 self.tick_election();
-                self.tick_question();
+                self.tick_follower_reads();
                 self.tick_bootstrap();
                 self.tick_fence();
             }
@@ -326,7 +326,7 @@ impl Raft {
         // pledged its time, and it has not asked for it.
         if term > self.term() {
             let disturbs = matches!(message, Message::RequestVote { transfer: false, .. });
-            if disturbs && (self.has_live_leader() || self.has_pledged()) {
+            if disturbs && (self.has_live_leader() || self.has_granted_lease()) {
                 return;
             }
             self.become_follower(term);
@@ -405,15 +405,15 @@ impl Raft {
             | Message::RequestReadIndexResponse { .. }
             | Message::InstallSnapshotResponse { .. } => return,
         };
-        self.send_answer(from, refusal);
+        self.send_response(from, refusal);
     }
 
     /// Ends the turn: takes all effects since the last call.
     pub fn ready(&mut self) -> Ready {
         self.release_on_lease();
         self.begin_read_round();
-        self.answer_questions();
-        self.ask_leader();
+        self.answer_read_index_requests();
+        self.request_read_index();
         self.send_to_followers();
         self.advance_transfer();
         self.check();
@@ -472,7 +472,7 @@ impl Raft {
     }
 
     /// Sends a message that waits for the disk.
-    fn promise(&mut self, to: NodeId, message: Message) {
+    fn send_after_sync(&mut self, to: NodeId, message: Message) {
         let envelope = Envelope { from: self.id, to, term: self.term(), message };
         self.effects.promises.push(envelope);
     }
@@ -483,11 +483,11 @@ impl Raft {
     /// older one. It would do no harm: what makes the older leader powerless is the majority that
     /// elected the newer one, and their votes are on disk. So answers do not wait for the disk, but
     /// for those of the turn that raised the term, which leave with its promises.
-    fn send_answer(&mut self, to: NodeId, message: Message) {
+    fn send_response(&mut self, to: NodeId, message: Message) {
         if self.hard_state.term == self.written_hard_state.term {
             self.send(to, message);
         } else {
-            self.promise(to, message);
+            self.send_after_sync(to, message);
         }
     }
 }

@@ -10,7 +10,7 @@ pub struct Options {
     /// (`lease.rs`). Otherwise each read takes a round (`read.rs`).
     pub lease_reads: bool,
     /// Whether a leader asks as many followers as it needs at once, and the others with the next
-    /// heartbeat (`front.rs`). Otherwise it asks all at once.
+    /// heartbeat (`preferred_quorum.rs`). Otherwise it asks all at once.
     pub asks_quorum_first: bool,
     /// Ticks without a leader until a follower campaigns: the least and, exclusive, the most.
     /// Drawn anew each time (§5.2).

@@ -26,51 +26,51 @@ use super::quorum::quorum_reached;
 use super::{Index, NodeId, Raft, RoleState};
 
 /// After so many ticks everybody is asked, should the next heartbeat be further away than that.
-const TICKS_MAX: u32 = 5;
+const BROADCAST_TICKS_MAX: u32 = 5;
 
 /// The followers that a leader asks first.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Front {
+pub(super) struct PreferredQuorum {
     /// None, as long as it is not known who answers first: then that is everybody.
     followers: BTreeSet<NodeId>,
     /// Everybody is asked in this turn.
-    is_everyones_turn: bool,
+    is_broadcast: bool,
     /// Ticks since everybody was asked.
     elapsed: u32,
     /// Where the log ended at the last tick.
-    seen: Index,
+    last_at_tick: Index,
     /// Where the log ended when everybody was asked last.
-    everyones: Index,
+    broadcast_index: Index,
 }
 
-impl Front {
+impl PreferredQuorum {
     /// Lets a tick pass that finds a log up to `last`, committed up to `commit`.
     pub(super) fn tick(&mut self, commit: Index, last: Index) {
-        let seen = std::mem::replace(&mut self.seen, last);
+        let last_at_tick = std::mem::replace(&mut self.last_at_tick, last);
         self.elapsed += 1;
-        self.is_everyones_turn |= commit < seen || self.elapsed >= TICKS_MAX;
+        self.is_broadcast |= commit < last_at_tick || self.elapsed >= BROADCAST_TICKS_MAX;
     }
 
     /// Has everybody asked in this turn. Returns whether somebody has been left out lately.
-    pub(super) fn ask_everybody(&mut self) -> bool {
-        self.is_everyones_turn = true;
+    pub(super) fn request_broadcast(&mut self) -> bool {
+        self.is_broadcast = true;
         !self.followers.is_empty()
     }
 
     /// A follower is out of reach. Returns whether the others are asked instead, from this turn on
     /// until some of them have answered.
-    pub(super) fn lose(&mut self, id: NodeId) -> bool {
+    pub(super) fn remove_unreachable(&mut self, id: NodeId) -> bool {
         let is_lost = self.followers.remove(&id);
         if is_lost {
             self.followers.clear();
-            self.is_everyones_turn = true;
+            self.is_broadcast = true;
         }
         is_lost
     }
 
     /// Returns whether a follower is asked in this turn.
     pub(super) fn includes(&self, id: NodeId) -> bool {
-        self.is_everyones_turn || self.followers.is_empty() || self.followers.contains(&id)
+        self.is_broadcast || self.followers.is_empty() || self.followers.contains(&id)
     }
 
     /// Returns whether a follower is sent entries in this turn. Where the logs may not agree yet,
@@ -79,13 +79,13 @@ impl Front {
     pub(super) fn is_sent_entries(&self, id: NodeId, progress: &Progress) -> bool {
         self.includes(id)
             || progress.state() != ProgressState::Replicate
-            || progress.next_index <= self.everyones
+            || progress.next_index <= self.broadcast_index
     }
 
     /// Ends the turn, with a log up to `last`: the others wait for the next heartbeat.
     pub(super) fn end_turn(&mut self, last: Index) {
-        if std::mem::take(&mut self.is_everyones_turn) {
-            self.everyones = last;
+        if std::mem::take(&mut self.is_broadcast) {
+            self.broadcast_index = last;
             self.elapsed = 0;
         }
     }
@@ -95,13 +95,13 @@ impl Raft {
     /// Somebody waits for all followers: they are sent what they lack in the next turn.
     pub fn ask_everybody(&mut self) {
         if let RoleState::Leader(leader) = &mut self.role {
-            leader.front.ask_everybody();
+            leader.preferred.request_broadcast();
         }
     }
 
     /// Takes in that a quorum has answered: the followers in it are the next front, no more of them
     /// than it takes beside the leader itself.
-    pub(super) fn choose_front(&mut self, has_answered: impl Fn(&Progress) -> bool) {
+    pub(super) fn choose_preferred_quorum(&mut self, has_answered: impl Fn(&Progress) -> bool) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         if !self.options.asks_quorum_first {
             return;
@@ -110,17 +110,17 @@ impl Raft {
         // last time. This server itself counts even if its disk was last: it writes anyway.
         let rank = |id: NodeId| {
             let has_answered = leader.peers.get(&id).is_some_and(&has_answered);
-            (id == self.id, has_answered, leader.front.followers.contains(&id), id)
+            (id == self.id, has_answered, leader.preferred.followers.contains(&id), id)
         };
         let configuration = self.configurations.in_force();
         let last = quorum_reached(configuration, rank);
         let others = leader.peers.keys().filter(|id| configuration.is_voter(**id));
-        leader.front.followers = others.copied().filter(|id| rank(*id) >= last).collect();
+        leader.preferred.followers = others.copied().filter(|id| rank(*id) >= last).collect();
         // One that answered before it was lost will not do so again.
         let is_lost =
             |id| leader.peers.get(id).map(Progress::state) != Some(ProgressState::Replicate);
-        if leader.front.followers.iter().any(is_lost) {
-            leader.front.followers.clear();
+        if leader.preferred.followers.iter().any(is_lost) {
+            leader.preferred.followers.clear();
         }
     }
 }

@@ -49,7 +49,7 @@ pub(super) struct Progress {
 enum State {
     Probe {
         /// The question that waits for its answer. `None`: one may be sent.
-        asked: Option<Question>,
+        sent: Option<SentProbe>,
     },
     Replicate {
         inflight: VecDeque<Inflight>,
@@ -67,7 +67,7 @@ enum State {
 
 /// An AppendEntries that asks whether the logs agree.
 #[derive(Clone, Copy, Debug, Default)]
-struct Question {
+struct SentProbe {
     /// Ticks since it was sent.
     ticks: u32,
     /// The entries that went with it, which the follower's disk must take before it answers.
@@ -117,7 +117,7 @@ impl Progress {
             silent_ticks: 0,
             lost: false,
             nonce: None,
-            state: State::Probe { asked: None },
+            state: State::Probe { sent: None },
         }
     }
 
@@ -134,7 +134,7 @@ impl Progress {
     pub(super) fn wants_append(&self, last: Index, options: &Options) -> bool {
         match &self.state {
             // Even with nothing to send: the question is whether `prev` matches.
-            State::Probe { asked } => asked.is_none(),
+            State::Probe { sent } => sent.is_none(),
             State::Replicate { inflight, inflight_bytes, .. } => {
                 self.next_index <= last
                     && inflight.len() < options.inflight_messages_max
@@ -152,7 +152,7 @@ impl Progress {
     /// Takes in that the follower has lost its log, which reaches up to `reaches` by now, and
     /// starts anew, as a new leader would: once in each life of the follower, and again if an
     /// acknowledgement of its earlier life has arrived since.
-    pub(super) fn begins_anew(&mut self, nonce: u64, reaches: Index, last: Index) {
+    pub(super) fn reset_after_loss(&mut self, nonce: u64, reaches: Index, last: Index) {
         if self.nonce == Some(nonce) && self.match_index <= reaches && !self.lost {
             return;
         }
@@ -160,7 +160,7 @@ impl Progress {
         // A snapshot on its way is one that it can use, and its end will be reported.
         if !matches!(self.state, State::Snapshot { .. }) {
             self.next_index = last + 1;
-            self.state = State::Probe { asked: None };
+            self.state = State::Probe { sent: None };
         }
     }
 
@@ -168,7 +168,7 @@ impl Progress {
     pub(super) fn sent_append(&mut self, last: Index, bytes: usize) {
         match &mut self.state {
             // Not to move `next_index` keeps it the place of the question.
-            State::Probe { asked } => *asked = Some(Question { ticks: 0, bytes }),
+            State::Probe { sent } => *sent = Some(SentProbe { ticks: 0, bytes }),
             State::Replicate { inflight, inflight_bytes, stalled_ticks } => {
                 if inflight.is_empty() {
                     *stalled_ticks = 0;
@@ -187,7 +187,7 @@ impl Progress {
     }
 
     /// Returns whether the follower was heard from within an election timeout.
-    pub(super) fn is_heard(&self, options: &Options) -> bool {
+    pub(super) fn is_recently_active(&self, options: &Options) -> bool {
         self.silent_ticks < options.election_ticks.start
     }
 
@@ -248,7 +248,7 @@ impl Progress {
         self.lost |= current && rejected == self.match_index && rejected > 0;
         if current && rejected > self.match_index {
             self.next_index = (hint + 1).min(rejected).max(self.match_index + 1);
-            self.state = State::Probe { asked: None };
+            self.state = State::Probe { sent: None };
         }
     }
 
@@ -257,21 +257,22 @@ impl Progress {
     /// else will.
     pub(super) fn answered_heartbeat(&mut self, last: Index, options: &Options) {
         match &mut self.state {
-            State::Probe { asked } => {
-                let is_over = |question: Question| {
-                    question.ticks >= options.heartbeat_ticks + disk_ticks(question.bytes)
+            State::Probe { sent } => {
+                let has_timed_out = |probe: SentProbe| {
+                    probe.ticks >= options.heartbeat_ticks + disk_ticks(probe.bytes)
                 };
-                *asked = asked.filter(|question| !is_over(*question));
+                *sent = sent.filter(|probe| !has_timed_out(*probe));
             }
             State::Replicate { inflight, inflight_bytes, stalled_ticks } => {
                 // The log ends before what was sent: lost, unless it is still on its way. It ends
                 // there, and still nothing is acknowledged: a slow disk, or the answer was lost;
                 // that is given more time.
                 let missing = last < self.next_index - 1;
-                let patience = options.heartbeat_ticks * 2;
+                let timeout_ticks = options.heartbeat_ticks * 2;
                 let disk_ticks = options.election_ticks.start + disk_ticks(*inflight_bytes);
-                let patience = if missing { patience } else { patience.max(disk_ticks) };
-                if !inflight.is_empty() && *stalled_ticks >= patience {
+                let timeout_ticks =
+                    if missing { timeout_ticks } else { timeout_ticks.max(disk_ticks) };
+                if !inflight.is_empty() && *stalled_ticks >= timeout_ticks {
                     self.probe_at_once();
                 }
             }
@@ -280,7 +281,7 @@ impl Progress {
                 // the snapshot finds out which.
                 if delivered.is_some_and(|ticks| ticks >= options.election_ticks.end) {
                     self.next_index = *index + 1;
-                    self.state = State::Probe { asked: None };
+                    self.state = State::Probe { sent: None };
                 }
             }
         }
@@ -304,7 +305,7 @@ impl Progress {
     /// and reports for itself.
     pub(super) fn reported_unreachable(&mut self) {
         match &mut self.state {
-            State::Probe { asked } => *asked = Some(Question::default()),
+            State::Probe { sent } => *sent = Some(SentProbe::default()),
             State::Replicate { .. } => self.probe_later(),
             State::Snapshot { .. } => {}
         }
@@ -313,21 +314,21 @@ impl Progress {
     pub(super) fn tick(&mut self) {
         self.silent_ticks = self.silent_ticks.saturating_add(1);
         match &mut self.state {
-            State::Probe { asked: Some(Question { ticks, .. }) }
+            State::Probe { sent: Some(SentProbe { ticks, .. }) }
             | State::Replicate { stalled_ticks: ticks, .. }
             | State::Snapshot { delivered: Some(ticks), .. } => *ticks = ticks.saturating_add(1),
-            State::Probe { asked: None } | State::Snapshot { delivered: None, .. } => {}
+            State::Probe { sent: None } | State::Snapshot { delivered: None, .. } => {}
         }
     }
 
     fn probe_at_once(&mut self) {
         self.next_index = self.match_index + 1;
-        self.state = State::Probe { asked: None };
+        self.state = State::Probe { sent: None };
     }
 
     fn probe_later(&mut self) {
         self.next_index = self.match_index + 1;
-        self.state = State::Probe { asked: Some(Question::default()) };
+        self.state = State::Probe { sent: Some(SentProbe::default()) };
     }
 }
 
@@ -341,7 +342,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_was_never_reached_is_not_taken_for_empty() {
+    fn unreachable_follower_keeps_its_next_index() {
         let mut progress = Progress::new(5);
         progress.reported_unreachable();
         assert_eq!(progress.next_index, 6);
@@ -357,7 +358,7 @@ mod tests {
     fn a_large_entry_is_not_sent_again_while_the_disk_takes_it() {
         let options = Options::default();
         let mut progress = Progress::new(5);
-        let mut ticks_until_asked = |bytes| {
+        let mut ticks_until_resent = |bytes| {
             progress.sent_append(6, bytes);
             (0..).position(|_| {
                 progress.tick();
@@ -365,12 +366,12 @@ mod tests {
                 progress.wants_append(6, &options)
             })
         };
-        let small = ticks_until_asked(100).unwrap();
-        assert_eq!(ticks_until_asked(100 * DISK_BYTES_PER_TICK), Some(small + 100));
+        let small = ticks_until_resent(100).unwrap();
+        assert_eq!(ticks_until_resent(100 * DISK_BYTES_PER_TICK), Some(small + 100));
     }
 
     #[test]
-    fn who_refuses_what_it_acknowledged_is_lost_until_it_has_it_again() {
+    fn follower_that_rejects_acknowledged_entries_is_lost_until_it_catches_up() {
         let mut progress = Progress::new(5);
         progress.acknowledged(5);
         progress.reported_unreachable();

@@ -6,22 +6,20 @@
 
 use std::ops::Range;
 
+use raftkv_storage::random::SplitMix64;
+
 /// A SplitMix64 generator: one addition and three multiplications a number, and any seed is a good
 /// one.
 #[derive(Clone, Debug)]
-pub(super) struct Random(u64);
+pub(super) struct Random(SplitMix64);
 
 impl Random {
     pub(super) fn new(seed: u64) -> Self {
-        Self(seed)
+        Self(SplitMix64::new(seed))
     }
 
     pub(super) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
+        self.0.next_u64()
     }
 
     /// Returns a number in the range. The tiny bias of the remainder does not matter to a timeout.
@@ -32,7 +30,7 @@ impl Random {
     }
 
     /// Returns 128 bits.
-    pub(super) fn wide(&mut self) -> u128 {
+    pub(super) fn next_u128(&mut self) -> u128 {
         u128::from(self.next()) << 64 | u128::from(self.next())
     }
 }

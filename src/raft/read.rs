@@ -22,7 +22,7 @@
 //! A leader that steps down forgets its reads. Whoever waits for them sees the role change, and may
 //! ask again elsewhere.
 
-use super::follower_read::Questions;
+use super::follower_read::ReadIndexRequests;
 use super::message::{Message, Round};
 use super::quorum::quorum_reached;
 use super::{EntryId, NodeId, NotLeader, Raft, ReadId, RoleState};
@@ -37,15 +37,15 @@ pub(super) struct Reads {
     /// Reads that wait for a round to be answered.
     pub(super) waiting: Vec<ReadId>,
     /// That round; any later one will do as well.
-    asked: Round,
+    awaited_round: Round,
     /// What followers ask on behalf of their reads.
-    pub(super) questions: Questions,
+    pub(super) follower_requests: ReadIndexRequests,
 }
 
 impl Reads {
     /// Returns whether a round is on its way that somebody waits for.
-    pub(super) fn is_asking(&self) -> bool {
-        !self.waiting.is_empty() || !self.questions.waiting.is_empty()
+    pub(super) fn is_round_in_flight(&self) -> bool {
+        !self.waiting.is_empty() || !self.follower_requests.waiting.is_empty()
     }
 }
 
@@ -75,14 +75,14 @@ impl Raft {
         let knows_commit = self.knows_commit();
         let RoleState::Leader(leader) = &mut self.role else { return };
         let reads = &mut leader.reads;
-        let is_wanted = !reads.queued.is_empty() || !reads.questions.queued.is_empty();
-        if !is_wanted || reads.is_asking() || !knows_commit {
+        let is_wanted = !reads.queued.is_empty() || !reads.follower_requests.queued.is_empty();
+        if !is_wanted || reads.is_round_in_flight() || !knows_commit {
             return;
         }
         reads.round += 1;
-        reads.asked = reads.round;
+        reads.awaited_round = reads.round;
         std::mem::swap(&mut reads.waiting, &mut reads.queued);
-        std::mem::swap(&mut reads.questions.waiting, &mut reads.questions.queued);
+        std::mem::swap(&mut reads.follower_requests.waiting, &mut reads.follower_requests.queued);
         leader.heartbeat_due = true;
         // A leader without peers is its own majority.
         self.confirm_reads();
@@ -100,8 +100,8 @@ impl Raft {
         if self.log.contains(commit) {
             self.commit_to(commit.index);
         }
-        let pledge_us = self.give_pledge();
-        self.send_answer(from, Message::HeartbeatResponse { round, last, pledge_us });
+        let pledge_us = self.grant_lease();
+        self.send_response(from, Message::HeartbeatResponse { round, last, pledge_us });
         self.request_recovery(from);
     }
 
@@ -121,26 +121,28 @@ impl Raft {
         progress.silent_ticks = 0;
         progress.round = progress.round.max(round);
         progress.answered_heartbeat(last, &self.options);
-        self.handle_pledge(from, round, pledge_us);
+        self.handle_lease_grant(from, round, pledge_us);
         self.confirm_reads();
     }
 
     /// Hands out the reads of the round if a quorum has answered it.
     fn confirm_reads(&mut self) {
         let RoleState::Leader(leader) = &mut self.role else { return };
-        if !leader.reads.is_asking() {
+        if !leader.reads.is_round_in_flight() {
             return;
         }
         let reads = &mut leader.reads;
         let answered = quorum_reached(self.configurations.in_force(), |id| {
             if id == self.id { reads.round } else { leader.peers.get(&id).map_or(0, |p| p.round) }
         });
-        if answered >= reads.asked {
+        if answered >= reads.awaited_round {
             self.effects.reads.append(&mut reads.waiting);
-            reads.questions.confirm(self.commit_index);
+            reads.follower_requests.confirm(self.commit_index);
             // Who answers rounds quickly and has a slow disk is nobody to wait for with entries.
-            let (asked, commit) = (reads.asked, self.commit_index);
-            self.choose_front(|peer| peer.round >= asked && peer.match_index >= commit);
+            let (awaited_round, commit) = (reads.awaited_round, self.commit_index);
+            self.choose_preferred_quorum(|peer| {
+                peer.round >= awaited_round && peer.match_index >= commit
+            });
         }
     }
 }

@@ -84,7 +84,7 @@ impl Raft {
     pub(super) fn request_recovery(&mut self, leader: NodeId) {
         if let Some(Recovering { nonce, .. }) = self.recovering {
             let last = self.log.last().index;
-            self.send_answer(leader, Message::RequestRecovery { nonce, last });
+            self.send_response(leader, Message::RequestRecovery { nonce, last });
         }
     }
 
@@ -97,7 +97,7 @@ impl Raft {
         if progress.is_new_loss(nonce, reaches) {
             leader.lost_peers.insert(from);
         }
-        progress.begins_anew(nonce, reaches, last);
+        progress.reset_after_loss(nonce, reaches, last);
         self.send(from, Message::RequestRecoveryResponse { nonce, last });
     }
 

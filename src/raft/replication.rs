@@ -5,7 +5,7 @@
 //! 1. [`Raft::propose`] appends a command to the leader's log.
 //! 2. At the end of the turn the leader sends its followers what they lack, all of the turn in one
 //!    AppendEntries, while its own disk is still writing the same entries. Who is not needed for a
-//!    quorum may have to wait for the next heartbeat (`front.rs`).
+//!    quorum may have to wait for the next heartbeat (`preferred_quorum.rs`).
 //! 3. A follower checks that it has the entry right before, appends what is new, and answers when
 //!    that is durable.
 //! 4. The leader counts: who has what. Its own disk counts like anybody's ([`Raft::persisted`]).
@@ -60,9 +60,9 @@ impl Raft {
         let last = self.log.last().index;
         let heartbeat = std::mem::take(&mut leader.heartbeat_due);
         let wanting = |(id, progress): (&NodeId, &super::Progress)| {
-            let is_asked =
-                leader.front.is_sent_entries(*id, progress) || leader.reads.questions.awaits(*id);
-            (is_asked && progress.wants_append(last, &self.options)).then_some(*id)
+            let is_due = leader.preferred.is_sent_entries(*id, progress)
+                || leader.reads.follower_requests.awaits(*id);
+            (is_due && progress.wants_append(last, &self.options)).then_some(*id)
         };
         let wanting: Vec<NodeId> = leader.peers.iter().filter_map(wanting).collect();
         for to in wanting {
@@ -73,7 +73,7 @@ impl Raft {
             self.send_heartbeats();
         }
         if let RoleState::Leader(leader) = &mut self.role {
-            leader.front.end_turn(last);
+            leader.preferred.end_turn(last);
         }
     }
 
@@ -100,7 +100,7 @@ impl Raft {
     fn send_heartbeats(&mut self) {
         let round = self.round_of_heartbeat();
         let RoleState::Leader(leader) = &self.role else { return };
-        let asked = leader.peers.iter().filter(|(id, _)| leader.front.includes(**id));
+        let asked = leader.peers.iter().filter(|(id, _)| leader.preferred.includes(**id));
         let commits: Vec<(NodeId, Index)> = asked
             .map(|(id, progress)| (*id, self.commit_index.min(progress.match_index)))
             .collect();
@@ -131,7 +131,7 @@ impl Raft {
         if differs && prev.index > self.commit_index {
             let hint = self.conflict_hint(prev);
             let rejected = prev.index;
-            self.send_answer(from, Message::AppendEntriesRejected { rejected, hint });
+            self.send_response(from, Message::AppendEntriesRejected { rejected, hint });
             return;
         }
         let undoes_committed = differs && prev.index >= self.log.base().index;
@@ -142,7 +142,7 @@ impl Raft {
         self.note_agreement(end);
         // Whatever follows in our log has not been compared. Only what this request spoke of is
         // known to agree.
-        self.promise(from, Message::AppendEntriesResponse { matched: end });
+        self.send_after_sync(from, Message::AppendEntriesResponse { matched: end });
     }
 
     /// Returns the index of the last entry that a request speaks of, unless no leader can have sent
@@ -227,7 +227,7 @@ impl Raft {
     pub fn report_receiving(&mut self, from: NodeId, term: Term) {
         if term == self.term() && self.follow(from) {
             // That it agrees where there is no entry says no more than that it lives.
-            self.send_answer(from, Message::AppendEntriesResponse { matched: 0 });
+            self.send_response(from, Message::AppendEntriesResponse { matched: 0 });
         }
     }
 
@@ -239,8 +239,9 @@ impl Raft {
         }
         // The others are sent the entries that they lack in any case, but a read's round only with
         // a heartbeat.
-        leader.heartbeat_due |= leader.front.lose(to) && leader.reads.is_asking();
-        self.lose_successor(to);
+        leader.heartbeat_due |=
+            leader.preferred.remove_unreachable(to) && leader.reads.is_round_in_flight();
+        self.abort_transfer_to(to);
     }
 
     /// Counts an acknowledgement, and lets the next entries go.
@@ -295,7 +296,7 @@ impl Raft {
         });
         if reached > self.commit_index && self.log.term_at(reached) == Some(self.term()) {
             self.commit_to(reached);
-            self.choose_front(|progress| progress.match_index >= reached);
+            self.choose_preferred_quorum(|progress| progress.match_index >= reached);
         }
     }
 

@@ -81,7 +81,7 @@ impl Raft {
     pub fn wants_snapshot(&self) -> bool {
         let base = self.log.base().index;
         let RoleState::Leader(leader) = &self.role else { return false };
-        let waits = |peer: &Progress| peer.is_heard(&self.options) && peer.needs(base);
+        let waits = |peer: &Progress| peer.is_recently_active(&self.options) && peer.needs(base);
         self.snapshot.index < base && leader.peers.values().any(waits)
     }
 
@@ -90,7 +90,7 @@ impl Raft {
     fn followers_reach(&self) -> Vec<Index> {
         let RoleState::Leader(leader) = &self.role else { return Vec::new() };
         let base = self.log.base().index;
-        let heard = leader.peers.values().filter(|peer| peer.is_heard(&self.options));
+        let heard = leader.peers.values().filter(|peer| peer.is_recently_active(&self.options));
         let reach = heard.map(Progress::reaches);
         reach.map(|index| if index < base { self.snapshot.index } else { index }).collect()
     }
@@ -142,7 +142,7 @@ impl Raft {
         // What is committed agrees with the leader of any later term.
         let matched = self.commit_index;
         self.note_agreement(matched);
-        self.promise(from, Message::InstallSnapshotResponse { matched });
+        self.send_after_sync(from, Message::InstallSnapshotResponse { matched });
     }
 
     /// Replaces log and state by a snapshot.

@@ -128,11 +128,11 @@ impl Raft {
     #[must_use]
     pub fn has_majority_at_hand(&self) -> bool {
         let RoleState::Leader(leader) = &self.role else { return false };
-        let is_at_hand = |peer: &Progress| {
-            peer.is_heard(&self.options) && peer.state() == ProgressState::Replicate
+        let is_replicating = |peer: &Progress| {
+            peer.is_recently_active(&self.options) && peer.state() == ProgressState::Replicate
         };
         quorum_reached(self.configurations.in_force(), |id| {
-            id == self.id || leader.peers.get(&id).is_some_and(is_at_hand)
+            id == self.id || leader.peers.get(&id).is_some_and(is_replicating)
         })
     }
 
@@ -169,7 +169,7 @@ impl Raft {
             match_index: if is_lost { 0 } else { progress.match_index },
             next_index: progress.next_index,
             state: progress.state(),
-            active: progress.is_heard(&self.options),
+            active: progress.is_recently_active(&self.options),
         }
     }
 

@@ -19,16 +19,16 @@ use super::progress::{Progress, ProgressState};
 use super::{NodeId, Raft, RoleState};
 
 /// Ticks until the first of those who lost their leader's stream campaigns: all hear of it before.
-const SOON: u32 = 2;
+const FAST_ELECTION_TICKS: u32 = 2;
 /// Ticks between the first and the next: more than an election takes.
-const APART: u32 = 3;
+const STAGGER_TICKS: u32 = 3;
 
 /// A transfer under way.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Transfer {
     to: NodeId,
     elapsed: u32,
-    is_told: bool,
+    is_timeout_now_sent: bool,
 }
 
 impl Raft {
@@ -50,14 +50,15 @@ impl Raft {
         if leader.transfer.is_none() {
             let options = &self.options;
             let live = leader.peers.iter();
-            let live = live.filter(|(id, peer)| voters.contains(id) && peer.is_heard(options));
+            let live =
+                live.filter(|(id, peer)| voters.contains(id) && peer.is_recently_active(options));
             // One that has died meanwhile may have had it all, and was heard a moment ago.
             let rank =
                 |peer: &Progress| (peer.state() == ProgressState::Replicate, peer.match_index);
             let (to, _) = live.max_by_key(|(_, peer)| rank(peer))?;
-            leader.transfer = Some(Transfer { to: *to, elapsed: 0, is_told: false });
+            leader.transfer = Some(Transfer { to: *to, elapsed: 0, is_timeout_now_sent: false });
             // Equally good ones may include one that would get the last entries later.
-            leader.front.ask_everybody();
+            leader.preferred.request_broadcast();
         }
         leader.transfer.map(|transfer| transfer.to)
     }
@@ -75,9 +76,9 @@ impl Raft {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(transfer) = &mut leader.transfer else { return };
         let is_equal = leader.peers.get(&transfer.to).is_some_and(|peer| peer.match_index == last);
-        if is_equal && self.commit_index == last && !transfer.is_told {
-            transfer.is_told = true;
-            leader.lease.is_void = true;
+        if is_equal && self.commit_index == last && !transfer.is_timeout_now_sent {
+            transfer.is_timeout_now_sent = true;
+            leader.lease.is_revoked = true;
             let to = transfer.to;
             self.send(to, Message::TimeoutNow);
         }
@@ -95,7 +96,7 @@ impl Raft {
     }
 
     /// Gives up a transfer to a server that is out of reach.
-    pub(super) fn lose_successor(&mut self, id: NodeId) {
+    pub(super) fn abort_transfer_to(&mut self, id: NodeId) {
         if let RoleState::Leader(leader) = &mut self.role {
             leader.transfer = leader.transfer.filter(|transfer| transfer.to != id);
         }
@@ -121,8 +122,8 @@ impl Raft {
         let voters = self.other_voters();
         let before = voters.iter().filter(|voter| **voter < self.id && **voter != from).count();
         let before = u32::try_from(before).unwrap_or(u32::MAX);
-        let wait = APART.saturating_mul(before).saturating_add(SOON);
-        let wait = wait.saturating_add(self.pledged_ticks);
+        let wait = STAGGER_TICKS.saturating_mul(before).saturating_add(FAST_ELECTION_TICKS);
+        let wait = wait.saturating_add(self.lease_grant_ticks);
         let soon = self.election_elapsed.saturating_add(wait);
         self.election_timeout = self.election_timeout.min(soon);
     }

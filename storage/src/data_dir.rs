@@ -18,7 +18,7 @@ use crate::error::Error;
 use crate::fs::{self, Check, FileReader, Guard, Place};
 use crate::snapshot;
 use crate::types::{ClusterId, HardState, NodeId};
-use crate::vote::{FIRST_SEGMENT, UNKNOWN_PLEDGE, VoteFile};
+use crate::vote::{FIRST_SEGMENT, UNKNOWN_LEASE_GRANT, VoteFile};
 
 /// The format of a directory at feature level 1. It is recorded in IDENTITY, which is read first,
 /// so a version that does not know the format refuses the directory.
@@ -118,7 +118,7 @@ impl DataDir {
     fn open_with(
         place: Place,
         node: NodeId,
-        excuse: impl Fn(Error) -> Result<(), Error>,
+        on_error: impl Fn(Error) -> Result<(), Error>,
     ) -> Result<Self, Error> {
         place.create_dir()?;
         let lock = place.join("LOCK").lock()?;
@@ -133,11 +133,11 @@ impl DataDir {
             dir.create_vote(HardState::default(), false, 0)?;
             dir.record_identity(None)?;
         } else {
-            let excused = |error| excuse(error).map(|()| None);
-            dir.identity = dir.read_identity().map(Some).or_else(excused)?;
+            let tolerated = |error| on_error(error).map(|()| None);
+            dir.identity = dir.read_identity().map(Some).or_else(tolerated)?;
             dir.vote_file().disable_copy_on_write()?;
-            let excused = |error| excuse(error).map(|()| None);
-            dir.vote = VoteFile::open(dir.vote_file()).map(Some).or_else(excused)?;
+            let tolerated = |error| on_error(error).map(|()| None);
+            dir.vote = VoteFile::open(dir.vote_file()).map(Some).or_else(tolerated)?;
             if dir.identity.is_some() {
                 dir.identity_file().watch(Check::EverySync);
             }
@@ -193,12 +193,12 @@ impl DataDir {
     /// elected; the most there is when that cannot be read.
     #[must_use]
     pub fn pledge_us(&self) -> u64 {
-        self.vote.as_ref().map_or(UNKNOWN_PLEDGE, VoteFile::pledge_us)
+        self.vote.as_ref().map_or(UNKNOWN_LEASE_GRANT, VoteFile::lease_grant_us)
     }
 
     /// Records that pledges may last so long, durably: before the first that does is given.
-    pub fn record_pledge(&mut self, pledge_us: u64) -> Result<(), Error> {
-        self.vote.as_mut().map_or(Ok(()), |vote| vote.record_pledge(pledge_us))
+    pub fn record_pledge(&mut self, lease_grant_us: u64) -> Result<(), Error> {
+        self.vote.as_mut().map_or(Ok(()), |vote| vote.record_lease_grant(lease_grant_us))
     }
 
     /// Returns the newest segment that the log has had, as far as can be read.
@@ -283,15 +283,15 @@ impl DataDir {
         self.check_vote()?;
         // In a new file, whole or not at all: one that was torn now could not be told from one that
         // has decayed, and would vouch for nothing any more.
-        let (hard_state, pledge_us) = (self.hard_state(), self.pledge_us());
-        self.create_vote(hard_state, true, pledge_us)?;
+        let (hard_state, lease_grant_us) = (self.hard_state(), self.pledge_us());
+        self.create_vote(hard_state, true, lease_grant_us)?;
         for number in 1_u32.. {
             let mut name = damaged.file_name().unwrap_or_default().to_owned();
             name.push(format!(".damaged-{number}"));
-            let aside = self.place.join(name);
-            if !aside.is_there()? {
-                damaged.rename(&aside)?;
-                return Ok(aside);
+            let quarantined = self.place.join(name);
+            if !quarantined.is_there()? {
+                damaged.rename(&quarantined)?;
+                return Ok(quarantined);
             }
         }
         unreachable!("no directory has so many names")
@@ -301,9 +301,10 @@ impl DataDir {
         &mut self,
         hard_state: HardState,
         is_recovering: bool,
-        pledge_us: u64,
+        lease_grant_us: u64,
     ) -> Result<(), Error> {
-        self.vote = Some(VoteFile::create(self.vote_file(), hard_state, is_recovering, pledge_us)?);
+        self.vote =
+            Some(VoteFile::create(self.vote_file(), hard_state, is_recovering, lease_grant_us)?);
         self.vote_file().watch(Check::EverySync);
         Ok(())
     }

@@ -87,7 +87,7 @@ impl Error {
     }
 
     /// Returns the same error once more, for a log that is poisoned by it.
-    pub(crate) fn again(&self) -> Self {
+    pub(crate) fn duplicate(&self) -> Self {
         match self {
             Self::Io { operation, path, source } => {
                 let source = match source.raw_os_error() {

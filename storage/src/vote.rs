@@ -26,7 +26,7 @@ use crate::types::{HardState, NodeId, Term};
 const FIRST_LINE: &str = "raftkv vote, format 1";
 
 /// The pledge of a server that cannot know any more what it has pledged.
-pub(crate) const UNKNOWN_PLEDGE: u64 = u64::MAX;
+pub(crate) const UNKNOWN_LEASE_GRANT: u64 = u64::MAX;
 
 /// The number of a log's first segment.
 pub(crate) const FIRST_SEGMENT: u64 = 1;
@@ -39,7 +39,7 @@ struct Slot {
     hard_state: HardState,
     is_recovering: bool,
     /// The longest pledge that was ever given, in microseconds.
-    pledge_us: u64,
+    lease_grant_us: u64,
     /// The newest segment of the log.
     segment: u64,
 }
@@ -53,8 +53,8 @@ impl Slot {
         let sequence = self.sequence;
         let mut text =
             format!("{FIRST_LINE}\nwrite {sequence}\nterm {term}\nvote {vote}\nlog {log}\n");
-        if self.pledge_us > 0 {
-            text += &format!("promise {}\n", self.pledge_us);
+        if self.lease_grant_us > 0 {
+            text += &format!("promise {}\n", self.lease_grant_us);
         }
         if self.segment > FIRST_SEGMENT {
             text += &format!("segment {}\n", self.segment);
@@ -72,16 +72,16 @@ impl Slot {
             name => Some(name.parse().ok()?),
         };
         let is_recovering = lines.next()? == "log recovering";
-        let (mut pledge_us, mut segment) = (0, FIRST_SEGMENT);
+        let (mut lease_grant_us, mut segment) = (0, FIRST_SEGMENT);
         for line in lines {
             match line.split_once(' ')? {
-                ("promise", us) => pledge_us = us.parse().ok()?,
+                ("promise", us) => lease_grant_us = us.parse().ok()?,
                 ("segment", number) => segment = number.parse().ok()?,
                 _ => break,
             }
         }
         let hard_state = HardState { term, vote };
-        let slot = Self { sequence, hard_state, is_recovering, pledge_us, segment };
+        let slot = Self { sequence, hard_state, is_recovering, lease_grant_us, segment };
         (slot.to_text() == text).then_some(slot)
     }
 
@@ -126,13 +126,13 @@ impl VoteFile {
         place: Place,
         hard_state: HardState,
         is_recovering: bool,
-        pledge_us: u64,
+        lease_grant_us: u64,
     ) -> Result<Self, Error> {
         let temporary = place.dir().join(format!("VOTE{}", fs::TEMPORARY));
         let file = temporary.create()?;
         file.allocate(2 * PAGE as u64).map_err(Error::io("allocate", &temporary))?;
         let segment = FIRST_SEGMENT;
-        let now = Slot { sequence: 0, hard_state, is_recovering, pledge_us, segment };
+        let now = Slot { sequence: 0, hard_state, is_recovering, lease_grant_us, segment };
         let mut new = Self { place: temporary.clone(), file, now, unreadable: None };
         new.write_both(now)?;
         new.file.sync_all().map_err(Error::io("sync", &temporary))?;
@@ -146,7 +146,7 @@ impl VoteFile {
             return Err(Error::missing(&place, "it is missing, and other files are there"));
         }
         let file = place.open_to_write()?;
-        fs::settle(&*file, &place)?;
+        fs::sync_and_drop_cache(&*file, &place)?;
         let slots = [Slot::load(&*file, &place, 0)?, Slot::load(&*file, &place, PAGE)?];
         let newest = slots.iter().flatten().max_by_key(|slot| slot.sequence);
         let Some(now) = newest.copied() else {
@@ -170,18 +170,18 @@ impl VoteFile {
     }
 
     /// Returns the longest pledge that was ever given, in microseconds.
-    pub(crate) fn pledge_us(&self) -> u64 {
-        self.now.pledge_us
+    pub(crate) fn lease_grant_us(&self) -> u64 {
+        self.now.lease_grant_us
     }
 
     /// Makes durable that pledges may be so long from now on; in both slots, whatever they hold: a
     /// crash may have come between them the last time.
-    pub(crate) fn record_pledge(&mut self, pledge_us: u64) -> Result<(), Error> {
-        let known = self.now.pledge_us;
-        if pledge_us == 0 || pledge_us < known && known != UNKNOWN_PLEDGE {
+    pub(crate) fn record_lease_grant(&mut self, lease_grant_us: u64) -> Result<(), Error> {
+        let known = self.now.lease_grant_us;
+        if lease_grant_us == 0 || lease_grant_us < known && known != UNKNOWN_LEASE_GRANT {
             return Ok(());
         }
-        self.write_both(Slot { pledge_us, ..self.now })
+        self.write_both(Slot { lease_grant_us, ..self.now })
     }
 
     /// Returns the newest segment that the log has had.

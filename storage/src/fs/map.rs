@@ -21,13 +21,13 @@ use std::io;
 use memmap2::{Advice, MmapMut, MmapOptions};
 
 /// How far ahead of the stores pages are in memory: from one to two such lengths.
-const AHEAD: usize = 256 << 10;
+const PREFETCH_BYTES: usize = 256 << 10;
 
 /// A file's bytes, mapped shared and writable.
 pub(super) struct Mapped {
     map: MmapMut,
     /// Up to here pages have been asked for.
-    wanted: usize,
+    prefetched: usize,
     /// The offset and first bytes of the last flush. They change if an older copy of the file is
     /// written over it, which keeps the inode and the length.
     flushed: Cell<Option<(usize, [u8; 16])>>,
@@ -49,26 +49,26 @@ impl Mapped {
         // folios, and then each sync would write far more than is dirty. Only advice; without it
         // the log is slower, not wrong.
         let _ = map.advise(Advice::Random);
-        Ok(Self { map, wanted: 0, flushed: Cell::new(None) })
+        Ok(Self { map, prefetched: 0, flushed: Cell::new(None) })
     }
 
     /// Has the pages from `begin` to some way behind `end` read back that have left the memory.
     /// Returns at once.
-    fn want(&mut self, begin: usize, end: usize) {
-        if self.wanted >= self.map.len().min(end + AHEAD) {
+    fn prefetch(&mut self, begin: usize, end: usize) {
+        if self.prefetched >= self.map.len().min(end + PREFETCH_BYTES) {
             return;
         }
-        let begin = self.wanted.max(begin / AHEAD * AHEAD);
-        self.wanted = self.map.len().min(end + 2 * AHEAD);
+        let begin = self.prefetched.max(begin / PREFETCH_BYTES * PREFETCH_BYTES);
+        self.prefetched = self.map.len().min(end + 2 * PREFETCH_BYTES);
         // Only advice, too.
-        let _ = self.map.advise_range(Advice::WillNeed, begin, self.wanted - begin);
+        let _ = self.map.advise_range(Advice::WillNeed, begin, self.prefetched - begin);
     }
 }
 
 impl super::Map for Mapped {
     fn store(&mut self, offset: usize, bytes: &[u8]) {
         let end = offset + bytes.len();
-        self.want(offset, end);
+        self.prefetch(offset, end);
         self.map[offset..end].copy_from_slice(bytes);
     }
 

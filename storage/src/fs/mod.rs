@@ -30,7 +30,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 pub use self::os::Os;
 pub use self::sigbus::explain_sigbus;
-use self::stream::PIECE;
+use self::stream::CHUNK;
 pub use self::stream::{DirectReader, FileReader};
 pub(crate) use self::stream::{FileWriter, errno};
 pub use self::watch::Check;
@@ -390,12 +390,12 @@ pub(crate) fn is_numbered(name: &str, prefix: &str) -> bool {
 pub(crate) fn fill(
     file: &dyn File,
     bytes: usize,
-    pace: &mut Pace,
+    throttle: &mut Pace,
     stop: &AtomicBool,
 ) -> io::Result<()> {
     file.allocate(bytes as u64)?;
-    erase(file, 0..bytes, PIECE, || {
-        pace.rest_after(PIECE);
+    erase(file, 0..bytes, CHUNK, || {
+        throttle.rest_after(CHUNK);
         if stop.load(Ordering::Relaxed) { Err(io::ErrorKind::Interrupted.into()) } else { Ok(()) }
     })
 }
@@ -426,7 +426,7 @@ pub(crate) fn erase(
 /// A process that was killed leaves bytes in the cache that no sync has covered, and one whose sync
 /// failed leaves bytes that the disk never got. Neither may be taken for durable by whoever
 /// recovers.
-pub(crate) fn settle(file: &dyn File, path: &Path) -> Result<(), Error> {
+pub(crate) fn sync_and_drop_cache(file: &dyn File, path: &Path) -> Result<(), Error> {
     file.sync_data().map_err(Error::io("sync", path))?;
     file.drop_cache(u64::MAX);
     Ok(())

@@ -159,7 +159,10 @@ impl File for std::fs::File {
 
     fn is_free(&self) -> io::Result<bool> {
         let metadata = self.metadata()?;
-        if metadata.nlink() != 1 || !reclaim::is_alone(self) || btrfs::is_copy_on_write(self) {
+        if metadata.nlink() != 1
+            || !reclaim::is_open_exclusively(self)
+            || btrfs::is_copy_on_write(self)
+        {
             return Ok(false);
         }
         // A store must not have to find a block first: where a backup shares the one there was, or

@@ -32,11 +32,11 @@ pub(super) const PREFIX: &str = "removed-";
 /// nodes that gave back 1 MiB each in that time kept syncs waiting for 80 to 130 ms, one in a
 /// thousand, and a few in each second; at this pace syncs take as long as without it.
 const STEP: u64 = 256 << 10;
-const REST: Duration = Duration::from_millis(20);
+const STEP_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The steps are larger where more waits: all of it would take no longer than this at the pace of
 /// the moment. So what is always removed faster does not gather without end.
-const TIME: Duration = Duration::from_secs(90);
+const DRAIN_TIME: Duration = Duration::from_secs(90);
 
 /// `F_SETSIG` of `fcntl`, which `libc` does not name.
 const SET_SIGNAL: libc::c_int = 10;
@@ -65,12 +65,12 @@ impl Reclaimer {
         let metadata = std::fs::symlink_metadata(path)?;
         let is_worth_it = metadata.is_file() && metadata.nlink() == 1 && metadata.len() > STEP;
         // Only a file that is removed, too, can have this name already.
-        let aside = path.with_file_name(format!("{PREFIX}{}{TEMPORARY}", metadata.ino()));
+        let renamed = path.with_file_name(format!("{PREFIX}{}{TEMPORARY}", metadata.ino()));
         // Another name may take space, and this may be to make some.
-        if !is_worth_it || std::fs::rename(path, &aside).is_err() {
+        if !is_worth_it || std::fs::rename(path, &renamed).is_err() {
             return std::fs::remove_file(path);
         }
-        self.add(Removed { path: aside, bytes: metadata.len() });
+        self.add(Removed { path: renamed, bytes: metadata.len() });
         Ok(())
     }
 
@@ -81,7 +81,7 @@ impl Reclaimer {
             let shared = Arc::clone(&self.0);
             let thread = std::thread::Builder::new().name("reclaim".into());
             // Without a thread they wait for the next file, or for the next process.
-            queue.is_running = thread.spawn(move || give_back(&shared)).is_ok();
+            queue.is_running = thread.spawn(move || reclaim_queued(&shared)).is_ok();
         }
     }
 }
@@ -89,7 +89,7 @@ impl Reclaimer {
 /// Returns whether nobody else has the file open, here or in another process: only then is there a
 /// lease to write, which is given back.
 #[allow(unsafe_code)]
-pub(super) fn is_alone(file: &File) -> bool {
+pub(super) fn is_open_exclusively(file: &File) -> bool {
     let control = |command: libc::c_int, value: libc::c_int| {
         // SAFETY: The descriptor is open, and these commands take a number and touch no memory.
         unsafe { libc::fcntl(file.as_raw_fd(), command, value) == 0 }
@@ -101,7 +101,7 @@ pub(super) fn is_alone(file: &File) -> bool {
 }
 
 /// Shortens one file after the other until none is left.
-fn give_back(queue: &Mutex<Queue>) {
+fn reclaim_queued(queue: &Mutex<Queue>) {
     loop {
         let (mut removed, waiting) = {
             let mut queue = lock(queue);
@@ -120,7 +120,7 @@ fn give_back(queue: &Mutex<Queue>) {
             let _ = std::fs::remove_file(&removed.path);
         }
         // Woken early, it would only go faster.
-        std::thread::park_timeout(REST);
+        std::thread::park_timeout(STEP_INTERVAL);
     }
 }
 
@@ -129,7 +129,7 @@ fn give_back(queue: &Mutex<Queue>) {
 fn shorten(path: &Path, waiting: u64) -> Option<u64> {
     let file = no_follow(OpenOptions::new().write(true)).open(path).ok()?;
     let metadata = file.metadata().ok()?;
-    if metadata.nlink() != 1 || !is_alone(&file) {
+    if metadata.nlink() != 1 || !is_open_exclusively(&file) {
         return None;
     }
     let left = metadata.len().saturating_sub(step(waiting, free_bytes(&file)));
@@ -145,7 +145,7 @@ fn step(waiting: u64, free: u64) -> u64 {
         // Somebody may miss them more than he would miss the device.
         return u64::MAX;
     }
-    let steps = TIME.as_nanos() / REST.as_nanos();
+    let steps = DRAIN_TIME.as_nanos() / STEP_INTERVAL.as_nanos();
     STEP.max(waiting / steps as u64)
 }
 
@@ -196,14 +196,17 @@ mod tests {
             reclaimer.remove(&path).unwrap();
             assert!(!path.exists());
             wait_until(|| names(dir.path()).is_empty());
-            assert!(begun.elapsed() >= 2 * REST, "there are three steps and a rest after each");
+            assert!(
+                begun.elapsed() >= 2 * STEP_INTERVAL,
+                "there are three steps and a rest after each"
+            );
             wait_until(|| !lock(&reclaimer.0).is_running);
         }
     }
 
     /// Otherwise the file system would give back at once what is left when a process ends.
     #[test]
-    fn what_is_left_has_a_name_under_which_the_next_process_finds_it() {
+    fn reclamation_resumes_after_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("segment");
         large_file(&path);
@@ -217,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_backlog_or_a_full_disk_hurries() {
+    fn step_grows_with_a_backlog_or_a_full_disk() {
         let gigabyte = 1 << 30;
         assert_eq!(step(gigabyte, gigabyte), STEP);
         assert_eq!(step(45_000 * gigabyte, u64::MAX), 10 * gigabyte, "in 4,500 steps");
@@ -225,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_somebody_may_want_is_not_shortened() {
+    fn open_or_hard_linked_file_is_not_truncated() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("segment");
         large_file(&path);
@@ -240,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_have_of_a_removed_file_stays_whole() {
+    fn hard_link_to_a_removed_file_stays_intact() {
         let dir = tempfile::tempdir().unwrap();
         let (path, backup) = (dir.path().join("snapshot"), dir.path().join("backup"));
         large_file(&path);

@@ -13,7 +13,7 @@ use super::{File, PAGE};
 /// How much goes to the disk, or comes from it, at once, and is synced. The log's own syncs wait
 /// behind what is on its way: with all 64 MiB of a segment at once the longest took 50 ms, with 1
 /// MiB 30 ms, with this 5 ms.
-pub(super) const PIECE: usize = 256 * 1024;
+pub(super) const CHUNK: usize = 256 * 1024;
 
 /// Reads a file from its beginning on.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ impl io::Read for FileReader {
     /// Reads no more than a piece at once: a node that started and read 32 MiB of its log with one
     /// call kept every sync on that disk waiting for 50 ms.
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        let length = bytes.len().min(PIECE);
+        let length = bytes.len().min(CHUNK);
         let read = read_at(&*self.file, &mut bytes[..length], self.offset)?;
         self.offset += read as u64;
         Ok(read)
@@ -62,7 +62,7 @@ pub(crate) fn errno(error: &io::Error) -> Option<i32> {
 
 /// A part of a file in memory, and the file, past the cache if the system can.
 #[derive(Debug)]
-struct Piece {
+struct Chunk {
     file: Box<dyn File>,
     is_direct: bool,
     /// Where the piece is in the file.
@@ -73,9 +73,9 @@ struct Piece {
     length: usize,
 }
 
-impl Piece {
+impl Chunk {
     fn new(file: Box<dyn File>) -> io::Result<Self> {
-        let memory = MmapMut::map_anon(PIECE)?;
+        let memory = MmapMut::map_anon(CHUNK)?;
         Ok(Self { is_direct: file.set_direct(true), file, offset: 0, memory, length: 0 })
     }
 
@@ -93,23 +93,23 @@ impl Piece {
             return Ok(());
         }
         self.length = match read_at(&*self.file, &mut self.memory, self.offset) {
-            Err(error) if self.gives_way_to(&error) => {
+            Err(error) if self.fall_back_to_buffered(&error) => {
                 read_at(&*self.file, &mut self.memory, self.offset)?
             }
             read => read?,
         };
-        self.forget();
+        self.drop_cache();
         Ok(())
     }
 
     /// Writes it, and begins the next one. The caller syncs.
     fn write(&mut self) -> io::Result<()> {
         let bytes = &self.memory[..self.length];
-        if self.length < PIECE && self.is_direct {
+        if self.length < CHUNK && self.is_direct {
             self.is_direct = self.file.set_direct(false);
         }
         match self.file.write_all_at(bytes, self.offset) {
-            Err(error) if self.gives_way_to(&error) => {
+            Err(error) if self.fall_back_to_buffered(&error) => {
                 self.file.write_all_at(&self.memory[..self.length], self.offset)?;
             }
             written => written?,
@@ -121,19 +121,19 @@ impl Piece {
 
     /// Returns whether it was tried past the cache, and is to be tried again without: some file
     /// systems that lie on top of others say that they can, and then refuse.
-    fn gives_way_to(&mut self, error: &io::Error) -> bool {
-        let gives_way = self.is_direct && error.kind() == io::ErrorKind::InvalidInput;
-        if gives_way {
+    fn fall_back_to_buffered(&mut self, error: &io::Error) -> bool {
+        let falls_back = self.is_direct && error.kind() == io::ErrorKind::InvalidInput;
+        if falls_back {
             self.is_direct = self.file.set_direct(false);
         }
-        gives_way
+        falls_back
     }
 
     /// Where bytes went through the cache after all, which not every system says, they leave it at
     /// once, so that the next take the same memory. Pages that nobody has touched for long are
     /// dear: in a virtual machine they may have to be got back from the host first, which takes
     /// eight times as long as to write them.
-    fn forget(&self) {
+    fn drop_cache(&self) {
         self.file.drop_cache(self.next_offset());
     }
 }
@@ -143,24 +143,24 @@ impl Piece {
 /// waits for them: one in a thousand took 14 to 63 ms, instead of 7 to 12.
 #[derive(Debug)]
 pub struct DirectReader {
-    piece: Piece,
+    chunk: Chunk,
     taken: usize,
 }
 
 impl DirectReader {
     /// Begins at the beginning.
     pub fn new(file: Box<dyn File>) -> io::Result<Self> {
-        Ok(Self { piece: Piece::new(file)?, taken: 0 })
+        Ok(Self { chunk: Chunk::new(file)?, taken: 0 })
     }
 }
 
 impl io::Read for DirectReader {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        if self.taken == self.piece.length && !bytes.is_empty() {
+        if self.taken == self.chunk.length && !bytes.is_empty() {
             self.taken = 0;
-            self.piece.read_next()?;
+            self.chunk.read_next()?;
         }
-        let rest = &self.piece.memory[self.taken..self.piece.length];
+        let rest = &self.chunk.memory[self.taken..self.chunk.length];
         let taken = rest.len().min(bytes.len());
         bytes[..taken].copy_from_slice(&rest[..taken]);
         self.taken += taken;
@@ -172,31 +172,31 @@ impl io::Read for DirectReader {
 /// sync would be one that every other write has to wait for.
 #[derive(Debug)]
 pub(crate) struct FileWriter {
-    piece: Piece,
+    chunk: Chunk,
 }
 
 impl FileWriter {
     pub(crate) fn new(file: Box<dyn File>) -> io::Result<Self> {
-        Ok(Self { piece: Piece::new(file)? })
+        Ok(Self { chunk: Chunk::new(file)? })
     }
 
     /// Returns how much was written.
     pub(crate) fn offset(&self) -> u64 {
-        self.piece.next_offset()
+        self.chunk.next_offset()
     }
 
     /// Writes all of it, sooner or later. After an error nobody knows where the file ends.
     pub(crate) fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
-            let length = self.piece.length;
-            let (now, later) = bytes.split_at(bytes.len().min(PIECE - length));
-            self.piece.memory[length..length + now.len()].copy_from_slice(now);
-            self.piece.length += now.len();
+            let length = self.chunk.length;
+            let (now, later) = bytes.split_at(bytes.len().min(CHUNK - length));
+            self.chunk.memory[length..length + now.len()].copy_from_slice(now);
+            self.chunk.length += now.len();
             bytes = later;
-            if self.piece.length == PIECE {
-                self.piece.write()?;
-                self.piece.file.sync_data()?;
-                self.piece.forget();
+            if self.chunk.length == CHUNK {
+                self.chunk.write()?;
+                self.chunk.file.sync_data()?;
+                self.chunk.drop_cache();
             }
         }
         Ok(())
@@ -204,9 +204,9 @@ impl FileWriter {
 
     /// Makes all of it durable.
     pub(crate) fn finish(mut self) -> io::Result<()> {
-        self.piece.write()?;
-        self.piece.file.sync_all()?;
-        self.piece.forget();
+        self.chunk.write()?;
+        self.chunk.file.sync_all()?;
+        self.chunk.drop_cache();
         Ok(())
     }
 }
@@ -291,7 +291,7 @@ mod tests {
     #[test]
     fn a_file_holds_what_was_written_to_it_however_long_it_is() {
         let dir = tempfile::tempdir().unwrap();
-        let lengths = [0, 1, PAGE, PIECE - 1, PIECE, PIECE + 1, PIECE + PAGE, 3 * PIECE + 5];
+        let lengths = [0, 1, PAGE, CHUNK - 1, CHUNK, CHUNK + 1, CHUNK + PAGE, 3 * CHUNK + 5];
         for (number, length) in lengths.into_iter().enumerate() {
             for is_refusing in [false, true] {
                 let path = dir.path().join(format!("{number} {is_refusing}"));

@@ -9,7 +9,7 @@ use crate::types::SnapshotMeta;
 
 /// To write a byte is so many times as much work as to read it back: that takes twice as much CPU,
 /// here and in the host of a virtual machine.
-const WRITING: u64 = 2;
+const WRITE_COST: u64 = 2;
 
 /// Takes the bytes of a snapshot. It has its name when [`SnapshotWriter::finish`] returns; dropped
 /// before, it is removed.
@@ -23,11 +23,11 @@ pub struct SnapshotWriter {
     /// After a failed write nobody knows where the file ends, so it can never be finished.
     failed: bool,
     /// Called after each block.
-    rest: Rest,
+    throttle: Throttle,
 }
 
 /// Is told of the work that was done, and lets others go first, if it likes.
-type Rest = Box<dyn FnMut(usize) + Send>;
+type Throttle = Box<dyn FnMut(usize) + Send>;
 
 /// A file that is removed when nobody has given it a name.
 #[derive(Debug)]
@@ -78,22 +78,22 @@ impl SnapshotWriter {
             block: Vec::with_capacity(BLOCK),
             sums,
             failed: false,
-            rest: Box::new(|_| ()),
+            throttle: Box::new(|_| ()),
         })
     }
 
     /// Returns what `rest` will have been told in the end, of a snapshot of so many bytes.
     #[must_use]
     pub fn work(bytes: u64) -> u64 {
-        bytes.saturating_mul(WRITING + 1)
+        bytes.saturating_mul(WRITE_COST + 1)
     }
 
     /// Has `rest` called after each block that was written or read back, with the bytes that this
     /// was as much work as reading: it may take its time, for whoever has more urgent things to do
     /// with the CPU and the disk.
     #[must_use]
-    pub fn with_rest(mut self, rest: impl FnMut(usize) + Send + 'static) -> Self {
-        self.rest = Box::new(rest);
+    pub fn with_rest(mut self, throttle: impl FnMut(usize) + Send + 'static) -> Self {
+        self.throttle = Box::new(throttle);
         self
     }
 
@@ -106,7 +106,7 @@ impl SnapshotWriter {
         // The log will be cut on the word of this file.
         let mut blocks = Blocks::open_direct(&place)?;
         while blocks.next(&mut self.block)? {
-            (self.rest)(self.block.len());
+            (self.throttle)(self.block.len());
         }
         assert!(*blocks.meta() == self.meta, "a snapshot reads as it was written");
         let published = super::publish(&self.dir, &place, self.meta.last)?;
@@ -125,7 +125,7 @@ impl SnapshotWriter {
         let head = self.sums.block_head(&self.block);
         self.file.write(&head)?;
         self.file.write(&self.block)?;
-        (self.rest)(self.block.len() * WRITING as usize);
+        (self.throttle)(self.block.len() * WRITE_COST as usize);
         self.block.clear();
         self.failed = false;
         Ok(())

@@ -433,12 +433,12 @@ impl Wal {
     }
 
     fn check(&self) -> Result<(), Error> {
-        self.poison.as_ref().map_or(Ok(()), |error| Err(error.again()))
+        self.poison.as_ref().map_or(Ok(()), |error| Err(error.duplicate()))
     }
 
     fn poison_on_error(&mut self, result: Result<(), Error>) -> Result<(), Error> {
         if let Err(error) = &result {
-            self.poison = Some(error.again());
+            self.poison = Some(error.duplicate());
         }
         result
     }

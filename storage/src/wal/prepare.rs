@@ -46,7 +46,7 @@ const READY_NAME: &str = "prepared-";
 
 /// How long a log that was just opened waits for a file, at the most. One of 64 MiB took 0.1 to 0.3
 /// seconds; without one the log works too, until its segment is full.
-const PATIENCE: Duration = Duration::from_secs(2);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns whether the next segment should be ready when so much of this one is written.
 pub(super) fn is_due(position: usize, length: usize) -> bool {
@@ -135,10 +135,10 @@ impl Preparer {
     /// Waits for the file that is being made, but not without end.
     pub(super) fn wait(&mut self) {
         if let Some(running) = &self.running
-            && let Ok(made) = running.made.recv_timeout(PATIENCE)
+            && let Ok(made) = running.made.recv_timeout(STARTUP_TIMEOUT)
         {
             self.running = None;
-            self.take_in(made);
+            self.handle_prepared(made);
         }
     }
 
@@ -147,7 +147,7 @@ impl Preparer {
         while self.ready.len() < count {
             self.due.set_all();
             if let Some(running) = self.running.take() {
-                self.take_in(running.join());
+                self.handle_prepared(running.join());
                 continue;
             }
             let work = self.work();
@@ -157,7 +157,7 @@ impl Preparer {
         Ok(())
     }
 
-    fn take_in(&mut self, made: Result<Prepared, Error>) {
+    fn handle_prepared(&mut self, made: Result<Prepared, Error>) {
         match made {
             Ok(prepared) => self.put(prepared),
             // What was started long ago may have failed for want of space that is there by now.
@@ -189,7 +189,7 @@ impl Preparer {
         let number = stem.strip_prefix(READY_NAME).and_then(|number| number.parse::<u32>().ok());
         self.next = self.next.max(number.map_or(0, u64::from) + 1);
         let place = self.dir.join(name);
-        let is_spare = self.has_use_for(&place);
+        let is_spare = self.can_recycle(&place);
         if is_spare {
             self.spare.push_back(place);
         }
@@ -203,7 +203,7 @@ impl Preparer {
         name.push(fs::TEMPORARY);
         let place = self.dir.join(name);
         // A directory that was copied over another may have both names, and the other be in use.
-        if !self.has_use_for(old) || place.is_there().unwrap_or(true) {
+        if !self.can_recycle(old) || place.is_there().unwrap_or(true) {
             return old.remove();
         }
         match old.rename(&place) {
@@ -214,7 +214,7 @@ impl Preparer {
     }
 
     /// Returns whether a file can be a segment of this log, and is not one too many.
-    fn has_use_for(&self, file: &Place) -> bool {
+    fn can_recycle(&self, file: &Place) -> bool {
         let length = file.open().ok().and_then(|file| file.len().ok());
         self.spare.len() < (SPARE_BYTES_MAX / self.bytes).max(1)
             && length == Some(self.bytes as u64)
@@ -232,7 +232,7 @@ impl Preparer {
             new: self.dir.join(NEW),
             ready: self.dir.join(format!("{READY_NAME}{}{SPARE}", self.next)),
             bytes: self.bytes,
-            pace: Pace::new(self.due.clone(), self.bytes as u64),
+            throttle: Pace::new(self.due.clone(), self.bytes as u64),
             stop: Arc::clone(&self.stop),
         }
     }
@@ -255,7 +255,7 @@ struct Work {
     /// Its name when it is finished.
     ready: Place,
     bytes: usize,
-    pace: Pace,
+    throttle: Pace,
     stop: Arc<AtomicBool>,
 }
 
@@ -280,7 +280,7 @@ impl Work {
         let Self { new: place, ready, bytes, stop, .. } = self;
         let begun = open_free(&place, |length| length <= bytes as u64);
         let file = begun.map_or_else(|| place.create(), Ok)?;
-        let made = fs::fill(&*file, bytes, &mut self.pace, &stop)
+        let made = fs::fill(&*file, bytes, &mut self.throttle, &stop)
             .map_err(Error::io("allocate", &place))
             .and_then(|()| file.sync_all().map_err(Error::io("sync", &place)))
             .and_then(|()| place.rename(&ready));

@@ -27,7 +27,7 @@ use crate::types::{ClusterId, Entry, HardState, Index, NodeId};
 
 /// How the bytes read where the next batch is to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reads {
+pub(super) enum BatchState {
     /// A whole batch with the sequence that follows.
     Valid,
     /// A whole batch with another sequence.
@@ -53,42 +53,42 @@ pub(super) enum Decision {
 
 /// One line of the table; `None` matches both.
 pub(super) struct Rule {
-    pub(super) reads: Reads,
+    pub(super) state: BatchState,
     pub(super) later_is_valid: Option<bool>,
     pub(super) last_segment: Option<bool>,
     pub(super) decision: Decision,
 }
 
 const fn rule(
-    reads: Reads,
+    state: BatchState,
     later_is_valid: Option<bool>,
     last_segment: Option<bool>,
     decision: Decision,
 ) -> Rule {
-    Rule { reads, later_is_valid, last_segment, decision }
+    Rule { state, later_is_valid, last_segment, decision }
 }
 
 /// The whole of recovery. The first line that matches decides; for every case there is exactly one.
 pub(super) const TABLE: [Rule; 7] = [
     //   the batch reads   a later one is valid   last segment   decision
-    rule(Reads::Valid, None, None, Decision::Keep),
-    rule(Reads::Nothing, Some(false), None, Decision::End),
-    rule(Reads::Nothing, Some(true), None, Decision::Refuse),
-    rule(Reads::Torn, Some(false), Some(true), Decision::Cut),
-    rule(Reads::Torn, Some(true), Some(true), Decision::Refuse),
-    rule(Reads::Torn, None, Some(false), Decision::Refuse),
-    rule(Reads::Skips, None, None, Decision::Refuse),
+    rule(BatchState::Valid, None, None, Decision::Keep),
+    rule(BatchState::Nothing, Some(false), None, Decision::End),
+    rule(BatchState::Nothing, Some(true), None, Decision::Refuse),
+    rule(BatchState::Torn, Some(false), Some(true), Decision::Cut),
+    rule(BatchState::Torn, Some(true), Some(true), Decision::Refuse),
+    rule(BatchState::Torn, None, Some(false), Decision::Refuse),
+    rule(BatchState::Skips, None, None, Decision::Refuse),
 ];
 
 /// Looks the case up. `later_is_valid` is only asked where it matters, for it reads the rest of the
 /// segment.
 pub(super) fn decide(
-    reads: Reads,
+    state: BatchState,
     later_is_valid: impl FnOnce() -> bool,
     last_segment: bool,
 ) -> Decision {
     let mut rules = TABLE.iter().filter(|rule| {
-        rule.reads == reads && rule.last_segment.is_none_or(|last| last == last_segment)
+        rule.state == state && rule.last_segment.is_none_or(|last| last == last_segment)
     });
     let rule = rules.next().expect("the table has a line for every case");
     match rule.later_is_valid {
@@ -162,9 +162,9 @@ impl Replay {
         self.begin(path, segment.len(), &header)?;
         let mut offset = HEADER;
         loop {
-            let (reads, reason, batch) = self.look(segment, &header, offset);
+            let (state, reason, batch) = self.look(segment, &header, offset);
             let later = || batch::find_later(segment, &header, offset, self.next_batch).is_some();
-            match (decide(reads, later, is_last), batch) {
+            match (decide(state, later, is_last), batch) {
                 (Decision::Keep, Some(batch)) => {
                     let bytes = batch.records.len();
                     see(Seen::Batch { offset, sequence: batch.sequence, bytes })?;
@@ -238,13 +238,13 @@ impl Replay {
         segment: &'a [u8],
         header: &Header,
         offset: usize,
-    ) -> (Reads, &'static str, Option<Batch<'a>>) {
+    ) -> (BatchState, &'static str, Option<Batch<'a>>) {
         match batch::read(segment, header, offset) {
-            Ok(batch) if batch.sequence == self.next_batch => (Reads::Valid, "", Some(batch)),
-            Ok(_) => (Reads::Skips, "the sequence of the batch does not follow", None),
+            Ok(batch) if batch.sequence == self.next_batch => (BatchState::Valid, "", Some(batch)),
+            Ok(_) => (BatchState::Skips, "the sequence of the batch does not follow", None),
             Err(reason) => {
                 let is_begun = batch::is_begun(segment, header, offset, self.next_batch);
-                (if is_begun { Reads::Torn } else { Reads::Nothing }, reason, None)
+                (if is_begun { BatchState::Torn } else { BatchState::Nothing }, reason, None)
             }
         }
     }
@@ -371,7 +371,7 @@ pub(super) fn recover(dir: &Place, node: NodeId) -> Result<Found, Error> {
         let is_last = at + 1 == segments.len();
         if is_last {
             // All before it was synced when the log went on to the next.
-            fs::settle(&*path.open_to_write()?, path)?;
+            fs::sync_and_drop_cache(&*path.open_to_write()?, path)?;
         }
         read(path, *name, &mut buffer)?;
         let end = found.replay.segment(path, &buffer, is_last, &mut |seen| {
@@ -384,7 +384,7 @@ pub(super) fn recover(dir: &Place, node: NodeId) -> Result<Found, Error> {
         let Some(header) = replay.header.clone() else { unreachable!("a segment was replayed") };
         if is_last {
             place.disable_copy_on_write()?;
-            renew(&place, &buffer, end)?;
+            zero_tail(&place, &buffer, end)?;
             found.last = Some((place, header, end, replay.highest));
         } else {
             found.sealed.push(Sealed { place, is_recovered: true, highest: replay.highest });
@@ -403,7 +403,7 @@ const ERASED_AT_ONCE: usize = 4 << 20;
 /// Where all of it is zero already, as in a file that no segment was in before, and no store will
 /// need a block, nothing is written. But what recovery has read is in the cache as large folios,
 /// which make a sync slower (see [`fs::PAGE`]): it is dropped, and read back page by page.
-fn renew(path: &Place, segment: &[u8], end: usize) -> Result<(), Error> {
+fn zero_tail(path: &Place, segment: &[u8], end: usize) -> Result<(), Error> {
     let file = path.open_to_write()?;
     if is_zero(&segment[end..]) && file.is_free().unwrap_or(false) {
         file.drop_cache(u64::MAX);
@@ -414,7 +414,7 @@ fn renew(path: &Place, segment: &[u8], end: usize) -> Result<(), Error> {
         file.write_all_at(&[0; PAGE][..page - end], end as u64)
             .map_err(Error::io("erase", path))?;
     }
-    fs::settle(&*file, path)?;
+    fs::sync_and_drop_cache(&*file, path)?;
     fs::erase(&*file, page..segment.len(), ERASED_AT_ONCE, || Ok(()))
         .map_err(Error::io("erase", path))?;
     file.sync_all().map_err(Error::io("sync", path))

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::batch::{self, Checksum};
 use super::header::{HEADER, Header, VERSION};
 use super::record::Encoded;
-use super::recovery::{Decision, Reads, Replay, decide};
+use super::recovery::{BatchState, Decision, Replay, decide};
 use super::{Record, SEGMENT_BYTES_MIN, Wal, WalOptions};
 use crate::error::Error;
 use crate::types::{EntryId, HardState};
@@ -19,8 +19,8 @@ const _: fn() = || {
 /// Every case of the decision table, spelled out.
 #[test]
 fn the_table_decides_every_case() {
+    use BatchState::{Nothing, Skips, Torn, Valid};
     use Decision::{Cut, End, Keep, Refuse};
-    use Reads::{Nothing, Skips, Torn, Valid};
     let cases = [
         // reads, a later batch is valid, last segment
         (Valid, false, false, Keep),
@@ -40,8 +40,8 @@ fn the_table_decides_every_case() {
         (Skips, true, false, Refuse),
         (Skips, true, true, Refuse),
     ];
-    for (reads, later, last, expected) in cases {
-        assert_eq!(decide(reads, || later, last), expected, "{reads:?} {later} {last}");
+    for (state, later, last, expected) in cases {
+        assert_eq!(decide(state, || later, last), expected, "{reads:?} {later} {last}");
     }
 }
 

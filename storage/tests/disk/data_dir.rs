@@ -16,7 +16,7 @@ fn reason(result: Result<DataDir, Error>) -> String {
 }
 
 #[test]
-fn remembers_whose_it_is() {
+fn identity_survives_reopening() {
     let dir = directory();
     let path = dir.path().join("data/A");
     let mut data = DataDir::open(&path, node("A")).unwrap();
@@ -120,7 +120,7 @@ fn every_damage_to_the_vote_is_noticed() {
 }
 
 #[test]
-fn what_is_set_aside_keeps_its_bytes_and_is_remembered() {
+fn quarantine_keeps_the_files_and_sets_the_recovery_mark() {
     let dir = directory();
     let vote = HardState { term: 3, vote: Some(node("C")) };
     let mut data = DataDir::open(dir.path(), node("A")).unwrap();
@@ -151,7 +151,7 @@ fn what_is_set_aside_keeps_its_bytes_and_is_remembered() {
 /// What may have been pledged outlives restarts, the loss of either slot, and all that is written
 /// later. A directory in which nothing was ever pledged looks as it did before there were any.
 #[test]
-fn the_longest_pledge_is_remembered() {
+fn longest_lease_grant_survives_reopening() {
     let dir = directory();
     let path = dir.path().join("VOTE");
     let vote = |term| HardState { term, vote: Some(node("B")) };

@@ -47,7 +47,7 @@ fn names(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn who_writes_may_rest_after_each_block_and_again_when_it_is_read_back() {
+fn writer_is_throttled_after_each_block_written_and_verified() {
     let dir = directory();
     let (sender, told) = std::sync::mpsc::channel();
     let mut writer = SnapshotWriter::create(dir.path(), &meta(12))
@@ -177,7 +177,7 @@ fn snapshot_under_another_name_is_bad() {
 }
 
 #[test]
-fn two_are_kept_and_what_is_not_finished_is_not_there() {
+fn two_snapshots_are_kept_and_unfinished_ones_ignored() {
     let dir = directory();
     for index in [3, 8, 11, 10_000_000_000_000_000_000] {
         write(dir.path(), index, &bytes(10));
@@ -199,7 +199,7 @@ fn two_are_kept_and_what_is_not_finished_is_not_there() {
 
 /// Our own and a leader's may be ready at once, and then both have the same old one to remove.
 #[test]
-fn two_that_are_finished_at_once_do_not_mind_each_other() {
+fn two_snapshots_can_finish_concurrently() {
     let dir = directory();
     std::thread::scope(|scope| {
         for first in [1, 2] {
@@ -267,7 +267,7 @@ fn bad_received_snapshots_are_refused_and_removed() {
 }
 
 #[test]
-fn what_nobody_has_read_to_its_end_is_not_installed() {
+fn partly_read_snapshot_is_not_installed() {
     let (leader, dir) = (directory(), directory());
     let file = std::fs::read(write(leader.path(), 9, &bytes(3000))).unwrap();
     let mut receiver = SnapshotReceiver::create(dir.path(), &meta(9)).unwrap();

@@ -70,7 +70,7 @@ fn a_log_that_is_opened_again_uses_the_files_that_it_had() {
 
 /// The entries of the earlier life stand behind the end, whole.
 #[test]
-fn nothing_of_an_earlier_life_is_recovered() {
+fn old_contents_of_a_recycled_segment_are_not_recovered() {
     let dir = directory();
     let mut wal = open_lazily(dir.path());
     let mut last = fill(&mut wal, dir.path(), 0, 3);
@@ -94,7 +94,7 @@ fn nothing_of_an_earlier_life_is_recovered() {
 }
 
 #[test]
-fn a_file_that_somebody_else_has_is_left_alone() {
+fn shared_file_is_not_recycled() {
     let dir = directory();
     let mut wal = open_lazily(dir.path());
     let last = fill(&mut wal, dir.path(), 0, 4);
