@@ -153,6 +153,6 @@ mod tests {
             .filter(|_| queue.write(Write::default(), None, answer()).0.is_some())
             .count();
         assert_eq!(queued, PENDING_MAX - 1);
-        assert!(queue.write(write, None, answer()).0.is_some(), "what is to be written always is");
+        assert!(queue.write(write, None, answer()).0.is_some(), "writes are never dropped");
     }
 }

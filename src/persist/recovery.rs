@@ -65,7 +65,7 @@ pub fn repair(mut data_dir: DataDir, options: WalOptions) -> Result<Opened, Erro
             return Err(error);
         };
         let quarantined = data_dir.set_aside(damaged)?;
-        tracing::warn!(%error, aside = %quarantined.display(), "damaged, and set aside");
+        tracing::warn!(%error, aside = %quarantined.display(), "quarantined corrupt data");
     }
 }
 
@@ -97,11 +97,12 @@ fn read(data_dir: &DataDir, options: WalOptions) -> Result<Found, Error> {
     };
     let is_known = data_dir.cluster().is_some() && !data_dir.is_recovering();
     if is_known && log == wal::Recovered::default() {
-        return Err(Error::missing(&wal_dir, "the log is gone"));
+        let reason = "the log is gone, although IDENTITY shows that this node had joined a cluster";
+        return Err(Error::missing(&wal_dir, reason));
     }
     let (ends, ended) = (wal.segment(), data_dir.segment());
     if ends < ended {
-        let reason = format!("files are missing: it ends with segment {ends:x}, not {ended:x}");
+        let reason = format!("log files are missing: it ends with segment {ends:x}, not {ended:x}");
         return Err(Error::missing(&wal_dir, reason));
     }
     let last = newest.as_ref().map_or(EntryId::default(), |newest| newest.meta.last);
@@ -117,7 +118,7 @@ fn read(data_dir: &DataDir, options: WalOptions) -> Result<Found, Error> {
             snapshot::verify_newest(data_dir.snapshot_dir())?;
         }
         let reason = format!(
-            "the log begins after entry {}, but the newest whole snapshot ends at {last}: a \
+            "the log begins after entry {}, but the newest valid snapshot ends at {last}: a \
              snapshot is missing",
             log.base,
         );
@@ -177,7 +178,7 @@ fn reconcile(mut data_dir: DataDir, found: Found) -> Result<Opened, Error> {
     match raised.and_then(|()| data_dir.record_identity(wal.cluster())) {
         // It says less than it could, and may go on doing so.
         Err(error) if error.is_no_space() && data_dir.has_identity() => {
-            tracing::warn!(%error, "IDENTITY stays as it was");
+            tracing::warn!(%error, "no space to update IDENTITY; keeping the existing file");
         }
         recorded => recorded?,
     }
@@ -192,7 +193,7 @@ fn latest_hard_state(data_dir: &DataDir, logged: HardState) -> Result<HardState,
     let both = [voted, logged];
     if voted.term == logged.term && both.iter().all(|state| state.vote.is_some()) && voted != logged
     {
-        let reason = format!("it has {logged:?}, and VOTE has {voted:?}");
+        let reason = format!("conflicting votes: the log has {logged:?}, but VOTE has {voted:?}");
         return Err(Error::refused(&data_dir.wal_dir(), reason));
     }
     let latest = both.into_iter().max_by_key(|state| (state.term, state.vote.is_some()));
@@ -209,12 +210,12 @@ pub fn restore(snapshot: &mut SnapshotReader) -> io::Result<Keyspace> {
     if keyspace.applied() > last.index {
         let applied = keyspace.applied();
         return invalid(format!(
-            "the keyspace is that of entry {applied}, the snapshot's is {last}"
+            "corrupt snapshot: applied index {applied} is beyond its last entry {last}"
         ));
     }
     // At its end the reader has checked that nothing of the file is missing.
     if !reader.fill_buf()?.is_empty() {
-        return invalid("the snapshot goes on behind the keyspace".to_owned());
+        return invalid("corrupt snapshot: trailing bytes after the keyspace".to_owned());
     }
     Ok(keyspace)
 }
@@ -248,7 +249,8 @@ fn check_cluster(data_dir: &DataDir, wal: &Wal, recovered: &Recovered) -> Result
         let name =
             |id: Option<ClusterId>| id.map_or_else(|| "none".to_owned(), |id| id.to_string());
         let reason = format!(
-            "the log is of cluster {}, its segments of {}, and the directory of {}",
+            "cluster id mismatch: {} in the log, {} in the segment headers, {} in IDENTITY; \
+             check for files copied from another cluster",
             name(held),
             name(wal.cluster()),
             name(recorded),

@@ -281,11 +281,11 @@ mod tests {
         let (wal, _) = Wal::open(data_dir.wal_dir(), options.clone()).expect("it is new");
         let mut writer = Writer::new(data_dir, wal);
         writer.push(job(1, 1..=12));
-        writer.run().expect("there is room");
+        writer.run().expect("the disk has free space");
         // Of another leader's entries, which are committed, a snapshot was taken already.
         writer.push(job(2, 5..=12));
         writer.free_space(12, &[]).expect("segments can be removed");
-        writer.run().expect("there is room");
+        writer.run().expect("the disk has free space");
         drop(writer);
         let (_, recovered) = Wal::open(dir.path().join("wal"), options).expect("it is whole");
         let terms: Vec<u64> = recovered.entries.iter().map(|entry| entry.id.term).collect();

@@ -29,14 +29,14 @@ impl Configurations {
     }
 
     pub(super) fn append(&mut self, index: Index, configuration: Configuration) {
-        assert!(index > self.latest().0, "a configuration is appended after the latest");
+        assert!(index > self.latest().0, "configuration indexes must increase");
         self.0.insert(index, configuration);
     }
 
     /// Forgets the configurations from an index on, with the entries that held them.
     pub(super) fn truncate(&mut self, from: Index) {
         self.0.split_off(&from);
-        assert!(!self.0.is_empty(), "what is in a snapshot is committed and cannot be truncated");
+        assert!(!self.0.is_empty(), "the snapshot's configuration must not be truncated");
     }
 
     /// Forgets what was no longer in force at a snapshot's index.
@@ -61,7 +61,7 @@ impl Configurations {
 
     fn entry_at(&self, index: Index) -> (Index, &Configuration) {
         let (at, configuration) =
-            self.0.range(..=index).next_back().expect("the lowest is at or below the snapshot");
+            self.0.range(..=index).next_back().expect("index must not be below the snapshot");
         (*at, configuration)
     }
 }

@@ -236,7 +236,7 @@ impl Raft {
 
     /// Follows, in this term. A new term comes with a new vote.
     pub(super) fn become_follower(&mut self, term: Term) {
-        assert!(term >= self.term(), "terms never fall");
+        assert!(term >= self.term(), "the current term must not decrease");
         if term > self.term() {
             self.hard_state.term = term;
             self.hard_state.vote = None;

@@ -60,13 +60,13 @@ impl Entries {
         if (self.removed + self.len).is_multiple_of(CHUNK) {
             self.chunks.push_back(Vec::new());
         }
-        self.chunks.back_mut().expect("there is a piece with room").push(entry);
+        self.chunks.back_mut().expect("the last chunk has spare capacity").push(entry);
         self.len += 1;
     }
 
     /// Drops all but the first so many.
     pub(super) fn truncate(&mut self, len: usize) {
-        assert!(len <= self.len, "there are no more");
+        assert!(len <= self.len, "position must be within the queue");
         let end = self.removed + len;
         self.chunks.truncate(end.div_ceil(CHUNK));
         if !end.is_multiple_of(CHUNK) {
@@ -78,7 +78,7 @@ impl Entries {
 
     /// Removes the first so many, and returns them in pieces.
     pub(super) fn cut_off(&mut self, count: usize) -> VecDeque<Vec<Entry>> {
-        assert!(count <= self.len, "there are no more");
+        assert!(count <= self.len, "position must be within the queue");
         let end = self.removed + count;
         let before = self.removed_from(end / CHUNK);
         let left = self.chunks.split_off(end / CHUNK);

@@ -67,7 +67,7 @@ impl Log {
 
     /// Takes over a log as the disk gave it back, and drops what the snapshot contradicts.
     pub(super) fn recover(base: EntryId, entries: Vec<Entry>, snapshot: EntryId) -> Self {
-        assert!(base.index <= snapshot.index, "the log must reach down to the snapshot");
+        assert!(base.index <= snapshot.index, "the log must not start after the snapshot");
         let mut log = Self::empty(base);
         for entry in entries {
             log.append(entry);
@@ -144,15 +144,15 @@ impl Log {
     /// Adds an entry at the end.
     pub(super) fn append(&mut self, entry: Entry) {
         let last = self.last();
-        assert!(entry.id.index == last.index + 1, "the log has no gaps");
-        assert!(entry.id.term >= last.term, "terms never fall along the log");
+        assert!(entry.id.index == last.index + 1, "log indexes must be consecutive");
+        assert!(entry.id.term >= last.term, "terms must not decrease along the log");
         self.bytes += size_of_entry(&entry);
         self.entries.push(entry);
     }
 
     /// Removes the entries from an index on. The caller answers for none of them being committed.
     pub(super) fn truncate(&mut self, from: Index) {
-        let at = self.offset(from - 1).expect("only what is above the base can be truncated");
+        let at = self.offset(from - 1).expect("compacted entries cannot be truncated");
         let cut = self.entries.range(at..self.entries.len());
         self.bytes -= cut.map(size_of_entry).sum::<usize>();
         self.entries.truncate(at);
@@ -171,8 +171,8 @@ impl Log {
 
     /// Returns the entries above one index and up to another.
     pub(super) fn entries_between(&self, above: Index, to: Index) -> Vec<Entry> {
-        let start = self.offset(above).expect("what is asked for has not been cut off");
-        let end = self.offset(to).expect("what is asked for has not been cut off");
+        let start = self.offset(above).expect("requested entries must not be compacted");
+        let end = self.offset(to).expect("requested entries must not be compacted");
         self.entries.range(start..end).cloned().collect()
     }
 
@@ -182,7 +182,7 @@ impl Log {
     }
 
     fn iter_to(&self, to: Index) -> impl Iterator<Item = &Entry> {
-        let end = self.offset(to).expect("the caller knows the entry at this index");
+        let end = self.offset(to).expect("requested entries must not be compacted");
         self.entries.range(0..end)
     }
 
@@ -363,8 +363,8 @@ mod tests {
         assert_eq!(base_with(&[]), 5);
         assert_eq!(base_with(&[6, 5, 4]), 4);
         assert_eq!(base_with(&[3]), 3);
-        assert_eq!(base_with(&[2]), 5, "that would be too much");
-        assert_eq!(base_with(&[2, 0, 4, 3]), 3, "the others need not suffer");
+        assert_eq!(base_with(&[2]), 5, "exceeds catch_up_bytes");
+        assert_eq!(base_with(&[2, 0, 4, 3]), 3, "kept for the followers within the limit");
     }
 
     #[test]

@@ -227,10 +227,10 @@ impl Raft {
         recovered: Recovered,
         seed: u64,
     ) -> Self {
-        assert!(!options.election_ticks.is_empty(), "an election timeout is drawn from a range");
-        assert!(options.heartbeat_ticks > 0, "heartbeats have a distance");
-        assert!(options.tick_us > 0, "a tick has a length");
-        assert!(options.inflight_messages_max > 0, "a window lets at least one message through");
+        assert!(!options.election_ticks.is_empty(), "election timeout range must not be empty");
+        assert!(options.heartbeat_ticks > 0, "heartbeat interval must be at least one tick");
+        assert!(options.tick_us > 0, "tick length must be at least one microsecond");
+        assert!(options.inflight_messages_max > 0, "inflight_messages_max must be at least one");
         let (snapshot, configuration) = match recovered.snapshot {
             Some(meta) => (meta.last, meta.configuration),
             None => (EntryId::default(), bootstrap),

@@ -177,7 +177,7 @@ impl Progress {
                 *inflight_bytes += bytes;
                 self.next_index = last + 1;
             }
-            State::Snapshot { .. } => panic!("nothing is sent to a follower that takes a snapshot"),
+            State::Snapshot { .. } => panic!("AppendEntries sent during a snapshot transfer"),
         }
     }
 
@@ -346,7 +346,7 @@ mod tests {
         let mut progress = Progress::new(5);
         progress.reported_unreachable();
         assert_eq!(progress.next_index, 6);
-        assert!(!progress.needs(5), "nothing says that it lacks what was cut off");
+        assert!(!progress.needs(5), "unreachable does not imply missing entries");
         progress.rejected(5, 2);
         assert_eq!(progress.next_index, 3);
         progress.reported_unreachable();
@@ -378,7 +378,7 @@ mod tests {
         assert_eq!(progress.state(), ProgressState::Probe);
         progress.rejected(5, 2);
         assert_eq!(progress.state(), ProgressState::Lost);
-        assert_eq!(progress.match_index, 5, "what counted for a commit is not taken back");
+        assert_eq!(progress.match_index, 5, "a rejection must not lower the match index");
         progress.acknowledged(5);
         assert_eq!(progress.state(), ProgressState::Replicate);
         progress.reported_unreachable();

@@ -26,12 +26,12 @@ pub(super) fn quorum_reached<T: Ord + Copy>(
         (!values.is_empty()).then(|| majority_reached(&mut values))
     };
     let halves = [reached(&configuration.voters), reached(&configuration.outgoing)];
-    halves.into_iter().flatten().min().expect("only a voter asks, so there is at least one")
+    halves.into_iter().flatten().min().expect("a configuration must have at least one voter")
 }
 
 /// Returns the highest value that a majority of these has reached.
 fn majority_reached<T: Ord + Copy>(values: &mut [T]) -> T {
-    assert!(!values.is_empty(), "a majority of nobody decides nothing");
+    assert!(!values.is_empty(), "a majority needs at least one voter");
     let majority = values.len() / 2 + 1;
     // From high to low, the value in this place has been reached by its owner and by all before it.
     *values.select_nth_unstable_by(majority - 1, |a, b| b.cmp(a)).1

@@ -175,7 +175,7 @@ impl Raft {
     /// is committed does.
     fn conflict_hint(&self, prev: EntryId) -> EntryId {
         let index = self.commit_index;
-        let term = self.log.term_at(index).expect("the log reaches down to what is committed");
+        let term = self.log.term_at(index).expect("the commit index must be in the log");
         self.log.highest_at_most(prev).max(EntryId { term, index })
     }
 
@@ -202,7 +202,7 @@ impl Raft {
     }
 
     fn truncate(&mut self, from: Index) {
-        assert!(from > self.commit_index, "what is committed is never removed");
+        assert!(from > self.commit_index, "committed entries must not be truncated");
         self.log.truncate(from);
         self.configurations.truncate(from);
         self.written_index = self.written_index.min(from - 1);
@@ -302,7 +302,7 @@ impl Raft {
 
     /// Learns that everything up to an index is committed.
     pub(super) fn commit_to(&mut self, index: Index) {
-        assert!(index <= self.log.last().index, "what is committed is in the log");
+        assert!(index <= self.log.last().index, "the commit index must be in the log");
         self.commit_index = self.commit_index.max(index);
     }
 }

@@ -32,9 +32,9 @@ impl Raft {
     /// the newest snapshot, nor than what is in memory.
     #[must_use]
     pub fn snapshot_meta(&self, index: Index) -> SnapshotMeta {
-        assert!(index <= self.applied_index, "a snapshot holds only what was applied");
-        assert!(index >= self.snapshot.index, "a snapshot is not older than the last one");
-        let term = self.log.term_at(index).expect("what was applied last is in memory");
+        assert!(index <= self.applied_index, "snapshot must not exceed the applied index");
+        assert!(index >= self.snapshot.index, "snapshot must not precede the previous one");
+        let term = self.log.term_at(index).expect("the snapshot's last entry must be in memory");
         self.meta_of(EntryId { term, index })
     }
 
@@ -49,7 +49,7 @@ impl Raft {
         if last.index <= self.snapshot.index {
             return VecDeque::new();
         }
-        assert!(last.index <= self.applied_index, "a snapshot holds only what was applied");
+        assert!(last.index <= self.applied_index, "snapshot must not exceed the applied index");
         self.snapshot = last;
         self.configurations.compact(last.index);
         let above = self.log.bytes_above_snapshot();

@@ -140,6 +140,6 @@ mod tests {
         assert_eq!(pace.advance(1_000), 1.0, "there was more to do than was thought");
         assert_eq!(due.done_of(2_000), 3_400);
         due.set_all();
-        assert_eq!(pace.advance(1_000), 0.0, "somebody waits");
+        assert_eq!(pace.advance(1_000), 0.0, "all work is due");
     }
 }

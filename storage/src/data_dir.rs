@@ -52,7 +52,7 @@ impl Identity {
     }
 
     fn read(path: &Path, text: &str) -> Result<Self, Error> {
-        let damaged = || Error::corrupt(path, 0, "the identity is damaged");
+        let damaged = || Error::corrupt(path, 0, "checksum mismatch or malformed contents");
         let (body, crc) = text.rsplit_once("crc32 ").ok_or_else(damaged)?;
         if format!("{:08x}\n", crc32fast::hash(body.as_bytes())) != crc {
             return Err(damaged());
@@ -109,7 +109,7 @@ impl DataDir {
             if !error.is_damage() {
                 return Err(error);
             }
-            tracing::warn!(%error, "to be repaired");
+            tracing::warn!(%error, "found corruption; attempting repair");
             Ok(())
         })
     }
@@ -236,7 +236,7 @@ impl DataDir {
         let identity = Identity { node: self.node, cluster: cluster_now, format: self.format() };
         match (self.cluster(), cluster) {
             (Some(known), Some(cluster)) if known != cluster => {
-                let reason = format!("the data of cluster {known}; this is cluster {cluster}");
+                let reason = format!("belongs to cluster {known}, not {cluster}; check --data-dir");
                 Err(Error::refused(&self.place, reason))
             }
             _ if self.identity == Some(identity) => Ok(()),
@@ -294,7 +294,7 @@ impl DataDir {
                 return Ok(quarantined);
             }
         }
-        unreachable!("no directory has so many names")
+        unreachable!("ran out of quarantine directory names")
     }
 
     fn create_vote(
@@ -333,17 +333,18 @@ impl DataDir {
     fn read_identity(&self) -> Result<Identity, Error> {
         let path = self.identity_file();
         if !path.is_there()? {
-            return Err(Error::missing(&path, "it is missing, and other files are there"));
+            return Err(Error::missing(&path, "file is missing from a non-empty data directory"));
         }
         let mut bytes = Vec::new();
         let file = FileReader::new(path.open()?);
         file.take(IDENTITY_BYTES_MAX).read_to_end(&mut bytes).map_err(Error::io("read", &path))?;
         let text = String::from_utf8(bytes)
-            .map_err(|_| Error::corrupt(&path, 0, "the identity is not text"))?;
+            .map_err(|_| Error::corrupt(&path, 0, "contents are not valid UTF-8"))?;
         let identity = Identity::read(&path, &text)?;
         if identity.node != self.node {
             let (owner, node) = (identity.node, self.node);
-            let reason = format!("the data of node {owner}; this node is {node}");
+            let reason =
+                format!("belongs to node {owner}, not {node}; check --data-dir and --node-id");
             return Err(Error::refused(&self.place, reason));
         }
         Ok(identity)

@@ -39,7 +39,7 @@ pub enum Error {
         reason: String,
     },
     /// The entry can never be written: it does not fit into a segment. Nothing was written.
-    #[error("entry {id} takes {bytes} bytes, and a record of the log has at most {limit}")]
+    #[error("entry {id} is too large for the log: {bytes} bytes, limit {limit}")]
     TooLarge {
         /// The entry.
         id: EntryId,

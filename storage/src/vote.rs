@@ -143,14 +143,14 @@ impl VoteFile {
     /// Opens the file. An error is one that leaves the vote unknown.
     pub(crate) fn open(place: Place) -> Result<Self, Error> {
         if !place.is_there()? {
-            return Err(Error::missing(&place, "it is missing, and other files are there"));
+            return Err(Error::missing(&place, "file is missing from a non-empty data directory"));
         }
         let file = place.open_to_write()?;
         fs::sync_and_drop_cache(&*file, &place)?;
         let slots = [Slot::load(&*file, &place, 0)?, Slot::load(&*file, &place, PAGE)?];
         let newest = slots.iter().flatten().max_by_key(|slot| slot.sequence);
         let Some(now) = newest.copied() else {
-            return Err(Error::corrupt(&place, 0, "the term and the vote cannot be read"));
+            return Err(Error::corrupt(&place, 0, "both term and vote slots are unreadable"));
         };
         // Both have been written since the file was made, one after the other.
         let other = slots[usize::from(now.offset() == 0)];
@@ -200,7 +200,7 @@ impl VoteFile {
     /// Returns an error if there may have been a later state than can be read.
     pub(crate) fn check(&self) -> Result<(), Error> {
         self.unreadable.map_or(Ok(()), |offset| {
-            Err(Error::corrupt(&self.place, offset, "a term and a vote cannot be read"))
+            Err(Error::corrupt(&self.place, offset, "one of the two vote slots is unreadable"))
         })
     }
 
@@ -231,8 +231,8 @@ impl VoteFile {
     /// Writes this state, with the next sequence.
     fn write(&mut self, next: Slot) -> Result<(), Error> {
         let sequence = self.now.sequence.checked_add(1);
-        let sequence =
-            sequence.ok_or_else(|| Error::refused(&self.place, "its writes are used up"))?;
+        let sequence = sequence
+            .ok_or_else(|| Error::refused(&self.place, "write sequence number overflow"))?;
         let slot = Slot { sequence, ..next };
         let mut page = [0; PAGE];
         let text = slot.to_text();

@@ -38,7 +38,7 @@ impl Mapped {
     #[allow(unsafe_code)]
     pub(super) fn new(file: &File, length: usize) -> io::Result<Self> {
         if file.metadata()?.len() != length as u64 {
-            return Err(io::Error::other("the file has another length than its header says"));
+            return Err(io::Error::other("file size does not match the segment header"));
         }
         // SAFETY: The slice would be invalidated by whoever cuts the file or writes to it behind
         // our back. The data directory is locked by this process and private to its user; in this

@@ -107,7 +107,7 @@ pub enum Kind {
 }
 
 /// An open file.
-#[allow(clippy::len_without_is_empty, reason = "nobody asks whether a file is empty")]
+#[allow(clippy::len_without_is_empty, reason = "no caller needs is_empty")]
 pub trait File: fmt::Debug + Send + Sync {
     /// Returns its length.
     fn len(&self) -> io::Result<u64>;
@@ -199,7 +199,7 @@ impl Place {
     }
 
     pub(crate) fn kind(&self) -> Result<Kind, Error> {
-        self.system.kind(self).map_err(Error::io("look at", self))
+        self.system.kind(self).map_err(Error::io("stat", self))
     }
 
     /// Returns whether anything has this name.

@@ -113,7 +113,11 @@ impl FileSystem for Os {
             Ok(false) => Ok(()),
             Err(error) => {
                 let path = path.display();
-                tracing::warn!(%path, %error, "copy-on-write stays on; a full disk stops the node");
+                tracing::warn!(
+                    %path,
+                    %error,
+                    "cannot disable copy-on-write; a full disk will stop the node"
+                );
                 Ok(())
             }
         }

@@ -179,7 +179,7 @@ mod tests {
     fn wait_until(what: impl Fn() -> bool) {
         let end = Instant::now() + Duration::from_secs(10);
         while !what() {
-            assert!(Instant::now() < end, "it does not come to an end");
+            assert!(Instant::now() < end, "timed out");
             std::thread::yield_now();
         }
     }
@@ -233,7 +233,7 @@ mod tests {
         let path = dir.path().join("segment");
         large_file(&path);
         let reader = File::open(&path).unwrap();
-        assert_eq!(shorten(&path, LARGE), None, "somebody reads it");
+        assert_eq!(shorten(&path, LARGE), None, "the file is open");
         drop(reader);
         let backup = dir.path().join("backup");
         std::fs::hard_link(&path, &backup).unwrap();

@@ -6,8 +6,8 @@
 
 use std::io;
 
-const MESSAGE: &[u8] = b"raftkv: the disk failed under a mapped segment of the log (SIGBUS), or \
-the file was cut short, or a copy-on-write file system is full; the node stops\n";
+const MESSAGE: &[u8] = b"raftkv: cannot write to a memory-mapped log segment (SIGBUS): the disk \
+    failed, the file was truncated, or a copy-on-write file system is full; the node stops\n";
 
 /// Sees to it that SIGBUS is explained before it ends the process.
 ///

@@ -98,7 +98,7 @@ pub(super) fn header(meta: &SnapshotMeta) -> (Vec<u8>, Sums) {
     let mut bytes = Vec::new();
     encoding::put_entry_id(&mut bytes, meta.last);
     encoding::put_configuration(&mut bytes, &meta.configuration);
-    let length = u32::try_from(bytes.len()).expect("the meta data of a snapshot is short");
+    let length = u32::try_from(bytes.len()).expect("snapshot metadata is smaller than 4 GiB");
     let mut head = Vec::with_capacity(HEADER_HEAD + bytes.len());
     head.extend_from_slice(&MAGIC);
     head.extend_from_slice(&VERSION.to_le_bytes());
@@ -146,27 +146,27 @@ impl Blocks {
         let (Some(magic), Some(version), Some(length), Some(crc)) =
             (fields.bytes(MAGIC.len()), fields.u32(), fields.u32(), fields.u32())
         else {
-            unreachable!("the head of the header has these fields")
+            unreachable!("the buffer holds the fixed header fields")
         };
         if magic != MAGIC {
-            return Err(Error::corrupt(path, 0, "this is not a snapshot of raftkv"));
+            return Err(Error::corrupt(path, 0, "bad magic number: not a raftkv snapshot"));
         }
         if length as usize > META_MAX {
-            return Err(Error::corrupt(path, 12, "the meta data is longer than it can be"));
+            return Err(Error::corrupt(path, 12, "metadata length exceeds 1 MiB"));
         }
         let mut bytes = vec![0; length as usize];
         read(&mut file, path, HEADER_HEAD as u64, &mut bytes)?;
         if header_crc(&head[..HEADER_HEAD - 4], &bytes) != crc {
-            return Err(Error::corrupt(path, 0, "the checksum of the header is wrong"));
+            return Err(Error::corrupt(path, 0, "header checksum mismatch"));
         }
         // A header that is whole and of another version is not a damaged one.
         if version != VERSION {
-            let reason = format!("its format has version {version}; this build reads {VERSION}");
+            let reason =
+                format!("unsupported snapshot version {version}; this build reads {VERSION}");
             return Err(Error::refused(path, reason));
         }
-        let meta = decode_meta(&bytes).ok_or_else(|| {
-            Error::corrupt(path, HEADER_HEAD as u64, "the meta data is malformed")
-        })?;
+        let meta = decode_meta(&bytes)
+            .ok_or_else(|| Error::corrupt(path, HEADER_HEAD as u64, "malformed metadata"))?;
         let offset = (HEADER_HEAD + bytes.len()) as u64;
         Ok(Self { path: path.clone(), file, meta, sums: Sums::new(crc), offset, ended: false })
     }
@@ -181,7 +181,7 @@ impl Blocks {
         self.read(self.offset, &mut head)?;
         let mut fields = Fields(&head);
         let (Some(length), Some(crc)) = (fields.u32(), fields.u32()) else {
-            unreachable!("the head of a block has these fields")
+            unreachable!("the buffer holds the block header fields")
         };
         if length == 0 {
             self.footer(head)?;
@@ -189,21 +189,13 @@ impl Blocks {
         }
         let length = length as usize;
         if length > BLOCK {
-            return Err(Error::corrupt(
-                &self.path,
-                self.offset,
-                "the block is longer than it can be",
-            ));
+            return Err(Error::corrupt(&self.path, self.offset, "block length exceeds 256 KiB"));
         }
         block.resize(length, 0);
         self.read(self.offset + BLOCK_HEAD as u64, block)?;
         if self.sums.block(block) != crc {
             block.clear();
-            return Err(Error::corrupt(
-                &self.path,
-                self.offset,
-                "the checksum of the block is wrong",
-            ));
+            return Err(Error::corrupt(&self.path, self.offset, "block checksum mismatch"));
         }
         self.offset += (BLOCK_HEAD + length) as u64;
         Ok(true)
@@ -214,13 +206,13 @@ impl Blocks {
         footer[..BLOCK_HEAD].copy_from_slice(&head);
         self.read(self.offset + BLOCK_HEAD as u64, &mut footer[BLOCK_HEAD..])?;
         if footer != self.sums.footer() {
-            let reason = "the footer does not fit what stands before it";
+            let reason = "footer does not match the preceding blocks";
             return Err(Error::corrupt(&self.path, self.offset, reason));
         }
         let end = self.offset + FOOTER as u64;
         let mut more = [0];
         if self.file.read(&mut more).map_err(Error::io("read", &self.path))? != 0 {
-            return Err(Error::corrupt(&self.path, end, "the file goes on behind its footer"));
+            return Err(Error::corrupt(&self.path, end, "trailing bytes after the footer"));
         }
         self.ended = true;
         Ok(())
@@ -263,7 +255,7 @@ fn decode_meta(bytes: &[u8]) -> Option<SnapshotMeta> {
 
 fn read(file: &mut impl Read, path: &Path, offset: u64, bytes: &mut [u8]) -> Result<(), Error> {
     file.read_exact(bytes).map_err(|error| match error.kind() {
-        io::ErrorKind::UnexpectedEof => Error::corrupt(path, offset, "the file ends too early"),
+        io::ErrorKind::UnexpectedEof => Error::corrupt(path, offset, "unexpected end of file"),
         _ => Error::io("read", path)(error),
     })
 }

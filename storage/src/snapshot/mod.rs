@@ -67,7 +67,7 @@ pub fn latest(dir: impl Into<Place>) -> Result<Option<Latest>, Error> {
                 return Ok(Some(Latest { place, meta, newest }));
             }
             Err(error) => {
-                tracing::warn!(%error, "a snapshot is bad; trying the one before");
+                tracing::warn!(%error, "snapshot failed verification; looking for an older one");
                 newest_error.get_or_insert(error);
             }
         }
@@ -88,8 +88,7 @@ fn verify(path: &Place) -> Result<SnapshotMeta, Error> {
     while blocks.next(&mut block)? {}
     let meta = blocks.meta().clone();
     if path.file_name().and_then(|name| name.to_str()) != Some(&file_name(meta.last)) {
-        let reason =
-            format!("it holds the state up to {}, which is not what its name says", meta.last);
+        let reason = format!("file name does not match the snapshot's last entry {}", meta.last);
         return Err(Error::corrupt(path, 0, reason));
     }
     Ok(meta)

@@ -59,11 +59,11 @@ impl SnapshotReceiver {
     pub fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), Error> {
         let next = self.offset();
         if offset != next {
-            let reason = format!("a chunk for offset {offset}, where {next} is next");
+            let reason = format!("snapshot chunk out of order: offset {offset}, expected {next}");
             return Err(Error::refused(self.temporary.place(), reason));
         }
         if offset.checked_add(bytes.len() as u64).is_none_or(|end| end > self.limit) {
-            let reason = format!("the snapshot has more than {} bytes", self.limit);
+            let reason = format!("snapshot exceeds the limit of {} bytes", self.limit);
             return Err(Error::refused(self.temporary.place(), reason));
         }
         if self.failed {
@@ -89,12 +89,13 @@ impl SnapshotReceiver {
         let mut reader = SnapshotReader::open(&place)?;
         let meta = reader.meta().clone();
         if meta != self.meta {
-            let reason = format!("it says {meta:?}, and the leader said {:?}", self.meta);
+            let reason =
+                format!("snapshot has metadata {meta:?}, but the leader announced {:?}", self.meta);
             return Err(Error::refused(&place, reason));
         }
         let state = read(&mut reader).map_err(Error::reading(&place))?;
         if !reader.has_ended() {
-            return Err(Error::refused(&place, "nobody has read it to its end"));
+            return Err(Error::refused(&place, "snapshot is unverified: not read to the end"));
         }
         let received =
             Received { place, meta, feature_level: 1, dir: self.dir, temporary: self.temporary };

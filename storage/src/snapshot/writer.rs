@@ -108,7 +108,7 @@ impl SnapshotWriter {
         while blocks.next(&mut self.block)? {
             (self.throttle)(self.block.len());
         }
-        assert!(*blocks.meta() == self.meta, "a snapshot reads as it was written");
+        assert!(*blocks.meta() == self.meta, "snapshot metadata must read back as written");
         let published = super::publish(&self.dir, &place, self.meta.last)?;
         self.temporary.keep();
         Ok(published)

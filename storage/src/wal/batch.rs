@@ -94,14 +94,14 @@ fn candidate(segment: &[u8], header: &Header, offset: usize) -> Result<Candidate
     let mut fields = Fields(segment.get(offset..).unwrap_or_default());
     let (Some(length), Some(crc), Some(sequence)) = (fields.u32(), fields.u32(), fields.u64())
     else {
-        return Err("the segment ends within the head of a batch");
+        return Err("batch header is truncated");
     };
     let length = length as usize;
     if length < record::HEAD {
-        return Err("the length of the batch is less than a record's");
+        return Err("batch length is smaller than a record header");
     }
     if align(length) > fields.0.len() {
-        return Err("the length of the batch reaches beyond the segment");
+        return Err("batch length exceeds the segment");
     }
     Ok(Candidate { length, crc, sequence: header.mask(sequence) })
 }
@@ -124,10 +124,10 @@ pub(super) fn read<'a>(
     let mut checksum = Checksum::new(header, offset, sequence);
     checksum.update(&segment[start..start + length]);
     if segment[start + length..end].iter().any(|byte| *byte != 0) {
-        return Err("the bytes behind the batch are not zero");
+        return Err("batch padding is not zero");
     }
     if checksum.finish(length) != crc {
-        return Err("the checksum of the batch is wrong");
+        return Err("batch checksum mismatch");
     }
     Ok(Batch { sequence, records: &segment[start..start + length], end })
 }

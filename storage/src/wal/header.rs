@@ -73,10 +73,10 @@ impl Header {
     /// page, is so in every format: a page that is whole and of another version is not damaged.
     pub(super) fn decode(segment: &[u8], path: &Path) -> Result<Self, Error> {
         let Some(page) = segment.get(..HEADER) else {
-            return Err(Error::corrupt(path, segment.len() as u64, "the file ends in its header"));
+            return Err(Error::corrupt(path, segment.len() as u64, "segment header is truncated"));
         };
         if page[..8] != MAGIC {
-            return Err(Error::corrupt(path, 0, "this is not a segment of a raftkv log"));
+            return Err(Error::corrupt(path, 0, "bad magic number: not a raftkv log segment"));
         }
         let mut fields = Fields(&page[8..]);
         let (Some(version), Some(crc)) = (fields.u32(), fields.u32()) else {
@@ -87,11 +87,11 @@ impl Header {
         hasher.update(&[0; 4]);
         hasher.update(&page[CRC_AT.end..]);
         if hasher.finalize() != crc {
-            return Err(Error::corrupt(path, 0, "the checksum of the header is wrong"));
+            return Err(Error::corrupt(path, 0, "header checksum mismatch"));
         }
         if !(1..=VERSION).contains(&version) {
             let reason =
-                format!("its format has version {version}; this build reads up to {VERSION}");
+                format!("unsupported segment version {version}; this build reads up to {VERSION}");
             return Err(Error::refused(path, reason));
         }
         Self::fields(version, &mut fields)
@@ -145,5 +145,5 @@ pub(super) fn parse_name(name: &str) -> Option<Result<SegmentName, &'static str>
         // Only the one way in which we write them.
         (format!("{sequence:016x}-{base:020}") == stem).then_some(SegmentName { sequence, base })
     });
-    Some(parsed.ok_or("the name is not one that the log gives to a segment"))
+    Some(parsed.ok_or("invalid segment name: expected SEQUENCE-INDEX.wal"))
 }

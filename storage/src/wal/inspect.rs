@@ -31,7 +31,7 @@ pub fn inspect(path: impl Into<Place>, out: &mut impl io::Write) -> Result<(), E
     let last = all.as_ref().ok().and_then(|all| all.last()).map(|(name, _)| name.sequence);
     let shown = if is_dir { all? } else { vec![(name_of(&path)?, path.clone())] };
     if shown.is_empty() {
-        return Err(Error::refused(&path, "there is no segment of a log here; is it DIR/wal?"));
+        return Err(Error::refused(&path, "no log segments found; expected a path like DIR/wal"));
     }
     let result = write_segments(&shown, last, out);
     if let Err(error) = &result {
@@ -44,7 +44,7 @@ fn name_of(path: &Path) -> Result<SegmentName, Error> {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     match header::parse_name(name) {
         Some(Ok(name)) => Ok(name),
-        _ => Err(Error::refused(path, "the name is not one that the log gives to a segment")),
+        _ => Err(Error::refused(path, "invalid segment name: expected SEQUENCE-INDEX.wal")),
     }
 }
 
@@ -88,10 +88,7 @@ fn write_seen(path: &Path, seen: &Seen<'_>, out: &mut impl io::Write) -> io::Res
             write_record(record, out)
         }
         Seen::Torn { offset, reason } => {
-            writeln!(
-                out,
-                "  {offset:>8}  torn: its sync never returned, or it was damaged since: {reason}"
-            )
+            writeln!(out, "  {offset:>8}  torn: incomplete write or later corruption: {reason}")
         }
         Seen::End { offset } => writeln!(out, "  {offset:>8}  end"),
     }

@@ -154,7 +154,8 @@ impl Wal {
         if !(SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&bytes)
             || !bytes.is_multiple_of(fs::PAGE)
         {
-            let reason = format!("segments of {bytes} bytes: expected 16 KiB to 1 GiB, in pages");
+            let reason =
+                format!("invalid segment size {bytes}: expected 16 KiB to 1 GiB, in 4 KiB steps");
             return Err(Error::refused(&dir, reason));
         }
         dir.create_dir()?;
@@ -227,7 +228,7 @@ impl Wal {
             && let Err(error) = self.preparer.start(position, length)
         {
             // When the segment is full it is tried again, and then it counts.
-            tracing::warn!(%error, "a segment cannot be prepared ahead of need");
+            tracing::warn!(%error, "cannot start preallocating the next log segment; will retry");
         }
     }
 
@@ -304,7 +305,7 @@ impl Wal {
     /// When the log knows of another one: a server never changes its cluster.
     pub fn set_cluster(&mut self, cluster: ClusterId) {
         let known = *self.cluster.get_or_insert(cluster);
-        assert!(known == cluster, "the log of cluster {known} cannot become that of {cluster}");
+        assert!(known == cluster, "cluster id must not change from {known} to {cluster}");
     }
 
     /// Returns the cluster that the log belongs to, if it knows.
@@ -398,7 +399,7 @@ impl Wal {
             self.next_batch = self
                 .next_batch
                 .checked_add(1)
-                .ok_or_else(|| Error::refused(&self.dir, "the sequences of batches are used up"))?;
+                .ok_or_else(|| Error::refused(&self.dir, "batch sequence number overflow"))?;
         }
         Ok(())
     }
@@ -410,9 +411,8 @@ impl Wal {
         let sequence = self.active.header.sequence.checked_add(1);
         let header = Header {
             version: header::VERSION,
-            sequence: sequence.ok_or_else(|| {
-                Error::refused(&self.dir, "the sequences of segments are used up")
-            })?,
+            sequence: sequence
+                .ok_or_else(|| Error::refused(&self.dir, "segment sequence number overflow"))?,
             segment_bytes: self.options.segment_bytes as u64,
             salt: salt(),
             first_batch: self.next_batch,

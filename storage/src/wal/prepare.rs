@@ -162,14 +162,14 @@ impl Preparer {
             Ok(prepared) => self.put(prepared),
             // What was started long ago may have failed for want of space that is there by now.
             Err(error) => {
-                tracing::warn!(%error, "a segment could not be prepared ahead of need");
+                tracing::warn!(%error, "failed to preallocate the next log segment; will retry");
             }
         }
     }
 
     /// Hands over a file that `ensure` has promised.
     pub(super) fn take(&mut self) -> Prepared {
-        self.ready.pop_front().expect("as many segments were prepared as the batch needs")
+        self.ready.pop_front().expect("a segment must be preallocated before it is taken")
     }
 
     /// Reuses or removes the temporary files that an earlier process left.
@@ -344,7 +344,7 @@ mod tests {
         let before = inode(&begun);
         let mut preparer = Preparer::new(&Place::from(dir.path()), 64 << 10);
         assert!(preparer.adopt(NEW));
-        preparer.ensure(1).expect("there is room");
+        preparer.ensure(1).expect("the disk has free space");
         let made = preparer.take();
         assert_eq!(inode(&made.place), before);
         assert!(std::fs::read(&*made.place).expect("its bytes") == [0; 64 << 10]);
@@ -362,7 +362,7 @@ mod tests {
         let mut wal = open();
         let payload = Payload::Command(vec![0; wal.max_record_bytes()].into());
         let entry = Entry { id: EntryId { term: 1, index: 1 }, payload };
-        wal.append(&[Record::Entry(&entry)]).expect("there is room");
+        wal.append(&[Record::Entry(&entry)]).expect("the disk has free space");
         wal.sync().expect("the disk works");
         drop(wal);
         let mut wal = open();

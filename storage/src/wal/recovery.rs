@@ -90,11 +90,11 @@ pub(super) fn decide(
     let mut rules = TABLE.iter().filter(|rule| {
         rule.state == state && rule.last_segment.is_none_or(|last| last == last_segment)
     });
-    let rule = rules.next().expect("the table has a line for every case");
+    let rule = rules.next().expect("the recovery table covers every case");
     match rule.later_is_valid {
         None => rule.decision,
         Some(valid) if valid == later_is_valid() => rule.decision,
-        Some(_) => rules.next().expect("the table has a line for every case").decision,
+        Some(_) => rules.next().expect("the recovery table covers every case").decision,
     }
 }
 
@@ -193,23 +193,25 @@ impl Replay {
         if let Some(node) = self.node
             && node != header.node
         {
-            let reason =
-                format!("this is the log of node {}, and this node is {node}", header.node);
+            let reason = format!(
+                "found the log of node {}, but this node is {node}; check --data-dir and --node-id",
+                header.node
+            );
             return Err(Error::refused(path, reason));
         }
         if bytes as u64 != header.segment_bytes {
             let says = header.segment_bytes;
-            let reason = format!("the file has {bytes} bytes, and its header says {says}");
+            let reason = format!("file size is {bytes} bytes, but the header specifies {says}");
             return Err(Error::corrupt(path, says.min(bytes as u64), reason));
         }
         let known = self.cluster.is_some();
         if known && header.cluster != self.cluster {
-            let reason = "the segment belongs to another cluster than the one before it";
+            let reason = "segment is from another cluster: its id differs from the previous one's";
             return Err(Error::refused(path, reason));
         }
         if let Some(before) = &self.header {
             if before.sequence.checked_add(1) != Some(header.sequence) {
-                return corrupt(format!("segment {:x} comes before it", before.sequence));
+                return corrupt(format!("sequence gap after segment {:x}", before.sequence));
             }
             if header.first_batch != self.next_batch {
                 // Where the one before it seems to end there was a batch once.
@@ -219,7 +221,7 @@ impl Replay {
                 return Err(Error::corrupt(&before, self.end as u64, reason));
             }
             if header.base != self.outline.last() || header.hard_state != self.hard_state {
-                return corrupt("it does not begin with what the log was before it".into());
+                return corrupt("header does not match the end of the previous segment".into());
             }
         } else {
             self.next_batch = header.first_batch;
@@ -241,7 +243,7 @@ impl Replay {
     ) -> (BatchState, &'static str, Option<Batch<'a>>) {
         match batch::read(segment, header, offset) {
             Ok(batch) if batch.sequence == self.next_batch => (BatchState::Valid, "", Some(batch)),
-            Ok(_) => (BatchState::Skips, "the sequence of the batch does not follow", None),
+            Ok(_) => (BatchState::Skips, "unexpected batch sequence number", None),
             Err(reason) => {
                 let is_begun = batch::is_begun(segment, header, offset, self.next_batch);
                 (if is_begun { BatchState::Torn } else { BatchState::Nothing }, reason, None)
@@ -260,11 +262,11 @@ impl Replay {
         self.next_batch = batch
             .sequence
             .checked_add(1)
-            .ok_or_else(|| corrupt("the sequences of batches are used up".into()))?;
+            .ok_or_else(|| corrupt("batch sequence number overflow".into()))?;
         let mut fields = Fields(batch.records);
         while !fields.0.is_empty() {
             let decoded = record::decode(&mut fields)
-                .ok_or_else(|| corrupt("the batch holds what is not a record".into()))?;
+                .ok_or_else(|| corrupt("malformed record in batch".into()))?;
             see(Seen::Record(&decoded))?;
             self.record(decoded).map_err(corrupt)?;
         }
@@ -278,7 +280,11 @@ impl Replay {
             Decoded::HardState(hard_state) => self.hard_state = hard_state,
             Decoded::Entry(entry) => {
                 if !self.outline.is_next(entry.id) {
-                    return Err(format!("entry {} follows {}", entry.id, self.outline.last()));
+                    return Err(format!(
+                        "index gap: entry {} follows {}",
+                        entry.id,
+                        self.outline.last()
+                    ));
                 }
                 self.outline.push(entry.id);
                 self.highest = self.highest.max(entry.id.index);
@@ -289,7 +295,7 @@ impl Replay {
                 // compacted away.
                 let base = self.outline.base();
                 if id.index >= base.index && self.outline.id_at(id.index) != Some(id) {
-                    return Err(format!("a cut after {id}, which is not in the log"));
+                    return Err(format!("truncation record refers to unknown entry {id}"));
                 }
                 self.outline.cut(id);
                 let keep = id.index.saturating_sub(base.index);
@@ -328,7 +334,9 @@ pub(super) fn segments(dir: &Place) -> Result<Vec<(SegmentName, Place)>, Error> 
             Some(Ok(parsed)) => segments.push((parsed, place)),
             Some(Err(reason)) => return Err(Error::refused(&place, reason)),
             None if name.ends_with(fs::TEMPORARY) => {}
-            None => tracing::warn!(path = %place.display(), "not a file of the log; left alone"),
+            None => {
+                tracing::warn!(path = %place.display(), "ignoring unknown file in the log directory")
+            }
         }
     }
     segments.sort_by_key(|(name, _)| *name);
@@ -348,7 +356,7 @@ pub(super) fn read(path: &Place, name: SegmentName, buffer: &mut Vec<u8>) -> Res
     let file = path.open()?;
     let bytes = file.len().map_err(Error::io("read", path))?;
     if bytes > super::SEGMENT_BYTES_MAX as u64 {
-        return Err(Error::refused(path, format!("{bytes} bytes are more than a segment has")));
+        return Err(Error::refused(path, format!("segment size {bytes} exceeds the 1 GiB limit")));
     }
     buffer.clear();
     // A buffer that grows is copied each time, and takes pages that nobody has touched before.
@@ -356,7 +364,8 @@ pub(super) fn read(path: &Place, name: SegmentName, buffer: &mut Vec<u8>) -> Res
     FileReader::new(file).read_to_end(buffer).map_err(Error::io("read", path))?;
     let header = Header::decode(buffer, path)?;
     if (header.sequence, header.base.index) != (name.sequence, name.base) {
-        let reason = format!("its header says that it is {}", header.file_name());
+        let reason =
+            format!("file name does not match the header: expected {}", header.file_name());
         return Err(Error::corrupt(path, 0, reason));
     }
     Ok(())
@@ -376,7 +385,7 @@ pub(super) fn recover(dir: &Place, node: NodeId) -> Result<Found, Error> {
         read(path, *name, &mut buffer)?;
         let end = found.replay.segment(path, &buffer, is_last, &mut |seen| {
             if let Seen::Torn { offset, reason } = seen {
-                tracing::warn!(path = %path.display(), offset, reason, "cutting a torn batch");
+                tracing::warn!(path = %path.display(), offset, reason, "truncating a torn batch");
             }
             Ok(())
         })?;

@@ -79,7 +79,7 @@ impl Segment {
 
     /// Stores records into the open batch; opens one with this sequence if there is none.
     pub(super) fn put(&mut self, record: &Encoded<'_>, sequence: u64) {
-        assert!(self.fits(record.len()), "whoever appends rolls first");
+        assert!(self.fits(record.len()), "the record must fit into the active segment");
         let (start, header) = (self.end, &self.header);
         let batch = self.batch.get_or_insert_with(|| OpenBatch {
             sequence,

@@ -45,7 +45,7 @@ fn of_another_node_is_refused() {
     let dir = directory();
     drop(DataDir::open(dir.path(), node("A")).unwrap());
     let reason = reason(DataDir::open(dir.path(), node("B")));
-    assert_eq!(reason, "the data of node A; this node is B");
+    assert_eq!(reason, "belongs to node A, not B; check --data-dir and --node-id");
 }
 
 /// A node that has forgotten who it is, or whom it voted for, has not become a new one.
