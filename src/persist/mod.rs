@@ -1,10 +1,10 @@
-//! What one server does with its disk, as calls that return: no thread, no clock, no network.
+//! Persistence of Raft state, as blocking calls that need no clock or network.
 //!
-//! The one rule that makes the log worth its name: *a promise leaves after the sync that covers
-//! every write before it, and in the order in which the core made it.* [`Queue`] decides which
-//! promises have to wait, [`Writer`] makes durable what they wait for, and [`recover`] gives back
-//! after a restart what was promised before it. The process runs a writer on a thread of its own
-//! ([`crate::node`]); a simulation runs it wherever it likes.
+//! Invariant: *a vote or acknowledgement is sent only after the fsync that covers every earlier
+//! write, and in the order in which Raft produced it.* The API calls these messages `promises`.
+//! [`Queue`] decides which of them must wait, [`Writer`] makes their state durable, and [`recover`]
+//! restores it after a restart. [`crate::node`] runs the writer on its own thread; the simulator
+//! calls it directly.
 
 mod received;
 mod recovery;
@@ -24,7 +24,7 @@ use crate::raft::{Envelope, Write};
 /// What a writer is asked to do, in order.
 #[derive(Debug)]
 pub enum Job {
-    /// Make durable, then release the promises. A snapshot comes with its file.
+    /// Persist a write, then release the messages that wait for it. A snapshot comes with its file.
     Write(Box<WriteJob>),
     /// Drop segments that a durable snapshot covers.
     Compact(Index),
@@ -47,7 +47,7 @@ pub struct Written {
     writes: usize,
     /// The bytes of their entries.
     bytes: usize,
-    /// Promises that may leave now, in order.
+    /// The messages that waited for this fsync, in sending order.
     pub promises: Vec<Envelope>,
     /// The log is durable up to this entry.
     pub persisted: Option<EntryId>,
@@ -63,26 +63,23 @@ impl Written {
     }
 }
 
-/// So many writes that the disk has not reported are, mostly, a disk that is full or hangs.
-/// Promises that need no write of their own then do not wait behind them: a follower is sent what
-/// it cannot write again and again, and would remember an answer to each. A message may always be
-/// lost.
+/// With this many unfinished writes, the disk is probably full or hung. Messages that need no write
+/// of their own are then dropped, which Raft tolerates. Otherwise a follower would queue a response
+/// to every retransmission.
 const PENDING_MAX: usize = 4096;
 
-/// What stands between a turn and its promises.
+/// Holds back votes and acknowledgements until all earlier writes are durable.
 #[derive(Debug, Default)]
 pub struct Queue {
-    /// Writes handed over and not yet reported. As long as there are any, promises queue behind
-    /// them.
+    /// Writes submitted and not yet reported durable.
     pending: usize,
     /// The bytes of their entries.
     pending_bytes: usize,
 }
 
 impl Queue {
-    /// Takes a turn's write with what waits for it. Returns the job for the writer, if there is
-    /// something to do or to wait for, and the promises that may leave at once, because no write
-    /// stands before them.
+    /// Takes a turn's write and its messages to send after fsync. Returns the job for the writer,
+    /// if any, and the messages that can be sent at once because no write precedes them.
     #[must_use]
     pub fn write(
         &mut self,

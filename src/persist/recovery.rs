@@ -1,4 +1,4 @@
-//! What a server gets back from its disk when it starts.
+//! Crash recovery and repair: loads the snapshot, the log and VOTE, and checks that they agree.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader};
@@ -28,18 +28,18 @@ pub struct Opened {
     pub snapshot: Option<Place>,
 }
 
-/// Gives back what was promised before the restart, or says what is damaged.
+/// Restores the durable state, or reports the corruption that prevents it.
 pub fn recover(data_dir: DataDir, options: WalOptions) -> Result<Opened, Error> {
     let found = read(&data_dir, options)?;
     reconcile(data_dir, found)
 }
 
-/// Sets aside what is damaged, and gives back the rest, of which the core then knows that it is not
-/// all. What is whole is recovered as ever.
+/// Quarantines corrupt data, recovers the rest, and marks the node as recovering. An intact
+/// directory is recovered as usual.
 ///
-/// Of what the server has forgotten it can get back everything but its vote. That stands in two
-/// places, in VOTE and in the log; when neither can be believed, there is no repair. Where there is
-/// no entry at all, whoever asks for one vouches for it that all others run and reach each other.
+/// Everything except the vote can be fetched from the leader. The vote is in both VOTE and the log;
+/// if neither is usable, repair fails. If there are no entries at all, the operator must ensure
+/// that all other nodes are running and connected.
 pub fn repair(mut data_dir: DataDir, options: WalOptions) -> Result<Opened, Error> {
     loop {
         let error = match read(&data_dir, options.clone()) {

@@ -1,7 +1,7 @@
-//! Append all that waits, sync once, release the promises.
+//! Log writer with group commit: appends all queued writes, syncs once, then releases their
+//! messages.
 //!
-//! While a sync is under way the next jobs gather, and share the one after it; that is group
-//! commit.
+//! Jobs that arrive during an fsync share the next one.
 
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::DataDir;
@@ -73,9 +73,9 @@ impl Writer {
         self.waiting.is_empty() && self.stalled.is_none()
     }
 
-    /// Appends every write that waits, syncs once, and only then hands back the promises.
+    /// Appends all queued writes, syncs once, and returns the messages that waited for them.
     ///
-    /// After an error nothing that was not reported is durable, and the process must end.
+    /// After an error, unreported writes may not be durable, and the process must exit.
     pub fn run(&mut self) -> Result<Progress, Error> {
         let mut batch = match self.stalled.take() {
             Some(stalled) => stalled,
@@ -196,8 +196,7 @@ impl Writer {
         Ok(batch)
     }
 
-    /// Drops what a durable snapshot covers, as far as the records that wait for room leave it be,
-    /// and those behind them.
+    /// Compacts the log, but keeps the segments that stalled or queued writes will overwrite.
     fn free_space(&mut self, through: Index, records: &[Record<'_>]) -> Result<(), Error> {
         let mut queued = Vec::new();
         for job in &self.waiting {
@@ -224,7 +223,7 @@ pub fn write_snapshot(
     write_snapshot_with(dir, meta, view, |_| ())
 }
 
-/// Does the same, and calls `rest` as [`SnapshotWriter::with_rest`] says.
+/// Like [`write_snapshot`], with the throttle of [`SnapshotWriter::with_rest`].
 pub fn write_snapshot_with(
     dir: impl Into<Place>,
     meta: &SnapshotMeta,

@@ -1,9 +1,8 @@
-//! Which members count: the configurations of the log, by the index at which each stands.
+//! Cluster membership (§6): the configurations in the log, by index.
 //!
-//! A server uses the latest configuration in its log, committed or not (§6). So one comes into
-//! force when it is appended, and goes when a new leader truncates it; what was in force before is
-//! then in force again. The configuration of the snapshot, or the one a cluster is started with,
-//! stands below all of them.
+//! A server uses the latest configuration in its log, committed or not. A configuration takes
+//! effect when it is appended; if a new leader truncates it, the previous one applies again. The
+//! oldest one is that of the snapshot, or the bootstrap configuration.
 
 use std::collections::BTreeMap;
 

@@ -1,21 +1,18 @@
-//! Elections: who leads (§5.2, §5.4.1), and that nobody is disturbed without need (thesis §9.6).
+//! Leader election (§5.2, §5.4.1), with pre-vote (thesis §9.6) and check-quorum (thesis §6.2).
 //!
-//! The conversation, down this file:
+//! 1. A follower that hears no leader for an election timeout sends a *pre-vote*: would the others
+//!    vote for it in the next term? This changes no term or vote, so a server that returns from a
+//!    partition cannot disrupt the leader.
+//! 2. With a majority of pre-votes it becomes a candidate: it increments its term, votes for itself
+//!    and sends RequestVote.
+//! 3. A server votes at most once per term, and only for a log at least as up-to-date as its own.
+//!    While it hears from a leader, it ignores RequestVote (leader stickiness).
+//! 4. With a majority of votes the candidate becomes leader and appends a no-op entry.
+//! 5. A leader that hears from no majority for an election timeout steps down (*check-quorum*), so
+//!    that its clients retry elsewhere and its followers can vote again.
 //!
-//! 1. A follower that hears no leader for an election timeout *sounds out* the others: would I get
-//!    your vote in the next term? This pre-vote changes nothing at either end. A server that was
-//!    cut off and returns cannot win it, and so raises nobody's term.
-//! 2. With a majority behind it, it becomes a candidate: a new term, its own vote, and the real
-//!    question.
-//! 3. A server votes once a term, for a log at least as up-to-date as its own. One that hears from
-//!    a live leader does not even look at the question.
-//! 4. With a majority of votes the candidate leads, and says so by appending an entry.
-//! 5. A leader that no majority has answered for an election timeout gives up (check-quorum), so
-//!    that its clients look elsewhere, and its followers' loyalty does not hold up a successor.
-//!
-//! No vote counts before it is durable, the candidate's own included. It gives it to itself by a
-//! message like any other, a `RequestVoteResponse` from itself to itself among the promises; the
-//! driver steps it once the disk is done.
+//! No vote counts before it is durable, including the candidate's own. The candidate addresses a
+//! `RequestVoteResponse` to itself, which the caller steps back in after fsync.
 
 use std::collections::BTreeSet;
 
@@ -39,7 +36,7 @@ impl Raft {
         self.election_timeout = self.random.within(&self.options.election_ticks);
     }
 
-    /// Sounds out the voters.
+    /// Starts a pre-vote.
     fn campaign(&mut self) {
         self.reset_election_timer();
         if !self.may_lead() || self.awaits_bootstrap() {
@@ -79,7 +76,7 @@ impl Raft {
         self.hard_state.term += 1;
         self.hard_state.vote = Some(self.id);
         self.role = RoleState::Candidate { granted: BTreeSet::new() };
-        // The requests are promises too: who receives one learns that this server has voted.
+        // The requests also wait for fsync, because they reveal that this server has voted.
         self.send_after_sync(self.id, Message::RequestVoteResponse { pre: false, granted: true });
         let last = self.log.last();
         for to in self.other_voters() {
@@ -107,11 +104,11 @@ impl Raft {
         !self.has_live_leader() && last >= self.log.last() && !self.is_recovering()
     }
 
-    /// Says whether the sender would get the vote in that term. A refusal carries our term: if the
-    /// sender is behind, it catches up with it and can win with the next.
+    /// Answers a pre-vote. A refusal carries our term, so that a sender with a stale term can catch
+    /// up and win the next one.
     ///
-    /// Who asks need not be a member as far as we know: our configuration may be the older one
-    /// (thesis §4.1). The votes are weighed by whoever counts them.
+    /// The sender need not be in our configuration, which may be outdated (thesis §4.1). The
+    /// candidate decides which votes count.
     pub(super) fn handle_pre_vote(&mut self, from: NodeId, term: Term, last: EntryId) {
         let granted = term > self.term() && self.would_vote_for(last) && !self.has_granted_lease();
         let message = Message::RequestVoteResponse { pre: true, granted };
@@ -123,8 +120,8 @@ impl Raft {
         }
     }
 
-    /// Votes, in our own term: once, and for no log that is behind ours (§5.4.1). The vote leaves
-    /// when it is durable. A pledge to the leader does not bind when the leader itself wants it.
+    /// Grants at most one vote per term, and none to a log less up-to-date than ours (§5.4.1). The
+    /// vote is sent after fsync. A leadership transfer overrides a lease grant.
     pub(super) fn handle_request_vote(&mut self, from: NodeId, last: EntryId, transfer: bool) {
         let free = self.hard_state.vote.is_none_or(|vote| vote == from);
         let free = free && (transfer || !self.has_granted_lease());
@@ -206,7 +203,7 @@ impl Raft {
             leader.preferred.request_broadcast();
         }
         leader.preferred.tick(self.commit_index, self.log.last().index);
-        // A round that the front has not answered yet is everybody's.
+        // Repeat an unanswered ReadIndex round to all followers.
         if leader.reads.is_round_in_flight() {
             leader.heartbeat_due |= leader.preferred.request_broadcast();
         }

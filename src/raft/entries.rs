@@ -1,14 +1,14 @@
-//! The entries of a log in pieces: a queue that grows without moving all that it holds.
+//! Chunked deque of log entries, which grows without moving its contents.
 //!
-//! A plain queue that is full moves to twice the room. At half a million entries the loop stood
-//! still for 400 ms while the system cleared the new pages; here it takes a page or two at a time.
+//! A plain `VecDeque` reallocates when it is full, which stalls the event loop for hundreds of
+//! milliseconds at half a million entries. This one allocates at most a chunk at a time.
 //!
 //! ```text
-//!   pieces[0]          pieces[1]          pieces[2]
-//!   ┌──────┬─────────┐ ┌────────────────┐ ┌──────┬ ┄ ┐
-//!   │ gone │         │ │                │ │      │   ┆    each of PIECE places
-//!   └──────┴─────────┘ └────────────────┘ └──────┴ ┄ ┘
-//!     gone                                       gone + len
+//!   chunks[0]           chunks[1]          chunks[2]
+//!   ┌─────────┬───────┐ ┌────────────────┐ ┌──────┬ ┄ ┐
+//!   │ removed │       │ │                │ │      │   ┆    CHUNK positions each
+//!   └─────────┴───────┘ └────────────────┘ └──────┴ ┄ ┘
+//!          removed                          removed + len
 //! ```
 
 use std::collections::VecDeque;
@@ -16,15 +16,15 @@ use std::ops::{Index, Range};
 
 use super::Entry;
 
-/// How many entries a piece has: some tens of kilobytes.
+/// Entries per chunk: some tens of kilobytes.
 const CHUNK: usize = 1024;
 
 /// Entries in order.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Entries {
-    /// The first has lost `gone` entries; all but the last are full otherwise.
+    /// The first chunk lacks `removed` entries. Otherwise all but the last are full.
     chunks: VecDeque<Vec<Entry>>,
-    /// Always less than a piece.
+    /// Always less than [`CHUNK`].
     removed: usize,
     len: usize,
 }
@@ -76,7 +76,7 @@ impl Entries {
         self.len = len;
     }
 
-    /// Removes the first so many, and returns them in pieces.
+    /// Removes the first `count` entries, and returns them in chunks.
     pub(super) fn cut_off(&mut self, count: usize) -> VecDeque<Vec<Entry>> {
         assert!(count <= self.len, "position must be within the queue");
         let end = self.removed + count;
@@ -90,7 +90,7 @@ impl Entries {
         cut
     }
 
-    /// Returns how many entries a piece has lost.
+    /// Returns how many entries were removed from the start of a chunk.
     fn removed_from(&self, chunk: usize) -> usize {
         if chunk == 0 { self.removed } else { 0 }
     }
@@ -115,7 +115,7 @@ mod tests {
         entries.range(0..entries.len()).map(|entry| entry.id.index).collect()
     }
 
-    /// Every way to shorten it on both sides, near the ends of pieces, and to go on from there.
+    /// Shortens the deque at both ends, around chunk boundaries, and then appends again.
     #[test]
     fn it_is_a_queue() {
         let entry = |index| Entry { id: EntryId { term: 1, index }, payload: Payload::Noop };

@@ -1,25 +1,21 @@
-//! Reads at a follower that are as fresh as the leader's (thesis §6.4, at its end).
+//! Follower reads: linearizable reads on a follower through ReadIndex (end of thesis §6.4).
 //!
-//! A follower may be behind without knowing. The leader knows how far everybody has to be, so the
-//! follower asks. The conversation, down this file:
+//! A follower may lag without knowing it, so it asks the leader for a read index:
 //!
-//! 1. [`Raft::read_anywhere`] queues a read. At the end of the turn one question goes to the leader
-//!    for all that are queued, unless one is on its way.
-//! 2. The leader treats the question as a read of its own: it joins the next round (`read.rs`).
-//! 3. When the round is answered, and the follower has acknowledged all that is committed by then,
-//!    the leader says so. Until that is so it sends to this follower at once, whoever is in front.
-//! 4. To the follower the answer says two things: your log is committed up to this index, and you
-//!    have all that was committed when you asked. The reads come out in `Ready::reads`, as a
-//!    leader's do.
+//! 1. [`Raft::read_anywhere`] queues a read. At the end of the turn the follower sends one
+//!    `RequestReadIndex` for all queued reads, unless one is in flight.
+//! 2. The leader adds the request to its next ReadIndex round (`read.rs`).
+//! 3. It responds once the round is confirmed and the follower has acknowledged all entries
+//!    committed by then. Meanwhile it replicates to this follower without delay, even outside the
+//!    preferred quorum.
+//! 4. The follower commits up to the read index, and returns the reads in `Ready::reads`.
 //!
-//! A follower that is being brought up to date would have its clients wait for long, and so would
-//! one whose question has no answer. The leader had better be asked then: the reads come out in
-//! `Ready::refused`. So they do where a follower has lost what it had acknowledged, of which the
-//! leader need not know yet.
+//! Reads are returned in `Ready::refused`, to be retried at the leader, if the follower is catching
+//! up, has lost acknowledged entries, or gets no response in time.
 //!
-//! The number of a question is drawn at random, so that an answer to another one, or to an earlier
-//! life of the follower, answers nothing. A question that was lost is asked again. What was asked
-//! of the leader of another term is forgotten; whoever waits sees that the leader has changed.
+//! Each request carries a random nonce, so a response to another request, or from before a restart,
+//! confirms nothing. A lost request is resent. Reads of an earlier term are dropped; the caller
+//! detects this from the change of leader.
 
 use std::collections::BTreeMap;
 
@@ -27,26 +23,26 @@ use super::message::Message;
 use super::progress::ProgressState;
 use super::{Index, NodeId, NotLeader, Raft, ReadId, RoleState, Term};
 
-/// What a follower asks the leader of its term.
+/// A follower's reads that need a read index from the leader of `term`.
 #[derive(Debug, Default)]
 pub(super) struct FollowerReads {
     term: Term,
-    /// Reads for which nobody has been asked yet.
+    /// Reads that wait for the next request.
     queued: Vec<ReadId>,
-    /// Those that wait for the answer.
+    /// Reads covered by the request in flight.
     in_flight: Vec<ReadId>,
     nonce: u64,
-    /// Ticks since the question was sent first, and last.
+    /// Ticks since the request was first sent, and since it was last sent.
     waited: u32,
     elapsed: u32,
 }
 
-/// The questions of a leader's followers, by who asks: their numbers.
+/// The nonces of the ReadIndex requests that a leader has received, by follower.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReadIndexRequests {
-    /// For which no round has begun yet.
+    /// Requests that wait for the next round.
     pub(super) queued: BTreeMap<NodeId, u64>,
-    /// For which one is on its way.
+    /// Requests covered by the round in flight.
     pub(super) waiting: BTreeMap<NodeId, u64>,
     /// To be answered when the follower has everything up to an index.
     confirmed: BTreeMap<NodeId, (u64, Index)>,
@@ -60,8 +56,7 @@ impl ReadIndexRequests {
             || self.queued.contains_key(&follower)
     }
 
-    /// Takes a question, unless it is one that is being dealt with: asked again, it is about no
-    /// more than before.
+    /// Queues a request, unless it repeats one that is in progress.
     fn enqueue(&mut self, follower: NodeId, nonce: u64) {
         let confirmed = self.confirmed.get(&follower).map(|(nonce, _)| nonce);
         if self.waiting.get(&follower).or(confirmed) != Some(&nonce) {
@@ -91,7 +86,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Returns what is asked of the leader of this term.
+    /// Returns the pending reads, after dropping those of an earlier term.
     fn follower_reads(&mut self) -> &mut FollowerReads {
         let term = self.term();
         if self.follower_reads.term != term {
@@ -100,7 +95,7 @@ impl Raft {
         &mut self.follower_reads
     }
 
-    /// Asks the leader for all reads that are queued, unless a question is on its way.
+    /// Sends one request for all queued reads, unless one is in flight.
     pub(super) fn request_read_index(&mut self) {
         let RoleState::Follower { leader: Some(_) } = self.role else { return };
         let pending = self.follower_reads();
@@ -112,8 +107,8 @@ impl Raft {
         self.send_read_index_request();
     }
 
-    /// Asks again what has had no answer for as long as it takes to hear from a leader that lives,
-    /// and gives up after the least election timeout.
+    /// Resends the request after a heartbeat interval, and refuses its reads after the minimum
+    /// election timeout.
     pub(super) fn tick_follower_reads(&mut self) {
         let (retry_ticks, timeout_ticks) =
             (self.options.heartbeat_ticks, self.options.election_ticks.start);
@@ -139,7 +134,7 @@ impl Raft {
         self.send_response(leader, Message::RequestReadIndex { nonce });
     }
 
-    /// Takes the question of a follower. A newer one takes the place of an older one.
+    /// Queues a follower's ReadIndex request, replacing its older queued one.
     pub(super) fn handle_request_read_index(&mut self, from: NodeId, nonce: u64) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.peers.get_mut(&from) else { return };
@@ -147,8 +142,8 @@ impl Raft {
         leader.reads.follower_requests.enqueue(from, nonce);
     }
 
-    /// Answers the followers that have all they need; and with zero those that will not have it
-    /// soon, or of which that is not certain: who has been away may have lost it.
+    /// Responds to the followers that have reached their read index. A follower outside the
+    /// Replicate state gets index zero, a refusal: it may be far behind or have lost entries.
     pub(super) fn answer_read_index_requests(&mut self) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let mut answers = Vec::new();

@@ -1,5 +1,4 @@
-//! What only a leader knows: Figure 2's volatile state on leaders, and what else it keeps account
-//! of.
+//! Leader state: Figure 2's volatile state on leaders, plus reads, lease and leadership transfer.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,46 +1,36 @@
-//! Reads that cost no round either, on a pledge and two clocks (thesis §6.4.1). Only where
-//! [`Options::lease_reads`](super::Options) says so.
+//! Leader leases (thesis §6.4.1): reads without a ReadIndex round, enabled by
+//! [`Options::lease_reads`](super::Options).
 //!
-//! A round proves that the leader led a moment ago. A *lease* is the pledge that it will lead for
-//! a moment to come. The conversation, down this file:
-//!
-//! 1. Every heartbeat is a round of its own, and the leader remembers when it sent it.
-//! 2. A follower answers and *pledges*: for so long from now, by its own clock, it gives nobody
-//!    its vote, nor sounds out an election, unless the leader itself asks for one.
-//! 3. The leader counts the pledge from the moment at which it had *sent* the heartbeat, which was
-//!    before the follower began to count, and takes [`DRIFT`] off it.
-//! 4. Up to the time for which a quorum has pledged, nobody else can be elected. Until then the
-//!    leader reads without asking, once it has committed an entry of its own term.
+//! 1. Every heartbeat gets its own round number, and the leader records when it was sent.
+//! 2. A follower's response carries a *lease grant* (`pledge_us`): for that long, by its own clock,
+//!    it neither votes nor campaigns, except in a leadership transfer.
+//! 3. The leader counts the grant from the time it *sent* the heartbeat, which is before the
+//!    follower started counting, and subtracts a margin for clock drift ([`DRIFT`]).
+//! 4. While a quorum's grants last, no other server can be elected. The leader then serves reads
+//!    locally, provided that it has committed an entry of its own term.
 //!
 //! ```text
 //!   leader    ──┬─ sent ───────────────── lease ends ┊
-//!               │  ├────────── 0.9 pledge ──────────┤┊
-//!   follower    └──────────► answers ────────────────┊─────── may vote
-//!                            ├──────────── pledge ───┊──────┤
+//!               │  ├────────── 0.9 grant ───────────┤┊
+//!   follower    └──────────► responds ───────────────┊─────── may vote
+//!                            ├───────────── grant ───┊──────┤
 //! ```
 //!
-//! What it rests on is that two clocks *run* alike, not that they show the same: no time of one
-//! server is ever compared with one of another. A follower counts in ticks. They may come late, and
-//! then the pledge only lasts longer. The leader reads a clock: the time is told it before the
-//! events of a turn, so that what it sends is counted from before it was sent, and once more when
-//! the reads are done, because a process may have stood still in between, while requests went on
-//! to arrive.
+//! Safety needs clocks that run at similar rates, not synchronized ones: timestamps of different
+//! servers are never compared. A follower counts ticks, and late ticks only lengthen its grant. The
+//! leader reads its clock before the events of a turn, so that send times are never too late, and
+//! again after executing the reads, because the process may have been paused in between.
 //!
-//! What ends a lease early:
+//! A lease ends early on a loss of leadership or on a leadership transfer, whose target is elected
+//! despite all grants. Once [`Message::TimeoutNow`](super::Message) is sent, there is no lease for
+//! the rest of the term: that message and the resulting vote requests may arrive at any time.
 //!
-//! - *Handing over.* A successor that the leader has chosen is elected in spite of all pledges. So
-//!   there is no lease from the first thought of it, and none for the rest of the term once
-//!   [`Message::TimeoutNow`](super::Message) has left: it, and the requests for votes that it leads
-//!   to, may arrive at any time.
-//! - *The end of leadership*, for whatever reason.
+//! Grants survive a crash. The longest duration is stored before the first grant
+//! ([`Recovered::pledged_us`](super::Recovered)), and a restarted server waits it out.
 //!
-//! A pledge is not forgotten in a crash. How long the longest may have been stands on the disk
-//! before the first is given ([`Recovered::pledged_us`](super::Recovered)); a server that starts
-//! keeps it, as if it had been given right before the crash.
-//!
-//! Nobody need agree on anything. A follower that does not read on leases pledges nothing, and a
-//! leader without enough pledges asks. The pledge says how long it lasts, so election timeouts
-//! may differ.
+//! Servers may be configured differently. A follower with leases disabled grants none, and a leader
+//! without enough grants uses ReadIndex. Each grant states its duration, so election timeouts may
+//! differ too.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -51,36 +41,34 @@ use super::{NodeId, Raft, RoleState};
 
 /// The clocks of two servers may run at rates that differ by one part in so many.
 const DRIFT: u64 = 10;
-/// So many ticks more than a pledge is long a server keeps it: the first tick may have been due
-/// already, and each may come late, which brings the next one nearer.
+/// Extra ticks for which a grant is honoured: the first tick may already be due, and a late tick
+/// shortens the interval to the next.
 const MARGIN_TICKS: u32 = 2;
-/// Rounds of which it is remembered when they were sent. Where a pledge comes so late that it is
-/// to an older one, it does not count.
+/// The number of rounds whose send time is kept. A grant for an older round is ignored.
 const ROUNDS_MAX: usize = 64;
-/// No server waits longer for a leader, so no pledge counts for more, whoever says so.
+/// The cap on a received grant. No election timeout is longer.
 const GRANT_US_MAX: u64 = 60_000_000;
 
-/// What a leader has been pledged.
+/// The lease grants that a leader holds.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Lease {
     /// When the latest rounds were sent.
     sent: VecDeque<(Round, u64)>,
     /// Up to when each follower elects nobody else.
     until: BTreeMap<NodeId, u64>,
-    /// Somebody was told to campaign, which breaks every pledge of this term.
+    /// Whether TimeoutNow was sent, which voids all grants of this term.
     pub(super) is_revoked: bool,
 }
 
 impl Options {
-    /// Returns how long a pledge lasts that a server with these options gives, in microseconds.
-    /// Zero is none.
+    /// Returns the duration of this server's lease grants, in microseconds; zero if it gives none.
     #[must_use]
     pub fn pledge_us(&self) -> u64 {
         let ticks = self.election_ticks.start.saturating_sub(MARGIN_TICKS);
         if self.lease_reads { u64::from(ticks) * self.tick_us } else { 0 }
     }
 
-    /// Returns after how many ticks a pledge has been kept.
+    /// Returns for how many ticks a grant must be honoured.
     fn grant_ticks(&self, grant_us: u64) -> u32 {
         if grant_us == 0 {
             return 0;
@@ -99,11 +87,11 @@ impl Raft {
         self.now_us = self.now_us.max(Some(now_us));
     }
 
-    /// Keeps what was pledged before the restart. A server that does not know any more how long
-    /// that was takes it to be as long as what it could pledge now.
+    /// Honours a grant from before the restart. If its duration is unknown, assumes the longest
+    /// that the current options allow.
     pub(super) fn restore_lease_grant(&mut self, granted_us: u64) {
         if self.other_voters().is_empty() {
-            return; // There was nobody to pledge anything to.
+            return; // A single voter grants no leases.
         }
         self.lease_grant_ticks = match granted_us {
             u64::MAX => self.options.election_ticks.start,
@@ -111,14 +99,14 @@ impl Raft {
         };
     }
 
-    /// Pledges the leader, who has just been heard, to elect nobody else for so many microseconds.
+    /// Grants a lease to the leader, and returns its duration in microseconds.
     pub(super) fn grant_lease(&mut self) -> u64 {
         let grant_us = self.options.pledge_us();
         self.lease_grant_ticks = self.lease_grant_ticks.max(self.options.grant_ticks(grant_us));
         grant_us
     }
 
-    /// Returns whether this server has pledged to elect nobody yet.
+    /// Returns whether a lease that this server has granted is still running.
     pub(super) fn has_granted_lease(&self) -> bool {
         self.lease_grant_ticks > 0
     }
@@ -140,12 +128,12 @@ impl Raft {
         leader.reads.round
     }
 
-    /// Counts a pledge that came with the answer to a round.
+    /// Records the lease grant in a heartbeat response.
     pub(super) fn handle_lease_grant(&mut self, from: NodeId, round: Round, grant_us: u64) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let lease = &mut leader.lease;
         let grant_us = grant_us.min(GRANT_US_MAX);
-        // From when the round was sent: the follower began to count after that, nobody knows when.
+        // Count from the send time: the follower started at some unknown later time.
         let sent = lease.sent.iter().find(|(sent, _)| *sent == round);
         if let Some((_, sent)) = sent.filter(|_| grant_us > 0) {
             let until = sent.saturating_add(grant_us - grant_us.div_ceil(DRIFT));

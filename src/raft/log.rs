@@ -1,7 +1,7 @@
-//! The newest part of the log, in memory.
+//! In-memory Raft log: the most recent entries.
 //!
-//! Its one law is Log Matching (§5.3): if two logs agree on one entry, they agree on everything
-//! before it. All comparing is therefore done with one [`EntryId`] at a time.
+//! By Log Matching (§5.3), two logs that agree on one entry agree on all earlier ones, so logs are
+//! compared one [`EntryId`] at a time.
 //!
 //! ```text
 //!   compacted │ trailing │ above the snapshot
@@ -11,10 +11,10 @@
 //!   base ≤ applied ≤ commit ≤ last;   terms never fall from one entry to the next
 //! ```
 //!
-//! What a server must read to decide is in memory, because then nothing here can fail. The disk has
-//! the same entries, all above the last snapshot, but it is only read at the start. Of a log that
-//! grows longer than there is memory for, what was applied is forgotten here before a snapshot
-//! contains it ([`Log::trim`]): then `base` stands above the snapshot.
+//! Raft reads entries only from memory, so no operation here can fail. The disk holds all entries
+//! above the last snapshot, but is read only at start-up. If the log outgrows its memory limit,
+//! applied entries are evicted before a snapshot covers them ([`Log::trim`]); `base` is then above
+//! the snapshot.
 
 use std::collections::VecDeque;
 

@@ -1,8 +1,8 @@
-//! What servers say to each other: one variant, one meaning.
+//! Raft RPC messages.
 //!
-//! Delivery is one way, and the network may drop, delay, repeat and reorder. Whoever sends never
-//! waits: an answer is a message like any other. Every message carries the sender's term; §5.1 is
-//! applied to it before anything else.
+//! Delivery is one-way, and the network may drop, delay, duplicate and reorder. A sender never
+//! waits: a response is a message like any other. Every message carries a term, to which the rules
+//! of §5.1 are applied first.
 
 use raftkv_storage::types::{Entry, EntryId, Index, NodeId, SnapshotMeta, Term};
 
@@ -20,9 +20,9 @@ pub struct Envelope {
 }
 
 impl Envelope {
-    /// Returns whether this promise is the recovery mark: a `RequestRecovery` to the sender itself.
+    /// Returns whether this message is the recovery mark: a `RequestRecovery` to the sender itself.
     /// [`Recovered::is_recovering`](super::Recovered::is_recovering) must be stored before the
-    /// write of the same turn; the promise is then stepped back into the core.
+    /// write of the same turn; the message is then stepped back into the core.
     #[must_use]
     pub fn is_recovery_mark(&self) -> bool {
         matches!(self.message, Message::RequestRecovery { .. }) && self.from == self.to
@@ -39,7 +39,7 @@ pub enum Message {
     /// A candidate asks for a vote (§5.2); with `pre`, a server asks whether it would get one
     /// (thesis §9.6). A pre-vote changes nothing at either end.
     RequestVote {
-        /// Whether this only sounds out the voters.
+        /// Whether this is a pre-vote.
         pre: bool,
         /// The candidate's last entry: the up-to-date check of §5.4.1.
         last: EntryId,
@@ -93,11 +93,11 @@ pub enum Message {
         round: Round,
         /// The last index of the follower's log; the leader sees from it that messages were lost.
         last: Index,
-        /// For so many microseconds this server elects nobody but whom the leader chooses; zero if
-        /// it pledges nothing (thesis §6.4.1).
+        /// The lease grant (thesis §6.4.1): for this many microseconds the sender votes only in a
+        /// leadership transfer. Zero if it grants no lease.
         pledge_us: u64,
     },
-    /// The leader hands over: the receiver is to campaign at once (thesis §3.10).
+    /// Leadership transfer: the receiver must start an election at once (thesis §3.10).
     TimeoutNow,
     /// A follower has lost what it acknowledged, and does not vote until it knows that it has all
     /// of it back.
@@ -117,7 +117,7 @@ pub enum Message {
     },
     /// A follower has reads: how far must its log be committed for them (thesis §6.4)?
     RequestReadIndex {
-        /// Names the question.
+        /// Identifies the request.
         nonce: u64,
     },
     /// The answer to `RequestReadIndex`.

@@ -1,69 +1,65 @@
-//! Raft, in the paper's order.
+//! Raft consensus, in the order of the paper.
 //!
-//! Several servers hold the same log of commands. Each applies it to a state machine, in order; so
-//! all state machines go through the same states, and it does not matter which server is asked or
-//! which one fails. Raft is the agreement on that log. It is described by Ongaro and Ousterhout,
-//! *In Search of an Understandable Consensus Algorithm (extended version)*, 2014, "the paper" here,
-//! and Ongaro's thesis, *Consensus: Bridging Theory and Practice*, 2014. All names are theirs.
+//! Several servers hold the same log of commands, and each applies it in order to a state machine,
+//! so all pass through the same states. Raft is the agreement on that log. It is described by
+//! Ongaro and Ousterhout, *In Search of an Understandable Consensus Algorithm (extended version)*,
+//! 2014, "the paper" here, and in Ongaro's thesis, *Consensus: Bridging Theory and Practice*, 2014.
+//! `docs/learning-raft.md` is a guided tour of this module.
 //!
 //! # The idea
 //!
-//! One server at a time **leads**. It takes commands, gives each a place in its log, and the others
-//! copy that log. Once an entry is on a majority it is **committed**: it will be in the log of
-//! every leader to come, and may be applied.
+//! One server at a time is the **leader**. It appends commands to its log, and the followers copy
+//! that log. Once an entry of the leader's term is on a majority it is **committed**, with all
+//! entries before it: it will be in the log of every future leader, and may be applied.
 //!
-//! Time is cut into **terms**, counted upwards. Each begins with an election, and has one leader or
-//! none. Every message carries a term, and whoever learns of a newer one drops what it was doing
-//! and follows (§5.1). So terms are the clock by which old messages, old leaders and old votes are
-//! recognized.
+//! Time is divided into numbered **terms**. Each begins with an election and has at most one
+//! leader. Every message carries a term, and a server that sees a higher one becomes a follower
+//! (§5.1). Terms are the logical clock that exposes stale messages, leaders and votes.
 //!
-//! Two rules hold everything together. *Any two majorities share a server*: who has elected a
-//! leader includes somebody who has each committed entry. And *a server gives its vote only to a
-//! log at least as up-to-date as its own* (§5.4.1): so the one who was elected has it too.
+//! Safety rests on two rules. *Any two majorities share a server*, so for each committed entry, one
+//! of a leader's voters holds it. And *a server votes only for a log at least as up-to-date as its
+//! own* (§5.4.1), so the leader holds it too.
 //!
-//! # Where to read what
+//! # Files
 //!
-//! ```text
-//!  message.rs        what servers say to each other
-//!  quorum.rs         the arithmetic: what has a majority reached?
-//!  election.rs       §5.2 §5.4.1  who leads             pre-vote, check-quorum (thesis §9.6, §6.2)
-//!  replication.rs    §5.3 §5.4.2  what is committed     propose, append, acknowledge, commit
-//!  progress.rs                    how fast a follower is sent to
-//!  front.rs                       who is sent to first
-//!  log.rs            §5.3         Log Matching          its memory: entries.rs
-//!  read.rs           §8           reads without the log (thesis §6.4)
-//!  follower_read.rs               reads at a follower (thesis §6.4)
-//!  lease.rs                       reads without a round (thesis §6.4.1)
-//!  snapshot.rs       §7           how the log stays short
-//!  transfer.rs                    how a leader hands over (thesis §3.10)
-//!  recovery.rs                    how a server with a damaged disk gets its vote back
-//!  bootstrap.rs                   whether an empty server may found a cluster
-//!  disk_loss.rs                   how a lost or rolled-back disk is detected and fenced
-//!  configuration.rs  §6           who counts
-//!  ready.rs          the effects of a turn
-//!  options.rs        timeouts and limits                status.rs  a look inside
-//! ```
+//! | File | Section | Subject |
+//! |---|---|---|
+//! | `message.rs` | Figure 2 | RPC messages |
+//! | `quorum.rs` | | majority arithmetic |
+//! | `election.rs` | §5.2, §5.4.1 | leader election, pre-vote, check-quorum |
+//! | `replication.rs` | §5.3, §5.4.2 | log replication and the commit rule |
+//! | `leader.rs`, `progress.rs` | Figure 2 | leader state, flow control per follower |
+//! | `preferred_quorum.rs` | | sending to a minimal quorum first |
+//! | `log.rs`, `entries.rs` | §5.3 | the in-memory log |
+//! | `read.rs`, `follower_read.rs` | §8, thesis §6.4 | ReadIndex on the leader and on followers |
+//! | `lease.rs` | thesis §6.4.1 | leader leases |
+//! | `snapshot.rs` | §7 | log compaction and InstallSnapshot |
+//! | `transfer.rs` | thesis §3.10 | leadership transfer |
+//! | `recovery.rs`, `disk_loss.rs` | | recovery from a corrupt, lost or rolled-back disk |
+//! | `bootstrap.rs` | | whether an empty server may found a cluster |
+//! | `configuration.rs` | §6 | cluster membership |
+//! | `ready.rs`, `status.rs` | | output: effects and introspection |
+//! | `options.rs`, `random.rs` | | input: timeouts, limits and the seed |
 //!
-//! The files are cut by conversation: request, handler, answer, in the order in which they happen.
-//! `tests/scenarios` plays these conversations, message by message: `election.txt` and
-//! `replication.txt` are where to start.
+//! Each protocol file follows one exchange in order: request, handler, response. `tests/scenarios`
+//! shows the exchanges message by message; start with `election.txt` and `replication.txt`.
 //!
-//! # Where we differ from Figure 2
+//! # Differences from Figure 2
 //!
-//! A heartbeat is a message of its own and no empty AppendEntries, because its answer need not wait
-//! for the disk; success and failure of AppendEntries are two messages. A leader sends entries
-//! while it writes them (thesis §10.2.1). What is *applied* here was handed to the state machine,
-//! which may still be at it.
+//! A heartbeat is a separate message rather than an empty AppendEntries, so its response need not
+//! wait for the disk. Success and failure of AppendEntries are two messages. A leader sends entries
+//! while it writes them (thesis §10.2.1). *Applied* here means handed to the state machine, which
+//! may not have finished yet.
 //!
 //! # Events in, effects out
 //!
-//! [`Raft`] is a value that does nothing by itself. It has no clock, disk, network or thread, and
-//! its only chance is a seed. Somebody feeds it events ([`tick`](Raft::tick), [`step`](Raft::step),
-//! [`propose`](Raft::propose), [`read`](Raft::read), [`persisted`](Raft::persisted), …), as many as
-//! have arrived, and then takes the effects of all of them at once with [`ready`](Raft::ready).
-//! Such a **turn** is a batch: one write to disk, one AppendEntries for a follower, at most one
-//! round for all reads. A busy server batches more because it has more to do, and an idle one
-//! answers at once.
+//! [`Raft`] is a passive value. It has no clock, disk, network or thread, and its only randomness
+//! comes from a seed. The caller feeds it all events that have arrived ([`tick`](Raft::tick),
+//! [`step`](Raft::step), [`propose`](Raft::propose), [`read`](Raft::read),
+//! [`persisted`](Raft::persisted), …), then takes their combined effects with
+//! [`ready`](Raft::ready). One such event-loop iteration is called a **turn**. A turn is a batch:
+//! its entries share one disk write, and its reads share one ReadIndex round. A busy server
+//! therefore batches more, and an idle one responds at once.
 //!
 //! ```text
 //!   events ──►  Raft  ──►  Ready  ─┬─ messages ──────────────────────────► network
@@ -74,28 +70,28 @@
 //!                                  └─ reads ──► their clients
 //! ```
 //!
-//! A **promise** is a message that is true only if we remember it: a vote, a candidacy, an
-//! acknowledgement. It waits for the disk. Everything else does not: a leader sends entries while
-//! it writes them, a heartbeat is answered while the disk is busy.
+//! [`Ready::promises`] holds the **messages sent after fsync**: votes, vote requests and
+//! acknowledgements, which are valid only if their state survives a crash. Other messages do not
+//! wait for the disk.
 //!
-//! # What is always true
+//! # Invariants
 //!
 //! The five properties of Figure 3: Election Safety, Leader Append-Only, Log Matching, Leader
-//! Completeness and State Machine Safety. And of one server, at any time:
+//! Completeness and State Machine Safety. And on each server, at all times:
 //!
 //! ```text
 //!   base, snapshot ≤ applied ≤ commit ≤ last        persisted ≤ last        written ≤ last
 //! ```
 //!
-//! What a peer says is checked, and if no correct server can have said it, it is dropped without a
-//! word. What we computed ourselves is asserted.
+//! Received messages are validated, and silently dropped if no correct server could have sent them.
+//! Locally computed values are asserted.
 //!
 //! # Caveats
 //!
-//! Raft tolerates servers that stop and messages that are lost, repeated, late or out of order. It
-//! does not tolerate servers that lie: the checks here keep a broken peer from crashing us, not
-//! from misleading us. The members of a cluster cannot be changed yet: of §6 there is only the
-//! arithmetic. `docs/disk-loss.md` lists the losses of a disk that cannot be detected.
+//! Raft tolerates crashes, and messages that are lost, duplicated, delayed or reordered. It does
+//! not tolerate Byzantine faults: the checks here keep a broken peer from crashing this server, not
+//! from misleading it. Membership cannot be changed yet; only the quorum arithmetic of §6 exists.
+//! `docs/disk-loss.md` lists the disk losses that cannot be detected.
 
 mod bootstrap;
 mod configuration;
@@ -188,12 +184,12 @@ pub struct Raft {
     election_elapsed: u32,
     /// How many of them are too many, this time.
     election_timeout: u32,
-    /// For so many ticks more this server has pledged to elect nobody (thesis §6.4.1).
+    /// Ticks until the lease that this server has granted expires (thesis §6.4.1).
     lease_grant_ticks: u32,
     /// The time that was last told.
     now_us: Option<u64>,
 
-    /// What its clients make a follower ask the leader.
+    /// Reads for which this follower needs a read index from the leader.
     follower_reads: FollowerReads,
 
     /// The hard state as it was last handed out to be written.
@@ -287,7 +283,8 @@ impl Raft {
         raft
     }
 
-    /// Lets one tick of time pass: in no time more than two too many, or a pledge ends too early.
+    /// Advances time by one tick. Over any interval, the caller must deliver at most two ticks more
+    /// than have elapsed, or a lease grant expires too early.
     pub fn tick(&mut self) {
         self.lease_grant_ticks = self.lease_grant_ticks.saturating_sub(1);
         match self.role {
@@ -321,9 +318,9 @@ impl Raft {
             }
             _ => {}
         }
-        // The rule for all servers (§5.1, Figure 2): whoever hears of a newer term begins it as a
-        // follower. Except by a candidate, while there is nothing wrong with the leader, or it was
-        // pledged its time, and it has not asked for it.
+        // The rule for all servers (§5.1, Figure 2): on a higher term, become a follower. A
+        // RequestVote is ignored instead while the leader is alive or holds our lease grant, unless
+        // it belongs to a leadership transfer.
         if term > self.term() {
             let disturbs = matches!(message, Message::RequestVote { transfer: false, .. });
             if disturbs && (self.has_live_leader() || self.has_granted_lease()) {
@@ -465,24 +462,23 @@ impl Raft {
         self.configurations.at(self.commit_index)
     }
 
-    /// Sends a message that promises nothing.
+    /// Sends a message without waiting for the disk.
     fn send(&mut self, to: NodeId, message: Message) {
         let envelope = Envelope { from: self.id, to, term: self.term(), message };
         self.effects.messages.push(envelope);
     }
 
-    /// Sends a message that waits for the disk.
+    /// Sends a message once this turn's write and all earlier ones are durable.
     fn send_after_sync(&mut self, to: NodeId, message: Message) {
         let envelope = Envelope { from: self.id, to, term: self.term(), message };
         self.effects.promises.push(envelope);
     }
 
-    /// Sends an answer that promises nothing, except that it carries our term.
+    /// Sends a response that depends on no persistent state except our term.
     ///
-    /// Is that a promise? If we lost the term again in a crash, we could next answer a leader of an
-    /// older one. It would do no harm: what makes the older leader powerless is the majority that
-    /// elected the newer one, and their votes are on disk. So answers do not wait for the disk, but
-    /// for those of the turn that raised the term, which leave with its promises.
+    /// The term need not be durable. If a crash lost it, we might answer an older leader, but that
+    /// leader is stopped by the majority that elected the newer one, whose votes are on disk. Only
+    /// in the turn that raised the term does the response wait for fsync.
     fn send_response(&mut self, to: NodeId, message: Message) {
         if self.hard_state.term == self.written_hard_state.term {
             self.send(to, message);

@@ -1,16 +1,16 @@
-//! Timeouts in ticks, and the limits of every queue of the core.
+//! Raft options: timeouts in ticks, flow control and memory limits.
 
 /// How a [`Raft`](super::Raft) behaves. The same on every server of a cluster, by convention rather
 /// than by need.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The length of a tick, in microseconds. Only pledges are told in anything but ticks.
+    /// The length of a tick, in microseconds. Only lease grants are not measured in ticks.
     pub tick_us: u64,
-    /// Whether this server reads on a lease while it leads, and pledges one to whom it follows
-    /// (`lease.rs`). Otherwise each read takes a round (`read.rs`).
+    /// Whether this server serves lease reads as leader and grants leases as follower (`lease.rs`).
+    /// Otherwise reads use ReadIndex (`read.rs`).
     pub lease_reads: bool,
-    /// Whether a leader asks as many followers as it needs at once, and the others with the next
-    /// heartbeat (`preferred_quorum.rs`). Otherwise it asks all at once.
+    /// Whether a leader sends at once only to a preferred quorum, and to the other followers with
+    /// the next heartbeat (`preferred_quorum.rs`).
     pub asks_quorum_first: bool,
     /// Ticks without a leader until a follower campaigns: the least and, exclusive, the most.
     /// Drawn anew each time (§5.2).

@@ -1,23 +1,21 @@
-//! Whom the leader asks first: as many followers as a quorum needs.
+//! Preferred quorum: the leader sends at once only to as many followers as a majority needs.
 //!
-//! A quorum commits an entry, and confirms a read. Who answers after it has cost as much, and made
-//! nothing faster. So while all is well a leader speaks at once only to its *front*: the followers
-//! that, together with it, were the quorum last time. The others get what has gathered with the
-//! next heartbeat: one message, and one sync, where the front had many.
+//! Responses beyond a quorum cost CPU and disk without speeding up a commit or a read. So the
+//! leader prefers the followers that formed the last quorum with it. The others get the accumulated
+//! entries with the next heartbeat, in one message and one fsync.
 //!
 //! ```text
 //!   leader     ─┬──┬──┬──┬──┬──┬─ heartbeat ┬──┬──┬──►
-//!   front       └► └► └► └► └► └►           └► └► └►     answers: committed
-//!   the others                           └►              all of it
+//!   preferred   └► └► └► └► └► └►           └► └► └►     acknowledge: committed
+//!   others                               └►              one batch
 //! ```
 //!
-//! Where one of the front has failed, or is slow, that is too late. So when the stream to it
-//! breaks, or a tick finds something that the one before has seen already, everybody is asked, and
-//! who answers first is the front from then on: one write in flight takes two ticks longer, at the
-//! most.
+//! If the stream to a preferred follower breaks, or two consecutive ticks see the same entry
+//! uncommitted, the leader broadcasts to all followers and prefers the first to respond. A slow or
+//! failed follower thus delays a write by at most two ticks.
 //!
-//! Only time depends on it. What a quorum is, who may vote, and what is committed remain as they
-//! are; an entry is on as many disks as ever, on some of them a heartbeat later.
+//! This affects only latency. The rules for voting and committing are unchanged, and every follower
+//! still gets every entry, some a heartbeat later.
 
 use std::collections::BTreeSet;
 
@@ -25,40 +23,39 @@ use super::progress::{Progress, ProgressState};
 use super::quorum::quorum_reached;
 use super::{Index, NodeId, Raft, RoleState};
 
-/// After so many ticks everybody is asked, should the next heartbeat be further away than that.
+/// The most ticks between two broadcasts, even if the heartbeat interval is longer.
 const BROADCAST_TICKS_MAX: u32 = 5;
 
-/// The followers that a leader asks first.
+/// The followers to which a leader sends without delay.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PreferredQuorum {
-    /// None, as long as it is not known who answers first: then that is everybody.
+    /// Empty until a quorum has responded; all followers are then preferred.
     followers: BTreeSet<NodeId>,
-    /// Everybody is asked in this turn.
+    /// Whether this turn sends to all followers.
     is_broadcast: bool,
-    /// Ticks since everybody was asked.
+    /// Ticks since the last broadcast.
     elapsed: u32,
-    /// Where the log ended at the last tick.
+    /// The last log index at the previous tick.
     last_at_tick: Index,
-    /// Where the log ended when everybody was asked last.
+    /// The last log index at the previous broadcast.
     broadcast_index: Index,
 }
 
 impl PreferredQuorum {
-    /// Lets a tick pass that finds a log up to `last`, committed up to `commit`.
+    /// Requests a broadcast if one is due, or an entry seen by the previous tick is uncommitted.
     pub(super) fn tick(&mut self, commit: Index, last: Index) {
         let last_at_tick = std::mem::replace(&mut self.last_at_tick, last);
         self.elapsed += 1;
         self.is_broadcast |= commit < last_at_tick || self.elapsed >= BROADCAST_TICKS_MAX;
     }
 
-    /// Has everybody asked in this turn. Returns whether somebody has been left out lately.
+    /// Sends to all followers in this turn. Returns whether a preferred quorum is in use.
     pub(super) fn request_broadcast(&mut self) -> bool {
         self.is_broadcast = true;
         !self.followers.is_empty()
     }
 
-    /// A follower is out of reach. Returns whether the others are asked instead, from this turn on
-    /// until some of them have answered.
+    /// Dissolves the preferred quorum if it includes this follower, and returns whether it did.
     pub(super) fn remove_unreachable(&mut self, id: NodeId) -> bool {
         let is_lost = self.followers.remove(&id);
         if is_lost {
@@ -68,14 +65,13 @@ impl PreferredQuorum {
         is_lost
     }
 
-    /// Returns whether a follower is asked in this turn.
+    /// Returns whether this turn sends to a follower.
     pub(super) fn includes(&self, id: NodeId) -> bool {
         self.is_broadcast || self.followers.is_empty() || self.followers.contains(&id)
     }
 
-    /// Returns whether a follower is sent entries in this turn. Where the logs may not agree yet,
-    /// and where the last heartbeat has brought more than a window lets through, the next message
-    /// follows from the last answer, and time is lost by waiting.
+    /// Returns whether this turn sends entries to a follower. One that is being probed, or whose
+    /// window was too small for the last broadcast, does not wait for the next heartbeat.
     pub(super) fn is_sent_entries(&self, id: NodeId, progress: &Progress) -> bool {
         self.includes(id)
             || progress.state() != ProgressState::Replicate
@@ -92,22 +88,21 @@ impl PreferredQuorum {
 }
 
 impl Raft {
-    /// Somebody waits for all followers: they are sent what they lack in the next turn.
+    /// Replicates to all followers in the next turn, not only to the preferred quorum.
     pub fn ask_everybody(&mut self) {
         if let RoleState::Leader(leader) = &mut self.role {
             leader.preferred.request_broadcast();
         }
     }
 
-    /// Takes in that a quorum has answered: the followers in it are the next front, no more of them
-    /// than it takes beside the leader itself.
+    /// Prefers the fewest responding followers that form a quorum with the leader.
     pub(super) fn choose_preferred_quorum(&mut self, has_answered: impl Fn(&Progress) -> bool) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         if !self.options.asks_quorum_first {
             return;
         }
-        // Whoever has answered stands before who has not, and among them those who were good enough
-        // last time. This server itself counts even if its disk was last: it writes anyway.
+        // Rank responders first, and among them the currently preferred. The leader always counts,
+        // even if its disk was slowest, because it writes anyway.
         let rank = |id: NodeId| {
             let has_answered = leader.peers.get(&id).is_some_and(&has_answered);
             (id == self.id, has_answered, leader.preferred.followers.contains(&id), id)
@@ -116,7 +111,7 @@ impl Raft {
         let last = quorum_reached(configuration, rank);
         let others = leader.peers.keys().filter(|id| configuration.is_voter(**id));
         leader.preferred.followers = others.copied().filter(|id| rank(*id) >= last).collect();
-        // One that answered before it was lost will not do so again.
+        // A follower may have become unreachable since it responded.
         let is_lost =
             |id| leader.peers.get(id).map(Progress::state) != Some(ProgressState::Replicate);
         if leader.preferred.followers.iter().any(is_lost) {

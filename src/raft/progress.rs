@@ -1,24 +1,20 @@
-//! What the leader knows of one follower, and how much it dares to send it.
+//! Replication progress and flow control: the leader's state for one follower.
 //!
 //! ```text
 //!            match_index            next_index                last
 //!   ─────────────┼──────────────────────┼──────────────────────┤   the leader's log
-//!   known equal      on the way               not sent yet
+//!   replicated          in flight             not sent yet
 //!
 //!   match_index < next_index ≤ last + 1
-//!
-//!                    acknowledged                    a gap, or silence
-//!   ┌───────┐ ──────────────────────────► ┌───────────┐ ────────► back to Probe
-//!   │ Probe │                             │ Replicate │
-//!   └───────┘ ◄──── taken, or failed ──── └───────────┘
-//!       │         ┌──────────┐
-//!       └────────►│ Snapshot │  what the follower needs next has been cut off
-//!                 └──────────┘
 //! ```
 //!
-//! In *Probe* it is not known where the logs part: one message at a time asks. In *Replicate* they
-//! agree, and messages follow each other without waiting (pipelining), as far as the window allows.
-//! In *Snapshot* the follower is busy taking one, and is left alone but for heartbeats.
+//! | State | The leader sends | Next state |
+//! |---|---|---|
+//! | Probe | one AppendEntries at a time, to find the match | Replicate when acknowledged |
+//! | Replicate | pipelined AppendEntries, within a window | Probe on a rejection or timeout |
+//! | Snapshot | a snapshot, and only heartbeats besides | Replicate when installed, else Probe |
+//!
+//! A follower enters Snapshot when the next entry that it needs has been compacted.
 
 use std::collections::VecDeque;
 
@@ -48,7 +44,7 @@ pub(super) struct Progress {
 #[derive(Clone, Debug)]
 enum State {
     Probe {
-        /// The question that waits for its answer. `None`: one may be sent.
+        /// The probe in flight. If `None`, one may be sent.
         sent: Option<SentProbe>,
     },
     Replicate {
@@ -149,9 +145,9 @@ impl Progress {
         self.nonce != Some(nonce) && reaches < self.match_index
     }
 
-    /// Takes in that the follower has lost its log, which reaches up to `reaches` by now, and
-    /// starts anew, as a new leader would: once in each life of the follower, and again if an
-    /// acknowledgement of its earlier life has arrived since.
+    /// Resets the progress of a follower that has lost entries, and whose log now ends at
+    /// `reaches`. This happens once per nonce, and again if an acknowledgement from before the loss
+    /// has arrived since.
     pub(super) fn reset_after_loss(&mut self, nonce: u64, reaches: Index, last: Index) {
         if self.nonce == Some(nonce) && self.match_index <= reaches && !self.lost {
             return;
@@ -167,7 +163,7 @@ impl Progress {
     /// Notes that entries up to `last`, so many bytes, have been sent.
     pub(super) fn sent_append(&mut self, last: Index, bytes: usize) {
         match &mut self.state {
-            // Not to move `next_index` keeps it the place of the question.
+            // `next_index` stays, to identify the response to this probe.
             State::Probe { sent } => *sent = Some(SentProbe { ticks: 0, bytes }),
             State::Replicate { inflight, inflight_bytes, stalled_ticks } => {
                 if inflight.is_empty() {
@@ -237,7 +233,7 @@ impl Progress {
     /// Takes in that the follower has no entry at `rejected`, and might agree at `hint`.
     pub(super) fn rejected(&mut self, rejected: Index, hint: Index) {
         let current = match self.state {
-            // Only the answer to the question that is open: older ones were about other places.
+            // Only the response to the current probe counts; older ones are for other indexes.
             State::Probe { .. } => rejected + 1 == self.next_index,
             // A message before it was lost or is late. What is matched cannot be rejected.
             State::Replicate { .. } => rejected > self.match_index,
@@ -300,9 +296,8 @@ impl Progress {
         }
     }
 
-    /// Takes in that messages to the follower were lost. The same question is asked again: that
-    /// nobody heard it does not say that the follower lacks anything. A snapshot goes its own way
-    /// and reports for itself.
+    /// Records that messages to the follower were lost. A probe is repeated at the same index,
+    /// since its loss says nothing about the follower's log. Snapshots are reported separately.
     pub(super) fn reported_unreachable(&mut self) {
         match &mut self.state {
             State::Probe { sent } => *sent = Some(SentProbe::default()),

@@ -1,12 +1,11 @@
-//! Majorities: the only arithmetic Raft needs.
+//! Quorum arithmetic, for simple majorities and joint consensus.
 //!
-//! Any two majorities of a cluster share a server. Every safety argument in Raft leans on that one
-//! fact: a new leader has met someone who holds each committed entry (§5.4.3), and a read has met
-//! someone who would know a newer leader (thesis §6.4).
+//! Any two majorities share a server. So a new leader has heard from a holder of each committed
+//! entry (§5.4.3), and a ReadIndex round reaches a server that would know of a newer leader (thesis
+//! §6.4).
 //!
-//! While the members change, a decision needs a majority of the old servers and one of the new
-//! (§6), so that it shares a server with every decision made before the change and with every one
-//! made after it.
+//! During a membership change, a decision needs a majority of both the old and the new voters (§6),
+//! so that it overlaps with every decision before and after the change.
 
 use std::collections::BTreeSet;
 

@@ -1,15 +1,12 @@
-//! The core's only source of chance: a seed.
+//! Seeded randomness for election timeouts (§5.2), nonces and the cluster id.
 //!
-//! Two servers with the same seed and the same events do the same, which is what lets a test replay
-//! a failure. Raft needs chance to keep two candidates from splitting the vote for ever (§5.2), and
-//! a cluster needs it once, for its name.
+//! The same seed and events give the same behaviour, so a test can replay a failure.
 
 use std::ops::Range;
 
 use raftkv_storage::random::SplitMix64;
 
-/// A SplitMix64 generator: one addition and three multiplications a number, and any seed is a good
-/// one.
+/// The core's only source of randomness.
 #[derive(Clone, Debug)]
 pub(super) struct Random(SplitMix64);
 

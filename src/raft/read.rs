@@ -1,26 +1,22 @@
-//! Reads that cost no log entry (thesis §6.4).
+//! ReadIndex (thesis §6.4): linearizable reads without a log entry.
 //!
-//! A leader may not answer a read from its own state at once: it might have been replaced without
-//! knowing. The conversation that makes sure of it, down this file:
+//! A leader may have been deposed without knowing it, so it confirms its leadership before a read:
 //!
 //! 1. [`Raft::read`] queues the read. It waits until the leader has committed an entry of its own
-//!    term, since only then does it know what its predecessors committed (§8).
-//! 2. At the end of a turn all reads that are queued start one *round*, unless the last one is
-//!    still on its way: a heartbeat that carries the round's number. Whatever is committed at that
-//!    moment is what these reads must see.
-//! 3. Each answer says: when I sent this, I knew of no newer term. When a majority has answered the
-//!    round, no newer leader can have committed anything before the round began.
-//! 4. The reads come out in `Ready::reads`. By then everything committed before the round has been
-//!    handed out in `Ready::committed`, of this turn or an earlier one. So the index of the read
-//!    need not be kept: to serve reads after `committed` is enough.
+//!    term, because only then is the commit index known to be current (§8).
+//! 2. At the end of a turn, all queued reads start one *round*, unless one is in flight: a
+//!    heartbeat that carries the round number. These reads must see all entries committed by then.
+//! 3. A response shows that its sender knew no higher term. Once a majority has responded, no newer
+//!    leader can have committed anything before the round began.
+//! 4. The reads are returned in `Ready::reads`. All entries that they must see are in
+//!    `Ready::committed` of this or an earlier turn, so no read index is stored: the caller serves
+//!    them after applying those entries.
 //!
-//! Rounds count from zero in each term and are never used twice. So an answer that was delayed,
-//! repeated, or meant for another leader can never confirm a round that began after it was sent.
+//! Round numbers start at zero in each term and only increase, so a delayed or duplicated response
+//! cannot confirm a round that began after it was sent. Follower reads share these rounds
+//! (`follower_read.rs`).
 //!
-//! Reads at a follower take the same way (`follower_read.rs`).
-//!
-//! A leader that steps down forgets its reads. Whoever waits for them sees the role change, and may
-//! ask again elsewhere.
+//! A leader that steps down drops its reads. The caller sees the role change and redirects them.
 
 use super::follower_read::ReadIndexRequests;
 use super::message::{Message, Round};
@@ -38,12 +34,12 @@ pub(super) struct Reads {
     pub(super) waiting: Vec<ReadId>,
     /// That round; any later one will do as well.
     awaited_round: Round,
-    /// What followers ask on behalf of their reads.
+    /// The ReadIndex requests of followers.
     pub(super) follower_requests: ReadIndexRequests,
 }
 
 impl Reads {
-    /// Returns whether a round is on its way that somebody waits for.
+    /// Returns whether reads wait for a round in flight.
     pub(super) fn is_round_in_flight(&self) -> bool {
         !self.waiting.is_empty() || !self.follower_requests.waiting.is_empty()
     }
@@ -138,7 +134,7 @@ impl Raft {
         if answered >= reads.awaited_round {
             self.effects.reads.append(&mut reads.waiting);
             reads.follower_requests.confirm(self.commit_index);
-            // Who answers rounds quickly and has a slow disk is nobody to wait for with entries.
+            // Do not prefer a follower that answers heartbeats quickly but has a slow disk.
             let (awaited_round, commit) = (reads.awaited_round, self.commit_index);
             self.choose_preferred_quorum(|peer| {
                 peer.round >= awaited_round && peer.match_index >= commit

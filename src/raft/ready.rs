@@ -1,16 +1,14 @@
-//! The effects of a turn: what the core has decided and somebody else must carry out.
+//! `Ready`: the effects of one turn, which the caller must carry out.
 //!
-//! ```text
-//!  messages   at once                    they promise nothing about our disk
-//!  write      append, sync once
-//!  promises   when `write`, and all      votes, vote requests (they carry our own vote),
-//!             writes before, are durable acknowledgements of entries and snapshots:
-//!                                        first in, first out
-//!  committed  apply, in order
-//!  reads      answer after `committed`   applied ≥ read index by the order of two lines
-//!  refused    send to the leader         a follower's reads
-//!  leased     as `reads`                 if the lease still holds when that is done
-//! ```
+//! | Field | Action |
+//! |---|---|
+//! | `messages` | send at once; they do not depend on our disk |
+//! | `write` | append, then fsync once |
+//! | `promises` | send in order, once `write` and all earlier writes are durable |
+//! | `committed` | apply in order |
+//! | `reads` | serve after `committed`, which ensures applied ≥ read index |
+//! | `refused` | redirect these follower reads to the leader |
+//! | `leased` | execute like `reads`, but reply only if the lease still holds |
 
 use raftkv_storage::types::{Entry, HardState, SnapshotMeta};
 
@@ -27,8 +25,9 @@ pub struct Ready {
     pub messages: Vec<Envelope>,
     /// To be made durable.
     pub write: Write,
-    /// To be sent, in order, when `write` and all writes before it are durable. One that is
-    /// addressed to this server itself (a candidate's own vote) goes back into the core then.
+    /// Messages sent after fsync: votes, vote requests and acknowledgements. Send them in order
+    /// once `write` and all earlier writes are durable. One addressed to this server (a candidate's
+    /// own vote) is stepped back into the core instead.
     pub promises: Vec<Envelope>,
     /// To be applied, in order. An installed snapshot (`write.snapshot`) comes before them.
     pub committed: Vec<Entry>,
@@ -45,7 +44,7 @@ pub struct Ready {
     pub leased: Vec<ReadId>,
 }
 
-/// What must be durable before the promises of the same turn may leave.
+/// State that must be durable before the turn's [`Ready::promises`] are sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Write {
     /// A snapshot that replaces log and state. Stands before `entries`. One that was stepped this

@@ -1,31 +1,27 @@
-//! A server that has lost what it acknowledged, on its way back to a vote.
+//! Recovery from log loss: a server that has lost acknowledged entries must catch up before it
+//! votes.
 //!
-//! A disk that decays makes no server lie, as long as the server knows what it no longer knows. Its
-//! term and vote stand on the disk twice, so it votes no second time in a term. What it has lost is
-//! its log, and with it the memory of what it acknowledged; and an entry may be committed because
-//! this server had it. Should it vote like one that never had, it could elect a leader without that
-//! entry. So it is *recovering*: it follows, takes entries and snapshots and acknowledges them, but
-//! neither votes nor campaigns until it holds everything it can have acknowledged (compare
-//! Alagappan et al., *Protocol-Aware Recovery for Consensus-Based Storage*, FAST '18).
+//! Term and vote are stored twice, so a corrupt log does not cause a second vote in a term. But an
+//! entry may have been committed on this server's acknowledgement. If it voted with a shorter log,
+//! it could elect a leader that lacks the entry. A *recovering* server therefore replicates and
+//! acknowledges, but neither votes nor campaigns until it holds every entry that it may have
+//! acknowledged (compare Alagappan et al., *Protocol-Aware Recovery for Consensus-Based Storage*,
+//! FAST '18).
 //!
-//! The conversation, down this file:
+//! 1. After each heartbeat, the server sends `RequestRecovery` with its last index and a nonce that
+//!    it drew when recovery began.
+//! 2. The leader resets the follower's progress, and responds with its own last index.
+//! 3. Once the follower's log durably matches the leader's up to that index, it votes again.
 //!
-//! 1. With each heartbeat a recovering server tells its leader so, with a number that it drew when
-//!    it started, and how far its log goes.
-//! 2. The leader forgets what it believed of this follower's log, and answers with the last index
-//!    of its own log at that moment.
-//! 3. When the follower's log agrees with the leader's up to there, durably, it votes again.
+//! To see that this suffices, let e be a lost entry that was acknowledged to the leader of term t.
+//! The server follows no leader of a term before t, because it has kept or relearnt its term
+//! (`disk_loss.rs`). That leaves two cases:
 //!
-//! Why that is enough: let e be an entry that was acknowledged, to a leader of term t, and lost.
-//! The server follows nobody of a term before t, because it remembers its own or has learnt it
-//! again (`disk_loss.rs`).
-//!
-//! - It follows the leader of t itself. A leader sends only what it has and removes nothing, so e
-//!   is in its log, at or below an index that it tells *after* e was acknowledged. That the number
-//!   comes back shows that the answer is not one to an earlier life of the server.
-//! - It follows a leader of a later term. If e was committed in t, it is in that leader's log from
-//!   its election on (Leader Completeness; the server's own votes until then were honest). If it
-//!   was not, it never will be: a majority has left t.
+//! - It follows the leader of t. A leader never removes entries, so e is at or below any last index
+//!   that it reports *after* e was acknowledged. The nonce rules out an older response.
+//! - It follows a leader of a later term. If e was committed in t, that leader has held it since
+//!   its election (Leader Completeness; the server's earlier votes were valid). If not, e can no
+//!   longer be committed in t, because a majority has left that term.
 
 use super::message::Message;
 use super::{Entry, EntryId, HardState, Index, NodeId, Raft, RoleState, SnapshotMeta, Term};
@@ -43,7 +39,7 @@ pub struct Recovered {
     pub entries: Vec<Entry>,
     /// Whether more was acknowledged than this, and lost.
     pub is_recovering: bool,
-    /// The longest pledge it may have given, in microseconds; the most there is if nobody knows.
+    /// The longest lease grant that it may have given, in microseconds; `u64::MAX` if unknown.
     pub pledged_us: u64,
 }
 
@@ -137,9 +133,8 @@ impl Raft {
         Some(recovering)
     }
 
-    /// Votes again, if everything is there. Should the server crash before that is durable, it
-    /// begins to recover once more; a vote leaves after the entries it depends on, as all promises
-    /// do.
+    /// Ends recovery if the log has caught up. After a crash before that is durable, recovery
+    /// starts again. A vote is sent only after the entries that it depends on are synced.
     fn end_recovery(&mut self) {
         let done = |now: &Recovering| now.until.is_some_and(|until| until <= now.matched);
         if self.recovering.as_ref().is_some_and(done) {

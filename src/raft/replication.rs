@@ -1,16 +1,15 @@
-//! Replication: how a command becomes an entry on a majority, and then a fact (§5.3, §5.4.2).
-//!
-//! The conversation, down this file:
+//! Log replication and the commit rule (§5.3, §5.4.2).
 //!
 //! 1. [`Raft::propose`] appends a command to the leader's log.
-//! 2. At the end of the turn the leader sends its followers what they lack, all of the turn in one
-//!    AppendEntries, while its own disk is still writing the same entries. Who is not needed for a
-//!    quorum may have to wait for the next heartbeat (`preferred_quorum.rs`).
-//! 3. A follower checks that it has the entry right before, appends what is new, and answers when
-//!    that is durable.
-//! 4. The leader counts: who has what. Its own disk counts like anybody's ([`Raft::persisted`]).
-//! 5. What a majority has, and is of the leader's own term, is committed. The followers hear of it
-//!    with the next AppendEntries or heartbeat.
+//! 2. At the end of the turn, the leader sends the new entries in one AppendEntries per follower,
+//!    in parallel with its own disk write. Followers outside the preferred quorum may have to wait
+//!    for the next heartbeat (`preferred_quorum.rs`).
+//! 3. A follower checks that it has the preceding entry, appends the new ones, and acknowledges
+//!    them after fsync.
+//! 4. The leader records each follower's match index. Its own disk counts as one acknowledgement
+//!    ([`Raft::persisted`]).
+//! 5. An entry of the leader's own term is committed once a majority has it, and so are all earlier
+//!    entries. Followers learn the commit index from the next AppendEntries or heartbeat.
 
 use super::log::size_of_entries;
 use super::message::Message;
@@ -26,7 +25,7 @@ impl Raft {
     /// at its index, it never will be. Until then it may or may not, whoever leads meanwhile.
     ///
     /// # Errors
-    /// Only the leader appends, and not while it hands over. Nothing has happened then.
+    /// Only the leader appends, and not during a leadership transfer. Nothing was appended.
     pub fn propose(&mut self, command: Bytes) -> Result<EntryId, NotLeader> {
         let RoleState::Leader(_) = self.role else {
             return Err(NotLeader { leader: self.leader() });
@@ -53,8 +52,8 @@ impl Raft {
         self.log.append(entry);
     }
 
-    /// Sends the followers whose turn it is what they lack, as far as their windows allow, and a
-    /// heartbeat if one is due.
+    /// Sends missing entries to the followers that are due, within their windows, and a heartbeat
+    /// if one is due.
     pub(super) fn send_to_followers(&mut self) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let last = self.log.last().index;

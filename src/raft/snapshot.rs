@@ -1,9 +1,8 @@
-//! Snapshots (§7): how the log gets shorter, and how a follower catches up when what it needs is
-//! gone.
+//! Log compaction and InstallSnapshot (§7).
 //!
-//! The state machine writes its snapshots whenever it likes, and soon when a follower needs one
-//! ([`Raft::wants_snapshot`]); the core is told afterwards, in [`Raft::compact`]. The conversation
-//! with a follower that is too far behind, down this file:
+//! The caller writes snapshots on its own schedule, or when a follower needs one
+//! ([`Raft::wants_snapshot`]), and then calls [`Raft::compact`]. A follower whose next entry has
+//! been compacted is sent the snapshot:
 //!
 //! ```text
 //!  leader                                   follower
@@ -15,8 +14,7 @@
 //!  Replicate from there on
 //! ```
 //!
-//! The bytes go their own way because they are many: nothing in the core may wait for them, and no
-//! heartbeat may queue behind them.
+//! The snapshot data travels outside the core, so that neither the core nor heartbeats wait for it.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! What can be seen of a server from outside: for operators, tests and whoever forwards clients.
+//! Raft status: read-only accessors for monitoring, tests and client redirects.
 
 use std::collections::BTreeMap;
 

@@ -1,26 +1,24 @@
-//! Handing leadership over, by a leader that is about to stop (thesis §3.10), and noticing that one
-//! has stopped without.
+//! Leadership transfer (thesis §3.10), and fast failover when the leader's stream closes.
 //!
-//! The conversation, down this file:
-//!
-//! 1. [`Raft::transfer_leadership`] chooses the voter whose log is furthest. From now on the leader
-//!    appends nothing, so that the other's log can become equal to its own.
-//! 2. When it is, and all of it is committed, the leader tells it to campaign at once, by
+//! 1. [`Raft::transfer_leadership`] picks the most up-to-date voter. The leader stops accepting
+//!    proposals, so that this target can catch up.
+//! 2. Once the target has the whole log and all of it is committed, the leader sends
 //!    [`Message::TimeoutNow`].
-//! 3. It does, without sounding out anybody. Its requests say that the leader itself wants it, so
-//!    that servers answer which hear from that leader, and the leader too.
-//! 4. The leader follows, as whoever hears of a newer term does. If nothing has come of it within
-//!    an election timeout, or the other is out of reach, it takes up again what it was doing.
+//! 3. The target starts an election without a pre-vote. Its requests carry the `transfer` flag,
+//!    which overrides leader stickiness and lease grants.
+//! 4. The old leader steps down on seeing the higher term. If that does not happen within an
+//!    election timeout, or the target is unreachable, it accepts proposals again.
 //!
-//! Votes are given and counted as always: at the worst a transfer is an election too many.
+//! Votes are granted and counted as usual, so at worst a transfer causes one needless election.
 
 use super::message::Message;
 use super::progress::{Progress, ProgressState};
 use super::{NodeId, Raft, RoleState};
 
-/// Ticks until the first of those who lost their leader's stream campaigns: all hear of it before.
+/// Ticks until the first follower campaigns after the leader's stream closes: enough for all
+/// followers to notice.
 const FAST_ELECTION_TICKS: u32 = 2;
-/// Ticks between the first and the next: more than an election takes.
+/// Ticks between the campaigns of successive followers: longer than an election takes.
 const STAGGER_TICKS: u32 = 3;
 
 /// A transfer under way.
@@ -32,9 +30,9 @@ pub(super) struct Transfer {
 }
 
 impl Raft {
-    /// Hands leadership over to the voter who is best prepared. Returns to whom; `None` if there is
-    /// nobody, or this server does not lead. Until [`Raft::is_transferring`] is false again, by
-    /// success or by lapse of time, proposals are refused.
+    /// Begins a leadership transfer to the most up-to-date voter, and returns it; `None` if there
+    /// is none or this server is not the leader. Proposals are refused while
+    /// [`Raft::is_transferring`].
     pub fn transfer_leadership(&mut self) -> Option<NodeId> {
         self.transfer_leadership_among(|_| true)
     }
@@ -57,13 +55,13 @@ impl Raft {
                 |peer: &Progress| (peer.state() == ProgressState::Replicate, peer.match_index);
             let (to, _) = live.max_by_key(|(_, peer)| rank(peer))?;
             leader.transfer = Some(Transfer { to: *to, elapsed: 0, is_timeout_now_sent: false });
-            // Equally good ones may include one that would get the last entries later.
+            // The target may be outside the preferred quorum.
             leader.preferred.request_broadcast();
         }
         leader.transfer.map(|transfer| transfer.to)
     }
 
-    /// Returns whether this leader is handing over.
+    /// Returns whether a leadership transfer is in progress.
     #[must_use]
     pub fn is_transferring(&self) -> bool {
         matches!(&self.role, RoleState::Leader(leader) if leader.transfer.is_some())
@@ -109,11 +107,10 @@ impl Raft {
         }
     }
 
-    /// Takes notice that the leader's stream has ended, mostly because its process has. Then nobody
-    /// need wait for the timeout: those who could lead campaign soon and one after the other, in
-    /// the order of their ids, so that they do not take each other's votes. Was it only the stream,
-    /// the others still hear from the leader and refuse. Whoever has pledged to elect nobody yet
-    /// keeps its word first: the leader may live, and read on it.
+    /// Reports that a peer's stream has closed. If it is the leader's, its process has probably
+    /// exited, so followers campaign early, staggered by id to avoid a split vote. If only the
+    /// stream failed, the others still hear the leader and refuse. A lease grant is waited out
+    /// first, because the leader may still be serving reads.
     pub fn report_stream_ended(&mut self, from: NodeId) {
         if !matches!(self.role, RoleState::Follower { leader: Some(leader) } if leader == from) {
             return;

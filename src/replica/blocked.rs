@@ -126,7 +126,7 @@ impl BlockedClients {
         self.clients.insert(request, client);
     }
 
-    /// Unblocks a client. An attempt in flight is awaited, or an element that it pops would be lost.
+    /// Unblocks a client. Waits for an attempt in flight, so that no popped element is lost.
     pub(super) fn cancel(&mut self, request: RequestId, outbox: &mut Outbox) {
         let Some(client) = self.clients.get_mut(&request) else { return };
         if client.is_in_flight {

@@ -470,7 +470,7 @@ impl Replica {
         }
     }
 
-    /// Updates the parts after a change of leader, and ends the requests that relied on the old one.
+    /// Updates the parts after a change of leader, and ends requests that relied on the old one.
     fn sync_leadership(&mut self) {
         self.reads.sync_leader(&self.raft, &mut self.outbox);
         let leader_term = (self.raft.role() == Role::Leader).then(|| self.raft.term());

@@ -136,7 +136,7 @@ impl PendingReads {
         self.cost = 0;
     }
 
-    /// Runs a read. Returns `None` if it must be offloaded, or is a write that is no longer a no-op.
+    /// Runs a read. Returns `None` if it must be offloaded, or is no longer a no-op write.
     pub(super) fn execute(
         &mut self,
         request: RequestId,

@@ -1,33 +1,30 @@
-//! Work that takes long, and what keeps it from costing others their answers.
+//! Deadline-based throttling of background work, to protect request latency.
 //!
-//! It has to be done by a certain time, and nobody wants it before. So it rests most of the time,
-//! and no more than that time allows. A thread of a low priority would not do: it takes the CPU in
-//! every gap there is, keeps it while the system clears pages for it, and where there is no gap it
-//! comes too late.
+//! A task such as writing a snapshot sleeps between steps while it is ahead of schedule, and runs
+//! at full speed when it is behind. A low thread priority would not do: such a thread takes every
+//! idle moment, keeps the CPU while the kernel zeroes its pages, and starves under load.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// For so many times as long as its work took, or counts for, work with a pace rests.
+/// The default ratio of sleep time to work time.
 const SLEEP_RATIO: u32 = 15;
-/// But never longer, for it may have waited for others while it wanted to work.
+/// The longest sleep. Measured work time may include waiting for other threads.
 const SLEEP_MAX: Duration = Duration::from_millis(50);
-/// A megabyte counts as this much work, however soon it was done: the disk, and the host of a
-/// virtual machine, have had more to do with it. Three nodes that read their snapshots back at 45
-/// MB/s each left clients half of the rate that there was before.
+/// The minimum work time charged per megabyte, for the load on the disk and the hypervisor that
+/// this thread does not see.
 const MEGABYTE_COST: Duration = Duration::from_millis(4);
 
-/// Who is ahead by so much of what is due rests for as long as he may, who is ahead by half of it
-/// half as long. So work that is short of time is spread over all of it; resting or not, it would
-/// come in bursts, one for each step of what is due.
+/// The lead over the schedule, as a fraction of the work due, at which sleeps reach full length.
+/// They shrink linearly below it, which avoids a burst at each step of the schedule.
 const FULL_THROTTLE_LEAD: f64 = 0.1;
 
-/// What is due and what is done is counted in so many parts of the whole.
+/// The fixed-point scale of progress.
 const PARTS: u128 = 1_000_000;
 
-/// How much of some work is to be done by now, and how much of it is. Whoever needs the work says
-/// so, and says it again as the need grows.
+/// A task's shared schedule: the fraction due by now, which its owner raises, and the fraction
+/// done.
 #[derive(Clone, Debug, Default)]
 pub struct Due(Arc<Parts>);
 
@@ -62,14 +59,14 @@ impl Due {
     }
 }
 
-/// How far some work is, and how far it is to be.
+/// The throttle of one background task.
 #[derive(Debug)]
 pub struct Pace {
     due: Due,
     done_bytes: u64,
     all_bytes: u64,
     sleep_ratio: u32,
-    /// When the last rest was over.
+    /// When the last sleep ended.
     since: Instant,
 }
 
@@ -82,27 +79,26 @@ impl Pace {
         Self { due, done_bytes: 0, all_bytes, sleep_ratio, since: Instant::now() }
     }
 
-    /// Rests for so many times as long as its work counts for.
+    /// Sets the ratio of sleep time to work time.
     #[must_use]
     pub fn with_rests(mut self, times: u32) -> Self {
         self.sleep_ratio = times;
         self
     }
 
-    /// Takes note of so many bytes, and lets others have the CPU and the disk for some times as
-    /// long as they took, or count for, if there is time for that.
+    /// Records progress, and throttles by sleeping if the task is ahead of schedule.
     pub fn rest_after(&mut self, bytes: usize) {
         let share = self.advance(bytes);
         if share > 0.0 {
             let worked = self.since.elapsed().max(MEGABYTE_COST.mul_f64(bytes as f64 / 1e6));
             let sleep = (worked * self.sleep_ratio).min(SLEEP_MAX);
-            // Whoever ends the rest before its time is in a hurry.
+            // A thread that needs the result can unpark this one.
             std::thread::park_timeout(sleep.mul_f64(share));
         }
         self.since = Instant::now();
     }
 
-    /// Takes note of so many bytes, and returns how much of the longest rest there is time for.
+    /// Records progress, and returns the fraction of a full sleep that the schedule allows.
     fn advance(&mut self, bytes: usize) -> f64 {
         self.done_bytes += bytes as u64;
         let done = parts(self.done_bytes, self.all_bytes);

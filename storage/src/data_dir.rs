@@ -1,14 +1,13 @@
-//! Whose directory this is: one node's, of one cluster, used by one process.
+//! Data directory: belongs to one node of one cluster, and is locked by one process.
 //!
 //! ```text
-//!   data/A/            0700
-//!     LOCK             locked for as long as the process lives
-//!     IDENTITY         node and cluster, as checked text
-//!     VOTE             term and vote, whether the log holds all that was acknowledged, its
-//!                      newest segment, pledges
-//!     wal/             the log
+//!   data/A/            mode 0700
+//!     LOCK             locked for the lifetime of the process
+//!     IDENTITY         format, node id and cluster id, as checksummed text
+//!     VOTE             term, vote, recovery mark, newest segment, longest lease grant
+//!     wal/             the write-ahead log
 //!     snapshots/       the snapshots
-//!     *.damaged-1      what a repair has set aside
+//!     *.damaged-1      data quarantined by a repair
 //! ```
 
 use std::io::Read;
@@ -114,7 +113,7 @@ impl DataDir {
         })
     }
 
-    /// `excuse` decides whether the directory is opened in spite of damage.
+    /// `on_error` decides whether an unreadable IDENTITY or VOTE is tolerated.
     fn open_with(
         place: Place,
         node: NodeId,
@@ -189,14 +188,14 @@ impl DataDir {
         self.vote.as_ref().is_none_or(VoteFile::is_recovering)
     }
 
-    /// Returns for how long, in microseconds, a leader may have been pledged that nobody else is
-    /// elected; the most there is when that cannot be read.
+    /// Returns the longest lease grant that this node may have given, in microseconds; `u64::MAX`
+    /// if VOTE is unreadable.
     #[must_use]
     pub fn pledge_us(&self) -> u64 {
         self.vote.as_ref().map_or(UNKNOWN_LEASE_GRANT, VoteFile::lease_grant_us)
     }
 
-    /// Records that pledges may last so long, durably: before the first that does is given.
+    /// Durably records the duration of lease grants. Call it before giving the first one.
     pub fn record_pledge(&mut self, lease_grant_us: u64) -> Result<(), Error> {
         self.vote.as_mut().map_or(Ok(()), |vote| vote.record_lease_grant(lease_grant_us))
     }
@@ -276,13 +275,11 @@ impl DataDir {
         }
     }
 
-    /// Gives what is damaged, the directory of the log or of the snapshots, another name, under
-    /// which nobody looks for it. What it held was acknowledged and is not there any more, which is
-    /// recorded before. Only a directory that still knows its vote may do so.
+    /// Quarantines a corrupt log or snapshot directory by renaming it. Stores the recovery mark
+    /// first, because acknowledged data is lost. Fails unless VOTE is intact.
     pub fn set_aside(&mut self, damaged: &Place) -> Result<Place, Error> {
         self.check_vote()?;
-        // In a new file, whole or not at all: one that was torn now could not be told from one that
-        // has decayed, and would vouch for nothing any more.
+        // Replace VOTE atomically: without the log, a torn slot would look like corruption.
         let (hard_state, lease_grant_us) = (self.hard_state(), self.pledge_us());
         self.create_vote(hard_state, true, lease_grant_us)?;
         for number in 1_u32.. {

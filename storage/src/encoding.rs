@@ -1,6 +1,7 @@
-//! Bytes and back, for everything on disk: little-endian, bounded, one way to write each value.
+//! Binary encoding of on-disk fields: little-endian, bounded and canonical.
 //!
-//! Reading never allocates by a length it has not checked, and accepts only what writing produces.
+//! Decoding never allocates from an unchecked length, and accepts only bytes that encoding
+//! produces.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What can go wrong with bytes on disk, always with the path, and the offset where there is one.
+//! Storage errors, with the path and, where there is one, the offset.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ pub enum Error {
         /// The operating system's error.
         source: io::Error,
     },
-    /// Bytes that were once promised to be there are not what was written.
+    /// Durable data is corrupt.
     #[error("{} is corrupt at offset {offset}: {reason}", path.display())]
     Corrupt {
         /// The file.
@@ -30,7 +30,7 @@ pub enum Error {
         /// What is wrong with it.
         reason: String,
     },
-    /// Something that was once promised to be there is not.
+    /// Durable data is missing.
     #[error("{}: {reason}", path.display())]
     Missing {
         /// The file or directory that lacks something, or is not there.
@@ -86,7 +86,7 @@ impl Error {
         Self::Refused { path: path.to_path_buf(), reason: reason.into() }
     }
 
-    /// Returns the same error once more, for a log that is poisoned by it.
+    /// Copies the error, so that a poisoned log can return it from every call.
     pub(crate) fn duplicate(&self) -> Self {
         match self {
             Self::Io { operation, path, source } => {

@@ -1,8 +1,9 @@
-//! What outlives a process, and the keyspace that it rebuilds.
+//! Storage for raftkv: the write-ahead log, snapshots and the in-memory keyspace.
 //!
-//! Two halves that do not import each other: the bytes on disk ([`fs`], [`wal`], [`snapshot`],
-//! [`data_dir`]), which know no keys, and the [`keyspace`], which knows no files. What takes long
-//! keeps the pace of [`background`].
+//! The crate has two halves that do not import each other. The disk half ([`fs`], [`wal`],
+//! [`snapshot`], [`data_dir`]) knows no keys, and the [`keyspace`] knows no files. [`background`]
+//! throttles long-running work. [`types`], [`outcome`], [`health`] and [`random`] are shared with
+//! the layers above.
 
 pub mod background;
 pub mod data_dir;

@@ -1,8 +1,7 @@
-//! The words that every layer shares: terms, indexes, servers, entries.
+//! Raft types shared by all layers: terms, indexes, node ids, entries and configurations.
 //!
-//! They stand here, in the lowest crate, because their bytes outlive the process: the log and the
-//! snapshots are made of them. Nothing here knows what a command means or how a majority is
-//! counted.
+//! They are in the lowest crate because the log and snapshots store them. Commands are opaque here,
+//! and quorums are computed elsewhere.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,22 +1,21 @@
-//! Term and vote a second time, in a file of their own.
+//! VOTE file: a second copy of the term and vote, which survives corruption of the log.
 //!
-//! The log holds them too. But nobody else knows whom this server has voted for, so a log that
-//! decays must not take that with it: what else it held can be had from the leader, by a server
-//! that knows how far it may be trusted. That, too, stands here: whether everything that was ever
-//! acknowledged is there (`log whole`), or not yet again (`log recovering`). And a server that
-//! pledges leaders their time finds here how long that may have been (`promise`, in microseconds;
-//! without the line there was none). And a log that ends too early, because its newest files are
-//! gone, looks like any other: so the number of its newest segment stands here as well (`segment`;
-//! without the line it is the first).
+//! Entries can be fetched from the leader again, but no other node knows this node's vote. The file
+//! also has these lines:
+//!
+//! | Line | Meaning | If absent |
+//! |---|---|---|
+//! | `log whole`, `log recovering` | whether all acknowledged entries are present | |
+//! | `promise` | the longest lease grant, in microseconds | none |
+//! | `segment` | the newest log segment, to detect missing files | the first |
 //!
 //! ```text
-//!   VOTE   | slot 0, 4096 B | slot 1, 4096 B |      checked text, then zeros
+//!   VOTE   | slot 0, 4096 B | slot 1, 4096 B |      checksummed text, then zeros
 //! ```
 //!
-//! The slots are written in turns, in place and synced, so that a full disk keeps nobody from
-//! voting, and a torn write leaves the slot before it. A slot that cannot be read may be torn, and
-//! was promised to nobody; or it has decayed. Which of the two, only a log that is whole can tell,
-//! for it holds the same.
+//! The slots are overwritten alternately and synced, so voting works on a full disk and a torn
+//! write leaves the previous slot intact. An unreadable slot is either torn, and was never acted
+//! on, or corrupt. Only an intact log, which holds the same state, can tell which.
 
 use crate::error::Error;
 use crate::fs::{self, File, PAGE, Place};
@@ -25,7 +24,7 @@ use crate::types::{HardState, NodeId, Term};
 /// Another format of this file comes with another one of the directory, in IDENTITY.
 const FIRST_LINE: &str = "raftkv vote, format 1";
 
-/// The pledge of a server that cannot know any more what it has pledged.
+/// Stands for a lease grant whose duration was lost.
 pub(crate) const UNKNOWN_LEASE_GRANT: u64 = u64::MAX;
 
 /// The number of a log's first segment.
@@ -38,7 +37,7 @@ struct Slot {
     sequence: u64,
     hard_state: HardState,
     is_recovering: bool,
-    /// The longest pledge that was ever given, in microseconds.
+    /// The longest lease grant ever given, in microseconds.
     lease_grant_us: u64,
     /// The newest segment of the log.
     segment: u64,
@@ -169,13 +168,13 @@ impl VoteFile {
         self.now.is_recovering
     }
 
-    /// Returns the longest pledge that was ever given, in microseconds.
+    /// Returns the longest lease grant ever given, in microseconds.
     pub(crate) fn lease_grant_us(&self) -> u64 {
         self.now.lease_grant_us
     }
 
-    /// Makes durable that pledges may be so long from now on; in both slots, whatever they hold: a
-    /// crash may have come between them the last time.
+    /// Durably records the duration of lease grants. Writes both slots even if it is unchanged,
+    /// because a crash may have come between the two writes last time.
     pub(crate) fn record_lease_grant(&mut self, lease_grant_us: u64) -> Result<(), Error> {
         let known = self.now.lease_grant_us;
         if lease_grant_us == 0 || lease_grant_us < known && known != UNKNOWN_LEASE_GRANT {

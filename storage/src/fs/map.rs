@@ -1,18 +1,13 @@
-//! A segment as memory.
+//! Memory-mapped log segment.
 //!
-//! # What a store into the map can do
+//! A store into a mapping cannot return an error. If the page has no disk block or the file was
+//! truncated, the kernel sends SIGBUS and the process exits. So a file is mapped only after it was
+//! fully written and synced, and is never truncated or unlinked while mapped. Recovery uses `read`,
+//! where a bad block is an ordinary error. The remaining cause of SIGBUS is a failing disk, where
+//! exiting is correct: the other nodes keep serving.
 //!
-//! It has no return code. Where the file has no block behind the page, or has been cut short, the
-//! kernel sends SIGBUS and the process ends. So a file is mapped only after all of it was written
-//! once and synced, it is never cut or unlinked while it is mapped, and nothing is read through the
-//! map that was not written through it: recovery reads with `read`, where a bad block is an error.
-//! What is left is a disk that breaks, and there the end of this process is the right outcome: the
-//! others serve.
-//!
-//! A store may also block for as long as the file system likes. The log belongs to one thread of
-//! its own, which may wait. It does not wait for what can be foreseen: the pages were written long
-//! ago, and a system that is short of memory, or thrifty with it, has dropped them since. They are
-//! read back some way ahead of the stores, not by the one that needs them.
+//! A store may also block indefinitely, so the log has its own thread. The kernel may have evicted
+//! the pages since they were preallocated, so they are prefetched before the stores reach them.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -20,13 +15,13 @@ use std::io;
 
 use memmap2::{Advice, MmapMut, MmapOptions};
 
-/// How far ahead of the stores pages are in memory: from one to two such lengths.
+/// Pages are prefetched between one and two times this far past the write position.
 const PREFETCH_BYTES: usize = 256 << 10;
 
 /// A file's bytes, mapped shared and writable.
 pub(super) struct Mapped {
     map: MmapMut,
-    /// Up to here pages have been asked for.
+    /// The end of the prefetched range.
     prefetched: usize,
     /// The offset and first bytes of the last flush. They change if an older copy of the file is
     /// written over it, which keeps the inode and the length.
@@ -52,8 +47,7 @@ impl Mapped {
         Ok(Self { map, prefetched: 0, flushed: Cell::new(None) })
     }
 
-    /// Has the pages from `begin` to some way behind `end` read back that have left the memory.
-    /// Returns at once.
+    /// Starts reading evicted pages from `begin` to beyond `end`, without waiting.
     fn prefetch(&mut self, begin: usize, end: usize) {
         if self.prefetched >= self.map.len().min(end + PREFETCH_BYTES) {
             return;

@@ -1,17 +1,14 @@
-//! What a file system promises, the few calls that make it keep its word, and the trait that lets
-//! a test be the disk.
+//! File system abstraction, and the durability assumptions that storage relies on.
 //!
-//! 1. Bytes are durable when the file was synced. A *name* is durable when its directory was
+//! 1. File contents are durable once the file is synced. A *name* is durable once its directory is
 //!    synced.
-//! 2. A file that must appear whole is written under another name, synced, renamed, and then the
-//!    directory is synced.
-//! 3. Space is promised by `fallocate`, as a return code; a store into a mapping has no return
-//!    code.
-//! 4. After a failed sync the page cache may hold bytes that the disk never got, and calls them
-//!    clean.
+//! 2. To create a file atomically: write it under a temporary name, sync it, rename it, and sync
+//!    the directory.
+//! 3. `fallocate` reports a full disk as an error; a store into a mapping cannot.
+//! 4. After a failed sync, the page cache may mark pages clean that never reached the disk.
 //!
-//! Log, snapshots and data directory reach the disk through [`FileSystem`] alone. Nothing above it
-//! knows whether the disk is one ([`Os`]) or a simulated one that tears, loses and lies.
+//! The log, snapshots and data directory do all I/O through [`FileSystem`], so they run unchanged
+//! on the real one ([`Os`]) and on a simulated one that tears, loses and corrupts writes.
 
 mod btrfs;
 mod map;

@@ -1,4 +1,4 @@
-//! The operating system's files.
+//! [`FileSystem`] implementation for Linux.
 
 use std::collections::BTreeMap;
 use std::fs::{OpenOptions, TryLockError};

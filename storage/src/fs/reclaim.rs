@@ -1,17 +1,14 @@
-//! The blocks of removed files, given back to the device little by little.
+//! Rate-limited file deletion: frees the blocks of large files gradually.
 //!
-//! A file system that is mounted with `discard` tells the device of all blocks that become free,
-//! and the device may do nothing else meanwhile. For one segment of 64 MiB that was measured as 20
-//! to 45 ms in which no sync came back. So whoever removes a large file only takes it out of the
-//! way, and a thread shortens it, step by step, until it can go.
+//! On a file system mounted with `discard`, freeing a 64 MiB segment at once can stall every fsync
+//! on the device for 20 to 45 ms. So a large file is renamed instead, and a background thread
+//! truncates it in steps.
 //!
-//! Until then it has a name, one that says it is temporary. Without one, all that is left of it
-//! would be given back when the process ends, and a node mostly ends when others take over and need
-//! their disk. Whoever opens the directory next goes on with it.
+//! The file keeps a temporary name until it is empty. An unlinked file would be freed all at once
+//! on exit, just when other nodes take over and need the disk. The next process resumes the work.
 //!
-//! Only a file of which nobody will ever want a byte may be shortened: one without another name (a
-//! hard link is how some make their backups), and which nobody else has open, here or in another
-//! process. Any other goes as it always has, when the last one closes it.
+//! A file is truncated only if it has no other hard link, such as a backup, and is not open in any
+//! process. Any other file is simply unlinked.
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -28,14 +25,12 @@ use super::{PAGE, TEMPORARY};
 /// A file that is being reclaimed is named by this prefix and its inode number.
 pub(super) const PREFIX: &str = "removed-";
 
-/// The least that is given back at once, and how long the device rests between two steps. Three
-/// nodes that gave back 1 MiB each in that time kept syncs waiting for 80 to 130 ms, one in a
-/// thousand, and a few in each second; at this pace syncs take as long as without it.
+/// The minimum bytes freed per step, and the pause between steps. This rate leaves fsync latency
+/// unchanged; steps of 1 MiB on three nodes raised its p99.9 to 80 to 130 ms.
 const STEP: u64 = 256 << 10;
 const STEP_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The steps are larger where more waits: all of it would take no longer than this at the pace of
-/// the moment. So what is always removed faster does not gather without end.
+/// Steps grow so that the current backlog would drain within this time, which bounds it.
 const DRAIN_TIME: Duration = Duration::from_secs(90);
 
 /// `F_SETSIG` of `fcntl`, which `libc` does not name.
@@ -86,8 +81,8 @@ impl Reclaimer {
     }
 }
 
-/// Returns whether nobody else has the file open, here or in another process: only then is there a
-/// lease to write, which is given back.
+/// Returns whether this is the only open handle of the file in any process. Only then does the
+/// kernel grant a write lease, which is released at once.
 #[allow(unsafe_code)]
 pub(super) fn is_open_exclusively(file: &File) -> bool {
     let control = |command: libc::c_int, value: libc::c_int| {

@@ -1,8 +1,7 @@
-//! A store into a mapping that cannot be done ends the process, with a line that says so.
+//! SIGBUS handler: prints the likely cause of a failed store into a mapping, and exits.
 //!
-//! The kernel sends SIGBUS when the disk does not give back the page that a store is to go to, or
-//! the file was cut short behind our back. There is nothing to go on with: the log could not be
-//! written, and nobody knows what of it was. The others serve.
+//! The kernel sends SIGBUS if it cannot read or allocate the page, or the file was truncated. The
+//! state of the log is then unknown, so the node cannot continue. The other nodes keep serving.
 
 use std::io;
 

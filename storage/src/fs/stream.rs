@@ -1,8 +1,8 @@
-//! Files from their beginning to their end.
+//! Sequential file readers and writer, with direct I/O.
 //!
-//! A large one that nobody reads again soon goes past the system's page cache, in pieces, where the
-//! system can do that (`O_DIRECT`). Through the cache a gigabyte costs four times as much CPU: it
-//! is copied, and its pages are cleared, looked for and taken back.
+//! Large files that are not read again soon bypass the page cache (`O_DIRECT`), in chunks, where
+//! the file system allows it. Buffered I/O costs four times as much CPU for copying and page
+//! management.
 
 use std::io;
 
@@ -10,9 +10,8 @@ use memmap2::MmapMut;
 
 use super::{File, PAGE};
 
-/// How much goes to the disk, or comes from it, at once, and is synced. The log's own syncs wait
-/// behind what is on its way: with all 64 MiB of a segment at once the longest took 50 ms, with 1
-/// MiB 30 ms, with this 5 ms.
+/// The bytes read, or written and synced, at once. The log's fsync waits behind this I/O: up to 50
+/// ms with 64 MiB chunks, 30 ms with 1 MiB, and 5 ms with this size.
 pub(super) const CHUNK: usize = 256 * 1024;
 
 /// Reads a file from its beginning on.
@@ -31,8 +30,7 @@ impl FileReader {
 }
 
 impl io::Read for FileReader {
-    /// Reads no more than a piece at once: a node that started and read 32 MiB of its log with one
-    /// call kept every sync on that disk waiting for 50 ms.
+    /// Reads at most one chunk, because a large read stalls every fsync on the same disk.
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         let length = bytes.len().min(CHUNK);
         let read = read_at(&*self.file, &mut bytes[..length], self.offset)?;
@@ -60,12 +58,12 @@ pub(crate) fn errno(error: &io::Error) -> Option<i32> {
     error.raw_os_error().or_else(added)
 }
 
-/// A part of a file in memory, and the file, past the cache if the system can.
+/// A file and a buffer for one chunk of it. Uses direct I/O if possible.
 #[derive(Debug)]
 struct Chunk {
     file: Box<dyn File>,
     is_direct: bool,
-    /// Where the piece is in the file.
+    /// The offset of the chunk in the file.
     offset: u64,
     /// Begins with a page, as the disk wants it.
     memory: MmapMut,
@@ -87,8 +85,8 @@ impl Chunk {
     fn read_next(&mut self) -> io::Result<()> {
         self.offset = self.next_offset();
         self.length = 0;
-        // Past the cache a piece ends within a page only where the file does, and nobody may go on
-        // from there.
+        // A direct read ends inside a page only at the end of the file, and cannot continue from an
+        // unaligned offset.
         if self.is_direct && !self.offset.is_multiple_of(PAGE as u64) {
             return Ok(());
         }
@@ -119,8 +117,8 @@ impl Chunk {
         Ok(())
     }
 
-    /// Returns whether it was tried past the cache, and is to be tried again without: some file
-    /// systems that lie on top of others say that they can, and then refuse.
+    /// Turns off direct I/O if it caused this error, and returns whether to retry. Some stacked
+    /// file systems accept the flag and then reject the I/O.
     fn fall_back_to_buffered(&mut self, error: &io::Error) -> bool {
         let falls_back = self.is_direct && error.kind() == io::ErrorKind::InvalidInput;
         if falls_back {
@@ -129,10 +127,8 @@ impl Chunk {
         falls_back
     }
 
-    /// Where bytes went through the cache after all, which not every system says, they leave it at
-    /// once, so that the next take the same memory. Pages that nobody has touched for long are
-    /// dear: in a virtual machine they may have to be got back from the host first, which takes
-    /// eight times as long as to write them.
+    /// Evicts any pages that were cached after all, so that the next chunk reuses their memory. In
+    /// a virtual machine, faulting in cold pages can take eight times as long as writing them.
     fn drop_cache(&self) {
         self.file.drop_cache(self.next_offset());
     }

@@ -1,4 +1,4 @@
-//! The bytes of a snapshot file, and the one place that reads them.
+//! Snapshot file format, and its only parser.
 //!
 //! ```text
 //!   header   magic 8 | version u32 | length u32 | crc32 u32 | meta
@@ -8,9 +8,9 @@
 //!   footer   0 u32 | crc32 u32 | blocks u64 | bytes u64 | crc32 of all bytes u32 | magic 8
 //! ```
 //!
-//! The checksum of a block begins with the header's and the block's number: a block of another
-//! snapshot, or in another place, is wrong. A length of zero says that the footer comes, and behind
-//! it the file ends.
+//! A block's checksum is seeded with the header's checksum and the block number, which detects a
+//! misplaced block or one from another snapshot. A zero length starts the footer, which must end
+//! the file.
 
 use std::io::{self, BufReader, Read};
 use std::path::Path;

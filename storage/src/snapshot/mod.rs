@@ -1,13 +1,11 @@
-//! Snapshots on disk: the state up to an entry, in one file that is whole or is not used (§7).
+//! Snapshot files (§7): the state up to one log entry, in one atomically published file.
 //!
-//! A snapshot gets its name when every byte of it is durable and has been read back; until then it
-//! ends in `.tmp`, and whoever opens the data directory removes it. Nothing of a block is handed
-//! out before its checksum was right, and the end of file not before the footer has said that
-//! nothing is missing.
+//! A snapshot gets its final name only after it is durable and has been read back. Until then its
+//! name ends in `.tmp`, and start-up removes it. A reader returns a block only after verifying its
+//! checksum, and end of file only after verifying the footer.
 //!
-//! Where they come from: a [`SnapshotWriter`] writes our own state, a [`SnapshotReceiver`] takes
-//! down the bytes of a leader's file. Where they go: a [`SnapshotReader`], at start or after an
-//! installation. The bytes are those of the keyspace; nothing here knows what they mean.
+//! [`SnapshotWriter`] writes local state, [`SnapshotReceiver`] stores a leader's file, and
+//! [`SnapshotReader`] reads either. The payload is opaque to this module.
 
 mod format;
 mod reader;

@@ -1,4 +1,4 @@
-//! A snapshot on its way back into memory.
+//! Snapshot reader: streams the payload of a snapshot file and verifies its checksums.
 
 use std::io::{self, Read};
 

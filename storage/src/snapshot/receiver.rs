@@ -1,8 +1,7 @@
-//! A leader's snapshot, taken down chunk by chunk (§7), and put into place when it is whole.
+//! Snapshot receiver: stores a leader's snapshot chunk by chunk (§7).
 //!
-//! What comes from a peer is believed only as a file that was checked from end to end. Until
-//! [`Received::install`] nothing that exists has changed, and whatever is dropped before is
-//! removed.
+//! The whole file is verified before use. No existing file changes until [`Received::install`], and
+//! a transfer that is dropped earlier removes its temporary file.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! Our own state on its way to disk.
+//! Snapshot writer: writes local state to a temporary file, verifies it and publishes it.
 
 use std::io::{self, Write};
 
@@ -7,8 +7,7 @@ use crate::error::Error;
 use crate::fs::{self, FileWriter, Place};
 use crate::types::SnapshotMeta;
 
-/// To write a byte is so many times as much work as to read it back: that takes twice as much CPU,
-/// here and in the host of a virtual machine.
+/// The CPU cost of writing a byte, relative to reading it back.
 const WRITE_COST: u64 = 2;
 
 /// Takes the bytes of a snapshot. It has its name when [`SnapshotWriter::finish`] returns; dropped
@@ -26,7 +25,7 @@ pub struct SnapshotWriter {
     throttle: Throttle,
 }
 
-/// Is told of the work that was done, and lets others go first, if it likes.
+/// Receives the cost of each block, and may sleep.
 type Throttle = Box<dyn FnMut(usize) + Send>;
 
 /// A file that is removed when nobody has given it a name.
@@ -82,15 +81,14 @@ impl SnapshotWriter {
         })
     }
 
-    /// Returns what `rest` will have been told in the end, of a snapshot of so many bytes.
+    /// Returns the total cost that the throttle is charged for a snapshot of this size.
     #[must_use]
     pub fn work(bytes: u64) -> u64 {
         bytes.saturating_mul(WRITE_COST + 1)
     }
 
-    /// Has `rest` called after each block that was written or read back, with the bytes that this
-    /// was as much work as reading: it may take its time, for whoever has more urgent things to do
-    /// with the CPU and the disk.
+    /// Sets a throttle, which is called after each block that is written or read back, and may
+    /// sleep. Its argument is the block's cost, in bytes read.
     #[must_use]
     pub fn with_rest(mut self, throttle: impl FnMut(usize) + Send + 'static) -> Self {
         self.throttle = Box::new(throttle);

@@ -1,4 +1,4 @@
-//! A batch: what one sync makes durable, and the unit that is there whole or not at all.
+//! WAL batch: the records of one sync, which are recovered atomically.
 //!
 //! ```text
 //!   0         4         8                   16                 16 + length   next multiple of 8
@@ -10,13 +10,12 @@
 //!   crc32 of    salt | segment | offset | sequence | records | zeros | length
 //! ```
 //!
-//! The checksum begins with the place where the batch belongs: the segment's random salt, its
-//! sequence, and the offset in the file. Bytes that were right elsewhere, or in an earlier life of
-//! this file, are wrong here; and no client can write a value that looks like a batch, since it
-//! cannot know the salt, with which the sequence is masked, too.
+//! The checksum is seeded with the batch's position: the segment's random salt, its sequence number
+//! and the file offset. Misplaced bytes and leftovers in a recycled file therefore fail it. A
+//! client cannot forge a batch inside a value, because it does not know the salt, which also masks
+//! the batch's sequence number.
 //!
-//! The head is stored last, when the batch is closed. A batch that was never closed has whatever
-//! was there before for a head, and is nothing.
+//! The batch header is stored last. Recovery ignores records that never got one.
 
 use crc32fast::Hasher;
 

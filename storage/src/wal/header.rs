@@ -1,23 +1,22 @@
-//! The first page of a segment: whose it is, and all that must be known when every segment before
-//! it is gone.
+//! WAL segment header: the owner, and the state needed once all earlier segments are compacted.
 //!
 //! ```text
 //!     0  magic            8 bytes
 //!     8  format version   u32
 //!    12  crc32            u32, of the whole page with this field zero
 //!    16  sequence         u64, of this segment; 1, 2, 3 … without a gap
-//!    24  segment bytes    u64, the length of the file, for ever
-//!    32  salt             u64, random; every batch's checksum begins with it, and its sequence is
-//!                         masked with it, but not in version 1
-//!    40  first batch      u64, the sequence that the first batch in this segment will have
+//!    24  segment bytes    u64, the fixed length of the file
+//!    32  salt             u64, random; seeds each batch's checksum and, from version 2 on, masks
+//!                         its sequence number
+//!    40  first batch      u64, the sequence number of the first batch in this segment
 //!    48  base             term u64, index u64: the last entry of the log when this segment began
-//!    64  hard state       term u64, vote: a name behind its length
-//!     …  node             a name behind its length
+//!    64  hard state       term u64, vote: a length-prefixed node id
+//!     …  node             a length-prefixed node id
 //!     …  cluster          u8 whether known, u128
 //!     …  zeros up to 4096
 //! ```
 //!
-//! Durable before the file gets its name, and not written again as long as it has it.
+//! The header is durable before the file gets its segment name, and is immutable while it has it.
 
 use std::path::Path;
 

@@ -1,9 +1,7 @@
-//! What is on disk, for people: every record in the notation of the scenarios, and the first bad
-//! byte if there is one.
+//! WAL inspection (`raftkv inspect wal`): prints every record, and the first corruption if any.
 //!
-//! Nothing is changed, and no lock is taken: of a running node the end may be seen while it is
-//! written, and then reads as torn. Whether a full segment ends where it should is known from the
-//! next one, and so only where the whole directory is looked at.
+//! It changes nothing and takes no lock, so the last batch of a running node may appear torn. The
+//! end of a sealed segment is checked against the next header, which needs the whole directory.
 
 use std::io;
 use std::path::Path;

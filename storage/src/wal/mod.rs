@@ -1,33 +1,31 @@
-//! The write-ahead log: what a server has promised, in the order in which it promised it.
+//! Write-ahead log (WAL) for Raft's hard state and entries.
 //!
-//! One log holds hard state and entries, so one sync covers both, in order. It is a chain of
-//! segments, files of fixed length that have all their blocks before they are used and are mapped
-//! into memory while they are written:
+//! Both go into one log, so one sync covers them in order. The log is a chain of segments:
+//! preallocated files of fixed length, which are memory-mapped while they are written.
 //!
 //! ```text
-//!   0000000000000007-00000000000000000412.wal        the name: sequence, index of the entry before
+//!   0000000000000007-00000000000000000412.wal        sequence, index of the preceding entry
 //!   +--------+---------+---------+-------+- - - - - - - - - - -+
 //!   | header | batch 9 | batch 10| …     | zeros, or old bytes |
 //!   +--------+---------+---------+-------+- - - - - - - - - - -+
-//!   4096 B    what one sync makes durable: whole or not there
+//!   4096 B    one atomic batch per sync
 //! ```
 //!
-//! The life of a write:
+//! The path of a write:
 //!
-//! 1. [`Wal::append`] copies records into the map. They are not yet part of anything.
-//! 2. [`Wal::sync`] stores the head of the batch in front of them and makes it durable. Only now
-//!    may promises leave.
-//! 3. When a segment is full, the log goes on in one that was prepared ahead; the full one is
-//!    synced first, so only the last segment can ever be torn.
-//! 4. When a snapshot has made entries superfluous, [`Wal::compact`] takes whole segments away, and
-//!    their files are used again.
+//! 1. [`Wal::append`] copies records into the mapping. Recovery would still ignore them.
+//! 2. [`Wal::sync`] stores the batch header before them and syncs. Only now may they be
+//!    acknowledged.
+//! 3. When a segment is full, the log rolls over to a preallocated one. The full one is synced
+//!    first, so only the last segment can be torn.
+//! 4. Once a snapshot covers whole segments, [`Wal::compact`] removes them and recycles their
+//!    files.
 //!
-//! The log is only ever appended to, also when it is cut: an entry at or below the last index
-//! replaces the tail, in physical order. After a failed sync nobody knows what is on disk, so the
-//! log is poisoned: it never syncs again.
+//! The log is append-only, even for truncation: on replay, an entry at or below the last index
+//! replaces the tail. After a failed sync the disk contents are unknown, so the log is poisoned and
+//! never syncs again.
 //!
-//! Everything here blocks, and a store into a map may block for ever. One thread owns the log and
-//! does nothing else.
+//! All calls block, possibly indefinitely, so a dedicated thread owns the log.
 //!
 //! Reading order: this file, `record`, `batch`, `header`, `segment`, `prepare`, `recovery`.
 

@@ -1,8 +1,7 @@
-//! The log without its payloads: where it begins, where it ends, and the term of every entry
-//! between.
+//! Run-length index of the log's terms: its bounds and every entry id, without payloads.
 //!
-//! `base.index ≤ last.index`. The log keeps one to know what an entry replaces; replay builds one
-//! the same way, and so both agree on what the log is.
+//! `base.index ≤ last.index`. Appending uses it to find the entries that a new one replaces. Replay
+//! builds it by the same operations, so both agree on the contents of the log.
 
 use crate::types::{EntryId, Index, Term};
 

@@ -1,22 +1,22 @@
-//! Segments made ready ahead of need, by a thread that may take its time.
+//! Segment preallocation and recycling, on a background thread.
 //!
-//! A file that the log has done with is used again: nothing has to be written to it, nor any block
-//! be given back to the device and taken again. With values of 4 KiB or more that was measured as a
-//! fifth more writes. What it held means nothing under a new salt.
+//! A compacted segment is recycled, which needs no zero-filling and no block allocation. That gives
+//! about a fifth more write throughput with values of 4 KiB or more. A new salt invalidates its old
+//! contents.
 //!
-//! Where there is none, one is made, no faster than the log needs it: three servers whose logs grow
-//! alike come to the end of their segments at the same moment, and to fill three files as fast as
-//! can be was seen in the answers. It is allocated, filled with zeros and synced, and so is its
-//! name. A full disk shows here, as an error, before a single byte of the log depends on it; and
-//! since every attempt begins anew, the log heals when there is room again.
+//! Without a spare file, a new one is allocated, zero-filled and synced, along with its name. This
+//! is throttled to the log's growth: all nodes fill their segments at the same moment, and
+//! preallocating at full speed raises request latency. A full disk surfaces here as an error,
+//! before any log data depends on the file. Each attempt starts afresh, so writes resume once there
+//! is space.
 //!
 //! ```text
-//!   prepared.tmp ──► prepared-7.wal.tmp ──► a segment ──► the same name, and .tmp
-//!   being made       ready, or spare         of the log    spare, or removed
+//!   prepared.tmp ──► prepared-7.wal.tmp ──► a segment ──► its name plus .tmp
+//!   being filled     ready or spare         in the log    spare or removed
 //! ```
 //!
-//! Spare files stay when the process ends, and are those of the next. One that is half made is made
-//! anew in place: to remove it would be as much work for the disk as to make it.
+//! Spare files are kept across restarts. A partly filled file is refilled in place, because
+//! deleting it would cost the disk as much as filling it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -44,8 +44,8 @@ const NEW: &str = "prepared.tmp";
 /// The beginning of its name when it is ready.
 const READY_NAME: &str = "prepared-";
 
-/// How long a log that was just opened waits for a file, at the most. One of 64 MiB took 0.1 to 0.3
-/// seconds; without one the log works too, until its segment is full.
+/// The longest wait for a preallocated segment at start-up; 64 MiB take 0.1 to 0.3 seconds. The log
+/// works without one until its active segment is full.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns whether the next segment should be ready when so much of this one is written.

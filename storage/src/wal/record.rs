@@ -1,21 +1,20 @@
-//! What a batch is made of: records, each with the same head.
+//! WAL record format. A batch is a sequence of records with this header:
 //!
 //! ```text
 //!   0        1         2        4         8        16        24
 //!   +--------+---------+--------+---------+---------+---------+-----------------+
 //!   | kind   | payload | 0      | length  | term    | index   | length bytes    |
 //!   +--------+---------+--------+---------+---------+---------+-----------------+
-//!   1 hard state   term, and as bytes the name behind its length that got the vote; index 0
+//!   1 hard state   term; the body is the vote, a length-prefixed node id; index 0
 //!   2 entry        payload: 0 no-op, 1 command, 2 configuration
 //!   3 reset        the log is empty after this entry: a snapshot up to it was installed
-//!   4 cut          the log ends with this entry: what stands behind it was replaced
-//!   5 padding      zeros, which say nothing; term and index 0
+//!   4 cut          truncation: all entries after this one are removed
+//!   5 padding      zeros; term and index 0
 //! ```
 //!
-//! A cut is written by the log itself in front of an entry that replaces others, in the same batch.
-//! It names the entry that stays, so that replay can tell a cut that belongs here from one that
-//! does not, and knows the term before the first entry even when all that came before has been
-//! compacted away.
+//! The log writes a cut just before an entry that overwrites others, in the same batch. The cut
+//! names the last entry kept, so replay can validate it, and knows the preceding term even when all
+//! earlier segments are compacted.
 
 use std::borrow::Cow;
 

@@ -1,16 +1,15 @@
-//! What a crash may have left, and what is believed of it.
+//! WAL recovery: replays the segments, and tells torn writes from corruption.
 //!
-//! A batch is the unit of one sync, and the next batch begins only after that sync has returned. So
-//! a bad batch that is followed by a good one was durable once, was promised to others, and has
-//! been damaged since: nothing may be done about it here. A bad batch with nothing behind it, in
-//! the last segment, is one whose sync never returned. Nobody was told of it.
+//! A batch begins only after the previous batch's sync has returned. So an invalid batch followed
+//! by a valid one was once durable, and is corrupt: the log refuses to open. An invalid batch at
+//! the end of the last segment is a torn write. It was never acknowledged, and is truncated.
+//! [`TABLE`] lists the decision for every case.
 //!
-//! Behind the last batch stand zeros, or what is left of an earlier life of the file. That the
-//! batches of a full segment end where they are said to is known from the next one, whose header
-//! names the batch that it begins with.
+//! The last batch is followed by zeros, or by leftovers in a recycled file. The end of a sealed
+//! segment is checked against the first batch number in the next segment's header.
 //!
-//! What cannot be told apart is damage to the sectors of the very last batch, after its sync, with
-//! nothing written since. A log that is quiet, or is closed, therefore ends in a mark.
+//! Corruption of the very last batch is indistinguishable from a torn write. An idle or closed log
+//! therefore ends with a padding batch (`Wal::mark`).
 
 use std::io::Read;
 use std::path::Path;
@@ -25,7 +24,7 @@ use crate::error::Error;
 use crate::fs::{self, FileReader, PAGE, Place};
 use crate::types::{ClusterId, Entry, HardState, Index, NodeId};
 
-/// How the bytes read where the next batch is to be.
+/// The state of the bytes at the position of the next batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BatchState {
     /// A whole batch with the sequence that follows.
@@ -68,9 +67,9 @@ const fn rule(
     Rule { state, later_is_valid, last_segment, decision }
 }
 
-/// The whole of recovery. The first line that matches decides; for every case there is exactly one.
+/// The recovery decision table. Exactly one rule matches each case.
 pub(super) const TABLE: [Rule; 7] = [
-    //   the batch reads   a later one is valid   last segment   decision
+    //   batch state   a later one is valid   last segment   decision
     rule(BatchState::Valid, None, None, Decision::Keep),
     rule(BatchState::Nothing, Some(false), None, Decision::End),
     rule(BatchState::Nothing, Some(true), None, Decision::Refuse),
@@ -335,7 +334,7 @@ pub(super) fn segments(dir: &Place) -> Result<Vec<(SegmentName, Place)>, Error> 
             Some(Err(reason)) => return Err(Error::refused(&place, reason)),
             None if name.ends_with(fs::TEMPORARY) => {}
             None => {
-                tracing::warn!(path = %place.display(), "ignoring unknown file in the log directory")
+                tracing::warn!(path = %place.display(), "ignoring unknown file in the WAL")
             }
         }
     }
@@ -406,12 +405,10 @@ pub(super) fn recover(dir: &Place, node: NodeId) -> Result<Found, Error> {
 /// disk that syncs slowly would take seconds for it.
 const ERASED_AT_ONCE: usize = 4 << 20;
 
-/// Fills what is behind the end with zeros again, durably, so that nothing of it can ever be taken
-/// for a part of what comes next.
+/// Durably zeroes the segment after `end`, so that stale bytes cannot become part of a later batch.
 ///
-/// Where all of it is zero already, as in a file that no segment was in before, and no store will
-/// need a block, nothing is written. But what recovery has read is in the cache as large folios,
-/// which make a sync slower (see [`fs::PAGE`]): it is dropped, and read back page by page.
+/// Writes nothing if the tail is already zero and fully allocated. The cached pages are dropped in
+/// any case: recovery read them as large folios, which slow down syncs (see [`fs::PAGE`]).
 fn zero_tail(path: &Place, segment: &[u8], end: usize) -> Result<(), Error> {
     let file = path.open_to_write()?;
     if is_zero(&segment[end..]) && file.is_free().unwrap_or(false) {

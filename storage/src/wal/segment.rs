@@ -1,7 +1,7 @@
-//! The segment that is written: one mapped file, and the batch that is open in it.
+//! Active WAL segment: one memory-mapped file and its open batch.
 //!
-//! `HEADER ≤ end ≤ length of the file`; all before `end` is durable. Records of the open batch
-//! stand behind `end` already, but without a head in front of them they are nothing.
+//! `HEADER ≤ end ≤ file length`, and all bytes before `end` are durable. The open batch's records
+//! are stored after `end`, but recovery ignores them until their batch header is written.
 
 use super::batch::{self, Checksum};
 use super::header::{HEADER, Header};

@@ -1,4 +1,4 @@
-//! What only the inside can show: the table, line by line, and the bytes of a batch.
+//! WAL unit tests: the recovery decision table and the batch encoding.
 
 use std::path::Path;
 

@@ -148,8 +148,8 @@ fn quarantine_keeps_the_files_and_sets_the_recovery_mark() {
     }
 }
 
-/// What may have been pledged outlives restarts, the loss of either slot, and all that is written
-/// later. A directory in which nothing was ever pledged looks as it did before there were any.
+/// The lease grant survives restarts, the loss of either slot and later writes. Without a grant,
+/// VOTE has no line for it.
 #[test]
 fn longest_lease_grant_survives_reopening() {
     let dir = directory();
@@ -176,7 +176,7 @@ fn longest_lease_grant_survives_reopening() {
     }
     std::fs::write(&path, "nothing of it").unwrap();
     let data = DataDir::open_for_repair(dir.path(), node("A")).unwrap();
-    assert_eq!(data.pledge_us(), u64::MAX, "there was something, and nobody knows how much");
+    assert_eq!(data.pledge_us(), u64::MAX, "the grant's duration is unknown");
     // From now on it is known again.
     let mut data = data;
     data.record_vote(vote(2), true).unwrap();

@@ -1,4 +1,4 @@
-//! Snapshots: what is read is what was written, or an error, whatever has happened to the file.
+//! Snapshot files: a read returns the written data or an error, however the file is corrupted.
 
 use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
@@ -52,7 +52,7 @@ fn writer_is_throttled_after_each_block_written_and_verified() {
     let (sender, told) = std::sync::mpsc::channel();
     let mut writer = SnapshotWriter::create(dir.path(), &meta(12))
         .expect("create")
-        .with_rest(move |bytes| sender.send(bytes).expect("somebody listens"));
+        .with_rest(move |bytes| sender.send(bytes).expect("the receiver is open"));
     writer.write_all(&bytes(300_000)).expect("write");
     writer.finish().expect("finish");
     let (first, second) = (256 * 1024, 300_000 - 256 * 1024);

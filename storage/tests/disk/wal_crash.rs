@@ -1,5 +1,5 @@
-//! Crashes at every byte, damage of every bit: what opens is what was written, up to some sync, or
-//! it does not open.
+//! WAL crash and corruption tests, at every byte and bit: the log recovers to a sync boundary or
+//! refuses to open.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;

@@ -1,4 +1,4 @@
-//! A full disk is survived, a failed sync is not: what the log does when the disk says no.
+//! WAL I/O errors: the log survives a full disk, and is poisoned by a failed sync.
 
 use std::path::Path;
 

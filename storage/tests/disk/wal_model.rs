@@ -1,5 +1,5 @@
-//! The log against a list: whatever is appended, replaced, reset, compacted, closed or lost, both
-//! hold the same.
+//! Model-based WAL test: the log matches a plain list after random appends, overwrites, resets,
+//! compactions, restarts and crashes.
 
 use std::path::Path;
 

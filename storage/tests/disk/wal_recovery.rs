@@ -1,5 +1,4 @@
-//! What a log holds after it was closed, crashed, cut, compacted, or damaged, one case after the
-//! other.
+//! WAL recovery after a clean close, a crash, truncation, compaction or corruption.
 
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -117,7 +116,7 @@ fn bad_batch_before_a_good_one_is_refused_and_named() {
             }
             error => panic!("{error}"),
         }
-        assert_eq!(std::fs::read(&path).unwrap(), damaged, "what is refused is left as it is");
+        assert_eq!(std::fs::read(&path).unwrap(), damaged, "a refused file is not modified");
         overwrite(&path, 0, &before);
     }
     assert_eq!(recover(dir.path()).entries.len(), 3);
@@ -356,7 +355,7 @@ fn compaction_at_every_index_leaves_a_log_that_opens() {
         kept = left;
         let (mut wal, recovered) = open(copied.path()).unwrap();
         assert_eq!(recovered.hard_state, vote(1, "B"), "it is in every header");
-        assert!(recovered.base.index <= through, "only what the snapshot holds is gone");
+        assert!(recovered.base.index <= through, "compaction stops at the snapshot");
         let gone = usize::try_from(recovered.base.index).unwrap();
         assert_eq!(recovered.entries, whole.entries[gone..]);
         write(&mut wal, &[noop(last + 1, 2)]);

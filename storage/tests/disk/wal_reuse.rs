@@ -1,5 +1,4 @@
-//! Files that the log has done with and uses again: nothing of what they held comes back, and
-//! nobody else loses it.
+//! WAL segment recycling: old contents never reappear, and files shared with others stay intact.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -108,7 +107,7 @@ fn shared_file_is_not_recycled() {
     assert!(std::fs::read(&backup).unwrap() == before[0], "the backup is whole");
     let mut read = Vec::new();
     reader.read_to_end(&mut read).unwrap();
-    assert!(read == before[1], "whoever reads it gets all of it");
+    assert!(read == before[1], "an open reader still gets the old contents");
 }
 
 /// A directory that was copied over another has a segment twice, under both of its names. The file
