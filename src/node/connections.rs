@@ -7,13 +7,13 @@ use anyhow::bail;
 use raftkv_frontends::http;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use super::accept;
+use crate::transport::listener;
 
 /// The log, snapshots, listeners, and the connections that are made to peers.
 const OWN: usize = 64;
 /// Descriptors that no client gets to keep: our own, the connections of peers, and those of HTTP
 /// clients that are being told that they are too many.
-const RESERVED: u64 = (OWN + accept::CONNECTIONS_MAX + http::REFUSALS) as u64;
+const RESERVED: u64 = (OWN + listener::CONNECTIONS_MAX + http::REFUSALS) as u64;
 /// The most connections of Redis clients and of HTTP clients, where the system allows so many.
 const WANTED: Limits = Limits { resp: 10_000, http: 1_000 };
 
@@ -61,7 +61,7 @@ mod tests {
         for files in [RESERVED + 176, 1024, 4096, 11_000, 11_384] {
             let limits = share(files).unwrap();
             let clients = limits.resp + limits.http + http::REFUSALS;
-            let most = OWN + accept::CONNECTIONS_MAX + clients;
+            let most = OWN + listener::CONNECTIONS_MAX + clients;
             assert!(most as u64 <= files, "{limits:?} of {files}");
         }
     }

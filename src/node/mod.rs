@@ -9,14 +9,12 @@
 //! Everything but the disk and the blocking threads runs on one runtime thread: handing a request
 //! to another thread costs more than carrying it out.
 
-mod accept;
 mod clock;
 mod connections;
 mod disk;
 mod diverged;
 mod driver;
 mod followers;
-mod frames;
 mod handle;
 mod listen;
 mod reports;
@@ -40,7 +38,7 @@ use crate::config::{Config, ReadMode};
 use crate::persist::{self, Writer};
 use crate::raft::{Options, Recovered};
 use crate::replica::{Replica, Settings};
-use crate::transport::{Timeouts, Transport};
+use crate::transport::{Timeouts, Transport, listener};
 use crate::vital::vital;
 use disk::Disk;
 use driver::{Driver, Monitor, Sources, TICK};
@@ -106,7 +104,7 @@ pub async fn run(
     };
     let services = services.add_service(settings::service(handle.clone()));
     let timeouts = Timeouts::from_election_ms(config.election_timeout_ms);
-    let grpc = tokio::spawn(accept::serve_grpc(grpc_listener, services, timeouts));
+    let grpc = tokio::spawn(listener::serve_grpc(grpc_listener, services, timeouts));
     driver.cluster.send_modify(|cluster| Arc::make_mut(cluster).loading = false);
     tracing::info!(
         node = %config.node, grpc = config.grpc_port, http = config.http_port,

@@ -13,12 +13,13 @@
 //!  InstallSnapshot, its answer  InstallSnapshot          one call, on a connection of its own
 //! ```
 
-pub(crate) mod incoming;
+mod incoming;
+pub(crate) mod listener;
 mod parts;
 pub mod peer;
 mod sent;
 pub mod service;
-pub(crate) mod socket;
+mod socket;
 mod timeouts;
 pub mod wire;
 

@@ -3,6 +3,8 @@
 //! A connection must send the HTTP/2 preface soon, and is closed when it goes silent ([`Socket`]).
 //! A busy connection yields to other tasks, and control frames are rate-limited ([`Frames`]).
 
+mod frames;
+
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,14 +22,14 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
 
-use super::frames::Frames;
 use crate::transport::Timeouts;
 use crate::transport::incoming::BulkBytes;
 use crate::transport::socket::Socket;
+use frames::Frames;
 
 /// The most connections from peers; a peer needs three, and one more while a broken one is found
 /// dead.
-pub(super) const CONNECTIONS_MAX: usize = 256;
+pub(crate) const CONNECTIONS_MAX: usize = 256;
 /// An empty frame of an unassigned type, which HTTP/2 ignores (RFC 9113, section 5.5). It shows a
 /// sender that its data is arriving while its pings are queued behind that data.
 const PROGRESS_FRAME: &[u8] = &[0, 0, 0, 0xf0, 0, 0, 0, 0, 0];
@@ -47,7 +49,7 @@ const FRAMES_AT_ONCE: u32 = 500;
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// Serves peers until it is dropped, or fails.
-pub(super) async fn serve_grpc(
+pub(crate) async fn serve_grpc(
     listener: TcpListener,
     services: Routes,
     timeouts: Timeouts,
