@@ -54,7 +54,7 @@ pub fn run(args: &ClusterArgs) -> anyhow::Result<()> {
         Action::Upgrade(target) => (target, UPGRADE_PATH),
         Action::ResetClock(target) => (target, "/cluster/reset-clock"),
     };
-    let result = super::runtime()?.block_on(post_to_leader(&target.endpoint, path))?;
+    let result = super::runtime::start()?.block_on(post_to_leader(&target.endpoint, path))?;
     let line = match args.action {
         _ if target.json => result.to_string(),
         Action::Upgrade(_) => {

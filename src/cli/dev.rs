@@ -107,7 +107,7 @@ impl Node {
 
 /// Runs the cluster until Ctrl-C, or until no node is left.
 pub fn run(args: DevArgs) -> anyhow::Result<()> {
-    super::runtime()?.block_on(run_cluster(&args))
+    super::runtime::start()?.block_on(run_cluster(&args))
 }
 
 async fn run_cluster(args: &DevArgs) -> anyhow::Result<()> {

@@ -4,9 +4,9 @@ pub mod cluster;
 pub mod dev;
 pub mod inspect;
 mod log;
+mod runtime;
 pub mod serve;
 
-use anyhow::Context;
 use clap::{Parser, Subcommand};
 
 /// A Raft-replicated key-value store that serves the Redis protocol and HTTP.
@@ -41,11 +41,4 @@ impl Cli {
             Command::Cluster(args) => cluster::run(&args),
         }
     }
-}
-
-fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("starting the runtime")
 }

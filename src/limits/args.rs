@@ -2,7 +2,7 @@
 
 use raftkv_storage::keyspace::memory::parse_size;
 
-use super::{Limits, system};
+use super::system;
 
 // Not a doc comment: clap would show it as the description of the subcommand.
 #[allow(missing_docs)]
@@ -21,11 +21,14 @@ pub struct MemoryArgs {
 }
 
 impl MemoryArgs {
-    /// Scales the limits to the memory of this process.
-    pub(crate) fn apply(self, limits: Limits, segment_bytes: usize) -> Limits {
+    pub(super) fn maxmemory(self) -> Option<u64> {
+        self.maxmemory
+    }
+
+    /// Returns the bytes that this process may use, if known.
+    pub(super) fn node_memory(self, segment_bytes: usize) -> Option<u64> {
         let shared = self.node_memory.or_else(system::shared_memory);
-        let memory = shared.into_iter().chain(system::process_memory(segment_bytes as u64)).min();
-        Limits { node_memory: memory, maxmemory: self.maxmemory, ..limits }
+        shared.into_iter().chain(system::process_memory(segment_bytes as u64)).min()
     }
 
     /// Returns the flags for each of several nodes that share this process' memory.

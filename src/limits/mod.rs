@@ -58,6 +58,11 @@ impl Limits {
         Self { request_bytes: self.request_bytes.min(fitting), ..self }
     }
 
+    /// Scales the limits to the memory of this process.
+    pub(crate) fn with_memory(self, args: MemoryArgs, segment_bytes: usize) -> Self {
+        Self { node_memory: args.node_memory(segment_bytes), maxmemory: args.maxmemory(), ..self }
+    }
+
     /// Returns the same limits but for [`Limits::entries_on_loop`].
     #[must_use]
     pub fn with_entries_on_loop(self, entries_on_loop: usize) -> Self {

@@ -18,10 +18,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
+use super::events::Inbound;
 use super::sent::Sent;
-use super::service::CLUSTER_METADATA;
+use super::shared::{CLUSTER_METADATA, Shared};
+use super::socket;
+use super::timeouts::Timeouts;
 use super::wire::{self, Header, proto};
-use super::{Inbound, Shared, Timeouts, socket};
 use crate::raft::{Envelope, Message};
 use crate::vital::vital;
 use proto::raft_client::RaftClient;
@@ -50,7 +52,7 @@ const CHUNKS_AHEAD: usize = 4;
 
 /// One peer of this node.
 #[derive(Clone, Debug)]
-pub(crate) struct Peer(Arc<Link>);
+pub(super) struct Peer(Arc<Link>);
 
 #[derive(Debug)]
 struct Link {
@@ -84,7 +86,7 @@ enum Stream {
 }
 
 impl Peer {
-    pub(crate) fn new(id: NodeId, endpoint: Endpoint, timeouts: Timeouts) -> Self {
+    pub(super) fn new(id: NodeId, endpoint: Endpoint, timeouts: Timeouts) -> Self {
         Self(Arc::new(Link {
             id,
             channel: socket::channel(endpoint.clone(), timeouts),
@@ -102,7 +104,7 @@ impl Peer {
     }
 
     /// Starts the task that keeps the stream open. It ends with the transport.
-    pub(crate) fn run(&self, shared: Weak<Shared>) {
+    pub(super) fn run(&self, shared: Weak<Shared>) {
         let link = Arc::clone(&self.0);
         self.0.runtime.spawn(vital(async move { link.keep_stream(shared).await }));
     }
@@ -113,7 +115,7 @@ impl Peer {
     }
 
     /// Puts a message into the stream, which is opened if there is none, or drops it.
-    pub(crate) fn send_append(&self, request: proto::AppendEntriesRequest) {
+    pub(super) fn send_append(&self, request: proto::AppendEntriesRequest) {
         let mut stream = self.0.stream();
         if let Stream::Closed = *stream {
             let (sender, receiver) = mpsc::channel(STREAM_MESSAGES_MAX);
@@ -127,7 +129,7 @@ impl Peer {
     }
 
     /// Asks for a vote in a call of its own.
-    pub(crate) fn send_vote(&self, shared: &Arc<Shared>, request: proto::RequestVoteRequest) {
+    pub(super) fn send_vote(&self, shared: &Arc<Shared>, request: proto::RequestVoteRequest) {
         let Ok(permit) = Arc::clone(&self.0.votes).try_acquire_owned() else { return };
         let (link, shared) = (Arc::clone(&self.0), Arc::clone(shared));
         self.0.runtime.spawn(async move {
@@ -153,7 +155,7 @@ impl Peer {
     }
 
     /// Streams the newest snapshot on a connection of its own, unless that is under way already.
-    pub(crate) fn send_snapshot(&self, shared: &Arc<Shared>, envelope: Envelope) {
+    pub(super) fn send_snapshot(&self, shared: &Arc<Shared>, envelope: Envelope) {
         if self.0.sends_snapshot.swap(true, Ordering::AcqRel) {
             return;
         }
@@ -180,7 +182,7 @@ impl Peer {
     }
 
     /// Breaks off the snapshot that is being sent, if there is one.
-    pub(crate) fn stop_snapshot(&self) {
+    pub(super) fn stop_snapshot(&self) {
         self.0.stop_snapshot.notify_waiters();
     }
 }
@@ -277,11 +279,11 @@ impl Link {
             .max_decoding_message_size(shared.message_bytes_max)
             .max_encoding_message_size(shared.message_bytes_max);
         let opening = client.append_entries(ReceiverStream::new(messages));
-        let mut answers = tokio::time::timeout(shared.timeouts.silence(), opening)
+        let mut responses = tokio::time::timeout(shared.timeouts.silence(), opening)
             .await
             .map_err(|_| Status::unavailable("no connection in time"))??
             .into_inner();
-        while let Some(answer) = answers.message().await? {
+        while let Some(answer) = responses.message().await? {
             // What only a newer version says is as good as lost.
             if answer.message.is_none() {
                 continue;
@@ -348,7 +350,7 @@ impl Hurry {
 
     fn is_due(&self, sent: u64, length: u64) -> bool {
         let grown = self.shared.log_bytes().wrapping_sub(self.log_bytes_at_start);
-        !self.shared.has_majority_at_hand() || is_late(grown, sent, length)
+        !self.shared.has_quorum() || is_late(grown, sent, length)
     }
 }
 

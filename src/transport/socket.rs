@@ -16,7 +16,7 @@ use tokio::time::{Instant, Sleep};
 use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt;
 
-use super::Timeouts;
+use super::timeouts::Timeouts;
 
 /// Returns a channel to a peer. It connects on first use, and again after a failure.
 pub(crate) fn channel(endpoint: Endpoint, timeouts: Timeouts) -> Channel {

@@ -22,9 +22,9 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
 
-use crate::transport::Timeouts;
-use crate::transport::incoming::BulkBytes;
-use crate::transport::socket::Socket;
+use super::incoming::BulkBytes;
+use super::socket::Socket;
+use super::timeouts::Timeouts;
 use frames::Frames;
 
 /// The most connections from peers; a peer needs three, and one more while a broken one is found

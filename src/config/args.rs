@@ -1,0 +1,417 @@
+//! The flags of `raftkv serve`, their defaults and their validation.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use clap::builder::FalseyValueParser;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Command};
+use raftkv_frontends::Member;
+use raftkv_storage::types::NodeId;
+
+use super::addresses::{
+    HostPorts, check_distinct, check_list, is_wildcard, parse_host_port, parse_peers, parse_url,
+    port_variable, url_host,
+};
+use super::error::{ConfigError, invalid};
+use super::validated::{Config, ReadMode};
+use crate::limits::{Limits, MemoryArgs};
+
+/// The arguments of `raftkv serve`. Each flag has an environment variable: `RAFTKV_NODE_ID` for
+/// `--node-id`, and so on.
+#[derive(Clone, Debug, clap::Args)]
+pub struct ServeArgs {
+    /// The flags that were not given. First, because parsing a field consumes its match.
+    #[command(flatten)]
+    pub defaulted: Defaulted,
+    /// Node id, unique in the cluster: 1 to 32 characters from A-Z a-z 0-9 _ . -
+    #[arg(long, env = "RAFTKV_NODE_ID", value_name = "ID")]
+    pub node_id: NodeId,
+    /// IP address or host name to listen on, for all three ports. Anything but loopback also needs
+    /// --insecure-listen
+    #[arg(long, env = "RAFTKV_HOST", default_value = "127.0.0.1", value_name = "HOST")]
+    pub host: String,
+    /// Port for Raft traffic between nodes (gRPC)
+    #[arg(long, env = port_variable("RAFTKV_GRPC_PORT"))]
+    #[arg(default_value_t = 9001, value_name = "PORT")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
+    pub grpc_port: u16,
+    /// Port for the HTTP API
+    #[arg(long, env = port_variable("RAFTKV_HTTP_PORT"))]
+    #[arg(default_value_t = 8001, value_name = "PORT")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
+    pub http_port: u16,
+    /// Port for Redis clients (RESP). Without this flag, nodes on one host take consecutive ports
+    /// and skip any that is in use
+    #[arg(long, env = port_variable("RAFTKV_RESP_PORT"))]
+    #[arg(default_value_t = 7001, value_name = "PORT")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
+    pub resp_port: u16,
+    /// Directory for the write-ahead log and snapshots; created if missing
+    #[arg(long, env = "RAFTKV_DATA_DIR", value_name = "DIR")]
+    pub data_dir: PathBuf,
+    /// Comma-separated gRPC addresses of the other nodes. Omit for a single-node cluster
+    #[arg(long, env = "RAFTKV_GRPC_PEERS", default_value = "", value_name = "ID=HOST:PORT,…")]
+    pub grpc_peers: String,
+    /// Comma-separated HTTP URLs to use in redirects. By default each node advertises its own, so
+    /// this is needed only behind NAT or a proxy
+    #[arg(long, env = "RAFTKV_HTTP_PEERS", default_value = "", value_name = "ID=URL,…")]
+    pub http_peers: String,
+    /// Comma-separated Redis addresses to use in redirects. By default each node advertises its
+    /// own, so this is needed only behind NAT or a proxy
+    #[arg(long, env = "RAFTKV_RESP_PEERS", default_value = "", value_name = "ID=HOST:PORT,…")]
+    pub resp_peers: String,
+    /// Allow a non-loopback --host. There is no TLS or authentication: anyone who can reach the
+    /// ports can read and write all data
+    #[arg(long, env = "RAFTKV_INSECURE_LISTEN", value_parser = FalseyValueParser::new())]
+    pub insecure_listen: bool,
+    /// Maximum size of a value, in bytes (1 MiB to 256 MiB). A request may be up to 52 MiB larger.
+    /// Must be the same on all nodes
+    #[arg(long, env = "RAFTKV_MAX_VALUE_BYTES", value_name = "BYTES")]
+    #[arg(default_value_t = Limits::default().value_bytes(), value_parser = value_bytes())]
+    pub max_value_bytes: u32,
+    /// The memory flags.
+    #[command(flatten)]
+    pub memory: MemoryArgs,
+    /// Size of a write-ahead log segment, in bytes (48 MiB to 1 GiB). Also limits a request to 4
+    /// MiB less than this [default: 64 MiB, or more if --max-value-bytes requires it]
+    #[arg(long, env = "RAFTKV_WAL_SEGMENT_BYTES", value_name = "BYTES")]
+    #[arg(value_parser = clap::value_parser!(u64).range((48 << 20)..=(1 << 30)))]
+    pub wal_segment_bytes: Option<u64>,
+    /// Log growth that triggers a snapshot, in bytes (64 KiB to 1 TiB). The threshold rises if the
+    /// previous snapshot was larger. The default is lowered on nodes with less than 512 MiB of
+    /// memory
+    #[arg(long, env = "RAFTKV_SNAPSHOT_LOG_BYTES", value_name = "BYTES")]
+    #[arg(default_value_t = SNAPSHOT_LOG_BYTES)]
+    #[arg(value_parser = clap::value_parser!(u64).range((64 << 10)..=(1 << 40)))]
+    pub snapshot_log_bytes: u64,
+    /// Minimum election timeout, in milliseconds (100 to 60000). A follower starts an election
+    /// after a random time of one to two timeouts without hearing from a leader
+    #[arg(long, env = "RAFTKV_ELECTION_TIMEOUT_MS", default_value_t = 400, value_name = "MS")]
+    #[arg(value_parser = clap::value_parser!(u32).range(100..=60_000))]
+    pub election_timeout_ms: u32,
+    /// Leader priority. The leader transfers leadership to a stable, caught-up node with a higher
+    /// value
+    #[arg(long, env = "RAFTKV_PRIORITY", default_value_t = 0, value_name = "N")]
+    pub priority: u32,
+    /// How the leader keeps reads linearizable. A lease saves a round trip, but requires clock
+    /// rates within 10% of each other and delays failover by up to one election timeout
+    #[arg(long, env = "RAFTKV_READ_MODE", value_enum, default_value_t, value_name = "MODE")]
+    pub read_mode: ReadMode,
+    /// Recover from a corrupt or missing log or snapshot: quarantine the damaged files and
+    /// resynchronise from the leader. An intact log is kept. An empty data directory is treated as
+    /// a lost disk, so never use this flag to create a cluster
+    #[arg(long, env = "RAFTKV_REPAIR", value_parser = FalseyValueParser::new())]
+    pub repair: bool,
+    /// Format of the log lines on standard error
+    #[arg(long, env = "RAFTKV_LOG_FORMAT", value_enum, default_value_t, value_name = "FORMAT")]
+    pub log_format: LogFormat,
+    /// Log level (off, error, warn, info, debug), or a filter such as raftkv=debug,h2=warn
+    #[arg(long, env = "RAFTKV_LOG", default_value = "info", value_name = "FILTER")]
+    pub log: String,
+    /// Stop when standard input closes, for example because the parent process exited
+    #[arg(long, hide = true)]
+    pub stop_on_stdin_end: bool,
+}
+
+/// The flags that were left at their defaults, where that differs from giving the default value.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Defaulted {
+    resp_port: bool,
+}
+
+impl clap::FromArgMatches for Defaulted {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        Ok(Self { resp_port: matches.value_source("resp_port") == Some(ValueSource::DefaultValue) })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|parsed| *self = parsed)
+    }
+}
+
+impl clap::Args for Defaulted {
+    fn augment_args(command: Command) -> Command {
+        command
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        command
+    }
+}
+
+/// The default of `--snapshot-log-bytes`. A node with less than 512 MiB of memory lowers it.
+const SNAPSHOT_LOG_BYTES: u64 = 32 << 20;
+
+/// The format of log lines.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum LogFormat {
+    /// Human-readable text.
+    #[default]
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+impl ServeArgs {
+    /// Checks all flags, each alone and all together.
+    pub fn check(mut self) -> Result<Config, ConfigError> {
+        check_exposure(&self.host, self.insecure_listen)?;
+        let grpc = parse_peers("--grpc-peers", &self.grpc_peers, parse_host_port)?;
+        let resp = parse_peers("--resp-peers", &self.resp_peers, parse_host_port)?;
+        let resp_port_is_automatic;
+        (self.resp_port, resp_port_is_automatic) = self.choose_resp_port(&grpc, &resp);
+        let ports = [self.grpc_port, self.http_port, self.resp_port];
+        if ports[0] == ports[1] || ports[0] == ports[2] || ports[1] == ports[2] {
+            let reason = "the three ports --grpc-port, --http-port and --resp-port must differ";
+            return Err(invalid("--resp-port", reason));
+        }
+        let mut peers = grpc.clone();
+        if let Some((_, port)) = peers.remove(&self.node_id)
+            && port != self.grpc_port
+        {
+            let reason = format!("names this node, {}, with another port", self.node_id);
+            return Err(invalid("--grpc-peers", reason));
+        }
+        if self.repair && peers.is_empty() {
+            let reason = "there is no other node to take anything from (--grpc-peers)";
+            return Err(invalid("--repair", reason));
+        }
+        let own_grpc = [(self.node_id, (self.host.clone(), self.grpc_port))];
+        check_distinct(
+            "--grpc-peers",
+            peers.iter().chain(own_grpc.iter().map(|(id, at)| (id, at))),
+        )?;
+        let members = self.members(&grpc, resp)?;
+        let limits = Limits::of_values(self.max_value_bytes);
+        let wal_segment_bytes = segment_bytes(self.wal_segment_bytes, limits)?;
+        let limits =
+            limits.within_segment(wal_segment_bytes).with_memory(self.memory, wal_segment_bytes);
+        let snapshot_log_bytes = match self.snapshot_log_bytes {
+            SNAPSHOT_LOG_BYTES => SNAPSHOT_LOG_BYTES.min(limits.log_bytes() as u64),
+            given => given,
+        };
+        Ok(Config {
+            node: self.node_id,
+            host: self.host.clone(),
+            grpc_port: self.grpc_port,
+            http_port: self.http_port,
+            resp_port: self.resp_port,
+            data_dir: self.data_dir,
+            members,
+            resp_port_is_automatic,
+            priority: self.priority,
+            peers: peers
+                .into_iter()
+                .map(|(id, (host, port))| (id, format!("{}:{port}", url_host(&host))))
+                .collect(),
+            limits,
+            wal_segment_bytes,
+            snapshot_log_bytes: to_usize("--snapshot-log-bytes", snapshot_log_bytes)?,
+            election_timeout_ms: self.election_timeout_ms,
+            read_mode: self.read_mode,
+            repair: self.repair,
+        })
+    }
+
+    /// Returns the RESP port to listen on, and whether another may be used if that one is taken.
+    fn choose_resp_port(&self, peers: &HostPorts, resp: &HostPorts) -> (u16, bool) {
+        if !self.defaulted.resp_port {
+            return (self.resp_port, false);
+        }
+        let is_default =
+            |(host, port): &(String, u16)| *port == self.resp_port && self.shares_host_with(host);
+        match resp.get(&self.node_id) {
+            // The advertised port may be a proxy's, unless the default port is another node's.
+            Some((_, port)) if resp.values().any(is_default) => (*port, false),
+            Some(_) => (self.resp_port, false),
+            None => {
+                // Nodes on one host take consecutive ports, in whichever order they start.
+                let before = peers.range(..self.node_id).filter(|(id, (host, _))| {
+                    !resp.contains_key(id) && self.shares_host_with(host)
+                });
+                let taken = [self.grpc_port, self.http_port];
+                let mut ports = (self.resp_port..u16::MAX).filter(|port| !taken.contains(port));
+                (ports.nth(before.count()).unwrap_or(self.resp_port), true)
+            }
+        }
+    }
+
+    fn shares_host_with(&self, host: &str) -> bool {
+        let is_local = |host: &str| ["localhost", "127.0.0.1"].contains(&host) || is_wildcard(host);
+        host == self.host || is_local(host) && is_local(&self.host)
+    }
+
+    /// Returns all members. A peer's address that no flag gives stays empty until the peer reports
+    /// it. `grpc` may include this node.
+    fn members(&self, grpc: &HostPorts, mut resp: HostPorts) -> Result<Vec<Member>, ConfigError> {
+        let mut http = parse_peers("--http-peers", &self.http_peers, parse_url)?;
+        let own_url = format!("http://{}:{}", url_host(&self.host), self.http_port);
+        http.entry(self.node_id).or_insert(own_url);
+        resp.entry(self.node_id).or_insert((self.host.clone(), self.resp_port));
+        let ids: BTreeSet<NodeId> = grpc.keys().copied().chain([self.node_id]).collect();
+        check_list("--resp-peers", &resp, &ids)?;
+        check_list("--http-peers", &http, &ids)?;
+        let member = |id| {
+            let (resp_host, resp_port) = resp.remove(&id).unwrap_or_default();
+            let http_url = http.remove(&id).unwrap_or_default();
+            let mut member =
+                Member { id, resp_host, resp_port, http_url, live: id == self.node_id };
+            // This node's wildcard address stays if it has no better one: the frontends then show
+            // each client the address that it connected to.
+            if let Some((host, _)) = grpc.get(&id)
+                && (id != self.node_id || !is_wildcard(host))
+            {
+                member.replace_wildcard(host);
+            }
+            member
+        };
+        Ok(ids.into_iter().map(member).collect())
+    }
+}
+
+/// Reads `--max-value-bytes`.
+pub(crate) fn value_bytes() -> impl clap::builder::TypedValueParser<Value = u32> {
+    let range = i64::from(Limits::VALUE_BYTES_MIN)..=i64::from(Limits::VALUE_BYTES_MAX);
+    clap::value_parser!(u32).range(range)
+}
+
+/// Checks `--wal-segment-bytes`, or returns its default.
+fn segment_bytes(flag: Option<u64>, limits: Limits) -> Result<usize, ConfigError> {
+    let least = limits.segment_bytes_min();
+    let Some(bytes) = flag else { return Ok(limits.segment_bytes_default()) };
+    let bytes = to_usize("--wal-segment-bytes", bytes)?;
+    if bytes < least {
+        let reason = format!("values of {} bytes need {least}", limits.value_bytes());
+        return Err(invalid("--wal-segment-bytes", reason));
+    }
+    Ok(bytes)
+}
+
+fn to_usize(flag: &'static str, bytes: u64) -> Result<usize, ConfigError> {
+    usize::try_from(bytes).map_err(|_| invalid(flag, "too large for this machine"))
+}
+
+/// Refuses an address that others may reach, unless the operator says so. A name counts as loopback
+/// only if it is `localhost`: what another one resolves to can change.
+fn check_exposure(host: &str, allowed: bool) -> Result<(), ConfigError> {
+    let loopback = match host.parse::<IpAddr>() {
+        Ok(address) => address.is_loopback(),
+        Err(_) if host.is_empty() || host.contains([':', '/', ' ', '[']) => {
+            return Err(invalid("--host", format!("{host:?} is not an address or a name")));
+        }
+        Err(_) => host == "localhost",
+    };
+    if loopback || allowed { Ok(()) } else { Err(ConfigError::Exposed(host.to_owned())) }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Command {
+        #[command(flatten)]
+        args: ServeArgs,
+    }
+
+    fn check(flags: &str) -> Result<Config, String> {
+        let base = "raftkv --node-id A --data-dir d";
+        let flags = base.split(' ').chain(flags.split_whitespace());
+        let command = Command::try_parse_from(flags).map_err(|error| error.to_string())?;
+        command.args.check().map_err(|error| error.to_string())
+    }
+
+    const THREE: &str = "--grpc-peers B=127.0.0.1:9002,C=127.0.0.1:9003 \
+        --http-peers A=http://127.0.0.1:8001,B=http://127.0.0.1:8002,C=http://127.0.0.1:8003/ \
+        --resp-peers A=127.0.0.1:7001,B=127.0.0.1:7002,C=[::1]:7003";
+
+    #[test]
+    fn a_cluster_of_one_needs_no_peers() {
+        let config = check("").unwrap();
+        assert!(config.peers.is_empty());
+        assert_eq!(config.members.len(), 1);
+        assert_eq!(config.members[0].http_url, "http://127.0.0.1:8001");
+    }
+
+    #[test]
+    fn three_nodes_name_each_other() {
+        let config = check(THREE).unwrap();
+        assert_eq!(config.peers.len(), 2);
+        let c = &config.members[2];
+        assert_eq!((c.resp_host.as_str(), c.resp_port), ("::1", 7003));
+        assert_eq!(c.http_url, "http://127.0.0.1:8003");
+    }
+
+    #[test]
+    fn default_resp_port_depends_on_the_other_nodes_of_the_host() {
+        let cases = [
+            ("", 7001, true),
+            ("--resp-port 7001", 7001, false),
+            ("--http-port 7001", 7002, true),
+            ("--grpc-peers 1=localhost:1,2=127.0.0.1:2,B=127.0.0.1:3", 7003, true),
+            ("--grpc-peers 1=other:1", 7001, true),
+            ("--resp-peers A=127.0.0.1:6379", 7001, false),
+            ("--grpc-peers B=x:1 --resp-peers A=localhost:7002,B=localhost:7001", 7002, false),
+        ];
+        for (flags, port, is_automatic) in cases {
+            let config = check(flags).unwrap();
+            let chosen = (config.resp_port, config.resp_port_is_automatic);
+            assert_eq!(chosen, (port, is_automatic), "{flags}");
+        }
+    }
+
+    #[test]
+    fn reported_wildcard_becomes_the_grpc_host_and_flags_win() {
+        let mut reported = check("--host 0.0.0.0 --insecure-listen").unwrap().members.remove(0);
+        reported.id = "B".parse().unwrap();
+        let config = check("--grpc-peers B=[fd00::2]:9001 --resp-peers B=proxy:6379").unwrap();
+        let member = config.resolve_addresses(reported);
+        assert_eq!(member.http_url, "http://[fd00::2]:8001");
+        assert_eq!((member.resp_host.as_str(), member.resp_port), ("proxy", 6379));
+    }
+
+    #[test]
+    fn each_contradiction_names_its_flag() {
+        let cases = [
+            ("--host 0.0.0.0", "--host 0.0.0.0 is not a loopback address"),
+            ("--host example.com", "--host example.com is not a loopback address"),
+            ("--http-port 7001 --resp-port 7001", "must differ"),
+            ("--grpc-peers B", "--grpc-peers: \"B\" is not of the form ID=ADDRESS"),
+            ("--grpc-peers B=:5", "--grpc-peers: \":5\" is not of the form HOST:PORT"),
+            ("--grpc-peers B=x:70000", "not of the form HOST:PORT"),
+            ("--grpc-peers B=::1:5", "IPv6 needs brackets"),
+            ("--grpc-peers B=x:1,B=y:2", "--grpc-peers: names B twice"),
+            (
+                "--grpc-peers B=127.0.0.1:9001 --http-peers B=http://x --resp-peers B=x:1",
+                "--grpc-peers: B and A have the same address",
+            ),
+            ("--grpc-peers A=127.0.0.1:9", "names this node, A, with another port"),
+            ("--http-peers Z=http://x", "--http-peers: names Z, which --grpc-peers does not"),
+            ("--http-peers A=ftp://x", "is not an http:// URL"),
+            ("--http-peers A=http://[bad", "is not an http:// URL"),
+            ("--http-peers A=http://", "is not an http:// URL"),
+            ("--grpc-port 0", "--grpc-port"),
+            ("--resp-peers a/b=x:1", "invalid node id"),
+            ("--max-value-bytes 1048575", "--max-value-bytes"),
+            ("--max-value-bytes 268435457", "--max-value-bytes"),
+            (
+                "--max-value-bytes 104857600 --wal-segment-bytes 67108864",
+                "--wal-segment-bytes: values of 104857600 bytes need",
+            ),
+        ];
+        for (flags, expected) in cases {
+            let error = check(flags).expect_err(flags);
+            assert!(error.contains(expected), "{flags}: {error}");
+        }
+        assert!(check("--host 0.0.0.0 --insecure-listen").is_ok());
+        assert!(check("--host ::1").is_ok());
+        let segment_bytes = |flags| check(flags).map(|config| config.wal_segment_bytes);
+        assert_eq!(segment_bytes(""), Ok(64 << 20));
+        let longest = segment_bytes("--max-value-bytes 268435456").expect("a limit");
+        assert!((536 << 20..=1 << 30).contains(&longest), "{longest}");
+    }
+}

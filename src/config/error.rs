@@ -1,0 +1,24 @@
+//! Configuration errors. Each is one line that names the flag.
+
+/// An invalid flag or combination of flags.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ConfigError {
+    /// A value cannot be understood.
+    #[error("{flag}: {reason}")]
+    Invalid {
+        /// The flag.
+        flag: &'static str,
+        /// What is wrong.
+        reason: String,
+    },
+    /// The address could be reached by others, and nothing protects it.
+    #[error(
+        "--host {0} is not a loopback address, and there is no TLS and no password yet: anyone \
+         who reaches the ports can read and write everything; give --insecure-listen to allow it"
+    )]
+    Exposed(String),
+}
+
+pub(super) fn invalid(flag: &'static str, reason: impl Into<String>) -> ConfigError {
+    ConfigError::Invalid { flag, reason: reason.into() }
+}

@@ -1,0 +1,93 @@
+//! The validated configuration that a node runs with.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::PathBuf;
+
+use raftkv_frontends::Member;
+use raftkv_storage::types::NodeId;
+
+use crate::limits::Limits;
+
+/// How a leader confirms its leadership before it serves a read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum ReadMode {
+    /// Confirm leadership with a majority before each batch of reads (ReadIndex).
+    #[default]
+    ReadIndex,
+    /// Serve reads under a leader lease; fall back to ReadIndex when it has expired.
+    Lease,
+}
+
+impl fmt::Display for ReadMode {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::ReadIndex => "read-index",
+            Self::Lease => "lease",
+        })
+    }
+}
+
+/// A node's configuration: complete, and free of contradictions.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// This node.
+    pub node: NodeId,
+    /// The address of all three listeners.
+    pub host: String,
+    /// Port for peers.
+    pub grpc_port: u16,
+    /// Port for HTTP.
+    pub http_port: u16,
+    /// Port for RESP.
+    pub resp_port: u16,
+    /// Whether the next free port is used if `resp_port` is taken.
+    pub resp_port_is_automatic: bool,
+    /// This node's leader priority.
+    pub priority: u32,
+    /// The data directory.
+    pub data_dir: PathBuf,
+    /// gRPC addresses of the other nodes, `host:port`.
+    pub peers: BTreeMap<NodeId, String>,
+    /// All nodes, with where clients reach them.
+    pub members: Vec<Member>,
+    /// How large values, and therefore requests, entries and messages may be.
+    pub limits: Limits,
+    /// Bytes of one log segment.
+    pub wal_segment_bytes: usize,
+    /// Bytes of log after which a snapshot is due.
+    pub snapshot_log_bytes: usize,
+    /// The least election timeout in milliseconds.
+    pub election_timeout_ms: u32,
+    /// How reads are kept linearizable.
+    pub read_mode: ReadMode,
+    /// Whether to quarantine corrupt files and resynchronise from the leader.
+    pub repair: bool,
+}
+
+impl Config {
+    /// Records the port that the RESP listener has got.
+    pub(crate) fn set_resp_port(&mut self, port: u16) {
+        let own = self.members.iter_mut().find(|member| member.id == self.node);
+        if let Some(own) = own.filter(|_| self.resp_port_is_automatic) {
+            (self.resp_port, own.resp_port) = (port, port);
+        }
+    }
+
+    /// Returns a peer's client addresses: those of our flags, or else those that it reported.
+    pub(crate) fn resolve_addresses(&self, mut reported: Member) -> Member {
+        if let Some(given) = self.members.iter().find(|member| member.id == reported.id) {
+            if given.resp_port != 0 {
+                reported.resp_host.clone_from(&given.resp_host);
+                reported.resp_port = given.resp_port;
+            }
+            if !given.http_url.is_empty() {
+                reported.http_url.clone_from(&given.http_url);
+            }
+        }
+        if let Some((host, _)) = self.peers.get(&reported.id).and_then(|at| at.rsplit_once(':')) {
+            reported.replace_wildcard(host);
+        }
+        reported
+    }
+}

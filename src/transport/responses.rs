@@ -1,0 +1,115 @@
+//! Routes Raft's responses back to the gRPC calls that are waiting for them.
+//!
+//! Raft responds asynchronously, often only after an fsync. A response whose call has ended is
+//! dropped, which Raft treats like any other lost message.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use raftkv_storage::types::NodeId;
+use tokio::sync::{mpsc, oneshot};
+use tonic::Status;
+
+use super::wire::proto;
+
+/// Vote calls of one candidate that wait for an answer.
+const VOTES_WAITING_MAX: usize = 8;
+
+pub(super) type AppendResponse = Result<proto::AppendEntriesResponse, Status>;
+type VoteCall = oneshot::Sender<proto::RequestVoteResponse>;
+
+/// The calls that wait for the core.
+#[derive(Debug, Default)]
+pub(super) struct Responses {
+    /// By candidate and whether it is a pre-vote, oldest first.
+    votes: Mutex<BTreeMap<(NodeId, bool), VecDeque<VoteCall>>>,
+    appends: Mutex<BTreeMap<NodeId, mpsc::Sender<AppendResponse>>>,
+    installs: Mutex<BTreeMap<NodeId, oneshot::Sender<proto::InstallSnapshotResponse>>>,
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Responses {
+    /// Answers the oldest vote call of the candidate that still waits.
+    pub(super) fn vote(&self, to: NodeId, response: proto::RequestVoteResponse) {
+        let mut votes = lock(&self.votes);
+        let Some(waiting) = votes.get_mut(&(to, response.pre)) else { return };
+        waiting.retain(|call| !call.is_closed());
+        if let Some(call) = waiting.pop_front() {
+            let _ = call.send(response);
+        }
+    }
+
+    /// Pushes an answer into the stream that the leader has open.
+    pub(super) fn append(&self, to: NodeId, response: proto::AppendEntriesResponse) {
+        if let Some(stream) = lock(&self.appends).get(&to)
+            && stream.try_send(Ok(response)).is_err()
+        {
+            tracing::debug!(%to, "answer dropped");
+        }
+    }
+
+    /// Routes responses for `leader` to `stream`. A new stream replaces the registered one; an
+    /// established stream only fills a vacancy.
+    pub(super) fn register_stream(
+        &self,
+        leader: NodeId,
+        stream: &mpsc::Sender<AppendResponse>,
+        is_new: bool,
+    ) {
+        let mut appends = lock(&self.appends);
+        if is_new {
+            appends.insert(leader, stream.clone());
+        } else {
+            appends.entry(leader).or_insert_with(|| stream.clone());
+        }
+    }
+
+    pub(super) fn has_stream(&self, leader: NodeId) -> bool {
+        lock(&self.appends).contains_key(&leader)
+    }
+
+    /// Forgets a stream, and returns whether it was the one that the leader uses.
+    pub(super) fn end_stream(&self, leader: NodeId, stream: &mpsc::Sender<AppendResponse>) -> bool {
+        let mut appends = lock(&self.appends);
+        let is_it = appends.get(&leader).is_some_and(|known| known.same_channel(stream));
+        if is_it {
+            appends.remove(&leader);
+        }
+        is_it
+    }
+
+    /// Answers the snapshot that came from this leader.
+    pub(super) fn install(&self, to: NodeId, response: proto::InstallSnapshotResponse) {
+        if let Some(call) = lock(&self.installs).remove(&to) {
+            let _ = call.send(response);
+        }
+    }
+
+    pub(super) fn expect_vote(
+        &self,
+        from: NodeId,
+        pre: bool,
+    ) -> oneshot::Receiver<proto::RequestVoteResponse> {
+        let (sender, receiver) = oneshot::channel();
+        let mut votes = lock(&self.votes);
+        let waiting = votes.entry((from, pre)).or_default();
+        waiting.retain(|call| !call.is_closed());
+        if waiting.len() == VOTES_WAITING_MAX {
+            waiting.pop_front();
+        }
+        waiting.push_back(sender);
+        receiver
+    }
+
+    pub(super) fn expect_install(
+        &self,
+        from: NodeId,
+    ) -> oneshot::Receiver<proto::InstallSnapshotResponse> {
+        let (sender, receiver) = oneshot::channel();
+        lock(&self.installs).insert(from, sender);
+        receiver
+    }
+}

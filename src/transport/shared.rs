@@ -1,0 +1,110 @@
+//! State shared by the transport handle, the per-peer tasks and the gRPC service, and the header
+//! checks that both directions apply.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Mutex, PoisonError, RwLock};
+
+use raftkv_storage::fs::Place;
+use raftkv_storage::types::{ClusterId, NodeId, SnapshotMeta};
+use tokio::sync::mpsc;
+use tonic::{Code, Status};
+
+use super::events::Inbound;
+use super::responses::Responses;
+use super::timeouts::Timeouts;
+use super::wire::Header;
+use crate::raft::Envelope;
+
+/// The gRPC metadata key under which a node gives its cluster id when it rejects another cluster.
+pub(super) const CLUSTER_METADATA: &str = "raftkv-cluster";
+
+/// The event loop updates this through the transport handle; the network tasks read it.
+#[derive(Debug)]
+pub(super) struct Shared {
+    pub(super) node: NodeId,
+    /// Known once an entry that carries it is committed. From then on every header includes it, and
+    /// other cluster ids are rejected.
+    pub(super) cluster: RwLock<Option<ClusterId>>,
+    /// The members that this node, as leader, has not heard from recently.
+    pub(super) silent: RwLock<BTreeSet<NodeId>>,
+    pub(super) peers: BTreeSet<NodeId>,
+    pub(super) inbound: mpsc::Sender<Inbound>,
+    pub(super) responses: Responses,
+    pub(super) snapshot_dir: Place,
+    pub(super) message_bytes_max: usize,
+    pub(super) timeouts: Timeouts,
+    /// Total bytes appended to the log, including compacted entries.
+    pub(super) log_bytes: AtomicUsize,
+    /// Whether writes can commit without the followers that are receiving a snapshot.
+    pub(super) has_quorum: AtomicBool,
+    /// The newest snapshot on disk, which lagging followers are sent.
+    pub(super) snapshot: Mutex<Option<(Place, SnapshotMeta)>>,
+}
+
+impl Shared {
+    pub(super) fn cluster(&self) -> Option<ClusterId> {
+        *self.cluster.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn silent(&self) -> BTreeSet<NodeId> {
+        self.silent.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(super) fn has_quorum(&self) -> bool {
+        self.has_quorum.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn log_bytes(&self) -> usize {
+        self.log_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn snapshot(&self) -> Option<(Place, SnapshotMeta)> {
+        self.snapshot.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Refuses a message that is meant for another server, or comes from a stranger or another
+    /// cluster.
+    pub(super) fn check(&self, header: Header) -> Result<(), Status> {
+        if header.to != self.node {
+            let reason = format!("this is node {}, not {}", self.node, header.to);
+            return Err(Status::failed_precondition(reason));
+        }
+        self.check_cluster(header)?;
+        if !self.peers.contains(&header.from) {
+            let reason = format!("{} is not a peer of node {}", header.from, self.node);
+            return Err(Status::permission_denied(reason));
+        }
+        Ok(())
+    }
+
+    fn check_cluster(&self, header: Header) -> Result<(), Status> {
+        let (Some(ours), Some(theirs)) = (self.cluster(), header.cluster) else { return Ok(()) };
+        if ours == theirs {
+            return Ok(());
+        }
+        let reason = format!("node {} is of cluster {ours}, not {theirs}", self.node);
+        let mut status = Status::new(Code::FailedPrecondition, reason);
+        if let Ok(value) = ours.to_string().parse() {
+            status.metadata_mut().insert(CLUSTER_METADATA, value);
+        }
+        Err(status)
+    }
+
+    /// Hands the core what `peer` answered, unless the answer is not what it should be.
+    pub(super) async fn deliver_from(&self, peer: NodeId, header: Header, envelope: Envelope) {
+        if header.from != peer || self.check(header).is_err() {
+            tracing::warn!(%peer, from = %header.from, to = %header.to, "answer refused");
+            return;
+        }
+        let _ = self.inbound.send(Inbound::Message(envelope)).await;
+    }
+
+    pub(super) async fn deliver(&self, inbound: Inbound) -> Result<(), Status> {
+        self.inbound.send(inbound).await.map_err(|_| stopping())
+    }
+}
+
+pub(super) fn stopping() -> Status {
+    Status::unavailable("the node is stopping")
+}
