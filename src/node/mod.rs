@@ -14,10 +14,12 @@ mod connections;
 mod disk;
 mod diverged;
 mod driver;
-mod followers;
+mod group_commit;
 mod handle;
 mod listen;
+mod observer;
 mod reports;
+mod request;
 mod settings;
 mod snapshots;
 
@@ -41,8 +43,9 @@ use crate::replica::{Replica, Settings};
 use crate::transport::{Timeouts, Transport, listener};
 use crate::vital::vital;
 use disk::Disk;
-use driver::{Driver, Monitor, Sources, TICK};
-use handle::{Handle, Observed};
+use driver::{ClusterView, Driver, Monitor, Sources, TICK};
+use handle::Handle;
+use observer::ObserverSlot;
 use snapshots::Snapshots;
 
 /// Messages from peers that wait for the loop; when it is full, the peers' streams wait.
@@ -82,7 +85,7 @@ pub async fn run(
     let (stop_driver, driver_stop) = oneshot::channel();
     let (cluster, known) = watch::channel(Arc::new(loading(&config)));
     let (handle, requests) = Handle::new(known, config.limits);
-    let observed = handle.observed();
+    let observer = handle.observer();
     // Clients that come while the log is replayed are told so, rather than left waiting.
     let connections = connections::limits()?;
     let resp = tokio::spawn(vital(resp::serve(
@@ -99,13 +102,13 @@ pub async fn run(
     )));
 
     let (mut driver, sources, services) = tokio::select! {
-        opened = open(&config, data_dir, cluster, observed, requests) => opened?,
+        opened = open(&config, data_dir, cluster, observer, requests) => opened?,
         _ = &mut stop => return Ok(()),
     };
     let services = services.add_service(settings::service(handle.clone()));
     let timeouts = Timeouts::from_election_ms(config.election_timeout_ms);
     let grpc = tokio::spawn(listener::serve_grpc(grpc_listener, services, timeouts));
-    driver.cluster.send_modify(|cluster| Arc::make_mut(cluster).loading = false);
+    driver.set_loaded();
     tracing::info!(
         node = %config.node, grpc = config.grpc_port, http = config.http_port,
         resp = config.resp_port, "serving"
@@ -114,10 +117,10 @@ pub async fn run(
     let stopping = async move {
         let stop = stop.await;
         tracing::info!("stopping");
-        if stop == Stop::Alone && handle.hand_over().await {
+        if stop == Stop::Alone && handle.transfer_leadership().await {
             tokio::time::sleep(FAREWELL).await;
             // It may have been elected again.
-            handle.hand_over().await;
+            handle.transfer_leadership().await;
         }
         let _ = stop_frontends.send(true);
         end_in_time(async { tokio::join!(resp, http) }).await;
@@ -134,7 +137,7 @@ pub async fn run(
     });
     vital(driver.run(sources, driver_stop)).await?;
     serving.await??;
-    let closed = tokio::task::spawn_blocking(move || driver.disk.close()).await;
+    let closed = tokio::task::spawn_blocking(move || driver.close_disk()).await;
     if !closed.context("closing the log")? {
         bail!("the last writes could not be made durable");
     }
@@ -207,8 +210,8 @@ async fn open(
     config: &Config,
     data_dir: DataDir,
     cluster: watch::Sender<Arc<Cluster>>,
-    observed: Observed,
-    requests: mpsc::Receiver<handle::Request>,
+    observer: ObserverSlot,
+    requests: mpsc::Receiver<request::Request>,
 ) -> anyhow::Result<(Driver, Sources, Routes)> {
     let snapshot_dir = data_dir.snapshot_dir();
     let wal_options =
@@ -270,8 +273,9 @@ async fn open(
         disk.set_cluster(cluster);
     }
     let services = Routes::new(transport.service()).add_service(report_service);
-    let monitor = Monitor::new(config.clone(), diverged_at);
-    let driver = Driver::new(replica, disk, transport, snapshots, cluster, observed, monitor);
+    let cluster = ClusterView::new(cluster, config.clone(), transport.clone());
+    let monitor = Monitor::new(diverged_at);
+    let driver = Driver::new(replica, disk, transport, snapshots, cluster, observer, monitor);
     Ok((driver, Sources { requests, inbound, reports, done, taken }, services))
 }
 

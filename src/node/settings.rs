@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raftkv_frontends::{Error, Kv};
+use raftkv_frontends::{ClientId, Error, Kv};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::{self, Batch};
@@ -32,6 +32,7 @@ fn cluster_id(kv: &dyn Kv) -> String {
 /// Asks the leader to set the limit. If it does nothing, the error is the usual redirect.
 pub(super) async fn forward_maxmemory(
     kv: &dyn Kv,
+    client_id: ClientId,
     peers: &BTreeMap<NodeId, Endpoint>,
     leader: NodeId,
     bytes: Option<u64>,
@@ -41,7 +42,7 @@ pub(super) async fn forward_maxmemory(
     let endpoint = endpoint.clone().connect_timeout(TIMEOUT).timeout(TIMEOUT);
     let Ok(channel) = endpoint.connect().await else { return Err(not_done) };
     // A follower of a new cluster learns the cluster id with its first committed entry.
-    catch_up(kv).await;
+    catch_up(kv, client_id).await;
     let request = SetMaxmemoryRequest { cluster: cluster_id(kv), bytes };
     let response = SettingsClient::new(channel).set_maxmemory(request).await;
     let response = response.map_err(|status| match status.code() {
@@ -49,7 +50,7 @@ pub(super) async fn forward_maxmemory(
         _ => Error::Unknown,
     })?;
     // The client's next CONFIG GET on this node should show the change.
-    catch_up(kv).await;
+    catch_up(kv, client_id).await;
     Ok(vec![
         response.into_inner().error.map_or(Reply::Ok, |text| Reply::Error(text.to_vec().into())),
     ])
@@ -57,11 +58,11 @@ pub(super) async fn forward_maxmemory(
 
 /// Waits, by a follower read, until this node has applied all committed entries. Gives up if the
 /// node is far behind.
-async fn catch_up(kv: &dyn Kv) {
+async fn catch_up(kv: &dyn Kv, client_id: ClientId) {
     let mut read = Batch::new();
     read.push(command::lookup(b"dbsize").expect("DBSIZE is in the command table"), &[]);
     read.set_for_any();
-    let _ = kv.execute(read).await;
+    let _ = kv.execute_for(client_id, read).await;
 }
 
 /// Returns the leader's side. `kv` must not forward, or two nodes could forward to each other.

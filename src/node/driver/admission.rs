@@ -1,133 +1,135 @@
-//! Which writes a leader takes now, which wait until there is room for them, and which it refuses.
+//! Admission control: decides whether the leader accepts, postpones or rejects a write.
 //!
-//! What the disk has not written yet takes memory, and a log that no snapshot contains takes time
-//! when a node starts. Whoever writes faster than the disk can take either is slowed down: the
-//! writes wait here, in order, and their connections are not read meanwhile. So who loads much data
-//! needs patience, and no client that tries again. A write is refused only where it would wait in
-//! vain: there is no room for anybody, and has not been for a while.
+//! Unsynced entries use memory, and log that no snapshot covers lengthens a restart. When either
+//! grows too fast, writes queue here in order and their connections are not read. This backpressure
+//! slows a bulk load down without requiring retries. Writes are rejected only when waiting cannot
+//! help, or when there has been no capacity for [`OVERLOAD_TIMEOUT`].
 
-use raftkv_frontends::{Error, Unavailable};
-use raftkv_storage::keyspace::command::Batch;
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
+use std::time::Duration;
 
-use super::regulars::Client;
-use super::waiting::Waiting;
-use super::{Driver, EVENTS_MAX, PATIENCE};
-use crate::node::handle::late;
-use crate::replica::{Outcome, RequestId};
+use raftkv_frontends::Unavailable;
+use tokio::time::Instant;
 
-/// A batch that is to be carried out.
-#[derive(Debug)]
-pub(super) struct Execute {
-    pub(super) batch: Batch,
-    pub(super) reply: oneshot::Sender<Outcome>,
-    pub(super) share: OwnedSemaphorePermit,
-    pub(super) client: Client,
+use super::pending::Submission;
+use crate::node::disk::Disk;
+use crate::node::snapshots::Snapshots;
+use crate::raft::{Raft, Role};
+
+/// Writes are rejected once there has been no capacity for this long.
+const OVERLOAD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Whether the node can take another write.
+pub(super) enum Capacity {
+    Available,
+    /// Not until the disk or the snapshot in progress catches up.
+    Throttled,
+    Exhausted(Unavailable),
 }
 
-/// Whether there is room for a write.
-enum Room {
-    Now,
-    Later,
-    Never(Unavailable),
-}
-
-impl Driver {
-    /// Returns whether there is room for another write.
-    fn room(&self) -> Room {
-        let log_bytes = self.replica.raft().bytes_above_snapshot();
-        if !self.leads() {
-            // The replica knows who does.
-            Room::Now
-        } else if self.disk.is_full() {
-            Room::Never(Unavailable::NoSpace)
-        } else if self.snapshots.is_stuck(log_bytes) {
-            Room::Never(Unavailable::Overloaded)
-        } else if self.disk.is_behind() || !self.snapshots.lets_grow(log_bytes) {
-            Room::Later
+impl Capacity {
+    pub(super) fn of(raft: &Raft, disk: &Disk, snapshots: &Snapshots) -> Self {
+        let log_bytes = raft.bytes_above_snapshot();
+        if raft.role() != Role::Leader {
+            // The replica will redirect the client.
+            Self::Available
+        } else if disk.is_full() {
+            Self::Exhausted(Unavailable::NoSpace)
+        } else if snapshots.is_stuck(log_bytes) {
+            Self::Exhausted(Unavailable::Overloaded)
+        } else if disk.is_behind() || !snapshots.lets_grow(log_bytes) {
+            Self::Throttled
         } else {
-            Room::Now
+            Self::Available
         }
-    }
-
-    /// Returns the same for who would wait: never, if nobody has found any for a while.
-    fn room_to_come(&self) -> Room {
-        match self.room() {
-            Room::Later if self.now - self.had_room >= PATIENCE => {
-                Room::Never(Unavailable::Overloaded)
-            }
-            room => room,
-        }
-    }
-
-    /// Takes note of the time if there is room for a write.
-    pub(super) fn note_room(&mut self) {
-        if matches!(self.room(), Room::Now) {
-            self.had_room = self.now;
-        }
-    }
-
-    /// Carries out a batch, or has it wait, or refuses it.
-    pub(super) fn admit(&mut self, execute: Execute) {
-        if !execute.batch.has_writes() {
-            return self.execute(execute);
-        }
-        match self.room_to_come() {
-            Room::Now if self.postponed.is_empty() => self.execute(execute),
-            Room::Now | Room::Later => self.postponed.push_back(execute),
-            Room::Never(reason) => refuse(execute.reply, reason),
-        }
-    }
-
-    /// Carries out the writes that wait, in their order, as far as there is room by now: in a turn
-    /// more than may come meanwhile, and not so many that heartbeats are late.
-    pub(super) fn admit_postponed(&mut self) {
-        self.note_room();
-        for _ in 0..4 * EVENTS_MAX {
-            let Some(first) = self.postponed.pop_front() else { return };
-            match self.room_to_come() {
-                // Nobody needs it any more, and nothing was done.
-                _ if first.reply.is_closed() => {}
-                Room::Now => self.execute(first),
-                Room::Later => {
-                    self.postponed.push_front(first);
-                    return;
-                }
-                Room::Never(reason) => refuse(first.reply, reason),
-            }
-        }
-    }
-
-    /// The node stops: what waits was not done, and can be done elsewhere.
-    pub(super) fn refuse_postponed(&mut self) {
-        for Execute { reply, .. } in self.postponed.drain(..) {
-            refuse(reply, Unavailable::Stopping);
-        }
-    }
-
-    /// Returns why a command that waits for something to come is refused, if it is. It writes so
-    /// little that it need not wait for room while there is any.
-    pub(super) fn refusal(&self, is_write: bool) -> Option<Unavailable> {
-        let log_bytes = self.replica.raft().bytes_above_snapshot();
-        match self.room() {
-            Room::Never(reason) if is_write => Some(reason),
-            Room::Later if is_write && self.snapshots.is_overdue(log_bytes) => {
-                Some(Unavailable::Overloaded)
-            }
-            _ => None,
-        }
-    }
-
-    fn execute(&mut self, Execute { batch, reply, share, mut client }: Execute) {
-        self.last_request += 1;
-        let id = RequestId(self.last_request);
-        let late = late(batch.has_writes(), self.leads());
-        client.writes = self.replica.submit(id, batch);
-        self.waiting.insert(id, Waiting { reply, late, since: self.now, client, share });
     }
 }
 
-fn refuse(reply: oneshot::Sender<Outcome>, reason: Unavailable) {
-    // A client that has gone does not hear of it.
-    let _ = reply.send(Err(Error::Unavailable(reason)));
+/// Checks a blocking write, such as BLPOP. Its entry is small, so only the hard limits apply.
+pub(super) fn check_blocking_write(
+    raft: &Raft,
+    disk: &Disk,
+    snapshots: &Snapshots,
+) -> Result<(), Unavailable> {
+    match Capacity::of(raft, disk, snapshots) {
+        Capacity::Exhausted(reason) => Err(reason),
+        Capacity::Throttled if snapshots.is_overdue(raft.bytes_above_snapshot()) => {
+            Err(Unavailable::Overloaded)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The queue of writes that wait for capacity.
+#[derive(Debug)]
+pub(super) struct Admission {
+    postponed: VecDeque<Submission>,
+    /// When capacity was last seen to be available.
+    available_at: Instant,
+}
+
+impl Admission {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { postponed: VecDeque::new(), available_at: now }
+    }
+
+    /// Restarts the overload timeout if there is capacity.
+    pub(super) fn observe(&mut self, capacity: Capacity, now: Instant) {
+        if matches!(capacity, Capacity::Available) {
+            self.available_at = now;
+        }
+    }
+
+    /// Returns the write if it may be submitted now. Otherwise postpones or rejects it.
+    pub(super) fn admit(
+        &mut self,
+        write: Submission,
+        capacity: Capacity,
+        now: Instant,
+    ) -> Option<Submission> {
+        match self.apply_timeout(capacity, now) {
+            Capacity::Available if self.postponed.is_empty() => return Some(write),
+            Capacity::Available | Capacity::Throttled => self.postponed.push_back(write),
+            Capacity::Exhausted(reason) => write.reject(reason),
+        }
+        None
+    }
+
+    /// Retries the oldest postponed write. Breaks if there is none or it must keep waiting.
+    /// Otherwise continues with the write to submit, or with `None` if it was discarded.
+    pub(super) fn retry(
+        &mut self,
+        capacity: Capacity,
+        now: Instant,
+    ) -> ControlFlow<(), Option<Submission>> {
+        let Some(write) = self.postponed.pop_front() else { return ControlFlow::Break(()) };
+        match self.apply_timeout(capacity, now) {
+            // The client has disconnected.
+            _ if write.reply.is_closed() => {}
+            Capacity::Available => return ControlFlow::Continue(Some(write)),
+            Capacity::Throttled => {
+                self.postponed.push_front(write);
+                return ControlFlow::Break(());
+            }
+            Capacity::Exhausted(reason) => write.reject(reason),
+        }
+        ControlFlow::Continue(None)
+    }
+
+    /// Rejects the postponed writes at shutdown. They never reached the log, so a retry is safe.
+    pub(super) fn reject_all(&mut self) {
+        for write in self.postponed.drain(..) {
+            write.reject(Unavailable::Stopping);
+        }
+    }
+
+    fn apply_timeout(&self, capacity: Capacity, now: Instant) -> Capacity {
+        match capacity {
+            Capacity::Throttled if now - self.available_at >= OVERLOAD_TIMEOUT => {
+                Capacity::Exhausted(Unavailable::Overloaded)
+            }
+            capacity => capacity,
+        }
+    }
 }

@@ -5,150 +5,91 @@
 //! one round for all reads.
 
 mod admission;
-mod alarm;
 mod blocked;
-mod counted;
-mod gather;
-mod hand_over;
+mod cluster;
+mod fatal;
+mod followers;
 mod monitor;
-mod regulars;
-mod report;
-mod requests;
-mod waiting;
+mod pending;
+mod status;
+mod timer;
+mod transfer;
+mod workers;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::ManuallyDrop;
-use std::sync::Arc;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
-use raftkv_frontends::Cluster;
+use raftkv_frontends::{Error, Status};
 use raftkv_storage::snapshot::Received;
-use raftkv_storage::types::{ClusterId, EntryId, NodeId};
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
-use tokio::task::{JoinError, JoinSet};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinError;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::clock;
 use super::disk::{Disk, Done};
-use super::followers::Following;
-use super::handle::{Observed, Request};
+use super::group_commit::{Client, GroupCommit};
+use super::observer::ObserverSlot;
 use super::reports::ReportEvent;
+use super::request::Request;
 use super::snapshots::{Snapshots, Taken};
-use crate::allocator;
 use crate::raft;
-use crate::replica::{self, Outcome, Replica, RequestId};
+use crate::replica::{self, Replica};
 use crate::transport::{Inbound, Transport};
-use admission::Execute;
-use alarm::Alarm;
-use blocked::Blocked;
-use counted::CountedMap;
-pub(super) use counted::Spread;
-use gather::{Gathering, gather};
-use hand_over::HandOver;
+use admission::{Admission, Capacity, check_blocking_write};
+use blocked::BlockedClient;
+pub(super) use cluster::ClusterView;
+use fatal::Fatal;
+use followers::FollowerProgress;
 pub(super) use monitor::Monitor;
-use waiting::Waiting;
+use pending::{PendingRequests, Submission};
+use timer::Timer;
+use transfer::LeadershipTransfer;
+use workers::Workers;
 
-/// The unit of the core's timeouts.
-pub(crate) const TICK: Duration = Duration::from_millis(10);
-/// The most events of one kind that are taken at once: keeps a turn short enough for heartbeats
-/// under any load.
+/// The unit of Raft's timeouts.
+pub(super) const TICK: Duration = Duration::from_millis(10);
+/// The maximum of events taken from one channel at once. It keeps an iteration short enough for
+/// heartbeats under any load.
 const EVENTS_MAX: usize = 1024;
-/// Reads on views that run at once. Each may take a thread and tens of megabytes; the others wait.
-const HEAVY_READS_MAX: usize = 4;
-/// How long a client waits for an outcome, at the most, from when there is room for what it asks
-/// for. Leadership that cannot be used is lost much sooner; what takes this long is a disk that
-/// hangs, or is full.
-pub(super) const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
-/// How long writes wait when there is room for none of them.
-const PATIENCE: Duration = Duration::from_secs(5);
-
-/// How often memory is given back after something large was dropped, and how long to wait before
-/// each time: to drop it takes a while, and the allocator keeps for a second what has become free.
-const GIVE_BACKS: u32 = 3;
-const GIVE_BACK_AFTER: Duration = Duration::from_millis(1_100);
-
-/// Why a node cannot go on.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Fatal {
-    /// The disk failed.
-    #[error("{0}; the node stops, because nothing written since the last sync can be believed")]
-    Disk(#[from] raftkv_storage::Error),
-    /// The disk thread panicked. What it said of it is on standard error.
-    #[error("the disk thread ended by a bug; the node stops")]
-    DiskThread,
-    /// The data directory belongs to another cluster than the peers.
-    #[error(
-        "this node's data directory is of cluster {ours}, but its peers are of cluster {theirs}: \
-         is --data-dir right?"
-    )]
-    Foreign {
-        /// Ours.
-        ours: ClusterId,
-        /// Theirs.
-        theirs: ClusterId,
-    },
-}
+/// The maximum of postponed writes retried per iteration: more than can arrive in one, so that the
+/// queue drains.
+const RETRIES_MAX: usize = 4 * EVENTS_MAX;
 
 /// Where the loop's events come from.
 #[derive(Debug)]
-pub(crate) struct Sources {
-    pub(crate) requests: mpsc::Receiver<Request>,
-    pub(crate) inbound: mpsc::Receiver<Inbound>,
-    pub(crate) reports: mpsc::Receiver<ReportEvent>,
-    pub(crate) done: mpsc::UnboundedReceiver<Done>,
-    pub(crate) taken: mpsc::UnboundedReceiver<Taken>,
+pub(super) struct Sources {
+    pub(super) requests: mpsc::Receiver<Request>,
+    pub(super) inbound: mpsc::Receiver<Inbound>,
+    pub(super) reports: mpsc::Receiver<ReportEvent>,
+    pub(super) done: mpsc::UnboundedReceiver<Done>,
+    pub(super) taken: mpsc::UnboundedReceiver<Taken>,
 }
 
 /// The loop's state.
 #[derive(Debug)]
-pub(crate) struct Driver {
+pub(super) struct Driver {
     /// Never dropped, for the process ends with it, and the system takes its memory back at once.
     /// Freed key by key, it would keep the connections open meanwhile, and the next leader waiting
     /// for answers of a node that gives none any more.
-    pub(crate) replica: ManuallyDrop<Replica>,
-    pub(crate) disk: Disk,
-    pub(crate) transport: Transport,
-    pub(crate) snapshots: Snapshots,
-    /// What the frontends know of the cluster.
-    pub(crate) cluster: watch::Sender<Arc<Cluster>>,
-    observed: Observed,
-    following: Following,
+    replica: ManuallyDrop<Replica>,
+    disk: Disk,
+    transport: Transport,
+    snapshots: Snapshots,
+    workers: Workers,
+
+    // A client request passes through these three in order.
+    group_commit: GroupCommit,
+    admission: Admission,
+    pending: PendingRequests,
+
+    cluster: ClusterView,
+    followers: FollowerProgress,
+    observer: ObserverSlot,
+    transfer: LeadershipTransfer,
     monitor: Monitor,
-    /// Administrative requests that wait for their outcome.
-    administering: CountedMap<RequestId, oneshot::Sender<Outcome>>,
-    /// Requests that wait for their outcome.
-    waiting: CountedMap<RequestId, Waiting>,
-    /// Writes that wait until there is room for them.
-    postponed: VecDeque<Execute>,
-    /// When there was room for a write last, about.
-    had_room: Instant,
-    /// Those that wait for something to come.
-    blocked: Blocked,
-    last_request: u64,
-    /// When what this turn is about was taken in.
+    /// The start of the current iteration.
     now: Instant,
-    gathering: Gathering,
-    heavy_slots: Arc<Semaphore>,
-    /// When memory is given back next, and how often still.
-    give_back: Option<(Instant, u32)>,
-    /// Entries that take long to apply: one, and those whose keyspace a snapshot has replaced.
-    work: JoinSet<replica::Done>,
-    /// The cluster that this node is of, by what its directory or its committed log says.
-    identity: Option<ClusterId>,
-    /// Leadership is being handed over.
-    hand_over: Option<HandOver>,
-    /// The file of the snapshot that the core decides about in this turn.
-    incoming: Option<Received>,
-    /// What peers said that refused us as of another cluster.
-    foreign: BTreeMap<NodeId, ClusterId>,
-    /// The peers of which it was said that they have lost what they acknowledged.
-    lost: BTreeSet<NodeId>,
-    /// The last entry of a leader that could not be applied here.
-    refused: Option<EntryId>,
-    /// The members that the leader has not heard from lately, by what it said last.
-    silent: BTreeSet<NodeId>,
-    /// Whose stream has ended, until it or its successor is heard from.
-    gone: Option<NodeId>,
 }
 
 enum Event {
@@ -164,49 +105,46 @@ enum Event {
 }
 
 impl Driver {
-    pub(crate) fn new(
+    pub(super) fn new(
         replica: Replica,
         disk: Disk,
         transport: Transport,
         snapshots: Snapshots,
-        cluster: watch::Sender<Arc<Cluster>>,
-        observed: Observed,
+        cluster: ClusterView,
+        observer: ObserverSlot,
         monitor: Monitor,
     ) -> Self {
-        let identity = cluster.borrow().cluster;
+        let now = Instant::now();
         Self {
-            identity,
             replica: ManuallyDrop::new(replica),
             disk,
             transport,
             snapshots,
+            workers: Workers::new(),
+            group_commit: GroupCommit::new(now),
+            admission: Admission::new(now),
+            pending: PendingRequests::default(),
             cluster,
-            observed,
-            following: Following::new(),
+            followers: FollowerProgress::new(),
+            observer,
+            transfer: LeadershipTransfer::default(),
             monitor,
-            administering: CountedMap::default(),
-            waiting: CountedMap::default(),
-            postponed: VecDeque::new(),
-            had_room: Instant::now(),
-            blocked: Blocked::default(),
-            last_request: 0,
-            now: Instant::now(),
-            gathering: Gathering::new(Instant::now()),
-            heavy_slots: Arc::new(Semaphore::new(HEAVY_READS_MAX)),
-            give_back: None,
-            work: JoinSet::new(),
-            hand_over: None,
-            incoming: None,
-            foreign: BTreeMap::new(),
-            lost: BTreeSet::new(),
-            refused: None,
-            silent: BTreeSet::new(),
-            gone: None,
+            now,
         }
     }
 
+    /// Tells the frontends that recovery has finished and requests are accepted.
+    pub(super) fn set_loaded(&self) {
+        self.cluster.set_loaded();
+    }
+
+    /// Blocks until the disk thread exits. Returns whether all queued writes are durable.
+    pub(super) fn close_disk(&mut self) -> bool {
+        self.disk.close()
+    }
+
     /// Runs until `stop` is told, or something happens after which a node must not go on.
-    pub(crate) async fn run(
+    pub(super) async fn run(
         &mut self,
         mut sources: Sources,
         mut stop: oneshot::Receiver<()>,
@@ -217,7 +155,8 @@ impl Driver {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut inbound = Vec::with_capacity(EVENTS_MAX);
         let mut requests = Vec::with_capacity(EVENTS_MAX);
-        let mut alarm = Alarm::new();
+        let mut batch = Vec::new();
+        let mut timer = Timer::new();
         loop {
             let wake = self.wake_at();
             let event = tokio::select! {
@@ -225,17 +164,20 @@ impl Driver {
                 _ = &mut stop => Event::Stop,
                 // What comes rarely is first: all else may be ready each time, for ever.
                 Some(taken) = sources.taken.recv() => Event::Taken(taken),
-                Some(applied) = self.work.join_next() => Event::Applied(applied),
+                Some(applied) = self.workers.next_applied() => Event::Applied(applied),
                 _ = ticks.tick() => Event::Tick,
                 Some(report) = sources.reports.recv() => Event::Report(report),
                 done = sources.done.recv() => Event::Done(done.ok_or(Fatal::DiskThread)?),
                 _ = sources.inbound.recv_many(&mut inbound, EVENTS_MAX) => Event::Inbound,
                 _ = sources.requests.recv_many(&mut requests, EVENTS_MAX),
-                    if self.hand_over.is_none() => Event::Requests,
-                () = alarm.wait_until(wake) => Event::Wake,
+                    if !self.transfer.is_active() => Event::Requests,
+                () = timer.wait_until(wake) => Event::Wake,
             };
-            if matches!(event, Event::Requests) && self.only_holds(&mut requests) {
-                continue;
+            if matches!(event, Event::Requests) {
+                self.now = Instant::now();
+                if !self.enqueue(requests.drain(..)) {
+                    continue;
+                }
             }
             // Whoever is ready to ask or answer does so first: a turn costs as much however much it
             // is for.
@@ -244,7 +186,7 @@ impl Driver {
             let is_tick = matches!(event, Event::Tick);
             match event {
                 Event::Stop => {
-                    self.refuse_postponed();
+                    self.admission.reject_all();
                     return Ok(());
                 }
                 Event::Done(done) => self.handle_done(done)?,
@@ -263,14 +205,20 @@ impl Driver {
                 // Behind that: after a pause of the process the disk would seem to hang.
                 self.handle_tick();
             }
-            inbound.extend(gather(&mut sources.inbound, EVENTS_MAX - inbound.len()));
+            inbound.extend(drain(&mut sources.inbound, EVENTS_MAX - inbound.len()));
             for inbound in inbound.drain(..) {
                 self.handle_inbound(inbound)?;
             }
-            self.take_requests(&mut sources.requests);
-            self.begin_hand_over();
-            self.turn();
-            self.end_hand_over();
+            if !self.transfer.is_active() {
+                self.submit_requests(&mut sources.requests, &mut batch);
+            }
+            self.transfer.start_if_requested(&mut self.replica);
+            self.advance(None);
+            if self.transfer.has_ended(self.replica.raft()) {
+                // The shutdown task reads the new leader from the published view.
+                self.cluster.publish(self.replica.raft());
+                self.transfer.finish();
+            }
         }
     }
 
@@ -285,8 +233,8 @@ impl Driver {
             let wait = at.saturating_sub(clock::wall_ms());
             if wait == 0 { self.now } else { Instant::now() + Duration::from_millis(wait) }
         });
-        let held = self.gathering.wait_until(self.is_writing());
-        let held = held.filter(|_| self.hand_over.is_none());
+        let held = self.group_commit.wait_until(self.is_writing());
+        let held = held.filter(|_| !self.transfer.is_active());
         wake.into_iter().chain(held).min()
     }
 
@@ -295,7 +243,7 @@ impl Driver {
             Done::Written(written) => written,
             Done::Failed(error) => return Err(error.into()),
         };
-        self.gathering.sync_time = self.disk.written(&written);
+        self.group_commit.record_sync(self.disk.written(&written));
         if let Some(last) = written.persisted {
             self.replica.persisted(last);
         }
@@ -305,28 +253,25 @@ impl Driver {
             self.disk.compact(meta.last.index);
             self.transport.set_snapshot(path, meta);
         }
-        self.release(written.promises);
+        self.send_after_sync(written.promises);
         Ok(())
     }
 
     fn handle_tick(&mut self) {
-        self.note_room();
-        self.gathering.regulars.forget_gone(self.now);
-        let (led, hangs) = (self.leads(), self.disk.is_hung());
-        self.replica.tick(hangs);
-        if led && hangs && !self.leads() {
+        self.admission.observe(self.capacity(), self.now);
+        self.group_commit.tick(self.now);
+        let (was_leader, is_hung) = (self.is_leader(), self.disk.is_hung());
+        self.replica.tick(is_hung);
+        if was_leader && is_hung && !self.is_leader() {
             tracing::error!("the disk hangs: the node gives up leading");
         }
         self.monitor.tick(&mut self.replica, self.now);
-        self.hand_over_to_preferred();
-        self.publish();
-        self.answer_late();
-        self.report_lost();
-        if let Some((_, left)) = self.give_back.filter(|(at, _)| self.now >= *at) {
-            allocator::give_back();
-            self.give_back = (left > 1).then(|| (self.now + GIVE_BACK_AFTER, left - 1));
-        }
+        self.transfer.start_if_outranked(&mut self.replica, self.now);
         let raft = self.replica.raft();
+        self.cluster.publish(raft);
+        self.pending.expire(self.now);
+        self.monitor.log_lost_peers(raft, &self.cluster.current().members);
+        self.workers.purge_if_due(self.now);
         self.transport.set_log_bytes(raft.log_bytes_ever());
         self.transport.set_majority_at_hand(raft.has_majority_at_hand());
         if self.snapshots.is_due(self.replica.bytes_since_snapshot(), raft.wants_snapshot()) {
@@ -339,8 +284,17 @@ impl Driver {
         }
     }
 
-    fn leads(&self) -> bool {
+    fn is_leader(&self) -> bool {
         self.replica.raft().role() == raft::Role::Leader
+    }
+
+    /// Returns whether this node is the leader and has entries that are not yet applied.
+    fn is_writing(&self) -> bool {
+        self.is_leader() && self.replica.applied() < self.replica.raft().last().index
+    }
+
+    fn capacity(&self) -> Capacity {
+        Capacity::of(self.replica.raft(), &self.disk, &self.snapshots)
     }
 
     fn handle_taken(&mut self, taken: Taken) {
@@ -355,88 +309,185 @@ impl Driver {
     fn handle_inbound(&mut self, inbound: Inbound) -> Result<(), Fatal> {
         match inbound {
             Inbound::Message(envelope) => {
-                self.gone = self.gone.filter(|gone| *gone != envelope.from);
+                self.cluster.heard_from(envelope.from);
                 // A follower that can write no snapshot takes no more log. Only what was applied
                 // counts: of that a snapshot can be written, and then it goes on.
                 let appends = matches!(envelope.message, raft::Message::AppendEntries { .. });
                 let applied_bytes = self.replica.raft().bytes_since_snapshot();
                 if !appends || !self.snapshots.is_overdue(applied_bytes) {
-                    let refused = self.replica.step(envelope);
-                    self.report_refused(refused);
+                    let rejected = self.replica.step(envelope);
+                    self.monitor.log_rejected_entry(rejected);
                 }
             }
-            Inbound::Silent { from, term, members } => self.handle_silent(from, term, members),
+            Inbound::Silent { from, term, members } => {
+                self.cluster.handle_silent(self.replica.raft(), from, term, members);
+            }
             Inbound::Snapshot(snapshot) => {
                 // At most one can be installed in a turn: decide about the one before first.
-                self.turn();
-                self.incoming = Some(snapshot.file);
+                self.advance(None);
                 self.replica.install(snapshot.envelope, snapshot.keyspace);
-                self.turn();
+                self.advance(Some(snapshot.file));
             }
             Inbound::Receiving { from, term } => self.replica.report_receiving(from, term),
             Inbound::StreamEnded(peer) => {
-                self.note_gone(peer);
+                self.cluster.handle_stream_ended(self.replica.raft(), peer);
                 self.replica.report_stream_ended(peer);
             }
             Inbound::Unreachable(peer) => self.replica.report_unreachable(peer),
             Inbound::SnapshotSent { to, delivered } => self.replica.report_snapshot(to, delivered),
-            Inbound::Foreign { peer, cluster } => self.handle_foreign(peer, cluster)?,
+            Inbound::Foreign { peer, cluster } => self.cluster.handle_foreign(peer, cluster)?,
         }
         Ok(())
     }
 
-    /// Ends the node when it is the odd one out: a majority of its peers, and at least two, say
-    /// that they are of one other cluster. A single stray peer proves nothing.
-    fn handle_foreign(&mut self, peer: NodeId, theirs: ClusterId) -> Result<(), Fatal> {
-        if self.foreign.insert(peer, theirs) != Some(theirs) {
-            tracing::error!(%peer, cluster = %theirs, "refused: the peer is of another cluster");
-        }
-        let peers = self.cluster.borrow().members.len() - 1;
-        let agreeing = self.foreign.values().filter(|cluster| **cluster == theirs).count();
-        match self.identity {
-            Some(ours) if agreeing >= 2 && agreeing > peers / 2 => {
-                Err(Fatal::Foreign { ours, theirs })
+    fn handle_report(&mut self, event: ReportEvent) {
+        match event {
+            ReportEvent::Requested(reply) => {
+                let mut report = self.replica.report();
+                report.can_lead &=
+                    !(self.transfer.is_stopping() || self.disk.is_full() || self.disk.is_hung());
+                if let Some(report) = self.cluster.own_report(report) {
+                    let _ = reply.send(report);
+                }
             }
-            _ => Ok(()),
+            ReportEvent::Polled { peer, sent_us, result } => {
+                let polled = match result {
+                    Ok(report) => self.cluster.accept_report(*report),
+                    Err(polled) => *polled,
+                };
+                self.replica.handle_polled(peer, sent_us, polled);
+            }
         }
     }
 
-    /// Takes a turn and carries it out.
-    fn turn(&mut self) {
-        let mut free = Vec::new();
-        let turn = self.observed.turn(&mut self.replica, |ready| {
-            let messages = std::mem::take(&mut ready.messages);
-            messages.into_iter().for_each(|envelope| self.transport.send(envelope));
-            let write = std::mem::take(&mut ready.write);
-            // A snapshot that the core did not want is dropped here, and its file with it.
-            let received = self.incoming.take().filter(|_| write.snapshot.is_some());
-            free = self.disk.write(write, received, std::mem::take(&mut ready.promises));
-        });
-        self.release(free);
-        for request in turn.begun {
-            self.blocked.begin(request);
+    /// Passes requests to group commit. Returns whether a batch is due.
+    fn enqueue(&mut self, requests: impl Iterator<Item = Request>) -> bool {
+        for request in requests {
+            self.group_commit.push(request, self.now);
         }
-        for (request, outcome) in turn.outcomes {
-            self.answer(request, outcome);
+        self.group_commit.is_due(self.now, self.is_writing())
+    }
+
+    /// Submits postponed writes, then the batch that is due, if any. `batch` is a scratch buffer.
+    fn submit_requests(
+        &mut self,
+        source: &mut mpsc::Receiver<Request>,
+        batch: &mut Vec<(Request, Client)>,
+    ) {
+        self.admission.observe(self.capacity(), self.now);
+        for _ in 0..RETRIES_MAX {
+            match self.admission.retry(self.capacity(), self.now) {
+                ControlFlow::Continue(Some(write)) => self.submit(write),
+                ControlFlow::Continue(None) => {}
+                ControlFlow::Break(()) => break,
+            }
         }
-        for heavy in turn.heavy {
-            self.run_heavy(heavy);
+        if self.enqueue(drain(source, EVENTS_MAX)) {
+            self.group_commit.take_due(batch);
+            for (request, client) in batch.drain(..) {
+                self.handle_request(request, client);
+            }
         }
-        if let Some(work) = turn.work {
-            self.work.spawn_blocking(move || work.run());
+    }
+
+    fn handle_request(&mut self, request: Request, client: Client) {
+        match request {
+            Request::Execute { batch, reply, permit, .. } => {
+                self.handle_execute(Submission { batch, reply, permit, client });
+            }
+            Request::Block { ticket, call, origin, blocked, reply, .. } => {
+                let raft = self.replica.raft();
+                if call.spec.is_write()
+                    && let Err(reason) = check_blocking_write(raft, &self.disk, &self.snapshots)
+                {
+                    let _ = reply.send(Err(Error::Unavailable(reason)));
+                    return;
+                }
+                let client = BlockedClient { ticket, blocked: Some(blocked), reply };
+                self.pending.submit_blocking(&mut self.replica, call, origin, client);
+            }
+            Request::Unblock { ticket } => self.pending.unblock(&mut self.replica, ticket),
+            Request::TransferLeadership { done } => self.transfer.request_for_shutdown(done),
+            Request::Health { reply } => drop(reply.send(Some(self.replica.health()))),
+            Request::Administer { action, reply } => {
+                self.pending.submit_admin(&mut self.replica, action, reply);
+            }
+            Request::WatchFollowers { reply } => {
+                self.replica.ask_everybody();
+                let _ = reply.send(self.followers.subscribe(self.replica.raft()));
+            }
+            Request::Status { digest, reply } => self.handle_status(digest, reply),
         }
-        if !turn.garbage.is_empty() {
-            self.give_back = Some((self.now + GIVE_BACK_AFTER, GIVE_BACKS));
-            tokio::task::spawn_blocking(move || drop(turn.garbage));
+    }
+
+    fn handle_execute(&mut self, submission: Submission) {
+        if !submission.batch.has_writes() {
+            self.submit(submission);
+        } else if let Some(write) = self.admission.admit(submission, self.capacity(), self.now) {
+            self.submit(write);
         }
-        self.note_changes();
-        self.following.publish(self.replica.raft());
+    }
+
+    fn submit(&mut self, submission: Submission) {
+        self.pending.submit(&mut self.replica, submission, self.now);
+    }
+
+    fn handle_status(&self, with_digest: bool, reply: oneshot::Sender<Status>) {
+        let status = status::collect(&self.replica, &self.cluster, &self.snapshots);
+        if with_digest {
+            let view = self.replica.view();
+            self.workers.read(reply, move || Status { digest: Some(view.digest()), ..status });
+        } else {
+            let _ = reply.send(status);
+        }
+    }
+
+    /// Advances the replica and performs its output: messages, the log write, then replies.
+    /// `received` is the file of a snapshot that was just offered to Raft.
+    fn advance(&mut self, received: Option<Received>) {
+        // Checked before any read runs, so that a client that enabled tracking and then read a key
+        // misses no change to it.
+        let observer = self.observer.active();
+        self.replica.want_changes(observer.is_some());
+
+        // Start replication and the disk write first, so that they overlap with applying entries.
+        let mut ready = self.replica.begin_turn();
+        for envelope in std::mem::take(&mut ready.messages) {
+            self.transport.send(envelope);
+        }
+        let write = std::mem::take(&mut ready.write);
+        // Dropping a snapshot that Raft declined deletes its file.
+        let received = received.filter(|_| write.snapshot.is_some());
+        let sendable = self.disk.write(write, received, std::mem::take(&mut ready.promises));
+
+        let output = self.replica.end_turn(ready, clock::now_us);
+        if let Some(observer) = observer.filter(|_| !output.changes.is_empty()) {
+            observer.changed(&output.changes);
+        }
+        self.send_after_sync(sendable);
+        for request in output.begun {
+            self.pending.notify_blocked(request);
+        }
+        for (request, outcome) in output.outcomes {
+            self.pending.complete(request, outcome, &mut self.group_commit, self.now);
+        }
+        for heavy in output.heavy {
+            self.pending.offload(heavy, &self.workers);
+        }
+        if let Some(work) = output.work {
+            self.workers.apply(work);
+        }
+        if !output.garbage.is_empty() {
+            self.workers.free(output.garbage, self.now);
+        }
+        self.cluster.publish_if_changed(self.replica.raft(), &self.disk);
+        self.followers.publish(self.replica.raft());
     }
 
     /// Sends promises whose writes are durable. One to this node itself is its own vote.
-    fn release(&mut self, promises: Vec<raft::Envelope>) {
-        let node = self.cluster.borrow().node;
-        for envelope in promises {
+    fn send_after_sync(&mut self, messages: Vec<raft::Envelope>) {
+        let node = self.cluster.current().node;
+        for envelope in messages {
             if envelope.to == node {
                 self.replica.step(envelope);
             } else {
@@ -444,4 +495,9 @@ impl Driver {
             }
         }
     }
+}
+
+/// Takes up to `limit` queued items without waiting.
+fn drain<T>(source: &mut mpsc::Receiver<T>, limit: usize) -> impl Iterator<Item = T> {
+    std::iter::from_fn(|| source.try_recv().ok()).take(limit)
 }

@@ -1,19 +1,17 @@
 //! The event loop's side of node reports: answers polls, learns the peers' client addresses, runs
 //! digests on a worker thread and logs alarms.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use raftkv_frontends::Alarm;
-use raftkv_storage::types::Index;
+use raftkv_frontends::{Alarm, Member};
+use raftkv_storage::types::{EntryId, Index, NodeId};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::Driver;
-use crate::config::Config;
-use crate::node::reports::{NodeReport, ReportEvent};
-use crate::replica::{Checkpoint, Polled, Replica};
+use crate::raft::{ProgressState, Raft};
+use crate::replica::{Checkpoint, Replica};
 
 /// How often alarms are compared with those already logged.
 const ALARM_INTERVAL: Duration = Duration::from_millis(100);
@@ -21,28 +19,29 @@ const ALARM_INTERVAL: Duration = Duration::from_millis(100);
 /// The background checks of a node.
 #[derive(Debug)]
 pub(crate) struct Monitor {
-    config: Config,
     /// The content of the `DIVERGED` file.
     diverged_at: watch::Sender<Option<Index>>,
     digests: JoinSet<Checkpoint>,
     alarms: Vec<Alarm>,
     alarms_due: Instant,
     was_recovering: bool,
-    /// Whether the node was told to stop, and must not be handed leadership again.
-    pub(super) is_stopping: bool,
+    /// The peers already logged as having lost acknowledged entries.
+    lost: BTreeSet<NodeId>,
+    /// The last entry logged as impossible to apply.
+    rejected: Option<EntryId>,
 }
 
 impl Monitor {
-    pub(crate) fn new(config: Config, diverged_at: watch::Sender<Option<Index>>) -> Self {
+    pub(crate) fn new(diverged_at: watch::Sender<Option<Index>>) -> Self {
         let (digests, alarms, alarms_due) = (JoinSet::new(), Vec::new(), Instant::now());
         Self {
-            config,
             diverged_at,
             digests,
             alarms,
             alarms_due,
             was_recovering: false,
-            is_stopping: false,
+            lost: BTreeSet::new(),
+            rejected: None,
         }
     }
 
@@ -61,6 +60,35 @@ impl Monitor {
         if now >= self.alarms_due {
             self.alarms_due = now + ALARM_INTERVAL;
             self.log_alarms(replica.health().alarms);
+        }
+    }
+
+    /// Says, once, that an entry of the leader cannot be applied here. It is sent for ever.
+    pub(super) fn log_rejected_entry(&mut self, rejected: Option<EntryId>) {
+        let Some(entry) = rejected else { return };
+        if self.rejected.replace(entry) != Some(entry) {
+            tracing::error!(
+                %entry,
+                "the leader has an entry that this node cannot apply: start all nodes with the \
+                 same version and the same --max-value-bytes"
+            );
+        }
+    }
+
+    /// Says, once, that a follower no longer has what it acknowledged.
+    pub(super) fn log_lost_peers(&mut self, raft: &Raft, members: &[Member]) {
+        for member in members {
+            let state = raft.peer(member.id).map(|peer| peer.state);
+            let lost = state == Some(ProgressState::Lost);
+            if lost && self.lost.insert(member.id) {
+                tracing::error!(
+                    peer = %member.id,
+                    "the peer has lost entries that it acknowledged; if it runs an older release \
+                     it cannot catch up by itself: update its binary"
+                );
+            } else if !lost {
+                self.lost.remove(&member.id);
+            }
         }
     }
 
@@ -90,43 +118,5 @@ impl Monitor {
             tracing::info!(alarm = alarm.code, peer = alarm.peer, "alarm cleared");
         }
         self.alarms = alarms;
-    }
-}
-
-impl Driver {
-    pub(super) fn handle_report(&mut self, event: ReportEvent) {
-        match event {
-            ReportEvent::Requested(reply) => {
-                let cluster = self.cluster.borrow();
-                let Some(member) = cluster.member(cluster.node).cloned() else { return };
-                let mut report = self.replica.report();
-                report.can_lead &=
-                    !(self.monitor.is_stopping || self.disk.is_full() || self.disk.is_hung());
-                let _ = reply.send(NodeReport { member, cluster: self.identity, report });
-            }
-            ReportEvent::Polled { peer, sent_us, result } => {
-                let polled = result.map_or_else(|polled| *polled, |report| self.accept(*report));
-                self.replica.handle_polled(peer, sent_us, polled);
-            }
-        }
-    }
-
-    /// Publishes a peer's client addresses, unless it belongs to another cluster.
-    fn accept(&self, NodeReport { member, cluster, report }: NodeReport) -> Polled {
-        if cluster.zip(self.identity).is_some_and(|(theirs, ours)| theirs != ours) {
-            return Polled::Unreachable;
-        }
-        let mut member = self.monitor.config.resolve_addresses(member);
-        self.cluster.send_if_modified(|known| {
-            let at = known.members.iter().position(|known| known.id == member.id);
-            let Some(at) = at else { return false };
-            member.live = known.members[at].live;
-            let has_changed = member != known.members[at];
-            if has_changed {
-                Arc::make_mut(known).members[at] = member;
-            }
-            has_changed
-        });
-        Polled::Report(report)
     }
 }

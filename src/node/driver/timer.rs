@@ -8,22 +8,22 @@ use tokio::time::{Instant, Sleep, sleep_until};
 /// A timer that is only set when it would ring too late: to set one costs a system call, and the
 /// loop wants another one with nearly every request.
 #[derive(Debug)]
-pub(super) struct Alarm(Pin<Box<Sleep>>);
+pub(super) struct Timer(Pin<Box<Sleep>>);
 
-impl Alarm {
+impl Timer {
     pub(super) fn new() -> Self {
         Self(Box::pin(sleep_until(Instant::now())))
     }
 
     /// Waits until a moment, or for ever. May be back sooner.
-    pub(super) async fn wait_until(&mut self, moment: Option<Instant>) {
-        let Some(moment) = moment else { return pending().await };
+    pub(super) async fn wait_until(&mut self, deadline: Option<Instant>) {
+        let Some(deadline) = deadline else { return pending().await };
         // A timer would take until the next millisecond.
-        if moment <= Instant::now() {
+        if deadline <= Instant::now() {
             return;
         }
-        if self.0.is_elapsed() || moment < self.0.deadline() {
-            self.0.as_mut().reset(moment);
+        if self.0.is_elapsed() || deadline < self.0.deadline() {
+            self.0.as_mut().reset(deadline);
         }
         self.0.as_mut().await;
     }

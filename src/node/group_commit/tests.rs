@@ -5,57 +5,58 @@ use std::sync::Arc;
 use raftkv_storage::keyspace::command::{Batch, lookup};
 use tokio::sync::{Semaphore, oneshot};
 
-use super::super::regulars::tests::{regulars, serve};
+use super::clients::tests::{id, regulars, serve};
 use super::*;
 
 const MS: Duration = Duration::from_millis(1);
 
-fn request(caller: u64, args: &[&[u8]]) -> Request {
+fn request(client_id: u64, args: &[&[u8]]) -> Request {
     let mut batch = Batch::new();
     batch.push(lookup(args[0]).expect("a command"), args);
-    let share = Arc::new(Semaphore::new(1)).try_acquire_owned().expect("a share");
-    Request::Execute { batch, caller, reply: oneshot::channel().0, share }
+    let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().expect("a share");
+    Request::Execute { batch, client_id: id(client_id), reply: oneshot::channel().0, permit }
 }
 
-fn write(caller: u64) -> Request {
-    request(caller, &[b"SET", b"k", b"v"])
+fn write(client_id: u64) -> Request {
+    request(client_id, &[b"SET", b"k", b"v"])
 }
 
-fn read(caller: u64) -> Request {
-    request(caller, &[b"GET", b"k"])
+fn read(client_id: u64) -> Request {
+    request(client_id, &[b"GET", b"k"])
 }
 
 /// Returns what waits for regulars by these names who write, when that takes so long.
-fn among_writers(count: u64, now: Instant, took: Duration) -> Gathering {
-    Gathering { regulars: regulars(count, true, now, took), ..Gathering::new(now) }
+fn among_writers(count: u64, now: Instant, took: Duration) -> GroupCommit {
+    GroupCommit { regulars: regulars(count, true, now, took), ..GroupCommit::new(now) }
 }
 
 /// Returns what waits for regulars by these names who read.
-fn among_readers(count: u64, now: Instant) -> Gathering {
-    Gathering { regulars: regulars(count, false, now, MS), ..Gathering::new(now) }
+fn among_readers(count: u64, now: Instant) -> GroupCommit {
+    GroupCommit { regulars: regulars(count, false, now, MS), ..GroupCommit::new(now) }
 }
 
 /// Returns what waits where nobody is a regular.
-fn among_strangers(now: Instant) -> Gathering {
+fn among_strangers(now: Instant) -> GroupCommit {
     let recent = Recent { strangers: 1.0, ..Recent::new(now) };
-    Gathering { recent, ..Gathering::new(now) }
+    GroupCommit { recent, ..GroupCommit::new(now) }
 }
 
 /// Returns how many requests are carried out now.
-fn carry_out(gathering: &mut Gathering, now: Instant, is_writing: bool) -> usize {
+fn carry_out(gathering: &mut GroupCommit, now: Instant, is_writing: bool) -> usize {
     gathering.is_due(now, is_writing);
-    gathering.due_for_all = false;
-    gathering.due.drain(..).count()
+    let mut batch = Vec::new();
+    gathering.take_due(&mut batch);
+    batch.len()
 }
 
 /// Has a client ask for something. Returns how many requests are carried out then.
-fn ask(gathering: &mut Gathering, request: Request, now: Instant) -> usize {
+fn ask(gathering: &mut GroupCommit, request: Request, now: Instant) -> usize {
     gathering.push(request, now);
     carry_out(gathering, now, false)
 }
 
 /// Does the same while a write is under way.
-fn ask_meanwhile(gathering: &mut Gathering, request: Request, now: Instant) -> usize {
+fn ask_meanwhile(gathering: &mut GroupCommit, request: Request, now: Instant) -> usize {
     gathering.push(request, now);
     carry_out(gathering, now, true)
 }
@@ -87,9 +88,9 @@ fn who_comes_during_a_write_waits_for_those_who_are_answered_then() {
     gathering.sync_time = took;
     let now = start + took;
     assert_eq!(carry_out(&mut gathering, now, true), 0);
-    (2..=4).for_each(|caller| gathering.regulars.add(caller, true, now, took));
+    (2..=4).for_each(|client_id| gathering.regulars.add(client_id, true, now, took));
     assert_eq!(carry_out(&mut gathering, now, false), 0);
-    let carried_out = (2..=4).map(|caller| ask(&mut gathering, write(caller), now + MS / 2));
+    let carried_out = (2..=4).map(|client_id| ask(&mut gathering, write(client_id), now + MS / 2));
     assert_eq!(carried_out.collect::<Vec<_>>(), [0, 0, 4]);
 }
 
@@ -97,7 +98,7 @@ fn who_comes_during_a_write_waits_for_those_who_are_answered_then() {
 fn enough_readers_do_not_wait_for_the_others() {
     let now = Instant::now();
     let mut gathering = among_readers(99, now);
-    let carried_out = (1..=99).map(|caller| ask(&mut gathering, read(caller), now));
+    let carried_out = (1..=99).map(|client_id| ask(&mut gathering, read(client_id), now));
     assert_eq!(carried_out.filter(|count| *count > 0).collect::<Vec<_>>(), [25, 25, 25, 24]);
 }
 
@@ -137,7 +138,7 @@ fn nobody_else_is_made_to_wait() {
 fn whoever_comes_in_time_joins_a_turn_that_is_due() {
     let now = Instant::now();
     let mut gathering = among_writers(200, now, MS);
-    (1..=100).for_each(|caller| gathering.push(write(caller), now));
+    (1..=100).for_each(|client_id| gathering.push(write(client_id), now));
     assert!(gathering.is_due(now, false));
     assert_eq!(ask(&mut gathering, write(101), now), 101);
 }
@@ -194,9 +195,9 @@ fn the_more_strangers_write_the_longer_they_wait_for_each_other() {
     for (gap, spacing) in [(FAR, 15), (CLOSE * 2, 750), (CLOSE, 1_500), (CLOSE / 2, 1_500)] {
         let (mut now, spacing) = (Instant::now(), Duration::from_micros(spacing));
         let mut gathering = among_strangers(now);
-        for caller in 1..=10_000 {
+        for client_id in 1..=10_000 {
             now += gap;
-            gathering.push(write(caller), now);
+            gathering.push(write(client_id), now);
         }
         assert_eq!(carry_out(&mut gathering, now + SPACING, false), 10_000);
         gathering.push(write(1), now);
@@ -220,10 +221,10 @@ fn strangers_wait_neither_for_long_nor_to_read() {
 #[test]
 fn who_most_of_the_requests_are_from_is_seen_after_a_while() {
     let now = Instant::now();
-    let mut gathering = Gathering::new(now);
+    let mut gathering = GroupCommit::new(now);
     let mut ask_often = |callers: std::ops::Range<u64>| {
-        for caller in callers {
-            gathering.push(write(caller), now);
+        for client_id in callers {
+            gathering.push(write(client_id), now);
         }
         gathering.recent.are_mostly_strangers()
     };

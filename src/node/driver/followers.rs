@@ -8,15 +8,15 @@ use crate::raft::Raft;
 
 /// What the loop tells those who wait.
 #[derive(Debug)]
-pub(crate) struct Following(watch::Sender<Vec<Follower>>);
+pub(super) struct FollowerProgress(watch::Sender<Vec<Follower>>);
 
-impl Following {
-    pub(crate) fn new() -> Self {
+impl FollowerProgress {
+    pub(super) fn new() -> Self {
         Self(watch::Sender::new(Vec::new()))
     }
 
     /// Begins to be kept up to date for one more who waits, from this moment on.
-    pub(crate) fn follow(&self, raft: &Raft) -> Followers {
+    pub(super) fn subscribe(&self, raft: &Raft) -> Followers {
         let followers = self.0.subscribe();
         self.publish(raft);
         Followers { commit_index: raft.status().commit, followers }
@@ -24,7 +24,7 @@ impl Following {
 
     /// Says how far the followers are, if there is anyone to hear it and it is news. Who no longer
     /// leads, knows of none.
-    pub(crate) fn publish(&self, raft: &Raft) {
+    pub(super) fn publish(&self, raft: &Raft) {
         if self.0.receiver_count() == 0 {
             return;
         }
@@ -35,9 +35,9 @@ impl Following {
         };
         let now: Vec<_> = peers.values().map(follower).collect();
         self.0.send_if_modified(|known| {
-            let is_news = *known != now;
+            let has_changed = *known != now;
             *known = now;
-            is_news
+            has_changed
         });
     }
 }

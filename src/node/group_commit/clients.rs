@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use raftkv_frontends::ClientId;
+use rustc_hash::FxHashMap;
 use tokio::time::Instant;
-
-use super::counted::CountedMap;
 
 /// How soon a client is back that asks in a loop: within twice the time that it has waited, which
 /// shows how fast the machine is, or at least within this time. To wait for whoever is slower would
@@ -21,7 +21,7 @@ const REGULAR_RETURNS: u32 = 8;
 #[derive(Debug, Default)]
 pub(super) struct Regulars {
     /// Who was answered lately, and has asked for nothing since.
-    away: CountedMap<u64, Away>,
+    away: FxHashMap<ClientId, Away>,
     /// How many regulars are among them, who had written, and who had only read.
     writers: usize,
     readers: usize,
@@ -41,15 +41,21 @@ struct Away {
 
 /// A client that may be a regular.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Client {
-    caller: u64,
+pub(crate) struct Client {
+    /// `None` for control requests, such as a status query.
+    id: Option<ClientId>,
     /// Whether what it asks for now is for an entry of the log.
-    pub(super) writes: bool,
+    writes: bool,
     /// How often in a row it was back at once.
     returns: u32,
 }
 
 impl Client {
+    /// Records whether the current request appended a log entry.
+    pub(crate) fn with_writes(self, writes: bool) -> Self {
+        Self { writes, ..self }
+    }
+
     pub(super) fn is_regular(self) -> bool {
         self.returns >= REGULAR_RETURNS
     }
@@ -79,22 +85,23 @@ impl Regulars {
     }
 
     /// A client asks for something.
-    pub(super) fn note_request(&mut self, caller: u64, now: Instant) -> Client {
-        let away = self.away.remove(&caller);
+    pub(super) fn note_request(&mut self, client_id: ClientId, now: Instant) -> Client {
+        let away = self.away.remove(&client_id);
         if let Some(away) = &away {
             *self.expected_like(away.client) -= usize::from(away.client.is_regular());
         }
         let away = away.filter(|away| now < away.until);
         let returns = away.map_or(0, |away| away.client.returns.saturating_add(1));
-        Client { caller, returns, writes: false }
+        Client { id: Some(client_id), returns, writes: false }
     }
 
     /// A client is answered whose request was carried out since `since`.
     pub(super) fn note_answer(&mut self, client: Client, since: Instant, now: Instant) {
+        let Some(id) = client.id else { return };
         let took = now - since;
         // Zero is nobody in particular. And who had to wait for no other node, because it reads on
         // a lease or was refused, gains nothing from company.
-        if client.caller == 0 || took.is_zero() {
+        if took.is_zero() {
             return;
         }
         if client.writes {
@@ -104,7 +111,7 @@ impl Regulars {
         let prompt = if client.writes { PROMPT_WRITER } else { PROMPT_READER };
         let until = now + (took * 2).clamp(prompt, LATE);
         *self.expected_like(client) += usize::from(client.is_regular());
-        if let Some(before) = self.away.insert(client.caller, Away { client, since: now, until }) {
+        if let Some(before) = self.away.insert(id, Away { client, since: now, until }) {
             *self.expected_like(before.client) -= usize::from(before.client.is_regular());
         }
     }
@@ -134,28 +141,36 @@ impl Regulars {
 
 #[cfg(test)]
 pub(super) mod tests {
+    use std::cell::RefCell;
+
     use super::*;
 
     const MS: Duration = Duration::from_millis(1);
 
+    /// Returns the same id for the same number.
+    pub(crate) fn id(number: u64) -> ClientId {
+        thread_local!(static IDS: RefCell<FxHashMap<u64, ClientId>> = RefCell::default());
+        IDS.with_borrow_mut(|ids| *ids.entry(number).or_insert_with(ClientId::unique))
+    }
+
     /// Has a client write, and be answered after `took`.
-    pub(crate) fn serve(regulars: &mut Regulars, caller: u64, now: Instant, took: Duration) {
-        let client = regulars.note_request(caller, now);
+    pub(crate) fn serve(regulars: &mut Regulars, client_id: u64, now: Instant, took: Duration) {
+        let client = regulars.note_request(id(client_id), now);
         regulars.note_answer(Client { writes: true, ..client }, now, now + took);
     }
 
     /// Returns regulars by these names, all away since `now`, when what they ask for took so long.
     pub(crate) fn regulars(count: u64, writes: bool, now: Instant, took: Duration) -> Regulars {
         let mut regulars = Regulars::default();
-        (1..=count).for_each(|caller| regulars.add(caller, writes, now, took));
+        (1..=count).for_each(|client_id| regulars.add(client_id, writes, now, took));
         regulars
     }
 
     impl Regulars {
         /// Has somebody become a regular, away since `now`.
-        pub(crate) fn add(&mut self, caller: u64, writes: bool, now: Instant, took: Duration) {
+        pub(crate) fn add(&mut self, client_id: u64, writes: bool, now: Instant, took: Duration) {
             for _ in 0..=REGULAR_RETURNS {
-                let client = Client { writes, ..self.note_request(caller, now - took) };
+                let client = Client { writes, ..self.note_request(id(client_id), now - took) };
                 self.note_answer(client, now - took, now);
             }
         }
@@ -180,7 +195,7 @@ pub(super) mod tests {
             let mut now = Instant::now();
             let mut regulars = Regulars::default();
             for _ in 0..=REGULAR_RETURNS {
-                let client = Client { writes, ..regulars.note_request(1, now) };
+                let client = Client { writes, ..regulars.note_request(id(1), now) };
                 regulars.note_answer(client, now, now + PROMPT_READER / 10);
                 now += PROMPT_READER * 2;
             }
@@ -218,10 +233,11 @@ pub(super) mod tests {
 
     #[test]
     fn nobody_in_particular_is_no_regular_and_neither_is_who_need_not_wait() {
-        for (caller, took) in [(0, MS), (1, Duration::ZERO)] {
-            let now = Instant::now();
-            let mut regulars = Regulars::default();
-            (0..=REGULAR_RETURNS).for_each(|_| serve(&mut regulars, caller, now, took));
+        let now = Instant::now();
+        let mut regulars = Regulars::default();
+        for _ in 0..=REGULAR_RETURNS {
+            regulars.note_answer(Client::default().with_writes(true), now, now + MS);
+            serve(&mut regulars, 1, now, Duration::ZERO);
             assert!(!regulars.are_expected(true) && regulars.away.is_empty());
         }
     }

@@ -22,17 +22,17 @@
 //! Nothing is held for longer than that, or than a write takes, or a millisecond or two. Whatever
 //! else comes is carried out at once, and turns for what is under way go on meanwhile.
 
+mod clients;
 #[cfg(test)]
 mod tests;
 
 use std::time::Duration;
 
-use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::regulars::{Client, Regulars};
-use super::{Driver, EVENTS_MAX};
-use crate::node::handle::Request;
+use super::request::Request;
+pub(super) use clients::Client;
+use clients::Regulars;
 
 /// How long those who are back wait for the next one, who may have gone for good. A timer rounds up
 /// to the next millisecond.
@@ -65,8 +65,8 @@ const FAR: Duration = Duration::from_millis(10);
 
 /// What waits for the next turn.
 #[derive(Debug)]
-pub(super) struct Gathering {
-    pub(super) regulars: Regulars,
+pub(super) struct GroupCommit {
+    regulars: Regulars,
     /// What is to be carried out now, and who asks.
     due: Vec<(Request, Client)>,
     /// Whether it is worth a turn for all that is held.
@@ -77,7 +77,7 @@ pub(super) struct Gathering {
     /// When writes that were held were carried out last.
     begun: Instant,
     /// How long the disk took for its last sync.
-    pub(super) sync_time: Duration,
+    sync_time: Duration,
 }
 
 /// What the latest writes were like.
@@ -145,7 +145,7 @@ impl Held {
     }
 }
 
-impl Gathering {
+impl GroupCommit {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             regulars: Regulars::default(),
@@ -160,17 +160,17 @@ impl Gathering {
     }
 
     /// Takes what a client asks for.
-    fn push(&mut self, request: Request, now: Instant) {
-        let (caller, is_write) = match &request {
-            Request::Execute { batch, caller, .. } => (*caller, batch.has_writes()),
+    pub(super) fn push(&mut self, request: Request, now: Instant) {
+        let (client_id, is_write) = match &request {
+            Request::Execute { batch, client_id, .. } => (*client_id, batch.has_writes()),
             // Rare, and most of it may write: as if a stranger did.
-            Request::Wait { caller, .. } => {
-                let client = self.regulars.note_request(*caller, now);
+            Request::Block { client_id, .. } => {
+                let client = self.regulars.note_request(*client_id, now);
                 return self.push_due(request, client, true);
             }
             _ => return self.push_due(request, Client::default(), true),
         };
-        let client = self.regulars.note_request(caller, now);
+        let client = self.regulars.note_request(client_id, now);
         if is_write {
             self.recent.note(!client.is_regular(), now);
             self.writes.push(request, client, now);
@@ -179,6 +179,28 @@ impl Gathering {
         } else {
             self.push_due(request, client, false);
         }
+    }
+
+    /// Moves the requests that are due into `batch`, which must be empty. The two buffers are
+    /// swapped, so that their allocations are reused.
+    pub(super) fn take_due(&mut self, batch: &mut Vec<(Request, Client)>) {
+        std::mem::swap(&mut self.due, batch);
+        self.due_for_all = false;
+    }
+
+    /// Records the reply to a request that was submitted at `since`.
+    pub(super) fn record_reply(&mut self, client: Client, since: Instant, now: Instant) {
+        self.regulars.note_answer(client, since, now);
+    }
+
+    /// Records the duration of the latest fsync.
+    pub(super) fn record_sync(&mut self, duration: Duration) {
+        self.sync_time = duration;
+    }
+
+    /// Stops expecting the clients that have been idle for too long.
+    pub(super) fn tick(&mut self, now: Instant) {
+        self.regulars.forget_gone(now);
     }
 
     fn push_due(&mut self, request: Request, client: Client, is_for_all: bool) {
@@ -224,7 +246,7 @@ impl Gathering {
 
     /// Adds to what is due what has waited long enough, and what costs nothing more in the same
     /// turn: to anything all reads, and to a write all writes. Returns whether anything is due.
-    fn is_due(&mut self, now: Instant, is_writing: bool) -> bool {
+    pub(super) fn is_due(&mut self, now: Instant, is_writing: bool) -> bool {
         let (reads, writes) = (self.reads_until(), self.writes_until(is_writing));
         let is_over = |until: Option<Instant>| until.is_some_and(|until| until <= now);
         if is_over(reads) && reads > Some(self.reads.since) {
@@ -245,47 +267,4 @@ impl Gathering {
         }
         !self.due.is_empty()
     }
-}
-
-impl Driver {
-    /// Takes what clients ask for. Returns whether all of it is only held.
-    pub(super) fn only_holds(&mut self, requests: &mut Vec<Request>) -> bool {
-        self.now = Instant::now();
-        for request in requests.drain(..) {
-            self.gathering.push(request, self.now);
-        }
-        !self.gathering.is_due(self.now, self.is_writing())
-    }
-
-    /// Hands what clients ask for to the replica, once it is worth a turn.
-    pub(super) fn take_requests(&mut self, source: &mut mpsc::Receiver<Request>) {
-        if self.hand_over.is_some() {
-            return;
-        }
-        self.admit_postponed();
-        for request in gather(source, EVENTS_MAX) {
-            self.gathering.push(request, self.now);
-        }
-        if !self.gathering.is_due(self.now, self.is_writing()) {
-            return;
-        }
-        let mut due = std::mem::take(&mut self.gathering.due);
-        for (request, client) in due.drain(..) {
-            self.handle_request(request, client);
-        }
-        // Its room is for the next ones.
-        self.gathering.due = due;
-        self.gathering.due_for_all = false;
-    }
-
-    /// Returns whether a write of clients that are served here is under way, or about to be
-    /// answered.
-    pub(super) fn is_writing(&self) -> bool {
-        self.leads() && self.replica.applied() < self.replica.raft().last().index
-    }
-}
-
-/// Takes what has come, and at most so much.
-pub(super) fn gather<T>(source: &mut mpsc::Receiver<T>, most: usize) -> impl Iterator<Item = T> {
-    std::iter::from_fn(|| source.try_recv().ok()).take(most)
 }

@@ -1,0 +1,225 @@
+//! What the frontends are told: role, leader, who lives, and the figures of the moment.
+//!
+//! Who lives is known to the leader alone. Its heartbeats say which members it has not heard from,
+//! so that clients learn the same from every node. A new leader has heard from nobody yet: it takes
+//! all for alive but the last leader, if that is why it was elected. Some clients ask whom they are
+//! shown, and nobody else: a dead one must not be shown as a follower. What only an operator can
+//! mend is said in the log.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use raftkv_frontends::{Cluster, Role};
+use raftkv_storage::types::{ClusterId, NodeId, Term};
+use tokio::sync::watch;
+
+use super::fatal::Fatal;
+use crate::config::Config;
+use crate::node::disk::Disk;
+use crate::node::reports::NodeReport;
+use crate::raft::{self, Raft};
+use crate::replica::{Polled, Report};
+use crate::transport::Transport;
+
+/// This node's view of the cluster.
+#[derive(Debug)]
+pub(crate) struct ClusterView {
+    published: watch::Sender<Arc<Cluster>>,
+    config: Config,
+    transport: Transport,
+    /// The cluster id, from the data directory or the committed log.
+    identity: Option<ClusterId>,
+    /// The cluster ids of peers that rejected this node as a member of another cluster.
+    foreign: BTreeMap<NodeId, ClusterId>,
+    /// The members that the leader last reported as unresponsive.
+    silent: BTreeSet<NodeId>,
+    /// The leader whose stream has ended, until it or its successor is heard from.
+    lost_leader: Option<NodeId>,
+}
+
+impl ClusterView {
+    pub(crate) fn new(
+        published: watch::Sender<Arc<Cluster>>,
+        config: Config,
+        transport: Transport,
+    ) -> Self {
+        let identity = published.borrow().cluster;
+        Self {
+            published,
+            config,
+            transport,
+            identity,
+            foreign: BTreeMap::new(),
+            silent: BTreeSet::new(),
+            lost_leader: None,
+        }
+    }
+
+    /// Returns the published state. Drop the reference before publishing again.
+    pub(super) fn current(&self) -> watch::Ref<'_, Arc<Cluster>> {
+        self.published.borrow()
+    }
+
+    pub(super) fn set_loaded(&self) {
+        self.published.send_modify(|cluster| Arc::make_mut(cluster).loading = false);
+    }
+
+    /// Records that a message from `peer` has arrived.
+    pub(super) fn heard_from(&mut self, peer: NodeId) {
+        self.lost_leader = self.lost_leader.filter(|lost_leader| *lost_leader != peer);
+    }
+
+    /// Logs and publishes a change of role, term, leader or cluster.
+    pub(super) fn publish_if_changed(&mut self, raft: &Raft, disk: &Disk) {
+        let now = self.published.borrow();
+        let cluster = raft.committed_configuration().cluster.or(self.identity);
+        let unchanged = now.role == role(raft.role())
+            && now.term == raft.term()
+            && now.leader == raft.leader()
+            && now.cluster == cluster;
+        if unchanged {
+            return;
+        }
+        drop(now);
+        if let Some(cluster) = cluster.filter(|_| self.identity != cluster) {
+            self.identity = Some(cluster);
+            self.transport.set_cluster(cluster);
+            disk.set_cluster(cluster);
+        }
+        self.publish(raft);
+    }
+
+    /// Takes in which members a leader has not heard from, unless it leads no more.
+    pub(super) fn handle_silent(
+        &mut self,
+        raft: &Raft,
+        from: NodeId,
+        term: Term,
+        members: BTreeSet<NodeId>,
+    ) {
+        if (raft.leader(), raft.term()) == (Some(from), term) {
+            // The new leader knows of the old one what there is to know.
+            self.lost_leader = None;
+            self.set_silent(members);
+            self.publish(raft);
+        }
+    }
+
+    /// Takes note that a leader's stream has ended. Of one that has been replaced before, the new
+    /// leader knows more.
+    pub(super) fn handle_stream_ended(&mut self, raft: &Raft, leader: NodeId) {
+        if raft.leader().is_none_or(|now| now == leader) {
+            self.lost_leader = Some(leader);
+        }
+    }
+
+    fn set_silent(&mut self, members: BTreeSet<NodeId>) {
+        if members != self.silent {
+            self.transport.set_silent(members.clone());
+            self.silent = members;
+        }
+    }
+
+    /// Publishes what the frontends should know, if it differs from what they know.
+    pub(super) fn publish(&mut self, raft: &Raft) {
+        let (role, term, leader) = (role(raft.role()), raft.term(), raft.leader());
+        if role == Role::Leader {
+            let members = self.published.borrow();
+            let ids = members.members.iter().map(|member| member.id);
+            let is_silent = |id: &NodeId| {
+                raft.peer(*id).is_some_and(|peer| !peer.active) || self.is_lost_leader(raft, *id)
+            };
+            let silent = ids.filter(is_silent).collect();
+            drop(members);
+            self.set_silent(silent);
+        }
+        let cluster = self.identity;
+        let mut deposed = false;
+        self.published.send_if_modified(|known| {
+            deposed = known.role == Role::Leader && role != Role::Leader;
+            let mut new = Cluster::clone(known);
+            (new.role, new.term, new.leader, new.cluster) = (role, term, leader, cluster);
+            new.last_leader = leader.or(known.last_leader);
+            for member in &mut new.members {
+                // A follower hears of the others only through its leader. Without one it goes by
+                // what the last one said.
+                let is_heard = member.id == known.node || Some(member.id) == leader;
+                let is_silent =
+                    self.silent.contains(&member.id) || self.is_lost_leader(raft, member.id);
+                member.live = is_heard || !is_silent;
+            }
+            if **known == new {
+                return false;
+            }
+            if (known.role, known.term, known.leader) != (role, term, leader) {
+                let leader = leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string());
+                tracing::info!(role = role.as_str(), term, leader, "role");
+            }
+            *known = Arc::new(new);
+            true
+        });
+        if deposed {
+            self.transport.stop_snapshots();
+        }
+    }
+
+    /// Returns whether a member has led, its stream has ended, and another leads since.
+    pub(super) fn is_lost_leader(&self, raft: &Raft, member: NodeId) -> bool {
+        let leader = raft.leader();
+        self.lost_leader == Some(member) && leader.is_some_and(|leader| leader != member)
+    }
+
+    /// Ends the node when it is the odd one out: a majority of its peers, and at least two, say
+    /// that they are of one other cluster. A single stray peer proves nothing.
+    pub(super) fn handle_foreign(&mut self, peer: NodeId, theirs: ClusterId) -> Result<(), Fatal> {
+        if self.foreign.insert(peer, theirs) != Some(theirs) {
+            tracing::error!(%peer, cluster = %theirs, "refused: the peer is of another cluster");
+        }
+        let peers = self.published.borrow().members.len() - 1;
+        let agreeing = self.foreign.values().filter(|cluster| **cluster == theirs).count();
+        match self.identity {
+            Some(ours) if agreeing >= 2 && agreeing > peers / 2 => {
+                Err(Fatal::WrongCluster { ours, theirs })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Adds this node's cluster id and client addresses to its replica's report.
+    pub(super) fn own_report(&self, report: Report) -> Option<NodeReport> {
+        let cluster = self.current();
+        let member = cluster.member(cluster.node)?.clone();
+        Some(NodeReport { member, cluster: self.identity, report })
+    }
+
+    /// Publishes a peer's client addresses, unless it belongs to another cluster.
+    pub(super) fn accept_report(
+        &self,
+        NodeReport { member, cluster, report }: NodeReport,
+    ) -> Polled {
+        if cluster.zip(self.identity).is_some_and(|(theirs, ours)| theirs != ours) {
+            return Polled::Unreachable;
+        }
+        let mut member = self.config.resolve_addresses(member);
+        self.published.send_if_modified(|known| {
+            let at = known.members.iter().position(|known| known.id == member.id);
+            let Some(at) = at else { return false };
+            member.live = known.members[at].live;
+            let has_changed = member != known.members[at];
+            if has_changed {
+                Arc::make_mut(known).members[at] = member;
+            }
+            has_changed
+        });
+        Polled::Report(report)
+    }
+}
+
+fn role(role: raft::Role) -> Role {
+    match role {
+        raft::Role::Follower => Role::Follower,
+        raft::Role::PreCandidate => Role::PreCandidate,
+        raft::Role::Candidate => Role::Candidate,
+        raft::Role::Leader => Role::Leader,
+    }
+}

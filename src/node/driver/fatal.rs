@@ -1,0 +1,16 @@
+//! Fatal errors, which end the event loop and the process.
+
+use raftkv_storage::types::ClusterId;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Fatal {
+    #[error("{0}; the node stops because writes since the last fsync may be lost")]
+    Disk(#[from] raftkv_storage::Error),
+    #[error("the disk thread panicked (see the message above); the node stops")]
+    DiskThread,
+    #[error(
+        "the data directory belongs to cluster {ours}, but the peers belong to cluster {theirs}: \
+         is --data-dir right?"
+    )]
+    WrongCluster { ours: ClusterId, theirs: ClusterId },
+}

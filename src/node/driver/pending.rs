@@ -1,0 +1,148 @@
+//! Pending requests: assigns request ids, submits to the replica and routes each outcome back.
+//!
+//! Sending a reply fails only if the client has disconnected, so those errors are ignored. Clients
+//! cannot choose request ids, so the maps need no collision-resistant hash.
+
+use raftkv_frontends::{AdminAction, Error, Unavailable};
+use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::keyspace::waits::Call;
+use rustc_hash::FxHashMap;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::time::{Duration, Instant};
+
+use super::blocked::{BlockedClient, BlockedClients};
+use super::workers::Workers;
+use crate::node::group_commit::{Client, GroupCommit};
+use crate::node::request::{REQUEST_TIMEOUT, Ticket, timeout_error};
+use crate::raft::Role;
+use crate::replica::{HeavyReads, Outcome, Replica, RequestId};
+
+/// A batch that has not reached the replica yet.
+#[derive(Debug)]
+pub(super) struct Submission {
+    pub(super) batch: Batch,
+    pub(super) reply: oneshot::Sender<Outcome>,
+    pub(super) permit: OwnedSemaphorePermit,
+    pub(super) client: Client,
+}
+
+impl Submission {
+    pub(super) fn reject(self, reason: Unavailable) {
+        let _ = self.reply.send(Err(Error::Unavailable(reason)));
+    }
+}
+
+/// A submitted batch.
+#[derive(Debug)]
+struct InFlight {
+    reply: oneshot::Sender<Outcome>,
+    timeout_error: Error,
+    since: Instant,
+    client: Client,
+    permit: OwnedSemaphorePermit,
+}
+
+impl InFlight {
+    /// Allows two more seconds per MiB of the request: a million members take seconds to apply.
+    fn timeout(&self) -> Duration {
+        REQUEST_TIMEOUT + Duration::from_secs(2 * (self.permit.num_permits() >> 20) as u64)
+    }
+}
+
+/// The requests for which the replica has not yet produced an outcome.
+#[derive(Debug, Default)]
+pub(super) struct PendingRequests {
+    last_id: u64,
+    batches: FxHashMap<RequestId, InFlight>,
+    blocked: BlockedClients,
+    admin: FxHashMap<RequestId, oneshot::Sender<Outcome>>,
+}
+
+impl PendingRequests {
+    pub(super) fn submit(&mut self, replica: &mut Replica, submission: Submission, now: Instant) {
+        let Submission { batch, reply, permit, client } = submission;
+        let id = self.next_id();
+        let is_leader = replica.raft().role() == Role::Leader;
+        let timeout_error = timeout_error(batch.has_writes(), is_leader);
+        let appended = replica.submit(id, batch);
+        let client = client.with_writes(appended);
+        self.batches.insert(id, InFlight { reply, timeout_error, since: now, client, permit });
+    }
+
+    pub(super) fn submit_blocking(
+        &mut self,
+        replica: &mut Replica,
+        call: Call,
+        origin: u64,
+        client: BlockedClient,
+    ) {
+        let id = self.next_id();
+        self.blocked.insert(id, client);
+        replica.wait(id, call, origin);
+    }
+
+    pub(super) fn submit_admin(
+        &mut self,
+        replica: &mut Replica,
+        action: AdminAction,
+        reply: oneshot::Sender<Outcome>,
+    ) {
+        let id = self.next_id();
+        self.admin.insert(id, reply);
+        replica.administer(id, action);
+    }
+
+    /// Tells a client that the first attempt of its blocking command found nothing.
+    pub(super) fn notify_blocked(&mut self, id: RequestId) {
+        self.blocked.notify_blocked(id);
+    }
+
+    /// Cancels a blocking command. It stays pending until the replica reports its outcome.
+    pub(super) fn unblock(&self, replica: &mut Replica, ticket: Ticket) {
+        if let Some(id) = self.blocked.request(ticket) {
+            replica.stop_waiting(id);
+        }
+    }
+
+    /// Sends an outcome to its client. For a batch, also tells group commit about the reply.
+    pub(super) fn complete(
+        &mut self,
+        id: RequestId,
+        outcome: Outcome,
+        group_commit: &mut GroupCommit,
+        now: Instant,
+    ) {
+        let reply = self.batches.remove(&id).map(|InFlight { reply, client, since, .. }| {
+            group_commit.record_reply(client, since, now);
+            reply
+        });
+        let reply = reply.or_else(|| self.blocked.remove(id));
+        if let Some(reply) = reply.or_else(|| self.admin.remove(&id)) {
+            let _ = reply.send(outcome);
+        }
+    }
+
+    /// Completes a request by running its expensive reads on a worker thread.
+    pub(super) fn offload(&mut self, heavy: HeavyReads, workers: &Workers) {
+        let batch = self.batches.remove(&heavy.request);
+        let batch = batch.map(|batch| (batch.reply, Some(batch.permit)));
+        let blocked = || self.blocked.remove(heavy.request).map(|reply| (reply, None));
+        let Some((reply, permit)) = batch.or_else(blocked) else { return };
+        workers.read(reply, move || {
+            let _permit = permit;
+            Ok(heavy.view.read(&heavy.reads, heavy.clock_ms))
+        });
+    }
+
+    /// Fails the batches that have timed out. Their entries may still commit.
+    pub(super) fn expire(&mut self, now: Instant) {
+        for (_, batch) in self.batches.extract_if(|_, batch| now - batch.since > batch.timeout()) {
+            let _ = batch.reply.send(Err(batch.timeout_error));
+        }
+    }
+
+    fn next_id(&mut self) -> RequestId {
+        self.last_id += 1;
+        RequestId(self.last_id)
+    }
+}

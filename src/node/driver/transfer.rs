@@ -1,0 +1,86 @@
+//! Leadership transfer: before shutdown, or to a node of higher priority.
+//!
+//! Client requests stay queued during a transfer. They are redirected to the new leader if it
+//! succeeds, and executed here if it fails.
+
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::raft::{Raft, Role};
+use crate::replica::Replica;
+
+/// Independent of the election timeout, so that shutdown is never delayed for long.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct LeadershipTransfer {
+    attempt: Option<Attempt>,
+    is_stopping: bool,
+}
+
+#[derive(Debug)]
+struct Attempt {
+    /// Dropping this wakes the shutdown task.
+    _done: Option<oneshot::Sender<()>>,
+    since: Instant,
+    has_started: bool,
+}
+
+impl LeadershipTransfer {
+    /// Returns whether a transfer is requested or in progress.
+    pub(super) fn is_active(&self) -> bool {
+        self.attempt.is_some()
+    }
+
+    /// Returns whether the node is shutting down, so that leadership must not be transferred back.
+    pub(super) fn is_stopping(&self) -> bool {
+        self.is_stopping
+    }
+
+    /// Requests a transfer. It starts after the other requests of this iteration are submitted.
+    pub(super) fn request_for_shutdown(&mut self, done: oneshot::Sender<()>) {
+        self.is_stopping = true;
+        self.attempt =
+            Some(Attempt { _done: Some(done), since: Instant::now(), has_started: false });
+    }
+
+    pub(super) fn start_if_requested(&mut self, replica: &mut Replica) {
+        if let Some(attempt) = &mut self.attempt
+            && !std::mem::replace(&mut attempt.has_started, true)
+        {
+            match replica.transfer_leadership() {
+                Some(to) => {
+                    tracing::info!(%to, "leadership transfer for shutdown: handing leadership over")
+                }
+                None => self.attempt = None,
+            }
+        }
+    }
+
+    /// Starts a transfer if a node of higher priority is ready to lead.
+    pub(super) fn start_if_outranked(&mut self, replica: &mut Replica, now: Instant) {
+        if self.attempt.is_none()
+            && let Some(to) = replica.transfer_to_preferred()
+        {
+            tracing::info!(%to, "transferring leadership to a node of higher priority");
+            self.attempt = Some(Attempt { _done: None, since: now, has_started: true });
+        }
+    }
+
+    /// Returns whether the active transfer has succeeded, failed or timed out.
+    pub(super) fn has_ended(&self, raft: &Raft) -> bool {
+        let Some(attempt) = &self.attempt else { return false };
+        let is_decided = match raft.role() {
+            Role::Leader => !raft.is_transferring(),
+            _ => raft.leader().is_some(),
+        };
+        is_decided || attempt.since.elapsed() > TIMEOUT
+    }
+
+    /// Clears the transfer, which resumes client requests and wakes the shutdown task.
+    pub(super) fn finish(&mut self) {
+        self.attempt = None;
+    }
+}

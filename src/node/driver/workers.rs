@@ -1,0 +1,77 @@
+//! Offloading to worker threads: expensive reads, expensive log entries, and freeing large values.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Semaphore, oneshot};
+use tokio::task::{JoinError, JoinSet};
+use tokio::time::Instant;
+
+use crate::allocator;
+use crate::replica::{Done, Work};
+
+/// The maximum of concurrent offloaded reads. Each may use a thread and tens of megabytes.
+const READS_MAX: usize = 4;
+/// How many times, and at what interval, memory is returned to the OS after a large value is
+/// dropped. Dropping takes time, and the allocator retains freed memory for a second.
+const PURGES: u32 = 3;
+const PURGE_INTERVAL: Duration = Duration::from_millis(1_100);
+
+/// The work that the event loop has offloaded.
+#[derive(Debug)]
+pub(super) struct Workers {
+    read_slots: Arc<Semaphore>,
+    /// At most one current entry, plus any whose keyspace a snapshot has since replaced.
+    applying: JoinSet<Done>,
+    /// The time of the next purge, and the number of purges left.
+    purge: Option<(Instant, u32)>,
+}
+
+impl Workers {
+    pub(super) fn new() -> Self {
+        Self {
+            read_slots: Arc::new(Semaphore::new(READS_MAX)),
+            applying: JoinSet::new(),
+            purge: None,
+        }
+    }
+
+    /// Runs `read` once a slot is free and sends its result, unless the client disconnects first.
+    pub(super) fn read<T: Send + 'static>(
+        &self,
+        mut reply: oneshot::Sender<T>,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) {
+        let slots = Arc::clone(&self.read_slots);
+        tokio::spawn(async move {
+            let _slot = tokio::select! {
+                slot = slots.acquire_owned() => slot,
+                () = reply.closed() => return,
+            };
+            let _ = tokio::task::spawn_blocking(move || reply.send(read())).await;
+        });
+    }
+
+    /// Starts applying an expensive entry.
+    pub(super) fn apply(&mut self, work: Work) {
+        self.applying.spawn_blocking(move || work.run());
+    }
+
+    /// Waits for an entry to be applied. Returns `None` if there is none. Cancel-safe.
+    pub(super) async fn next_applied(&mut self) -> Option<Result<Done, JoinError>> {
+        self.applying.join_next().await
+    }
+
+    /// Drops `garbage` on a worker thread, and schedules returning its memory to the OS.
+    pub(super) fn free(&mut self, garbage: impl Send + 'static, now: Instant) {
+        self.purge = Some((now + PURGE_INTERVAL, PURGES));
+        tokio::task::spawn_blocking(move || drop(garbage));
+    }
+
+    pub(super) fn purge_if_due(&mut self, now: Instant) {
+        if let Some((_, left)) = self.purge.filter(|(at, _)| now >= *at) {
+            allocator::give_back();
+            self.purge = (left > 1).then(|| (now + PURGE_INTERVAL, left - 1));
+        }
+    }
+}
