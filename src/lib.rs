@@ -1,20 +1,19 @@
-//! raftkv: a replicated key-value store that Redis clients, curl and browsers can talk to.
+//! raftkv: a Raft-replicated key-value store that serves the Redis protocol and HTTP.
 //!
-//! Three layers, each of which can be read, and tested, without the ones above it:
+//! There are three layers. Each can be read and tested without those above it:
 //!
-//! 1. [`raft::Raft`] *decides*. Pure: no clock, disk, network, thread, or randomness but a seed.
-//!    Knows nothing of keys.
-//! 2. [`replica::Replica`] is one deterministic replica: a `Raft`, the keyspace it feeds, and the
-//!    clients that wait.
-//! 3. [`node`] is the process: sockets, a clock, a disk thread, and one small loop that feeds
-//!    events to the replica and carries out what it decides. [`persist`] is what it does with its
-//!    disk, [`transport`] its way to the peers, [`cli`] and [`config`] its way in, [`limits`] how
-//!    much of anything there may be, [`allocator`] where its memory comes from, `vital` what ends
-//!    it.
+//! 1. [`raft::Raft`] is the consensus algorithm. It has no clock, disk, network or threads, takes
+//!    its randomness from a seed, and knows nothing about keys.
+//! 2. [`replica::Replica`] is a deterministic replica: Raft, the keyspace and the pending requests.
+//! 3. [`node`] is the process: sockets, clocks, a disk thread, and the event loop that feeds the
+//!    replica and performs its I/O.
 //!
-//! Below them are two crates: `raftkv_storage` (the log and the snapshots on disk, and the keyspace
-//! they rebuild) and `raftkv_frontends` (RESP and HTTP, written against one trait). Begin with
-//! [`raft`].
+//! The node uses [`persist`] for durability and recovery, and [`transport`] to reach its peers.
+//! [`cli`] and [`config`] handle the command line, [`limits`] derives the size limits, and
+//! [`allocator`] provides the global allocator.
+//!
+//! Two crates lie below this one: `raftkv_storage` (write-ahead log, snapshots and keyspace) and
+//! `raftkv_frontends` (RESP and HTTP, written against one trait). Start reading at [`raft`].
 
 pub mod allocator;
 pub mod cli;

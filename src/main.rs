@@ -1,4 +1,4 @@
-//! The `raftkv` program: the command line, and nothing else.
+//! The `raftkv` binary: parses the command line, runs the subcommand and prints any error.
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -14,23 +14,23 @@ fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) if error.use_stderr() => {
-            say(&one_line(&error.to_string()));
+            print_error(&one_line(&error.to_string()));
             return ExitCode::from(2);
         }
-        // What was asked for: --help or --version.
+        // --help or --version.
         Err(error) => error.exit(),
     };
     match cli.run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            say(&with_causes(&error));
+            print_error(&with_causes(&error));
             ExitCode::FAILURE
         }
     }
 }
 
-/// Says what is wrong, if there is anybody to hear it.
-fn say(error: &str) {
+/// Prints an error. Unlike `eprintln!`, does not panic if standard error is closed.
+fn print_error(error: &str) {
     let _ = writeln!(std::io::stderr(), "raftkv: {error}");
 }
 
@@ -44,8 +44,8 @@ fn with_causes(error: &anyhow::Error) -> String {
 
 /// Returns what is wrong with the command line, without the usage that follows it.
 fn one_line(error: &str) -> String {
-    let what = error.split("\n\nUsage:").next().unwrap_or(error);
-    let what = what.split("\n\nFor more information").next().unwrap_or(what);
-    let what = what.strip_prefix("error: ").unwrap_or(what);
-    what.split_whitespace().collect::<Vec<_>>().join(" ")
+    let message = error.split("\n\nUsage:").next().unwrap_or(error);
+    let message = message.split("\n\nFor more information").next().unwrap_or(message);
+    let message = message.strip_prefix("error: ").unwrap_or(message);
+    message.split_whitespace().collect::<Vec<_>>().join(" ")
 }

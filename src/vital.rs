@@ -1,29 +1,28 @@
-//! Work that a node cannot do without: a panic in it ends the process.
+//! Critical tasks: a panic in one exits the process, so that another node takes over.
 //!
-//! Another node takes over then. Where nobody watches a task or a thread, only that would end: a
-//! node would go on that takes no snapshots any more, sends a follower nothing, or hears no
-//! clients, and nobody would notice.
+//! Otherwise only that task or thread would end, and the node would silently stop taking snapshots,
+//! replicating to a follower or accepting clients.
 
-/// The status with which a program ends whose main thread panics.
+/// Rust's exit status for a panic in the main thread.
 const PANICKED: i32 = 101;
 
-/// Ends the process when a panic drops it; at once, so that nobody takes the node for one that
-/// lives.
+/// Marks a critical task and holds its name. If a panic drops it, the process exits at once.
 #[derive(Debug)]
-pub(crate) struct Vital;
+pub(crate) struct Vital(pub(crate) &'static str);
 
 impl Drop for Vital {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            tracing::error!("a bug: something has ended without which the node cannot go on");
+            let Self(name) = self;
+            tracing::error!("critical task {name} panicked; exiting");
             std::process::exit(PANICKED);
         }
     }
 }
 
-/// Does work whose panic ends the process.
-pub(crate) async fn vital<T>(work: impl Future<Output = T>) -> T {
-    let _vital = Vital;
+/// Runs `work` as a critical task.
+pub(crate) async fn vital<T>(name: &'static str, work: impl Future<Output = T>) -> T {
+    let _vital = Vital(name);
     work.await
 }
 
@@ -33,19 +32,19 @@ mod tests {
 
     use super::*;
 
-    /// Tells a test that it is the process which is to end.
+    /// Set in the child process that is expected to exit.
     const ENDS: &str = "RAFTKV_TEST_ENDS";
 
     #[tokio::test]
     async fn a_panic_ends_the_process() {
         if std::env::var_os(ENDS).is_some() {
-            let _ = tokio::spawn(vital(async { panic!("on purpose") })).await;
+            let _ = tokio::spawn(vital("test", async { panic!("on purpose") })).await;
             return;
         }
-        let own = std::env::current_exe().expect("a test is a program");
+        let own = std::env::current_exe().expect("the test binary has a path");
         let name = "vital::tests::a_panic_ends_the_process";
         let ended = Command::new(own).args(["--exact", name]).env(ENDS, "1").output();
-        assert_eq!(ended.expect("it runs").status.code(), Some(PANICKED));
-        vital(async {}).await;
+        assert_eq!(ended.expect("the test binary starts").status.code(), Some(PANICKED));
+        vital("test", async {}).await;
     }
 }

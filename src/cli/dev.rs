@@ -1,9 +1,8 @@
-//! `raftkv dev`: a whole cluster on this machine, in one terminal.
+//! `raftkv dev`: runs a local cluster in one terminal.
 //!
-//! Each node is a process of its own, started with the flags that anybody would use, so that one of
-//! them can be killed for real. What is shown comes from the nodes' own log lines. A node that dies
-//! is not started again; the line that would do it is printed, and whether somebody has used it is
-//! tried when the nodes are shown the next time.
+//! Each node is a separate `raftkv serve` process, so it can be killed to try out failover. The
+//! status table is built from the nodes' JSON log lines. A node that exits is not restarted: its
+//! command line is printed, and later tables probe its port to detect a manual restart.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -99,8 +98,8 @@ struct Node {
 }
 
 impl Node {
-    /// Returns whether somebody has started it again, elsewhere.
-    fn is_elsewhere(&self) -> bool {
+    /// Returns whether the node was restarted outside this process.
+    fn is_external(&self) -> bool {
         self.pid.is_none() && std::net::TcpStream::connect(&self.addresses[0]).is_ok()
     }
 }
@@ -111,17 +110,17 @@ pub fn run(args: DevArgs) -> anyhow::Result<()> {
 }
 
 async fn run_cluster(args: &DevArgs) -> anyhow::Result<()> {
-    let program = std::env::current_exe().context("finding this program")?;
+    let program = std::env::current_exe().context("cannot find the path of the raftkv binary")?;
     let (sender, mut events) = mpsc::channel(1024);
     let mut cluster = Cluster::new(args)?;
     cluster.start(&program, &sender)?;
-    say(format_args!("{cluster}"));
-    say(format_args!("Ctrl-C stops all nodes."));
+    print_line(format_args!("{cluster}"));
+    print_line(format_args!("Ctrl-C stops all nodes."));
     tokio::spawn(async move {
         if wait_for_signal().await.is_err() || sender.send(Event::Interrupted).await.is_err() {
             return;
         }
-        // A second Ctrl-C ends the patience of the first; what comes with the first is part of it.
+        // A second Ctrl-C skips the graceful stop. Duplicates of the first signal are ignored.
         tokio::time::sleep(SIGNALS_APART).await;
         if tokio::signal::ctrl_c().await.is_ok() {
             let _ = sender.send(Event::Interrupted).await;
@@ -135,18 +134,18 @@ async fn run_cluster(args: &DevArgs) -> anyhow::Result<()> {
                 if cluster.nodes.values().any(|node| node.pid.is_some()) {
                     continue;
                 }
-                if cluster.say_who_goes_on() {
+                if cluster.print_external_nodes() {
                     return Ok(());
                 }
-                bail!("no node is left");
+                bail!("all nodes have exited; see their errors above");
             }
             Event::Interrupted => break,
         }
     }
     let is_clean = cluster.stop(&mut events).await;
-    cluster.say_who_goes_on();
+    cluster.print_external_nodes();
     if !is_clean {
-        bail!("some nodes did not stop by themselves and were killed");
+        bail!("some nodes did not stop in time and were killed");
     }
     Ok(())
 }
@@ -172,7 +171,10 @@ fn check_ports(args: &DevArgs) -> anyhow::Result<()> {
     for (flag, first) in firsts {
         for port in first..first + u16::from(args.nodes) {
             if let Some(other) = taken.insert(port, flag) {
-                bail!("{other} and {flag} both take port {port}: keep them {} apart", args.nodes);
+                bail!(
+                    "{other} and {flag} overlap at port {port}; set them at least {} apart",
+                    args.nodes
+                );
             }
         }
     }
@@ -252,10 +254,10 @@ impl Cluster {
                 // Ctrl-C is for this process, which then stops the nodes in an orderly way.
                 .process_group(0)
                 .spawn()
-                .with_context(|| format!("starting node {id}"))?;
+                .with_context(|| format!("cannot start node {id}"))?;
             node.pid = child.id();
             node.stdin = child.stdin.take();
-            let stderr = child.stderr.take().context("a piped child has a standard error")?;
+            let stderr = child.stderr.take().context("cannot read the node's standard error")?;
             tokio::spawn(follow(*id, child, stderr, events.clone()));
         }
         Ok(())
@@ -263,7 +265,7 @@ impl Cluster {
 
     fn handle_line(&mut self, id: NodeId, line: &str) {
         let Ok(parsed) = serde_json::from_str::<LogLine>(line) else {
-            say(format_args!("{id} | {line}"));
+            print_line(format_args!("{id} | {line}"));
             return;
         };
         if let (Some(role), Some(term)) = (parsed.role, parsed.term) {
@@ -276,7 +278,7 @@ impl Cluster {
             self.note_leader(term, parsed.leader.filter(|leader| leader != "none"));
         } else if matches!(parsed.level.as_str(), "WARN" | "ERROR") {
             let error = parsed.error.map(|error| format!(": {error}")).unwrap_or_default();
-            say(format_args!("{id} | {}{error}", parsed.message));
+            print_line(format_args!("{id} | {}{error}", parsed.message));
         }
     }
 
@@ -288,7 +290,7 @@ impl Cluster {
         self.term = term;
         if leader != self.leader {
             self.leader = leader;
-            say(format_args!("\n{self}"));
+            print_line(format_args!("\n{self}"));
         }
         if let Some((first, node)) = self.nodes.first_key_value()
             && self.leader.as_deref() == Some(first.as_str())
@@ -301,28 +303,31 @@ impl Cluster {
     /// Says so when the leader no longer leads.
     fn note_leader_lost(&mut self) {
         self.leader = None;
-        say(format_args!("\nthere is no leader; waiting for an election"));
+        print_line(format_args!("\nthere is no leader; waiting for an election"));
     }
 
     fn handle_exit(&mut self, id: NodeId, status: ExitStatus) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         node.pid = None;
         node.role = "stopped".to_owned();
-        say(format_args!("\nnode {id} stopped ({status}); to start it again:"));
+        print_line(format_args!("\nnode {id} stopped ({status}); to start it again:"));
         let program = std::env::args().next().unwrap_or_else(|| "raftkv".to_owned());
         let words = [program, "serve".to_owned()].into_iter().chain(node.flags.iter().cloned());
-        say(format_args!("  {}", words.map(|word| quoted(&word)).collect::<Vec<_>>().join(" ")));
+        print_line(format_args!(
+            "  {}",
+            words.map(|word| quoted(&word)).collect::<Vec<_>>().join(" ")
+        ));
         if self.leader.as_deref() == Some(id.as_str()) {
             self.note_leader_lost();
         }
     }
 
-    /// Names the nodes that were started again elsewhere, and returns whether there are any.
-    fn say_who_goes_on(&self) -> bool {
-        let others = self.nodes.iter().filter(|(_, node)| node.is_elsewhere());
+    /// Prints the nodes that were restarted manually, and returns whether there are any.
+    fn print_external_nodes(&self) -> bool {
+        let others = self.nodes.iter().filter(|(_, node)| node.is_external());
         let others: Vec<String> = others.map(|(id, _)| id.to_string()).collect();
         if !others.is_empty() {
-            say(format_args!("started elsewhere, and still running: {}", others.join(", ")));
+            print_line(format_args!("restarted manually and still running: {}", others.join(", ")));
         }
         !others.is_empty()
     }
@@ -330,7 +335,7 @@ impl Cluster {
     /// Stops the nodes cleanly, and by force those that do not within the deadline, or before the
     /// next Ctrl-C. Returns whether no force was needed.
     async fn stop(&mut self, events: &mut mpsc::Receiver<Event>) -> bool {
-        say(format_args!("\nstopping"));
+        print_line(format_args!("\nstopping"));
         // Not by a signal: each would take time to send its clients to the others.
         self.nodes.values_mut().for_each(|node| node.stdin = None);
         let stopped = tokio::time::timeout(STOP_DEADLINE, self.wait_until_stopped(events));
@@ -350,7 +355,7 @@ impl Cluster {
                     if let Some(node) = self.nodes.get_mut(&id) {
                         node.pid = None;
                     }
-                    say(format_args!("node {id} stopped ({status})"));
+                    print_line(format_args!("node {id} stopped ({status})"));
                 }
                 Some(Event::Interrupted) => return false,
                 Some(Event::Line(..)) => {}
@@ -377,15 +382,15 @@ impl fmt::Display for Cluster {
         let [node, role, resp, http, grpc, pid] = line;
         write!(f, "{node:<5} {role:<10} {resp:<16} {http:<22} {grpc:<16} {pid}")?;
         for (id, node) in &self.nodes {
-            let is_elsewhere = node.is_elsewhere();
-            let is_running = node.pid.is_some() || is_elsewhere;
+            let is_external = node.is_external();
+            let is_running = node.pid.is_some() || is_external;
             let role = match self.leader.as_deref() == Some(id.as_str()) {
                 true if is_running => "leader",
-                false if is_elsewhere => "follower",
+                false if is_external => "follower",
                 _ => node.role.as_str(),
             };
             let [resp, http, grpc] = &node.addresses;
-            let absent = if is_elsewhere { "elsewhere" } else { "-" };
+            let absent = if is_external { "elsewhere" } else { "-" };
             let pid = node.pid.map_or_else(|| absent.to_owned(), |pid| pid.to_string());
             write!(f, "\n{id:<5} {role:<10} {resp:<16} {http:<22} {grpc:<16} {pid}")?;
         }
@@ -397,9 +402,9 @@ impl fmt::Display for Cluster {
 async fn announce(leader: NodeId, [resp, http, _]: [String; 3]) {
     let upgrade = || post_to_leader(&http, UPGRADE_PATH);
     let mut upgraded = upgrade().await;
-    say(format_args!("\nready: {leader} leads; Redis at {resp}, HTTP at {http}"));
+    print_line(format_args!("\nready: {leader} leads; Redis at {resp}, HTTP at {http}"));
     if let Err(error) = &upgraded {
-        say(format_args!("the upgrade will be retried: {error:#}"));
+        print_line(format_args!("the upgrade will be retried: {error:#}"));
     }
     while upgraded.is_err() {
         tokio::time::sleep(UPGRADE_RETRY).await;
@@ -407,8 +412,8 @@ async fn announce(leader: NodeId, [resp, http, _]: [String; 3]) {
     }
 }
 
-/// Prints a line. Nobody need be there to read it: the nodes go on.
-fn say(line: fmt::Arguments<'_>) {
+/// Prints a line. Unlike `println!`, does not panic if standard output is closed.
+fn print_line(line: fmt::Arguments<'_>) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 

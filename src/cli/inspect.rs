@@ -1,4 +1,4 @@
-//! `raftkv inspect`: what is on disk, readable, unchanged.
+//! `raftkv inspect`: prints and verifies a write-ahead log or a snapshot without modifying it.
 
 use std::io::{BufWriter, ErrorKind, Write};
 use std::path::PathBuf;

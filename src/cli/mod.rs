@@ -1,4 +1,4 @@
-//! The command line: one file for each subcommand.
+//! The command-line interface, with one module per subcommand.
 
 pub mod cluster;
 pub mod dev;

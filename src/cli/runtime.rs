@@ -6,5 +6,5 @@ pub(super) fn start() -> anyhow::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .context("starting the runtime")
+        .context("cannot start the async runtime")
 }

@@ -1,4 +1,4 @@
-//! `raftkv serve`: one node, from its flags to a clean stop.
+//! `raftkv serve`: sets up logging, signal handlers and the runtime, then runs one node.
 
 use std::io::{IsTerminal, Read};
 
@@ -16,9 +16,9 @@ use crate::node::{self, Stop};
 pub fn run(args: ServeArgs) -> anyhow::Result<()> {
     crate::allocator::limit_libc_arenas();
     init_log(&args.log, args.log_format)?;
-    raftkv_storage::fs::explain_sigbus().context("watching SIGBUS")?;
-    // Of a huge page nothing is given back as long as a single key is left in it: a million small
-    // keys took 10 to 20 % more memory, and were served no faster. A system without them refuses.
+    raftkv_storage::fs::explain_sigbus().context("cannot install the SIGBUS handler")?;
+    // One live key keeps a whole huge page resident: a million small keys used 10 to 20% more
+    // memory and were no faster. The call fails harmlessly on systems without huge pages.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     let stdin_end = args.stop_on_stdin_end.then(watch_stdin).transpose()?;
     let config = args.check()?;
@@ -27,10 +27,12 @@ pub fn run(args: ServeArgs) -> anyhow::Result<()> {
         .max_blocking_threads(config.limits.worker_threads())
         .enable_all()
         .build()
-        .context("starting the runtime")?;
+        .context("cannot start the async runtime")?;
     let result = runtime.block_on(async {
-        let mut terminate = signal(SignalKind::terminate()).context("watching SIGTERM")?;
-        let mut interrupt = signal(SignalKind::interrupt()).context("watching SIGINT")?;
+        let mut terminate =
+            signal(SignalKind::terminate()).context("cannot install the SIGTERM handler")?;
+        let mut interrupt =
+            signal(SignalKind::interrupt()).context("cannot install the SIGINT handler")?;
         let stop = async move {
             tokio::select! {
                 _ = terminate.recv() => Stop::Alone,
@@ -77,7 +79,7 @@ fn watch_stdin() -> anyhow::Result<oneshot::Receiver<()>> {
             while matches!(stdin.read(&mut buffer), Ok(read) if read > 0) {}
             let _ = sender.send(());
         })
-        .context("watching standard input")?;
+        .context("cannot start the thread that watches standard input")?;
     Ok(receiver)
 }
 

@@ -78,7 +78,7 @@ pub(super) fn check_list<T: Ord>(
     members: &BTreeSet<NodeId>,
 ) -> Result<(), ConfigError> {
     if let Some(extra) = addresses.keys().find(|id| !members.contains(id)) {
-        return Err(invalid(flag, format!("names {extra}, which --grpc-peers does not")));
+        return Err(invalid(flag, format!("names {extra}, which --grpc-peers does not list")));
     }
     check_distinct(flag, addresses.iter())
 }

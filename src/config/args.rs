@@ -171,11 +171,14 @@ impl ServeArgs {
         if let Some((_, port)) = peers.remove(&self.node_id)
             && port != self.grpc_port
         {
-            let reason = format!("names this node, {}, with another port", self.node_id);
+            let reason = format!(
+                "names this node, {}, with another port ({port}) than --grpc-port",
+                self.node_id
+            );
             return Err(invalid("--grpc-peers", reason));
         }
         if self.repair && peers.is_empty() {
-            let reason = "there is no other node to take anything from (--grpc-peers)";
+            let reason = "needs another node to recover from, but --grpc-peers names none";
             return Err(invalid("--repair", reason));
         }
         let own_grpc = [(self.node_id, (self.host.clone(), self.grpc_port))];
@@ -283,7 +286,7 @@ fn segment_bytes(flag: Option<u64>, limits: Limits) -> Result<usize, ConfigError
     let Some(bytes) = flag else { return Ok(limits.segment_bytes_default()) };
     let bytes = to_usize("--wal-segment-bytes", bytes)?;
     if bytes < least {
-        let reason = format!("values of {} bytes need {least}", limits.value_bytes());
+        let reason = format!("values of {} bytes need at least {least}", limits.value_bytes());
         return Err(invalid("--wal-segment-bytes", reason));
     }
     Ok(bytes)
@@ -299,7 +302,7 @@ fn check_exposure(host: &str, allowed: bool) -> Result<(), ConfigError> {
     let loopback = match host.parse::<IpAddr>() {
         Ok(address) => address.is_loopback(),
         Err(_) if host.is_empty() || host.contains([':', '/', ' ', '[']) => {
-            return Err(invalid("--host", format!("{host:?} is not an address or a name")));
+            return Err(invalid("--host", format!("{host:?} is not an IP address or host name")));
         }
         Err(_) => host == "localhost",
     };

@@ -13,8 +13,8 @@ pub enum ConfigError {
     },
     /// The address could be reached by others, and nothing protects it.
     #[error(
-        "--host {0} is not a loopback address, and there is no TLS and no password yet: anyone \
-         who reaches the ports can read and write everything; give --insecure-listen to allow it"
+        "--host {0} is not a loopback address. There is no TLS or authentication, so anyone who \
+         can reach the ports can read and write all data; pass --insecure-listen to allow this"
     )]
     Exposed(String),
 }

@@ -1,5 +1,6 @@
-//! Size limits. Requests, entries, messages and segments follow from the longest value; buffers,
-//! the log and the default `maxmemory` also follow from the node's memory (docs/memory.md).
+//! Size limits. The sizes of requests, entries, messages and segments derive from the maximum value
+//! size. Buffers, the log and the default `maxmemory` also scale with the node's memory
+//! (docs/memory.md).
 
 mod args;
 mod system;
@@ -69,15 +70,15 @@ impl Limits {
         Self { entries_on_loop, ..self }
     }
 
-    /// Returns how many entries of values a request may walk over on the loop, which is some two
-    /// milliseconds of work. What may take longer is carried out away from it.
+    /// Returns how many collection elements a request may visit on the event loop: about two
+    /// milliseconds of work. More expensive requests are offloaded to a worker thread.
     #[must_use]
     pub fn entries_on_loop(self) -> usize {
         self.entries_on_loop
     }
 
-    /// Returns how many bytes of entries are applied in one turn, the last of which may be larger:
-    /// about as much work.
+    /// Returns the bytes of entries to apply per event-loop iteration. The last entry may exceed
+    /// it.
     #[must_use]
     pub fn turn_bytes(self) -> usize {
         self.entries_on_loop.saturating_mul(64)

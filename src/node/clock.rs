@@ -1,4 +1,4 @@
-//! The two clocks: what people go by, and what pledges are counted by.
+//! Clocks: the wall clock for key expiry, and a monotonic clock for leases.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -23,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_goes_on_at_its_pace() {
+    fn monotonic_clock_keeps_up_with_elapsed_time() {
         let (before, instant) = (now_us(), std::time::Instant::now());
         std::thread::sleep(std::time::Duration::from_millis(20));
         let (elapsed, after) = (instant.elapsed(), now_us());

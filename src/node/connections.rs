@@ -1,7 +1,6 @@
-//! How many connections the process can hold: what the system allows, shared out.
+//! Connection limits: divides the file descriptor limit between RESP and HTTP clients.
 //!
-//! A client must not be able to take the last file descriptor: the log needs one for its next
-//! segment, and peers need theirs.
+//! Some descriptors are reserved, so that clients cannot starve the log or the peer connections.
 
 use anyhow::bail;
 use raftkv_frontends::http;
@@ -38,7 +37,7 @@ pub(super) fn limits() -> anyhow::Result<Limits> {
     };
     match share(files) {
         Some(limits) => Ok(limits),
-        None => bail!("{files} open files are too few: allow 1024 or more (ulimit -n)"),
+        None => bail!("the open file limit of {files} is too low: set 1024 or more (ulimit -n)"),
     }
 }
 
@@ -55,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_reserved_is_never_shared_out() {
+    fn clients_never_get_reserved_descriptors() {
         assert_eq!(share(1 << 20), Some(WANTED));
         assert_eq!(share(100), None);
         for files in [RESERVED + 176, 1024, 4096, 11_000, 11_384] {

@@ -1,6 +1,6 @@
-//! The disk thread: carries out what has gathered, then looks what has gathered meanwhile.
+//! The disk thread: writes and syncs all queued jobs as one batch, then reports to the event loop.
 //!
-//! Only this thread touches the mapped log: a page fault may block for as long as a disk does.
+//! Only this thread touches the memory-mapped log, because a page fault can block on the disk.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use crate::persist::{Job, Progress, Queue, Writer, Written};
 use crate::raft::{Envelope, Write};
 
-/// How long the thread waits before it looks again whether a full disk has room.
+/// The retry interval while the disk is full.
 const NO_SPACE_RETRY: Duration = Duration::from_millis(200);
 /// The thread marks the end of the log when nothing came for so long: for longer than from one
 /// heartbeat to the next, with which some followers are sent all that was written since.
@@ -26,8 +26,8 @@ const QUIET: Duration = Duration::from_millis(100);
 /// How often all files are checked for outside changes, also on an idle node.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A disk that is given something to do and reports nothing for so long hangs.
-const HUNG: Duration = Duration::from_secs(3);
+/// A disk that completes no pending write for this long is considered hung.
+const HANG_TIMEOUT: Duration = Duration::from_secs(3);
 /// What a disk that is well writes in a second, at least: with much to do it may be silent for
 /// longer.
 const BYTES_PER_SECOND: usize = 32 << 20;
@@ -83,20 +83,20 @@ impl Disk {
         })
     }
 
-    /// Makes `write` durable and then releases `promises`. Returns the promises that may leave at
-    /// once, because no write stands before them.
+    /// Queues `write`, and holds `after_sync` until it and all earlier writes are durable. Returns
+    /// the messages that can be sent at once because no write is pending.
     pub(crate) fn write(
         &mut self,
         write: Write,
         received: Option<Received>,
-        promises: Vec<Envelope>,
+        after_sync: Vec<Envelope>,
     ) -> Vec<Envelope> {
-        let (job, free) = self.queue.write(write, received, promises);
+        let (job, sendable) = self.queue.write(write, received, after_sync);
         if let Some(job) = job {
             self.busy_since.get_or_insert_with(Instant::now);
             self.send(job);
         }
-        free
+        sendable
     }
 
     /// Takes note that writes were reported. Returns how long the disk took for them.
@@ -126,8 +126,8 @@ impl Disk {
     /// Returns whether the disk hangs.
     pub(crate) fn is_hung(&self) -> bool {
         let seconds = self.queue.pending_bytes() / BYTES_PER_SECOND;
-        let patience = HUNG + Duration::from_secs(seconds as u64);
-        self.busy_since.is_some_and(|since| since.elapsed() >= patience) && !self.is_full()
+        let timeout = HANG_TIMEOUT + Duration::from_secs(seconds as u64);
+        self.busy_since.is_some_and(|since| since.elapsed() >= timeout) && !self.is_full()
     }
 
     /// Returns whether the disk has no room for the next segment of the log.
@@ -206,7 +206,7 @@ impl DiskThread {
                     marked &= !written.has_writes();
                     let _ = self.done.send(Done::Written(written));
                 }
-                Progress::Full(error) => self.wait_for_room(error)?,
+                Progress::Full(error) => self.wait_for_space(error)?,
             }
         }
     }
@@ -220,8 +220,9 @@ impl DiskThread {
         self.writer.data_dir().check_files(check)
     }
 
-    /// Waits for what may make room. The driver takes no proposals meanwhile.
-    fn wait_for_room(&mut self, error: Error) -> Result<(), Error> {
+    /// Waits for the retry interval, or for a job that may free space. Client writes are rejected
+    /// meanwhile.
+    fn wait_for_space(&mut self, error: Error) -> Result<(), Error> {
         if !self.full.swap(true, Ordering::AcqRel) {
             tracing::error!(%error, "no space for the log: the node is read-only");
         }
@@ -270,7 +271,7 @@ mod tests {
         }
     }
 
-    fn promise(matched: Index) -> Envelope {
+    fn ack(matched: Index) -> Envelope {
         let message = Message::AppendEntriesResponse { matched };
         Envelope { from: node("A"), to: node("B"), term: 1, message }
     }
@@ -288,44 +289,44 @@ mod tests {
     }
 
     #[test]
-    fn a_promise_without_a_write_before_it_is_free() {
+    fn message_is_sendable_when_no_write_is_pending() {
         let mut fixture = start();
-        let free = fixture.disk.write(Write::default(), None, vec![promise(1)]);
-        assert_eq!(free, [promise(1)]);
+        let sendable = fixture.disk.write(Write::default(), None, vec![ack(1)]);
+        assert_eq!(sendable, [ack(1)]);
     }
 
-    /// The rule that no acknowledgement may overtake: not its own write, and not another promise.
+    /// An acknowledgement must not overtake its own write or an earlier acknowledgement.
     #[test]
-    fn promises_queue_behind_every_write_before_them() {
+    fn messages_wait_for_all_earlier_writes() {
         let mut fixture = start();
         let disk = &mut fixture.disk;
-        assert_eq!(disk.write(entries(1..=2), None, vec![promise(2)]), []);
+        assert_eq!(disk.write(entries(1..=2), None, vec![ack(2)]), []);
         // No write of its own, but one before it.
-        assert_eq!(disk.write(Write::default(), None, vec![promise(3)]), []);
-        assert_eq!(disk.write(entries(3..=3), None, vec![promise(4)]), []);
+        assert_eq!(disk.write(Write::default(), None, vec![ack(3)]), []);
+        assert_eq!(disk.write(entries(3..=3), None, vec![ack(4)]), []);
         let mut released = Vec::new();
         let mut persisted = None;
         while released.len() < 3 {
-            // Until the driver has sent what is reported, nothing is free.
+            // Nothing is sendable until the driver has processed the report.
             assert_eq!(disk.write(Write::default(), None, Vec::new()), []);
             let report = written(&mut fixture.done);
             disk.written(&report);
             released.extend(report.promises);
             persisted = report.persisted.or(persisted);
         }
-        assert_eq!(released, [promise(2), promise(3), promise(4)]);
+        assert_eq!(released, [ack(2), ack(3), ack(4)]);
         assert_eq!(persisted, Some(EntryId { term: 1, index: 3 }));
-        assert_eq!(disk.write(Write::default(), None, vec![promise(5)]), [promise(5)]);
+        assert_eq!(disk.write(Write::default(), None, vec![ack(5)]), [ack(5)]);
     }
 
     #[test]
-    fn what_was_reported_is_there_after_a_restart() {
+    fn synced_writes_survive_a_restart() {
         let mut fixture = start();
         let hard_state = HardState { term: 1, vote: Some(node("B")) };
         let write = Write { hard_state: Some(hard_state), ..entries(1..=3) };
-        fixture.disk.write(write, None, vec![promise(3)]);
-        // The same turn's tail is replaced by a later one's.
-        fixture.disk.write(entries(2..=2), None, vec![promise(2)]);
+        fixture.disk.write(write, None, vec![ack(3)]);
+        // A later write replaces the tail.
+        fixture.disk.write(entries(2..=2), None, vec![ack(2)]);
         fixture.disk.set_cluster(ClusterId(7));
         assert!(fixture.disk.close());
         let data_dir = DataDir::open(fixture.dir.path(), node("A")).unwrap();
@@ -338,13 +339,13 @@ mod tests {
     /// Damage to the last batch must not read as a sync that never returned: the node would come
     /// back without what it acknowledged.
     #[test]
-    fn a_quiet_log_is_marked_so_that_damage_to_its_end_is_noticed() {
+    fn idle_log_is_marked_so_that_tail_corruption_is_detected() {
         let mut fixture = start();
         let secret = Payload::Command(b"precious".repeat(4).into());
         let entry = Entry { id: EntryId { term: 1, index: 1 }, payload: secret };
         let write = Write { entries: vec![entry], ..Write::default() };
-        fixture.disk.write(write, None, vec![promise(1)]);
-        assert_eq!(written(&mut fixture.done).promises, [promise(1)]);
+        fixture.disk.write(write, None, vec![ack(1)]);
+        assert_eq!(written(&mut fixture.done).promises, [ack(1)]);
         assert!(fixture.disk.close());
         let wal_dir = fixture.dir.path().join("wal");
         let files = std::fs::read_dir(&wal_dir).unwrap().map(|file| file.unwrap().path());
@@ -359,15 +360,15 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_is_reported_and_nothing_after_it_is_promised() {
+    fn nothing_is_acknowledged_after_a_disk_failure() {
         let mut fixture = start();
         let too_large = Payload::Command(vec![0; 1 << 20].into());
         let id = EntryId { term: 1, index: 1 };
         let entries = vec![Entry { id, payload: too_large }];
-        fixture.disk.write(Write { entries, ..Write::default() }, None, vec![promise(1)]);
+        fixture.disk.write(Write { entries, ..Write::default() }, None, vec![ack(1)]);
         assert!(matches!(fixture.done.blocking_recv(), Some(Done::Failed(_))));
-        assert_eq!(fixture.disk.write(Write::default(), None, vec![promise(2)]), []);
+        assert_eq!(fixture.disk.write(Write::default(), None, vec![ack(2)]), []);
         assert!(fixture.done.blocking_recv().is_none(), "the thread has ended");
-        assert!(!fixture.disk.close(), "what was handed over is not durable");
+        assert!(!fixture.disk.close(), "the queued write is not durable");
     }
 }

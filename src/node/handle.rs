@@ -1,4 +1,4 @@
-//! What the frontends hold of a node: a queue into its loop, and what is known of the cluster.
+//! The node handle: implements [`Kv`] for the frontends by queueing requests to the event loop.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,11 +23,11 @@ use super::request::{REQUEST_TIMEOUT, Request, Ticket, timeout_error};
 use super::settings::forward_maxmemory;
 use crate::limits::Limits;
 
-/// Requests that wait for the loop's next turn. A connection has one under way at a time, and waits
+/// The capacity of the request queue. A connection has one request in flight at a time, and waits
 /// when the queue is full.
 const REQUESTS_MAX: usize = 16 << 10;
 
-/// Says that a client waits no longer, once it is dropped, if it waits.
+/// Cancels a blocking command when dropped, unless the command has completed.
 struct UnblockGuard<'a> {
     waiting: Option<Ticket>,
     requests: &'a mpsc::Sender<Request>,
@@ -36,7 +36,7 @@ struct UnblockGuard<'a> {
 impl UnblockGuard<'_> {
     fn unblock(&mut self) {
         let Some(ticket) = self.waiting.take() else { return };
-        // Behind the request itself. A loop that has ended has nobody waiting.
+        // Queued after the command itself. If the event loop has ended, there is nothing to cancel.
         if let Err(TrySendError::Full(unblock)) =
             self.requests.try_send(Request::Unblock { ticket })
         {
@@ -58,10 +58,10 @@ pub(super) struct Handle {
     requests: mpsc::Sender<Request>,
     last_ticket: Arc<AtomicU64>,
     cluster: watch::Receiver<Arc<Cluster>>,
-    /// The bytes of all batches under way that write. A connection whose batch does not fit waits,
-    /// and does not read on meanwhile.
+    /// Limits the bytes of in-flight write batches. A connection whose batch does not fit stops
+    /// reading until it does.
     writes: Arc<Semaphore>,
-    /// Those of the others, which do not wait for writes that wait for the disk.
+    /// The same limit for reads, separate so that a slow disk does not block them.
     reads: Arc<Semaphore>,
     limits: Limits,
     observer: ObserverSlot,
@@ -94,7 +94,7 @@ impl Handle {
         Self { peers: Arc::new(peers), ..self.clone() }
     }
 
-    /// Returns where the loop finds who is told of changes.
+    /// Returns the slot in which the event loop finds the observer of key changes.
     pub(super) fn observer(&self) -> ObserverSlot {
         self.observer.clone()
     }
@@ -106,17 +106,16 @@ impl Handle {
         Ok(())
     }
 
-    /// Has another node lead, if this one does and there is one. Returns when that is decided,
-    /// whether this node has led and another one leads now.
+    /// Tries to transfer leadership. Returns whether this node was the leader and another is now.
     pub(super) async fn transfer_leadership(&self) -> bool {
         let was_leader = self.cluster.borrow().role == Role::Leader;
-        // What cannot be asked for, or is not answered, is over as well.
+        // The end of the attempt is signalled by dropping the sender, so an error is expected.
         let _ = self.query(|done| Request::TransferLeadership { done }).await;
         let cluster = self.cluster.borrow();
         was_leader && cluster.leader.is_some_and(|leader| leader != cluster.node)
     }
 
-    /// Asks the loop something that changes nothing.
+    /// Sends a control request to the event loop and waits for the reply.
     async fn query<T>(
         &self,
         request: impl FnOnce(oneshot::Sender<T>) -> Request,
@@ -141,10 +140,10 @@ impl Handle {
         outcome.await.unwrap_or(Err(lost))
     }
 
-    /// Waits until the batch may be under way with the others.
+    /// Waits until the batch fits within the limit on in-flight bytes.
     async fn reserve_bytes(&self, batch: &Batch) -> Result<OwnedSemaphorePermit, Error> {
         let size = batch.size().clamp(1, self.limits.waiting_bytes());
-        let size = u32::try_from(size).expect("the bytes under way are limited to fewer");
+        let size = u32::try_from(size).expect("the limit on in-flight bytes fits in u32");
         let all = if batch.has_writes() { &self.writes } else { &self.reads };
         let permit = Arc::clone(all).acquire_many_owned(size).await;
         permit.map_err(|_| Error::Unavailable(Unavailable::Stopping))
@@ -171,7 +170,7 @@ impl Handle {
         self.requests.send(request).await.map_err(|_| stopping)?;
         let mut guard = UnblockGuard { waiting: Some(ticket), requests: &self.requests };
         let mut blocked = Some(blocked);
-        // What is under way, at first and at the end, is waited for as long as for any request.
+        // The timeout covers the first attempt and the cancellation, but not the time blocked.
         let mut deadline = Some(Instant::now() + REQUEST_TIMEOUT);
         let outcome = loop {
             tokio::select! {
@@ -182,7 +181,7 @@ impl Handle {
                 }
                 signal = &mut has_blocked, if blocked.is_some() => {
                     let blocked = blocked.take().filter(|_| signal.is_ok());
-                    // A client that has gone does not hear of it.
+                    // Fails only if the client has disconnected.
                     let _ = blocked.map(|blocked| blocked.send(()));
                     deadline = deadline.filter(|_| guard.waiting.is_none());
                 }

@@ -1,4 +1,4 @@
-//! Binds the three listeners.
+//! Binds the RESP, HTTP and gRPC listeners.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -10,8 +10,8 @@ use crate::config::Config;
 
 /// Connections that wait to be accepted: a burst of clients, such as all of them after a failover.
 const BACKLOG: u32 = 4096;
-/// How long a port is waited for that a connection has had, and how often it is tried.
-const PORT_PATIENCE: Duration = Duration::from_secs(70);
+/// How long, and how often, to retry a port that an outgoing connection still holds.
+const PORT_TIMEOUT: Duration = Duration::from_secs(70);
 const PORT_RETRY: Duration = Duration::from_secs(1);
 /// How many ports above a default RESP port are tried when it is in use.
 const RESP_FALLBACK_PORTS: u16 = 100;
@@ -62,7 +62,7 @@ async fn listen(config: &Config, port: u16, flag: &str) -> anyhow::Result<TcpLis
 /// after its connection has ended: such a one is waited for, one that has a listener is not.
 async fn listen_at(address: SocketAddr) -> std::io::Result<TcpListener> {
     let begun = Instant::now();
-    let mut is_told = false;
+    let mut is_logged = false;
     loop {
         let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
         socket.set_reuseaddr(true)?;
@@ -70,14 +70,17 @@ async fn listen_at(address: SocketAddr) -> std::io::Result<TcpListener> {
             Ok(listener) => return Ok(listener),
             Err(error) => error,
         };
-        let is_left = error.kind() == std::io::ErrorKind::AddrInUse
-            && begun.elapsed() < PORT_PATIENCE
+        let may_retry = error.kind() == std::io::ErrorKind::AddrInUse
+            && begun.elapsed() < PORT_TIMEOUT
             && TcpStream::connect(address).await.is_err();
-        if !is_left {
+        if !may_retry {
             return Err(error);
         }
-        if !std::mem::replace(&mut is_told, true) {
-            tracing::warn!("waiting for the port of {address}: a client's connection had it last");
+        if !std::mem::replace(&mut is_logged, true) {
+            tracing::warn!(
+                "waiting for the port of {address}: in use without a listener, probably by an \
+                 outgoing connection or TIME_WAIT"
+            );
         }
         tokio::time::sleep(PORT_RETRY).await;
     }

@@ -1,13 +1,13 @@
-//! The process: open and recover, serve, stop.
+//! The node process: start-up and recovery, serving, and shutdown.
 //!
 //! ```text
-//!  RESP, HTTP ──requests──▶            ──writes──▶ disk thread ──done──▶
-//!  gRPC       ──messages──▶  the loop  ──messages──▶ transport
-//!             ◀──replies───  (driver)  ──work───▶ snapshots, what takes long (blocking threads)
+//!  RESP, HTTP ──requests──▶              ──writes────▶ disk thread
+//!  gRPC       ──messages──▶  event loop  ──messages──▶ transport
+//!             ◀──replies───   (driver)   ──work──────▶ worker threads (snapshots, slow commands)
 //! ```
 //!
-//! Everything but the disk and the blocking threads runs on one runtime thread: handing a request
-//! to another thread costs more than carrying it out.
+//! All network I/O shares one runtime thread with the event loop, because passing a request to
+//! another thread costs more than executing it.
 
 mod clock;
 mod connections;
@@ -50,23 +50,22 @@ use snapshots::Snapshots;
 
 /// Messages from peers that wait for the loop; when it is full, the peers' streams wait.
 const INBOUND_MAX: usize = 4096;
-/// How long a node that has led still tells clients who leads now, before it stops. Many look for
-/// the leader only when they are told so: one whose connection just ends has to wait for its next
-/// look at the cluster, ten seconds with some.
-const FAREWELL: Duration = Duration::from_secs(1);
+/// How long a former leader keeps redirecting clients before it exits. Many clients look for the
+/// leader only after a redirect; after a disconnect, some wait ten seconds for their next refresh.
+const DRAIN_PERIOD: Duration = Duration::from_secs(1);
 /// How long clients' last requests may take when the node stops.
 const STOP_DEADLINE: Duration = Duration::from_secs(5);
 
-/// What is known of the others when a node is to stop.
+/// The scope of a shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// They go on, and clients with them.
+    /// Only this node stops. A leader first transfers leadership and redirects its clients.
     Alone,
-    /// Whoever has started them all is gone, or stops them all.
+    /// The whole cluster stops, so leadership is not transferred.
     WithOthers,
 }
 
-/// Runs a node until `stop` resolves, or something happens after which it must not go on.
+/// Runs a node until `stop` resolves or a fatal error occurs.
 pub async fn run(
     mut config: Config,
     stop: impl Future<Output = Stop> + Send + 'static,
@@ -88,18 +87,16 @@ pub async fn run(
     let observer = handle.observer();
     // Clients that come while the log is replayed are told so, rather than left waiting.
     let connections = connections::limits()?;
-    let resp = tokio::spawn(vital(resp::serve(
+    let resp = resp::serve(
         resp_listener,
         handle.forwarding_to(endpoints(&config)?),
         resp_options(&config, &connections),
         stopped(frontends_stop.clone()),
-    )));
-    let http = tokio::spawn(vital(http::serve(
-        http_listener,
-        handle.clone(),
-        http_options(&config, &connections),
-        stopped(frontends_stop),
-    )));
+    );
+    let resp = tokio::spawn(vital("resp-server", resp));
+    let options = http_options(&config, &connections);
+    let http = http::serve(http_listener, handle.clone(), options, stopped(frontends_stop));
+    let http = tokio::spawn(vital("http-server", http));
 
     let (mut driver, sources, services) = tokio::select! {
         opened = open(&config, data_dir, cluster, observer, requests) => opened?,
@@ -118,27 +115,28 @@ pub async fn run(
         let stop = stop.await;
         tracing::info!("stopping");
         if stop == Stop::Alone && handle.transfer_leadership().await {
-            tokio::time::sleep(FAREWELL).await;
+            tokio::time::sleep(DRAIN_PERIOD).await;
             // It may have been elected again.
             handle.transfer_leadership().await;
         }
         let _ = stop_frontends.send(true);
-        end_in_time(async { tokio::join!(resp, http) }).await;
+        join_with_timeout(async { tokio::join!(resp, http) }).await;
     };
-    // Signals are watched apart from the loop, which would look at them with each request. The loop
-    // itself is no task: so it takes its turn after a few dozen of them, however many are ready.
+    // A separate task watches for signals, so that the event loop does not poll them on every
+    // request. The event loop is not spawned: as the `block_on` future it is polled after every few
+    // dozen tasks, however many are ready.
     let serving = tokio::spawn(async move {
         let ended = tokio::select! {
-            error = grpc => Err(error?.context("the gRPC server ended")),
+            error = grpc => Err(error?.context("the gRPC server stopped unexpectedly")),
             () = stopping => Ok(()),
         };
         let _ = stop_driver.send(());
         ended
     });
-    vital(driver.run(sources, driver_stop)).await?;
+    vital("event-loop", driver.run(sources, driver_stop)).await?;
     serving.await??;
     let closed = tokio::task::spawn_blocking(move || driver.close_disk()).await;
-    if !closed.context("closing the log")? {
+    if !closed.context("cannot close the log")? {
         bail!("the last writes could not be made durable");
     }
     tracing::info!("stopped");
@@ -155,7 +153,7 @@ fn open_data_dir(config: &Config) -> anyhow::Result<DataDir> {
 }
 
 /// The longest that a Redis client waits for a leader. Some give up after two seconds.
-const LEADER_PATIENCE_MAX: Duration = Duration::from_millis(1_500);
+const LEADER_TIMEOUT_MAX: Duration = Duration::from_millis(1_500);
 
 fn resp_options(config: &Config, connections: &connections::Limits) -> resp::Options {
     // A node may campaign only after twice the timeout, and then has to be elected.
@@ -165,7 +163,7 @@ fn resp_options(config: &Config, connections: &connections::Limits) -> resp::Opt
         max_bulk_bytes: config.limits.value_bytes() as usize,
         max_request_bytes: config.limits.request_bytes(),
         max_held_bytes: config.limits.held_bytes(),
-        leader_patience: election.min(LEADER_PATIENCE_MAX),
+        leader_patience: election.min(LEADER_TIMEOUT_MAX),
         ..resp::Options::default()
     }
 }
@@ -180,9 +178,11 @@ fn http_options(config: &Config, connections: &connections::Limits) -> http::Opt
     }
 }
 
-async fn end_in_time<T>(frontends: impl Future<Output = T>) {
+async fn join_with_timeout<T>(frontends: impl Future<Output = T>) {
     if tokio::time::timeout(STOP_DEADLINE, frontends).await.is_err() {
-        tracing::warn!("clients' last requests were cut off");
+        tracing::warn!(
+            "shutdown timed out after {STOP_DEADLINE:?}; remaining client requests were cut off"
+        );
     }
 }
 
@@ -218,15 +218,15 @@ async fn open(
         WalOptions { segment_bytes: config.wal_segment_bytes, ..WalOptions::new(config.node) };
     let recover = if config.repair { persist::repair } else { persist::recover };
     let options = options(config);
-    let pledge_us = options.pledge_us();
+    let lease_grant_us = options.pledge_us();
     let open = move || {
         let mut opened = recover(data_dir, wal_options)?;
-        opened.data_dir.record_pledge(pledge_us)?;
+        opened.data_dir.record_pledge(lease_grant_us)?;
         Ok(opened)
     };
     let opened = tokio::task::spawn_blocking(open)
         .await
-        .context("recovering")?
+        .context("recovery from the data directory failed")?
         .map_err(|error| advise(error, config))?;
     let bootstrap = Configuration::bootstrap(config.members.iter().map(|member| member.id));
     check_members(config, &opened.recovered, &bootstrap)?;
@@ -238,7 +238,7 @@ async fn open(
     let snapshots =
         Snapshots::new(snapshot_dir.clone(), config.snapshot_log_bytes, limits, last, taken_sender);
     let newest = opened.snapshot.zip(opened.recovered.snapshot.clone());
-    let diverged_at = diverged::open(&config.data_dir).context("reading the DIVERGED file")?;
+    let diverged_at = diverged::open(&config.data_dir).context("cannot read the DIVERGED file")?;
     let replica =
         Replica::new(config.node, options, bootstrap, opened.recovered, opened.keyspace, seed())
             .with_limits(limits)
@@ -268,7 +268,7 @@ async fn open(
     }
     let disk =
         Disk::start(Writer::new(opened.data_dir, opened.wal), limits.waiting_bytes(), done_sender)
-            .context("starting the disk thread")?;
+            .context("cannot start the disk thread")?;
     if let Some(cluster) = identity {
         disk.set_cluster(cluster);
     }
@@ -279,20 +279,20 @@ async fn open(
     Ok((driver, Sources { requests, inbound, reports, done, taken }, services))
 }
 
-/// Says what can be done about a disk that has not kept what it was given.
+/// Adds recovery advice to a corruption error.
 fn advise(error: raftkv_storage::Error, config: &Config) -> anyhow::Error {
     if !error.is_damage() {
         return error.into();
     }
     let advice = if config.repair {
-        "and term and vote cannot be read from anywhere else: this node must not come back under \
-         its name; nothing was changed"
+        "no intact copy of the term and vote remains, so this node must not rejoin under the same \
+         id; nothing was changed"
     } else if config.peers.is_empty() {
-        "there is no other node to take it from: restore the data directory from a copy"
+        "there is no other node to recover from: restore the data directory from a backup"
     } else {
-        "nothing was served or changed; if a majority of the other nodes is well, start this one \
-         once with --repair: it sets aside what is damaged, takes everything from the leader, and \
-         votes again when it has it"
+        "nothing was served or changed; if a majority of the other nodes is healthy, start this \
+         node once with --repair: it quarantines the damaged files, resynchronises from the \
+         leader, and votes again once it has caught up"
     };
     anyhow::anyhow!("{error}; {advice}")
 }
@@ -310,7 +310,8 @@ fn check_members(
     };
     if known.members() != flags.members() {
         bail!(
-            "{}: this data directory is of a cluster of {}, but the flags name {}",
+            "{}: this data directory belongs to a cluster of {}, but the flags name {}; check \
+             --grpc-peers and --data-dir",
             config.data_dir.display(),
             names(known),
             names(flags),
@@ -329,7 +330,7 @@ fn endpoints(config: &Config) -> anyhow::Result<BTreeMap<NodeId, Endpoint>> {
 }
 
 fn options(config: &Config) -> Options {
-    let tick_ms = u32::try_from(TICK.as_millis()).expect("a tick is a few milliseconds");
+    let tick_ms = u32::try_from(TICK.as_millis()).expect("the tick length fits in u32");
     let least = config.election_timeout_ms / tick_ms;
     Options {
         tick_us: u64::from(tick_ms) * 1_000,

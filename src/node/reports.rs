@@ -57,7 +57,8 @@ pub(super) fn start(
 ) -> (Server, mpsc::Receiver<ReportEvent>) {
     let (events, receiver) = mpsc::channel(EVENTS_MAX);
     for (peer, endpoint) in peers {
-        tokio::spawn(vital(poll(peer, endpoint, election_timeout * POLL_TIMEOUTS, events.clone())));
+        let polling = poll(peer, endpoint, election_timeout * POLL_TIMEOUTS, events.clone());
+        tokio::spawn(vital("report-poller", polling));
     }
     (ReportsServer::new(Service { events }).max_decoding_message_size(MESSAGE_BYTES_MAX), receiver)
 }

@@ -80,7 +80,7 @@ impl Settings for Service {
     ) -> Result<Response<SetMaxmemoryResponse>, Status> {
         let SetMaxmemoryRequest { cluster, bytes } = request.into_inner();
         if cluster != cluster_id(&*self.0) {
-            return Err(Status::failed_precondition("the sender is of another cluster"));
+            return Err(Status::failed_precondition("the sender belongs to another cluster"));
         }
         let outcome = self.0.execute(AdminEntry::SetMaxmemory(bytes).batch()).await;
         let error = match outcome.map(|mut replies| replies.pop()) {

@@ -1,17 +1,15 @@
-//! Snapshots in the background: when one is due, writing it, and what became of it.
+//! Background snapshots: scheduling, throttling, and backpressure on the log.
 //!
-//! A view of the keyspace costs a pointer clone, so that taking one stops nobody; the writing
-//! happens on a thread of its own. One is due when the log since the last has grown past a limit
-//! *and* past the size of the last: writing snapshots then costs no more than writing the log does.
-//! But a node that starts has all of the log in memory, so at [`Limits::log_bytes`] one is due
-//! whatever the last was like, and the log never grows to more than twice that. One is also due
-//! when a follower needs it.
+//! A copy-on-write view of the keyspace costs one pointer clone, and a worker thread writes it out.
+//! A snapshot is due when the log since the previous one exceeds both `--snapshot-log-bytes` and
+//! that snapshot's size, so snapshots cost no more I/O than the log does. A restarting node holds
+//! this log in memory, so the size rule is capped at [`Limits::log_bytes`], and the log never grows
+//! beyond twice that (or twice the flag, if larger). A snapshot is also due when a follower needs
+//! one.
 //!
-//! Nobody waits for a snapshot, and everybody for the CPU and the disk that it takes. So the thread
-//! rests most of the time, but no more than the log allows, which grows meanwhile: the snapshot is
-//! to be complete when the log is two thirds longer than it had to be for one. Who writes faster
-//! than the disk can take snapshots is slowed down to that: the log may only grow as the snapshot
-//! comes along.
+//! The writer competes with requests for CPU and disk, so it is throttled to finish by the time the
+//! log has grown a further two thirds of the threshold. If the disk cannot keep up, writes are
+//! slowed instead: the log may grow only in proportion to the snapshot's progress.
 
 use std::time::Duration;
 
@@ -55,12 +53,12 @@ pub(crate) struct Snapshots {
     /// What is in it, and in the one under way.
     last: Content,
     next: Content,
-    under_way: bool,
+    in_progress: bool,
     /// How much of the one under way is to be done, and is.
     due: Due,
     /// How long the log was when it was begun.
     log_bytes_at_start: usize,
-    /// Whether the last could not be written.
+    /// Whether the last attempt failed.
     has_failed: bool,
     not_before: Instant,
     taken: mpsc::UnboundedSender<Taken>,
@@ -77,7 +75,7 @@ impl Snapshots {
         taken: mpsc::UnboundedSender<Taken>,
     ) -> Self {
         let last_bytes = last.map_or(0, file_bytes);
-        let (under_way, not_before) = (false, Instant::now());
+        let (in_progress, not_before) = (false, Instant::now());
         let (due, log_bytes_max) = (Due::default(), limits.log_bytes());
         // A keyspace that is read from a snapshot begins to count there.
         let (last, next) = (Content::default(), Content::default());
@@ -88,7 +86,7 @@ impl Snapshots {
             last_bytes,
             last,
             next,
-            under_way,
+            in_progress,
             due,
             log_bytes_at_start: 0,
             has_failed: false,
@@ -112,7 +110,7 @@ impl Snapshots {
     /// Returns by how much the log has grown since a snapshot was due, or begun before that.
     fn grown(&self, log_bytes: usize) -> usize {
         let limit = self.limit();
-        let from = if self.under_way { self.log_bytes_at_start.min(limit) } else { limit };
+        let from = if self.in_progress { self.log_bytes_at_start.min(limit) } else { limit };
         log_bytes.saturating_sub(from)
     }
 
@@ -126,17 +124,17 @@ impl Snapshots {
             self.due.set_all();
         }
         let is_wanted = log_bytes >= self.limit() || is_awaited;
-        !self.under_way && is_wanted && Instant::now() >= self.not_before
+        !self.in_progress && is_wanted && Instant::now() >= self.not_before
     }
 
-    /// Returns the most bytes of log that there may be since the last snapshot.
-    fn most(&self) -> usize {
+    /// Returns the hard limit on the bytes of log since the last snapshot.
+    fn max_bytes(&self) -> usize {
         self.log_bytes_max.max(self.log_bytes).saturating_mul(2)
     }
 
     /// Returns whether the log since the last snapshot has grown past what there may be.
     pub(crate) fn is_overdue(&self, log_bytes: usize) -> bool {
-        log_bytes >= self.most()
+        log_bytes >= self.max_bytes()
     }
 
     /// Returns whether it has, and waiting for a snapshot is in vain.
@@ -144,36 +142,35 @@ impl Snapshots {
         self.has_failed && self.is_overdue(log_bytes)
     }
 
-    /// Returns whether more may be written to a log that is so long. While a snapshot is written it
-    /// may grow by an eighth of the most at once, and by as much of the rest as is done of the
-    /// snapshot, but for another eighth: followers that are slower than this node still have room.
-    /// Some of that is used up when there is more to do than was thought.
+    /// Returns whether a log of this size may grow. During a snapshot it may grow by an eighth of
+    /// the hard limit at once, and further in proportion to the snapshot's progress. The last
+    /// eighth is headroom for slower followers, and for a snapshot that is larger than estimated.
     pub(crate) fn lets_grow(&self, log_bytes: usize) -> bool {
-        let most = self.most();
-        if !self.under_way || self.has_failed {
-            return log_bytes < most;
+        let max_bytes = self.max_bytes();
+        if !self.in_progress || self.has_failed {
+            return log_bytes < max_bytes;
         }
-        let at_once = self.log_bytes_at_start.saturating_add(most / 8);
-        let rest = (most - most / 8).saturating_sub(at_once);
-        log_bytes < most.min(at_once.saturating_add(self.due.done_of(rest)))
+        let at_once = self.log_bytes_at_start.saturating_add(max_bytes / 8);
+        let remaining = (max_bytes - max_bytes / 8).saturating_sub(at_once);
+        log_bytes < max_bytes.min(at_once.saturating_add(self.due.done_of(remaining)))
     }
 
     /// Writes a snapshot of the view on another thread. The log is so long now.
     pub(crate) fn take(&mut self, meta: SnapshotMeta, view: View, log_bytes: usize) {
-        self.under_way = true;
+        self.in_progress = true;
         self.log_bytes_at_start = log_bytes;
         self.next = Content { keys: view.len(), changes: view.changed() };
         let work = SnapshotWriter::work(self.expected_bytes());
-        let mut pace = Pace::new(self.due.clone(), work);
+        let mut throttle = Pace::new(self.due.clone(), work);
         let (dir, taken) = (self.dir.clone(), self.taken.clone());
         tokio::task::spawn_blocking(move || {
-            let _vital = Vital;
+            let _vital = Vital("snapshot-writer");
             let (started, keys) = (std::time::Instant::now(), view.len());
-            let rest = move |bytes| pace.rest_after(bytes);
-            let result = persist::write_snapshot_with(&dir, &meta, view, rest).map(|path| {
+            let on_progress = move |bytes| throttle.rest_after(bytes);
+            let result = persist::write_snapshot_with(&dir, &meta, view, on_progress).map(|path| {
                 let bytes = file_bytes(&path);
                 let elapsed = started.elapsed();
-                tracing::info!(last = %meta.last, keys, bytes, ?elapsed, "snapshot");
+                tracing::info!(last = %meta.last, keys, bytes, ?elapsed, "wrote snapshot");
                 (path, meta, bytes)
             });
             // A driver that has ended wants to know no more.
@@ -184,21 +181,25 @@ impl Snapshots {
     /// Returns how large the next snapshot will be, about: its keys are like those of the last, but
     /// no more has come to them than the log since then.
     fn expected_bytes(&self) -> u64 {
-        let most = self.last_bytes.saturating_add(self.limit() as u64);
+        let max_bytes = self.last_bytes.saturating_add(self.limit() as u64);
         let per_key = self.last_bytes.checked_div(self.last.keys as u64);
-        per_key.map_or(most, |bytes| bytes.saturating_mul(self.next.keys as u64).min(most))
+        per_key
+            .map_or(max_bytes, |bytes| bytes.saturating_mul(self.next.keys as u64).min(max_bytes))
     }
 
     /// Takes note of how the snapshot under way ended.
     pub(crate) fn note(&mut self, taken: &Taken) {
-        self.under_way = false;
+        self.in_progress = false;
         self.has_failed = taken.is_err();
         match taken {
             Ok((_, _, bytes)) => {
                 (self.last_bytes, self.last) = (*bytes, self.next);
             }
             Err(error) => {
-                tracing::error!(%error, "no snapshot was taken; the log keeps growing");
+                tracing::error!(
+                    %error,
+                    "no snapshot was taken; the log keeps growing; retrying in {RETRY_AFTER:?}"
+                );
                 self.not_before = Instant::now() + RETRY_AFTER;
             }
         }
@@ -235,58 +236,58 @@ mod tests {
     }
 
     #[test]
-    fn the_log_grows_as_the_snapshot_comes_along() {
+    fn log_may_grow_with_snapshot_progress() {
         let mut snapshots = snapshots();
         assert!(snapshots.lets_grow(2 * LIMIT - 1) && !snapshots.lets_grow(2 * LIMIT));
-        (snapshots.under_way, snapshots.log_bytes_at_start) = (true, LIMIT);
-        let mut pace = Pace::new(snapshots.due.clone(), 100);
-        for (done, room) in [(0, 1.25), (50, 1.5), (50, 1.75), (25, 1.875), (50, 2.0)] {
-            pace.rest_after(done);
-            let room = (LIMIT as f64 * room) as usize;
+        (snapshots.in_progress, snapshots.log_bytes_at_start) = (true, LIMIT);
+        let mut throttle = Pace::new(snapshots.due.clone(), 100);
+        for (done, capacity) in [(0, 1.25), (50, 1.5), (50, 1.75), (25, 1.875), (50, 2.0)] {
+            throttle.rest_after(done);
+            let capacity = (LIMIT as f64 * capacity) as usize;
             let tolerance = LIMIT / 100;
-            assert!(snapshots.lets_grow(room - tolerance), "{done} more are done");
-            assert!(!snapshots.lets_grow(room + tolerance), "{done} more are done");
+            assert!(snapshots.lets_grow(capacity - tolerance), "{done} more are done");
+            assert!(!snapshots.lets_grow(capacity + tolerance), "{done} more are done");
         }
         snapshots.log_bytes_at_start = 2 * LIMIT - 1;
-        assert!(snapshots.lets_grow(2 * LIMIT - 1), "it was as long before");
+        assert!(snapshots.lets_grow(2 * LIMIT - 1), "the log has not grown");
         assert!(!snapshots.lets_grow(2 * LIMIT));
     }
 
     #[test]
-    fn who_writes_no_faster_than_a_snapshot_comes_along_never_waits_for_it() {
+    fn writes_are_not_throttled_while_the_snapshot_is_on_schedule() {
         let mut snapshots = snapshots();
         snapshots.last_bytes = LIMIT as u64;
-        (snapshots.under_way, snapshots.log_bytes_at_start) = (true, LIMIT);
-        let mut pace = Pace::new(snapshots.due.clone(), 100);
+        (snapshots.in_progress, snapshots.log_bytes_at_start) = (true, LIMIT);
+        let mut throttle = Pace::new(snapshots.due.clone(), 100);
         for done in 1..=100 {
-            pace.rest_after(1);
+            throttle.rest_after(1);
             let log_bytes = LIMIT + snapshots.allowance() / 100 * done;
             assert!(snapshots.lets_grow(log_bytes + LIMIT / 13), "{done} of 100 are done");
         }
     }
 
     #[test]
-    fn a_snapshot_that_was_begun_early_has_no_more_time() {
+    fn early_snapshot_gets_no_extra_allowance() {
         let mut snapshots = snapshots();
         snapshots.last_bytes = LIMIT as u64;
         assert_eq!(snapshots.grown(LIMIT + 1), 1);
-        (snapshots.under_way, snapshots.log_bytes_at_start) = (true, LIMIT / 4);
+        (snapshots.in_progress, snapshots.log_bytes_at_start) = (true, LIMIT / 4);
         assert_eq!(snapshots.grown(LIMIT / 4 + 1), 1);
         snapshots.log_bytes_at_start = LIMIT / 4 * 5;
         assert_eq!(snapshots.grown(LIMIT / 4 * 5), LIMIT / 4, "it was begun late");
     }
 
     #[test]
-    fn nobody_waits_for_what_cannot_be_written() {
+    fn failed_snapshot_does_not_throttle_writes() {
         let mut snapshots = snapshots();
-        snapshots.under_way = true;
-        assert!(!snapshots.is_stuck(2 * LIMIT), "it may still come");
-        let error = std::io::Error::other("no room");
+        snapshots.in_progress = true;
+        assert!(!snapshots.is_stuck(2 * LIMIT), "the snapshot may still succeed");
+        let error = std::io::Error::other("disk full");
         snapshots.note(&Err(Error::io("write", Path::new("/nowhere"))(error)));
         assert!(snapshots.is_stuck(2 * LIMIT) && !snapshots.is_stuck(2 * LIMIT - 1));
         assert!(!snapshots.is_due(LIMIT, true), "it is tried again, but later");
-        snapshots.under_way = true;
-        assert!(snapshots.lets_grow(2 * LIMIT - 1), "nobody waits for the next attempt either");
+        snapshots.in_progress = true;
+        assert!(snapshots.lets_grow(2 * LIMIT - 1), "the retry does not throttle writes");
     }
 
     #[test]
@@ -302,13 +303,13 @@ mod tests {
     }
 
     #[test]
-    fn the_next_snapshot_is_as_large_as_its_keys_say() {
+    fn snapshot_size_is_estimated_from_the_key_count() {
         let mut snapshots = snapshots();
         (snapshots.log_bytes, snapshots.last_bytes) = (100, 1_000);
-        assert_eq!(snapshots.expected_bytes(), 2_000, "nothing is known but the log");
+        assert_eq!(snapshots.expected_bytes(), 2_000, "estimated from the log alone");
         (snapshots.last.keys, snapshots.next.keys) = (10, 12);
         assert_eq!(snapshots.expected_bytes(), 1_200);
         snapshots.next.keys = 100;
-        assert_eq!(snapshots.expected_bytes(), 2_000, "no more came with the log");
+        assert_eq!(snapshots.expected_bytes(), 2_000, "capped by log growth");
     }
 }

@@ -7,12 +7,13 @@ use raftkv_storage::types::{ClusterId, NodeId, Term};
 use crate::persist::ReceivedSnapshot;
 use crate::raft::Envelope;
 
-/// What the transport tells the node.
+/// An event from the transport.
 #[derive(Debug)]
 pub enum Inbound {
-    /// A message for the core.
+    /// A message for Raft.
     Message(Envelope),
-    /// Which members a leader says are silent; follows the first heartbeat that says so.
+    /// The leader's list of unresponsive members has changed. Follows the heartbeat that carried
+    /// it.
     Silent {
         /// The leader.
         from: NodeId,
@@ -30,22 +31,22 @@ pub enum Inbound {
     },
     /// A snapshot has arrived whole; `envelope` is the `InstallSnapshot` to step.
     Snapshot(Box<ReceivedSnapshot>),
-    /// The stream to a peer broke; what was under way is lost.
+    /// The stream to a peer broke, and the messages in flight are lost.
     Unreachable(NodeId),
-    /// The stream from a peer has ended: it leads no more, or its process is no more.
+    /// The stream from a leader has ended: it has stepped down or exited.
     StreamEnded(NodeId),
-    /// A snapshot was handed to a peer, or was not.
+    /// An outgoing snapshot transfer has ended.
     SnapshotSent {
         /// The peer.
         to: NodeId,
-        /// Whether it has all of it.
+        /// Whether the peer received the whole snapshot.
         delivered: bool,
     },
-    /// A peer refused to talk to this node, because it is of another cluster.
+    /// A peer rejected this node because their cluster ids differ.
     Foreign {
         /// The peer.
         peer: NodeId,
-        /// The cluster it says it is of.
+        /// The peer's cluster id.
         cluster: ClusterId,
     },
 }

@@ -1,17 +1,14 @@
-//! Raft over gRPC: one ordered, lossy stream to each peer.
+//! Raft transport over gRPC: one ordered, lossy stream to each peer.
 //!
-//! [`Transport::send`] never waits and never fails: what cannot be sent now is dropped, and the
-//! core sends again in its own time. That is the whole contract, and it is why a peer that is down,
-//! slow or strange never harms this node.
+//! [`Transport::send`] never blocks and never fails. A message that cannot be sent now is dropped,
+//! and Raft retransmits it. A peer that is down, slow or faulty therefore cannot stall this node.
 //!
-//! ```text
-//!  core message                 call                     direction
-//!  RequestVote, its answer      RequestVote              one call each, with a deadline
-//!  AppendEntries, Heartbeat     AppendEntries            one long-lived stream, leader to follower
-//!                                                        (a large entry in parts)
-//!  their answers                the same stream, back    pushed when the core releases them
-//!  InstallSnapshot, its answer  InstallSnapshot          one call, on a connection of its own
-//! ```
+//! | Raft message | gRPC call |
+//! |---|---|
+//! | RequestVote and its response | One `RequestVote` call each, with a deadline |
+//! | AppendEntries, Heartbeat | One long-lived `AppendEntries` stream; large entries are split |
+//! | Their responses | The same stream in reverse, as Raft releases them |
+//! | InstallSnapshot and its response | One `InstallSnapshot` call on a separate connection |
 
 mod events;
 mod incoming;
@@ -124,16 +121,16 @@ impl Transport {
         *self.shared.silent.write().unwrap_or_else(PoisonError::into_inner) = silent;
     }
 
-    /// Says how long the log is, with all that was cut off, in bytes: who is sent a snapshot has to
-    /// be done with it before the log behind it is cut off too.
+    /// Sets the total bytes appended to the log, including compacted entries. A snapshot transfer
+    /// must finish before the entries after it are compacted too.
     pub fn set_log_bytes(&self, bytes: usize) {
         self.shared.log_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Says whether there is a majority without those who take snapshots. Otherwise these are not
-    /// given time.
-    pub fn set_majority_at_hand(&self, is_there: bool) {
-        self.shared.has_quorum.store(is_there, Ordering::Relaxed);
+    /// Sets whether a quorum exists without the followers that are receiving a snapshot. If not,
+    /// snapshot transfers are not throttled.
+    pub fn set_majority_at_hand(&self, has_quorum: bool) {
+        self.shared.has_quorum.store(has_quorum, Ordering::Relaxed);
     }
 
     /// Sets the snapshot that peers are sent from now on, unless a newer one is set: one of our own
@@ -145,8 +142,8 @@ impl Transport {
         }
     }
 
-    /// Breaks off the snapshots that are being sent: who leads no more has no business sending one,
-    /// and a follower takes one at a time.
+    /// Cancels outgoing snapshot transfers after leadership is lost. A follower receives one at a
+    /// time, and must be free for the new leader's.
     pub fn stop_snapshots(&self) {
         for peer in self.peers.values() {
             peer.stop_snapshot();

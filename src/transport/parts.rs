@@ -1,8 +1,8 @@
-//! Large entries in parts, on the stream they share with everything else.
+//! Fragmentation and reassembly of large entries on the AppendEntries stream.
 //!
-//! A message of a hundred megabytes takes longer than a follower waits for its leader, and whoever
-//! encodes it holds up all else. So an entry that is large goes in parts, each of which also says
-//! that the leader lives; the follower puts them together before the core sees the entry.
+//! A 100 MB message would outlast the election timeout, and encoding it would block the event loop.
+//! A large entry is therefore sent in parts, each of which also shows that the leader is alive. The
+//! follower reassembles the entry before Raft sees it.
 
 use bytes::Bytes;
 use raftkv_storage::keyspace::SHARED_BYTES_MIN;
@@ -82,9 +82,10 @@ impl Assembly {
     /// follow the one before it, of which something was lost, is forgotten with it: the leader
     /// sends again what is not acknowledged.
     pub(super) fn add(&mut self, part: proto::AppendPart) -> Result<Option<Request>, Malformed> {
-        let length = usize::try_from(part.length).map_err(|_| Malformed("length of an entry"))?;
+        let length =
+            usize::try_from(part.length).map_err(|_| Malformed("entry length out of range"))?;
         if length > self.bytes_max || length < LARGE_BYTES {
-            return Err(Malformed("length of an entry"));
+            return Err(Malformed("entry length out of range"));
         }
         if part.offset == 0 {
             self.id = part.id;
@@ -97,7 +98,7 @@ impl Assembly {
             return Ok(None);
         }
         if part.data.is_empty() || part.data.len() > length - self.command.len() {
-            return Err(Malformed("a part beyond its entry"));
+            return Err(Malformed("entry part is empty or exceeds the entry length"));
         }
         self.command.extend_from_slice(&part.data);
         if self.command.len() < length {
@@ -123,7 +124,7 @@ mod tests {
     /// Small entries go together, large ones in parts, in order; together they say what was to be
     /// said.
     #[test]
-    fn what_is_cut_is_put_together_again() {
+    fn split_entries_are_reassembled_in_order() {
         let sizes = [10, 20, LARGE_BYTES, 30, LARGE_BYTES * 3 + 1, LARGE_BYTES - 1];
         let entries: Vec<Entry> = (5..).zip(sizes).map(|(at, bytes)| entry(at, bytes)).collect();
         assert!(has_large(&entries) && !has_large(&entries[..2]));
@@ -152,7 +153,7 @@ mod tests {
     /// A part that is lost takes its entry with it, and nothing else; what nobody would send is
     /// refused before it takes memory.
     #[test]
-    fn what_is_lost_is_not_made_up() {
+    fn incomplete_entries_are_dropped_and_invalid_parts_rejected() {
         let prev = EntryId { term: 2, index: 4 };
         let parts = |index| {
             let messages = split(prev, vec![entry(index, LARGE_BYTES * 2)], 9);

@@ -1,8 +1,8 @@
-//! The sending side: one peer, its stream, and the snapshots it is sent.
+//! The gRPC client for one peer: its AppendEntries stream, vote calls and snapshot transfers.
 //!
-//! A task keeps the AppendEntries stream open while there is something to say. When the stream
-//! breaks, all that was on the way is lost; the core hears of it ([`Inbound::Unreachable`]) and
-//! starts again from what the follower confirms.
+//! A task opens the stream on demand and reconnects with exponential backoff. When the stream
+//! breaks, the messages in flight are lost. Raft is notified ([`Inbound::Unreachable`]) and resumes
+//! from the last entry that the follower acknowledged.
 
 use std::io::Read;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -47,8 +47,8 @@ const CHUNK_BYTES: usize = 512 << 10;
 /// about as long again, and then there is the log to be taken down: in all much less than the log
 /// that is kept for it.
 const LOG_GROWTH_MAX: usize = 64 << 20;
-/// Chunks read ahead of the network.
-const CHUNKS_AHEAD: usize = 4;
+/// Chunks prefetched from the snapshot file.
+const PREFETCH_CHUNKS: usize = 4;
 
 /// One peer of this node.
 #[derive(Clone, Debug)]
@@ -106,7 +106,7 @@ impl Peer {
     /// Starts the task that keeps the stream open. It ends with the transport.
     pub(super) fn run(&self, shared: Weak<Shared>) {
         let link = Arc::clone(&self.0);
-        self.0.runtime.spawn(vital(async move { link.keep_stream(shared).await }));
+        self.0.runtime.spawn(vital("replication", async move { link.keep_stream(shared).await }));
     }
 
     /// Returns the record of the entries that the stream has carried.
@@ -140,16 +140,18 @@ impl Peer {
             match &answer {
                 Ok(Ok(_)) => link.note_reachable(),
                 Ok(Err(status)) => link.note_missed_vote(status),
-                Err(_) => link.note_missed_vote(&Status::unavailable("no answer in time")),
+                Err(_) => link.note_missed_vote(&Status::unavailable("vote request timed out")),
             }
             match answer {
                 Ok(Ok(response)) => match wire::decode_request_vote_response(response.into_inner())
                 {
                     Ok((header, envelope)) => shared.deliver_from(link.id, header, envelope).await,
-                    Err(malformed) => tracing::warn!(peer = %link.id, %malformed, "bad vote"),
+                    Err(malformed) => {
+                        tracing::warn!(peer = %link.id, %malformed, "invalid vote response")
+                    }
                 },
                 Ok(Err(status)) => link.report(&shared, &status).await,
-                Err(_) => tracing::debug!(peer = %link.id, "no vote in time"),
+                Err(_) => tracing::debug!(peer = %link.id, "vote request timed out"),
             }
         });
     }
@@ -160,7 +162,7 @@ impl Peer {
             return;
         }
         let (link, shared) = (Arc::clone(&self.0), Arc::clone(shared));
-        self.0.runtime.spawn(vital(async move {
+        self.0.runtime.spawn(vital("snapshot-sender", async move {
             let answer = tokio::select! {
                 answer = link.stream_snapshot(&shared, &envelope) => answer,
                 () = link.stop_snapshot.notified() => Err(Status::cancelled("not the leader")),
@@ -175,7 +177,9 @@ impl Peer {
             let _ = shared.inbound.send(Inbound::SnapshotSent { to: link.id, delivered }).await;
             match answer.map(wire::decode_install_snapshot_response) {
                 Ok(Ok((header, envelope))) => shared.deliver_from(link.id, header, envelope).await,
-                Ok(Err(malformed)) => tracing::warn!(peer = %link.id, %malformed, "bad answer"),
+                Ok(Err(malformed)) => {
+                    tracing::warn!(peer = %link.id, %malformed, "invalid snapshot response")
+                }
                 Err(_) => {}
             }
         }));
@@ -187,8 +191,8 @@ impl Peer {
     }
 }
 
-/// How the last attempts to reach a peer went.
-struct Reach {
+/// The backoff state of the stream.
+struct Reconnect {
     /// Whether the peer has answered since the stream was last opened.
     answered: bool,
     backoff: Duration,
@@ -197,13 +201,13 @@ struct Reach {
 impl Link {
     /// Opens the stream whenever there is something to send, as long as the transport is there.
     async fn keep_stream(&self, shared: Weak<Shared>) {
-        let mut reach = Reach { answered: false, backoff: *BACKOFF.start() };
+        let mut reconnect = Reconnect { answered: false, backoff: *BACKOFF.start() };
         loop {
             self.wanted.notified().await;
             let Some(messages) = self.open() else { continue };
             let Some(shared) = shared.upgrade() else { return };
             let status = tokio::select! {
-                Err(status) = self.run_stream(&shared, messages, &mut reach) => status,
+                Err(status) = self.run_stream(&shared, messages, &mut reconnect) => status,
                 // The node's loop has ended, and its followers need not wait for the process.
                 () = shared.inbound.closed() => return,
             };
@@ -215,13 +219,13 @@ impl Link {
             }
             drop(shared);
             // A peer that answered is met again soon.
-            if std::mem::take(&mut reach.answered) {
-                reach.backoff = *BACKOFF.start();
+            if std::mem::take(&mut reconnect.answered) {
+                reconnect.backoff = *BACKOFF.start();
             }
-            tokio::time::sleep(reach.backoff).await;
+            tokio::time::sleep(reconnect.backoff).await;
             *self.sent() = Sent::default();
             *self.stream() = Stream::Closed;
-            reach.backoff = (reach.backoff * 2).min(*BACKOFF.end());
+            reconnect.backoff = (reconnect.backoff * 2).min(*BACKOFF.end());
         }
     }
 
@@ -273,7 +277,7 @@ impl Link {
         &self,
         shared: &Shared,
         messages: mpsc::Receiver<proto::AppendEntriesRequest>,
-        reach: &mut Reach,
+        reconnect: &mut Reconnect,
     ) -> Result<Never, Status> {
         let mut client = RaftClient::new(self.channel.clone())
             .max_decoding_message_size(shared.message_bytes_max)
@@ -281,7 +285,7 @@ impl Link {
         let opening = client.append_entries(ReceiverStream::new(messages));
         let mut responses = tokio::time::timeout(shared.timeouts.silence(), opening)
             .await
-            .map_err(|_| Status::unavailable("no connection in time"))??
+            .map_err(|_| Status::unavailable("timed out opening the stream"))??
             .into_inner();
         while let Some(answer) = responses.message().await? {
             // What only a newer version says is as good as lost.
@@ -293,7 +297,7 @@ impl Link {
             if matches!(envelope.message, Message::AppendEntriesRejected { .. }) {
                 *self.sent() = Sent::default();
             }
-            reach.answered = true;
+            reconnect.answered = true;
             self.note_reachable();
             shared.deliver_from(self.id, header, envelope).await;
         }
@@ -311,17 +315,18 @@ impl Link {
         let channel = socket::channel(self.endpoint.clone(), shared.timeouts);
         tracing::info!(peer = %self.id, snapshot = %meta.last, "sending snapshot");
         let header = Header::of(envelope, shared.cluster());
-        let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
-        let hurry = Hurry::new(shared);
-        let reading =
-            self.runtime.spawn_blocking(move || read_chunks(&path, header, &meta, &hurry, &sender));
+        let (sender, receiver) = mpsc::channel(PREFETCH_CHUNKS);
+        let urgency = Urgency::new(shared);
+        let reading = self
+            .runtime
+            .spawn_blocking(move || read_chunks(&path, header, &meta, &urgency, &sender));
         let mut client = RaftClient::new(channel);
         let answer = client.install_snapshot(ReceiverStream::new(receiver)).await;
         // A failed read ends the stream early, which the peer reports only as an incomplete file.
         // A read that hangs must not block the next attempt.
         if let Ok(read) = tokio::time::timeout(shared.timeouts.call(), reading).await {
             let read = read.map_err(|error| Status::internal(error.to_string()))?;
-            read.map_err(|error| Status::internal(format!("reading the snapshot: {error}")))?;
+            read.map_err(|error| Status::internal(format!("cannot read the snapshot: {error}")))?;
         }
         Ok(answer?.into_inner())
     }
@@ -337,13 +342,14 @@ impl Link {
     }
 }
 
-/// Whether a follower has no time: writes wait for it, or the log will not.
-struct Hurry {
+/// Decides when a snapshot transfer must not be throttled: commits depend on the follower, or the
+/// log is growing faster than the transfer progresses.
+struct Urgency {
     shared: Arc<Shared>,
     log_bytes_at_start: usize,
 }
 
-impl Hurry {
+impl Urgency {
     fn new(shared: &Arc<Shared>) -> Self {
         Self { log_bytes_at_start: shared.log_bytes(), shared: Arc::clone(shared) }
     }
@@ -368,7 +374,7 @@ fn read_chunks(
     path: &Place,
     header: Header,
     meta: &SnapshotMeta,
-    hurry: &Hurry,
+    urgency: &Urgency,
     sender: &mpsc::Sender<proto::InstallSnapshotRequest>,
 ) -> std::io::Result<()> {
     let file = path.open().map_err(std::io::Error::other)?;
@@ -383,8 +389,8 @@ fn read_chunks(
             return Err(std::io::ErrorKind::UnexpectedEof.into());
         }
         let done = offset + read == length;
-        let (data, hurry) = (Bytes::from(data), hurry.is_due(offset, length));
-        let chunk = wire::encode_chunk(header, first.take(), offset, data, done, hurry);
+        let (data, is_urgent) = (Bytes::from(data), urgency.is_due(offset, length));
+        let chunk = wire::encode_chunk(header, first.take(), offset, data, done, is_urgent);
         if sender.blocking_send(chunk).is_err() {
             return Ok(());
         }
@@ -411,8 +417,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_follower_has_time_unless_the_log_grows_faster_than_the_snapshot_arrives() {
-        assert!(!is_late(0, 0, 1_000), "nobody writes");
+    fn transfer_is_late_when_the_log_grows_faster_than_it_progresses() {
+        assert!(!is_late(0, 0, 1_000), "the log has not grown");
         assert!(!is_late(LOG_GROWTH_MAX / 2, 500, 1_000));
         assert!(is_late(LOG_GROWTH_MAX / 2, 499, 1_000));
         assert!(is_late(usize::MAX, u64::MAX, u64::MAX), "there is no time left");

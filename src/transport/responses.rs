@@ -18,7 +18,7 @@ const VOTES_WAITING_MAX: usize = 8;
 pub(super) type AppendResponse = Result<proto::AppendEntriesResponse, Status>;
 type VoteCall = oneshot::Sender<proto::RequestVoteResponse>;
 
-/// The calls that wait for the core.
+/// The calls that are waiting for a response from Raft.
 #[derive(Debug, Default)]
 pub(super) struct Responses {
     /// By candidate and whether it is a pre-vote, oldest first.
@@ -42,12 +42,12 @@ impl Responses {
         }
     }
 
-    /// Pushes an answer into the stream that the leader has open.
+    /// Sends a response on the leader's open stream.
     pub(super) fn append(&self, to: NodeId, response: proto::AppendEntriesResponse) {
         if let Some(stream) = lock(&self.appends).get(&to)
             && stream.try_send(Ok(response)).is_err()
         {
-            tracing::debug!(%to, "answer dropped");
+            tracing::debug!(%to, "response dropped: the stream is full or closed");
         }
     }
 
@@ -74,11 +74,11 @@ impl Responses {
     /// Forgets a stream, and returns whether it was the one that the leader uses.
     pub(super) fn end_stream(&self, leader: NodeId, stream: &mpsc::Sender<AppendResponse>) -> bool {
         let mut appends = lock(&self.appends);
-        let is_it = appends.get(&leader).is_some_and(|known| known.same_channel(stream));
-        if is_it {
+        let is_current = appends.get(&leader).is_some_and(|known| known.same_channel(stream));
+        if is_current {
             appends.remove(&leader);
         }
-        is_it
+        is_current
     }
 
     /// Answers the snapshot that came from this leader.

@@ -1,8 +1,5 @@
-//! The receiving side: the gRPC service, and the way of an answer back to the call that waits for
-//! it.
-//!
-//! The core answers when it can, often only after its disk did; a call waits meanwhile in
-//! `Responses`. An answer that finds no call is dropped: the network may do the same.
+//! The gRPC service: validates incoming Raft messages and snapshots, and delivers them to the event
+//! loop.
 
 use std::sync::{Arc, Mutex};
 
@@ -23,13 +20,13 @@ use crate::persist::ReceivedSnapshot;
 use crate::raft::{Envelope, Message};
 use proto::raft_server::{Raft, RaftServer};
 
-/// Answers that wait for a stream; a leader that does not read them loses them, and asks again.
+/// The response queue of a stream. On overflow, responses are dropped and the leader retransmits.
 const RESPONSES_MAX: usize = 4096;
 /// Chunks of a snapshot on the way to the disk.
 const CHUNKS_WAITING_MAX: usize = 4;
-/// For so many times as long as a chunk takes, to come and to be worked on, a follower rests if the
-/// leader does not ask it to hurry: the leader has clients, and so may others on the same machine.
-const RECEIVING_RESTS: u32 = 5;
+/// Unless a transfer is urgent, the follower sleeps this many times as long as each chunk took to
+/// receive and write. That leaves CPU and disk for clients of the leader and of co-located nodes.
+const THROTTLE_FACTOR: u32 = 5;
 
 /// The gRPC service of a node.
 pub type Server = RaftServer<Service>;
@@ -52,9 +49,8 @@ pub(super) fn server(shared: Arc<Shared>) -> Server {
         .max_encoding_message_size(bytes_max)
 }
 
-/// Checks who sends into a leader's stream; the first message says where its answers go. Any
-/// other does so, too, if nothing is known: that of an older stream may have come later, and
-/// that stream has ended.
+/// Checks the sender of a stream message, and registers the stream for responses. Later messages
+/// register it again if needed: a delayed older stream may have replaced it and then ended.
 fn admit(
     shared: &Shared,
     header: Header,
@@ -70,14 +66,14 @@ fn admit(
     Ok(())
 }
 
-/// Hands the core a leader's stream, and fails with what is wrong with it.
+/// Delivers a leader's stream to the event loop until it ends or a message is invalid.
 async fn receive_appends(
     shared: &Shared,
     mut inbound: Incoming<proto::AppendEntriesRequest>,
     responses: &mpsc::Sender<AppendResponse>,
     leader: &mut Option<NodeId>,
 ) -> Result<(), Status> {
-    let mut said = None;
+    let mut last_reported = None;
     let mut assembly = Assembly::new(shared.message_bytes_max);
     let mut latest = None;
     loop {
@@ -89,7 +85,7 @@ async fn receive_appends(
             }
             Event::End => return Ok(()),
         };
-        // What only a newer version says is as good as lost.
+        // Treat a message type from a newer release as lost.
         if request.message.is_none() {
             continue;
         }
@@ -107,11 +103,11 @@ async fn receive_appends(
         admit(shared, header, responses, leader)?;
         latest = Some(header);
         shared.deliver(Inbound::Message(envelope)).await?;
-        // After the heartbeat itself: by that the core knows whether this is the leader.
-        let says = silent.map(|members| (header.term, members));
-        if says.is_some() && says != said {
-            said.clone_from(&says);
-            let (term, members) = says.unwrap_or_default();
+        // Sent after the heartbeat, from which Raft learns who the leader is.
+        let reported = silent.map(|members| (header.term, members));
+        if reported.is_some() && reported != last_reported {
+            last_reported.clone_from(&reported);
+            let (term, members) = reported.unwrap_or_default();
             shared.deliver(Inbound::Silent { from: header.from, term, members }).await?;
         }
     }
@@ -158,10 +154,11 @@ impl Raft for Service {
         let pre = request.pre;
         let (header, envelope) = wire::decode_request_vote(request).map_err(malformed)?;
         self.shared.check(header)?;
-        let answer = self.shared.responses.expect_vote(header.from, pre);
+        let response = self.shared.responses.expect_vote(header.from, pre);
         self.shared.deliver(Inbound::Message(envelope)).await?;
-        let answer = answer.await.map_err(|_| Status::aborted("no answer"))?;
-        Ok(Response::new(answer))
+        let response =
+            response.await.map_err(|_| Status::aborted("the vote request was dropped"))?;
+        Ok(Response::new(response))
     }
 
     async fn append_entries(
@@ -212,15 +209,18 @@ impl Raft for Service {
             _ = superseded => Err(Status::aborted("superseded by a newer snapshot transfer")),
         };
         let snapshot = received.inspect_err(|status| {
-            // The leader tells it too, but whose disk is full is looked at here.
-            tracing::error!(from = %header.from, reason = status.message(), "no snapshot received");
+            // The leader logs this too, but the cause, such as a full disk, is often local.
+            tracing::error!(
+                from = %header.from, reason = status.message(),
+                "transfer failed; no snapshot received"
+            );
         })?;
-        let answer = self.shared.responses.expect_install(header.from);
+        let response = self.shared.responses.expect_install(header.from);
         self.shared.deliver(Inbound::Snapshot(Box::new(snapshot))).await?;
-        let answer = tokio::time::timeout(self.shared.timeouts.install(), answer)
+        let response = tokio::time::timeout(self.shared.timeouts.install(), response)
             .await
             .map_err(|_| Status::deadline_exceeded("the snapshot was not installed in time"))?;
-        Ok(Response::new(answer.map_err(|_| Status::aborted("the snapshot was not needed"))?))
+        Ok(Response::new(response.map_err(|_| Status::aborted("the snapshot was not needed"))?))
     }
 }
 
@@ -241,8 +241,8 @@ impl Service {
         Ok((slot, cancelled))
     }
 
-    /// Writes the chunks into a file beside the others, verifies it, and rebuilds the keyspace from
-    /// it: all away from the runtime, and before the core hears of it.
+    /// Writes the chunks to a temporary file and has `persist` verify and decode it, on a worker
+    /// thread and before Raft sees the snapshot.
     async fn receive_snapshot(
         &self,
         header: Header,
@@ -258,8 +258,8 @@ impl Service {
             let mut file = SnapshotReceiver::create(&dir, &meta)?;
             let mut done = false;
             let due = Due::default();
-            // Of how many bytes is not known; it rests, or it does not.
-            let mut pace = Pace::new(due.clone(), 0).with_rests(RECEIVING_RESTS);
+            // The total size is unknown, so throttling is either on or off.
+            let mut throttle = Pace::new(due.clone(), 0).with_rests(THROTTLE_FACTOR);
             while let Some(chunk) = chunks.blocking_recv() {
                 file.write(chunk.offset, &chunk.data)?;
                 done = chunk.done;
@@ -268,7 +268,7 @@ impl Service {
                 } else {
                     due.set_none();
                 }
-                pace.rest_after(chunk.data.len());
+                throttle.rest_after(chunk.data.len());
             }
             if !done {
                 return Ok(None);
@@ -293,6 +293,6 @@ impl Service {
         let written = writing.await.map_err(|error| Status::internal(error.to_string()))?;
         written
             .map_err(|error| Status::internal(error.to_string()))?
-            .ok_or_else(|| Status::cancelled("the snapshot broke off"))
+            .ok_or_else(|| Status::cancelled("the snapshot stream ended before its last chunk"))
     }
 }

@@ -63,7 +63,7 @@ impl Shared {
         self.snapshot.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Refuses a message that is meant for another server, or comes from a stranger or another
+    /// Rejects a message that is addressed to another node, or comes from a non-member or another
     /// cluster.
     pub(super) fn check(&self, header: Header) -> Result<(), Status> {
         if header.to != self.node {
@@ -83,7 +83,7 @@ impl Shared {
         if ours == theirs {
             return Ok(());
         }
-        let reason = format!("node {} is of cluster {ours}, not {theirs}", self.node);
+        let reason = format!("node {} belongs to cluster {ours}, not {theirs}", self.node);
         let mut status = Status::new(Code::FailedPrecondition, reason);
         if let Ok(value) = ours.to_string().parse() {
             status.metadata_mut().insert(CLUSTER_METADATA, value);
@@ -91,10 +91,13 @@ impl Shared {
         Err(status)
     }
 
-    /// Hands the core what `peer` answered, unless the answer is not what it should be.
+    /// Delivers a response from `peer` to the event loop, if its header is valid.
     pub(super) async fn deliver_from(&self, peer: NodeId, header: Header, envelope: Envelope) {
         if header.from != peer || self.check(header).is_err() {
-            tracing::warn!(%peer, from = %header.from, to = %header.to, "answer refused");
+            tracing::warn!(
+                %peer, from = %header.from, to = %header.to,
+                "dropped a response with the wrong node or cluster id; check --grpc-peers"
+            );
             return;
         }
         let _ = self.inbound.send(Inbound::Message(envelope)).await;

@@ -1,7 +1,7 @@
-//! A TCP connection between nodes that fails when the peer goes silent.
+//! A TCP connection between nodes, with an inactivity timeout.
 //!
-//! Any received byte counts as life. An idle connection carries HTTP/2 pings; during a one-way
-//! transfer, where pings queue behind the data, the listener sends progress frames back.
+//! Any received byte shows that the peer is alive. An idle connection carries HTTP/2 pings. During
+//! a one-way transfer, where pings queue behind the data, the listener sends progress frames back.
 
 use std::io;
 use std::pin::Pin;

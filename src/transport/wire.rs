@@ -1,7 +1,6 @@
-//! Every conversion between the core's messages and the bytes of `proto/raft.proto`.
+//! Wire format: converts between Raft messages and the protobuf types of `proto/raft.proto`.
 //!
-//! What comes from a peer is checked here once: missing fields, names that no server can have, ids
-//! of the wrong length.
+//! Decoding validates a peer's input once: required fields, node ids and the length of cluster ids.
 
 use std::collections::BTreeSet;
 
@@ -223,7 +222,7 @@ pub fn decode_append_entries(
             Message::Heartbeat { commit, round: heartbeat.round }
         }
         Request::TimeoutNow(proto::TimeoutNow {}) => Message::TimeoutNow,
-        Request::Part(_) => return Err(Malformed("a part by itself")),
+        Request::Part(_) => return Err(Malformed("entry part was not reassembled")),
         Request::Recovery(proto::RequestRecoveryResponse { nonce, last }) => {
             Message::RequestRecoveryResponse { nonce, last }
         }

@@ -1,10 +1,9 @@
-//! What the frontends are told: role, leader, who lives, and the figures of the moment.
+//! The cluster view published to the frontends: role, leader, cluster id, addresses and liveness.
 //!
-//! Who lives is known to the leader alone. Its heartbeats say which members it has not heard from,
-//! so that clients learn the same from every node. A new leader has heard from nobody yet: it takes
-//! all for alive but the last leader, if that is why it was elected. Some clients ask whom they are
-//! shown, and nobody else: a dead one must not be shown as a follower. What only an operator can
-//! mend is said in the log.
+//! Only the leader knows which members are live. Its heartbeats list the unresponsive ones, so
+//! every node gives clients the same answer. A new leader assumes that all members are live, except
+//! a previous leader whose stream has ended. Some clients contact only the nodes that they are
+//! shown, so a failed node must not be listed as a follower.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -89,7 +88,7 @@ impl ClusterView {
         self.publish(raft);
     }
 
-    /// Takes in which members a leader has not heard from, unless it leads no more.
+    /// Adopts a list of unresponsive members, if it comes from the current leader.
     pub(super) fn handle_silent(
         &mut self,
         raft: &Raft,
@@ -98,15 +97,14 @@ impl ClusterView {
         members: BTreeSet<NodeId>,
     ) {
         if (raft.leader(), raft.term()) == (Some(from), term) {
-            // The new leader knows of the old one what there is to know.
+            // The list also covers the previous leader.
             self.lost_leader = None;
             self.set_silent(members);
             self.publish(raft);
         }
     }
 
-    /// Takes note that a leader's stream has ended. Of one that has been replaced before, the new
-    /// leader knows more.
+    /// Records the end of a leader's stream, unless another leader is already known.
     pub(super) fn handle_stream_ended(&mut self, raft: &Raft, leader: NodeId) {
         if raft.leader().is_none_or(|now| now == leader) {
             self.lost_leader = Some(leader);
@@ -120,7 +118,7 @@ impl ClusterView {
         }
     }
 
-    /// Publishes what the frontends should know, if it differs from what they know.
+    /// Recomputes the view, and publishes it if it has changed.
     pub(super) fn publish(&mut self, raft: &Raft) {
         let (role, term, leader) = (role(raft.role()), raft.term(), raft.leader());
         if role == Role::Leader {
@@ -141,8 +139,7 @@ impl ClusterView {
             (new.role, new.term, new.leader, new.cluster) = (role, term, leader, cluster);
             new.last_leader = leader.or(known.last_leader);
             for member in &mut new.members {
-                // A follower hears of the others only through its leader. Without one it goes by
-                // what the last one said.
+                // Without a leader, a follower keeps using the last leader's list.
                 let is_heard = member.id == known.node || Some(member.id) == leader;
                 let is_silent =
                     self.silent.contains(&member.id) || self.is_lost_leader(raft, member.id);
@@ -163,17 +160,21 @@ impl ClusterView {
         }
     }
 
-    /// Returns whether a member has led, its stream has ended, and another leads since.
+    /// Returns whether `member` is a replaced leader whose stream has ended.
     pub(super) fn is_lost_leader(&self, raft: &Raft, member: NodeId) -> bool {
         let leader = raft.leader();
         self.lost_leader == Some(member) && leader.is_some_and(|leader| leader != member)
     }
 
-    /// Ends the node when it is the odd one out: a majority of its peers, and at least two, say
-    /// that they are of one other cluster. A single stray peer proves nothing.
+    /// Fails if a majority of the peers, and at least two, belong to the same other cluster. A
+    /// single such peer may itself be the misconfigured one.
     pub(super) fn handle_foreign(&mut self, peer: NodeId, theirs: ClusterId) -> Result<(), Fatal> {
         if self.foreign.insert(peer, theirs) != Some(theirs) {
-            tracing::error!(%peer, cluster = %theirs, "refused: the peer is of another cluster");
+            tracing::error!(
+                %peer, cluster = %theirs,
+                "rejected by a peer that belongs to another cluster; check --grpc-peers and \
+                 --data-dir on both nodes"
+            );
         }
         let peers = self.published.borrow().members.len() - 1;
         let agreeing = self.foreign.values().filter(|cluster| **cluster == theirs).count();

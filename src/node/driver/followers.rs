@@ -1,12 +1,12 @@
-//! How far the followers are, for those who wait for them (WAIT): looked at after every turn, but
-//! only while somebody waits.
+//! Replication progress for WAIT: published after each event-loop iteration while a client is
+//! subscribed.
 
 use raftkv_frontends::{Follower, Followers};
 use tokio::sync::watch;
 
 use crate::raft::Raft;
 
-/// What the loop tells those who wait.
+/// Publishes each follower's match index and liveness.
 #[derive(Debug)]
 pub(super) struct FollowerProgress(watch::Sender<Vec<Follower>>);
 
@@ -15,15 +15,14 @@ impl FollowerProgress {
         Self(watch::Sender::new(Vec::new()))
     }
 
-    /// Begins to be kept up to date for one more who waits, from this moment on.
+    /// Adds a subscriber, which starts with the current progress.
     pub(super) fn subscribe(&self, raft: &Raft) -> Followers {
         let followers = self.0.subscribe();
         self.publish(raft);
         Followers { commit_index: raft.status().commit, followers }
     }
 
-    /// Says how far the followers are, if there is anyone to hear it and it is news. Who no longer
-    /// leads, knows of none.
+    /// Publishes any change, if there are subscribers. The list is empty on a non-leader.
     pub(super) fn publish(&self, raft: &Raft) {
         if self.0.receiver_count() == 0 {
             return;

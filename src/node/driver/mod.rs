@@ -1,8 +1,14 @@
-//! The loop: gather what has arrived, take one turn, carry out what it decided.
+//! The event loop: feeds events to the replica and performs the I/O that it asks for.
 //!
-//! Nothing here decides anything about consistency. A turn is a batch: whatever arrived while the
-//! last one was carried out, or is ready now, shares one write, one sync, one message to each peer,
-//! one round for all reads.
+//! One iteration (a *turn* in the replica's API) does the following, in order:
+//!
+//! 1. Wait for an event, then yield once so that other tasks can queue theirs.
+//! 2. Handle finished background work and disk writes, the tick, and messages from peers.
+//! 3. Pass client requests through [`GroupCommit`] and [`Admission`] to the replica.
+//! 4. Advance the replica: send messages, queue the log write, apply committed entries and reply.
+//!
+//! Everything in an iteration shares one log write, one fsync, one message per peer and one
+//! ReadIndex round. All decisions about consistency are the replica's.
 
 mod admission;
 mod blocked;
@@ -66,12 +72,11 @@ pub(super) struct Sources {
     pub(super) taken: mpsc::UnboundedReceiver<Taken>,
 }
 
-/// The loop's state.
+/// The event loop and the components that it coordinates.
 #[derive(Debug)]
 pub(super) struct Driver {
-    /// Never dropped, for the process ends with it, and the system takes its memory back at once.
-    /// Freed key by key, it would keep the connections open meanwhile, and the next leader waiting
-    /// for answers of a node that gives none any more.
+    /// Never dropped: the OS reclaims the memory at exit. Freeing it key by key would keep the
+    /// connections open, and the next leader waiting on a node that no longer responds.
     replica: ManuallyDrop<Replica>,
     disk: Disk,
     transport: Transport,
@@ -143,15 +148,15 @@ impl Driver {
         self.disk.close()
     }
 
-    /// Runs until `stop` is told, or something happens after which a node must not go on.
+    /// Runs until `stop` is signalled or a fatal error occurs.
     pub(super) async fn run(
         &mut self,
         mut sources: Sources,
         mut stop: oneshot::Receiver<()>,
     ) -> Result<(), Fatal> {
         let mut ticks = tokio::time::interval(TICK);
-        // A process that was stopped for long has missed messages, not only ticks: it must not
-        // campaign at once, nor believe that its pledges have run out.
+        // A paused process has missed messages as well as ticks. Replaying the ticks would start an
+        // election at once and expire its lease grants early.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut inbound = Vec::with_capacity(EVENTS_MAX);
         let mut requests = Vec::with_capacity(EVENTS_MAX);
@@ -162,7 +167,7 @@ impl Driver {
             let event = tokio::select! {
                 biased;
                 _ = &mut stop => Event::Stop,
-                // What comes rarely is first: all else may be ready each time, for ever.
+                // Rare events come first, or the busy channels could starve them.
                 Some(taken) = sources.taken.recv() => Event::Taken(taken),
                 Some(applied) = self.workers.next_applied() => Event::Applied(applied),
                 _ = ticks.tick() => Event::Tick,
@@ -179,8 +184,7 @@ impl Driver {
                     continue;
                 }
             }
-            // Whoever is ready to ask or answer does so first: a turn costs as much however much it
-            // is for.
+            // Let ready tasks queue their events first, to share this iteration's fixed cost.
             tokio::task::yield_now().await;
             self.read_clocks();
             let is_tick = matches!(event, Event::Tick);
@@ -193,16 +197,16 @@ impl Driver {
                 Event::Taken(taken) => self.handle_taken(taken),
                 Event::Report(report) => self.handle_report(report),
                 Event::Applied(Ok(done)) => self.replica.finish(done),
-                // A bug that ends the node, as it does on the loop.
+                // A panic while applying is as fatal on a worker as it is here.
                 Event::Applied(Err(error)) => std::panic::resume_unwind(error.into_panic()),
                 Event::Tick | Event::Inbound | Event::Requests | Event::Wake => {}
             }
-            // What arrived meanwhile belongs to the same turn.
+            // Events that arrived during the yield join this iteration.
             while let Ok(done) = sources.done.try_recv() {
                 self.handle_done(done)?;
             }
             if is_tick {
-                // Behind that: after a pause of the process the disk would seem to hang.
+                // After the disk's reports, or a paused process would see a hung disk.
                 self.handle_tick();
             }
             inbound.extend(drain(&mut sources.inbound, EVENTS_MAX - inbound.len()));
@@ -227,7 +231,7 @@ impl Driver {
         self.replica.set_clocks(clock::wall_ms(), clock::now_us());
     }
 
-    /// Returns when the next turn is due though nothing has happened.
+    /// Returns when the next iteration is due if no event arrives.
     fn wake_at(&self) -> Option<Instant> {
         let wake = self.replica.wake_at_ms().map(|at| {
             let wait = at.saturating_sub(clock::wall_ms());
@@ -263,7 +267,7 @@ impl Driver {
         let (was_leader, is_hung) = (self.is_leader(), self.disk.is_hung());
         self.replica.tick(is_hung);
         if was_leader && is_hung && !self.is_leader() {
-            tracing::error!("the disk hangs: the node gives up leading");
+            tracing::error!("the disk hangs: a log write timed out; stepping down as leader");
         }
         self.monitor.tick(&mut self.replica, self.now);
         self.transfer.start_if_outranked(&mut self.replica, self.now);
@@ -277,7 +281,7 @@ impl Driver {
         if self.snapshots.is_due(self.replica.bytes_since_snapshot(), raft.wants_snapshot()) {
             let newest = raft.snapshot();
             let (meta, view) = self.replica.snapshot();
-            // What is due may still wait for an entry that takes long.
+            // An offloaded entry may still be holding back the applied index.
             if meta.last > newest {
                 self.snapshots.take(meta, view, raft.bytes_above_snapshot());
             }
@@ -310,8 +314,8 @@ impl Driver {
         match inbound {
             Inbound::Message(envelope) => {
                 self.cluster.heard_from(envelope.from);
-                // A follower that can write no snapshot takes no more log. Only what was applied
-                // counts: of that a snapshot can be written, and then it goes on.
+                // A follower whose snapshot is overdue stops accepting entries. Only applied
+                // entries count, because a snapshot can compact those and lift the limit.
                 let appends = matches!(envelope.message, raft::Message::AppendEntries { .. });
                 let applied_bytes = self.replica.raft().bytes_since_snapshot();
                 if !appends || !self.snapshots.is_overdue(applied_bytes) {
@@ -323,7 +327,7 @@ impl Driver {
                 self.cluster.handle_silent(self.replica.raft(), from, term, members);
             }
             Inbound::Snapshot(snapshot) => {
-                // At most one can be installed in a turn: decide about the one before first.
+                // Only one snapshot can be installed per step, so flush earlier output first.
                 self.advance(None);
                 self.replica.install(snapshot.envelope, snapshot.keyspace);
                 self.advance(Some(snapshot.file));
@@ -484,7 +488,7 @@ impl Driver {
         self.followers.publish(self.replica.raft());
     }
 
-    /// Sends promises whose writes are durable. One to this node itself is its own vote.
+    /// Sends messages whose writes are now durable. One addressed to this node is its own vote.
     fn send_after_sync(&mut self, messages: Vec<raft::Envelope>) {
         let node = self.cluster.current().node;
         for envelope in messages {

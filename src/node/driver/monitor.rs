@@ -1,5 +1,5 @@
-//! The event loop's side of node reports: answers polls, learns the peers' client addresses, runs
-//! digests on a worker thread and logs alarms.
+//! Health monitor: computes keyspace digests on a worker thread, updates the `DIVERGED` file, and
+//! logs alarms and replication faults once per occurrence.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -63,7 +63,7 @@ impl Monitor {
         }
     }
 
-    /// Says, once, that an entry of the leader cannot be applied here. It is sent for ever.
+    /// Logs an entry that cannot be applied here. Once only, because the leader keeps resending it.
     pub(super) fn log_rejected_entry(&mut self, rejected: Option<EntryId>) {
         let Some(entry) = rejected else { return };
         if self.rejected.replace(entry) != Some(entry) {
@@ -75,7 +75,7 @@ impl Monitor {
         }
     }
 
-    /// Says, once, that a follower no longer has what it acknowledged.
+    /// Logs, once each, the followers that have lost acknowledged entries.
     pub(super) fn log_lost_peers(&mut self, raft: &Raft, members: &[Member]) {
         for member in members {
             let state = raft.peer(member.id).map(|peer| peer.state);
@@ -94,7 +94,10 @@ impl Monitor {
 
     fn log_recovery(&mut self, replica: &mut Replica) {
         while let Some(peer) = replica.take_lost_peer() {
-            tracing::warn!(%peer, "the peer has lost entries that it acknowledged; sending them again");
+            tracing::warn!(
+                %peer,
+                "the peer has lost entries that it acknowledged; sending them again"
+            );
         }
         let is_recovering = replica.raft().is_recovering();
         match (std::mem::replace(&mut self.was_recovering, is_recovering), is_recovering) {

@@ -1,12 +1,12 @@
-//! The loop's timer.
+//! The event loop's wake-up timer.
 
 use std::future::pending;
 use std::pin::Pin;
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// A timer that is only set when it would ring too late: to set one costs a system call, and the
-/// loop wants another one with nearly every request.
+/// A timer that is reset only when it would fire too late. A reset costs a system call, and the
+/// deadline changes with nearly every request.
 #[derive(Debug)]
 pub(super) struct Timer(Pin<Box<Sleep>>);
 
@@ -15,7 +15,7 @@ impl Timer {
         Self(Box::pin(sleep_until(Instant::now())))
     }
 
-    /// Waits until a moment, or for ever. May be back sooner.
+    /// Waits until `deadline`, or forever if there is none. May return early.
     pub(super) async fn wait_until(&mut self, deadline: Option<Instant>) {
         let Some(deadline) = deadline else { return pending().await };
         // A timer would take until the next millisecond.

@@ -1,4 +1,6 @@
-//! Who asks for something again as soon as it is answered.
+//! Closed-loop client detection: tracks which clients send a new request right after each reply.
+//!
+//! Group commit waits only for these. All other clients count as open-loop.
 
 use std::time::Duration;
 
@@ -6,47 +8,47 @@ use raftkv_frontends::ClientId;
 use rustc_hash::FxHashMap;
 use tokio::time::Instant;
 
-/// How soon a client is back that asks in a loop: within twice the time that it has waited, which
-/// shows how fast the machine is, or at least within this time. To wait for whoever is slower would
-/// cost the others more than company is worth, and a read is the sooner done.
-const PROMPT_WRITER: Duration = Duration::from_millis(3);
-const PROMPT_READER: Duration = Duration::from_micros(300);
-/// Who has not come back after this time has gone, however long it has waited.
-const LATE: Duration = Duration::from_millis(50);
-/// How often in a row a regular has been back so soon. Who turns out to be slower is not waited for
-/// again until then.
-const REGULAR_RETURNS: u32 = 8;
+/// A client returns promptly if it does so within twice the latency of its last request, which
+/// scales with the machine, or within these minimums. Waiting for slower clients would cost more
+/// than batching saves. Reads are faster, so their window is shorter.
+const WRITER_WINDOW_MIN: Duration = Duration::from_millis(3);
+const READER_WINDOW_MIN: Duration = Duration::from_micros(300);
+/// The upper bound of the window, whatever the latency.
+const WINDOW_MAX: Duration = Duration::from_millis(50);
+/// The consecutive prompt returns that make a client closed-loop. A late return resets the count.
+const CLOSED_LOOP_RETURNS: u32 = 8;
 
-/// Clients that are expected back.
+/// Tracks clients between a reply and their next request.
 #[derive(Debug, Default)]
-pub(super) struct Regulars {
-    /// Who was answered lately, and has asked for nothing since.
-    away: FxHashMap<ClientId, Away>,
-    /// How many regulars are among them, who had written, and who had only read.
+pub(super) struct ClientTracker {
+    /// Recently answered clients with no new request. Ids are assigned by this process, so the hash
+    /// need not resist collisions.
+    idle: FxHashMap<ClientId, IdleClient>,
+    /// The number of idle closed-loop clients whose last request was a write, or a read.
     writers: usize,
     readers: usize,
-    /// How long the write took that was answered last.
-    took: Duration,
-    /// When that was.
+    /// The latency of the last write.
+    latency: Duration,
+    /// When that write was answered.
     write_answered: Option<Instant>,
 }
 
 #[derive(Debug)]
-struct Away {
+struct IdleClient {
     client: Client,
     since: Instant,
-    /// When it is late.
+    /// The end of the window for a prompt return.
     until: Instant,
 }
 
-/// A client that may be a regular.
+/// A client's history. It travels with the request and returns to the tracker with the reply.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Client {
     /// `None` for control requests, such as a status query.
     id: Option<ClientId>,
-    /// Whether what it asks for now is for an entry of the log.
+    /// Whether the current request appended a log entry.
     writes: bool,
-    /// How often in a row it was back at once.
+    /// Consecutive prompt returns.
     returns: u32,
 }
 
@@ -56,27 +58,26 @@ impl Client {
         Self { writes, ..self }
     }
 
-    pub(super) fn is_regular(self) -> bool {
-        self.returns >= REGULAR_RETURNS
+    pub(super) fn is_closed_loop(self) -> bool {
+        self.returns >= CLOSED_LOOP_RETURNS
     }
 }
 
-impl Regulars {
-    /// Returns whether anybody is expected who had written, or only read.
+impl ClientTracker {
+    /// Returns whether any closed-loop writer (or reader, if `writers` is false) is yet to return.
     pub(super) fn are_expected(&self, writers: bool) -> bool {
         let expected = if writers { self.writers } else { self.readers };
         expected > 0
     }
 
-    /// Returns whether anybody who had to wait for an answer has asked for nothing since, and may
-    /// soon.
-    pub(super) fn is_anybody_away(&self) -> bool {
-        !self.away.is_empty()
+    /// Returns whether any recently answered client is idle, and so might send a request soon.
+    pub(super) fn has_idle(&self) -> bool {
+        !self.idle.is_empty()
     }
 
     /// Returns how long a write takes.
-    pub(super) fn write_time(&self) -> Duration {
-        self.took
+    pub(super) fn write_latency(&self) -> Duration {
+        self.latency
     }
 
     /// Returns when a write was answered last.
@@ -84,35 +85,35 @@ impl Regulars {
         self.write_answered
     }
 
-    /// A client asks for something.
-    pub(super) fn note_request(&mut self, client_id: ClientId, now: Instant) -> Client {
-        let away = self.away.remove(&client_id);
-        if let Some(away) = &away {
-            *self.expected_like(away.client) -= usize::from(away.client.is_regular());
+    /// Records a request, and returns the client's updated history.
+    pub(super) fn record_request(&mut self, client_id: ClientId, now: Instant) -> Client {
+        let idle = self.idle.remove(&client_id);
+        if let Some(idle) = &idle {
+            *self.expected_like(idle.client) -= usize::from(idle.client.is_closed_loop());
         }
-        let away = away.filter(|away| now < away.until);
-        let returns = away.map_or(0, |away| away.client.returns.saturating_add(1));
+        let idle = idle.filter(|idle| now < idle.until);
+        let returns = idle.map_or(0, |idle| idle.client.returns.saturating_add(1));
         Client { id: Some(client_id), returns, writes: false }
     }
 
-    /// A client is answered whose request was carried out since `since`.
-    pub(super) fn note_answer(&mut self, client: Client, since: Instant, now: Instant) {
+    /// Records the reply to a request that was submitted at `since`.
+    pub(super) fn record_reply(&mut self, client: Client, since: Instant, now: Instant) {
         let Some(id) = client.id else { return };
-        let took = now - since;
-        // Zero is nobody in particular. And who had to wait for no other node, because it reads on
-        // a lease or was refused, gains nothing from company.
-        if took.is_zero() {
+        let latency = now - since;
+        // A request answered in the same iteration (a lease read or a rejection) gains nothing from
+        // batching.
+        if latency.is_zero() {
             return;
         }
         if client.writes {
-            self.took = took;
+            self.latency = latency;
             self.write_answered = Some(now);
         }
-        let prompt = if client.writes { PROMPT_WRITER } else { PROMPT_READER };
-        let until = now + (took * 2).clamp(prompt, LATE);
-        *self.expected_like(client) += usize::from(client.is_regular());
-        if let Some(before) = self.away.insert(id, Away { client, since: now, until }) {
-            *self.expected_like(before.client) -= usize::from(before.client.is_regular());
+        let window_min = if client.writes { WRITER_WINDOW_MIN } else { READER_WINDOW_MIN };
+        let until = now + (latency * 2).clamp(window_min, WINDOW_MAX);
+        *self.expected_like(client) += usize::from(client.is_closed_loop());
+        if let Some(before) = self.idle.insert(id, IdleClient { client, since: now, until }) {
+            *self.expected_like(before.client) -= usize::from(before.client.is_closed_loop());
         }
     }
 
@@ -120,22 +121,22 @@ impl Regulars {
         if client.writes { &mut self.writers } else { &mut self.readers }
     }
 
-    /// Forgets those who have been away for too long to be regulars.
-    pub(super) fn forget_gone(&mut self, now: Instant) {
-        self.forget(|away| away.until <= now);
+    /// Forgets the clients whose window has passed.
+    pub(super) fn expire(&mut self, now: Instant) {
+        self.forget(|idle| idle.until <= now);
     }
 
-    /// Forgets those who had written, or only read, and have been away for so long: who was
-    /// expected in vain is no regular.
-    pub(super) fn give_up(&mut self, writers: bool, long: Duration, now: Instant) {
-        self.forget(|away| away.client.writes == writers && away.since + long <= now);
+    /// Forgets the writers (or readers) that have been idle for `timeout`, after a batch timed out
+    /// waiting for them. They count as open-loop again.
+    pub(super) fn forget_timed_out(&mut self, writers: bool, timeout: Duration, now: Instant) {
+        self.forget(|idle| idle.client.writes == writers && idle.since + timeout <= now);
     }
 
-    fn forget(&mut self, is_gone: impl Fn(&Away) -> bool) {
-        self.away.retain(|_, away| !is_gone(away));
-        let regulars = self.away.values().filter(|away| away.client.is_regular());
-        self.writers = regulars.clone().filter(|away| away.client.writes).count();
-        self.readers = regulars.count() - self.writers;
+    fn forget(&mut self, is_gone: impl Fn(&IdleClient) -> bool) {
+        self.idle.retain(|_, idle| !is_gone(idle));
+        let clients = self.idle.values().filter(|idle| idle.client.is_closed_loop());
+        self.writers = clients.clone().filter(|idle| idle.client.writes).count();
+        self.readers = clients.count() - self.writers;
     }
 }
 
@@ -153,92 +154,108 @@ pub(super) mod tests {
         IDS.with_borrow_mut(|ids| *ids.entry(number).or_insert_with(ClientId::unique))
     }
 
-    /// Has a client write, and be answered after `took`.
-    pub(crate) fn serve(regulars: &mut Regulars, client_id: u64, now: Instant, took: Duration) {
-        let client = regulars.note_request(id(client_id), now);
-        regulars.note_answer(Client { writes: true, ..client }, now, now + took);
+    /// Records a write and its reply after `latency`.
+    pub(crate) fn serve(
+        clients: &mut ClientTracker,
+        client_id: u64,
+        now: Instant,
+        latency: Duration,
+    ) {
+        let client = clients.record_request(id(client_id), now);
+        clients.record_reply(Client { writes: true, ..client }, now, now + latency);
     }
 
-    /// Returns regulars by these names, all away since `now`, when what they ask for took so long.
-    pub(crate) fn regulars(count: u64, writes: bool, now: Instant, took: Duration) -> Regulars {
-        let mut regulars = Regulars::default();
-        (1..=count).for_each(|client_id| regulars.add(client_id, writes, now, took));
-        regulars
+    /// Returns a tracker with the closed-loop clients `1..=count`, all idle since `now`.
+    pub(crate) fn clients(
+        count: u64,
+        writes: bool,
+        now: Instant,
+        latency: Duration,
+    ) -> ClientTracker {
+        let mut clients = ClientTracker::default();
+        (1..=count).for_each(|client_id| clients.add(client_id, writes, now, latency));
+        clients
     }
 
-    impl Regulars {
-        /// Has somebody become a regular, away since `now`.
-        pub(crate) fn add(&mut self, client_id: u64, writes: bool, now: Instant, took: Duration) {
-            for _ in 0..=REGULAR_RETURNS {
-                let client = Client { writes, ..self.note_request(id(client_id), now - took) };
-                self.note_answer(client, now - took, now);
+    impl ClientTracker {
+        /// Adds a closed-loop client that has been idle since `now`.
+        pub(crate) fn add(
+            &mut self,
+            client_id: u64,
+            writes: bool,
+            now: Instant,
+            latency: Duration,
+        ) {
+            for _ in 0..=CLOSED_LOOP_RETURNS {
+                let client = Client { writes, ..self.record_request(id(client_id), now - latency) };
+                self.record_reply(client, now - latency, now);
             }
         }
     }
 
     #[test]
-    fn only_who_always_comes_back_at_once_is_expected() {
+    fn client_is_closed_loop_after_consecutive_prompt_returns() {
         let mut now = Instant::now();
-        let mut regulars = Regulars::default();
-        for expected in [0; REGULAR_RETURNS as usize].into_iter().chain([1, 1]) {
-            serve(&mut regulars, 1, now, MS);
-            assert_eq!(regulars.writers, expected);
+        let mut clients = ClientTracker::default();
+        for expected in [0; CLOSED_LOOP_RETURNS as usize].into_iter().chain([1, 1]) {
+            serve(&mut clients, 1, now, MS);
+            assert_eq!(clients.writers, expected);
             now += MS;
         }
-        serve(&mut regulars, 1, now + PROMPT_WRITER, MS);
-        assert_eq!(regulars.writers, 0, "once too late");
+        serve(&mut clients, 1, now + WRITER_WINDOW_MIN, MS);
+        assert_eq!(clients.writers, 0, "one late return resets the count");
     }
 
     #[test]
-    fn who_reads_has_less_time() {
+    fn readers_have_a_shorter_return_window() {
         for (writes, expected) in [(true, true), (false, false)] {
             let mut now = Instant::now();
-            let mut regulars = Regulars::default();
-            for _ in 0..=REGULAR_RETURNS {
-                let client = Client { writes, ..regulars.note_request(id(1), now) };
-                regulars.note_answer(client, now, now + PROMPT_READER / 10);
-                now += PROMPT_READER * 2;
+            let mut clients = ClientTracker::default();
+            for _ in 0..=CLOSED_LOOP_RETURNS {
+                let client = Client { writes, ..clients.record_request(id(1), now) };
+                clients.record_reply(client, now, now + READER_WINDOW_MIN / 10);
+                now += READER_WINDOW_MIN * 2;
             }
-            assert_eq!(regulars.are_expected(writes), expected);
+            assert_eq!(clients.are_expected(writes), expected);
         }
     }
 
     #[test]
-    fn on_a_slow_machine_clients_have_more_time_but_not_for_ever() {
+    fn return_window_scales_with_latency_up_to_a_limit() {
         let mut now = Instant::now();
-        let mut regulars = Regulars::default();
-        for expected in [0; REGULAR_RETURNS as usize].into_iter().chain([1, 1]) {
-            serve(&mut regulars, 1, now, PROMPT_WRITER * 2);
-            assert_eq!(regulars.writers, expected);
-            now += PROMPT_WRITER * 5;
+        let mut clients = ClientTracker::default();
+        for expected in [0; CLOSED_LOOP_RETURNS as usize].into_iter().chain([1, 1]) {
+            serve(&mut clients, 1, now, WRITER_WINDOW_MIN * 2);
+            assert_eq!(clients.writers, expected);
+            now += WRITER_WINDOW_MIN * 5;
         }
-        serve(&mut regulars, 1, now, LATE);
-        now += LATE * 2;
-        regulars.forget_gone(now);
-        assert_eq!(regulars.writers, 0);
+        serve(&mut clients, 1, now, WINDOW_MAX);
+        now += WINDOW_MAX * 2;
+        clients.expire(now);
+        assert_eq!(clients.writers, 0);
     }
 
     #[test]
-    fn only_who_was_expected_in_vain_is_forgotten() {
+    fn only_clients_that_timed_out_are_forgotten() {
         let now = Instant::now();
-        let mut regulars = regulars(2, true, now, MS);
-        serve(&mut regulars, 1, now, MS);
-        regulars.give_up(false, MS, now + MS * 2);
-        assert_eq!(regulars.writers, 2, "they write");
-        regulars.give_up(true, MS, now + MS);
-        assert_eq!((regulars.writers, regulars.away.len()), (1, 1));
-        regulars.give_up(true, MS, now + MS * 2);
-        assert!(!regulars.are_expected(true) && regulars.away.is_empty());
+        let mut clients = clients(2, true, now, MS);
+        serve(&mut clients, 1, now, MS);
+        clients.forget_timed_out(false, MS, now + MS * 2);
+        assert_eq!(clients.writers, 2, "only readers are forgotten");
+        clients.forget_timed_out(true, MS, now + MS);
+        assert_eq!((clients.writers, clients.idle.len()), (1, 1));
+        clients.forget_timed_out(true, MS, now + MS * 2);
+        assert!(!clients.are_expected(true) && clients.idle.is_empty());
     }
 
     #[test]
-    fn nobody_in_particular_is_no_regular_and_neither_is_who_need_not_wait() {
+    fn control_requests_and_immediate_replies_are_not_tracked() {
         let now = Instant::now();
-        let mut regulars = Regulars::default();
-        for _ in 0..=REGULAR_RETURNS {
-            regulars.note_answer(Client::default().with_writes(true), now, now + MS);
-            serve(&mut regulars, 1, now, Duration::ZERO);
-            assert!(!regulars.are_expected(true) && regulars.away.is_empty());
+        let mut clients = ClientTracker::default();
+        for _ in 0..=CLOSED_LOOP_RETURNS {
+            clients.record_reply(Client::default().with_writes(true), now, now + MS);
+            serve(&mut clients, 1, now, Duration::ZERO);
+            assert!(!clients.are_expected(true) && clients.idle.is_empty());
         }
     }
 }

@@ -1,26 +1,35 @@
-//! What shares a turn: all that has come, and what is about to come.
+//! Group commit: decides how long to wait for more requests before submitting a batch.
 //!
-//! A turn that writes costs a message and a sync on every node, however much it writes, and one
-//! that only reads still costs a round to a follower. So it pays to wait for company:
+//! A write batch costs a message and an fsync on every node, whatever its size, and a read batch
+//! costs a ReadIndex round. A short wait shares that cost among more requests. The policy depends
+//! on the kind of client, which [`ClientTracker`] detects.
 //!
-//! - Many clients ask again as soon as they are answered. Of fifty that were answered together, the
-//!   first to be back would begin the next turn, and the others would miss it. So what such
-//!   [regulars](Regulars) ask for is held until all of them are back, or enough, as long as they
-//!   keep coming: readers wait for readers, and writers for writers.
-//! - Nobody knows when strangers write next. The more writes come, the farther apart their turns
-//!   begin, as long as somebody is away who may come. Begun as soon as possible, such turns would
-//!   take all of the CPU at a third of the rate that there can be. Where it is rationed, as for
-//!   most containers and virtual machines, everybody then stands still for a part of each tenth of
-//!   a second. Where most are strangers, what comes while a write is under way also waits for the
-//!   end of that one, but not for long: of two disks now the one may take longer, now the other.
+//! # Closed-loop clients
 //!
-//! Where most are regulars, what comes while a write is under way waits for its end, and then for
-//! those who are answered with it: the disk could not sync it any sooner. Carried out at once, it
-//! would be synced alone, while the others come back and wait for that, and each write would take
-//! two syncs.
+//! These send their next request as soon as they get a reply. Of fifty that are answered together,
+//! the first to return would start a batch that the others miss. Their requests are therefore held
+//! until all have returned, the batch is full, or they stop arriving. Readers wait only for
+//! readers, and writers only for writers. The gain is largest with a slow disk and few clients.
 //!
-//! Nothing is held for longer than that, or than a write takes, or a millisecond or two. Whatever
-//! else comes is carried out at once, and turns for what is under way go on meanwhile.
+//! A write that arrives while another is in flight waits for it to finish, and then for the clients
+//! that it answers. The disk could not sync it sooner. Submitted at once, it would be synced alone
+//! while the others queue behind it, and every write would take two fsyncs.
+//!
+//! # Open-loop clients
+//!
+//! Their arrivals cannot be predicted. Starting each batch as early as possible would saturate the
+//! CPU at a third of the achievable rate. Under a CPU quota, as in most containers and virtual
+//! machines, the process is then suspended for part of every 100 ms period. So the higher the write
+//! rate, the further apart batches start, up to [`SPACING_MAX`], provided that some client is idle
+//! and could join. This trades a slightly higher median for less CPU and a lower tail latency.
+//!
+//! When most writes are open-loop, they wait only briefly for a write in flight, because either of
+//! two nodes' disks may be the slow one at any moment.
+//!
+//! # Bounds
+//!
+//! Every wait is bounded by the constants below. Open-loop reads, blocking commands and control
+//! requests are never held, and the event loop keeps serving requests in flight meanwhile.
 
 mod clients;
 #[cfg(test)]
@@ -32,113 +41,109 @@ use tokio::time::Instant;
 
 use super::request::Request;
 pub(super) use clients::Client;
-use clients::Regulars;
+use clients::ClientTracker;
 
-/// How long those who are back wait for the next one, who may have gone for good. A timer rounds up
-/// to the next millisecond.
-const PATIENCE: Duration = Duration::from_millis(1);
-/// How long the first one waits for all of them, at the most: as long as a write takes, if that is
-/// between this and [`PATIENCE`].
-const PATIENCE_IN_ALL: Duration = Duration::from_millis(5);
-/// How long what comes during a write waits for the end of that one, at the most: two and a half
-/// times as long as a sync takes, if that is between [`PATIENCE_IN_ALL`] and this. Where writes
-/// take longer than that, it is the way to the followers that takes so long, and several may be on
-/// it at once.
-const DISK_PATIENCE: Duration = Duration::from_millis(50);
-/// Among so many writes the costs of a turn are shared well enough.
-const ENOUGH: usize = 100;
-/// Among so many reads they are. More would leave the followers idle while clients come back, and
-/// clients while a follower is asked.
-const ENOUGH_READS: usize = 25;
-/// Over about so many writes it is counted whose most of them are, and how soon the next one comes.
+/// How long a batch waits for the next expected client, which may never return. The timer rounds up
+/// to a whole millisecond.
+const ARRIVAL_TIMEOUT: Duration = Duration::from_millis(1);
+/// A batch waits for expected writers for at most one write latency, clamped between
+/// [`ARRIVAL_TIMEOUT`] and this.
+const BATCH_TIMEOUT_MAX: Duration = Duration::from_millis(5);
+/// A write waits for the one in flight for at most 2.5 fsync times, clamped between
+/// [`BATCH_TIMEOUT_MAX`] and this. If writes take longer than that, the network is the bottleneck,
+/// and they are pipelined instead.
+const SYNC_TIMEOUT_MAX: Duration = Duration::from_millis(50);
+/// A batch of this many writes is submitted without further waiting.
+const FULL_BATCH_WRITES: usize = 100;
+/// The same for reads. With larger batches, clients and followers would alternate in being idle.
+const FULL_BATCH_READS: usize = 25;
+/// The approximate window of the moving averages, in writes.
 const RECENT_WRITES: f32 = 1_000.0;
-/// The most that lies between the beginnings of two turns that write for strangers. With 5,000 to
-/// 14,000 SETs a second, on two cores whose host rations them, 99 of 100 took 2 to 8 ms, and not 10
-/// to 14; half of them took 1.0 to 1.7 ms instead of 0.8 to 1.1; and all of them a quarter less
-/// CPU. With 3 ms they took longer, and little less CPU.
-const SPACING: Duration = Duration::from_micros(1_500);
-/// It is so much where writes come as close as this; where they come more slowly, it is less in
-/// proportion.
-const CLOSE: Duration = Duration::from_micros(100);
-/// A longer time from one write to the next counts as this.
-const FAR: Duration = Duration::from_millis(10);
+/// The maximum interval between open-loop write batches. Twice as much added latency and saved
+/// little more CPU.
+const SPACING_MAX: Duration = Duration::from_micros(1_500);
+/// The full spacing applies when writes arrive at most this far apart. It shrinks in proportion at
+/// lower rates.
+const BUSY_GAP: Duration = Duration::from_micros(100);
+/// Caps each sample of the time between writes.
+const GAP_MAX: Duration = Duration::from_millis(10);
 
-/// What waits for the next turn.
+/// The requests that wait to be submitted as a batch.
 #[derive(Debug)]
 pub(super) struct GroupCommit {
-    regulars: Regulars,
-    /// What is to be carried out now, and who asks.
+    clients: ClientTracker,
+    /// Requests to submit in this iteration.
     due: Vec<(Request, Client)>,
-    /// Whether it is worth a turn for all that is held.
-    due_for_all: bool,
+    /// Whether all held requests join the batch that is due.
+    release_all: bool,
     reads: Held,
     writes: Held,
-    recent: Recent,
-    /// When writes that were held were carried out last.
-    begun: Instant,
+    recent: WriteStats,
+    /// When the last write batch was released.
+    released_at: Instant,
     /// How long the disk took for its last sync.
     sync_time: Duration,
 }
 
-/// What the latest writes were like.
+/// Exponential moving averages over recent writes.
 #[derive(Debug)]
-struct Recent {
-    /// The share of them that were strangers'.
-    strangers: f32,
-    /// How soon the next one came, in seconds.
+struct WriteStats {
+    /// The fraction that came from open-loop clients.
+    open_loop_share: f32,
+    /// The time between writes, in seconds.
     gap: f32,
     latest: Instant,
 }
 
-impl Recent {
+impl WriteStats {
     fn new(now: Instant) -> Self {
-        Self { strangers: 0.0, gap: FAR.as_secs_f32(), latest: now }
+        Self { open_loop_share: 0.0, gap: GAP_MAX.as_secs_f32(), latest: now }
     }
 
-    fn note(&mut self, is_stranger: bool, now: Instant) {
-        let gap = now.saturating_duration_since(self.latest).min(FAR);
-        self.strangers += (f32::from(is_stranger) - self.strangers) / RECENT_WRITES;
+    fn record(&mut self, is_open_loop: bool, now: Instant) {
+        let gap = now.saturating_duration_since(self.latest).min(GAP_MAX);
+        self.open_loop_share += (f32::from(is_open_loop) - self.open_loop_share) / RECENT_WRITES;
         self.gap += (gap.as_secs_f32() - self.gap) / RECENT_WRITES;
         self.latest = now;
     }
 
-    fn are_mostly_strangers(&self) -> bool {
-        self.strangers > 0.5
+    fn is_mostly_open_loop(&self) -> bool {
+        self.open_loop_share > 0.5
     }
 
-    /// Returns how long it is from the beginning of one turn for strangers to that of the next.
+    /// Returns the interval between open-loop write batches.
     fn spacing(&self) -> Duration {
-        SPACING.mul_f32((CLOSE.as_secs_f32() / self.gap).min(1.0))
+        SPACING_MAX.mul_f32((BUSY_GAP.as_secs_f32() / self.gap).min(1.0))
     }
 }
 
-/// Requests that are held, and who asks.
+/// Held requests of one kind: reads or writes.
 #[derive(Debug)]
 struct Held {
     requests: Vec<(Request, Client)>,
-    /// When the first of them has come, and the last.
+    /// The arrival times of the first and the latest request.
     since: Instant,
     latest: Instant,
-    /// Whether a stranger's is among them.
-    has_stranger: bool,
+    /// Whether any is from an open-loop client.
+    has_open_loop: bool,
 }
 
 impl Held {
     fn new(now: Instant) -> Self {
-        Self { requests: Vec::new(), since: now, latest: now, has_stranger: false }
+        Self { requests: Vec::new(), since: now, latest: now, has_open_loop: false }
     }
 
     fn push(&mut self, request: Request, client: Client, now: Instant) {
         if self.requests.is_empty() {
-            (self.since, self.has_stranger) = (now, false);
+            (self.since, self.has_open_loop) = (now, false);
         }
         self.latest = now;
-        self.has_stranger |= !client.is_regular();
+        self.has_open_loop |= !client.is_closed_loop();
         self.requests.push((request, client));
     }
 
-    /// Returns until when they wait, if there are any: not at all if there are `enough`, or `until`
-    /// says nothing.
+    /// Returns when the requests are due, if there are any. They are due at once if there are
+    /// `enough` of them or `until` is `None`.
     fn until(&self, enough: usize, until: Option<Instant>) -> Option<Instant> {
         let until = until.filter(|_| self.requests.len() < enough);
         (!self.requests.is_empty()).then(|| until.unwrap_or(self.since))
@@ -148,33 +153,33 @@ impl Held {
 impl GroupCommit {
     pub(super) fn new(now: Instant) -> Self {
         Self {
-            regulars: Regulars::default(),
+            clients: ClientTracker::default(),
             due: Vec::new(),
-            due_for_all: false,
+            release_all: false,
             reads: Held::new(now),
             writes: Held::new(now),
-            recent: Recent::new(now),
-            begun: now,
+            recent: WriteStats::new(now),
+            released_at: now,
             sync_time: Duration::ZERO,
         }
     }
 
-    /// Takes what a client asks for.
+    /// Adds a request, either holding it or making it due.
     pub(super) fn push(&mut self, request: Request, now: Instant) {
         let (client_id, is_write) = match &request {
             Request::Execute { batch, client_id, .. } => (*client_id, batch.has_writes()),
-            // Rare, and most of it may write: as if a stranger did.
+            // Blocking commands are rare and usually write, so they release the whole batch.
             Request::Block { client_id, .. } => {
-                let client = self.regulars.note_request(*client_id, now);
+                let client = self.clients.record_request(*client_id, now);
                 return self.push_due(request, client, true);
             }
             _ => return self.push_due(request, Client::default(), true),
         };
-        let client = self.regulars.note_request(client_id, now);
+        let client = self.clients.record_request(client_id, now);
         if is_write {
-            self.recent.note(!client.is_regular(), now);
+            self.recent.record(!client.is_closed_loop(), now);
             self.writes.push(request, client, now);
-        } else if client.is_regular() {
+        } else if client.is_closed_loop() {
             self.reads.push(request, client, now);
         } else {
             self.push_due(request, client, false);
@@ -185,12 +190,12 @@ impl GroupCommit {
     /// swapped, so that their allocations are reused.
     pub(super) fn take_due(&mut self, batch: &mut Vec<(Request, Client)>) {
         std::mem::swap(&mut self.due, batch);
-        self.due_for_all = false;
+        self.release_all = false;
     }
 
     /// Records the reply to a request that was submitted at `since`.
     pub(super) fn record_reply(&mut self, client: Client, since: Instant, now: Instant) {
-        self.regulars.note_answer(client, since, now);
+        self.clients.record_reply(client, since, now);
     }
 
     /// Records the duration of the latest fsync.
@@ -200,66 +205,66 @@ impl GroupCommit {
 
     /// Stops expecting the clients that have been idle for too long.
     pub(super) fn tick(&mut self, now: Instant) {
-        self.regulars.forget_gone(now);
+        self.clients.expire(now);
     }
 
-    fn push_due(&mut self, request: Request, client: Client, is_for_all: bool) {
+    fn push_due(&mut self, request: Request, client: Client, release_all: bool) {
         self.due.push((request, client));
-        self.due_for_all |= is_for_all;
+        self.release_all |= release_all;
     }
 
-    /// Returns when the next of what is held is to be carried out, if anything is. `is_writing`
-    /// says whether a write is under way.
+    /// Returns when the next held request is due. `is_writing` means that a write is in flight.
     pub(super) fn wait_until(&self, is_writing: bool) -> Option<Instant> {
         self.reads_until().into_iter().chain(self.writes_until(is_writing)).min()
     }
 
     fn reads_until(&self) -> Option<Instant> {
-        let is_worth_it = self.regulars.are_expected(false);
-        self.reads.until(ENOUGH_READS, is_worth_it.then(|| self.reads.since + PATIENCE))
+        let expects_readers = self.clients.are_expected(false);
+        self.reads
+            .until(FULL_BATCH_READS, expects_readers.then(|| self.reads.since + ARRIVAL_TIMEOUT))
     }
 
     fn writes_until(&self, is_writing: bool) -> Option<Instant> {
-        let Held { since, latest, has_stranger, .. } = self.writes;
-        let patience = self.regulars.write_time().clamp(PATIENCE, PATIENCE_IN_ALL);
-        let disk_patience = (self.sync_time * 5 / 2).clamp(PATIENCE_IN_ALL, DISK_PATIENCE);
-        let spaced = self.begun + self.recent.spacing();
-        let until = if self.recent.are_mostly_strangers() {
+        let Held { since, latest, has_open_loop, .. } = self.writes;
+        let batch_timeout = self.clients.write_latency().clamp(ARRIVAL_TIMEOUT, BATCH_TIMEOUT_MAX);
+        let sync_timeout = (self.sync_time * 5 / 2).clamp(BATCH_TIMEOUT_MAX, SYNC_TIMEOUT_MAX);
+        let spaced = self.released_at + self.recent.spacing();
+        let until = if self.recent.is_mostly_open_loop() {
             if is_writing {
-                Some(spaced.max(since + patience))
+                Some(spaced.max(since + batch_timeout))
             } else {
-                self.regulars.is_anybody_away().then_some(spaced)
+                self.clients.has_idle().then_some(spaced)
             }
-        } else if is_writing && self.regulars.write_time() <= disk_patience {
-            Some(since + disk_patience)
-        } else if self.regulars.are_expected(true) {
-            // Nobody could be back before the answers.
-            let answered = self.regulars.write_answered();
+        } else if is_writing && self.clients.write_latency() <= sync_timeout {
+            Some(since + sync_timeout)
+        } else if self.clients.are_expected(true) {
+            // Count from the last reply, since no client could have returned before it.
+            let answered = self.clients.write_answered();
             let from = |come: Instant| answered.map_or(come, |answered| answered.max(come));
-            let all_back = (from(since) + patience).min(from(latest) + PATIENCE);
-            Some(if has_stranger { all_back.min(spaced) } else { all_back })
+            let all_back = (from(since) + batch_timeout).min(from(latest) + ARRIVAL_TIMEOUT);
+            Some(if has_open_loop { all_back.min(spaced) } else { all_back })
         } else {
             None
         };
-        self.writes.until(ENOUGH, until)
+        self.writes.until(FULL_BATCH_WRITES, until)
     }
 
-    /// Adds to what is due what has waited long enough, and what costs nothing more in the same
-    /// turn: to anything all reads, and to a write all writes. Returns whether anything is due.
+    /// Releases the requests whose wait is over, and those that can join at no extra cost: reads
+    /// join any batch, and writes join a write batch. Returns whether any request is due.
     pub(super) fn is_due(&mut self, now: Instant, is_writing: bool) -> bool {
         let (reads, writes) = (self.reads_until(), self.writes_until(is_writing));
         let is_over = |until: Option<Instant>| until.is_some_and(|until| until <= now);
         if is_over(reads) && reads > Some(self.reads.since) {
-            self.regulars.give_up(false, PATIENCE, now);
+            self.clients.forget_timed_out(false, ARRIVAL_TIMEOUT, now);
         }
-        let is_for_regulars =
-            !is_writing && !self.writes.has_stranger && !self.recent.are_mostly_strangers();
-        if is_over(writes) && writes > Some(self.writes.since) && is_for_regulars {
-            self.regulars.give_up(true, PATIENCE, now);
+        let is_closed_loop =
+            !is_writing && !self.writes.has_open_loop && !self.recent.is_mostly_open_loop();
+        if is_over(writes) && writes > Some(self.writes.since) && is_closed_loop {
+            self.clients.forget_timed_out(true, ARRIVAL_TIMEOUT, now);
         }
-        self.due_for_all |= is_over(writes);
-        if self.due_for_all && !self.writes.requests.is_empty() {
-            self.begun = now;
+        self.release_all |= is_over(writes);
+        if self.release_all && !self.writes.requests.is_empty() {
+            self.released_at = now;
             self.due.append(&mut self.writes.requests);
         }
         if is_over(reads) || !self.due.is_empty() {

@@ -1,9 +1,9 @@
 //! HTTP/2 frame scanner: finds frame boundaries, bulk data, and control frames to rate-limit.
 //!
-//! SETTINGS and PING want an answer each, RST_STREAM takes a stream down that was just set up: a
-//! few bytes from whoever reaches the port, and work for the loop that leads (CVE-2019-9512,
-//! CVE-2019-9515, CVE-2023-44487). A peer that means well sends a few of them a second. One that
-//! sends more is read more slowly; if it goes on, it is disconnected.
+//! SETTINGS and PING each require a reply, and RST_STREAM discards a stream that was just set up.
+//! They are cheap to send but cost time on the event loop's thread (CVE-2019-9512, CVE-2019-9515,
+//! CVE-2023-44487). A healthy peer sends a few per second. A connection over the limit is
+//! throttled, and closed if it stays over it.
 
 /// The type of a frame that carries what the protocol is there for (RFC 9113, section 6.1).
 const DATA: u8 = 0;

@@ -37,14 +37,12 @@ const PROGRESS_FRAME: &[u8] = &[0, 0, 0, 0xf0, 0, 0, 0, 0, 0];
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 /// The first bytes of every HTTP/2 connection (RFC 9113, section 3.4).
 const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// What is read at once, before it is the turn of others: frames of a few bytes that each want an
-/// answer would have the loop to themselves else.
-const TURN_BYTES: usize = 16 << 10;
-/// The frames without data of a second, and those that may come at once, on one connection. A peer
-/// sends some pings a second and their answers, a few frames for each vote, and one for some MiB
-/// of what it is sent.
+/// A connection yields after reading this much, so that it cannot monopolise the runtime thread.
+const YIELD_BYTES: usize = 16 << 10;
+/// The rate limit and burst for control frames on one connection. A peer sends a few pings per
+/// second, a few frames per vote, and one window update per several MiB.
 const FRAMES_PER_SECOND: u32 = 1000;
-const FRAMES_AT_ONCE: u32 = 500;
+const FRAMES_BURST: u32 = 500;
 /// The wait after the system refused to accept, out of file descriptors mostly.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
@@ -65,9 +63,9 @@ pub(crate) async fn serve_grpc(
         .add_routes(services)
         .serve_with_incoming(ReceiverStream::new(connections));
     tokio::select! {
-        () = accepting => anyhow!("no more connections are accepted"),
+        () = accepting => anyhow!("the accept loop exited"),
         served = serving => match served {
-            Ok(()) => anyhow!("no more connections are served"),
+            Ok(()) => anyhow!("the connection stream ended"),
             Err(error) => error.into(),
         },
     }
@@ -93,7 +91,7 @@ async fn accept(
                 });
             }
             Err(error) => {
-                tracing::warn!(%error, "cannot accept a peer");
+                tracing::warn!(%error, "cannot accept a peer connection; retrying");
                 tokio::time::sleep(ACCEPT_RETRY).await;
             }
         }
@@ -119,7 +117,7 @@ async fn check(
         unsent: &[],
         throttled: Duration::ZERO,
         frames: Frames::default(),
-        pace: Pace::new(FRAMES_PER_SECOND, FRAMES_AT_ONCE),
+        rate_limiter: Pace::new(FRAMES_PER_SECOND, FRAMES_BURST),
         read_bytes: 0,
         waiting: None,
         _slot: slot,
@@ -142,11 +140,11 @@ struct Connection {
     /// How long the peer has been over the rate limit without a break.
     throttled: Duration,
     frames: Frames,
-    /// Of frames without data.
-    pace: Pace,
-    /// What was read since it was last the turn of others.
+    /// Limits control frames.
+    rate_limiter: Pace,
+    /// Bytes read since the last yield.
     read_bytes: usize,
-    /// While it is, or while the peer is too fast.
+    /// The pending yield or rate-limit delay.
     waiting: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     _slot: OwnedSemaphorePermit,
 }
@@ -211,12 +209,12 @@ impl AsyncRead for Connection {
             self.bulk_bytes.set(self.frames.bulk_bytes());
             self.report_progress(context, now);
         }
-        let wait = self.pace.note(frames, now);
+        let wait = self.rate_limiter.note(frames, now);
         self.throttled = wait.map_or(Duration::ZERO, |wait| self.throttled + wait);
         if let Some(wait) = wait {
             self.read_bytes = 0;
             self.waiting = Some(Box::pin(tokio::time::sleep(wait)));
-        } else if self.read_bytes >= TURN_BYTES {
+        } else if self.read_bytes >= YIELD_BYTES {
             self.read_bytes = 0;
             self.waiting = Some(Box::pin(tokio::task::yield_now()));
         }
@@ -272,20 +270,20 @@ mod tests {
     use super::*;
 
     /// Returns two ends of a connection: a peer's, and ours once the peer has said this.
-    async fn connect(said: Vec<u8>) -> io::Result<(TcpStream, Connection)> {
+    async fn connect(sent: Vec<u8>) -> io::Result<(TcpStream, Connection)> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let mut peer = TcpStream::connect(listener.local_addr()?).await?;
         let (stream, _) = listener.accept().await?;
         let slot = Arc::new(Semaphore::new(1)).acquire_owned().await.expect("one is free");
         peer.write_all(PREFACE).await?;
-        peer.write_all(&said).await?;
+        peer.write_all(&sent).await?;
         let connection =
-            check(stream, slot, Timeouts::default()).await?.expect("it begins as HTTP/2 does");
+            check(stream, slot, Timeouts::default()).await?.expect("the preface is valid");
         Ok((peer, connection))
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_peer_that_says_nothing_is_read_slowly() -> io::Result<()> {
+    async fn control_frames_are_rate_limited() -> io::Result<()> {
         let ping = [0, 0, 8, 6, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8];
         let (mut peer, mut connection) = connect(ping.repeat(3000)).await?;
         peer.shutdown().await?;
@@ -301,15 +299,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_peer_that_talks_without_end_lets_others_have_their_turn() -> io::Result<()> {
+    async fn busy_connection_yields_to_other_tasks() -> io::Result<()> {
         let (mut talker, mut connection) = connect(Vec::new()).await?;
         let talks = tokio::spawn(async move {
             // Data of that much, in one frame as far as is looked.
             talker.write_all(&[0xff, 0xff, 0xff, 0, 0, 0, 0, 0, 0]).await?;
             talker.write_all(&vec![0; 16 << 20]).await
         });
-        let turns = Arc::new(AtomicUsize::new(0));
-        let others = Arc::clone(&turns);
+        let polls = Arc::new(AtomicUsize::new(0));
+        let others = Arc::clone(&polls);
         let counting = tokio::spawn(async move {
             loop {
                 others.fetch_add(1, Ordering::Relaxed);
@@ -319,13 +317,13 @@ mod tests {
         let (mut at_once, mut most, mut seen) = (0, 0, 0);
         let mut buffer = vec![0; 4 << 10];
         while let read @ 1.. = connection.read(&mut buffer).await? {
-            let now = turns.load(Ordering::Relaxed);
+            let now = polls.load(Ordering::Relaxed);
             at_once = if now == seen { at_once + read } else { read };
             (seen, most) = (now, most.max(at_once));
         }
         talks.await.expect("no panic")?;
         counting.abort();
-        assert!(most <= TURN_BYTES + buffer.len(), "{most} bytes at once");
+        assert!(most <= YIELD_BYTES + buffer.len(), "{most} bytes at once");
         Ok(())
     }
 }
