@@ -3,8 +3,17 @@
 //! Otherwise only that task or thread would end, and the node would silently stop taking snapshots,
 //! replicating to a follower or accepting clients.
 
+use std::sync::OnceLock;
+
 /// Rust's exit status for a panic in the main thread.
 const PANICKED: i32 = 101;
+
+static BEFORE_EXIT: OnceLock<fn()> = OnceLock::new();
+
+/// Registers a function to run before the exit, which skips destructors. The first call wins.
+pub(crate) fn before_exit(hook: fn()) {
+    BEFORE_EXIT.get_or_init(|| hook);
+}
 
 /// Marks a critical task and holds its name. If a panic drops it, the process exits at once.
 #[derive(Debug)]
@@ -15,6 +24,9 @@ impl Drop for Vital {
         if std::thread::panicking() {
             let Self(name) = self;
             tracing::error!("critical task {name} panicked; exiting");
+            if let Some(hook) = BEFORE_EXIT.get() {
+                hook();
+            }
             std::process::exit(PANICKED);
         }
     }

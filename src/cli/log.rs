@@ -1,65 +1,176 @@
-//! Where a node's log lines go: nobody who reads them can end the node or hold it up.
+//! Non-blocking logging to standard error.
+//!
+//! The reader of standard error may stall or exit, and a leader that waited for it would lose its
+//! leadership. So a background thread writes the lines, and they are dropped when its bounded queue
+//! is full. The queue is flushed before a panic message and before the process exits. Only a fatal
+//! signal or an abort skips that.
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, IsTerminal, StderrLock, Write};
-use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
+use std::io::{self, IsTerminal, Write};
+use std::sync::{Mutex, PoisonError, mpsc};
+use std::time::Duration;
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::fs::OFlags;
-use tracing_subscriber::fmt::MakeWriter;
+use anyhow::{Context, bail};
+use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::LevelFilter;
 
-/// Standard error, by the name that opens it once more.
-const STDERR: &str = "/proc/self/fd/2";
+use crate::config::LogFormat;
+use crate::vital;
 
-/// Standard error, as far as it takes something now.
+const QUEUED_LINES_MAX: usize = 4096;
+/// How long a flush waits for a stalled reader.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
+
+static QUEUE: Mutex<Option<Queue>> = Mutex::new(None);
+
+/// Flushes the log when dropped.
+#[must_use]
+pub(super) struct FlushGuard;
+
+impl Drop for FlushGuard {
+    fn drop(&mut self) {
+        flush();
+    }
+}
+
+/// Installs the global logger. Fails if `filter` is invalid.
+pub(super) fn init(filter: &str, format: LogFormat) -> anyhow::Result<FlushGuard> {
+    // A bare word would be parsed as a target, which silences all other targets.
+    let word = filter.split(',').map(str::trim).find(|directive| {
+        !directive.contains(['=', '[']) && directive.parse::<LevelFilter>().is_err()
+    });
+    if let Some(word) = word {
+        bail!(
+            "--log: {word:?} is neither a level (error, warn, info, debug, off) nor TARGET=LEVEL"
+        );
+    }
+    let filter = EnvFilter::try_new(filter).with_context(|| format!("--log: {filter:?}"))?;
+    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(start_writer());
+    match format {
+        LogFormat::Text => {
+            builder.with_ansi(io::stderr().is_terminal()).with_target(false).init();
+        }
+        LogFormat::Json => builder.json().flatten_event(true).init(),
+    }
+    Ok(FlushGuard)
+}
+
+fn start_writer() -> NonBlocking {
+    let queue = Queue::new(io::stderr());
+    let writer = queue.writer.clone();
+    *QUEUE.lock().unwrap_or_else(PoisonError::into_inner) = Some(queue);
+    vital::before_exit(flush);
+    let print_panic = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        flush();
+        print_panic(panic);
+    }));
+    writer
+}
+
+fn flush() {
+    if let Some(queue) = QUEUE.lock().unwrap_or_else(PoisonError::into_inner).as_mut() {
+        queue.flush(FLUSH_TIMEOUT);
+    }
+}
+
+/// The queue to the log thread.
 ///
-/// Its reader may be gone or stand still, and its disk may be full. What cannot be written is
-/// dropped: a leader that waited for it would lead no more, and every node has something to say
-/// when one fails.
-#[derive(Debug)]
-pub(super) struct Lossy {
-    /// A pipe or a terminal, opened so that no write to it waits. Whoever else has standard error
-    /// open goes on to wait, if they like.
-    opened: Option<File>,
+/// `tracing-appender` flushes only when its guard is dropped, which stops logging for good and can
+/// block on standard output. Instead, an empty line is queued as a marker for [`Sink`] to confirm.
+struct Queue {
+    writer: NonBlocking,
+    flushed: mpsc::Receiver<()>,
+    _thread: WorkerGuard,
 }
 
-impl Lossy {
-    pub(super) fn new() -> Self {
-        let is_pipe = std::fs::metadata(STDERR).is_ok_and(|file| file.file_type().is_fifo());
-        let is_read = is_pipe || io::stderr().is_terminal();
-        let flags = (OFlags::NONBLOCK | OFlags::NOCTTY).bits().cast_signed();
-        let open = || OpenOptions::new().write(true).custom_flags(flags).open(STDERR).ok();
-        Self { opened: is_read.then(open).flatten() }
+impl Queue {
+    fn new(output: impl Write + Send + 'static) -> Self {
+        let (confirm, flushed) = mpsc::channel();
+        let (writer, thread) = NonBlockingBuilder::default()
+            .buffered_lines_limit(QUEUED_LINES_MAX)
+            .lossy(true)
+            .thread_name("log")
+            .finish(Sink { output, confirm });
+        Self { writer, flushed, _thread: thread }
+    }
+
+    /// Waits until the lines queued so far are written, or for `timeout`.
+    fn flush(&mut self, timeout: Duration) {
+        // Discard the confirmations of flushes that timed out.
+        while self.flushed.try_recv().is_ok() {}
+        let _ = self.writer.write(&[]);
+        let _ = self.flushed.recv_timeout(timeout);
     }
 }
 
-impl<'a> MakeWriter<'a> for Lossy {
-    type Writer = &'a Self;
-
-    fn make_writer(&'a self) -> &'a Self {
-        self
-    }
+/// The log thread's output.
+struct Sink<W> {
+    output: W,
+    confirm: mpsc::Sender<()>,
 }
 
-impl Write for &Lossy {
+impl<W: Write> Write for Sink<W> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        // Locked for all of the line.
-        let mut stderr = io::stderr().lock();
-        let _ = match &self.opened {
-            Some(file) => (&*file).write_all(line),
-            None if has_room(&stderr) => stderr.write_all(line),
-            None => Ok(()),
-        };
-        Ok(line.len())
+        self.write_all(line).map(|()| line.len())
+    }
+
+    fn write_all(&mut self, line: &[u8]) -> io::Result<()> {
+        if line.is_empty() {
+            let _ = self.confirm.send(());
+        }
+        self.output.write_all(line)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+        self.output.flush()
     }
 }
 
-/// Returns whether a file or a socket takes something now: a socket with any room has enough.
-fn has_room(stderr: &StderrLock<'_>) -> bool {
-    let mut stderr = [PollFd::new(stderr, PollFlags::OUT)];
-    poll(&mut stderr, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+    use std::time::Instant;
+
+    use super::*;
+
+    #[test]
+    fn flush_returns_once_queued_lines_are_written() {
+        let file = tempfile::tempfile().unwrap();
+        let mut queue = Queue::new(file.try_clone().unwrap());
+        let (start, timeout) = (Instant::now(), Duration::from_secs(30));
+        for bytes in [5_000, 10_000] {
+            (0..1_000).for_each(|_| queue.writer.write_all(b"line\n").unwrap());
+            queue.flush(timeout);
+            assert_eq!(file.metadata().unwrap().len(), bytes);
+        }
+        assert!(start.elapsed() < timeout, "the flush marker was not confirmed");
+    }
+
+    #[test]
+    fn stalled_reader_causes_dropped_lines_instead_of_blocking() {
+        let (reader, writer) = io::pipe().unwrap();
+        let mut queue = Queue::new(writer);
+        (0..2 * QUEUED_LINES_MAX).for_each(|_| queue.writer.write_all(&[0; 1024]).unwrap());
+        queue.flush(Duration::from_millis(1));
+        assert!(queue.writer.error_counter().dropped_lines() > 0);
+        drop(reader);
+    }
+
+    #[test]
+    fn last_lines_surround_a_fatal_panic_in_order() {
+        const CHILD: &str = "RAFTKV_TEST_PANICS";
+        if std::env::var_os(CHILD).is_some() {
+            let _flush = init("info", LogFormat::Text).unwrap();
+            let _vital = vital::Vital("example");
+            tracing::info!("earlier line");
+            panic!("on purpose");
+        }
+        let name = "cli::log::tests::last_lines_surround_a_fatal_panic_in_order";
+        let mut child = Command::new(std::env::current_exe().unwrap());
+        let output = child.args(["--exact", name, "--nocapture"]).env(CHILD, "1").output().unwrap();
+        let log = String::from_utf8_lossy(&output.stderr);
+        let lines = ["earlier line", "on purpose", "critical task example panicked"];
+        assert!(lines.map(|line| log.find(line).expect(line)).is_sorted(), "{log}");
+    }
 }

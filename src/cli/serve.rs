@@ -1,25 +1,23 @@
 //! `raftkv serve`: sets up logging, signal handlers and the runtime, then runs one node.
 
-use std::io::{IsTerminal, Read};
+use std::io::Read;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::filter::LevelFilter;
 
-use super::log::Lossy;
-use crate::config::{LogFormat, ServeArgs};
+use super::log;
+use crate::config::ServeArgs;
 use crate::node::{self, Stop};
 
 /// Runs a node until SIGTERM or SIGINT.
 pub fn run(args: ServeArgs) -> anyhow::Result<()> {
     crate::allocator::limit_libc_arenas();
-    init_log(&args.log, args.log_format)?;
     raftkv_storage::fs::explain_sigbus().context("cannot install the SIGBUS handler")?;
     // One live key keeps a whole huge page resident: a million small keys used 10 to 20% more
     // memory and were no faster. The call fails harmlessly on systems without huge pages.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
+    let _flush = log::init(&args.log, args.log_format)?;
     let stdin_end = args.stop_on_stdin_end.then(watch_stdin).transpose()?;
     let config = args.check()?;
     // One thread for everything that only passes bytes on: see `node`.
@@ -45,27 +43,6 @@ pub fn run(args: ServeArgs) -> anyhow::Result<()> {
     // Work on blocking threads (a snapshot under way) is of no use to a process that ends.
     runtime.shutdown_background();
     result
-}
-
-fn init_log(filter: &str, format: LogFormat) -> anyhow::Result<()> {
-    // A bare word would be taken for a target, and everything else be silent.
-    let word = filter.split(',').map(str::trim).find(|directive| {
-        !directive.contains(['=', '[']) && directive.parse::<LevelFilter>().is_err()
-    });
-    if let Some(word) = word {
-        bail!(
-            "--log: {word:?} is neither a level (error, warn, info, debug, off) nor TARGET=LEVEL"
-        );
-    }
-    let filter = EnvFilter::try_new(filter).with_context(|| format!("--log: {filter:?}"))?;
-    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(Lossy::new());
-    match format {
-        LogFormat::Text => {
-            builder.with_ansi(std::io::stderr().is_terminal()).with_target(false).init();
-        }
-        LogFormat::Json => builder.json().flatten_event(true).init(),
-    }
-    Ok(())
 }
 
 /// Returns what resolves when standard input ends.
