@@ -1,9 +1,8 @@
-//! The allocator: mimalloc, without the detour that its crate makes.
+//! The global allocator: mimalloc, called through its C API.
 //!
-//! The crate names an alignment with every allocation. Where no block of that very size is free,
-//! mimalloc then takes a larger one and looks for the alignment within: six times the work, and a
-//! size class more of memory. But every block of mimalloc is aligned to eight bytes, and that is as
-//! much as nearly everything wants.
+//! The `mimalloc` crate always uses the aligned entry points. When no block of the exact size is
+//! free, those take a slower path and may use the next size class. Every mimalloc block is aligned
+//! to eight bytes, which suits nearly all allocations, so those use the plain entry points here.
 
 use std::alloc::{GlobalAlloc, Layout};
 
@@ -14,16 +13,15 @@ use libmimalloc_sys::{
 
 #[allow(unsafe_code)]
 unsafe extern "C" {
-    /// Gives back what the current thread has not used for a while, and with `force` all that is
-    /// free.
+    /// Releases memory that this thread has not used recently, or with `force` all free memory.
     fn mi_collect(force: bool);
 }
 
 /// What every block is aligned to, in bytes: a word, and from 16 bytes on two.
 const ALIGNED: usize = 8;
 
-/// Allocations are many, small and short-lived. With the system's allocator they took 15 % of the
-/// time of a leader's loop.
+/// The mimalloc allocator. Allocations are small and short-lived, and the system allocator took 15%
+/// of a leader's event loop.
 #[derive(Clone, Copy, Debug)]
 pub struct Allocator;
 
@@ -70,8 +68,8 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// Gives back to the system what this thread has allocated and others have freed. It does so by
-/// itself while it allocates, but one that has nothing to do keeps it.
+/// Returns to the OS the memory that this thread allocated and other threads freed. mimalloc does
+/// so during allocation, so an idle thread would otherwise keep it.
 #[allow(unsafe_code)]
 pub fn give_back() {
     // SAFETY: It may be called at any time, also where this is not the allocator.
