@@ -1,15 +1,8 @@
-//! The global allocator: mimalloc, called through its C API.
-//!
-//! The `mimalloc` crate always uses the aligned entry points. When no block of the exact size is
-//! free, those take a slower path and may use the next size class. Every mimalloc block is aligned
-//! to eight bytes, which suits nearly all allocations, so those use the plain entry points here.
+//! The global allocator (mimalloc), and process-wide memory tuning.
 
 use std::alloc::{GlobalAlloc, Layout};
 
-use libmimalloc_sys::{
-    mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc,
-    mi_zalloc_aligned,
-};
+use mimalloc::MiMalloc;
 
 #[allow(unsafe_code)]
 unsafe extern "C" {
@@ -17,54 +10,32 @@ unsafe extern "C" {
     fn mi_collect(force: bool);
 }
 
-/// What every block is aligned to, in bytes: a word, and from 16 bytes on two.
-const ALIGNED: usize = 8;
-
 /// The mimalloc allocator. Allocations are small and short-lived, and the system allocator took 15%
 /// of a leader's event loop.
 #[derive(Clone, Copy, Debug)]
 pub struct Allocator;
 
-// SAFETY: Every method keeps the contract by handing over to the function of mimalloc that is made
-// for it, whatever aligned a block before: all of them take back what any of them gave.
+// SAFETY: Every method forwards its arguments to `MiMalloc`, which has the same contract.
 #[allow(unsafe_code)]
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: Any size will do, and an alignment of a layout is a power of two.
-        let block = unsafe {
-            match layout.align() {
-                ..=ALIGNED => mi_malloc(layout.size()),
-                align => mi_malloc_aligned(layout.size(), align),
-            }
-        };
-        block.cast()
+        // SAFETY: The caller upholds the contract of `alloc`.
+        unsafe { MiMalloc.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: As above.
-        let block = unsafe {
-            match layout.align() {
-                ..=ALIGNED => mi_zalloc(layout.size()),
-                align => mi_zalloc_aligned(layout.size(), align),
-            }
-        };
-        block.cast()
+        // SAFETY: The caller upholds the contract of `alloc_zeroed`.
+        unsafe { MiMalloc.alloc_zeroed(layout) }
     }
 
-    unsafe fn dealloc(&self, block: *mut u8, _: Layout) {
-        // SAFETY: The caller vouches for it that the block is of this allocator.
-        unsafe { mi_free(block.cast()) }
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        // SAFETY: The caller upholds the contract of `dealloc`.
+        unsafe { MiMalloc.dealloc(block, layout) }
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // SAFETY: As above.
-        let block = unsafe {
-            match layout.align() {
-                ..=ALIGNED => mi_realloc(block.cast(), size),
-                align => mi_realloc_aligned(block.cast(), size, align),
-            }
-        };
-        block.cast()
+        // SAFETY: The caller upholds the contract of `realloc`.
+        unsafe { MiMalloc.realloc(block, layout, size) }
     }
 }
 
