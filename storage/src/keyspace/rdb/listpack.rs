@@ -14,16 +14,16 @@
 
 use std::borrow::Cow;
 
-use super::super::number::parse_i64;
-use super::super::reply::Reply;
-use super::form::bad_data;
+use super::encoding::bad_data;
+use crate::keyspace::primitives::number::parse_i64;
+use crate::keyspace::primitives::reply::Reply;
 
 const HEADER_BYTES: usize = 6;
 const END: u8 = 0xff;
 
 /// A listpack that is written.
 #[derive(Debug)]
-pub(in super::super) struct Builder {
+pub(super) struct Builder {
     bytes: Vec<u8>,
     count: usize,
 }
@@ -36,16 +36,16 @@ impl Default for Builder {
 
 impl Builder {
     /// Returns how many bytes there are, but for the end.
-    pub(in super::super) fn size(&self) -> usize {
+    pub(super) fn size(&self) -> usize {
         self.bytes.len()
     }
 
-    pub(in super::super) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.count == 0
     }
 
     /// Adds a string, as a number if it reads as one.
-    pub(in super::super) fn push(&mut self, string: &[u8]) {
+    pub(super) fn push(&mut self, string: &[u8]) {
         if let Some(number) = parse_i64(string) {
             return self.push_number(number);
         }
@@ -64,7 +64,7 @@ impl Builder {
     }
 
     /// Adds a number.
-    pub(in super::super) fn push_number(&mut self, number: i64) {
+    pub(super) fn push_number(&mut self, number: i64) {
         let start = self.bytes.len();
         let bytes = number.to_le_bytes();
         let (form, length) = match number {
@@ -89,7 +89,7 @@ impl Builder {
     }
 
     /// Returns the bytes.
-    pub(in super::super) fn finish(mut self) -> Vec<u8> {
+    pub(super) fn finish(mut self) -> Vec<u8> {
         self.bytes.push(END);
         let size = u32::try_from(self.bytes.len()).expect("nothing is as long as 4 GiB");
         let count = u16::try_from(self.count).unwrap_or(u16::MAX);
@@ -120,14 +120,14 @@ fn back_length(mut length: usize) -> ([u8; 5], usize) {
 
 /// What stands in a listpack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in super::super) enum Entry<'a> {
+pub(super) enum Entry<'a> {
     Number(i64),
     String(&'a [u8]),
 }
 
 impl<'a> Entry<'a> {
     /// Returns it as a string.
-    pub(in super::super) fn text(self) -> Cow<'a, [u8]> {
+    pub(super) fn text(self) -> Cow<'a, [u8]> {
         match self {
             Self::Number(number) => Cow::Owned(number.to_string().into_bytes()),
             Self::String(string) => Cow::Borrowed(string),
@@ -136,7 +136,7 @@ impl<'a> Entry<'a> {
 }
 
 /// Entries one behind the other.
-pub(in super::super) trait Packed<'a> {
+pub(super) trait Packed<'a> {
     /// Takes the next entry; none at the end.
     fn next(&mut self) -> Result<Option<Entry<'a>>, Reply>;
 
@@ -172,13 +172,13 @@ impl Left {
 
 /// A listpack that is read, or what is left of it. Any bytes are safe.
 #[derive(Debug)]
-pub(in super::super) struct Listpack<'a> {
+pub(super) struct Listpack<'a> {
     rest: &'a [u8],
     left: Left,
 }
 
 impl<'a> Listpack<'a> {
-    pub(in super::super) fn new(bytes: &'a [u8]) -> Result<Self, Reply> {
+    pub(super) fn new(bytes: &'a [u8]) -> Result<Self, Reply> {
         let parts = bytes.split_first_chunk::<HEADER_BYTES>();
         let (header, rest) = parts.ok_or_else(bad_data)?;
         let size = u32::from_le_bytes([header[0], header[1], header[2], header[3]]);
@@ -190,7 +190,7 @@ impl<'a> Listpack<'a> {
     }
 
     /// Takes an entry that must be a number.
-    pub(in super::super) fn number(&mut self) -> Result<i64, Reply> {
+    pub(super) fn number(&mut self) -> Result<i64, Reply> {
         match self.expect()? {
             Entry::Number(number) => Ok(number),
             Entry::String(_) => Err(bad_data()),

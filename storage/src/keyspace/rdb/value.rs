@@ -19,18 +19,21 @@
 
 use bytes::Bytes;
 
-use super::super::collection::{Collection, Content, Kind};
-use super::super::float::double;
-use super::super::hashes::Hash;
-use super::super::lists::List;
-use super::super::reply::{Reply, TOO_LONG};
-use super::super::scratch::{self, SORTED};
-use super::super::sets::{Member, Set};
-use super::super::streams::{self, Stream};
-use super::super::value::{Owned, Value};
-use super::super::zsets::{self, Zset};
+use super::encoding::{Input, bad_data, put_length, put_string};
+use super::listpack::{Builder, Entry, Listpack, Packed};
+use super::stream;
 use super::ziplist::{Ziplist, Zipmap};
-use super::{Builder, Entry, Input, Listpack, Packed, bad_data, put_length, put_string};
+use crate::keyspace::db::scratch::{self, SORTED};
+use crate::keyspace::primitives::float::double;
+use crate::keyspace::primitives::reply::{Reply, TOO_LONG};
+use crate::keyspace::values::collection::{Collection, Kind};
+use crate::keyspace::values::content::Content;
+use crate::keyspace::values::hash::Hash;
+use crate::keyspace::values::list::List;
+use crate::keyspace::values::set::{Member, Set};
+use crate::keyspace::values::stream::Stream;
+use crate::keyspace::values::value::{Owned, Value};
+use crate::keyspace::values::zset::{self, Zset};
 
 const STRING: u8 = 0;
 const LIST: u8 = 1;
@@ -81,8 +84,8 @@ pub(super) fn put(output: &mut Vec<u8>, value: Value<'_>) {
             }
         }
         Value::Collection(Collection::Stream(stream)) => {
-            output.push(streams::RDB_TYPE);
-            streams::put(output, stream);
+            output.push(stream::RDB_TYPE);
+            stream::put(output, stream);
         }
     }
 }
@@ -133,7 +136,7 @@ fn put_set(output: &mut Vec<u8>, set: &Set) {
 }
 
 /// Reads the type and the value.
-pub(super) fn read(input: &mut Input<'_>) -> Result<Owned, Reply> {
+pub(crate) fn read(input: &mut Input<'_>) -> Result<Owned, Reply> {
     let collection = match input.byte()? {
         STRING => {
             let string = input.string()?;
@@ -162,8 +165,8 @@ pub(super) fn read(input: &mut Input<'_>) -> Result<Owned, Reply> {
         }
         ZSET_ZIPLIST => not_empty(zset_of_pairs(Ziplist::new(&input.string()?)?, input.budget)?)?,
         ZSET_LISTPACK => not_empty(zset_of_pairs(Listpack::new(&input.string()?)?, input.budget)?)?,
-        number => match streams::Form::of(number) {
-            Some(form) => streams::read_rdb(input, form).map(Stream::into_collection)?,
+        number => match stream::Form::of(number) {
+            Some(form) => stream::read(input, form).map(Stream::into_collection)?,
             None => return Err(bad_data()),
         },
     };
@@ -312,6 +315,6 @@ fn zset_of<N: AsRef<[u8]>>(mut members: Vec<(f64, N)>) -> Result<Zset, Reply> {
     if names.windows(2).any(|pair| pair[0] == pair[1]) {
         return Err(bad_data());
     }
-    members.sort_unstable_by(|a, b| zsets::compare((a.0, a.1.as_ref()), (b.0, b.1.as_ref())));
+    members.sort_unstable_by(|a, b| zset::compare((a.0, a.1.as_ref()), (b.0, b.1.as_ref())));
     Ok(Zset::from_ordered(members))
 }

@@ -16,9 +16,9 @@
 //!
 //! A number of entries that does not fit is 0xffff, one of pairs 254 or more.
 
-use super::super::reply::Reply;
-use super::form::bad_data;
+use super::encoding::bad_data;
 use super::listpack::{Entry, Left, Packed, number};
+use crate::keyspace::primitives::reply::Reply;
 
 const HEADER_BYTES: usize = 10;
 const END: u8 = 0xff;

@@ -1,0 +1,160 @@
+//! Places on the earth: sorted sets whose scores tell where each member is.
+//!
+//! Here are the rows and what asks for single places; [`cell`] has what a score tells, [`area`] and
+//! [`search`] find what is near.
+
+mod area;
+mod cell;
+mod format;
+mod search;
+
+use super::zsets::add::{Conditions, Request as Addition};
+use crate::keyspace::db::reader::Reader;
+use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::reply::{Reply, SYNTAX};
+use crate::keyspace::spec::args::{Args, at, from, upper};
+use crate::keyspace::spec::command::{ANY, Spec};
+use crate::keyspace::spec::flags::Flags as F;
+use crate::keyspace::spec::keys::{Begin, Find, KeySpec};
+use crate::keyspace::spec::memory::Growth;
+use crate::keyspace::spec::work::WHOLE;
+use crate::keyspace::values::zset::Zset;
+use cell::Point;
+use format::{coordinates, distance_text, point, unit};
+use search::{
+    georadius, georadius_ro, georadiusbymember, georadiusbymember_ro, geosearch, geosearchstore,
+};
+
+/// The commands of places.
+pub(super) const ROWS: &[Spec] = &[
+    Spec::write(376, "geoadd", -5, geoadd)
+        .with(&[F::DENYOOM, F::CAT_GEO])
+        .keys_at(1, 1, 1)
+        .doc("geo", "3.2.0")
+        .validated_by(|args| places(args).map(drop))
+        .idles(ANY),
+    Spec::read(377, "geodist", -4, geodist)
+        .with(&[F::CAT_GEO])
+        .keys_at(1, 1, 1)
+        .doc("geo", "3.2.0"),
+    Spec::read(378, "geohash", -2, geohash)
+        .with(&[F::CAT_GEO])
+        .keys_at(1, 1, 1)
+        .doc("geo", "3.2.0"),
+    Spec::read(379, "geopos", -2, geopos).with(&[F::CAT_GEO]).keys_at(1, 1, 1).doc("geo", "3.2.0"),
+    Spec::write(380, "georadius", -6, georadius)
+        .with(&[F::DENYOOM, F::MOVABLEKEYS, F::CAT_GEO])
+        .grows(Growth::Derived)
+        .keys_at(1, 1, 1)
+        .key_flags(&["RO access"])
+        .more_keys(&[kept_at("STORE", 6), kept_at("STOREDIST", 6)])
+        .scratch(search::radius_cost)
+        .walks(WHOLE)
+        .runs_alone()
+        .doc("geo", "3.2.0"),
+    Spec::read(381, "georadius_ro", -6, georadius_ro)
+        .with(&[F::CAT_GEO])
+        .keys_at(1, 1, 1)
+        .doc("geo", "3.2.10")
+        .walks(WHOLE),
+    Spec::write(382, "georadiusbymember", -5, georadiusbymember)
+        .with(&[F::DENYOOM, F::MOVABLEKEYS, F::CAT_GEO])
+        .grows(Growth::Derived)
+        .keys_at(1, 1, 1)
+        .key_flags(&["RO access"])
+        .more_keys(&[kept_at("STORE", 5), kept_at("STOREDIST", 5)])
+        .scratch(search::by_member_cost)
+        .walks(WHOLE)
+        .runs_alone()
+        .doc("geo", "3.2.0"),
+    Spec::read(383, "georadiusbymember_ro", -5, georadiusbymember_ro)
+        .with(&[F::CAT_GEO])
+        .keys_at(1, 1, 1)
+        .doc("geo", "3.2.10")
+        .walks(WHOLE),
+    Spec::read(384, "geosearch", -7, geosearch)
+        .with(&[F::CAT_GEO])
+        .keys_at(1, 1, 1)
+        .doc("geo", "6.2.0")
+        .walks(WHOLE),
+    Spec::write(385, "geosearchstore", -8, geosearchstore)
+        .with(&[F::DENYOOM, F::CAT_GEO])
+        .grows(Growth::Derived)
+        .keys_at(1, 2, 1)
+        .key_flags(&["OW update", "RO access"])
+        .scratch(search::store_cost)
+        .walks(WHOLE)
+        .doc("geo", "6.2.0"),
+];
+
+/// The key behind a word, which is written over.
+const fn kept_at(word: &'static str, from: i16) -> KeySpec {
+    let find = Find::Range { last: 0, limit: 0 };
+    KeySpec { begin: Begin::Keyword(word, from), find, flags: "OW update", notes: "" }
+}
+
+/// Reads the arguments of GEOADD: those of ZADD, with two coordinates for a score.
+fn places<'a>(args: &[&'a [u8]]) -> Result<Addition<'a>, Reply> {
+    let mut conditions = Conditions::default();
+    let mut counts_changed = false;
+    let mut place = 1;
+    loop {
+        match upper(at(args, place), &mut [0; 16]) {
+            b"NX" => conditions.is_new = true,
+            b"XX" => conditions.is_old = true,
+            b"CH" => counts_changed = true,
+            _ => break,
+        }
+        place += 1;
+    }
+    let (places, []) = from(args, place).as_chunks::<3>() else { return Err(SYNTAX) };
+    if places.is_empty() || conditions.is_new && conditions.is_old {
+        return Err(SYNTAX);
+    }
+    let member = |[longitude, latitude, name]: &[&'a [u8]; 3]| {
+        point(longitude, latitude).map(|point| (point.score(), *name))
+    };
+    let members = places.iter().map(member).collect::<Result<_, _>>()?;
+    Ok(Addition { conditions, counts_changed, members, ..Addition::default() })
+}
+
+fn geoadd(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    places(args.from(0))?.apply(writer, args.at(0))
+}
+
+fn geodist(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    let unit = match args.from(3) {
+        [] => 1.0,
+        [name] => unit(name)?,
+        _ => return Err(SYNTAX),
+    };
+    let zset = reader.kind::<Zset>(args.at(0))?;
+    let place = |name| zset.and_then(|zset| zset.score(name)).map(Point::of_score);
+    Ok(match place(args.at(1)).zip(place(args.at(2))) {
+        Some((one, other)) => Reply::bulk(distance_text(one.distance(other) / unit)),
+        None => Reply::Null,
+    })
+}
+
+fn geohash(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    each_place(reader, args, Reply::Null, |point| Reply::bulk(point.geohash()))
+}
+
+fn geopos(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    each_place(reader, args, Reply::NullArray, coordinates)
+}
+
+/// Shows some members each in a way, and those that are not there in another.
+fn each_place(
+    reader: &Reader<'_>,
+    args: &Args<'_>,
+    missing: Reply,
+    show: fn(Point) -> Reply,
+) -> Result<Reply, Reply> {
+    let zset = reader.kind::<Zset>(args.at(0))?;
+    let shown = |name: &&[u8]| match zset.and_then(|zset| zset.score(name)) {
+        Some(score) => show(Point::of_score(score)),
+        None => missing.clone(),
+    };
+    Ok(Reply::Array(args.from(1).iter().map(shown).collect()))
+}

@@ -1,0 +1,61 @@
+//! Internal commands that administer the cluster. Each is the only command of its log entry.
+
+use crate::keyspace::db::level::FeatureLevel;
+use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::reply::{Reply, SYNTAX};
+use crate::keyspace::spec::args::Args;
+use crate::keyspace::spec::command::Spec;
+use crate::keyspace::spec::flags::Flags as F;
+
+pub(crate) const UPGRADE: u16 = 400;
+pub(crate) const RESET_CLOCK: u16 = 401;
+pub(crate) const DEFAULT_MAXMEMORY: u16 = 402;
+pub(crate) const SET_MAXMEMORY: u16 = 403;
+
+pub(crate) const ROWS: &[Spec] = &[
+    Spec::write(UPGRADE, "cluster.upgrade", 2, upgrade).with(&[F::INTERNAL]),
+    // It rewrites every deadline, so it is always applied on a worker thread.
+    Spec::write(RESET_CLOCK, "cluster.reset-clock", 2, reset_clock)
+        .with(&[F::INTERNAL])
+        .walks(|_, _| usize::MAX)
+        .gated(|_| FeatureLevel::V2),
+    Spec::write(DEFAULT_MAXMEMORY, "cluster.default-maxmemory", 2, default_maxmemory)
+        .with(&[F::INTERNAL])
+        .gated(|_| FeatureLevel::V2),
+    Spec::write(SET_MAXMEMORY, "cluster.set-maxmemory", 2, set_maxmemory)
+        .with(&[F::INTERNAL])
+        .gated(|_| FeatureLevel::V2),
+];
+
+pub(crate) fn argument<T: std::str::FromStr>(args: &Args<'_>) -> Option<T> {
+    str::from_utf8(args.at(0)).ok()?.parse().ok()
+}
+
+fn upgrade(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    // A follower rejects an upgrade beyond its own build before the entry reaches its log.
+    let level = argument(args).map(FeatureLevel).filter(|level| *level <= FeatureLevel::LATEST);
+    let state = writer.database.change().ok_or(Reply::Null)?.cluster_mut();
+    state.level = state.level.max(level.ok_or(SYNTAX)?);
+    Ok(Reply::Integer(state.level.0.into()))
+}
+
+fn reset_clock(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    let back_ms = writer.now.saturating_sub(argument(args).ok_or(SYNTAX)?);
+    if back_ms > 0 {
+        writer.database.change().ok_or(Reply::Null)?.shift_deadlines(writer.now, back_ms);
+        writer.now -= back_ms;
+    }
+    Ok(Reply::Integer(i64::try_from(back_ms).unwrap_or(i64::MAX)))
+}
+
+fn default_maxmemory(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    let state = writer.database.change().ok_or(Reply::Null)?.cluster_mut();
+    state.default_maxmemory = argument(args).ok_or(SYNTAX)?;
+    Ok(Reply::Ok)
+}
+
+fn set_maxmemory(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    let state = writer.database.change().ok_or(Reply::Null)?.cluster_mut();
+    state.configured_maxmemory = argument(args);
+    Ok(Reply::Ok)
+}

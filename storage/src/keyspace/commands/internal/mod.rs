@@ -1,0 +1,8 @@
+//! Internal commands: issued by the frontends and the replica. Clients cannot call them by name.
+
+pub(crate) mod admin;
+pub(crate) mod http;
+pub(super) mod locks;
+pub(crate) mod serve;
+pub(crate) mod slots;
+pub(super) mod watch;

@@ -1,0 +1,24 @@
+//! Command specs and handlers, by family, and the [`table`] that indexes them.
+//!
+//! To add a command, add one spec and one handler to its family; see `docs/contributing.md`. A
+//! write handler must be deterministic, and must finish its checks before its first change, because
+//! an error reply rolls nothing back.
+
+mod bitmaps;
+mod dump;
+mod expire;
+mod generic;
+mod geo;
+mod hashes;
+mod hyperloglog;
+pub(super) mod internal;
+mod lists;
+mod scan;
+mod server;
+mod session;
+mod sets;
+mod sort;
+pub(super) mod streams;
+mod strings;
+pub(super) mod table;
+mod zsets;

@@ -1,0 +1,62 @@
+//! Shared parts of the stream commands: group errors, entry replies and their memory estimates.
+
+use crate::keyspace::db::scratch::PART;
+use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::reply::{Reply, until_nul};
+use crate::keyspace::values::sequence::{Piece, Ranges, Sharer};
+use crate::keyspace::values::stream::Stream;
+use crate::keyspace::values::stream::id::{self, ID_BYTES, Id};
+
+/// Returns an error that quotes two names.
+fn quoting(parts: [&str; 3], names: [&[u8]; 2]) -> Reply {
+    let names = names.map(until_nul);
+    let [first, second, third] = parts.map(str::as_bytes);
+    Reply::Error([first, names[0], second, names[1], third].concat().into())
+}
+
+/// Returns the error for a key or group that is not there.
+pub(super) fn no_group(key: &[u8], group: &[u8], after: &str) -> Reply {
+    let after = format!("'{after}");
+    quoting(["NOGROUP No such key '", "' or consumer group '", &after], [key, group])
+}
+
+/// Returns the error for a group that is not there, of a key that is.
+pub(super) fn no_such_group(key: &[u8], group: &[u8]) -> Reply {
+    quoting(["NOGROUP No such consumer group '", "' for key name '", "'"], [group, key])
+}
+
+/// Changes what a stream that is there knows beside its entries; see the module's head.
+pub(super) fn edit_beside<R>(
+    writer: &mut Writer<'_>,
+    key: &[u8],
+    change: impl FnOnce(&mut Stream) -> R,
+) -> Result<R, Reply> {
+    writer.edit(key, |stream: &mut Stream| (change(stream), false))
+}
+
+/// Reads IDs of entries, all or none.
+pub(super) fn ids(args: &[&[u8]]) -> Result<Vec<Id>, Reply> {
+    args.iter().map(|text| id::parse(text, 0)).collect()
+}
+
+/// Returns what is shown of an entry: its ID, and fields and values in turn.
+pub(super) fn show(piece: &Piece<'_>, sharer: &mut Sharer) -> Reply {
+    let entry = piece.as_bytes();
+    let texts = Ranges::from(entry, ID_BYTES).map(|part| Reply::Bulk(sharer.share(piece, part)));
+    let texts = texts.collect();
+    Reply::Array(vec![Id::of(entry).reply(), Reply::Array(texts)])
+}
+
+/// Returns the working memory that delivering an entry takes: its reply and its pending record.
+pub(super) fn cost(piece: &Piece<'_>) -> usize {
+    (6 + Ranges::from(piece.as_bytes(), ID_BYTES).count()) * PART
+}
+
+/// Estimates that for `count` entries, from a sample that starts at `start`.
+pub(super) fn cost_from(stream: &Stream, start: Id, count: usize) -> usize {
+    let places = stream.places(start, Id::MAX);
+    let count = count.min(places.len());
+    let sample = count.min(8);
+    let sum: usize = stream.iter(places).take(sample).map(|piece| cost(&piece)).sum();
+    sum / sample.max(1) * count
+}

@@ -1,0 +1,397 @@
+//! Sorted sets: members in the order of their scores.
+//!
+//! Here are the rows and what is simple; [`value`] has the type, [`range`] what a range of members
+//! can be given by, `show` those who show one, `add` and `pop` how members come and go, `combine`
+//! what is made of several sets.
+
+pub(super) mod add;
+pub(super) mod combine;
+pub(super) mod output;
+mod pop;
+mod query;
+mod range;
+mod source;
+
+use super::scan;
+use crate::keyspace::db::reader::Reader;
+use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::number;
+use crate::keyspace::primitives::random::{self, Count, Random};
+use crate::keyspace::primitives::reply::{Reply, double_text};
+use crate::keyspace::spec::args::{Args, at};
+use crate::keyspace::spec::command::{ANY, Spec, Waits};
+use crate::keyspace::spec::flags::Flags as F;
+use crate::keyspace::spec::keys::KeySpec;
+use crate::keyspace::spec::memory::{self, Growth, POPPED_PAIR};
+use crate::keyspace::spec::work::WHOLE;
+use crate::keyspace::values::content::Content;
+use crate::keyspace::values::sequence::Sharer;
+use crate::keyspace::values::zset::{Member, Zset};
+use add::{check_zadd, check_zincrby, zadd, zincrby};
+use combine::{
+    check_sources, zdiff, zdiffstore, zinter, zintercard, zinterstore, zunion, zunionstore,
+};
+use pop::{Many, bzmpop, bzpopmax, bzpopmin, check_bzpop, pop_count, zmpop, zpopmax, zpopmin};
+use query::{
+    check_zrangestore, zrange, zrangebylex, zrangebyscore, zrangestore, zrevrange, zrevrangebylex,
+    zrevrangebyscore,
+};
+use range::{By, Range};
+
+/// The commands of sorted sets.
+pub(super) const ROWS: &[Spec] = &[
+    Spec::write(256, "bzmpop", -5, bzmpop)
+        .with(&[F::BLOCKING, F::MOVABLEKEYS, F::CAT_SORTEDSET])
+        .more_keys(&[KeySpec::counted(2, "RW access delete")])
+        .waits(Waits::Counted)
+        .scratch(|reader, args| memory::pop_first(reader, args.get(1..)?, POPPED_PAIR))
+        .walks(|args, there| number::count(args.last()).min(there))
+        .doc("sorted-set", "7.0.0")
+        .idles(ANY)
+        .validated_by(|args| Many::parse_waiting(args).map(drop)),
+    Spec::write(257, "bzpopmax", -3, bzpopmax)
+        .with(&[F::NOSCRIPT, F::BLOCKING, F::FAST, F::CAT_SORTEDSET])
+        .keys_at(1, -2, 1)
+        .key_flags(&["RW access delete"])
+        .waits(Waits::Keys)
+        .doc("sorted-set", "5.0.0")
+        .idles(ANY)
+        .validated_by(check_bzpop),
+    Spec::write(258, "bzpopmin", -3, bzpopmin)
+        .with(&[F::NOSCRIPT, F::BLOCKING, F::FAST, F::CAT_SORTEDSET])
+        .keys_at(1, -2, 1)
+        .key_flags(&["RW access delete"])
+        .waits(Waits::Keys)
+        .doc("sorted-set", "5.0.0")
+        .idles(ANY)
+        .validated_by(check_bzpop),
+    Spec::write(259, "zadd", -4, zadd)
+        .with(&[F::DENYOOM, F::FAST, F::CAT_SORTEDSET])
+        .keys_at(1, 1, 1)
+        // Several members may include duplicates.
+        .always_adds_if(|args| args.len() == 3)
+        .doc("sorted-set", "1.2.0")
+        .validated_by(check_zadd)
+        .idles(ANY),
+    Spec::read(260, "zcard", 2, zcard)
+        .with(&[F::FAST, F::CAT_SORTEDSET])
+        .keys_at(1, 1, 1)
+        .key_flags(&["RO"])
+        .doc("sorted-set", "1.2.0"),
+    Spec::read(261, "zcount", 4, zcount)
+        .with(&[F::FAST, F::CAT_SORTEDSET])
+        .keys_at(1, 1, 1)
+        .doc("sorted-set", "2.0.0"),
+    Spec::read(262, "zdiff", -3, zdiff)
+        .with(&[F::MOVABLEKEYS, F::CAT_SORTEDSET])
+        .more_keys(&[KeySpec::counted(1, "RO access")])
+        .walks(WHOLE)
+        .doc("sorted-set", "6.2.0"),
+    Spec::write(263, "zdiffstore", -4, zdiffstore)
+        .with(&[F::DENYOOM, F::MOVABLEKEYS, F::CAT_SORTEDSET])
+        .grows(Growth::Derived)
+        .keys_at(1, 1, 1)
+        .key_flags(&["OW update"])
+        .more_keys(&[KeySpec::counted(2, "RO access")])
+        .scratch(|reader, args| reader.sorting(args.get(2)?, usize::MAX))
+        .walks(WHOLE)
+        .doc("sorted-set", "6.2.0")
+        .validated_by(|args| check_sources(args, "zdiffstore")),
+    Spec::write(264, "zincrby", 4, zincrby)
+        .with(&[F::DENYOOM, F::FAST, F::CAT_SORTEDSET])
+        .keys_at(1, 1, 1)
+        .key_flags(&["RW access update"])
+        .doc("sorted-set", "1.2.0")
+        .validated_by(check_zincrby),
+    Spec::read(265, "zinter", -3, zinter)
+        .with(&[F::MOVABLEKEYS, F::CAT_SORTEDSET])
+        .more_keys(&[KeySpec::counted(1, "RO access")])
+        .walks(WHOLE)
+        .doc("sorted-set", "6.2.0"),
+    Spec::read(266, "zintercard", -3, zintercard)
+        .with(&[F::MOVABLEKEYS, F::CAT_SORTEDSET])
+        .more_keys(&[KeySpec::counted(1, "RO access")])
+        .walks(WHOLE)
+        .doc("sorted-set", "7.0.0"),
+    Spec::write(267, "zinterstore", -4, zinterstore)
+        .with(&[F::DENYOOM, F::MOVABLEKEYS, F::CAT_SORTEDSET])
+        .grows(Growth::Derived)
+        .keys_at(1, 1, 1)
+        .key_flags(&["OW update"])
+        .more_keys(&[KeySpec::counted(2, "RO access")])
+        .scratch(|reader, args| memory::intersection(reader, args.get(1..)?))
+        .walks(WHOLE)
+        .doc("sorted-set", "2.0.0")
+        .validated_by(|args| check_sources(args, "zinterstore")),
+    Spec::read(268, "zlexcount", 4, zlexcount)
+        .with(&[F::FAST, F::CAT_SORTEDSET])
+        .keys_at(1, 1, 1)
+        .doc("sorted-set", "2.8.9"),
+    Spec::write(269, "zmpop", -4, zmpop)
+        .with(&[F::MOVABLEKEYS, F::CAT_SORTEDSET])
+        .more_keys(&[KeySpec::counted(1, "RW access delete")])
+        .scratch(|reader, args| memory::pop_first(reader, args, POPPED_PAIR))
+        .walks(|args, there| number::count(args.last()).min(there))
+        .doc("sorted-set", "7.0.0")
+        .validated_by(|args| Many::parse(args).map(drop))
+        .idles(ANY),
+    Spec::read(270, "zmscore", -3, zmscore)
+        .with(&[F::FAST, F::CAT_SORTEDSET])
+        .keys_at(1, 1, 1)
+        .doc("sorted-set", "6.2.0"),
+    Spec::write(271, "zpopmax", -2, zpopmax)
+        .with(&[F::FAST, F::CAT_SORTEDSET])
+        .keys_at(1, 1, 1)
+        .key_flags(&["RW access delete"])
+        .scratch(memory::pop::<POPPED_PAIR>)
+        .walks(|args, there| number::count(args.get(1)).min(there))
+        .doc("sorted-set", "5.0.0")
+        .validated_by(|args| pop_count(args).map(drop))
+        .idles(ANY),
+    Spec::write(272, "zpopmin", -2, zpopmin)
+        .with(&[F::FAST, F::CAT_SORTEDSET])
+        .keys_at(1, 1, 1)
+        .key_flags(&["RW access delete"])
+        .scratch(memory::pop::<POPPED_PAIR>)
+        .walks(|args, there| number::count(args.get(1)).min(there))
+        .doc("sorted-set", "5.0.0")
+        .validated_by(|args| pop_count(args).map(drop))
+        .idles(ANY),
+    Spec::read(273, "zrandmember", -2, zrandmember)
+        .with(&[F::CAT_SORTEDSET])
+        .keys_at(1, 1, 1)
+        .walks(WHOLE)
+        .doc("sorted-set", "6.2.0")
+        .tips(&["nondeterministic_output"]),
+    Spec::read(274, "zrange", -4, zrange)
+        .with(&[F::CAT_SORTEDSET])
+        .keys_at(1, 1, 1)
+        .walks(WHOLE)
+        .doc("sorted-set", "1.2.0"),
+    Spec::read(275, "zrangebylex", -4, zrangebylex)
+        .with(&[F::CAT_SORTEDSET])
+        .keys_at(1, 1, 1)
+        .walks(WHOLE)
+        .doc("sorted-set", "2.8.9"),
+    Spec::read(276, "zrangebyscore", -4, zrangebyscore)
+        .with(&[F::CAT_SORTEDSET])
+        .keys_at(1, 1, 1)
+        .walks(WHOLE)
+        .doc("sorted-set", "1.0.5"),
+    Spec::write(277, "zrangestore", -5, zrangestore)
+        .with(&[F::DENYOOM, F::CAT_SORTEDSET])
+        .grows(Growth::Derived)
+        .keys_at(1, 2, 1)
+        .key_flags(&["OW update", "RO access"])
+        .scratch(query::store_cost)
+        .walks(WHOLE)
+        .doc("sorted-set", "6.2.0")
+        .validated_by(check_zrangestore),
+    Spec::read(278, "zrank", 3, zrank)
+        .with(&[F::FAST, F::CAT_SORTEDSET])
+        .keys_at(1, 1, 1)
+        .doc("sorted-set", "2.0.0"),
+    Spec::write(279, "zrem", -3, zrem)
+        .with(&[F::FAST, F::CAT_SORTEDSET])
+        .keys_at(1, 1, 1)
+        .key_flags(&["RW delete"])
+        .doc("sorted-set", "1.2.0")
+        .idles(ANY),
+    Spec::write(280, "zremrangebylex", 4, zremrangebylex)
+        .with(&[F::CAT_SORTEDSET])
+        .keys_at(1, 1, 1)
+        .key_flags(&["RW delete"])
+        .walks(WHOLE)
+        .counted_by(268)
+        .doc("sorted-set", "2.8.9")
+        .validated_by(|args| Range::parse(By::Name, at(args, 1), at(args, 2)).map(drop))
+        .idles(ANY),
+    Spec::write(281, "zremrangebyrank", 4, zremrangebyrank)
+        .with(&[F::CAT_SORTEDSET])
+        .keys_at(1, 1, 1)
+        .key_flags(&["RW delete"])
+        .walks(number::between)
+        .doc("sorted-set", "2.0.0")
+        .validated_by(|args| Range::parse(By::Rank, at(args, 1), at(args, 2)).map(drop))
+        .idles(ANY),
+    Spec::write(282, "zremrangebyscore", 4, zremrangebyscore)
+        .with(&[F::CAT_SORTEDSET])
+        .keys_at(1, 1, 1)
+        .key_flags(&["RW delete"])
+        .walks(WHOLE)
+        .counted_by(261)
+        .doc("sorted-set", "1.2.0")
+        .validated_by(|args| Range::parse(By::Score, at(args, 1), at(args, 2)).map(drop))
+        .idles(ANY),
+    Spec::read(283, "zrevrange", -4, zrevrange)
+        .with(&[F::CAT_SORTEDSET])
+        .keys_at(1, 1, 1)
+        .walks(number::between)
+        .doc("sorted-set", "1.2.0"),
+    Spec::read(284, "zrevrangebylex", -4, zrevrangebylex)
+        .with(&[F::CAT_SORTEDSET])
+        .keys_at(1, 1, 1)
+        .walks(WHOLE)
+        .doc("sorted-set", "2.8.9"),
+    Spec::read(285, "zrevrangebyscore", -4, zrevrangebyscore)
+        .with(&[F::CAT_SORTEDSET])
+        .keys_at(1, 1, 1)
+        .walks(WHOLE)
+        .doc("sorted-set", "2.2.0"),
+    Spec::read(286, "zrevrank", 3, zrevrank)
+        .with(&[F::FAST, F::CAT_SORTEDSET])
+        .keys_at(1, 1, 1)
+        .doc("sorted-set", "2.0.0"),
+    Spec::read(287, "zscan", -3, zscan)
+        .with(&[F::CAT_SORTEDSET])
+        .keys_at(1, 1, 1)
+        .doc("sorted-set", "2.8.0")
+        .tips(&["nondeterministic_output"]),
+    Spec::read(288, "zscore", 3, zscore)
+        .with(&[F::FAST, F::CAT_SORTEDSET])
+        .keys_at(1, 1, 1)
+        .doc("sorted-set", "1.2.0"),
+    Spec::read(289, "zunion", -3, zunion)
+        .with(&[F::MOVABLEKEYS, F::CAT_SORTEDSET])
+        .more_keys(&[KeySpec::counted(1, "RO access")])
+        .scratch(memory::union)
+        .walks(WHOLE)
+        .doc("sorted-set", "6.2.0"),
+    Spec::write(290, "zunionstore", -4, zunionstore)
+        .with(&[F::DENYOOM, F::MOVABLEKEYS, F::CAT_SORTEDSET])
+        .grows(Growth::Derived)
+        .keys_at(1, 1, 1)
+        .key_flags(&["OW update"])
+        .more_keys(&[KeySpec::counted(2, "RO access")])
+        .scratch(|reader, args| memory::union(reader, args.get(1..)?))
+        .walks(WHOLE)
+        .doc("sorted-set", "2.0.0")
+        .validated_by(|args| check_sources(args, "zunionstore")),
+];
+
+fn zcard(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    Ok(number::reply(reader.kind::<Zset>(args.at(0))?.map_or(0, Zset::len)))
+}
+
+fn zscore(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    Ok(score_or_null(reader.kind::<Zset>(args.at(0))?, args.at(1)))
+}
+
+fn zmscore(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    let zset = reader.kind::<Zset>(args.at(0))?;
+    Ok(Reply::Array(args.from(1).iter().map(|name| score_or_null(zset, name)).collect()))
+}
+
+fn score_or_null(zset: Option<&Zset>, name: &[u8]) -> Reply {
+    zset.and_then(|zset| zset.score(name)).map_or(Reply::Null, Reply::Double)
+}
+
+fn zrank(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    let zset = reader.kind::<Zset>(args.at(0))?;
+    let rank = zset.and_then(|zset| zset.rank(args.at(1)));
+    Ok(rank.map_or(Reply::Null, number::reply))
+}
+
+fn zrevrank(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    let zset = reader.kind::<Zset>(args.at(0))?;
+    let rank = zset.and_then(|zset| Some(zset.len() - 1 - zset.rank(args.at(1))?));
+    Ok(rank.map_or(Reply::Null, number::reply))
+}
+
+fn zcount(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    query::count(reader, args, By::Score)
+}
+
+fn zlexcount(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    query::count(reader, args, By::Name)
+}
+
+fn zrem(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    if writer.kind::<Zset>(args.at(0))?.is_none() {
+        return Ok(Reply::Integer(0));
+    }
+    let names = args.from(1);
+    let is_idle = |zset: &Zset| names.iter().all(|name| zset.score(name).is_none());
+    let removed = writer.edit_unless(args.at(0), is_idle, |zset| {
+        let removed = names.iter().filter(|name| zset.remove(name)).count();
+        (removed, removed > 0)
+    })?;
+    Ok(number::reply(removed))
+}
+
+fn zremrangebyrank(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    remove_range(writer, args, By::Rank)
+}
+
+fn zremrangebyscore(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    remove_range(writer, args, By::Score)
+}
+
+fn zremrangebylex(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    remove_range(writer, args, By::Name)
+}
+
+fn remove_range(writer: &mut Writer<'_>, args: &Args<'_>, by: By) -> Result<Reply, Reply> {
+    let range = Range::parse(by, args.at(1), args.at(2))?;
+    if writer.kind::<Zset>(args.at(0))?.is_none() {
+        return Ok(Reply::Integer(0));
+    }
+    let is_idle = |zset: &Zset| range.places(zset, false).is_empty();
+    let removed = writer.edit_unless(args.at(0), is_idle, |zset| {
+        let places = range.places(zset, false);
+        let removed = places.len();
+        zset.remove_range(places);
+        (removed, removed > 0)
+    })?;
+    Ok(number::reply(removed))
+}
+
+/// With a count, so many members: different ones, or, if it is negative, each drawn from all.
+fn zrandmember(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    let mut random = Random::new(reader.seed);
+    if args.len() == 1 {
+        let zset = reader.kind::<Zset>(args.at(0))?;
+        let member = zset.and_then(|zset| zset.at(random.below(zset.len())));
+        let name = member.map(|member| member.share_name(&mut Sharer::default()));
+        return Ok(name.map_or(Reply::Null, Reply::Bulk));
+    }
+    let (count, with_scores) = random::draw_options(args.from(1), b"withscores")?;
+    let Some(zset) = reader.kind::<Zset>(args.at(0))? else { return Ok(Reply::Array(Vec::new())) };
+    let mut places = random.draw(count, zset.len())?;
+    // As in Redis, all of them come from the end.
+    if matches!(count, Count::Different(count) if count >= zset.len()) {
+        places.reverse();
+    }
+    Ok(query::reply(places.into_iter().filter_map(|place| zset.at(place)), with_scores))
+}
+
+fn zscan(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    let cursor = scan::cursor(args.at(1))?;
+    let Some(zset) = reader.kind::<Zset>(args.at(0))? else {
+        return Ok(scan::reply(0, Vec::new()));
+    };
+    let options = scan::Options::parse(args.from(2), false)?;
+    let (mut found, mut sharer) = (Vec::new(), Sharer::default());
+    let text_of = if zset.ordered().is_some() { double_text } else { small_score_text };
+    let mut look = |member: Member<'_>, steps: &mut u64| {
+        if options.wants_name(member.name(), steps) {
+            let score = Reply::bulk(text_of(member.score()));
+            found.extend([Reply::Bulk(member.share_name(&mut sharer)), score]);
+        }
+    };
+    let next = match zset.ordered() {
+        Some(entries) => scan::large(entries, cursor, &options, |piece, steps| {
+            look(Member::by_member(piece), steps);
+        }),
+        None => scan::small(zset.iter(0..zset.len()), look)?,
+    };
+    Ok(scan::reply(next, found))
+}
+
+/// Returns a score as Redis writes it into a small sorted set, which ZSCAN shows as it is: what is
+/// whole has no exponent.
+fn small_score_text(score: f64) -> String {
+    const WHOLE_MAX: f64 = (1u64 << 62) as f64;
+    let is_whole = score.trunc() == score && score.abs() <= WHOLE_MAX;
+    if is_whole { (score as i64).to_string() } else { double_text(score) }
+}

@@ -1,0 +1,135 @@
+//! Which keys the log changes, for those who keep copies of what they have read.
+//!
+//! Recorded only while somebody wants to know; else it costs one look at a flag. A key may be named
+//! that has not changed, never the other way round. Too many of them to be named are all keys.
+//!
+//! What commands change is counted all the time, for who asks how much a snapshot lacks. And an
+//! entry that serves those who wait (`serve`) is told of its own changes, on every server.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+/// Whose change it is when nobody asked for it.
+pub const NOBODY: u64 = 0;
+
+/// The most bytes that are recorded until they are taken: keys, and what each costs beside.
+const BYTES_MAX: usize = 16 << 20;
+const COST_BYTES: usize = 64;
+
+/// A key has changed, or is gone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Change {
+    /// Which one; `None`: all there are.
+    pub key: Option<Bytes>,
+    /// Who asked for it ([`Batch::set_origin`](super::command::Batch::set_origin)), or [`NOBODY`].
+    pub origin: u64,
+}
+
+/// The changes since they were last taken.
+#[derive(Debug, Default)]
+pub struct Changes {
+    is_wanted: bool,
+    origin: u64,
+    list: Vec<Change>,
+    bytes: usize,
+    count: u64,
+    /// The keys that the entry has changed and not looked at yet, if it looks at them.
+    followed: Option<VecDeque<Bytes>>,
+}
+
+impl Changes {
+    /// Returns what goes on with the account elsewhere, and records all: whether somebody wants to
+    /// know may change meanwhile.
+    pub(crate) fn lend(&self) -> Self {
+        Self { is_wanted: true, count: self.count, ..Self::default() }
+    }
+
+    /// Says whether changes are to be recorded from now on.
+    pub fn want(&mut self, is_wanted: bool) {
+        self.is_wanted = is_wanted;
+    }
+
+    /// Says who asks for the next commands, and returns who did for those before.
+    pub fn attribute(&mut self, origin: u64) -> u64 {
+        std::mem::replace(&mut self.origin, origin)
+    }
+
+    /// Records that any key may have changed.
+    pub fn note_all(&mut self) {
+        if self.is_wanted {
+            self.add(None, NOBODY);
+        }
+    }
+
+    /// Records that other keys have taken the place of all there were; counts anew.
+    pub fn begin_anew(&mut self) {
+        self.note_all();
+        self.count = 0;
+    }
+
+    /// Returns how often commands have changed keys. As in Redis, those that died by themselves do
+    /// not count; nor does what groups know of a stream.
+    #[must_use]
+    pub fn count(&self) -> u64 {
+        self.count
+    }
+
+    /// Restores the count after a rollback. Recorded keys stay: naming too many is harmless.
+    pub(crate) fn rewind(&mut self, count: u64) {
+        self.count = count;
+    }
+
+    /// Takes what was recorded, in the order in which it happened.
+    #[must_use]
+    pub fn take(&mut self) -> Vec<Change> {
+        self.bytes = 0;
+        std::mem::take(&mut self.list)
+    }
+
+    /// Says whether the entry that is applied wants to know what it changes.
+    pub(crate) fn follow(&mut self, is_wanted: bool) {
+        self.followed = is_wanted.then(VecDeque::new);
+    }
+
+    /// Takes the next key that it has changed; one may come more than once.
+    pub(crate) fn next_followed(&mut self) -> Option<Bytes> {
+        self.followed.as_mut()?.pop_front()
+    }
+
+    /// Records that a command has changed a key.
+    pub(crate) fn note(&mut self, key: &[u8]) {
+        self.count += 1;
+        if let Some(followed) = &mut self.followed {
+            followed.push_back(Bytes::copy_from_slice(key));
+        }
+        if self.is_wanted {
+            self.add(Some(Bytes::copy_from_slice(key)), self.origin);
+        }
+    }
+
+    /// Records that a command has removed all keys, so many of them.
+    pub(crate) fn note_flush(&mut self, keys: usize) {
+        self.count += keys as u64;
+        self.note_all();
+    }
+
+    /// Records that a key has died: nobody's wish, whoever moved the time.
+    pub(crate) fn note_death(&mut self, key: &[u8]) {
+        if self.is_wanted {
+            self.add(Some(Bytes::copy_from_slice(key)), NOBODY);
+        }
+    }
+
+    fn add(&mut self, key: Option<Bytes>, origin: u64) {
+        if self.bytes > BYTES_MAX {
+            return;
+        }
+        self.bytes += COST_BYTES + key.as_ref().map_or(0, Bytes::len);
+        if self.bytes > BYTES_MAX {
+            self.list = vec![Change { key: None, origin: NOBODY }];
+        } else {
+            self.list.push(Change { key, origin });
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Replicated state beside the keys, stored as tagged sections in snapshots and in the digest.
+//!
+//! ```text
+//! sections = (tag u8 | length u32 | bytes)* | 0 u8       tags ascend; integers are little-endian
+//! tag 1    = feature level u32
+//! tag 2    = default maxmemory u64                       absent if zero
+//! tag 3    = configured maxmemory u64                    absent if not set
+//! ```
+//!
+//! An unknown tag is an error: a replica that skipped a section would diverge.
+
+use std::io::{self, Read, Write};
+
+use super::level::FeatureLevel;
+use super::scratch::budget;
+use crate::keyspace::primitives::encoding::{
+    invalid, read_array, read_bytes, read_u64, write_bytes,
+};
+
+const END: u8 = 0;
+const LEVEL: u8 = 1;
+const DEFAULT_MAXMEMORY: u8 = 2;
+const CONFIGURED_MAXMEMORY: u8 = 3;
+
+/// Cluster-wide state that only log entries change. FLUSHALL leaves it alone.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClusterState {
+    /// The cluster feature level. At level 1 every other field has its default.
+    pub level: FeatureLevel,
+    /// The smallest `--maxmemory` among the members, in bytes. Zero means no limit.
+    pub default_maxmemory: u64,
+    /// The value of `CONFIG SET maxmemory`, which overrides the default.
+    pub configured_maxmemory: Option<u64>,
+}
+
+impl ClusterState {
+    /// Returns the memory limit in bytes. Zero means no limit.
+    #[must_use]
+    pub fn maxmemory(&self) -> u64 {
+        self.configured_maxmemory.unwrap_or(self.default_maxmemory)
+    }
+
+    /// Scales down a budget for the temporary memory of one request if the nodes are small.
+    pub(crate) fn scratch_bytes(&self, unscaled: usize) -> usize {
+        if self.default_maxmemory == 0 || self.maxmemory() == 0 {
+            return unscaled;
+        }
+        let scaled = (self.default_maxmemory.max(self.maxmemory()) / 2).max(32 << 20);
+        scaled.min(unscaled as u64) as usize
+    }
+
+    /// Returns whether snapshots and the digest include the sections. At level 1 both stay as the
+    /// first release defined them.
+    pub(crate) fn is_stored(&self) -> bool {
+        self.level > FeatureLevel::V1
+    }
+
+    pub(crate) fn write_to(&self, output: &mut impl Write) -> io::Result<()> {
+        write_section(LEVEL, &self.level.0.to_le_bytes(), output)?;
+        if self.default_maxmemory > 0 {
+            write_section(DEFAULT_MAXMEMORY, &self.default_maxmemory.to_le_bytes(), output)?;
+        }
+        if let Some(bytes) = self.configured_maxmemory {
+            write_section(CONFIGURED_MAXMEMORY, &bytes.to_le_bytes(), output)?;
+        }
+        output.write_all(&[END])
+    }
+
+    pub(crate) fn read_from(input: &mut impl Read) -> io::Result<Self> {
+        let mut state = Self::default();
+        let mut previous = END;
+        while let [tag] = read_array(input)?
+            && tag != END
+        {
+            if std::mem::replace(&mut previous, tag) >= tag {
+                return Err(invalid("cluster state sections are out of order"));
+            }
+            let bytes = read_bytes(input, usize::MAX)?;
+            let section = &mut bytes.as_slice();
+            match tag {
+                LEVEL => state.level = read_level(section)?,
+                DEFAULT_MAXMEMORY => state.default_maxmemory = read_u64(section)?,
+                CONFIGURED_MAXMEMORY => state.configured_maxmemory = Some(read_u64(section)?),
+                _ => return Err(invalid(format!("unknown cluster state section {tag}"))),
+            }
+            if !section.is_empty() {
+                return Err(invalid(format!("cluster state section {tag} has trailing bytes")));
+            }
+        }
+        if !state.is_stored() {
+            return Err(invalid("cluster state below feature level 2"));
+        }
+        Ok(state)
+    }
+
+    /// Returns the budget of one log entry. There is no limit at level 1.
+    pub(crate) fn working_memory(&self) -> usize {
+        match (self.default_maxmemory, self.maxmemory()) {
+            (0, _) | (_, 0) => usize::MAX,
+            (default, limit) => budget(default.max(limit)),
+        }
+    }
+}
+
+fn write_section(tag: u8, bytes: &[u8], output: &mut impl Write) -> io::Result<()> {
+    output.write_all(&[tag])?;
+    write_bytes(bytes, output)
+}
+
+fn read_level(section: &mut &[u8]) -> io::Result<FeatureLevel> {
+    let level = FeatureLevel(u32::from_le_bytes(read_array(section)?));
+    if level > FeatureLevel::LATEST {
+        return Err(invalid(format!("feature level {level} needs a newer version of raftkv")));
+    }
+    Ok(level)
+}

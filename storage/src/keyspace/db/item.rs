@@ -1,0 +1,372 @@
+//! A key, where it stands, and all that is known of it.
+//!
+//! A million small keys are a million [records](super::record), and to look at one costs one more
+//! look at memory than to find its place. Views and replies share records; a write replaces one
+//! that is shared, or whose form changes, and else writes into it.
+
+use std::ops::Range;
+
+use bytes::{Bytes, BytesMut};
+
+use super::record::{Content, Exclusive, Form, Record, SHORT_BYTES_MAX};
+use crate::keyspace::values::collection::{Collection, Kind};
+use crate::keyspace::values::footprint;
+use crate::keyspace::values::value::{InlineStr, Owned, Str, Value, edit};
+use crate::types::Index;
+
+/// A value with so many entries takes a while to drop.
+const LARGE_ENTRIES: usize = 8 * 1024;
+/// What is kept of a record is copied up to this length, and else shared: thousands of replies that
+/// wait for a slow client must not hold thousands of copies. To share costs about as much memory.
+const COPIED_BYTES_MAX: usize = 64;
+
+/// What a write says of a key.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Written<'a> {
+    /// The value.
+    pub(crate) value: Value<'a>,
+    /// The index of the entry that writes it.
+    pub(crate) version: Index,
+    /// When the key dies, by the time in the log.
+    pub(crate) deadline: Option<u64>,
+}
+
+/// A key and all that is known of it. A clone shares the record.
+#[derive(Clone, Debug)]
+pub(crate) struct Item {
+    /// The key's position; see [`hash`](super::hash).
+    pub(crate) position: u64,
+    record: Record,
+}
+
+impl Item {
+    /// Creates an item.
+    pub(crate) fn new(position: u64, key: &[u8], written: Written<'_>) -> Self {
+        Self { position, record: record(key, written) }
+    }
+
+    /// Reads a little from the beginning and the end of the record, so that the CPU has it at hand.
+    pub(crate) fn touch(&self) -> u64 {
+        self.version() ^ self.record.bytes().last().map_or(0, |byte| u64::from(*byte))
+    }
+
+    /// Returns the key.
+    pub(crate) fn key(&self) -> &[u8] {
+        &self.record.bytes()[..self.record.ends().0]
+    }
+
+    /// Returns the key, to be kept.
+    pub(crate) fn key_bytes(&self) -> Bytes {
+        self.share(0..self.record.ends().0)
+    }
+
+    fn share(&self, range: Range<usize>) -> Bytes {
+        if range.len() <= COPIED_BYTES_MAX {
+            return Bytes::copy_from_slice(&self.record.bytes()[range]);
+        }
+        Bytes::from_owner(Part { record: self.record.clone(), range })
+    }
+
+    /// Returns the value.
+    pub(crate) fn value(&self) -> Value<'_> {
+        match self.record.apart() {
+            None => Value::Str(Str::Short(self)),
+            Some(apart) => apart.as_value(),
+        }
+    }
+
+    /// Returns the value if it is so large that whoever drops it last is to do so where that holds
+    /// nobody up.
+    pub(crate) fn large(&self) -> Option<Collection> {
+        match self.record.apart() {
+            Some(Owned::Collection(collection)) if collection.content().len() >= LARGE_ENTRIES => {
+                Some(collection.clone())
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the bytes that count toward the memory limit.
+    pub(crate) fn footprint(&self) -> usize {
+        let (key_end, value_end) = self.record.ends();
+        let value = match self.record.apart() {
+            None => footprint::string(value_end - key_end),
+            Some(Owned::Str(bytes)) => footprint::string(bytes.len()),
+            Some(Owned::Collection(value)) => footprint::BOXED + value.content().footprint(),
+        };
+        footprint::key(key_end, self.record.form().has_deadline) + value
+    }
+
+    /// Returns how many bytes it takes about, without what the allocator adds.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let apart = self.record.apart();
+        let value = apart.map_or(0, |value| size_of::<Owned>() + value.as_value().content_bytes());
+        size_of::<Self>() + self.record.memory_bytes() + value
+    }
+
+    /// Returns the index of the entry that wrote the value.
+    pub(crate) fn version(&self) -> Index {
+        self.record.version()
+    }
+
+    /// Returns when the key dies, by the time in the log.
+    pub(crate) fn deadline(&self) -> Option<u64> {
+        self.record.deadline()
+    }
+
+    /// Returns whether the key lives at a time. At its deadline it is dead.
+    pub(crate) fn is_live(&self, now: u64) -> bool {
+        self.deadline().is_none_or(|deadline| now < deadline)
+    }
+
+    /// Writes the key anew.
+    pub(crate) fn write(&mut self, written: Written<'_>) {
+        if !self.write_in_place(&written) {
+            self.record = record(self.key(), written);
+        }
+    }
+
+    /// Writes into the record, if nobody shares it and it has the right form. Returns whether.
+    fn write_in_place(&mut self, written: &Written<'_>) -> bool {
+        let short = short(written.value);
+        let has_deadline = written.deadline.is_some();
+        if self.record.form() != (Form { short_len: short.map(<[u8]>::len), has_deadline }) {
+            return false;
+        }
+        let (start, end) = self.record.ends();
+        let Some(mut record) = self.record.get_mut() else { return false };
+        match (short, record.apart()) {
+            (None, Some(apart)) => *apart = written.value.to_owned(),
+            (Some(value), None) => record.bytes()[start..end].copy_from_slice(value),
+            _ => unreachable!("a record is as its form says"),
+        }
+        if let Some(deadline) = written.deadline {
+            record.set_deadline(deadline);
+        }
+        record.set_version(written.version);
+        true
+    }
+
+    /// Sets or clears the deadline. To put off the one there is, as sessions do, takes no new
+    /// record.
+    pub(crate) fn set_deadline(&mut self, deadline: Option<u64>) {
+        if let (Some(_), Some(deadline)) = (self.deadline(), deadline)
+            && let Some(mut record) = self.record.get_mut()
+        {
+            record.set_deadline(deadline);
+        } else if self.deadline() != deadline {
+            let written = Written { value: self.value(), version: self.version(), deadline };
+            self.record = record(self.key(), written);
+        }
+    }
+
+    /// Changes the bytes of a string: those of a long one in place, if nobody else holds them.
+    pub(crate) fn edit_str(&mut self, version: Index, change: impl FnOnce(&mut BytesMut)) {
+        match self.value() {
+            Value::Str(Str::Borrowed(_)) => unreachable!("an item has its value"),
+            Value::Str(Str::Short(item)) => {
+                let mut bytes = BytesMut::from(item.short());
+                change(&mut bytes);
+                let bytes = bytes.freeze();
+                let (value, deadline) = (Value::Str(Str::Long(&bytes)), self.deadline());
+                self.write(Written { value, version, deadline });
+            }
+            Value::Str(Str::Long(_)) => {
+                let mut record = self.exclusive();
+                record.set_version(version);
+                match record.apart() {
+                    Some(Owned::Str(bytes)) => edit(bytes, change),
+                    _ => unreachable!("a long string is apart"),
+                }
+            }
+            Value::Collection(_) => unreachable!("only a string is edited as one"),
+        }
+    }
+
+    /// Changes the entries of a value that has many, in place where nobody else holds them. It
+    /// counts as written if `change` says that it has.
+    pub(crate) fn edit_kind<T: Kind, R>(
+        &mut self,
+        version: Index,
+        change: impl FnOnce(&mut T) -> (R, bool),
+    ) -> R {
+        let mut record = self.exclusive();
+        let Some(Owned::Collection(collection)) = record.apart() else {
+            unreachable!("entries are apart");
+        };
+        let value = T::of_mut(collection).expect("whoever edits has looked at the type");
+        let (result, has_changed) = change(value);
+        if has_changed {
+            record.set_version(version);
+        }
+        result
+    }
+
+    /// Returns the only way to what is known of the key, in a record of its own if somebody shares
+    /// this one.
+    fn exclusive(&mut self) -> Exclusive<'_> {
+        if self.record.is_shared() {
+            self.record = self.record.copy();
+        }
+        self.record.get_mut().expect("nobody shares it")
+    }
+}
+
+impl InlineStr for Item {
+    #[inline]
+    fn short(&self) -> &[u8] {
+        let (start, end) = self.record.ends();
+        &self.record.bytes()[start..end]
+    }
+
+    #[inline]
+    fn share_short(&self, range: Range<usize>) -> Bytes {
+        let (start, _) = self.record.ends();
+        self.share(start + range.start..start + range.end)
+    }
+}
+
+/// A part of a record, which keeps all of it.
+struct Part {
+    record: Record,
+    range: Range<usize>,
+}
+
+impl AsRef<[u8]> for Part {
+    fn as_ref(&self) -> &[u8] {
+        &self.record.bytes()[self.range.clone()]
+    }
+}
+
+fn record(key: &[u8], written: Written<'_>) -> Record {
+    let content = match short(written.value) {
+        Some(bytes) => Content::Short(bytes),
+        None => Content::Apart(Box::new(written.value.to_owned())),
+    };
+    Record::new(key, content, written.version, written.deadline)
+}
+
+/// Returns the bytes of a value that lies in the record.
+fn short(value: Value<'_>) -> Option<&[u8]> {
+    match value {
+        Value::Str(string) => {
+            Some(string.as_bytes()).filter(|bytes| bytes.len() <= SHORT_BYTES_MAX)
+        }
+        Value::Collection(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn string(item: &Item) -> &[u8] {
+        match item.value() {
+            Value::Str(Str::Borrowed(bytes)) => bytes,
+            Value::Str(Str::Short(item)) => item.short(),
+            Value::Str(Str::Long(bytes)) => bytes,
+            Value::Collection(_) => panic!("not a string"),
+        }
+    }
+
+    fn written(value: &[u8], version: Index) -> Written<'_> {
+        Written { value: Value::from(value), version, deadline: None }
+    }
+
+    /// What a key and a short value take beside their bytes: the item, and the head of its record.
+    #[test]
+    fn what_a_small_item_takes() {
+        let item = Item::new(0, b"key", written(b"value", 1));
+        assert_eq!(item.memory_bytes(), 32 + b"keyvalue".len());
+    }
+
+    #[test]
+    fn a_view_sees_nothing_of_what_is_written_later() {
+        for length in [0, 1, SHORT_BYTES_MAX, SHORT_BYTES_MAX + 1] {
+            let old = vec![b'o'; length];
+            let mut item = Item::new(7, b"key", written(&old, 1));
+            let view = item.clone();
+            item.set_deadline(Some(5));
+            assert_eq!((item.deadline(), view.deadline()), (Some(5), None));
+            let view = item.clone();
+            item.write(Written { deadline: Some(5), ..written(&vec![b'n'; length], 2) });
+            assert_eq!((string(&view), view.version()), (&old[..], 1));
+            assert_eq!((string(&item), item.version()), (&vec![b'n'; length][..], 2));
+            assert_eq!((item.deadline(), view.deadline()), (Some(5), Some(5)));
+            let view = item.clone();
+            item.edit_str(3, |bytes| bytes.extend_from_slice(b"+"));
+            assert_eq!((string(&view).len(), view.version()), (length, 2));
+            assert_eq!((string(&item).len(), item.version()), (length + 1, 3));
+            assert_eq!((item.key(), item.deadline()), (&b"key"[..], Some(5)));
+        }
+    }
+
+    #[test]
+    fn strings_change_from_short_to_long_and_back() {
+        let mut item = Item::new(0, b"", written(b"short", 1));
+        for length in [2000, 3, 3, SHORT_BYTES_MAX, SHORT_BYTES_MAX + 1, 0] {
+            let bytes = Bytes::from(vec![b'x'; length]);
+            item.write(written(&bytes, 2));
+            assert_eq!(string(&item), bytes);
+            let is_short = matches!(item.value(), Value::Str(Str::Short(_)));
+            assert_eq!(is_short, length <= SHORT_BYTES_MAX);
+        }
+    }
+
+    /// A write of the same form goes into the record; one that somebody shares is left alone.
+    #[test]
+    fn a_record_is_written_in_place_unless_it_is_shared() {
+        for length in [0, 64, SHORT_BYTES_MAX, SHORT_BYTES_MAX + 1] {
+            let bytes = vec![b'x'; length];
+            for deadline in [None, Some(9)] {
+                let written = |version| Written { deadline, ..written(&bytes, version) };
+                let mut item = Item::new(0, b"k", written(1));
+                let at = item.key().as_ptr();
+                item.write(written(2));
+                assert_eq!((item.key().as_ptr(), item.version()), (at, 2));
+                let view = item.clone();
+                item.write(written(3));
+                assert_ne!(item.key().as_ptr(), at);
+                assert_eq!((view.key().as_ptr(), view.version()), (at, 2));
+                assert_eq!((item.deadline(), string(&item)), (deadline, &bytes[..]));
+                item.set_deadline(Some(10));
+                let at = item.key().as_ptr();
+                item.set_deadline(Some(11));
+                assert_eq!((item.key().as_ptr(), item.deadline()), (at, Some(11)));
+                let view = item.clone();
+                item.set_deadline(Some(12));
+                assert_eq!((view.deadline(), item.deadline()), (Some(11), Some(12)));
+            }
+        }
+    }
+
+    /// A thousand replies of one long key or value are not a thousand copies.
+    #[test]
+    fn what_is_kept_is_shared_unless_it_is_small() {
+        let key = [b'k'; COPIED_BYTES_MAX + 1];
+        for length in [COPIED_BYTES_MAX + 1, SHORT_BYTES_MAX, SHORT_BYTES_MAX + 1] {
+            let bytes = vec![b'x'; length];
+            let mut item = Item::new(0, &key, written(&bytes, 1));
+            let kept = || {
+                let Value::Str(string) = item.value() else { panic!("a string") };
+                (item.key_bytes(), string.to_bytes(), string.slice(1..length))
+            };
+            let (first, second) = (kept(), kept());
+            assert_eq!(first.0.as_ptr(), second.0.as_ptr());
+            assert_eq!(first.1.as_ptr(), second.1.as_ptr());
+            item.write(written(b"new", 2));
+            assert_eq!((&first.0[..], &first.1[..]), (&key[..], &bytes[..]));
+            assert_eq!(second.2, bytes[1..]);
+        }
+    }
+
+    /// A long value that is appended to again and again is not copied each time.
+    #[test]
+    fn a_long_string_is_edited_in_place() {
+        let mut item = Item::new(0, b"k", written(&[b'x'; 4096], 1));
+        item.edit_str(2, |bytes| bytes.reserve(100));
+        let at = string(&item).as_ptr();
+        item.edit_str(3, |bytes| bytes.extend_from_slice(b"end"));
+        assert_eq!((string(&item).as_ptr(), string(&item).len()), (at, 4099));
+    }
+}

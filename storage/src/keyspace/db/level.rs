@@ -1,0 +1,49 @@
+//! Cluster feature level: the commands, options, formats and apply behaviour that a log may use.
+//!
+//! Every replica executes every command, so a node that does not know an option would diverge. The
+//! level is replicated state, and only a log entry raises it. A leader proposes nothing above the
+//! level, and handlers choose their behaviour by it, so old entries replay as they first ran.
+
+use std::fmt;
+
+use crate::keyspace::primitives::reply::Reply;
+
+/// A cluster feature level. Levels only rise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FeatureLevel(pub u32);
+
+impl FeatureLevel {
+    /// The level of a log without an upgrade entry: everything that the first release can apply.
+    pub const V1: Self = Self(1);
+    /// Adds replicated cluster state, the memory limit and the clock reset.
+    pub const V2: Self = Self(2);
+    /// The highest level that this build can apply.
+    pub const LATEST: Self = Self::V2;
+
+    /// Checks that a cluster at this level may use a feature.
+    ///
+    /// # Errors
+    ///
+    /// The reply for the client, which names the upgrade command.
+    pub fn require(self, required: Self) -> Result<(), Reply> {
+        if required <= self {
+            return Ok(());
+        }
+        Err(Reply::error(format!(
+            "ERR this request needs cluster feature level {required}, and the cluster is at \
+                 level {self}: update every node, then run 'raftkv cluster upgrade --endpoint URL'"
+        )))
+    }
+}
+
+impl Default for FeatureLevel {
+    fn default() -> Self {
+        Self::V1
+    }
+}
+
+impl fmt::Display for FeatureLevel {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(formatter)
+    }
+}

@@ -1,0 +1,16 @@
+//! The database: keys, expiry deadlines and cluster state, with their snapshot encoding.
+//!
+//! Command handlers reach it through a [`reader`] or a [`writer`]. This layer knows no commands.
+
+pub mod changes;
+pub(super) mod cluster_state;
+pub(super) mod database;
+mod deadlines;
+pub(super) mod item;
+pub(super) mod level;
+pub(super) mod reader;
+mod record;
+pub(super) mod scratch;
+pub(super) mod snapshot;
+pub(super) mod trie;
+pub(super) mod writer;

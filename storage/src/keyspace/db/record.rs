@@ -1,0 +1,421 @@
+//! What is known of a key, in one allocation that is counted.
+//!
+//! ```text
+//! count u32 | length u32 | version and form u64 | apart? | key | short value? | deadline?
+//!                                                   └────► a value that is not short
+//! ```
+//!
+//! This is an `Arc` of our own because small keys are many: one of a slice would count in 16 bytes
+//! and not in eight, and would have room for the pointer in each record, whether there is something
+//! apart or not. With keys of 16 bytes and values of 64 that is a tenth of all memory. All unsafe
+//! code about it is in this file, and `cargo +nightly miri test -p raftkv-storage keyspace::record`
+//! looks for what tests do not see.
+
+#![allow(unsafe_code)]
+
+use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
+use std::fmt;
+use std::marker::PhantomData;
+use std::ptr::{self, NonNull};
+use std::sync::atomic::{AtomicU32, Ordering, fence};
+
+use crate::keyspace::values::value::Owned;
+use crate::types::{INDEX_LIMIT, Index};
+
+/// Strings up to this length lie in the record; longer ones are apart.
+pub(crate) const SHORT_BYTES_MAX: usize = 1024;
+
+/// All that is known of a key. A clone shares it.
+pub(crate) struct Record {
+    /// The head, and behind it, in the same allocation, what it says there is.
+    head: NonNull<Head>,
+    owns: PhantomData<Box<Owned>>,
+}
+
+#[repr(C)]
+struct Head {
+    /// How many there are who share the record.
+    count: AtomicU32,
+    /// The length of the key, a short value and a deadline together.
+    len: u32,
+    stamp: Stamp,
+}
+
+/// Where a record has its value.
+#[derive(Debug)]
+pub(crate) enum Content<'a> {
+    /// Behind the key: at most [`SHORT_BYTES_MAX`].
+    Short(&'a [u8]),
+    Apart(Box<Owned>),
+}
+
+/// The index of the entry that wrote the value, and the form of the record. In one word, because
+/// small keys are many.
+#[derive(Clone, Copy)]
+struct Stamp(u64);
+
+/// What is behind the head.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Form {
+    /// The length of a short value; none if it is apart.
+    pub(crate) short_len: Option<usize>,
+    pub(crate) has_deadline: bool,
+}
+
+const _: () = assert!((INDEX_LIMIT - 1).leading_zeros() >= Stamp::FORM_BITS);
+
+impl Stamp {
+    const LEN_BITS: u32 = (SHORT_BYTES_MAX + 1).next_power_of_two().ilog2();
+    const FORM_BITS: u32 = Self::LEN_BITS + 1;
+    /// Stands where a length would if the value is apart.
+    const APART: u64 = SHORT_BYTES_MAX as u64 + 1;
+
+    fn new(version: Index, form: Form) -> Self {
+        debug_assert!(version < INDEX_LIMIT, "no log gets so far");
+        let len = form.short_len.map_or(Self::APART, |len| len as u64);
+        Self(version << Self::FORM_BITS | u64::from(form.has_deadline) << Self::LEN_BITS | len)
+    }
+
+    fn version(self) -> Index {
+        self.0 >> Self::FORM_BITS
+    }
+
+    fn form(self) -> Form {
+        let len = self.0 & ((1 << Self::LEN_BITS) - 1);
+        Form {
+            short_len: (len != Self::APART).then_some(len as usize),
+            has_deadline: self.0 >> Self::LEN_BITS & 1 == 1,
+        }
+    }
+}
+
+impl Form {
+    fn apart_bytes(self) -> usize {
+        if self.short_len.is_none() { size_of::<Box<Owned>>() } else { 0 }
+    }
+
+    fn deadline_bytes(self) -> usize {
+        if self.has_deadline { size_of::<u64>() } else { 0 }
+    }
+
+    /// Returns how a record lies in memory that has so many bytes behind what is apart.
+    fn layout(self, len: usize) -> Layout {
+        let size = size_of::<Head>() + self.apart_bytes() + len;
+        Layout::from_size_align(size, align_of::<Head>()).expect("a key is no longer than memory")
+    }
+}
+
+// SAFETY: A record is shared as an `Arc` shares what it holds, which may go to other threads.
+unsafe impl Send for Record where Owned: Send + Sync {}
+// SAFETY: As above.
+unsafe impl Sync for Record where Owned: Send + Sync {}
+
+impl Record {
+    /// Creates a record that nobody shares.
+    pub(crate) fn new(
+        key: &[u8],
+        content: Content<'_>,
+        version: Index,
+        deadline: Option<u64>,
+    ) -> Self {
+        let deadline = deadline.map(u64::to_le_bytes);
+        let deadline = deadline.as_ref().map_or(&[][..], |bytes| bytes);
+        let (short, apart) = match content {
+            Content::Short(bytes) => (bytes, None),
+            Content::Apart(value) => (&[][..], Some(value)),
+        };
+        assert!(short.len() <= SHORT_BYTES_MAX, "a short value is short");
+        let short_len = apart.is_none().then_some(short.len());
+        let form = Form { short_len, has_deadline: !deadline.is_empty() };
+        let len = key.len() + short.len() + deadline.len();
+        let layout = form.layout(len);
+        let len = u32::try_from(len).expect("a key is no longer than a request");
+        let head = Head { count: AtomicU32::new(1), len, stamp: Stamp::new(version, form) };
+        // SAFETY: The layout has room for the head, which it is aligned for, what is apart, which
+        // is aligned where a head ends, and the parts one after the other; and it is not empty.
+        unsafe {
+            let start = alloc(layout);
+            let Some(place) = NonNull::new(start.cast::<Head>()) else {
+                handle_alloc_error(layout)
+            };
+            place.write(head);
+            let mut end = start.add(size_of::<Head>());
+            if let Some(value) = apart {
+                end.cast::<Box<Owned>>().write(value);
+                end = end.add(size_of::<Box<Owned>>());
+            }
+            for part in [key, short, deadline] {
+                ptr::copy_nonoverlapping(part.as_ptr(), end, part.len());
+                end = end.add(part.len());
+            }
+            Self { head: place, owns: PhantomData }
+        }
+    }
+
+    fn head(&self) -> &Head {
+        // SAFETY: It is there as long as anybody has the record.
+        unsafe { self.head.as_ref() }
+    }
+
+    pub(crate) fn form(&self) -> Form {
+        self.head().stamp.form()
+    }
+
+    /// Returns the index of the entry that wrote the value.
+    pub(crate) fn version(&self) -> Index {
+        self.head().stamp.version()
+    }
+
+    /// Returns where the value is, if it is apart.
+    fn apart_place(&self) -> Option<NonNull<Box<Owned>>> {
+        // SAFETY: There is something behind every head, if only the end of the allocation.
+        let place = unsafe { self.head.add(1) };
+        self.form().short_len.is_none().then_some(place.cast())
+    }
+
+    /// Returns where the key begins, and how many bytes there are from there on.
+    fn bytes_place(&self) -> NonNull<[u8]> {
+        // SAFETY: What is apart is behind the head, and all else behind that.
+        let start = unsafe { self.head.add(1).byte_add(self.form().apart_bytes()) };
+        NonNull::slice_from_raw_parts(start.cast(), self.head().len as usize)
+    }
+
+    /// Returns the key, a short value and a deadline, one after the other.
+    pub(crate) fn bytes(&self) -> &[u8] {
+        // SAFETY: They were written when the record was made, and whoever changes them has the only
+        // way to it.
+        unsafe { self.bytes_place().as_ref() }
+    }
+
+    /// Returns where the key ends in [`Record::bytes`], and where a short value does.
+    pub(crate) fn ends(&self) -> (usize, usize) {
+        let form = self.form();
+        let value_end = self.head().len as usize - form.deadline_bytes();
+        (value_end - form.short_len.unwrap_or_default(), value_end)
+    }
+
+    /// Returns the value if it is apart.
+    pub(crate) fn apart(&self) -> Option<&Owned> {
+        // SAFETY: As for the bytes.
+        self.apart_place().map(|place| unsafe { &**place.as_ref() })
+    }
+
+    /// Returns when the key dies.
+    pub(crate) fn deadline(&self) -> Option<u64> {
+        let bytes = self.bytes().last_chunk().filter(|_| self.form().has_deadline)?;
+        Some(u64::from_le_bytes(*bytes))
+    }
+
+    /// Returns how many bytes it takes without a value that is apart.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.form().layout(self.head().len as usize).size()
+    }
+
+    /// Returns whether others have it, too.
+    pub(crate) fn is_shared(&self) -> bool {
+        // Whoever had it may have read it until he let it go.
+        self.head().count.load(Ordering::Acquire) != 1
+    }
+
+    /// Returns the only way to the record, if nobody shares it.
+    pub(crate) fn get_mut(&mut self) -> Option<Exclusive<'_>> {
+        // Nobody can begin to share it meanwhile: that takes a record to clone.
+        (!self.is_shared()).then_some(Exclusive { record: self })
+    }
+
+    /// Returns a copy that nobody shares.
+    pub(crate) fn copy(&self) -> Self {
+        let (key_end, value_end) = self.ends();
+        let content = match self.apart() {
+            Some(value) => Content::Apart(Box::new(value.clone())),
+            None => Content::Short(&self.bytes()[key_end..value_end]),
+        };
+        Self::new(&self.bytes()[..key_end], content, self.version(), self.deadline())
+    }
+}
+
+/// The only way to a record: what it holds may change, but never its form.
+pub(crate) struct Exclusive<'a> {
+    record: &'a mut Record,
+}
+
+impl Exclusive<'_> {
+    /// Sets which entry wrote the value.
+    pub(crate) fn set_version(&mut self, version: Index) {
+        let stamp = Stamp::new(version, self.record.form());
+        // SAFETY: Nobody else has the record.
+        unsafe { self.record.head.as_mut() }.stamp = stamp;
+    }
+
+    /// Sets when the key dies. It must have a deadline.
+    pub(crate) fn set_deadline(&mut self, deadline: u64) {
+        let (_, end) = self.record.ends();
+        self.bytes()[end..].copy_from_slice(&deadline.to_le_bytes());
+    }
+
+    /// Returns the key, a short value and a deadline, one after the other.
+    pub(crate) fn bytes(&mut self) -> &mut [u8] {
+        // SAFETY: As above.
+        unsafe { self.record.bytes_place().as_mut() }
+    }
+
+    /// Returns the value if it is apart.
+    pub(crate) fn apart(&mut self) -> Option<&mut Owned> {
+        // SAFETY: As above.
+        self.record.apart_place().map(|mut place| unsafe { &mut **place.as_mut() })
+    }
+}
+
+impl Clone for Record {
+    fn clone(&self) -> Self {
+        // Whoever clones has it, so that nobody can give it back meanwhile.
+        let count = self.head().count.fetch_add(1, Ordering::Relaxed);
+        if count > u32::MAX / 2 {
+            // More than memory has room for: something forgets them. Counted on, it would be given
+            // back under those who have it.
+            std::process::abort();
+        }
+        Self { head: self.head, owns: PhantomData }
+    }
+}
+
+impl Drop for Record {
+    fn drop(&mut self) {
+        if self.head().count.fetch_sub(1, Ordering::Release) != 1 {
+            return;
+        }
+        // All that the others did with it was before they let it go.
+        fence(Ordering::Acquire);
+        let layout = self.form().layout(self.head().len as usize);
+        // SAFETY: Nobody else has the record, and nobody will see it again. The layout is the one
+        // that it was made with, for neither the length nor the form ever changes.
+        unsafe {
+            if let Some(place) = self.apart_place() {
+                place.drop_in_place();
+            }
+            dealloc(self.head.as_ptr().cast(), layout);
+        }
+    }
+}
+
+impl fmt::Debug for Record {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} by {}, {:?}", self.bytes(), self.version(), self.form())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::thread;
+
+    use bytes::Bytes;
+
+    use super::*;
+
+    /// Bytes that tell how often they are held.
+    struct Held {
+        _count: Arc<()>,
+    }
+
+    impl AsRef<[u8]> for Held {
+        fn as_ref(&self) -> &[u8] {
+            b"held"
+        }
+    }
+
+    fn apart(held: &Arc<()>) -> Content<'static> {
+        Content::Apart(Box::new(Owned::Str(Bytes::from_owner(Held { _count: Arc::clone(held) }))))
+    }
+
+    #[test]
+    fn a_stamp_holds_all_that_there_may_be() {
+        for version in [0, 1, INDEX_LIMIT - 1] {
+            for short_len in [None, Some(0), Some(1), Some(SHORT_BYTES_MAX)] {
+                for has_deadline in [false, true] {
+                    let form = Form { short_len, has_deadline };
+                    let stamp = Stamp::new(version, form);
+                    assert_eq!((stamp.version(), stamp.form()), (version, form));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_record_has_what_it_was_made_of() {
+        for key in [&b""[..], b"k", b"a longer key"] {
+            for short in [&b""[..], b"value", &[b'x'; SHORT_BYTES_MAX]] {
+                for deadline in [None, Some(0), Some(u64::MAX)] {
+                    let record = Record::new(key, Content::Short(short), 3, deadline);
+                    for record in [record.clone(), record.copy(), record] {
+                        let (key_end, value_end) = record.ends();
+                        assert_eq!(&record.bytes()[..key_end], key);
+                        assert_eq!(&record.bytes()[key_end..value_end], short);
+                        assert_eq!((record.version(), record.deadline()), (3, deadline));
+                        assert!(record.apart().is_none());
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn what_is_apart_is_given_back_once_and_by_the_last() {
+        for deadline in [None, Some(7)] {
+            let held = Arc::new(());
+            let record = Record::new(b"key", apart(&held), 1, deadline);
+            assert_eq!((&record.bytes()[..record.ends().0], record.ends().1), (&b"key"[..], 3));
+            let shared = [record.clone(), record.clone()];
+            drop(record);
+            assert_eq!(Arc::strong_count(&held), 2);
+            let copy = shared[0].copy();
+            assert_eq!(copy.deadline(), deadline);
+            drop(shared);
+            assert!(matches!(copy.apart(), Some(Owned::Str(bytes)) if bytes == "held"));
+            drop(copy);
+            assert_eq!(Arc::strong_count(&held), 1);
+        }
+    }
+
+    #[test]
+    fn only_who_shares_it_with_nobody_changes_it() {
+        let held = Arc::new(());
+        let mut record = Record::new(b"key", apart(&held), 1, Some(7));
+        let shared = record.clone();
+        assert!(record.get_mut().is_none());
+        drop(shared);
+        let mut exclusive = record.get_mut().expect("nobody else has it");
+        exclusive.set_version(2);
+        *exclusive.apart().expect("the value is apart") = Owned::Str(Bytes::new());
+        exclusive.bytes()[0] = b'K';
+        assert_eq!((&record.bytes()[..3], record.version()), (&b"Key"[..], 2));
+        assert_eq!((record.deadline(), Arc::strong_count(&held)), (Some(7), 1));
+    }
+
+    fn read_elsewhere(record: &Record) -> thread::JoinHandle<()> {
+        let record = record.clone();
+        thread::spawn(move || assert_eq!(record.bytes(), b"key"))
+    }
+
+    /// Whoever gives it back, or writes to it, comes after all that others have read. On most
+    /// machines it would come out right without that, but not in Miri.
+    #[test]
+    fn threads_may_let_it_go_in_any_order() {
+        let held = Arc::new(());
+        for is_written in [false, true] {
+            let mut record = Record::new(b"key", apart(&held), 1, None);
+            let readers = [(); 3].map(|()| read_elsewhere(&record));
+            while is_written && record.is_shared() {
+                thread::yield_now();
+            }
+            if let Some(mut exclusive) = record.get_mut() {
+                exclusive.bytes()[0] = b'K';
+            }
+            drop(record);
+            for reader in readers {
+                reader.join().expect("it has read the key");
+            }
+            assert_eq!(Arc::strong_count(&held), 1);
+        }
+    }
+}

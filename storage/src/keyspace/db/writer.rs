@@ -1,0 +1,227 @@
+//! Write access for command handlers.
+//!
+//! In a dry run the same handlers get a writer that changes nothing, and only records that a change
+//! was attempted.
+
+use bytes::{Bytes, BytesMut};
+
+use super::cluster_state::ClusterState;
+use super::database::Database;
+use super::item::{Item, Written};
+use super::reader::Reader;
+use super::scratch::Usage;
+use super::trie::Store;
+use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::values::collection::Kind;
+use crate::keyspace::values::value::{Str, Value};
+use crate::types::Index;
+
+/// Values from this size on are parts of their entry rather than copies, if most of it: whoever
+/// hands out entries sees to it that these are not parts of something larger.
+pub const SHARED_BYTES_MIN: usize = 1 << 20;
+
+/// What a command that writes is given.
+#[derive(Debug)]
+pub struct Writer<'a> {
+    pub(crate) database: Access<'a>,
+    /// The time in the log.
+    pub(crate) now: u64,
+    /// Where chance comes from.
+    pub(crate) seed: u64,
+    /// How long a string may become.
+    pub(crate) value_bytes_max: usize,
+    /// The entry, of which all arguments are parts.
+    pub(crate) payload: &'a Bytes,
+    /// The index of the entry.
+    pub(crate) index: Index,
+    pub(crate) usage: Usage,
+}
+
+impl Writer<'_> {
+    /// Returns what a command sees that reads at this point of the entry.
+    pub(crate) fn reader(&self) -> Reader<'_> {
+        let (store, cluster) = (self.database.store(), self.database.cluster());
+        Reader { store, cluster, now: self.now, clock: self.now, seed: self.seed }
+    }
+
+    /// Returns a key that is alive.
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&Item> {
+        self.database.store().get(key).filter(|item| item.is_live(self.now))
+    }
+
+    /// Returns the value of a key that must be a string if it is there.
+    pub(crate) fn string(&self, key: &[u8]) -> Result<Option<Str<'_>>, Reply> {
+        self.get(key).map(|item| item.value().as_str()).transpose()
+    }
+
+    /// Returns the value of a key that must be of a type of many entries if it is there.
+    pub(crate) fn kind<T: Kind>(&self, key: &[u8]) -> Result<Option<&T>, Reply> {
+        self.get(key).map(|item| item.value().as_kind()).transpose()
+    }
+
+    /// Changes the value of a key that must be of a type of many entries if it is there; if it is
+    /// not, begins with one that has none. `change` also says whether it has changed anything, and
+    /// so whether the key counts as written. A value without entries does not stay. Where nothing
+    /// may be changed, `change` is not called, and the error means nothing.
+    pub(crate) fn edit<T: Kind, R>(
+        &mut self,
+        key: &[u8],
+        change: impl FnOnce(&mut T) -> (R, bool),
+    ) -> Result<R, Reply> {
+        let is_there = self.kind::<T>(key)?.is_some();
+        let database = self.database.change().ok_or(Reply::Null)?;
+        if is_there {
+            let result = database.edit_kind(key, self.index, change);
+            return Ok(result.expect("the key was looked at"));
+        }
+        let mut value = T::default();
+        let (result, has_changed) = change(&mut value);
+        if has_changed && !value.is_gone() {
+            let collection = value.into_collection();
+            self.put(key, Value::Collection(&collection), None);
+        }
+        Ok(result)
+    }
+
+    /// Writes a key, whatever there was. A deadline that is reached already leaves no key.
+    pub(crate) fn put(&mut self, key: &[u8], value: Value<'_>, deadline: Option<u64>) {
+        if deadline.is_some_and(|deadline| deadline <= self.now) {
+            self.remove(key);
+        } else if let Some(database) = self.database.change() {
+            database.put(key, Written { value, version: self.index, deadline });
+        }
+    }
+
+    /// Writes an argument at a key, as [`Writer::put`] does. A large one is not copied, if it is so
+    /// much of the entry that nothing else is kept with it.
+    pub(crate) fn put_argument(&mut self, key: &[u8], value: &[u8], deadline: Option<u64>) {
+        // Where nothing may be changed there is no entry yet.
+        let is_small = value.len() < SHARED_BYTES_MIN || value.len() < self.payload.len() / 2;
+        if is_small || self.database.change().is_none() {
+            self.put(key, value.into(), deadline);
+        } else {
+            let shared = self.payload.slice_ref(value);
+            self.put(key, Value::Str(Str::Long(&shared)), deadline);
+        }
+    }
+
+    /// Writes a key; if it is alive, it keeps its deadline.
+    pub(crate) fn put_keeping_deadline(&mut self, key: &[u8], value: Value<'_>) {
+        let deadline = self.get(key).and_then(Item::deadline);
+        self.put(key, value, deadline);
+    }
+
+    /// Changes the bytes of a key that must be a string if it is there; if it is not, begins with
+    /// none. It counts as written.
+    pub(crate) fn edit_str(&mut self, key: &[u8], change: impl FnOnce(&mut BytesMut)) {
+        if self.get(key).is_some() {
+            let Some(database) = self.database.change() else { return };
+            database.edit_str(key, self.index, change);
+        } else {
+            let mut bytes = BytesMut::new();
+            change(&mut bytes);
+            self.put(key, Value::Str(Str::Long(&bytes.freeze())), None);
+        }
+    }
+
+    /// Sets or clears the deadline of a living key. One that is reached already removes the key.
+    pub(crate) fn set_deadline(&mut self, key: &[u8], deadline: Option<u64>) {
+        if deadline.is_some_and(|deadline| deadline <= self.now) {
+            self.remove(key);
+        } else if self.get(key).is_some()
+            && let Some(database) = self.database.change()
+        {
+            database.set_deadline(key, deadline);
+        }
+    }
+
+    /// Removes a key, and returns it if it was alive.
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Item> {
+        self.database.remove(key).filter(|item| item.is_live(self.now))
+    }
+
+    /// As [`Writer::edit`], for who may find a value as it is to be. To those that change it this
+    /// costs nothing: `is_idle`, which tells whether a value is, is only asked where nothing may be
+    /// changed.
+    pub(crate) fn edit_unless<T: Kind, R>(
+        &mut self,
+        key: &[u8],
+        is_idle: impl FnOnce(&T) -> bool,
+        change: impl FnOnce(&mut T) -> (R, bool),
+    ) -> Result<R, Reply> {
+        if let Access::Look(..) = self.database
+            && let Some(value) = self.kind::<T>(key)?.filter(|value| is_idle(value))
+        {
+            return Ok(change(&mut value.clone()).0);
+        }
+        self.edit(key, change)
+    }
+
+    pub(crate) fn used_memory(&self) -> u64 {
+        self.database.store().used_memory()
+    }
+
+    /// Returns the rest of the budget. A value that has moved from a key into a reply is free.
+    pub(crate) fn working_memory_left(&self) -> usize {
+        let freed = self.usage.data_before.saturating_sub(self.used_memory()) as usize;
+        let held = self.usage.replies.saturating_sub(freed);
+        self.database.cluster().working_memory().saturating_sub(held)
+    }
+}
+
+/// What a command that writes may do to the keys and their deadlines.
+#[derive(Debug)]
+pub(crate) enum Access<'a> {
+    /// All.
+    Change(&'a mut Database),
+    /// Nothing; and whether a change was asked for.
+    Look(&'a Database, bool),
+}
+
+impl Access<'_> {
+    pub(crate) fn store(&self) -> &Store {
+        match self {
+            Self::Change(database) => database.store(),
+            Self::Look(database, _) => database.store(),
+        }
+    }
+
+    pub(crate) fn cluster(&self) -> &ClusterState {
+        match self {
+            Self::Change(database) => database.cluster(),
+            Self::Look(database, _) => database.cluster(),
+        }
+    }
+
+    /// Returns what is to be changed, if it may be.
+    pub(crate) fn change(&mut self) -> Option<&mut Database> {
+        match self {
+            Self::Change(database) => Some(database),
+            Self::Look(_, has_refused) => {
+                *has_refused = true;
+                None
+            }
+        }
+    }
+
+    /// Removes a key, and returns what there was. That there is none changes nothing.
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Item> {
+        if let Self::Look(database, _) = self {
+            database.store().get(key)?;
+        }
+        self.change()?.remove(key)
+    }
+
+    /// Returns whether a change was asked for that may not be.
+    pub(crate) fn has_refused(&self) -> bool {
+        matches!(self, Self::Look(_, true))
+    }
+
+    /// Ends a dry run before a command starts, if `will_change` expects the command to write.
+    /// Returns whether the dry run has ended. Outside a dry run this does nothing.
+    pub(crate) fn refuses(&mut self, will_change: impl FnOnce() -> bool) -> bool {
+        let Self::Look(_, has_refused) = self else { return false };
+        *has_refused |= will_change();
+        *has_refused
+    }
+}

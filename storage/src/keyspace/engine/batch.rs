@@ -1,0 +1,424 @@
+//! The bytes of a batch: what a log entry of the keyspace is made of.
+//!
+//! ```text
+//! entry   = version u8 | time_ms u64 | seed u64 | value_bytes_max u32 | command*
+//! command = id u16 | argc varint | (length varint | bytes)*
+//! integers are little-endian, varints LEB128
+//! version 1 has no value_bytes_max: it is 8 MiB, as it is where nobody says otherwise
+//! ```
+//!
+//! A [`Batch`] writes this form as commands are pushed, the reads before the first write into a
+//! buffer apart, so that proposing copies nothing but what a pipeline has gathered, once.
+
+use bytes::{Buf, Bytes};
+
+use super::blocking::waits::Call;
+use super::entry::{Commands, Stamp, VERSION, VERSION_WITH_LIMIT};
+use crate::keyspace::commands::internal::serve;
+use crate::keyspace::commands::table::internal;
+use crate::keyspace::db::level::FeatureLevel;
+use crate::keyspace::primitives::varint;
+use crate::keyspace::spec::args::Args;
+use crate::keyspace::spec::command::Spec;
+use crate::keyspace::spec::memory::Growth;
+
+/// The bytes before the first command of an entry, and how many fewer they are without a limit.
+const HEADER_BYTES: usize = 1 + 8 + 8 + LIMIT_BYTES;
+const LIMIT_BYTES: usize = 4;
+
+/// Commands that are carried out in order, as one request: leading reads, then one log entry from
+/// the first write on.
+#[derive(Clone, Debug, Default)]
+pub struct Batch {
+    /// The reads before the first write.
+    reads: Vec<u8>,
+    /// All from the first write on, behind room for the header; empty until there is a write.
+    entry: Vec<u8>,
+    len: usize,
+    is_heavy: bool,
+    may_walk: bool,
+    is_atomic: bool,
+    /// Whether the first write may find nothing to change.
+    may_idle: bool,
+    /// Whether one of the commands is a read.
+    has_reads: bool,
+    origin: u64,
+    is_for_any: bool,
+    required_level: FeatureLevel,
+    /// The largest growth among the commands.
+    growth: Growth,
+    /// Whether a write may need much working memory.
+    may_be_costly: bool,
+    /// How many commands may copy a large value, and how many of them precede a returned string.
+    copies: u8,
+    held_copies: u8,
+}
+
+impl Batch {
+    /// Returns an empty batch.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Adds a command of the table that is a read or a write; `args` come without the name.
+    ///
+    /// A command that is heavy ([`Spec::is_heavy`]) belongs into a batch of its own: in an entry it
+    /// would hold up all others on every server. The number of arguments and what can be said of
+    /// them alone are for the caller to check ([`Spec::accepts`], [`Spec::validate`]); here wrong
+    /// ones cost no more than an entry and an error reply.
+    ///
+    /// # Panics
+    ///
+    /// If the row is a session command.
+    pub fn push(&mut self, spec: &'static Spec, args: &[&[u8]]) {
+        self.push_in_pieces(spec, args).for_each(drop);
+    }
+
+    /// Does the same, piece by piece: a value of hundreds of megabytes takes longer to copy than a
+    /// thread may be held up that has others to serve. The command is there when the iterator is at
+    /// its end.
+    ///
+    /// # Panics
+    ///
+    /// If the row is a session command.
+    pub fn push_in_pieces<'a>(
+        &'a mut self,
+        spec: &'static Spec,
+        args: &'a [&'a [u8]],
+    ) -> Pieces<'a> {
+        assert!(!spec.is_session(), "only commands of the keyspace go into a batch");
+        let bytes: usize = args.iter().map(|arg| varint::len(arg.len()) + arg.len()).sum();
+        let bytes = size_of_val(&spec.id) + varint::len(args.len()) + bytes;
+        if spec.is_write() && self.entry.is_empty() {
+            // Most batches are one command. Without room to spare it becomes the entry's payload as
+            // it is.
+            self.entry.reserve_exact(HEADER_BYTES + bytes);
+            self.entry.resize(HEADER_BYTES, 0);
+            self.may_idle = spec.may_idle(args);
+        }
+        let buffer = if self.entry.is_empty() {
+            self.is_heavy |= spec.is_heavy();
+            self.may_walk |= spec.may_walk();
+            &mut self.reads
+        } else {
+            &mut self.entry
+        };
+        buffer.reserve(bytes);
+        buffer.extend_from_slice(&spec.id.to_le_bytes());
+        varint::put(buffer, args.len());
+        self.len += 1;
+        self.required_level = self.required_level.max(spec.required_level(args));
+        self.growth = self.growth.max(spec.growth(args));
+        self.may_be_costly |= spec.may_be_costly(args) || spec.grows == Growth::Bookkeeping;
+        if spec.copies() {
+            self.copies = self.copies.saturating_add(1);
+        } else if self.copies > 0 && spec.returns_string(args) {
+            self.held_copies = self.copies;
+        }
+        self.has_reads |= !spec.is_write();
+        Pieces { buffer, args, copied: 0 }
+    }
+
+    /// Reserves capacity for more commands after the first write, so that a large entry is not
+    /// copied each time it grows.
+    pub fn reserve(&mut self, bytes: usize) {
+        if self.has_writes() {
+            self.entry.reserve(bytes);
+        }
+    }
+
+    /// Returns the highest feature level that one of the commands needs.
+    #[must_use]
+    pub fn required_level(&self) -> FeatureLevel {
+        self.required_level
+    }
+
+    /// Returns whether a pipeline should start a new batch for this command. Otherwise the replies
+    /// to SETBIT, GET, SETBIT, GET and so on would keep every version of a string alive.
+    #[must_use]
+    pub fn should_end_before(&self, spec: &Spec) -> bool {
+        const HELD_COPIES_MAX: u8 = 4;
+        self.held_copies >= HELD_COPIES_MAX && spec.copies()
+    }
+
+    /// Returns whether the writes may exceed the budget for working memory.
+    pub(super) fn may_be_costly(&self) -> bool {
+        self.may_be_costly || self.held_copies > 0
+    }
+
+    pub(super) fn growth(&self) -> Growth {
+        self.growth
+    }
+
+    /// Returns the bytes that must precede the commands, so that the memory limit treats them as
+    /// one transaction.
+    fn transaction_marker(&self) -> &'static [u8] {
+        let is_needed = self.is_atomic
+            && (self.growth != Growth::None || self.may_be_costly)
+            && self.written().peek_id() != Some(serve::SERVE);
+        if is_needed { serve::TRANSACTION_MARKER } else { &[] }
+    }
+
+    /// Says that nothing may come between the commands, not even what waits for one of them.
+    pub fn set_atomic(&mut self) {
+        self.is_atomic = true;
+    }
+
+    /// Returns whether that was said.
+    #[must_use]
+    pub fn is_atomic(&self) -> bool {
+        self.is_atomic
+    }
+
+    /// Returns the commands of the entry: all from the first write on.
+    #[must_use]
+    pub fn written(&self) -> Commands<'_> {
+        self.parts().1
+    }
+
+    /// Has the entry serve calls of those who wait, who came first before the others. Their replies
+    /// come behind those of the commands, one each: null, if there is nothing. There need be no
+    /// command: then they get what there is.
+    pub fn serve(&mut self, calls: &[Call]) {
+        let commands = std::mem::take(&mut self.entry);
+        announce_blocked_calls(self, calls.len(), self.is_atomic);
+        for call in calls {
+            self.push(call.spec, &call.args());
+        }
+        self.entry.extend_from_slice(commands.get(HEADER_BYTES..).unwrap_or_default());
+    }
+
+    /// Says who asks, for those who are told of changes but not of their own. Not in the log.
+    pub fn set_origin(&mut self, origin: u64) {
+        self.origin = origin;
+    }
+
+    /// Returns who asks; zero if it was not said.
+    #[must_use]
+    pub fn origin(&self) -> u64 {
+        self.origin
+    }
+
+    /// Says that a follower may answer, if these are only reads. Not in the log.
+    pub fn set_for_any(&mut self) {
+        self.is_for_any = true;
+    }
+
+    /// Returns whether a follower may answer.
+    #[must_use]
+    pub fn is_for_any(&self) -> bool {
+        self.is_for_any && !self.has_writes()
+    }
+
+    /// Returns whether one of the reads before the first write may walk over much
+    /// ([`Spec::may_walk`]).
+    #[must_use]
+    pub fn may_walk(&self) -> bool {
+        self.may_walk
+    }
+
+    /// Returns the same commands once more if these are reads of which only the first may be
+    /// answered: [`Batch::skip`] leaves those out then, and the rest is to be asked for.
+    #[must_use]
+    pub fn divisible(&self) -> Option<Self> {
+        let is_divisible = self.may_walk && !self.is_atomic && !self.has_writes() && self.len > 1;
+        is_divisible.then(|| self.clone())
+    }
+
+    /// Leaves out so many reads, from the first on.
+    pub fn skip(&mut self, count: usize) {
+        let mut commands = Commands { rest: &self.reads };
+        let mut args = Args::default();
+        for _ in 0..count {
+            commands.next(&mut args).expect("a batch holds what it was given");
+        }
+        let skipped = self.reads.len() - commands.rest.len();
+        self.reads.drain(..skipped);
+        self.len -= count;
+    }
+
+    /// Returns how many commands there are.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Returns whether there are none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// Returns how many bytes the commands take.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        self.reads.len() + self.entry.len() + self.transaction_marker().len()
+    }
+
+    /// Returns whether a command changes the keyspace.
+    #[must_use]
+    pub fn has_writes(&self) -> bool {
+        !self.entry.is_empty()
+    }
+
+    /// Returns whether it is worth a look if the writes would change anything.
+    pub(super) fn may_idle(&self) -> bool {
+        self.may_idle
+    }
+
+    /// Returns whether one of the commands is a read.
+    pub(super) fn has_reads(&self) -> bool {
+        self.has_reads
+    }
+
+    /// Returns the reads before the first write, and all from the first write on.
+    pub(super) fn parts(&self) -> (Commands<'_>, Commands<'_>) {
+        let entry = self.entry.get(HEADER_BYTES..).unwrap_or_default();
+        (Commands { rest: &self.reads }, Commands { rest: entry })
+    }
+
+    /// Returns the reads before the first write, and the payload of a log entry with all from the
+    /// first write on.
+    #[must_use]
+    pub fn into_parts(mut self, stamp: Stamp) -> (Reads, Option<Bytes>) {
+        if let marker @ [_, ..] = self.transaction_marker() {
+            self.entry.reserve_exact(marker.len());
+            self.entry.splice(HEADER_BYTES..HEADER_BYTES, marker.iter().copied());
+        }
+        let (is_heavy, may_walk) = (self.is_heavy, self.may_walk);
+        let is_atomic = self.is_atomic || self.has_writes();
+        let reads = Reads { bytes: self.reads, is_heavy, may_walk, is_atomic, seed: stamp.seed };
+        if self.entry.is_empty() {
+            return (reads, None);
+        }
+        (reads, Some(stamped(self.entry, stamp)))
+    }
+}
+
+/// The arguments of a command on their way into a batch: each step copies at most
+/// [`Pieces::BYTES`].
+#[derive(Debug)]
+#[must_use = "the command is in the batch only when all steps are done"]
+pub struct Pieces<'a> {
+    buffer: &'a mut Vec<u8>,
+    /// What is not there yet.
+    args: &'a [&'a [u8]],
+    /// How much is there of the first of them.
+    copied: usize,
+}
+
+impl Pieces<'_> {
+    /// The most that is copied in one step.
+    pub const BYTES: usize = 512 << 10;
+}
+
+impl Iterator for Pieces<'_> {
+    type Item = ();
+
+    fn next(&mut self) -> Option<()> {
+        let mut room = Self::BYTES;
+        while let Some((arg, others)) = self.args.split_first() {
+            if room == 0 {
+                return Some(());
+            }
+            if self.copied == 0 {
+                varint::put(self.buffer, arg.len());
+            }
+            let piece = &arg[self.copied..];
+            let piece = &piece[..piece.len().min(room)];
+            self.buffer.extend_from_slice(piece);
+            room -= piece.len();
+            self.copied += piece.len();
+            if self.copied == arg.len() {
+                (self.args, self.copied) = (others, 0);
+            }
+        }
+        None
+    }
+}
+
+/// Reads that go together, in order.
+#[derive(Clone, Debug, Default)]
+pub struct Reads {
+    bytes: Vec<u8>,
+    is_heavy: bool,
+    may_walk: bool,
+    /// Whether none may be answered without the others, and without what is written behind them.
+    is_atomic: bool,
+    seed: u64,
+}
+
+impl Reads {
+    /// Returns where reads take chance from.
+    pub(super) fn seed(&self) -> u64 {
+        self.seed
+    }
+
+    /// Returns whether there are none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.bytes.is_empty()
+    }
+
+    /// Returns whether none may be answered without the others.
+    pub(super) fn is_atomic(&self) -> bool {
+        self.is_atomic
+    }
+
+    /// Returns whether one of them may walk over much, if there is much.
+    pub(super) fn may_walk(&self) -> bool {
+        self.may_walk
+    }
+
+    /// Returns whether one of them may take long (`KEYS`, `LCS`, a listing): it runs on a view,
+    /// away from the loop.
+    #[must_use]
+    pub fn is_heavy(&self) -> bool {
+        self.is_heavy
+    }
+
+    /// Returns the commands.
+    pub(super) fn commands(&self) -> Commands<'_> {
+        Commands { rest: &self.bytes }
+    }
+}
+
+/// Returns the payload of an entry that holds no command and only moves the time forward.
+#[must_use]
+pub fn time_entry(stamp: Stamp) -> Bytes {
+    stamped(vec![0; HEADER_BYTES], stamp)
+}
+
+/// An entry stays in memory until a snapshot covers it, and one that has grown command by command
+/// has up to half of its room to spare. So it is copied, unless it is longer than this. With a
+/// million small keys, all written four times, a node takes 5 % less memory for it.
+const COPIED_BYTES_MAX: usize = 64 << 10;
+
+/// Writes the header into the room that was left for it. A shorter one leaves the beginning out.
+fn stamped(mut entry: Vec<u8>, stamp: Stamp) -> Bytes {
+    let has_limit = stamp.value_bytes_max != Stamp::VALUE_BYTES_MAX;
+    let start = if has_limit { 0 } else { LIMIT_BYTES };
+    let header = &mut entry[start..HEADER_BYTES];
+    header[0] = if has_limit { VERSION_WITH_LIMIT } else { VERSION };
+    header[1..9].copy_from_slice(&stamp.time_ms.to_le_bytes());
+    header[9..17].copy_from_slice(&stamp.seed.to_le_bytes());
+    if has_limit {
+        header[17..].copy_from_slice(&stamp.value_bytes_max.to_le_bytes());
+    }
+    if entry.len() <= COPIED_BYTES_MAX && entry.len() < entry.capacity() {
+        return Bytes::copy_from_slice(&entry[start..]);
+    }
+    let mut payload = Bytes::from(entry);
+    payload.advance(start);
+    payload
+}
+
+/// Says that the next commands of a batch are calls of those who wait, so many, and whether they
+/// have to wait for its end.
+fn announce_blocked_calls(batch: &mut Batch, calls: usize, is_atomic: bool) {
+    let row = internal("serve").expect("the row above is in the table");
+    let (calls, at_end) = (calls.to_string(), is_atomic.then_some(&b"end"[..]));
+    let args: Vec<&[u8]> = std::iter::once(calls.as_bytes()).chain(at_end).collect();
+    batch.push(row, &args);
+}

@@ -1,0 +1,212 @@
+//! Commands that wait for something to come: for what, for how long, and how one is tried again.
+//!
+//! The handler of such a command is one attempt. Who waits is known to the replica that leads: it
+//! tells an entry who is to have what the entry brings (`serve`). Here is what both have to know of
+//! the commands.
+
+use crate::keyspace::commands::streams::read;
+use crate::keyspace::db::reader::Reader;
+use crate::keyspace::primitives::number::count;
+use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::primitives::timeout::timeout_ms;
+use crate::keyspace::primitives::varint;
+use crate::keyspace::spec::command::{Spec, Waits};
+use crate::keyspace::spec::flags::Flags;
+use crate::keyspace::values::stream::Stream;
+use crate::keyspace::values::value::Value;
+
+/// Those who wait on one key and take from each other. Whoever the key is of the wrong type for is
+/// thus not in the way of those whom it has something for.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Lane {
+    /// The key.
+    pub key: Vec<u8>,
+    /// The type that it must be of to have something for them.
+    pub type_name: &'static str,
+    /// The group for which they read a stream; `None` if they only read, and take nothing.
+    pub group: Option<Vec<u8>>,
+}
+
+impl Lane {
+    /// Returns what is before all lanes of a type on a key, or is the first of them.
+    #[must_use]
+    pub fn first(key: &[u8], type_name: &'static str) -> Self {
+        Self { key: key.to_vec(), type_name, group: None }
+    }
+
+    /// Returns whether those in it take nothing.
+    #[must_use]
+    pub fn only_reads(&self) -> bool {
+        self.type_name == "stream" && self.group.is_none()
+    }
+
+    /// As [`Keyspace::there_is`](super::Keyspace::there_is).
+    pub(crate) fn there_is(&self, reader: &Reader<'_>) -> Result<usize, Reply> {
+        if let Some(group) = &self.group {
+            let stream = reader.kind::<Stream>(&self.key).ok().flatten();
+            let gone = "UNBLOCKED the stream key no longer exists";
+            let no_group = "NOGROUP the consumer group this client was blocked on no longer exists";
+            let stream = stream.ok_or_else(|| Reply::error(gone))?;
+            return stream.unread(group).ok_or_else(|| Reply::error(no_group));
+        }
+        Ok(match reader.get(&self.key).map(|item| item.value()) {
+            Some(Value::Collection(value)) if value.content().type_name() == self.type_name => {
+                value.content().len()
+            }
+            _ => 0,
+        })
+    }
+}
+
+/// A call with its arguments, the name not among them.
+#[derive(Clone, Debug)]
+pub struct Call {
+    /// The row of the command.
+    pub spec: &'static Spec,
+    /// The arguments.
+    pub args: Vec<Vec<u8>>,
+}
+
+impl Call {
+    /// Copies a call.
+    #[must_use]
+    pub fn new(spec: &'static Spec, args: &[&[u8]]) -> Self {
+        Self { spec, args: args.iter().map(|arg| arg.to_vec()).collect() }
+    }
+
+    /// Returns the arguments.
+    #[must_use]
+    pub fn args(&self) -> Vec<&[u8]> {
+        self.args.iter().map(Vec::as_slice).collect()
+    }
+
+    /// Returns how many bytes it takes in an entry, at most.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        let arg = |arg: &Vec<u8>| varint::len(arg.len()) + arg.len();
+        size_of_val(&self.spec.id)
+            + varint::len(self.args.len())
+            + self.args.iter().map(arg).sum::<usize>()
+    }
+
+    /// Returns about how many bytes of memory it takes while it waits: the arguments, and each key
+    /// once more in the queue of those who wait on it.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        self.args.iter().map(|arg| 192 + 3 * arg.len()).sum()
+    }
+
+    /// Returns the keys on which it waits.
+    #[must_use]
+    pub fn waited_keys(&self) -> Vec<&[u8]> {
+        let args = self.args();
+        let keys = self.spec.keys(&args).filter_map(|place| args.get(place).copied());
+        match self.spec.waits {
+            None => Vec::new(),
+            Some(Waits::Source) => keys.take(1).collect(),
+            // A group may be called `streams`, too.
+            Some(Waits::Streams) => read::keys(&args),
+            Some(_) => keys.collect(),
+        }
+    }
+
+    /// Returns the lanes in which it waits.
+    #[must_use]
+    pub fn lanes(&self) -> Vec<Lane> {
+        let type_name = match self.spec.waits {
+            Some(Waits::Streams) => "stream",
+            _ if self.spec.flags.contains(Flags::CAT_SORTEDSET) => "zset",
+            _ => "list",
+        };
+        let reads_for = |args: &[&[u8]]| read::group(args).map(<[u8]>::to_vec);
+        let group = (type_name == "stream").then(|| reads_for(&self.args())).flatten();
+        let lane = |key: &[u8]| Lane { key: key.to_vec(), type_name, group: group.clone() };
+        self.waited_keys().into_iter().map(lane).collect()
+    }
+
+    /// Returns the attempt that is made when some of the keys have changed: on those alone, so that
+    /// another, which may be of a wrong type, is no hindrance.
+    #[must_use]
+    pub fn on(&self, has_changed: impl Fn(&[u8]) -> bool) -> Self {
+        let keys = self.waited_keys();
+        let places = (0..keys.len()).filter(|place| has_changed(keys[*place]));
+        let some = |args: &[Vec<u8>]| places.clone().map(|place| args[place].clone()).collect();
+        let args: Vec<Vec<u8>> = match self.spec.waits {
+            Some(Waits::Keys) => [some(&self.args), self.args[keys.len()..].to_vec()].concat(),
+            Some(Waits::Counted) => {
+                let (keys, rest) = (some(&self.args[2..]), &self.args[2 + keys.len()..]);
+                let count = keys.len().to_string().into_bytes();
+                [vec![self.args[0].clone(), count], keys, rest.to_vec()].concat()
+            }
+            Some(Waits::Streams) => {
+                let (rest, streams) = self.args.split_at(self.args.len() - 2 * keys.len());
+                [rest.to_vec(), some(streams), some(&streams[keys.len()..])].concat()
+            }
+            _ => self.args.clone(),
+        };
+        Self { spec: self.spec, args }
+    }
+
+    /// Returns how much it takes of what it waits for, at most.
+    #[must_use]
+    pub fn takes(&self) -> usize {
+        let has_count = self.spec.waits == Some(Waits::Counted);
+        // Behind timeout, number of keys, keys and end stands `COUNT count`.
+        let at = 2 + self.waited_keys().len() + 2;
+        if has_count { count(self.args().get(at)).max(1) } else { 1 }
+    }
+
+    /// Returns the call with at most so many entries of each stream.
+    #[must_use]
+    pub fn counted(&self, count: usize) -> Self {
+        let mut args = self.args.clone();
+        if let Some(at) = args.iter().position(|arg| arg.eq_ignore_ascii_case(b"streams")) {
+            // Of several counts the last one holds.
+            args.splice(at..at, [b"COUNT".to_vec(), count.to_string().into_bytes()]);
+        }
+        Self { spec: self.spec, args }
+    }
+}
+
+impl Spec {
+    /// Returns for how many milliseconds a call waits when there is nothing, zero for ever; `None`
+    /// if it does not. The arguments have been checked.
+    #[must_use]
+    pub fn patience_ms(&self, args: &[&[u8]]) -> Option<u64> {
+        match self.waits? {
+            Waits::Keys | Waits::Source => timeout_ms(args.last()?).ok(),
+            Waits::Counted => timeout_ms(args.first()?).ok(),
+            Waits::Streams => read::block_ms(args),
+        }
+    }
+
+    /// Returns in which lanes a call may bring something to those who wait, by the first ones of
+    /// each key and type, and how much: any number, where one value takes the place of another.
+    #[must_use]
+    pub fn brings(&self, args: &[&[u8]]) -> (Vec<Lane>, usize) {
+        let (types, count) = match self.group {
+            "list" if self.last_key == 1 => (&["list"][..], args.len().saturating_sub(1)),
+            "list" => (&["list"][..], 1),
+            "stream" if self.appends_to_stream => (&["stream"][..], 1),
+            "sorted-set" | "geo" => (&["zset"][..], args.len().saturating_sub(1) / 2),
+            "generic" => (&["list", "stream", "zset"][..], usize::MAX),
+            _ => return (Vec::new(), 0),
+        };
+        let is_filled = |flags: &str| match self.group {
+            // What only changes a key of any type (EXPIRE) brings nothing.
+            "generic" => flags.starts_with("OW"),
+            _ => flags.contains("insert") || flags.contains("update"),
+        };
+        let keys = || self.flagged_keys(args).filter(|(_, flags)| is_filled(flags));
+        let is_replaced = keys().any(|(_, flags)| flags.starts_with("OW"));
+        let keys = keys().filter_map(|(place, _)| args.get(place));
+        let lanes = keys.flat_map(|key| types.iter().map(|name| Lane::first(key, name)));
+        (lanes.collect(), if is_replaced { usize::MAX } else { count })
+    }
+}
+
+/// Returns whether an attempt has found nothing, so that there is something to wait for.
+#[must_use]
+pub fn is_nothing(reply: &Reply) -> bool {
+    matches!(reply, Reply::Null | Reply::NullArray)
+}

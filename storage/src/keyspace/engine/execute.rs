@@ -1,0 +1,289 @@
+//! Carrying out the commands of an entry, or of a read, one after the other, with no more replies
+//! than may be held.
+//!
+//! A request of a few bytes can ask for all of a large collection, and a pipeline or a transaction
+//! for that ten thousand times. Reads of a pipeline are then answered in part, and asked for again
+//! from there; in a transaction, where nothing may come between, the last ones are refused.
+
+use super::batch::Reads;
+use super::blocking::serve::Waiting;
+use super::entry::{Commands, DecodeError};
+use super::memory::{Admission, OUT_OF_MEMORY, Quota, TRANSACTION_OUT_OF_MEMORY};
+use super::prefetch::Ahead;
+use crate::keyspace::commands::internal::serve;
+use crate::keyspace::db::cluster_state::ClusterState;
+use crate::keyspace::db::reader::Reader;
+use crate::keyspace::db::scratch::{self, NO_WORKING_MEMORY, Usage};
+use crate::keyspace::db::trie::Store;
+use crate::keyspace::db::writer::{Access, Writer};
+use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::spec::args::Args;
+use crate::keyspace::spec::command::{Handler, Spec, checked};
+use crate::keyspace::spec::memory::Growth;
+
+/// The replies of a pipeline that are made at once, in bytes; the last of them may be larger.
+const PART_BYTES: usize = 16 << 20;
+/// The replies of an entry or a transaction, in bytes; the last of them may be larger.
+const WHOLE_BYTES: usize = 256 << 20;
+/// A reply up to this size is returned even beyond that budget.
+const SMALL_BYTES: usize = 1 << 10;
+
+/// Carries out the commands of an entry. Without anybody to hear the replies, reads are left out,
+/// and there are none. Where nothing may be changed, it ends with the first one that would. Behind
+/// the replies of the commands are those of the calls that they may have served.
+pub(super) fn entry(
+    writer: &mut Writer<'_>,
+    mut commands: Commands<'_>,
+    is_heard: bool,
+    mut is_transaction: bool,
+) -> Result<Vec<Reply>, DecodeError> {
+    let replies = Replies::new(writer.database.cluster().scratch_bytes(WHOLE_BYTES));
+    writer.usage = Usage { data_before: writer.used_memory(), replies: 0 };
+    let mut run = Run { replies, waiting: None, quota: Quota::of(writer), is_heard };
+    if commands.peek_id() == Some(serve::SERVE) {
+        let mut args = Args::default();
+        commands.next(&mut args)?;
+        let waiting = Waiting::take(&args, &mut commands, writer)?;
+        is_transaction = waiting.is_transaction();
+        run.waiting = Some(waiting);
+    }
+    let end = if is_transaction {
+        run.transaction(writer, commands)?
+    } else {
+        run.commands(writer, commands, Check::EachCommand)?
+    };
+    if let Some(mut waiting) = run.waiting {
+        if end == End::Done {
+            waiting.serve_all(writer);
+        }
+        let served = waiting.end(writer);
+        if is_heard {
+            run.replies.all.extend(served);
+        }
+    }
+    Ok(run.replies.all)
+}
+
+/// The execution of one entry.
+struct Run {
+    replies: Replies,
+    waiting: Option<Waiting>,
+    quota: Quota,
+    is_heard: bool,
+}
+
+/// How the memory limit applies to a run of commands.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Check {
+    /// A pipeline: each command is refused or accepted alone.
+    EachCommand,
+    /// A transaction with a savepoint: it ends at the ceiling.
+    Ceiling,
+    /// A transaction that cannot reach the ceiling.
+    Nothing,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum End {
+    Done,
+    /// A watched key has changed, or a dry run has met a change.
+    Stopped,
+    OutOfMemory,
+}
+
+impl Run {
+    /// Applies all of the commands or, if the memory limit refuses them, none.
+    fn transaction(
+        &mut self,
+        writer: &mut Writer<'_>,
+        mut commands: Commands<'_>,
+    ) -> Result<End, DecodeError> {
+        let end = match self.quota.admit_transaction(commands.clone(), writer) {
+            Admission::Refused => End::OutOfMemory,
+            Admission::Unchecked => self.commands(writer, commands.clone(), Check::Nothing)?,
+            Admission::WithSavepoint => tentatively(writer, |writer| {
+                let end = self.commands(writer, commands.clone(), Check::Ceiling);
+                (end != Ok(End::OutOfMemory)).then_some(end)
+            })
+            .unwrap_or(Ok(End::OutOfMemory))?,
+        };
+        if end == End::OutOfMemory && self.is_heard {
+            self.replies.all.clear();
+            while commands.skip()?.is_some() {
+                self.replies.all.push(TRANSACTION_OUT_OF_MEMORY);
+            }
+        }
+        Ok(end)
+    }
+
+    fn commands(
+        &mut self,
+        writer: &mut Writer<'_>,
+        mut commands: Commands<'_>,
+        check: Check,
+    ) -> Result<End, DecodeError> {
+        let (quota, is_pipeline) = (self.quota, check == Check::EachCommand);
+        let mut args = Args::default();
+        let mut ahead = Ahead::default();
+        while let Some(spec) = ahead.next(&mut commands, &mut args, writer.database.store())? {
+            let growth = spec.growth(args.from(0));
+            let reply = if is_pipeline && quota.refuses(growth, writer.used_memory()) {
+                OUT_OF_MEMORY
+            } else if writer.database.refuses(|| spec.is_write() && !spec.may_idle(args.from(0))) {
+                return Ok(End::Stopped);
+            } else if check != Check::Nothing && spec.lacks_working_memory(writer, args.from(0)) {
+                NO_WORKING_MEMORY
+            } else if is_pipeline && growth == Growth::Derived {
+                tentatively(writer, |writer| {
+                    let reply = self.command(writer, spec, &args);
+                    (!quota.is_overrun(growth, writer.used_memory())).then_some(reply)
+                })
+                .unwrap_or(OUT_OF_MEMORY)
+            } else {
+                self.command(writer, spec, &args)
+            };
+            if spec.is_write() {
+                if check == Check::Ceiling
+                    && (reply == NO_WORKING_MEMORY
+                        || quota.is_overrun(growth, writer.used_memory()))
+                {
+                    return Ok(End::OutOfMemory);
+                }
+                writer.usage.replies += scratch::weight(&reply);
+                self.replies.may_hold_copies |= !is_pipeline && spec.copies();
+            }
+            let is_abort = spec.guards_entry && reply != Reply::Ok;
+            if self.is_heard {
+                self.replies.add(spec, reply);
+            }
+            if is_abort || writer.database.has_refused() {
+                return Ok(End::Stopped);
+            }
+            if let Some(waiting) = &mut self.waiting {
+                waiting.serve(writer);
+            }
+            writer.seed = next_seed(writer.seed);
+        }
+        Ok(End::Done)
+    }
+
+    fn command(&self, writer: &mut Writer<'_>, spec: &Spec, args: &Args<'_>) -> Reply {
+        match spec.handler {
+            Handler::Write(handler) => checked(spec, args, |args| {
+                writer.database.cluster().level.require(spec.required_level(args.from(0)))?;
+                handler(writer, args)
+            }),
+            Handler::Read(_) if !self.is_heard => Reply::Null,
+            Handler::Read(_) if self.replies.refuses(spec) => too_much(),
+            Handler::Read(handler) => checked(spec, args, |args| {
+                let reader = writer.reader();
+                reader.check_read(spec.working_memory(&reader, args.from(0)))?;
+                handler(&reader, args)
+            }),
+            Handler::Session => unreachable!("session commands have no number in the log"),
+        }
+    }
+}
+
+/// Runs `change`, and rolls it back if it returns `None`.
+fn tentatively<R>(
+    writer: &mut Writer<'_>,
+    change: impl FnOnce(&mut Writer<'_>) -> Option<R>,
+) -> Option<R> {
+    let Access::Change(database) = &mut writer.database else { return change(writer) };
+    let savepoint = database.savepoint();
+    let result = change(writer);
+    let database = writer.database.change().expect("this is not a dry run");
+    match result {
+        Some(_) => database.commit(savepoint),
+        None => database.roll_back(savepoint),
+    }
+    result
+}
+
+/// Carries out reads.
+pub(super) fn reads(
+    store: &Store,
+    cluster: &ClusterState,
+    now: u64,
+    reads: &Reads,
+    clock_ms: u64,
+) -> Vec<Reply> {
+    let mut reader = Reader { store, cluster, now, clock: clock_ms.max(now), seed: reads.seed() };
+    let budget = if reads.is_atomic() { cluster.scratch_bytes(WHOLE_BYTES) } else { PART_BYTES };
+    let mut replies = Replies::new(budget);
+    let mut commands = reads.commands();
+    let mut args = Args::default();
+    let mut ahead = Ahead::default();
+    let mut next = |args: &mut _| ahead.next(&mut commands, args, store);
+    while let Some(spec) = next(&mut args).expect("a batch holds what it was given") {
+        let Handler::Read(handler) = spec.handler else {
+            unreachable!("reads are reads: a batch keeps the others apart")
+        };
+        if replies.is_full() && !reads.is_atomic() {
+            break;
+        }
+        let reply = if replies.refuses(spec) {
+            too_much()
+        } else {
+            checked(spec, &args, |args| {
+                reader.check_read(spec.working_memory(&reader, args.from(0)))?;
+                handler(&reader, args)
+            })
+        };
+        replies.add(spec, reply);
+        reader.seed = next_seed(reader.seed);
+    }
+    replies.all
+}
+
+/// Returns the seed of the next command in a batch: chance is the same on every server, and not the
+/// same for every command.
+fn next_seed(seed: u64) -> u64 {
+    seed.wrapping_add(0x9e37_79b9_7f4a_7c15)
+}
+
+fn too_much() -> Reply {
+    Reply::error("ERR the replies of this transaction take too much memory, read less at once")
+}
+
+/// Replies, and how much memory they take: those that may be large are weighed.
+struct Replies {
+    all: Vec<Reply>,
+    bytes_left: usize,
+    /// Set once a transaction may have copied a value. Until then, replies such as GET's only share
+    /// stored data.
+    may_hold_copies: bool,
+}
+
+impl Replies {
+    fn new(bytes: usize) -> Self {
+        Self { all: Vec::new(), bytes_left: bytes, may_hold_copies: false }
+    }
+
+    fn is_full(&self) -> bool {
+        self.bytes_left == 0
+    }
+
+    /// Returns whether there is no room for what may be large.
+    fn refuses(&self, spec: &Spec) -> bool {
+        self.is_full() && (spec.may_walk() || spec.is_heavy())
+    }
+
+    fn add(&mut self, spec: &Spec, mut reply: Reply) {
+        if spec.may_walk() || spec.is_heavy() || spec.is_write() {
+            self.bytes_left = self.bytes_left.saturating_sub(reply.bytes());
+        } else if self.may_hold_copies {
+            if self.is_full() && reply.bytes() > SMALL_BYTES {
+                reply = too_much();
+            } else if spec.returns_slice
+                && let Reply::Bulk(slice) = &reply
+            {
+                // A slice would keep the whole string alive.
+                reply = Reply::bulk(slice);
+            }
+            self.bytes_left = self.bytes_left.saturating_sub(reply.bytes());
+        }
+        self.all.push(reply);
+    }
+}

@@ -1,0 +1,295 @@
+//! The replicated state machine: applies committed log entries in order, and serves reads.
+
+use std::io;
+
+use bytes::Bytes;
+
+use super::batch::{Batch, Reads};
+use super::blocking::waits::{Call, Lane};
+use super::cost::{self, Cost};
+use super::entry::{DecodeError, decode};
+use super::requests::admin::AdminEntry;
+use super::view::View;
+use super::{execute, memory};
+use crate::keyspace::commands::streams::read;
+use crate::keyspace::db::changes::Changes;
+use crate::keyspace::db::cluster_state::ClusterState;
+use crate::keyspace::db::database::{Database, Garbage};
+use crate::keyspace::db::level::FeatureLevel;
+use crate::keyspace::db::reader::Reader;
+use crate::keyspace::db::scratch::Usage;
+use crate::keyspace::db::snapshot::{self, Snapshot};
+use crate::keyspace::db::writer::{Access, Writer};
+use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::spec::args::Args;
+use crate::keyspace::spec::command::Waits;
+use crate::types::Index;
+
+/// The keys and their values: a pure function of the log.
+#[derive(Debug, Default)]
+pub struct Keyspace {
+    pub(super) database: Database,
+    /// The time in the log.
+    pub(super) now: u64,
+    pub(super) applied: Index,
+}
+
+impl Keyspace {
+    /// Applies the payload of the committed entry at `index`, and returns the replies of its
+    /// commands; of a transaction that is not to be carried out ([`watch::guard`]), only the first.
+    ///
+    /// # Panics
+    ///
+    /// If the payload cannot be understood, or the entry was applied before. Only a leader writes
+    /// entries, so this is a bug of its program: every server stops here rather than go on with
+    /// another keyspace.
+    pub fn apply(&mut self, index: Index, payload: &Bytes) -> Vec<Reply> {
+        self.run(index, payload, true)
+    }
+
+    /// As [`Keyspace::apply`], where nobody waits for the replies: what only reads is left out.
+    pub fn apply_unheard(&mut self, index: Index, payload: &Bytes) {
+        self.run(index, payload, false);
+    }
+
+    fn run(&mut self, index: Index, payload: &Bytes, is_heard: bool) -> Vec<Reply> {
+        assert!(index > self.applied, "entry {index} applied after entry {}", self.applied);
+        let (stamp, commands) = decode(payload).unwrap_or_else(|error| not_ours(index, error));
+        self.now = self.now.max(stamp.time_ms);
+        self.database.remove_dead(self.now);
+
+        let database = &mut self.database;
+        let mut writer = Writer {
+            database: Access::Change(database),
+            now: self.now,
+            seed: stamp.seed,
+            value_bytes_max: stamp.value_bytes_max as usize,
+            payload,
+            usage: Usage::default(),
+            index,
+        };
+        let replies = execute::entry(&mut writer, commands, is_heard, false)
+            .unwrap_or_else(|error| not_ours(index, error));
+        (self.now, self.applied) = (writer.now, index);
+        self.database.end_entry();
+        replies
+    }
+
+    /// Returns a consistent view, for the cost of a pointer clone.
+    #[must_use]
+    pub fn view(&self) -> View {
+        let (store, cluster) = (self.database.store().clone(), self.cluster().clone());
+        View {
+            state: Snapshot { store, cluster, now: self.now, applied: self.applied },
+            expiring: self.database.expiring(),
+            changed: self.database.changed(),
+        }
+    }
+
+    /// Carries out reads. `clock_ms` only says how long a key still has to live (TTL); whether it
+    /// is dead, the log says. When the replies have become too many to be held, the last ones are
+    /// missing; [`Batch::divisible`](command::Batch::divisible) asks for those.
+    #[must_use]
+    pub fn read(&self, reads: &Reads, clock_ms: u64) -> Vec<Reply> {
+        execute::reads(self.database.store(), self.cluster(), self.now, reads, clock_ms)
+    }
+
+    /// Returns for how many of those who wait in a lane there may be something.
+    ///
+    /// # Errors
+    ///
+    /// If nothing can come any more: what all of them are to be told.
+    pub fn there_is(&self, lane: &Lane) -> Result<usize, Reply> {
+        lane.there_is(&self.reader())
+    }
+
+    pub(super) fn reader(&self) -> Reader<'_> {
+        let (store, cluster) = (self.database.store(), self.cluster());
+        Reader { store, cluster, now: self.now, clock: self.now, seed: 0 }
+    }
+
+    /// Lends all that changes the keyspace, to have an entry applied elsewhere. What stays can be
+    /// read as it was, and takes no entries: the one that was lent is to take its place.
+    #[must_use]
+    pub fn lend(&mut self) -> Self {
+        Self { database: self.database.lend(), now: self.now, applied: self.applied }
+    }
+
+    /// Returns a call that waits as it is to be repeated: from what there is now.
+    #[must_use]
+    pub fn pinned(&self, call: &Call) -> Call {
+        if call.spec.waits != Some(Waits::Streams) {
+            return call.clone();
+        }
+        Call { spec: call.spec, args: read::pinned(&self.reader(), &call.args()) }
+    }
+
+    /// Returns what keeps account of changed keys, while somebody wants to know them.
+    pub fn changes(&mut self) -> &mut Changes {
+        self.database.changes()
+    }
+
+    /// Returns the replicated state beside the keys.
+    #[must_use]
+    pub fn cluster(&self) -> &ClusterState {
+        self.database.cluster()
+    }
+
+    /// Returns the time in the log, milliseconds since 1970.
+    #[must_use]
+    pub fn time_ms(&self) -> u64 {
+        self.now
+    }
+
+    /// Returns the index of the last entry applied.
+    #[must_use]
+    pub fn applied(&self) -> Index {
+        self.applied
+    }
+
+    /// Returns when the next key dies, if any has a deadline. In the past, while dead keys wait to
+    /// be removed: another time entry removes more of them.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<u64> {
+        self.database.next_deadline()
+    }
+
+    /// Returns what is gone and costly to drop, to be dropped on another thread: all keys after
+    /// FLUSHALL, a large value. To be called until it returns `None`.
+    pub fn take_garbage(&mut self) -> Option<Garbage> {
+        self.database.take_garbage()
+    }
+
+    /// Rebuilds a keyspace from what [`View::write_to`] wrote. Needs no trust in the bytes: bad
+    /// ones are an error.
+    ///
+    /// # Errors
+    ///
+    /// If the input ends early, is of another version, or is not in the one form that
+    /// [`View::write_to`] gives.
+    pub fn read_from(input: &mut impl io::Read) -> io::Result<Self> {
+        let (database, now, applied) = snapshot::read_from(input)?;
+        Ok(Self { database, now, applied })
+    }
+
+    /// Returns the bytes that count toward `maxmemory`, in O(1). All replicas agree on it.
+    #[must_use]
+    pub fn used_memory(&self) -> u64 {
+        self.database.store().used_memory()
+    }
+
+    /// Returns whether the data exceeds the replicated limit.
+    pub(super) fn is_full(&self) -> bool {
+        (1..self.used_memory()).contains(&self.cluster().maxmemory())
+    }
+
+    /// Checks a batch against a limit that is not replicated, before it is proposed. `pending` is
+    /// the expected growth of unapplied entries. Returns the expected growth of this one.
+    ///
+    /// # Errors
+    ///
+    /// The replies, if the whole batch is refused.
+    pub fn check_growth(
+        &self,
+        batch: &Batch,
+        pending: u64,
+        limit: u64,
+        value_bytes_max: usize,
+    ) -> Result<u64, Vec<Reply>> {
+        memory::check_growth(self.reader(), batch, pending, limit, value_bytes_max)
+    }
+
+    /// Estimates the work of reads. Heavy ones should run on a [`View`], off the event loop.
+    #[must_use]
+    pub fn estimate_cost(&self, reads: &Reads, elements_max: usize) -> Cost {
+        cost::of_reads(&self.reader(), reads, elements_max)
+    }
+
+    /// Estimates the work of applying a log entry. A heavy one should be offloaded to a worker
+    /// thread with [`Keyspace::lend`].
+    #[must_use]
+    pub fn estimate_entry_cost(&self, payload: &[u8], elements_max: usize) -> Cost {
+        // Apply rejects an undecodable entry at once.
+        let Ok((_, commands)) = decode(payload) else { return Cost::Light(0) };
+        cost::of_commands(&self.reader(), commands, elements_max)
+    }
+
+    /// [`Keyspace::estimate_cost`], with `None` for [`Cost::Heavy`].
+    #[must_use]
+    pub fn length(&self, reads: &Reads, elements_max: usize) -> Option<usize> {
+        self.estimate_cost(reads, elements_max).elements()
+    }
+
+    /// [`Keyspace::estimate_entry_cost`], with `None` for [`Cost::Heavy`].
+    #[must_use]
+    pub fn length_of_entry(&self, payload: &[u8], elements_max: usize) -> Option<usize> {
+        self.estimate_entry_cost(payload, elements_max).elements()
+    }
+}
+
+fn not_ours(index: Index, error: DecodeError) -> ! {
+    panic!("entry {index} cannot be applied: {error}")
+}
+
+/// Returns whether [`Keyspace::apply`](super::Keyspace::apply) understands these bytes.
+#[must_use]
+pub fn is_valid(payload: &[u8]) -> bool {
+    let Ok((_, mut commands)) = decode(payload) else { return false };
+    if let Some(AdminEntry::Upgrade(level)) = AdminEntry::decode(payload)
+        && level > FeatureLevel::LATEST
+    {
+        return false;
+    }
+    let mut args = Args::default();
+    loop {
+        match commands.next(&mut args) {
+            Ok(Some(_)) => {}
+            Ok(None) => return true,
+            Err(_) => return false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::commands::streams::read::{block_ms, pinned};
+    use crate::keyspace::commands::table::lookup;
+    use crate::keyspace::engine::entry::Stamp;
+
+    fn words(line: &str) -> Vec<&[u8]> {
+        line.split(' ').map(str::as_bytes).collect()
+    }
+
+    #[test]
+    fn a_call_that_waits_can_be_made_again() {
+        let mut keyspace = Keyspace::default();
+        let mut batch = Batch::new();
+        for line in ["xadd s 5-1 a b", "xgroup create n g 0 mkstream", "set x v"] {
+            let words = words(line);
+            batch.push(lookup(words[0]).expect("a command"), &words[1..]);
+        }
+        let payload = batch.into_parts(Stamp::new(9, 0)).1.expect("writes");
+        keyspace.apply(1, &payload);
+        let reader = Reader { now: 9, clock: 9, ..keyspace.reader() };
+        for (line, expected) in [
+            ("BLOCK 0 STREAMS s n m x $ $ $ $", "BLOCK 0 STREAMS s n m x 5-1 0-0 0-0 $"),
+            ("STREAMS $ s 0 $", "STREAMS $ s 0 5-1"),
+            ("GROUP g c STREAMS s >", "GROUP g c STREAMS s >"),
+            ("STREAMS s s $", "STREAMS s s $"),
+        ] {
+            let pinned = pinned(&reader, &words(line));
+            assert_eq!(String::from_utf8(pinned.join(&b' ')).expect("a line"), expected);
+        }
+        for (line, milliseconds) in [
+            ("BLOCK 0 STREAMS s $", Some(0)),
+            ("COUNT 1 block 50 STREAMS block 7", Some(50)),
+            ("GROUP BLOCK 5 BLOCK 7 NOACK STREAMS s >", Some(7)),
+            ("STREAMS BLOCK 9", None),
+            ("BLOCK -1 STREAMS s $", None),
+            ("BLOCK", None),
+        ] {
+            assert_eq!(block_ms(&words(line)), milliseconds, "{line}");
+        }
+    }
+}

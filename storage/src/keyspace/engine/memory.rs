@@ -1,0 +1,226 @@
+//! The memory limit (`maxmemory`, policy `noeviction`), enforced at apply.
+//!
+//! As in Redis, a write that may add data is refused once the data exceeds the *limit*, so the last
+//! accepted write overshoots it. The *ceiling* bounds that overshoot: a transaction, or a command
+//! that builds a value from other keys, is rolled back if it would pass the ceiling.
+//!
+//! Both figures and the count (`footprint`) are replicated, so all replicas refuse the same writes.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use super::batch::Batch;
+use super::entry::Commands;
+use crate::keyspace::db::item::Item;
+use crate::keyspace::db::reader::Reader;
+use crate::keyspace::db::scratch::{self, NO_WORKING_MEMORY};
+use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::spec::args::Args;
+use crate::keyspace::spec::memory::Growth;
+use crate::keyspace::spec::work::BYTES_OF_ENTRY;
+use crate::keyspace::values::footprint;
+
+/// The reply to a write that the memory limit refuses.
+pub const OUT_OF_MEMORY: Reply =
+    Reply::Error(Cow::Borrowed(b"OOM command not allowed when used memory > 'maxmemory'."));
+
+/// The reply to EXEC when the limit refuses a transaction. The keyspace returns it for each command
+/// from the first write on.
+pub const TRANSACTION_OUT_OF_MEMORY: Reply = Reply::Error(Cow::Borrowed(
+    b"EXECABORT Transaction discarded because of: \
+      OOM command not allowed when used memory > 'maxmemory'.",
+));
+
+/// Parses a size in Redis' units: `k`, `m` and `g` are powers of 1000; `kb`, `mb` and `gb` of 1024.
+/// As in Redis, a missing number is zero and an overflow saturates.
+#[must_use]
+pub fn parse_size(value: &[u8]) -> Option<u64> {
+    let digits = value.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    let (number, unit) = value.split_at(digits);
+    let factor: u64 = match unit.to_ascii_lowercase().as_slice() {
+        b"" | b"b" => 1,
+        b"k" => 1_000,
+        b"kb" => 1 << 10,
+        b"m" => 1_000_000,
+        b"mb" => 1 << 20,
+        b"g" => 1_000_000_000,
+        b"gb" => 1 << 30,
+        _ => return None,
+    };
+    let add = |sum: u64, digit: &u8| sum.saturating_mul(10).saturating_add((digit - b'0').into());
+    Some(number.iter().fold(0, add).saturating_mul(factor))
+}
+
+/// Returns the most data that one request may leave behind under a limit.
+fn ceiling(limit: u64, value_bytes_max: usize) -> u64 {
+    limit.saturating_add((limit / 8).max(2 * value_bytes_max as u64))
+}
+
+/// The thresholds for one log entry, in counted bytes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Quota {
+    limit: u64,
+    ceiling: u64,
+    bookkeeping_ceiling: u64,
+}
+
+/// How a transaction is to run.
+pub(super) enum Admission {
+    Refused,
+    /// It cannot reach the ceiling.
+    Unchecked,
+    /// It may have to be rolled back. That costs a copy of whatever it changes.
+    WithSavepoint,
+}
+
+impl Quota {
+    pub(super) fn of(writer: &Writer<'_>) -> Self {
+        let cluster = writer.database.cluster();
+        let limit = Some(cluster.maxmemory()).filter(|limit| *limit > 0).unwrap_or(u64::MAX);
+        let capacity = limit.max(cluster.default_maxmemory);
+        Self {
+            limit,
+            ceiling: ceiling(limit, writer.value_bytes_max),
+            bookkeeping_ceiling: ceiling(capacity, writer.value_bytes_max),
+        }
+    }
+
+    /// Returns whether a command is refused before it runs.
+    pub(super) fn refuses(self, growth: Growth, used: u64) -> bool {
+        used > self.limit && (growth >= Growth::Arguments || self.is_overrun(growth, used))
+    }
+
+    /// Returns whether a command has left more data than its ceiling allows.
+    pub(super) fn is_overrun(self, growth: Growth, used: u64) -> bool {
+        match growth {
+            Growth::None => false,
+            Growth::Bookkeeping => used > self.bookkeeping_ceiling,
+            _ => used > self.ceiling,
+        }
+    }
+
+    pub(super) fn admit_transaction(
+        self,
+        mut commands: Commands<'_>,
+        writer: &Writer<'_>,
+    ) -> Admission {
+        // Covers a dense HyperLogLog, and a small collection that changes its encoding.
+        const PER_COMMAND: usize = 32 << 10;
+        const PER_ARGUMENT: usize = 256;
+        let used = writer.used_memory();
+        let mut at_most = used + 4 * commands.rest.len() as u64;
+        let (mut args, mut grows) = (Args::default(), false);
+        let (mut may_be_costly, mut copied) = (false, 0usize);
+        while let Ok(Some(spec)) = commands.next(&mut args) {
+            let growth = spec.growth(args.from(0));
+            if self.refuses(growth, used) {
+                return Admission::Refused;
+            }
+            may_be_costly |= spec.may_be_costly(args.from(0));
+            if spec.copies() {
+                copied = copied.saturating_add(writer.value_bytes_max);
+            }
+            grows |= growth != Growth::None;
+            at_most = at_most.saturating_add(match growth {
+                Growth::None => PER_ARGUMENT as u64,
+                Growth::Arguments => (PER_COMMAND + PER_ARGUMENT * args.len()) as u64,
+                Growth::Offset => (PER_COMMAND + footprint::string(writer.value_bytes_max)) as u64,
+                Growth::Bookkeeping | Growth::Derived => u64::MAX,
+            });
+        }
+        let budget = writer.database.cluster().working_memory();
+        let may_exceed_budget = budget < usize::MAX && (may_be_costly || copied > budget);
+        if may_exceed_budget || (grows && at_most > self.ceiling) {
+            Admission::WithSavepoint
+        } else {
+            Admission::Unchecked
+        }
+    }
+}
+
+/// Implements [`Keyspace::check_growth`](super::keyspace::Keyspace::check_growth).
+pub(super) fn check_growth(
+    reader: Reader<'_>,
+    batch: &Batch,
+    pending: u64,
+    limit: u64,
+    value_bytes_max: usize,
+) -> Result<u64, Vec<Reply>> {
+    let refuse = |reply| {
+        Err(vec![if batch.is_atomic() { TRANSACTION_OUT_OF_MEMORY } else { reply }; batch.len()])
+    };
+    if batch.may_be_costly()
+        && estimate_working_memory(reader, batch.written(), value_bytes_max)
+            > scratch::budget(limit)
+    {
+        return refuse(NO_WORKING_MEMORY);
+    }
+    let growth = match batch.growth() {
+        Growth::None | Growth::Bookkeeping => return Ok(0),
+        Growth::Arguments => batch.size(),
+        _ => batch.size() + estimate_built_values(reader, batch.written(), value_bytes_max),
+    } as u64;
+    let used = reader.store.used_memory();
+    if used <= limit && used + pending + growth <= ceiling(limit, value_bytes_max) {
+        return Ok(growth);
+    }
+    refuse(OUT_OF_MEMORY)
+}
+
+/// Estimates the peak working memory of commands, from the keys as they are now.
+fn estimate_working_memory(
+    reader: Reader<'_>,
+    mut commands: Commands<'_>,
+    value_bytes_max: usize,
+) -> usize {
+    let mut call = Args::default();
+    let (mut replies, mut temporary, mut edited) = (0usize, 0, BTreeMap::new());
+    while let Ok(Some(spec)) = commands.next(&mut call) {
+        let (key, args) = (call.at(0), call.from(0));
+        if spec.grows == Growth::Derived {
+            temporary = spec.working_memory(&reader, args).max(temporary);
+        } else if let Some(walk) = spec.walks.filter(|_| spec.copies()) {
+            let reach = walk(args, 0).saturating_mul(BYTES_OF_ENTRY).min(value_bytes_max);
+            let size = edited.entry(key).or_insert(reader.get(key).map_or(0, Item::footprint));
+            *size = reach.max(*size);
+        } else if spec.returns_string(args) {
+            replies = replies.saturating_add(edited.remove(key).unwrap_or(0));
+        } else if spec.is_write() {
+            let cost = spec.delivery_scratch.and_then(|estimate| estimate(&reader, args));
+            replies =
+                replies.saturating_add(cost.unwrap_or_else(|| spec.working_memory(&reader, args)));
+        }
+    }
+    replies.saturating_add(temporary)
+}
+
+/// Estimates the bytes that commands add beyond their arguments.
+fn estimate_built_values(
+    reader: Reader<'_>,
+    mut commands: Commands<'_>,
+    value_bytes_max: usize,
+) -> usize {
+    let stored = |key: &[u8]| reader.store.get(key).map_or(0, Item::footprint);
+    let mut built: BTreeMap<&[u8], usize> = BTreeMap::new();
+    let mut call = Args::default();
+    while let Ok(Some(spec)) = commands.next(&mut call) {
+        let args = call.from(0);
+        let size_of = |key| built.get(key).copied().unwrap_or_else(|| stored(key));
+        let (key, size) = match (spec.grows, spec.walks) {
+            (Growth::Offset, Some(walk)) => {
+                let reach = walk(args, 0).saturating_mul(BYTES_OF_ENTRY).min(value_bytes_max);
+                (call.at(0), footprint::string(reach).max(size_of(call.at(0))))
+            }
+            (Growth::Derived, _) => {
+                let keys = || spec.flagged_keys(args).map(|(at, flags)| (call.at(at), flags));
+                let target = keys().find(|(_, flags)| flags.starts_with("OW"));
+                let Some((target, _)) = target else { continue };
+                (target, keys().map(|(key, _)| size_of(key)).max().unwrap_or(0))
+            }
+            _ => continue,
+        };
+        built.insert(key, size);
+    }
+    built.into_iter().map(|(key, size)| size.saturating_sub(stored(key))).sum()
+}

@@ -1,0 +1,18 @@
+//! Execution engine: encodes commands into log entries, and runs them against the database.
+//!
+//! A frontend builds a [`batch`], which becomes leading reads and one log [`entry`]. The leader may
+//! answer it from a [`dry_run`]. Otherwise every replica's [`keyspace`] applies the committed entry
+//! through [`execute`]. The engine learns how commands differ from their specs, never from their
+//! names.
+
+pub(super) mod batch;
+pub(super) mod blocking;
+pub(super) mod cost;
+pub(super) mod dry_run;
+pub(super) mod entry;
+mod execute;
+pub(super) mod keyspace;
+pub(super) mod memory;
+mod prefetch;
+pub(super) mod requests;
+pub(super) mod view;

@@ -1,0 +1,67 @@
+//! Cluster administration entries: encoding and recognition.
+
+use crate::keyspace::commands::internal::admin::{
+    DEFAULT_MAXMEMORY, RESET_CLOCK, SET_MAXMEMORY, UPGRADE, argument,
+};
+use crate::keyspace::commands::table::by_id;
+use crate::keyspace::db::level::FeatureLevel;
+use crate::keyspace::engine::batch::Batch;
+use crate::keyspace::engine::entry::{Commands, decode};
+use crate::keyspace::spec::args::Args;
+
+/// A log entry that administers the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum AdminEntry {
+    /// Raises the feature level. The reply is the level from then on.
+    Upgrade(FeatureLevel),
+    /// Moves log time back to this Unix time in milliseconds. Every key keeps its remaining TTL, so
+    /// expired keys stay expired. The reply is the distance in milliseconds.
+    ResetClock(u64),
+    /// Records the smallest `--maxmemory` among the members. The reply is OK.
+    DefaultMaxmemory(u64),
+    /// `CONFIG SET maxmemory`; `None` returns to the default. The reply is OK.
+    SetMaxmemory(Option<u64>),
+}
+
+impl AdminEntry {
+    /// Returns the batch to propose.
+    #[must_use]
+    pub fn batch(self) -> Batch {
+        let (id, argument) = match self {
+            Self::Upgrade(level) => (UPGRADE, Some(u64::from(level.0))),
+            Self::ResetClock(time_ms) => (RESET_CLOCK, Some(time_ms)),
+            Self::DefaultMaxmemory(bytes) => (DEFAULT_MAXMEMORY, Some(bytes)),
+            Self::SetMaxmemory(bytes) => (SET_MAXMEMORY, bytes),
+        };
+        let argument = argument.map(|number| number.to_string()).unwrap_or_default();
+        let mut batch = Batch::new();
+        let spec = by_id(id).expect("the command table includes this module");
+        batch.push(spec, &[argument.as_bytes()]);
+        batch
+    }
+
+    /// Recognises the payload of a log entry.
+    #[must_use]
+    pub fn decode(payload: &[u8]) -> Option<Self> {
+        Self::first_of(decode(payload).ok()?.1)
+    }
+
+    /// Recognises a batch that [`AdminEntry::batch`] has built.
+    #[must_use]
+    pub fn of_batch(batch: &Batch) -> Option<Self> {
+        Self::first_of(batch.written())
+    }
+
+    fn first_of(mut commands: Commands<'_>) -> Option<Self> {
+        let id = commands.peek_id().filter(|id| (UPGRADE..=SET_MAXMEMORY).contains(id))?;
+        let mut args = Args::default();
+        commands.next(&mut args).ok()?;
+        match id {
+            UPGRADE => argument(&args).map(FeatureLevel).map(Self::Upgrade),
+            RESET_CLOCK => argument(&args).map(Self::ResetClock),
+            DEFAULT_MAXMEMORY => argument(&args).map(Self::DefaultMaxmemory),
+            _ => Some(Self::SetMaxmemory(argument(&args))),
+        }
+    }
+}

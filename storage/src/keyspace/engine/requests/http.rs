@@ -1,0 +1,152 @@
+//! HTTP API requests: builds one batch per request, and decodes its reply.
+
+use bytes::Bytes;
+
+use crate::keyspace::commands::internal::http::Condition;
+use crate::keyspace::commands::table::internal;
+use crate::keyspace::engine::batch::Batch;
+use crate::keyspace::primitives::reply::Reply;
+use crate::types::Index;
+
+/// What became of a conditional write or delete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// Done. The version written, or the one deleted; `None` if there was nothing to delete.
+    Done(Option<Index>),
+    /// The condition did not hold, and nothing was done. The version there is, if any.
+    Precondition(Option<Index>),
+    /// The key holds a value of another type, and nothing was done.
+    WrongType,
+    /// The deadline would lie beyond all time, and nothing was done.
+    InvalidTtl,
+}
+
+/// A key and what it holds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Found {
+    /// The key.
+    pub key: Bytes,
+    /// The value; `None` if it is not a string.
+    pub value: Option<Bytes>,
+    /// The index of the entry that wrote the value.
+    pub version: Index,
+    /// How long it still has to live.
+    pub ttl_ms: Option<u64>,
+}
+
+/// Builds the batch that writes a value; without `ttl_ms` the key loses its deadline.
+#[must_use]
+pub fn put(key: &[u8], value: &[u8], ttl_ms: Option<u64>, condition: Condition) -> Batch {
+    let ttl_ms = ttl_ms.map(|ttl_ms| ttl_ms.to_string()).unwrap_or_default();
+    batch("http.put", &[key, value, ttl_ms.as_bytes(), &condition.to_arg()])
+}
+
+/// Builds the batch that reads a key.
+#[must_use]
+pub fn get(key: &[u8]) -> Batch {
+    batch("http.get", &[key])
+}
+
+/// Builds the batch that deletes a key.
+#[must_use]
+pub fn delete(key: &[u8], condition: Condition) -> Batch {
+    batch("http.delete", &[key, &condition.to_arg()])
+}
+
+/// Builds the batch that lists keys with a prefix, in the order of their bytes, from behind `after`
+/// on or from the first: at most `limit`, and never more than [`PAGE_ITEMS_MAX`].
+#[must_use]
+pub fn list(prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Batch {
+    // There may be a key without a byte, and then a page begins behind it: a byte in front tells
+    // that from a page that begins with the first key.
+    let after = after.map(|after| [b">", after].concat()).unwrap_or_default();
+    batch("http.list", &[prefix, &after, limit.to_string().as_bytes()])
+}
+
+fn batch(name: &str, args: &[&[u8]]) -> Batch {
+    let mut batch = Batch::new();
+    batch.push(internal(name).expect("the rows above are in the table"), args);
+    batch
+}
+
+/// Reads the reply to [`put`]. `None` if it is the reply to something else.
+#[must_use]
+pub fn written(reply: &Reply) -> Option<Outcome> {
+    match reply {
+        Reply::Error(text) => refused(text),
+        reply => Some(Outcome::Done(Some(u64::try_from(integer(field(reply, "version")?)?).ok()?))),
+    }
+}
+
+/// Reads the reply to [`delete`]. `None` if it is the reply to something else.
+#[must_use]
+pub fn deleted(reply: &Reply) -> Option<Outcome> {
+    match reply {
+        Reply::Error(text) => refused(text),
+        reply => {
+            let is_deleted = integer(field(reply, "deleted")?)? == 1;
+            let version = u64::try_from(integer(field(reply, "version")?)?).ok()?;
+            Some(Outcome::Done(is_deleted.then_some(version)))
+        }
+    }
+}
+
+/// Reads the reply to [`get`]: the outer `None` if it is the reply to something else, the inner if
+/// there is no such key.
+#[must_use]
+pub fn found(reply: &Reply) -> Option<Option<Found>> {
+    match reply {
+        Reply::Null => Some(None),
+        reply => item(reply).map(Some),
+    }
+}
+
+/// Reads the reply to [`list`]: the items, and the key behind them, if there is one.
+#[must_use]
+pub fn listed(reply: &Reply) -> Option<(Vec<Found>, Option<Bytes>)> {
+    let Reply::Array(items) = field(reply, "items")? else { return None };
+    let items = items.iter().map(item).collect::<Option<Vec<_>>>()?;
+    let next = match field(reply, "next")? {
+        Reply::Bulk(key) => Some(key.clone()),
+        _ => None,
+    };
+    Some((items, next))
+}
+
+fn refused(text: &[u8]) -> Option<Outcome> {
+    match std::str::from_utf8(text).ok()?.split_once(' ')? {
+        ("PRECONDITION", current) => {
+            let current: Index = current.parse().ok()?;
+            Some(Outcome::Precondition((current != 0).then_some(current)))
+        }
+        ("WRONGTYPE", _) => Some(Outcome::WrongType),
+        ("INVALIDTTL", _) => Some(Outcome::InvalidTtl),
+        _ => None,
+    }
+}
+
+fn item(reply: &Reply) -> Option<Found> {
+    let Reply::Bulk(key) = field(reply, "key")? else { return None };
+    let value = match field(reply, "value")? {
+        Reply::Bulk(value) => Some(value.clone()),
+        _ => None,
+    };
+    let ttl_ms = match field(reply, "ttl_ms")? {
+        Reply::Null => None,
+        ttl_ms => Some(u64::try_from(integer(ttl_ms)?).ok()?),
+    };
+    let version = u64::try_from(integer(field(reply, "version")?)?).ok()?;
+    Some(Found { key: key.clone(), value, version, ttl_ms })
+}
+
+fn field<'a>(reply: &'a Reply, name: &str) -> Option<&'a Reply> {
+    let Reply::Map(pairs) = reply else { return None };
+    pairs
+        .iter()
+        .find(|(key, _)| matches!(key, Reply::Simple(key) if *key == name))
+        .map(|(_, value)| value)
+}
+
+fn integer(reply: &Reply) -> Option<i64> {
+    if let Reply::Integer(value) = reply { Some(*value) } else { None }
+}

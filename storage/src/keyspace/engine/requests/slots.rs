@@ -1,0 +1,22 @@
+//! Hash slot requests, for CLUSTER COUNTKEYSINSLOT and CLUSTER GETKEYSINSLOT.
+
+use crate::keyspace::commands::table::internal;
+use crate::keyspace::engine::batch::Batch;
+
+/// Builds the batch that counts the keys of a slot.
+#[must_use]
+pub fn count(slot: u16) -> Batch {
+    batch("slot.count", &[slot.to_string().as_bytes()])
+}
+
+/// Builds the batch that returns keys of a slot, at most `limit` of them, as an array.
+#[must_use]
+pub fn keys(slot: u16, limit: usize) -> Batch {
+    batch("slot.keys", &[slot.to_string().as_bytes(), limit.to_string().as_bytes()])
+}
+
+fn batch(name: &str, args: &[&[u8]]) -> Batch {
+    let mut batch = Batch::new();
+    batch.push(internal(name).expect("the rows above are in the table"), args);
+    batch
+}

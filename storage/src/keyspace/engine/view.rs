@@ -1,0 +1,85 @@
+//! Immutable point-in-time view of the keyspace, for snapshots, digests and slow reads.
+
+use std::io;
+
+use super::batch::Reads;
+use super::execute;
+use crate::keyspace::db::snapshot::{self, Snapshot};
+use crate::keyspace::primitives::reply::Reply;
+use crate::types::Index;
+
+/// The keyspace as it was at one index. Clones and drops without touching the keys; never changes.
+#[derive(Clone, Debug)]
+pub struct View {
+    pub(super) state: Snapshot,
+    pub(super) expiring: usize,
+    pub(super) changed: u64,
+}
+
+impl View {
+    /// As [`Keyspace::read`].
+    #[must_use]
+    pub fn read(&self, reads: &Reads, clock_ms: u64) -> Vec<Reply> {
+        execute::reads(&self.state.store, &self.state.cluster, self.state.now, reads, clock_ms)
+    }
+
+    /// Returns the index of the last entry applied.
+    #[must_use]
+    pub fn applied(&self) -> Index {
+        self.state.applied
+    }
+
+    /// Returns how many keys there are.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.state.store.len()
+    }
+
+    /// As [`Keyspace::used_memory`].
+    #[must_use]
+    pub fn used_memory(&self) -> u64 {
+        self.state.store.used_memory()
+    }
+
+    /// Returns whether there are none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns how many keys have a deadline.
+    #[must_use]
+    pub fn expiring(&self) -> usize {
+        self.expiring
+    }
+
+    /// Returns how often commands have changed keys since the keyspace began, or was read from a
+    /// snapshot. Each server counts for itself.
+    #[must_use]
+    pub fn changed(&self) -> u64 {
+        self.changed
+    }
+
+    /// Returns a digest of everything a client could see: equal on all servers at the same index.
+    #[must_use]
+    pub fn digest(&self) -> u128 {
+        self.clone().into_digest()
+    }
+
+    /// As [`View::digest`], but releases each key once it is hashed, so that concurrent writes keep
+    /// fewer old versions alive.
+    #[must_use]
+    pub fn into_digest(self) -> u128 {
+        snapshot::digest(self.state)
+    }
+
+    /// Writes all of it, in an order that depends on nothing but the content. What was written is
+    /// let go at once: the longer a view is held, the more old versions of keys it keeps.
+    ///
+    /// # Errors
+    ///
+    /// Whatever the output returns.
+    pub fn write_to(self, output: &mut impl io::Write) -> io::Result<()> {
+        snapshot::write_to(self.state, output)
+    }
+}

@@ -1,0 +1,44 @@
+//! 128-bit digests for comparing replicas, made of two SipHash-1-3 values.
+
+use std::io::{self, Write};
+
+use super::hash;
+
+/// The block size of [`Digester`]. Changing it changes every digest of a large collection.
+const BLOCK_BYTES: usize = 64 << 10;
+
+/// Returns 128 bits of hash.
+pub(crate) fn digest_of(bytes: &[u8]) -> u128 {
+    let [high, low] = [1, 2].map(|key| u128::from(hash::sip::<1, 3>(key, key, bytes)));
+    high << 64 | low
+}
+
+/// Returns 128 bits of hash of all that is written to it.
+#[derive(Default)]
+pub(crate) struct Digester {
+    /// What has been written since the last block, behind the digest of all before it.
+    block: Vec<u8>,
+}
+
+impl Digester {
+    pub(crate) fn finish(&self) -> u128 {
+        digest_of(&self.block)
+    }
+}
+
+impl Write for Digester {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let taken = bytes.len().min(BLOCK_BYTES.saturating_sub(self.block.len()));
+        self.block.extend_from_slice(&bytes[..taken]);
+        if self.block.len() == BLOCK_BYTES {
+            let digest = digest_of(&self.block);
+            self.block.clear();
+            self.block.extend_from_slice(&digest.to_le_bytes());
+        }
+        Ok(taken)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,49 @@
+//! Snapshot field encoding: little-endian integers and length-prefixed byte strings.
+
+use std::io::{self, Read, Write};
+
+/// A length is believed this far before bytes are there to show for it.
+const BELIEVED_BYTES: usize = 64 << 10;
+
+/// Writes a length and so many bytes.
+pub(crate) fn write_bytes(bytes: &[u8], output: &mut (impl Write + ?Sized)) -> io::Result<()> {
+    let length = u32::try_from(bytes.len()).map_err(|_| invalid("more than 4 GiB in one piece"))?;
+    output.write_all(&length.to_le_bytes())?;
+    output.write_all(bytes)
+}
+
+/// Reads a length and so many bytes; memory grows with what is read, not with what is announced.
+pub(crate) fn read_bytes(
+    input: &mut (impl Read + ?Sized),
+    length_max: usize,
+) -> io::Result<Vec<u8>> {
+    let length = u32::from_le_bytes(read_array(input)?) as usize;
+    if length > length_max {
+        return Err(invalid(format!("{length} bytes where {length_max} may be")));
+    }
+    let mut bytes = Vec::new();
+    while bytes.len() < length {
+        // The buffer becomes the stored value, so it must end without spare capacity.
+        let start = bytes.len();
+        let more = (length - start).min(BELIEVED_BYTES.max(start.saturating_mul(15)));
+        bytes.reserve_exact(more);
+        bytes.resize(start + more, 0);
+        input.read_exact(&mut bytes[start..])?;
+    }
+    Ok(bytes)
+}
+
+pub(crate) fn read_u64(input: &mut (impl Read + ?Sized)) -> io::Result<u64> {
+    read_array(input).map(u64::from_le_bytes)
+}
+
+pub(crate) fn read_array<const N: usize>(input: &mut (impl Read + ?Sized)) -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    input.read_exact(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// Returns the error for bytes that are no snapshot of ours.
+pub(crate) fn invalid(text: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, text.into())
+}

@@ -1,0 +1,12 @@
+//! Primitives: replies, number parsing, hashing and byte encodings. They know no stored data.
+
+pub(super) mod digest;
+pub(super) mod encoding;
+pub(super) mod float;
+pub mod glob;
+pub(super) mod hash;
+pub(super) mod number;
+pub(super) mod random;
+pub mod reply;
+pub(super) mod timeout;
+pub(super) mod varint;

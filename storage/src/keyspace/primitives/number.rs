@@ -1,0 +1,89 @@
+//! Numbers in arguments: exactly the texts that Redis takes.
+
+use super::reply::{NOT_AN_INTEGER, Reply, until_nul};
+
+/// Reads a signed number in its only form: no plus, no leading zeros, no spaces, no minus zero.
+pub(crate) fn parse_i64(text: &[u8]) -> Option<i64> {
+    let digits = text.strip_prefix(b"-").unwrap_or(text);
+    let is_negative = digits.len() < text.len();
+    match digits {
+        b"0" => return if is_negative { None } else { Some(0) },
+        [b'1'..=b'9', ..] if digits.len() <= 19 => {}
+        _ => return None,
+    }
+    // Summed up below zero, where there is room for one more than above.
+    let mut value = 0i64;
+    for digit in digits {
+        if !digit.is_ascii_digit() {
+            return None;
+        }
+        value = value.checked_mul(10)?.checked_sub(i64::from(digit - b'0'))?;
+    }
+    if is_negative { Some(value) } else { value.checked_neg() }
+}
+
+/// Reads an unsigned number of digits alone.
+pub(crate) fn parse_u64(text: &[u8]) -> Option<u64> {
+    if text.is_empty() || !text.iter().all(u8::is_ascii_digit) {
+        return None;
+    }
+    std::str::from_utf8(text).ok()?.parse().ok()
+}
+
+/// Reads a cursor as Redis does, by C's strtoul; no digit is zero; a NUL ends the text. Blanks in
+/// front are not allowed.
+pub(crate) fn parse_cursor(text: &[u8]) -> Option<u64> {
+    let text = until_nul(text);
+    if text.is_empty() { Some(0) } else { parse_wrapping(text) }
+}
+
+/// Reads what C's strtoul reads, but for blanks in front: a sign is allowed, and minus counts down
+/// from 2⁶⁴.
+pub(crate) fn parse_wrapping(text: &[u8]) -> Option<u64> {
+    match text.strip_prefix(b"-") {
+        Some(digits) => parse_u64(digits).map(u64::wrapping_neg),
+        None => parse_u64(text.strip_prefix(b"+").unwrap_or(text)),
+    }
+}
+
+/// The error of a count of members or elements that is none.
+pub(crate) const NOT_A_COUNT: &str = "ERR value is out of range, must be positive";
+
+/// Reads a number that must not be less than another; the error is that of the command.
+pub(crate) fn natural(text: &[u8], least: i64, error: &'static str) -> Result<usize, Reply> {
+    let number = parse_i64(text).filter(|number| *number >= least);
+    number.and_then(|number| usize::try_from(number).ok()).ok_or(Reply::error(error))
+}
+
+/// Reads how many keys LMPOP, ZMPOP or SINTERCARD has, which is said in front of them.
+pub(crate) fn key_count(text: &[u8]) -> Result<usize, Reply> {
+    natural(text, 1, "ERR numkeys should be greater than 0")
+}
+
+/// Reads a signed number, or answers Redis' error.
+pub(crate) fn integer(text: &[u8]) -> Result<i64, Reply> {
+    parse_i64(text).ok_or(NOT_AN_INTEGER)
+}
+
+/// Returns a number of ours as a reply; beyond what a reply can say, the largest.
+pub(crate) fn reply(number: impl TryInto<i64>) -> Reply {
+    Reply::Integer(number.try_into().unwrap_or(i64::MAX))
+}
+
+/// Returns how many of so many indexes are between the second argument and the third; all, where
+/// those are no numbers.
+pub(crate) fn between(args: &[&[u8]], len: usize) -> usize {
+    let all = i64::try_from(len).unwrap_or(i64::MAX);
+    let index = |place: usize| {
+        let index = args.get(place).and_then(|text| parse_i64(text))?;
+        Some(if index < 0 { index.saturating_add(all) } else { index })
+    };
+    let (Some(start), Some(end)) = (index(1), index(2)) else { return len };
+    usize::try_from(end.min(all - 1).saturating_sub(start.max(0)).saturating_add(1)).unwrap_or(0)
+}
+
+/// Returns the number in an argument, if it is there: how much a command takes at most, which takes
+/// one unless it is said.
+pub(crate) fn count(text: Option<&&[u8]>) -> usize {
+    text.and_then(|text| parse_i64(text)).map_or(1, |count| usize::try_from(count).unwrap_or(0))
+}

@@ -1,0 +1,123 @@
+//! Chance that is the same on every server: a sequence of numbers from the seed of an entry.
+
+use std::collections::BTreeSet;
+
+use super::number::integer;
+use super::reply::{OUT_OF_RANGE, Reply, SYNTAX};
+
+/// The most that are drawn with repetition: a few bytes ask for as many replies.
+const REPEATED_MAX: u64 = 1 << 20;
+
+/// How many are drawn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Count {
+    /// So many different ones, or all.
+    Different(usize),
+    /// So many, each from all.
+    Repeated(u64),
+}
+
+/// SplitMix64 (Steele, Lea and Flood).
+#[derive(Clone, Debug)]
+pub(crate) struct Random(u64);
+
+impl Random {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self(seed)
+    }
+
+    fn next(&mut self) -> u64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut number = self.0;
+        number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        number ^ (number >> 31)
+    }
+
+    /// Returns a number below an end that is not zero.
+    pub(crate) fn below(&mut self, end: usize) -> usize {
+        // The high half of a product is as even as the numbers are, but for one in 2^64 / end.
+        let product = u128::from(self.next()) * end as u128;
+        (product >> 64) as usize
+    }
+
+    /// Returns numbers below an end, which may be zero, or an error if there would be too many.
+    pub(crate) fn draw(&mut self, count: Count, end: usize) -> Result<Vec<usize>, Reply> {
+        match count {
+            Count::Different(count) => Ok(self.sample(count, end)),
+            Count::Repeated(_) if end == 0 => Ok(Vec::new()),
+            Count::Repeated(count) if count > REPEATED_MAX => Err(OUT_OF_RANGE),
+            Count::Repeated(count) => Ok((0..count).map(|_| self.below(end)).collect()),
+        }
+    }
+
+    /// Returns so many different numbers below an end, in order; all of them if there are no more.
+    pub(crate) fn sample(&mut self, count: usize, end: usize) -> Vec<usize> {
+        if count >= end {
+            return (0..end).collect();
+        }
+        // Those that are left out, if they are fewer (Floyd's algorithm).
+        let drawn = count.min(end - count);
+        let mut chosen = BTreeSet::new();
+        for last in end - drawn..end {
+            let number = self.below(last + 1);
+            if !chosen.insert(number) {
+                chosen.insert(last);
+            }
+        }
+        if drawn == count {
+            return chosen.into_iter().collect();
+        }
+        (0..end).filter(|number| !chosen.contains(number)).collect()
+    }
+}
+
+/// Reads how many members HRANDFIELD, SRANDMEMBER or ZRANDMEMBER draw; negative: with repetition.
+pub(crate) fn draw_count(text: &[u8]) -> Result<Count, Reply> {
+    let count = integer(text)?;
+    if count >= 0 {
+        return Ok(Count::Different(usize::try_from(count).unwrap_or(usize::MAX)));
+    }
+    if count == i64::MIN {
+        let (min, max) = (-i64::MAX, i64::MAX);
+        let text = format!("ERR value is out of range, value must between {min} and {max}");
+        return Err(Reply::error(text));
+    }
+    Ok(Count::Repeated(count.unsigned_abs()))
+}
+
+/// Reads how many members HRANDFIELD or ZRANDMEMBER draw, and whether what belongs to them is shown
+/// too, as an option says.
+pub(crate) fn draw_options(args: &[&[u8]], option: &[u8]) -> Result<(Count, bool), Reply> {
+    let (count, options) = args.split_first().ok_or(SYNTAX)?;
+    let count = draw_count(count)?;
+    let is_double = match options {
+        [] => false,
+        [word] if word.eq_ignore_ascii_case(option) => true,
+        _ => return Err(SYNTAX),
+    };
+    match count {
+        // Redis has to be able to count twice as many.
+        Count::Different(count) if is_double && count > i64::MAX as usize / 2 => Err(OUT_OF_RANGE),
+        count => Ok((count, is_double)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn samples_are_fair() {
+        let mut random = Random::new(7);
+        let mut counts = [0u32; 10];
+        for round in 0..10_000 {
+            let sample = random.sample(round % 10, 10);
+            assert_eq!(sample.len(), round % 10);
+            assert!(sample.is_sorted_by(|a, b| a < b));
+            sample.into_iter().for_each(|number| counts[number] += 1);
+        }
+        assert!(counts.iter().all(|count| (4_300..4_700).contains(count)), "{counts:?}");
+        assert_eq!(random.sample(12, 10), (0..10).collect::<Vec<_>>());
+    }
+}

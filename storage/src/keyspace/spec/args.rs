@@ -1,0 +1,62 @@
+//! Command arguments, with accessors that cannot panic on a missing argument.
+
+/// The arguments of one command, the name not among them.
+///
+/// Handlers reach them by position; one that is not there reads as empty, so that no number of
+/// arguments can hurt. What is parsed before there is an entry is parsed from a slice (`at`,
+/// `from`).
+#[derive(Debug, Default)]
+pub struct Args<'a>(Vec<&'a [u8]>);
+
+impl<'a> Args<'a> {
+    /// Returns how many there are.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Returns whether there are none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the argument at a position, empty if there is none.
+    #[must_use]
+    pub fn at(&self, position: usize) -> &'a [u8] {
+        at(&self.0, position)
+    }
+
+    /// Returns the arguments from a position on.
+    #[must_use]
+    pub fn from(&self, position: usize) -> &[&'a [u8]] {
+        from(&self.0, position)
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.0.clear();
+    }
+
+    pub(crate) fn push(&mut self, arg: &'a [u8]) {
+        self.0.push(arg);
+    }
+}
+
+/// As [`Args::at`].
+pub(crate) fn at<'a>(args: &[&'a [u8]], position: usize) -> &'a [u8] {
+    args.get(position).copied().unwrap_or_default()
+}
+
+/// Returns the name of an option in capitals, without allocating. A name longer than any option is
+/// returned as it is: it is none.
+pub(crate) fn upper<'a>(name: &'a [u8], buffer: &'a mut [u8; 16]) -> &'a [u8] {
+    let Some(capitals) = buffer.get_mut(..name.len()) else { return name };
+    capitals.copy_from_slice(name);
+    capitals.make_ascii_uppercase();
+    capitals
+}
+
+/// As [`Args::from`].
+pub(crate) fn from<'s, 'a>(args: &'s [&'a [u8]], position: usize) -> &'s [&'a [u8]] {
+    args.get(position..).unwrap_or_default()
+}

@@ -1,0 +1,548 @@
+//! Commands as data: what a command is called, how many arguments it takes, where its keys are, who
+//! carries it out.
+//!
+//! A row of the table is a [`Spec`]. Rows stand beside their handlers, in the file of their data
+//! type; the table itself is put together in `table`, and the bytes of a command are defined in
+//! `batch`. The words are those of Redis' `COMMAND INFO`, and the rows say what Redis 7.0 says.
+
+use super::args::Args;
+use super::flags::Flags;
+use super::keys::KeySpec;
+use super::memory::{Estimate, Growth, POPPED_PAIR};
+use super::work::Walk;
+use crate::keyspace::db::level::FeatureLevel;
+use crate::keyspace::db::reader::Reader;
+use crate::keyspace::db::scratch::ALWAYS_ALLOWED;
+use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::reply::{Reply, wrong_arity};
+
+/// One row of the command table.
+#[derive(Clone, Copy, Debug)]
+pub struct Spec {
+    /// Identifies the command in the log, for ever: a number is never used again. Zero for what
+    /// never reaches the log: session commands and the rows of subcommands.
+    pub id: u16,
+    /// The name, lower case. A subcommand's is that of `COMMAND INFO`: `object|encoding`.
+    pub name: &'static str,
+    /// The number of arguments with the name; negative: at least so many.
+    pub arity: i16,
+    /// As in COMMAND INFO.
+    pub flags: Flags,
+    /// The position of the first key, zero for none.
+    pub first_key: i16,
+    /// The position of the last key; negative counts from the end.
+    pub last_key: i16,
+    /// The distance between keys.
+    pub key_step: i16,
+    /// What it does to its keys, in Redis' words: to all of them, or to each in turn.
+    pub key_flags: &'static [&'static str],
+    /// Why it does so, where that is not plain; in our words.
+    pub key_notes: &'static str,
+    /// Where there are more keys than the range tells.
+    pub more_keys: &'static [KeySpec],
+    /// Redis' group: `string`, `generic`, `server`, `connection`, `cluster`.
+    pub group: &'static str,
+    /// The Redis version that had it first.
+    pub since: &'static str,
+    /// Hints for clients, as in COMMAND INFO.
+    pub tips: &'static [&'static str],
+    /// The rows of its subcommands, for a command that is a container.
+    pub subcommands: &'static [Spec],
+    /// Refuses options by themselves, before the log is asked; see [`Spec::validate`].
+    validator: Option<Validator>,
+    /// What it waits on, if it waits; see [`waits`](super::waits).
+    pub(crate) waits: Option<Waits>,
+    /// Tells over how many entries a call may walk at most, if that depends on what its keys hold;
+    /// see [`Keyspace::length`](super::Keyspace::length).
+    pub(crate) walks: Option<Walk>,
+    /// The number of a read that counts what a call with the same arguments walks over, where that
+    /// takes a look at more than how much there is.
+    pub(crate) counted_by: Option<u16>,
+    /// The number of a read, and which calls do no more than that one.
+    pub(crate) reads_as: Option<(u16, Condition)>,
+    /// Which calls often find that there is nothing to change; see `idle`.
+    idles: Option<Condition>,
+    /// Set if some calls need a feature level above 1.
+    gate: Option<Gate>,
+    /// How much data it can add, where the `DENYOOM` flag alone does not tell.
+    pub(crate) grows: Growth,
+    /// Set if a short call can need much working memory.
+    pub(crate) scratch: Option<Estimate>,
+    pub(crate) delivery_scratch: Option<Estimate>,
+    runs_alone: bool,
+    copies_value: bool,
+    returns_string_if: Option<Condition>,
+    pub(crate) returns_slice: bool,
+    pub(crate) appends_to_stream: bool,
+    always_adds_if: Option<Condition>,
+    pub(crate) guards_entry: bool,
+    /// Who carries it out.
+    pub handler: Handler,
+}
+
+/// Tells the error of arguments, the name not among them, that are wrong whatever the keyspace
+/// holds. The handler finds it by the same function.
+pub(crate) type Validator = fn(&[&[u8]]) -> Result<(), Reply>;
+
+/// Tells of a call, by its arguments, whether it is of some kind.
+type Condition = fn(&[&[u8]]) -> bool;
+
+/// Returns the feature level that a call needs, by its arguments.
+type Gate = fn(&[&[u8]]) -> FeatureLevel;
+
+/// All calls there are.
+pub(crate) const ANY: Condition = |_| true;
+
+/// The most arguments of a call that is looked at before it is carried out.
+const LOOKED_AT_MAX: usize = 64;
+
+/// Who carries out a command.
+#[derive(Clone, Copy, Debug)]
+pub enum Handler {
+    /// The connection itself, or the node: no key is involved.
+    Session,
+    /// The keyspace, changing nothing.
+    Read(fn(&Reader<'_>, &Args<'_>) -> Result<Reply, Reply>),
+    /// The keyspace, by way of the log.
+    Write(fn(&mut Writer<'_>, &Args<'_>) -> Result<Reply, Reply>),
+}
+
+/// How a row is written down: what most rows have in common is the default.
+impl Spec {
+    const fn new(id: u16, name: &'static str, arity: i16, handler: Handler) -> Self {
+        Self {
+            id,
+            name,
+            arity,
+            flags: Flags::NONE,
+            first_key: 0,
+            last_key: 0,
+            key_step: 0,
+            key_flags: &["RO"],
+            key_notes: "",
+            more_keys: &[],
+            group: "",
+            since: "",
+            tips: &[],
+            subcommands: &[],
+            validator: None,
+            waits: None,
+            walks: None,
+            counted_by: None,
+            reads_as: None,
+            idles: None,
+            gate: None,
+            grows: Growth::None,
+            scratch: None,
+            delivery_scratch: None,
+            runs_alone: false,
+            copies_value: false,
+            returns_string_if: None,
+            returns_slice: false,
+            appends_to_stream: false,
+            always_adds_if: None,
+            guards_entry: false,
+            handler,
+        }
+    }
+
+    /// A command that reads.
+    pub(crate) const fn read(
+        id: u16,
+        name: &'static str,
+        arity: i16,
+        handler: fn(&Reader<'_>, &Args<'_>) -> Result<Reply, Reply>,
+    ) -> Self {
+        Self::new(id, name, arity, Handler::Read(handler))
+            .with(&[Flags::READONLY])
+            .key_flags(&["RO access"])
+    }
+
+    /// A command that writes.
+    pub(crate) const fn write(
+        id: u16,
+        name: &'static str,
+        arity: i16,
+        handler: fn(&mut Writer<'_>, &Args<'_>) -> Result<Reply, Reply>,
+    ) -> Self {
+        Self::new(id, name, arity, Handler::Write(handler))
+            .with(&[Flags::WRITE])
+            .key_flags(&["RW update"])
+    }
+
+    /// A command of the session, or a subcommand's row.
+    pub(crate) const fn session(name: &'static str, arity: i16) -> Self {
+        Self::new(0, name, arity, Handler::Session)
+    }
+
+    /// Adds flags.
+    pub(crate) const fn with(mut self, flags: &[Flags]) -> Self {
+        let mut i = 0;
+        while i < flags.len() {
+            self.flags = self.flags.or(flags[i]);
+            i += 1;
+        }
+        self
+    }
+
+    /// Replaces the flags.
+    pub(crate) const fn flags_only(mut self, flags: &[Flags]) -> Self {
+        self.flags = Flags::NONE;
+        self.with(flags)
+    }
+
+    /// Says where the keys are.
+    pub(crate) const fn keys_at(mut self, first: i16, last: i16, step: i16) -> Self {
+        self.first_key = first;
+        self.last_key = last;
+        self.key_step = step;
+        self
+    }
+
+    /// Replaces what is said to be done to the keys.
+    pub(crate) const fn key_flags(mut self, flags: &'static [&'static str]) -> Self {
+        self.key_flags = flags;
+        self
+    }
+
+    /// Says why.
+    pub(crate) const fn key_notes(mut self, notes: &'static str) -> Self {
+        self.key_notes = notes;
+        self
+    }
+
+    /// Says where there are more keys.
+    pub(crate) const fn more_keys(mut self, keys: &'static [KeySpec]) -> Self {
+        self.more_keys = keys;
+        self
+    }
+
+    /// Says where it belongs, and since when.
+    pub(crate) const fn doc(mut self, group: &'static str, since: &'static str) -> Self {
+        self.group = group;
+        self.since = since;
+        self
+    }
+
+    /// Says who refuses wrong options.
+    pub(crate) const fn validated_by(mut self, validator: Validator) -> Self {
+        self.validator = Some(validator);
+        self
+    }
+
+    /// Says what it waits on.
+    pub(crate) const fn waits(mut self, waits: Waits) -> Self {
+        self.waits = Some(waits);
+        self
+    }
+
+    /// Says that it can walk over what its keys hold, and over how much of it.
+    pub(crate) const fn walks(mut self, walk: Walk) -> Self {
+        self.walks = Some(walk);
+        self
+    }
+
+    /// Says which read counts what it walks over.
+    pub(crate) const fn counted_by(mut self, id: u16) -> Self {
+        self.counted_by = Some(id);
+        self
+    }
+
+    /// Says which read some calls are, and which they are by their arguments.
+    pub(crate) const fn reads_as(mut self, id: u16, is_read: Condition) -> Self {
+        self.reads_as = Some((id, is_read));
+        self
+    }
+
+    /// Says which calls often find that there is nothing to change, and do so without a walk.
+    pub(crate) const fn idles(mut self, condition: Condition) -> Self {
+        self.idles = Some(condition);
+        self
+    }
+
+    /// Puts the command, or some of its options, behind a feature level.
+    pub(crate) const fn gated(mut self, gate: Gate) -> Self {
+        self.gate = Some(gate);
+        self
+    }
+
+    /// Sets how the memory limit treats the command.
+    pub(crate) const fn grows(mut self, growth: Growth) -> Self {
+        self.grows = growth;
+        self
+    }
+
+    /// Sets the estimate of its working memory.
+    pub(crate) const fn scratch(mut self, estimate: Estimate) -> Self {
+        self.scratch = Some(estimate);
+        self
+    }
+
+    /// Estimates the working memory of a command that delivers fewer stream entries when memory is
+    /// short. At feature level 1 it cannot do that, so the leader uses this to refuse the call.
+    pub(crate) const fn delivery_scratch(mut self, estimate: Estimate) -> Self {
+        self.delivery_scratch = Some(estimate);
+        self
+    }
+
+    /// Gives the command a batch of its own in a pipeline; see [`Spec::is_alone`].
+    pub(crate) const fn runs_alone(mut self) -> Self {
+        self.runs_alone = true;
+        self
+    }
+
+    /// Declares that a short call can copy a large stored value. [`Growth::Offset`] and
+    /// [`Growth::Derived`] imply this.
+    pub(crate) const fn copies_value(mut self) -> Self {
+        self.copies_value = true;
+        self
+    }
+
+    /// Selects the calls whose reply shares the memory of a stored string.
+    pub(crate) const fn returns_string_if(mut self, condition: Condition) -> Self {
+        self.returns_string_if = Some(condition);
+        self
+    }
+
+    /// Declares that the reply is a slice of a stored string, and so keeps all of it alive.
+    pub(crate) const fn returns_slice(mut self) -> Self {
+        self.returns_slice = true;
+        self
+    }
+
+    /// Declares that a call adds one stream entry, which can unblock a client.
+    pub(crate) const fn appends_to_stream(mut self) -> Self {
+        self.appends_to_stream = true;
+        self
+    }
+
+    /// Selects the calls that always add their elements; see [`Spec::surely_brings`].
+    pub(crate) const fn always_adds_if(mut self, condition: Condition) -> Self {
+        self.always_adds_if = Some(condition);
+        self
+    }
+
+    /// Declares that any reply except OK skips the remaining commands of the log entry.
+    pub(crate) const fn guards_entry(mut self) -> Self {
+        self.guards_entry = true;
+        self
+    }
+
+    /// Adds hints for clients.
+    pub(crate) const fn tips(mut self, tips: &'static [&'static str]) -> Self {
+        self.tips = tips;
+        self
+    }
+
+    /// Makes it a container.
+    pub(crate) const fn contains(mut self, subcommands: &'static [Spec]) -> Self {
+        self.subcommands = subcommands;
+        self
+    }
+}
+
+impl Spec {
+    /// Returns whether a call with so many arguments, the name not counted, fits the arity.
+    #[must_use]
+    pub fn accepts(&self, args: usize) -> bool {
+        let count = args.saturating_add(1);
+        let arity = usize::from(self.arity.unsigned_abs());
+        if self.arity < 0 { count >= arity } else { count == arity }
+    }
+
+    /// Refuses what is wrong with the arguments of a write whatever the keyspace holds, so that it
+    /// costs no entry of the log. Their number has been checked. `Ok` promises nothing: what
+    /// depends on a key, or on the time, is found when the entry is applied.
+    ///
+    /// # Errors
+    ///
+    /// The reply that applying the command would give.
+    pub fn validate(&self, args: &[&[u8]]) -> Result<(), Reply> {
+        self.validator.map_or(Ok(()), |validator| validator(args))
+    }
+
+    /// Returns the cluster feature level that a call with these arguments needs.
+    #[must_use]
+    pub fn required_level(&self, args: &[&[u8]]) -> FeatureLevel {
+        self.gate.map_or(FeatureLevel::V1, |gate| gate(args))
+    }
+
+    /// Returns whether [`Spec::validate`] looks at the arguments.
+    #[must_use]
+    pub fn has_validator(&self) -> bool {
+        self.validator.is_some()
+    }
+
+    /// Returns whether it changes the keyspace, and so goes through the log.
+    #[must_use]
+    pub fn is_write(&self) -> bool {
+        matches!(self.handler, Handler::Write(_))
+    }
+
+    /// Returns whether it is worth a look if a call would change anything.
+    pub(crate) fn may_idle(&self, args: &[&[u8]]) -> bool {
+        args.len() <= LOOKED_AT_MAX && self.idles.is_some_and(|condition| condition(args))
+    }
+
+    /// Returns whether the session carries it out, without the keyspace.
+    #[must_use]
+    pub fn is_session(&self) -> bool {
+        matches!(self.handler, Handler::Session)
+    }
+
+    /// Returns whether it may take so long (`KEYS`, `LCS`, a listing) that it runs on a view, away
+    /// from the loop. A frontend submits such a command as a batch of its own: behind a write it
+    /// would run where the entry is applied.
+    #[must_use]
+    pub fn is_heavy(&self) -> bool {
+        self.flags.contains(Flags::HEAVY)
+    }
+
+    /// Returns whether it is a read that may take long if its keys hold much. A frontend submits
+    /// such commands apart from writes: with those it would run where the entry is applied.
+    #[must_use]
+    pub fn may_walk(&self) -> bool {
+        self.walks.is_some() && !self.is_write()
+    }
+
+    /// Returns whether a command of a few bytes that writes can make, or copy, a value of
+    /// megabytes, or tell of as much. In a batch of their own such commands hold up nobody for
+    /// long, and their replies are gone before the next one.
+    #[must_use]
+    pub fn is_alone(&self) -> bool {
+        self.runs_alone
+    }
+
+    /// Returns the row of a subcommand by its name alone (`encoding`), in any case.
+    #[must_use]
+    pub fn subcommand(&self, name: &[u8]) -> Option<&'static Spec> {
+        self.subcommands.iter().find(|row| row.short_name().as_bytes().eq_ignore_ascii_case(name))
+    }
+
+    /// Returns the name without that of the container: `encoding` for `object|encoding`.
+    #[must_use]
+    pub fn short_name(&self) -> &'static str {
+        self.name.rsplit('|').next().unwrap_or(self.name)
+    }
+
+    /// Returns the error for a wrong number of arguments.
+    #[must_use]
+    pub fn wrong_arity(&self) -> Reply {
+        wrong_arity(self.name)
+    }
+
+    /// Returns which of the arguments, the name not among them, are keys. For a container that
+    /// depends on the first.
+    pub fn keys<'a>(&self, args: &'a [&[u8]]) -> impl Iterator<Item = usize> + use<'a> {
+        self.flagged_keys(args).map(|(place, _)| place)
+    }
+
+    /// Returns whether all keys are there that a call must have: as many as it says, and one for
+    /// each thing that is done to keys.
+    #[must_use]
+    pub fn has_its_keys(&self, args: &[&[u8]]) -> bool {
+        let places = if self.first_key > 0 { self.key_flags.len() } else { 0 };
+        self.keys_in_range(args.len()).take(places).count() == places
+            && self.more_keys.iter().all(|keys| keys.is_complete(args))
+    }
+
+    /// As [`Spec::keys`], each with what is done to it, in Redis' words.
+    pub fn flagged_keys<'a>(
+        &self,
+        args: &'a [&[u8]],
+    ) -> impl Iterator<Item = (usize, &'static str)> + use<'a> {
+        let subcommand = args.first().and_then(|name| self.subcommand(name));
+        let row = subcommand.unwrap_or(self);
+        let last = row.key_flags.last().copied().unwrap_or_default();
+        let flags = row.key_flags.iter().copied().chain(std::iter::repeat(last));
+        let more = row.more_keys.iter();
+        let more = more.flat_map(|keys| keys.find(args).map(|place| (place, keys.flags)));
+        row.keys_in_range(args.len()).zip(flags).chain(more)
+    }
+
+    /// Returns the keys among so many arguments that stand in the row's range of places.
+    pub(crate) fn keys_in_range(&self, args: usize) -> impl Iterator<Item = usize> + use<> {
+        let count = i64::try_from(args).unwrap_or(i64::MAX).saturating_add(1);
+        let first = i64::from(self.first_key);
+        let last = match i64::from(self.last_key) {
+            from_end @ ..0 => count.saturating_add(from_end),
+            position => position.min(count - 1),
+        };
+        let step = usize::try_from(self.key_step).unwrap_or(0).max(1);
+        let positions = if first > 0 { first..last.saturating_add(1) } else { 0..0 };
+        // Position one is the first argument after the name.
+        positions.step_by(step).filter_map(|position| usize::try_from(position - 1).ok())
+    }
+
+    pub(crate) fn growth(&self, args: &[&[u8]]) -> Growth {
+        let row = args.first().and_then(|name| self.subcommand(name)).unwrap_or(self);
+        match row.grows {
+            Growth::None if row.flags.contains(Flags::DENYOOM) => Growth::Arguments,
+            growth => growth,
+        }
+    }
+
+    /// Returns whether the estimate of a write can exceed what is always allowed.
+    pub(crate) fn may_be_costly(&self, args: &[&[u8]]) -> bool {
+        self.scratch.is_some()
+            && self.is_write()
+            && self.walks.is_some_and(|walk| walk(args, usize::MAX) > ALWAYS_ALLOWED / POPPED_PAIR)
+    }
+
+    /// Estimates the working memory of a call, in bytes.
+    pub(crate) fn working_memory(&self, reader: &Reader<'_>, args: &[&[u8]]) -> usize {
+        self.scratch.and_then(|estimate| estimate(reader, args)).unwrap_or(0)
+    }
+
+    /// Returns whether a write exceeds the rest of its log entry's working memory budget.
+    pub(crate) fn lacks_working_memory(&self, writer: &Writer<'_>, args: &[&[u8]]) -> bool {
+        if !self.is_write() || (self.scratch.is_none() && !self.copies()) {
+            return false;
+        }
+        let left = writer.working_memory_left();
+        (left == 0 && self.copies())
+            || self.working_memory(&writer.reader(), args) > left.max(ALWAYS_ALLOWED)
+    }
+
+    /// Returns whether a short call can allocate a large value, which a reply may then keep alive.
+    pub(crate) fn copies(&self) -> bool {
+        self.grows >= Growth::Offset || self.copies_value
+    }
+
+    /// Returns whether the reply may hold a stored string.
+    pub(crate) fn returns_string(&self, args: &[&[u8]]) -> bool {
+        self.returns_string_if.is_some_and(|condition| condition(args))
+    }
+
+    /// Returns whether a successful call always adds as many elements as [`Spec::brings`] reports.
+    #[must_use]
+    pub fn surely_brings(&self, args: &[&[u8]]) -> bool {
+        self.always_adds_if.is_some_and(|condition| condition(args))
+    }
+}
+
+/// Runs a handler with arguments that fit the arity. Handlers answer `Err` to leave early; a client
+/// sees no difference.
+pub(crate) fn checked(
+    spec: &Spec,
+    args: &Args<'_>,
+    handler: impl FnOnce(&Args<'_>) -> Result<Reply, Reply>,
+) -> Reply {
+    if !spec.accepts(args.len()) {
+        return spec.wrong_arity();
+    }
+    handler(args).unwrap_or_else(|error| error)
+}
+
+/// What a command waits on, and where it says for how long.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Waits {
+    /// `key [key …] timeout`: on any of the keys.
+    Keys,
+    /// `source destination … timeout`: on the source.
+    Source,
+    /// `timeout count key [key …] …`: on any of the keys.
+    Counted,
+    /// `… BLOCK milliseconds … STREAMS key [key …] id [id …]`: on any of the streams.
+    Streams,
+}

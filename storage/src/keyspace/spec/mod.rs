@@ -1,0 +1,9 @@
+//! Command specs: the types that describe a command. This layer knows no particular command.
+
+pub(super) mod args;
+pub(super) mod command;
+pub(super) mod container;
+pub(super) mod flags;
+pub(super) mod keys;
+pub(super) mod memory;
+pub(super) mod work;

@@ -1,0 +1,90 @@
+//! What a key holds that is not a string: one of the types made of many entries.
+//!
+//! Each type is a [`Kind`]: what all of them can tell of themselves. The rest of the keyspace knows
+//! no more of them than that. The next type is one new file, its variant here, and its rows.
+
+use std::io::{self, Read};
+
+use super::content::Content;
+use super::hash::Hash;
+use super::list::List;
+use super::set::Set;
+use super::stream::Stream;
+use super::zset::Zset;
+use crate::keyspace::primitives::digest::Digester;
+use crate::keyspace::primitives::encoding::invalid;
+
+/// A value of many entries. A clone shares them.
+#[derive(Clone, Debug)]
+pub(crate) enum Collection {
+    Hash(Hash),
+    List(List),
+    Set(Set),
+    Zset(Zset),
+    Stream(Stream),
+}
+
+/// A type of values of many entries.
+pub(crate) trait Kind: Content + Clone + Default {
+    /// Returns the value, if it is of this type.
+    fn of(collection: &Collection) -> Option<&Self>;
+
+    /// Returns the value to be changed, if it is of this type.
+    fn of_mut(collection: &mut Collection) -> Option<&mut Self>;
+
+    /// Returns it as a value of any type.
+    fn into_collection(self) -> Collection;
+}
+
+/// Implements [`Kind`] for types that have a [`Collection`] variant of the same name.
+macro_rules! impl_kind {
+    ($($kind:ident),*) => {$(
+        impl Kind for $kind {
+            fn of(collection: &Collection) -> Option<&Self> {
+                if let Collection::$kind(value) = collection { Some(value) } else { None }
+            }
+
+            fn of_mut(collection: &mut Collection) -> Option<&mut Self> {
+                if let Collection::$kind(value) = collection { Some(value) } else { None }
+            }
+
+            fn into_collection(self) -> Collection {
+                Collection::$kind(self)
+            }
+        }
+    )*};
+}
+
+impl_kind!(Hash, List, Set, Zset, Stream);
+
+impl Collection {
+    /// Returns the value, whatever its type.
+    pub(crate) fn content(&self) -> &dyn Content {
+        match self {
+            Self::Hash(hash) => hash,
+            Self::List(list) => list,
+            Self::Set(set) => set,
+            Self::Zset(zset) => zset,
+            Self::Stream(stream) => stream,
+        }
+    }
+
+    /// Returns a hash of everything that a client could see.
+    pub(crate) fn digest(&self) -> u128 {
+        let mut digester = Digester::default();
+        self.content().write_to(&mut digester).expect("a digest takes all that is written to it");
+        digester.finish()
+    }
+
+    /// Reads a value of a type from a snapshot.
+    pub(crate) fn read_from(tag: u8, input: &mut dyn Read) -> io::Result<Self> {
+        match tag {
+            Hash::TAG => Hash::read_from(input).map(Self::Hash),
+            List::TAG => List::read_from(input).map(Self::List),
+            Set::TAG => Set::read_from(input).map(Self::Set),
+            Zset::TAG => Zset::read_from(input).map(Self::Zset),
+            Stream::TAG => Stream::read_from(input).map(Self::Stream),
+            _ => Err(invalid(format!("unknown type {tag} of a value"))),
+        }
+    }
+}

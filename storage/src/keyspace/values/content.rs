@@ -1,0 +1,30 @@
+//! The interface that all collection types share.
+
+use std::fmt;
+use std::io::{self, Write};
+
+/// What can be asked of a value without knowing its type.
+pub(crate) trait Content: fmt::Debug {
+    /// Returns the name of the type, as TYPE tells it.
+    fn type_name(&self) -> &'static str;
+
+    /// Returns the type tag in snapshots. Tag 0 ends the keys, and tag 1 is a string.
+    fn type_tag(&self) -> u8;
+
+    /// Returns what OBJECT ENCODING tells.
+    fn encoding(&self) -> &'static str;
+
+    /// Returns how many entries there are, as clients count them.
+    fn len(&self) -> usize;
+
+    /// Returns the bytes that count toward the memory limit, in O(1).
+    fn footprint(&self) -> usize;
+
+    /// Returns whether a key with this value is to be removed.
+    fn is_gone(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Writes everything that a client could see, in the one form that it has.
+    fn write_to(&self, output: &mut dyn Write) -> io::Result<()>;
+}

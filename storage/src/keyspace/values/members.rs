@@ -1,0 +1,45 @@
+//! Entries in the order of fixed hashes of their names: fields of hashes, members of sets and of
+//! sorted sets.
+//!
+//! ```text
+//! entry = hash u32 big-endian | what the type puts there, the name at its place
+//! ```
+//!
+//! As with the keys themselves, nothing that is inserted or removed moves any other entry, so a
+//! cursor (the hash to go on from) meets every entry that was there all the time once. Names are
+//! compared only where hashes are equal.
+
+use std::borrow::Cow;
+use std::cmp::Ordering;
+
+use crate::keyspace::primitives::hash;
+
+/// The bytes of the hash in front of each entry.
+pub(crate) const HEAD_BYTES: usize = 4;
+
+/// Returns the hash of a name.
+pub(crate) fn head(name: &[u8]) -> [u8; HEAD_BYTES] {
+    ((hash::position(name) >> (hash::BITS - 32)) as u32).to_be_bytes()
+}
+
+/// Sorts the items of a large command into storage order, which avoids a cache miss at each level
+/// of the tree. Items with the same name keep their order.
+pub(crate) fn in_storage_order<T: Clone>(items: &[T], name: impl Fn(&T) -> &[u8]) -> Cow<'_, [T]> {
+    const SORTED_ITEMS_MIN: usize = 4096;
+    let mut items = Cow::Borrowed(items);
+    if items.len() >= SORTED_ITEMS_MIN {
+        items.to_mut().sort_by_cached_key(|item| u32::from_be_bytes(head(name(item))));
+    }
+    items
+}
+
+/// Returns how an entry with a name stands to one that is sought.
+pub(crate) fn compare(
+    entry: &[u8],
+    name_of: impl FnOnce(&[u8]) -> &[u8],
+    head: [u8; HEAD_BYTES],
+    name: &[u8],
+) -> Ordering {
+    let by_head = entry[..HEAD_BYTES].cmp(&head);
+    by_head.then_with(|| name_of(entry).cmp(name))
+}

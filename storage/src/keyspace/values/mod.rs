@@ -1,0 +1,17 @@
+//! Value types: strings, hashes, lists, sets, sorted sets, streams and HyperLogLogs.
+//!
+//! Collections are built on the copy-on-write [`sequence`], so a clone is O(1). This layer knows no
+//! keys.
+
+pub(super) mod collection;
+pub(super) mod content;
+pub(super) mod footprint;
+pub(super) mod hash;
+pub(super) mod hyperloglog;
+pub(super) mod list;
+pub(super) mod members;
+pub(super) mod sequence;
+pub(super) mod set;
+pub(super) mod stream;
+pub(super) mod value;
+pub(super) mod zset;

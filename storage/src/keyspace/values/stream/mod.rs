@@ -1,0 +1,282 @@
+//! A stream: entries in the order of their IDs, and the groups that read them.
+//!
+//! ```text
+//! entry    = ID | (length varint | bytes)*        fields and their values in turn
+//! ID       = ms u64 big-endian | sequence u64 big-endian
+//!
+//! snapshot = last ID | greatest deleted ID | entries ever added u64 | sequence of entries
+//!          | number of groups u64 | group*        in the order of their names; see `group`
+//! ```
+//!
+//! IDs only grow: no entry is behind the last ID, which stays when its entry is deleted. A stream
+//! without entries is still one, for its last ID and its groups.
+
+pub(crate) mod group;
+pub(crate) mod history;
+pub(crate) mod id;
+pub(crate) mod search;
+#[cfg(test)]
+mod tests;
+pub(crate) mod trim;
+
+use std::collections::BTreeMap;
+use std::io::{self, Read, Write};
+use std::ops::{Deref, DerefMut, Range};
+
+use bytes::Bytes;
+use triomphe::Arc;
+
+use super::content::Content;
+use super::sequence::{Piece, Sequence};
+use crate::keyspace::primitives::encoding::{
+    invalid, read_array, read_bytes, read_u64, write_bytes,
+};
+use crate::keyspace::primitives::varint;
+use group::Group;
+use history::Past;
+use id::{ID_BYTES, Id};
+use search::{place, places};
+use trim::Trim;
+
+/// Entries, and groups that read them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Stream {
+    entries: Sequence,
+    /// The greatest ID there ever was, or that XSETID has set.
+    pub(crate) last_id: Id,
+    /// The greatest ID that was deleted by name, or that XSETID has set.
+    pub(crate) max_deleted_id: Id,
+    /// How many there ever were.
+    pub(crate) entries_added: u64,
+    groups: Arc<Groups>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Groups {
+    by_name: BTreeMap<Bytes, Group>,
+    /// The counted bytes of all groups and their names.
+    footprint: usize,
+}
+
+/// Mutable access to a group. Its footprint is added back to the stream's on drop.
+pub(crate) struct GroupMut<'a> {
+    group: &'a mut Group,
+    others_footprint: &'a mut usize,
+}
+
+impl Deref for GroupMut<'_> {
+    type Target = Group;
+
+    fn deref(&self) -> &Group {
+        self.group
+    }
+}
+
+impl DerefMut for GroupMut<'_> {
+    fn deref_mut(&mut self) -> &mut Group {
+        self.group
+    }
+}
+
+impl Drop for GroupMut<'_> {
+    fn drop(&mut self) {
+        *self.others_footprint += self.group.footprint();
+    }
+}
+
+impl Stream {
+    /// Returns what is known of the entries that there were.
+    pub(crate) fn past(&self) -> Past {
+        Past {
+            added: self.entries_added,
+            left: self.entries.len() as u64,
+            first: self.first_id(),
+            last: self.last_id,
+            max_deleted: self.max_deleted_id,
+        }
+    }
+
+    /// Returns the ID of the first entry, or the smallest one.
+    pub(crate) fn first_id(&self) -> Id {
+        self.entries.get(0).map_or(Id::MIN, |piece| Id::of(piece.as_bytes()))
+    }
+
+    /// Returns the ID of the last entry, which may be smaller than the last ID.
+    pub(crate) fn top_id(&self) -> Option<Id> {
+        let last = self.entries.len().checked_sub(1)?;
+        self.entries.get(last).map(|piece| Id::of(piece.as_bytes()))
+    }
+
+    /// Adds an entry under an ID greater than all.
+    pub(crate) fn append(&mut self, id: Id, fields: &[&[u8]]) {
+        let bytes: usize = fields.iter().map(|text| text.len() + varint::len(text.len())).sum();
+        let mut entry = Vec::with_capacity(ID_BYTES + bytes);
+        entry.extend_from_slice(&id.to_bytes());
+        for text in fields {
+            varint::put(&mut entry, text.len());
+            entry.extend_from_slice(text);
+        }
+        self.entries.push(&entry);
+        self.last_id = id;
+        self.entries_added = self.entries_added.saturating_add(1);
+    }
+
+    /// Removes an entry, and returns whether it was there.
+    pub(crate) fn remove(&mut self, id: Id) -> bool {
+        let place = place(&self.entries, id);
+        if let Ok(place) = place {
+            self.entries.remove(place);
+            self.max_deleted_id = self.max_deleted_id.max(id);
+        }
+        place.is_ok()
+    }
+
+    /// Removes entries from the beginning, and returns how many.
+    pub(crate) fn trim(&mut self, trim: &Trim) -> usize {
+        let before = |id| place(&self.entries, id).unwrap_or_else(|place| place);
+        let count = trim.count(self.entries.len(), before);
+        self.entries.remove_range(0..count);
+        count
+    }
+
+    /// Returns the places of the entries from one ID to another.
+    pub(crate) fn places(&self, start: Id, end: Id) -> Range<usize> {
+        places(&self.entries, start, end)
+    }
+
+    /// Returns entries in order.
+    pub(crate) fn iter(&self, places: Range<usize>) -> impl Iterator<Item = Piece<'_>> {
+        self.entries.iter_from(places.start).take(places.len())
+    }
+
+    /// Returns entries, the last one first.
+    pub(crate) fn iter_back(&self, places: Range<usize>) -> impl Iterator<Item = Piece<'_>> {
+        self.entries.iter_back_from(places.end).take(places.len())
+    }
+
+    /// Returns the groups in the order of their names.
+    pub(crate) fn groups(&self) -> &BTreeMap<Bytes, Group> {
+        &self.groups.by_name
+    }
+
+    pub(crate) fn add_group(&mut self, name: &[u8], group: Group) {
+        self.remove_group(name);
+        let groups = Arc::make_mut(&mut self.groups);
+        groups.footprint += name.len() + group.footprint();
+        groups.by_name.insert(Bytes::copy_from_slice(name), group);
+    }
+
+    pub(crate) fn remove_group(&mut self, name: &[u8]) {
+        let groups = Arc::make_mut(&mut self.groups);
+        if let Some(group) = groups.by_name.remove(name) {
+            groups.footprint -= name.len() + group.footprint();
+        }
+    }
+
+    pub(crate) fn group(&self, name: &[u8]) -> Option<&Group> {
+        self.groups().get(name)
+    }
+
+    /// Returns how many entries nobody in a group has been given, if there is the group.
+    pub(crate) fn unread(&self, group: &[u8]) -> Option<usize> {
+        let next = self.group(group)?.last_id.next();
+        Some(next.map_or(0, |next| self.places(next, Id::MAX).len()))
+    }
+
+    /// Returns a group to be changed, and all entries, which it reads.
+    pub(crate) fn group_mut(&mut self, name: &[u8]) -> Option<(GroupMut<'_>, &Sequence)> {
+        let groups = Arc::make_mut(&mut self.groups);
+        let group = groups.by_name.get_mut(name)?;
+        groups.footprint -= group.footprint();
+        Some((GroupMut { group, others_footprint: &mut groups.footprint }, &self.entries))
+    }
+}
+
+/// Returns whether bytes are an entry: an ID, and at least one field with its value.
+fn is_entry(entry: &[u8]) -> bool {
+    let Some(mut rest) = entry.get(ID_BYTES..) else { return false };
+    let mut texts = 0usize;
+    while !rest.is_empty() {
+        let Ok((length, behind)) = varint::take(rest) else { return false };
+        let Some(behind) = behind.get(length..) else { return false };
+        rest = behind;
+        texts += 1;
+    }
+    texts > 0 && texts.is_multiple_of(2)
+}
+
+impl Content for Stream {
+    fn type_name(&self) -> &'static str {
+        "stream"
+    }
+
+    fn type_tag(&self) -> u8 {
+        Self::TAG
+    }
+
+    fn encoding(&self) -> &'static str {
+        "stream"
+    }
+
+    fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    fn is_gone(&self) -> bool {
+        false
+    }
+
+    fn footprint(&self) -> usize {
+        self.entries.footprint() + self.groups.footprint
+    }
+
+    fn write_to(&self, output: &mut dyn Write) -> io::Result<()> {
+        output.write_all(&self.last_id.to_bytes())?;
+        output.write_all(&self.max_deleted_id.to_bytes())?;
+        output.write_all(&self.entries_added.to_le_bytes())?;
+        self.entries.write_to(output)?;
+        output.write_all(&(self.groups().len() as u64).to_le_bytes())?;
+        self.groups().iter().try_for_each(|(name, group)| {
+            write_bytes(name, output)?;
+            group.write_to(output)
+        })
+    }
+}
+
+impl Stream {
+    /// The type tag in snapshots. It must never change.
+    pub(crate) const TAG: u8 = 6;
+
+    /// Reads and validates the output of [`Content::write_to`].
+    pub(crate) fn read_from(input: &mut dyn Read) -> io::Result<Self> {
+        let last_id = Id::from_bytes(read_array(input)?);
+        let max_deleted_id = Id::from_bytes(read_array(input)?);
+        let entries_added = read_u64(input)?;
+        let mut entries = Sequence::default();
+        let mut top = Id::MIN;
+        Sequence::read_from(input, |entry| {
+            if !is_entry(entry) {
+                return Err(invalid("a stream with an entry that is none"));
+            }
+            if Id::of(entry) <= top {
+                return Err(invalid("a stream with entries out of order"));
+            }
+            top = Id::of(entry);
+            entries.push(entry);
+            Ok(())
+        })?;
+        if top > last_id || entries_added < entries.len() as u64 {
+            return Err(invalid("a stream that has more entries than it ever had"));
+        }
+        let mut stream =
+            Self { entries, last_id, max_deleted_id, entries_added, ..Self::default() };
+        for _ in 0..read_u64(input)? {
+            let name = Bytes::from(read_bytes(input, usize::MAX)?);
+            if stream.groups().last_key_value().is_some_and(|(last, _)| *last >= name) {
+                return Err(invalid("a stream with groups out of order"));
+            }
+            stream.add_group(&name, Group::read_from(input)?);
+        }
+        Ok(stream)
+    }
+}

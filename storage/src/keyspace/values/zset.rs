@@ -1,0 +1,400 @@
+//! A sorted set: members in the order of their scores, and in a large one by name too.
+//!
+//! ```text
+//! by score:  score f64 big-endian | member              in the order of score, then member
+//! by member: hash of the member u32 big-endian | member | score f64 big-endian
+//! ```
+//!
+//! The place of a member by score is its rank. As in Redis a sorted set begins small, and members
+//! are found by a walk over all; when it has grown beyond [`SMALL_MAX`] members, or one of more
+//! than [`SMALL_BYTES_MAX`] bytes, they are also kept in the order of `members`, and stay so. A
+//! snapshot has those by score alone, behind a byte that tells whether there are others.
+//!
+//! No score is NaN. In a large set minus zero is a score of its own that a client can see, though
+//! it is equal to zero; in a small one it becomes zero, again as in Redis.
+
+use std::cmp::Ordering;
+use std::io::{self, Read, Write};
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::content::Content;
+use super::members::{self, HEAD_BYTES};
+use super::sequence::{Piece, Sequence, Sharer};
+use crate::keyspace::primitives::encoding::{invalid, read_array};
+
+/// The most members of a small one, and bytes of a member in it: Redis' zset-max-listpack-entries
+/// and -value.
+const SMALL_MAX: usize = 128;
+const SMALL_BYTES_MAX: usize = 64;
+/// When more than one of so many members goes, those that stay are put in order anew.
+const MANY: usize = 8;
+/// The bytes of a score.
+const SCORE_BYTES: usize = 8;
+
+/// Members with their scores.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Zset {
+    by_score: Sequence,
+    /// The same members, once it is large.
+    by_member: Option<Sequence>,
+}
+
+/// A member and its score, where they lie.
+#[derive(Debug)]
+pub(crate) struct Member<'a> {
+    piece: Piece<'a>,
+    name: Range<usize>,
+    score: f64,
+}
+
+impl<'a> Member<'a> {
+    fn by_score(piece: Piece<'a>) -> Self {
+        let entry = piece.as_bytes();
+        Self { name: SCORE_BYTES..entry.len(), score: split(entry).0, piece }
+    }
+
+    pub(crate) fn by_member(piece: Piece<'a>) -> Self {
+        let entry = piece.as_bytes();
+        let name = HEAD_BYTES..entry.len() - SCORE_BYTES;
+        Self { score: score_in(&entry[name.end..]), name, piece }
+    }
+
+    pub(crate) fn name(&self) -> &'a [u8] {
+        &self.piece.as_bytes()[self.name.clone()]
+    }
+
+    pub(crate) fn score(&self) -> f64 {
+        self.score
+    }
+
+    /// Returns the name, to be kept.
+    pub(crate) fn share_name(&self, sharer: &mut Sharer) -> Bytes {
+        sharer.share(&self.piece, self.name.clone())
+    }
+}
+
+impl Zset {
+    /// Returns members in the order in which they are given, which must be that of their scores.
+    pub(crate) fn from_ordered<N: AsRef<[u8]>>(
+        members: impl IntoIterator<Item = (f64, N)>,
+    ) -> Self {
+        let mut zset = Self::default();
+        let mut is_large = false;
+        for (score, name) in members {
+            is_large |= name.as_ref().len() > SMALL_BYTES_MAX;
+            zset.by_score.push(&entry(score, name.as_ref()));
+        }
+        if is_large || zset.len() > SMALL_MAX {
+            zset.put_in_order();
+        } else {
+            zset.forget_minus_zero();
+        }
+        zset
+    }
+
+    /// Returns what [`Zset::set`] would make of members one by one, none of whom comes twice.
+    pub(crate) fn from_distinct<'a>(members: impl Iterator<Item = Member<'a>>) -> Self {
+        let mut is_large = false;
+        let mut members: Vec<(f64, &[u8])> = members
+            .enumerate()
+            .map(|(before, member)| {
+                is_large |= member.name().len() > SMALL_BYTES_MAX || before >= SMALL_MAX;
+                let is_zero = !is_large && is_minus_zero(member.score);
+                (if is_zero { 0.0 } else { member.score }, member.name())
+            })
+            .collect();
+        members.sort_by(|one, other| compare(*one, *other));
+        let mut zset = Self::default();
+        members.iter().for_each(|(score, name)| zset.by_score.push(&entry(*score, name)));
+        if is_large {
+            zset.put_in_order();
+        }
+        zset
+    }
+
+    /// Makes zeros of minus zeros, whose places are the same.
+    fn forget_minus_zero(&mut self) {
+        let start = self.partition_point(|score, _| score < 0.0);
+        for place in start..self.partition_point(|score, _| score <= 0.0) {
+            let zero = self.at(place).filter(|member| is_minus_zero(member.score));
+            if let Some(new) = zero.map(|member| entry(0.0, member.name())) {
+                self.by_score.replace(place, &new);
+            }
+        }
+    }
+
+    /// Returns the members in the order that cursors point into, once it is large.
+    pub(crate) fn ordered(&self) -> Option<&Sequence> {
+        self.by_member.as_ref()
+    }
+
+    /// Returns the score of a member.
+    pub(crate) fn score(&self, name: &[u8]) -> Option<f64> {
+        match &self.by_member {
+            Some(by_member) => {
+                let place = find(by_member, name).ok()?;
+                by_member.get(place).map(|piece| Member::by_member(piece).score)
+            }
+            None => self.walk_to(name).map(|(_, score)| score),
+        }
+    }
+
+    /// Returns how many members are before one.
+    pub(crate) fn rank(&self, name: &[u8]) -> Option<usize> {
+        match &self.by_member {
+            Some(_) => self.find(self.score(name)?, name).ok(),
+            None => self.walk_to(name).map(|(place, _)| place),
+        }
+    }
+
+    /// Returns the member at a place.
+    pub(crate) fn at(&self, place: usize) -> Option<Member<'_>> {
+        self.by_score.get(place).map(Member::by_score)
+    }
+
+    /// Returns the members in a range of places, in order.
+    pub(crate) fn iter(&self, places: Range<usize>) -> impl Iterator<Item = Member<'_>> {
+        self.by_score.iter_from(places.start).take(places.len()).map(Member::by_score)
+    }
+
+    /// Returns the members in a range of places, the last one first.
+    pub(crate) fn iter_back(&self, places: Range<usize>) -> impl Iterator<Item = Member<'_>> {
+        self.by_score.iter_back_from(places.end).take(places.len()).map(Member::by_score)
+    }
+
+    /// Returns how many members at the beginning are before what is sought.
+    pub(crate) fn partition_point(&self, mut is_before: impl FnMut(f64, &[u8]) -> bool) -> usize {
+        self.by_score.partition_point(|entry| {
+            let (score, name) = split(entry);
+            is_before(score, name)
+        })
+    }
+
+    /// Gives a member a score.
+    pub(crate) fn set(&mut self, name: &[u8], mut score: f64) {
+        if let Some((place, _)) = self.locate(name) {
+            self.by_score.remove(place);
+        } else if name.len() > SMALL_BYTES_MAX || self.len() >= SMALL_MAX {
+            self.put_in_order();
+        }
+        if let Some(by_member) = &mut self.by_member {
+            match find(by_member, name) {
+                Ok(place) => by_member.replace(place, &member_entry(name, score)),
+                Err(place) => by_member.insert(place, &member_entry(name, score)),
+            }
+        }
+        if self.by_member.is_none() && is_minus_zero(score) {
+            score = 0.0;
+        }
+        let place = self.find(score, name).unwrap_or_else(|place| place);
+        self.by_score.insert(place, &entry(score, name));
+    }
+
+    /// Removes a member, and returns whether it was there.
+    pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
+        let place = self.locate(name).map(|(place, _)| place);
+        if let Some(place) = place {
+            self.remove_range(place..place + 1);
+        }
+        place.is_some()
+    }
+
+    /// Removes the members in a range of places.
+    pub(crate) fn remove_range(&mut self, places: Range<usize>) {
+        if places.len() == self.len() {
+            *self = Self::default();
+            return;
+        }
+        if places.len() > self.len() / MANY {
+            let is_large = self.by_member.take().is_some();
+            self.by_score.remove_range(places);
+            if is_large {
+                self.put_in_order();
+            }
+            return;
+        }
+        if let Some(by_member) = &mut self.by_member {
+            for piece in self.by_score.iter_from(places.start).take(places.len()) {
+                let place = find(by_member, split(piece.as_bytes()).1);
+                by_member.remove(place.expect("each member is in both orders"));
+            }
+        }
+        self.by_score.remove_range(places);
+    }
+
+    /// Returns the place and the score of a member.
+    fn locate(&self, name: &[u8]) -> Option<(usize, f64)> {
+        if self.by_member.is_none() {
+            return self.walk_to(name);
+        }
+        let score = self.score(name)?;
+        let place = self.find(score, name).expect("each member is in both orders");
+        Some((place, score))
+    }
+
+    /// Looks for a member from end to end.
+    fn walk_to(&self, name: &[u8]) -> Option<(usize, f64)> {
+        let mut members = self.by_score.iter().map(Member::by_score).enumerate();
+        let found = members.find(|(_, member)| member.name() == name);
+        found.map(|(place, member)| (place, member.score))
+    }
+
+    /// Returns the place of a member by its score, or where it is to be put.
+    fn find(&self, score: f64, name: &[u8]) -> Result<usize, usize> {
+        self.by_score.search(|entry| compare(split(entry), (score, name)))
+    }
+
+    /// Keeps the members by name too.
+    fn put_in_order(&mut self) {
+        if self.by_member.is_some() {
+            return;
+        }
+        // Kept small: a follower builds this beside two copies of the data.
+        let mut sorted = Vec::with_capacity(self.len());
+        let entries = self.by_score.iter().map(|piece| piece.as_bytes());
+        sorted.extend(entries.map(|entry| (members::head(split(entry).1), entry)));
+        sorted.sort_unstable_by_key(|(head, entry)| (*head, &entry[SCORE_BYTES..]));
+        let mut by_member = Sequence::default();
+        for (_, entry) in sorted {
+            let (score, name) = split(entry);
+            by_member.push(&member_entry(name, score));
+        }
+        self.by_member = Some(by_member);
+    }
+}
+
+/// Returns the order of two members, each with its score.
+pub(crate) fn compare(a: (f64, &[u8]), b: (f64, &[u8])) -> Ordering {
+    // Not by their bits: minus zero is equal to zero.
+    let by_score = a.0.partial_cmp(&b.0).expect("no score is NaN");
+    by_score.then_with(|| a.1.cmp(b.1))
+}
+
+fn is_minus_zero(score: f64) -> bool {
+    score == 0.0 && score.is_sign_negative()
+}
+
+fn entry(score: f64, name: &[u8]) -> Vec<u8> {
+    [&score.to_bits().to_be_bytes(), name].concat()
+}
+
+fn member_entry(name: &[u8], score: f64) -> Vec<u8> {
+    [&members::head(name)[..], name, &score.to_bits().to_be_bytes()].concat()
+}
+
+/// Returns score and member of an entry by score.
+fn split(entry: &[u8]) -> (f64, &[u8]) {
+    let (score, name) = entry.split_at(SCORE_BYTES);
+    (score_in(score), name)
+}
+
+fn score_in(bytes: &[u8]) -> f64 {
+    f64::from_be_bytes(bytes.try_into().expect("a score has eight bytes"))
+}
+
+/// Returns the place of a member by name, or where it is to be put.
+fn find(by_member: &Sequence, name: &[u8]) -> Result<usize, usize> {
+    let head = members::head(name);
+    let name_of = |entry: &[u8]| -> Range<usize> { HEAD_BYTES..entry.len() - SCORE_BYTES };
+    by_member.search(|entry| members::compare(entry, |entry| &entry[name_of(entry)], head, name))
+}
+
+impl Content for Zset {
+    fn type_name(&self) -> &'static str {
+        "zset"
+    }
+
+    fn type_tag(&self) -> u8 {
+        Self::TAG
+    }
+
+    fn encoding(&self) -> &'static str {
+        if self.by_member.is_some() { "skiplist" } else { "listpack" }
+    }
+
+    fn len(&self) -> usize {
+        self.by_score.len()
+    }
+
+    fn footprint(&self) -> usize {
+        self.by_score.footprint() + self.by_member.as_ref().map_or(0, Sequence::footprint)
+    }
+
+    fn write_to(&self, output: &mut dyn Write) -> io::Result<()> {
+        output.write_all(&[u8::from(self.by_member.is_some())])?;
+        self.by_score.write_to(output)
+    }
+}
+
+impl Zset {
+    /// The type tag in snapshots. It must never change.
+    pub(crate) const TAG: u8 = 5;
+
+    /// Reads and validates the output of [`Content::write_to`].
+    pub(crate) fn read_from(input: &mut dyn Read) -> io::Result<Self> {
+        let is_large = match read_array(input)? {
+            [0] => false,
+            [1] => true,
+            [other] => return Err(invalid(format!("{other} where a sorted set says its size"))),
+        };
+        let mut zset = Self::default();
+        let mut last = None;
+        Sequence::read_from(input, |entry| {
+            if entry.len() < SCORE_BYTES {
+                return Err(invalid("a sorted set with a member that has no score"));
+            }
+            let (score, name) = split(entry);
+            if score.is_nan() {
+                return Err(invalid("a sorted set with a score that is no number"));
+            }
+            let is_behind = |last: &Vec<u8>| compare(split(last), (score, name)).is_lt();
+            if !last.as_ref().is_none_or(is_behind) {
+                return Err(invalid("a sorted set with members out of order"));
+            }
+            if !is_large {
+                zset.check_small(score, name)?;
+            }
+            zset.by_score.push(entry);
+            last = Some(entry.to_vec());
+            Ok(())
+        })?;
+        if zset.by_score.is_empty() {
+            return Err(invalid("a sorted set without members"));
+        }
+        if is_large {
+            zset.put_in_order();
+        }
+        if zset.has_one_twice() {
+            return Err(invalid("a sorted set with a member twice"));
+        }
+        Ok(zset)
+    }
+}
+
+impl Zset {
+    /// Refuses a member that a small set in a snapshot cannot have as its next one.
+    fn check_small(&self, score: f64, name: &[u8]) -> io::Result<()> {
+        if self.len() >= SMALL_MAX || name.len() > SMALL_BYTES_MAX {
+            return Err(invalid("a sorted set that is too large to be small"));
+        }
+        if is_minus_zero(score) {
+            return Err(invalid("a small sorted set with a minus zero"));
+        }
+        Ok(())
+    }
+
+    /// Returns whether a member is there with two scores.
+    fn has_one_twice(&self) -> bool {
+        match &self.by_member {
+            Some(by_member) => {
+                let names = || by_member.iter().map(Member::by_member).map(|member| member.name());
+                names().zip(names().skip(1)).any(|(name, next)| name == next)
+            }
+            None => self.iter(0..self.len()).enumerate().any(|(place, member)| {
+                self.walk_to(member.name()).is_some_and(|(first, _)| first < place)
+            }),
+        }
+    }
+}
