@@ -9,20 +9,18 @@
 //! more without the rounds in which he had to wait for long, or the CPU was gone. That may have
 //! been for the nodes: those figures are the best case, and not the result.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
+#![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
-#[path = "steady/bystander.rs"]
-mod bystander;
-#[path = "../tests/process/mod.rs"]
-mod process;
+mod common;
 
 use std::error::Error;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use bystander::{Bystander, Span};
-use process::load::{Load, Mix};
-use process::{Cluster, Node, wait_for};
+use raftkv_test_support::process::load::{Load, Mix};
+use raftkv_test_support::process::{Cluster, Node, wait_for};
+
+use crate::common::bystander::{Bystander, Span};
 
 /// A way for a node to end.
 type End = fn(&mut Node);

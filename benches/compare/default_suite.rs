@@ -1,9 +1,9 @@
 //! All tests that redis-benchmark runs when nobody names any: plain, pipelined, and in RESP3.
 
-use crate::Fallible;
-use crate::peers::{Peer, System, settle};
-use crate::redis_benchmark::invoke;
-use crate::report::{Ratio, Row, Table};
+use super::redis_benchmark::invoke;
+use crate::common::Fallible;
+use crate::common::peers::{Peer, System, settle};
+use crate::common::report::{Ratio, Row, Table};
 
 /// The tests in redis-benchmark's own order, for some live on what others have left: LPOP on the
 /// list of LPUSH. LRANGE's four fill their list first, so they go together.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Parser, ValueEnum};
 
-use crate::peers::System;
+use crate::common::peers::System;
 
 /// A raftkv cluster against Redis and etcd. Without a part, a sweep or `--all`: all parts.
 #[derive(Clone, Debug, Parser)]

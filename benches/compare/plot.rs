@@ -11,9 +11,9 @@ use plotters::coord::ranged1d::{AsRangedCoord, ValueFormatter};
 use plotters::coord::{Shift, ranged1d::Ranged};
 use plotters::prelude::*;
 
-use crate::Fallible;
-use crate::peers::System;
-use crate::report::{Axis, Figures, Table};
+use crate::common::Fallible;
+use crate::common::peers::System;
+use crate::common::report::{Axis, Figures, Table};
 
 type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 

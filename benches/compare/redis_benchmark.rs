@@ -2,9 +2,9 @@
 
 use std::process::Command;
 
-use crate::Fallible;
-use crate::peers::{Peer, Protocol, System, settle};
-use crate::report::{Figures, Ratio, Row, Table};
+use crate::common::Fallible;
+use crate::common::peers::{Peer, Protocol, System, settle};
+use crate::common::report::{Figures, Ratio, Row, Table};
 
 /// One load: a command at a pipeline depth.
 #[derive(Clone, Copy, Debug)]

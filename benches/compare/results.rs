@@ -6,11 +6,11 @@ use std::path::Path;
 
 use serde_json::{Map, Value as Json, json};
 
-use crate::Fallible;
-use crate::machine::Machine;
-use crate::options::Options;
-use crate::plot;
-use crate::report::Table;
+use super::options::Options;
+use super::plot;
+use crate::common::Fallible;
+use crate::common::machine::Machine;
+use crate::common::report::Table;
 
 /// Where the README's tables come from.
 const PUBLISHED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/results");

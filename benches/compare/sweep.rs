@@ -7,15 +7,16 @@
 
 use std::time::Duration;
 
-use crate::Fallible;
-use crate::load::{Load, Pace, fill};
-use crate::machine::memory_mib;
-use crate::options::{Options, SweepName};
-use crate::peers::{Peer, Protocol, System};
-use crate::process::Host;
-use crate::report::{Axis, Row, Table};
-use crate::shim::Shim;
-use crate::tables::{KEYS, KINDS, OPEN_CONNECTIONS, VALUE_BYTES, in_turns, plain};
+use raftkv_test_support::process::Host;
+use raftkv_test_support::process::shim::Shim;
+
+use super::options::{Options, SweepName};
+use super::tables::{KEYS, KINDS, OPEN_CONNECTIONS, VALUE_BYTES, in_turns, plain};
+use crate::common::Fallible;
+use crate::common::load::{Load, Pace, fill};
+use crate::common::machine::memory_mib;
+use crate::common::peers::{Peer, Protocol, System};
+use crate::common::report::{Axis, Row, Table};
 
 /// What all nodes of all systems need for a key of a few bytes, about.
 const MEMORY_OF_A_KEY: u64 = 1_200;

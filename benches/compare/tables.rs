@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use crate::Fallible;
-use crate::load::{Load, Pace, fill, measure};
-use crate::peers::{Peer, Protocol, System, settle};
-use crate::report::{Row, Table};
+use crate::common::Fallible;
+use crate::common::load::{Load, Pace, fill, measure};
+use crate::common::peers::{Peer, Protocol, System, settle};
+use crate::common::report::{Row, Table};
 
 /// Systems that are compared, each by a protocol of its own.
 #[derive(Clone, Copy, Debug)]

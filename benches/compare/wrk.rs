@@ -4,14 +4,15 @@
 use std::io::Write;
 use std::process::Command;
 
-use crate::Fallible;
-use crate::clients::http::Wording;
-use crate::clients::{Request, Target, value_of};
-use crate::load::fill;
-use crate::peers::{Peer, Protocol, System, settle};
-use crate::random::Random;
-use crate::report::{Figures, Ratio, Row, Table};
-use crate::tables::VALUE_BYTES;
+use raftkv_test_support::random::Random;
+
+use super::tables::VALUE_BYTES;
+use crate::common::Fallible;
+use crate::common::clients::http::Wording;
+use crate::common::clients::{Request, Target, value_of};
+use crate::common::load::fill;
+use crate::common::peers::{Peer, Protocol, System, settle};
+use crate::common::report::{Figures, Ratio, Row, Table};
 
 /// Who says what it sends, and what came of it.
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/compare/wrk.lua");
@@ -107,7 +108,7 @@ fn write_requests(target: &Target, is_write: bool, keys: u64) -> Fallible<tempfi
     let (wording, mut random) = (Wording::of(target), Random::for_part(0, "wrk"));
     let mut file = tempfile::NamedTempFile::new()?;
     for _ in 0..REQUESTS {
-        let text = wording.text(Request { is_write, key: random.below(keys) });
+        let text = wording.text(Request { is_write, key: random.below_u64(keys) });
         write!(file, "{}\n{text}", text.len())?;
     }
     file.flush()?;

@@ -8,11 +8,11 @@
 
 use std::time::{Duration, Instant};
 
-use crate::Fallible;
-use crate::group::Group;
-use crate::load::{Pace, measure};
-use crate::peers::cpu_of;
-use crate::report::median;
+use super::group::Group;
+use crate::common::Fallible;
+use crate::common::load::{Pace, measure};
+use crate::common::peers::cpu_of;
+use crate::common::report::median;
 
 /// How long the rate is measured each time.
 const WINDOW: Duration = Duration::from_secs(1);

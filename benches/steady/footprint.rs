@@ -6,12 +6,13 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::Fallible;
-use crate::group::{Group, settle_all};
-use crate::load::fill;
-use crate::machine::kib_of;
-use crate::peers::{Peer, System};
-use crate::process::wait_for;
+use raftkv_test_support::process::wait_for;
+
+use super::group::{Group, settle_all};
+use crate::common::Fallible;
+use crate::common::load::fill;
+use crate::common::machine::kib_of;
+use crate::common::peers::{Peer, System};
 
 /// Keys of 16 bytes, and the size of their values.
 const KEYS: u64 = 1_000_000;

@@ -9,12 +9,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use raftkv_test_support::process::{Node, wait_for};
 use serde_json::Value as Json;
 
-use crate::Fallible;
-use crate::load::{Load, Pace, fill};
-use crate::peers::{Peer, Protocol, System, settle};
-use crate::process::{Node, wait_for};
+use crate::common::Fallible;
+use crate::common::load::{Load, Pace, fill};
+use crate::common::peers::{Peer, Protocol, System, settle};
 
 /// The keys that the load writes, and the size of their values.
 const KEYS: u64 = 200_000;

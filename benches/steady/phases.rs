@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::Fallible;
-use crate::bystander::Span;
-use crate::group::is_written_to;
-use crate::load::{Answer, histogram};
-use crate::pacer::as_nanos;
+use super::group::is_written_to;
+use crate::common::Fallible;
+use crate::common::bystander::Span;
+use crate::common::load::{Answer, histogram};
+use crate::common::pacer::as_nanos;
 
 /// How often it is looked whether a snapshot is being written.
 const SAMPLE: Duration = Duration::from_millis(5);

@@ -19,12 +19,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::Fallible;
-use crate::bystander::{Bystander, Seen, Span};
-use crate::group::Group;
-use crate::load::{Answer, Pace, measure, measure_each};
-use crate::phases::{Phase, Watch, with_gaps};
-use crate::report::median;
+use super::group::Group;
+use super::phases::{Phase, Watch, with_gaps};
+use crate::common::Fallible;
+use crate::common::bystander::{Bystander, Seen, Span};
+use crate::common::load::{Answer, Pace, measure, measure_each};
+use crate::common::report::median;
 
 /// What is measured after the snapshots, at least.
 const AFTER: Duration = Duration::from_secs(10);

@@ -4,12 +4,12 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::Fallible;
-use crate::group::Group;
-use crate::load::{Pace, measure_each};
-use crate::machine::kib_of;
-use crate::phases::{Phase, with_gaps};
-use crate::report::{Figures, median};
+use super::group::Group;
+use super::phases::{Phase, with_gaps};
+use crate::common::Fallible;
+use crate::common::load::{Pace, measure_each};
+use crate::common::machine::kib_of;
+use crate::common::report::{Figures, median};
 
 /// All answers are looked at after so much time; then the clients come anew.
 const SLICE: Duration = Duration::from_secs(10);

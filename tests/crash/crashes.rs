@@ -8,7 +8,9 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::disk::{Random, SimDisk, Survival};
+use raftkv_test_support::disk::{SimDisk, Survival};
+use raftkv_test_support::random::Random;
+
 use crate::life::{Life, Reached, recover, recover_and_go_on};
 use crate::script::Script;
 
@@ -125,7 +127,7 @@ fn crash_in_recovery(
 fn play(script: &Script, scenario: &Scenario, recoveries: &mut u64) -> Result<(), String> {
     let disk = disk_for(scenario);
     let reached = crash(&disk, script, scenario);
-    let mut random = Random::new(scenario.chance ^ scenario.call);
+    let mut random = Random(scenario.chance ^ scenario.call);
     let after = disk.clone_state();
     let played = if random.below(24) == 0 {
         crash_in_recovery(&disk, script, &reached, &mut random, recoveries)
@@ -176,7 +178,7 @@ fn crashes_at_every_call_lose_nothing() {
     // A part of two, or all of some.
     let scripts = if wanted < PER_SCRIPT { 2 } else { wanted / PER_SCRIPT };
     let per_million = (wanted * 1_000_000 / (scripts * PER_SCRIPT)).min(1_000_000) as u32;
-    let (mut draw, mut scenarios) = (Random::new(1), 0u64);
+    let (mut draw, mut scenarios) = (Random(1), 0u64);
     for seed in 0..scripts {
         let script = Script::new(seed, STEPS);
         let disk = SimDisk::new(0);
@@ -186,7 +188,7 @@ fn crashes_at_every_call_lose_nothing() {
                 let survivals = [Survival::LoseAll, Survival::KeepAll, Survival::Random];
                 let again = [Survival::Random; 3];
                 for (chance, survival) in (0..).zip(survivals.into_iter().chain(again)) {
-                    if !draw.chance(per_million) {
+                    if !draw.per_million(per_million) {
                         continue;
                     }
                     let chance = chance + seed * 100;

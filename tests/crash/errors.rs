@@ -2,9 +2,10 @@
 //! come after it.
 
 use raftkv_storage::Error;
+use raftkv_test_support::disk::{SimDisk, Survival};
+use raftkv_test_support::random::Random;
 use rustix::io::Errno;
 
-use crate::disk::{Random, SimDisk, Survival};
 use crate::life::{Life, recover, recover_and_go_on};
 use crate::script::{Script, Step};
 
@@ -80,7 +81,7 @@ fn after_an_error_at_any_call_nothing_false_is_acknowledged() {
     let (mut recoveries, mut healed, mut runs) = (0, 0, 0);
     let scripts = if cfg!(debug_assertions) { 2 } else { 8 };
     let one_in = if cfg!(debug_assertions) { 10 } else { 1 };
-    let mut random = Random::new(1);
+    let mut random = Random(1);
     for seed in 200..200 + scripts {
         let script = Script::new(seed, STEPS);
         let disk = SimDisk::new(0);

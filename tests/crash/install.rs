@@ -9,8 +9,8 @@ use raftkv::raft::Write;
 use raftkv_storage::Error;
 use raftkv_storage::snapshot::SnapshotReceiver;
 use raftkv_storage::types::{Entry, EntryId, HardState, Payload, SnapshotMeta};
+use raftkv_test_support::disk::{SimDisk, Survival};
 
-use crate::disk::{SimDisk, Survival};
 use crate::life::{file_of, recover, recover_and_go_on};
 use crate::script::configuration;
 

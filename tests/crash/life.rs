@@ -10,8 +10,8 @@ use raftkv_storage::fs::FileReader;
 use raftkv_storage::snapshot::{SnapshotReader, SnapshotReceiver};
 use raftkv_storage::types::{Entry, EntryId, HardState, Payload, SnapshotMeta};
 use raftkv_storage::wal::{Record, SEGMENT_BYTES_MIN, WalOptions};
+use raftkv_test_support::disk::{SimDisk, Survival};
 
-use crate::disk::{SimDisk, Survival};
 use crate::script::{CLUSTER, Item, Mark, Script, Step, keyspace, node};
 
 pub(crate) const DATA: &str = "/data/A";

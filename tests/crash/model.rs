@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use raftkv_storage::fs::{FileSystem, Kind};
+use raftkv_test_support::disk::{Fault, Rot, SECTOR, SimDisk, Survival};
 use rustix::io::Errno;
-
-use crate::disk::{Fault, Rot, SECTOR, SimDisk, Survival};
 
 const FILE: &str = "/file";
 const SECTORS: usize = 16;

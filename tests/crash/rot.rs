@@ -13,8 +13,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use raftkv_storage::{Error, snapshot, wal};
+use raftkv_test_support::disk::{DiskState, Rot, SECTOR, SimDisk, Survival};
 
-use crate::disk::{DiskState, Rot, SECTOR, SimDisk, Survival};
 use crate::life::{Life, Seen, recover, repair};
 use crate::script::Script;
 

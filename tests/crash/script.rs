@@ -9,8 +9,7 @@ use raftkv_storage::keyspace::command::{Batch, Stamp, lookup};
 use raftkv_storage::types::{
     ClusterId, Configuration, Entry, EntryId, HardState, NodeId, Payload, SnapshotMeta,
 };
-
-use crate::disk::Random;
+use raftkv_test_support::random::Random;
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(0x00c0_ffee);
 
@@ -129,7 +128,7 @@ impl Script {
             snapshots: vec![EntryId::default()],
         };
         let mut author = Author {
-            random: Random::new(seed),
+            random: Random(seed),
             script,
             log: Log::default(),
             mark: Mark::default(),

@@ -5,11 +5,11 @@ use std::rc::Rc;
 
 use raftkv_frontends::Error;
 use raftkv_storage::keyspace;
+use raftkv_test_support::linearizability::{Condition, Op, OpId, Reply};
+use raftkv_test_support::random::Random;
 
 use crate::check::Checks;
-use crate::linearizability::{Condition, Op, OpId, Reply};
 use crate::plan::{Fault, MS, Plan, SECOND, Workload};
-use crate::random::Random;
 use crate::requests::{Operations, Request};
 use crate::workers::{Heard, Worker};
 use crate::world::{Event, ServerEvent, World};
@@ -129,13 +129,13 @@ impl Client {
     }
 
     fn key(&mut self, now: u64, plan: &Plan) -> u32 {
-        key_of(now / EPOCH, self.random.below(plan.keys))
+        key_of(now / EPOCH, self.random.below_u64(plan.keys))
     }
 
     fn value(&mut self, at: usize, plan: &Plan) -> Vec<u8> {
         self.values += 1;
         let mut value = format!("{at}.{}", self.values).into_bytes();
-        let length = self.random.below(plan.value_bytes) as usize;
+        let length = self.random.below_u64(plan.value_bytes) as usize;
         value.resize(value.len().max(length), b'.');
         value
     }
@@ -164,7 +164,7 @@ impl Client {
             return Operations { ops: vec![self.http_op(at, now, plan)], http, anywhere };
         }
         let most = if plan.workload == Workload::Mixed { 6 } else { 2 };
-        let count = 1 + self.random.below(most);
+        let count = 1 + self.random.below_u64(most);
         let ops = (0..count).map(|_| self.resp_op(at, now, plan)).collect();
         Operations { ops, http, anywhere }
     }
@@ -172,7 +172,7 @@ impl Client {
     fn http_op(&mut self, at: usize, now: u64, plan: &Plan) -> (u32, Op) {
         let key = self.key(now, plan);
         let version = self.versions.get(&key).copied();
-        let op = match (self.random.below(8), version) {
+        let op = match (self.random.below_u64(8), version) {
             (0..=1, _) => Op::Get,
             (2..=4, Some(version)) => {
                 Op::set(self.value(at, plan)).when(Condition::Version(version))
@@ -197,7 +197,7 @@ impl Client {
             Workload::Expiry => [1, 4, 0, 0, 0, 6, 1],
             Workload::Mixed => [2, 3, 1, 1, 2, 1, 2],
         };
-        let mut draw = self.random.below(mix.iter().sum());
+        let mut draw = self.random.below_u64(mix.iter().sum());
         let kind = mix.iter().position(|weight| {
             let hit = draw < *weight;
             draw = draw.saturating_sub(*weight);
@@ -241,7 +241,7 @@ impl World {
             Request::Commands(_) => Vec::new(),
         };
         if client.random.one_in(ELSEWHERE) {
-            client.target = client.random.below(plan.nodes as u64) as usize;
+            client.target = client.random.below_u64(plan.nodes as u64) as usize;
         }
         // Who has written elsewhere reads at a leader that does not know that it is none.
         let target = match self.network.laggard {
@@ -295,7 +295,7 @@ impl World {
         }
         self.clients[at].target = target % self.servers.len();
         let client = &mut self.clients[at];
-        let backoff = if refused { client.random.below(BACKOFF) } else { 0 };
+        let backoff = if refused { client.random.below_u64(BACKOFF) } else { 0 };
         // The reader at the end wastes no time.
         let think = match client.to_read {
             Some(_) => 0,

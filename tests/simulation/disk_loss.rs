@@ -4,8 +4,8 @@
 
 use raftkv::raft::{Envelope, Message, Role};
 use raftkv_storage::types::{Index, Term};
+use raftkv_test_support::disk::{DiskState, Survival};
 
-use crate::disk::{DiskState, Survival};
 use crate::leases::Leases;
 use crate::plan::{Fault, MS, SECOND};
 use crate::world::World;
@@ -89,7 +89,7 @@ impl World {
         // A forgotten lease grant is honoured only by a server that restarts in the same read mode.
         let least = if self.plan.leases == Leases::Some { self.plan.election() } else { MS };
         let spread = self.fault_random.pick(&[10 * MS, SECOND]);
-        let delay = least + self.fault_random.below(spread);
+        let delay = least + self.fault_random.below_u64(spread);
         self.start_after(at, delay);
     }
 
@@ -99,7 +99,7 @@ impl World {
             return 0;
         }
         self.count_fault(Fault::LateStart);
-        self.fault_random.below(self.plan.chaos.min(8 * self.plan.election()))
+        self.fault_random.below_u64(self.plan.chaos.min(8 * self.plan.election()))
     }
 
     /// Sometimes crashes a server that has not stored its first entries. Returns whether it did.
@@ -111,7 +111,7 @@ impl World {
         if crashes {
             self.count_fault(Fault::CrashInBootstrap);
             self.crash(at, Survival::Random);
-            let delay = self.fault_random.below(self.plan.election());
+            let delay = self.fault_random.below_u64(self.plan.election());
             self.start_after(at, delay);
         }
         crashes

@@ -5,7 +5,8 @@
 
 use std::path::Path;
 
-use crate::disk::{Fault as DiskFault, Rot, SECTOR, Survival};
+use raftkv_test_support::disk::{Fault as DiskFault, Rot, SECTOR, Survival};
+
 use crate::plan::{Fault, MS, SECOND};
 use crate::server::Server;
 use crate::world::{Event, ServerEvent, World};
@@ -61,7 +62,7 @@ impl World {
         }
         *self.faults.entry(Fault::ClockSkew).or_default() += 1;
         for server in &mut self.servers[..self.plan.wrong_clocks_max()] {
-            let by = self.fault_random.below(20 * SECOND).cast_signed() - 10 * 1_000_000;
+            let by = self.fault_random.below_u64(20 * SECOND).cast_signed() - 10 * 1_000_000;
             server.clock.set(0, by, 1000);
         }
     }
@@ -72,7 +73,7 @@ impl World {
             return;
         }
         let fault = self.fault_random.pick(&self.plan.faults);
-        let at = self.fault_random.below(self.servers.len() as u64);
+        let at = self.fault_random.below_u64(self.servers.len() as u64);
         let at = usize::try_from(at).expect("an index");
         let length = self.fault_random.within(&self.plan.fault_length.clone());
         let gap = self.fault_random.within(&self.plan.fault_gap.clone());
@@ -317,19 +318,19 @@ impl World {
             Fault::PowerLossOfAll => (all, of_all),
             Fault::KillAll => (all, Survival::KeepAll),
             Fault::PowerLossInWrite => {
-                let calls = 1 + self.fault_random.below(12);
+                let calls = 1 + self.fault_random.below_u64(12);
                 self.servers[at].fail_within(fault, calls);
                 return Applied::No;
             }
             Fault::PowerLossInSnapshot => {
                 self.servers[at].eager_snapshots = true;
-                let calls = 1 + self.fault_random.below(20);
+                let calls = 1 + self.fault_random.below_u64(20);
                 self.servers[at].fail_within(fault, calls);
                 self.after(SECOND, Event::End(Effect::EagerSnapshots(at)));
                 return Applied::No;
             }
             Fault::PowerLossInRecovery => {
-                self.servers[at].fail_recovery_at = Some(self.fault_random.below(30));
+                self.servers[at].fail_recovery_at = Some(self.fault_random.below_u64(30));
                 self.crash_and_restart(at, of_all);
                 return Applied::No;
             }
@@ -440,7 +441,7 @@ impl World {
             return false;
         }
         let (path, length) = &files[self.index(files.len())];
-        let sector = self.fault_random.below(length.div_ceil(SECTOR as u64));
+        let sector = self.fault_random.below_u64(length.div_ceil(SECTOR as u64));
         let changed = disk.corrupt(path, usize::try_from(sector).expect("a short file"), rot);
         self.servers[at].is_rotten |= changed;
         self.trace.note(self.now, &[8, at as u64, sector], || {
@@ -451,6 +452,6 @@ impl World {
     }
 
     fn index(&mut self, length: usize) -> usize {
-        usize::try_from(self.fault_random.below(length as u64)).expect("an index")
+        usize::try_from(self.fault_random.below_u64(length as u64)).expect("an index")
     }
 }

@@ -5,11 +5,11 @@ use std::fmt;
 use raftkv::raft::Options;
 use raftkv::replica::LeaseReads;
 use raftkv_storage::types::Term;
+use raftkv_test_support::disk::Survival;
+use raftkv_test_support::random::Random;
 
 use crate::check::violation;
-use crate::disk::Survival;
 use crate::plan::{Fault, MS};
-use crate::random::Random;
 use crate::server::Server;
 use crate::world::{ServerEvent, World};
 
@@ -86,7 +86,7 @@ impl World {
             return;
         }
         for at in (0..self.servers.len()).filter(|at| *at != leader) {
-            match self.fault_random.below(3) {
+            match self.fault_random.below_u64(3) {
                 0 => self.notify(at, MS, ServerEvent::StreamEnded(leader)),
                 1 if self.servers[at].process.is_some() => {
                     self.crash(at, Survival::KeepAll);
@@ -106,7 +106,7 @@ impl World {
         if process.is_some_and(|process| process.replica.raft().has_lease())
             && self.fault_random.one_in(STANDS_STILL)
         {
-            let until = self.now + self.fault_random.below(2 * self.plan.election());
+            let until = self.now + self.fault_random.below_u64(2 * self.plan.election());
             server.paused_until = server.paused_until.max(until);
             server.stands_still_until = server.paused_until;
             server.reads_peers_late = self.fault_random.one_in(2);

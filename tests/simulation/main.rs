@@ -13,26 +13,19 @@
 //! That it would find what is wrong is shown by bugs that are planted: `bugs/` has them as patches,
 //! and `.ci/planted-bugs` plays with one after the other.
 
-#![allow(clippy::unwrap_used, reason = "a test may fail where it stands")]
+#![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
 mod check;
 mod clients;
 mod commands;
-mod disk;
 mod disk_loss;
 mod faults;
-#[path = "../../storage/tests/generators/mod.rs"]
-mod generators;
-#[path = "../../storage/tests/keyspace_support/mod.rs"]
-mod keyspace_support;
 mod leases;
-mod linearizability;
 mod network;
 mod operator;
 mod plan;
 mod process;
 mod queue;
-mod random;
 mod requests;
 mod runner;
 mod server;

@@ -7,8 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use raftkv::raft::Envelope;
-
-use crate::random::Random;
+use raftkv_test_support::random::Random;
 
 /// Messages that are kept to be replayed.
 const OLD_MAX: usize = 64;
@@ -96,14 +95,14 @@ impl Network {
         let mut time = now + self.random.within(&self.latency);
         time += self.slow.get(&link).copied().unwrap_or(0);
         if self.delay > 0 {
-            time += self.random.below(self.delay);
+            time += self.random.below_u64(self.delay);
         }
         if let Some(until) = self.clogged.get(&link) {
             time = time.max(*until);
         }
         let last = self.last.entry(link).or_default();
         if self.reorder {
-            time += self.random.below(5 * self.latency.end);
+            time += self.random.below_u64(5 * self.latency.end);
         } else {
             time = time.max(*last);
         }
@@ -118,7 +117,7 @@ impl Network {
         }
         let mut time = now + self.random.within(&self.latency);
         if self.client_delay > 0 {
-            time += self.random.below(self.client_delay);
+            time += self.random.below_u64(self.client_delay);
         }
         Some(time)
     }
@@ -146,7 +145,7 @@ impl Network {
         }
         let full = self.old.len() > OLD_MAX;
         if full && self.random.per_mille(self.replay_per_mille) {
-            let at = self.random.below(self.old.len() as u64);
+            let at = self.random.below_u64(self.old.len() as u64);
             return self.old.remove(usize::try_from(at).expect("an index"));
         }
         if full {

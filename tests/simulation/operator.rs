@@ -6,11 +6,11 @@ use raftkv_frontends::AdminAction;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::{FeatureLevel, command};
 use raftkv_storage::types::{Entry, NodeId, Payload};
+use raftkv_test_support::disk::Survival;
+use raftkv_test_support::random::Random;
 
 use crate::check::violation;
-use crate::disk::Survival;
 use crate::plan::{Fault, MS, Plan};
-use crate::random::Random;
 use crate::server::EPOCH_MS;
 use crate::workers::Work;
 use crate::world::World;

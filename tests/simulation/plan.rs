@@ -6,9 +6,9 @@
 use std::ops::Range;
 
 use raftkv::raft::Options;
+use raftkv_test_support::random::Random;
 
 use crate::leases::Leases;
-use crate::random::Random;
 use crate::workers::Work;
 
 /// Times are in microseconds.

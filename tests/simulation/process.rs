@@ -13,9 +13,9 @@ use raftkv_frontends::Error;
 use raftkv_storage::fs::Place;
 use raftkv_storage::snapshot::Received;
 use raftkv_storage::types::{ClusterId, Index, NodeId, SnapshotMeta, Term};
+use raftkv_test_support::disk::Survival;
 
 use crate::check::states::States;
-use crate::disk::Survival;
 use crate::plan::{MS, SECOND};
 use crate::world::{Event, ServerEvent, World};
 use serving::{Blocked, Waiting};
@@ -94,7 +94,7 @@ impl Process {
 impl World {
     /// A process begins.
     pub(crate) fn begin(&mut self, at: usize) {
-        let delay = self.random.below(self.plan.tick);
+        let delay = self.random.below_u64(self.plan.tick);
         self.notify(at, delay, ServerEvent::Tick);
         self.notify(at, self.plan.quiet, ServerEvent::Mark(0));
         self.turn(at);

@@ -6,9 +6,9 @@ use std::fmt;
 use raftkv_storage::keyspace::command::{Batch, lookup};
 use raftkv_storage::keyspace::waits::Call;
 use raftkv_storage::keyspace::{self, http};
+use raftkv_test_support::linearizability::{Condition, Op, Reply, Seen};
 
 use crate::commands::Commands;
-use crate::linearizability::{Condition, Op, Reply, Seen};
 use crate::plan::MS;
 
 /// What a client sends at once.

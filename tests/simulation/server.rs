@@ -7,8 +7,8 @@ use raftkv::replica::{Replica, Settings};
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::types::{Configuration, Index};
 use raftkv_storage::wal::WalOptions;
+use raftkv_test_support::disk::{SimDisk, Survival};
 
-use crate::disk::{SimDisk, Survival};
 use crate::disk_loss::Backup;
 use crate::plan::{Fault, MS, Plan, SECOND};
 use crate::process::Process;

@@ -11,17 +11,17 @@ use raftkv::replica::{Report, RequestId, Work};
 use raftkv_frontends::Error;
 use raftkv_storage::keyspace::{self, View};
 use raftkv_storage::types::{NodeId, SnapshotMeta, Term};
+use raftkv_test_support::linearizability::{Clock, History};
+use raftkv_test_support::random::Random;
 
 use crate::check::Checks;
 use crate::clients::{Client, TTL_MAX};
 use crate::faults::Effect;
 use crate::leases::Tally;
-use crate::linearizability::{Clock, History};
 use crate::network::Network;
 use crate::plan::{Fault, MS, Plan, SECOND};
 use crate::process::Process;
 use crate::queue::Queue;
-use crate::random::Random;
 use crate::requests::Request;
 use crate::server::Server;
 use crate::trace::Trace;
@@ -213,11 +213,11 @@ impl World {
 
     fn start_all(&mut self) {
         for at in 0..self.servers.len() {
-            let delay = self.random.below(50 * MS) + self.start_delay();
+            let delay = self.random.below_u64(50 * MS) + self.start_delay();
             self.at(delay, Event::Start(at));
         }
         for at in 0..self.clients.len() {
-            let delay = self.random.below(500 * MS);
+            let delay = self.random.below_u64(500 * MS);
             self.at(delay, Event::Think(at));
         }
     }
@@ -367,10 +367,10 @@ impl World {
         }
         let undecided = match self.history.check() {
             Ok(_) => 0,
-            Err(crate::linearizability::Failure::Violation(violation)) => {
+            Err(raftkv_test_support::linearizability::Failure::Violation(violation)) => {
                 panic!("linearizability: {violation}")
             }
-            Err(crate::linearizability::Failure::Undecided { .. }) => 1,
+            Err(raftkv_test_support::linearizability::Failure::Undecided { .. }) => 1,
         };
         let mut work = workers::Tally::default();
         self.clients.iter().filter_map(|client| client.worker.as_ref()).for_each(|worker| {

@@ -1,13 +1,6 @@
 //! The Redis protocol, byte by byte, on a node that is a keyspace in memory.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
-
-#[path = "../../../storage/tests/generators/mod.rs"]
-mod generators;
-#[path = "../../../storage/tests/keyspace_support/mod.rs"]
-mod keyspace_support;
-#[path = "../support/mod.rs"]
-mod support;
+#![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
 mod bulk;
 mod cluster;
@@ -27,3 +20,6 @@ mod sorted_sets;
 mod stats;
 mod tracking;
 mod transactions;
+
+use raftkv_test_support::mock::resp as support;
+use raftkv_test_support::{generators, keyspace as keyspace_support};

@@ -1,9 +1,6 @@
 //! The log, snapshots and the data directory on real files.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
-
-#[path = "../common/mod.rs"]
-mod common;
+#![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
 mod data_dir;
 mod snapshot;
@@ -12,3 +9,5 @@ mod wal_failure;
 mod wal_model;
 mod wal_recovery;
 mod wal_reuse;
+
+use raftkv_test_support::wal as common;

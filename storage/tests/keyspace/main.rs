@@ -1,12 +1,7 @@
 //! The keyspace, by its commands: what they do alone, and what a real redis-server answers to the
 //! same.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
-
-#[path = "../generators/mod.rs"]
-mod generators;
-#[path = "../keyspace_support/mod.rs"]
-mod keyspace_support;
+#![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
 mod bitmaps;
 mod changes;
@@ -37,3 +32,5 @@ mod strings;
 mod table;
 mod zsets;
 mod zsets_redis;
+
+use raftkv_test_support::{generators, keyspace as keyspace_support};

@@ -1,4 +1,4 @@
 //! The target `http_bodies`, for libFuzzer.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| raftkv_fuzz::http_bodies::run(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| raftkv_fuzz_targets::http_bodies::run(data));

@@ -1,4 +1,4 @@
 //! The target `log_recovery`, for libFuzzer.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| raftkv_fuzz::log_recovery::run(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| raftkv_fuzz_targets::log_recovery::run(data));

@@ -1,4 +1,4 @@
 //! The target `transactions`, for libFuzzer.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| raftkv_fuzz::transactions::run(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| raftkv_fuzz_targets::transactions::run(data));

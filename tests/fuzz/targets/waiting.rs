@@ -1,4 +1,4 @@
 //! The target `waiting`, for libFuzzer.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| raftkv_fuzz::waiting::run(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| raftkv_fuzz_targets::waiting::run(data));

@@ -9,13 +9,12 @@ use std::fmt;
 
 use raftkv_storage::keyspace::command::{Batch, Stamp};
 use raftkv_storage::keyspace::{Reply, View};
+use raftkv_test_support::random::Random;
 
 use crate::check::{Checks, violation};
 use crate::commands::Commands;
 use crate::plan::Plan;
-use crate::random::Random;
 use crate::world::World;
-
 use queues::Queues;
 use transactions::Transactions;
 use types::Types;

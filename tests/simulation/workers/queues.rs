@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 
 use raftkv_storage::keyspace::waits::{Call, is_nothing};
 use raftkv_storage::keyspace::{Reply, View, watch};
+use raftkv_test_support::random::Random;
 
 use super::{Heard, Tally, read, read_batch};
 use crate::check::queues as check;
 use crate::check::queues::{Pool, Pushed};
 use crate::check::violation;
 use crate::commands::{Command, Commands, words};
-use crate::random::Random;
 
 /// What the names of all keys begin with.
 const PREFIX: &str = "queue:";
@@ -61,7 +61,7 @@ impl Queues {
     }
 
     fn push(&mut self, check: &mut check::Queues) -> Commands {
-        let commands = match self.random.below(8) {
+        let commands = match self.random.below_u64(8) {
             0 => return self.push_own(),
             1 => vec![self.push_to(Pool::Sorted, check)],
             2 | 3 => vec![self.push_to(Pool::Stream, check)],
@@ -85,13 +85,13 @@ impl Queues {
             Pool::Sorted => words(&format!("ZADD {SORTED}")),
             Pool::Stream => words(&format!("XADD {STREAM} *")),
         };
-        let count = if pool == Pool::Stream { 1 } else { 1 + self.random.below(2) };
+        let count = if pool == Pool::Stream { 1 } else { 1 + self.random.below_u64(2) };
         for _ in 0..count {
             let element = self.element();
             check.pushes(pool, &element);
             match pool {
                 Pool::Lists => {}
-                Pool::Sorted => command.push(self.random.below(5).to_string().into_bytes()),
+                Pool::Sorted => command.push(self.random.below_u64(5).to_string().into_bytes()),
                 Pool::Stream => command.push(b"field".to_vec()),
             }
             self.task.pushed.push(element.clone());
@@ -113,10 +113,10 @@ impl Queues {
         let (list, other) = (self.list(), self.list());
         let (seconds, ms) =
             self.random.pick(&[("0", "0"), ("0.05", "50"), ("0.3", "300"), ("2", "2000")]);
-        let count = 1 + self.random.below(3);
+        let count = 1 + self.random.below_u64(3);
         let many = usize::try_from(count).expect("a few");
         let consumer = self.at;
-        let (line, takes) = match self.random.below(16) {
+        let (line, takes) = match self.random.below_u64(16) {
             0..=2 => (format!("BLPOP {list} {other} {seconds}"), Some((Pool::Lists, 1))),
             3 => (format!("BRPOP {list} {seconds}"), Some((Pool::Lists, 1))),
             4 => (

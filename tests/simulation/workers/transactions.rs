@@ -1,11 +1,11 @@
 //! Amounts that are moved between two places, and counts that are read, watched and written.
 
 use raftkv_storage::keyspace::{Reply, View};
+use raftkv_test_support::random::Random;
 
 use super::{Heard, Tally, read};
 use crate::check::transactions as check;
 use crate::commands::{Commands, words};
-use crate::random::Random;
 
 /// How many counts there are: a string, and a field of a hash.
 const COUNTS: u32 = 2;
@@ -58,7 +58,7 @@ impl Transactions {
             }
             None => {}
         }
-        let draw = self.random.below(6);
+        let draw = self.random.below_u64(6);
         self.asked = match draw {
             0..=2 => Asked::Watch(u32::from(self.random.one_in(2))),
             3 | 4 => Asked::Move,
@@ -67,7 +67,7 @@ impl Transactions {
         let lines: Vec<String> = match self.asked {
             Asked::Watch(count) => return Commands::Watch(vec![key_of(count).into()]),
             Asked::Move => {
-                let by = 1 + self.random.below(9);
+                let by = 1 + self.random.below_u64(9);
                 let [first, second] = self.random.pick(&[["a", "b"], ["b", "a"]]);
                 vec![
                     format!("DECRBY moved:{first} {by}"),

@@ -2,14 +2,13 @@
 //! replies, but at how many there are; what counts is that every server makes the same of them.
 
 use raftkv_storage::keyspace::{Reply, View};
+use raftkv_test_support::generators::{self, Generator};
+use raftkv_test_support::random::Random;
 
 use super::{Heard, read};
 use crate::clients::TTL_MAX;
 use crate::commands::{Command, Commands, args_of, spec_of, words};
-use crate::generators::{self, Generator};
-use crate::keyspace_support::Random as Lot;
 use crate::plan::MS;
-use crate::random::Random;
 
 /// So many types are drawn for each client: a few keys that are written again and again.
 const TYPES: usize = 3;
@@ -47,7 +46,7 @@ enum Asked {
 
 #[derive(Debug)]
 pub(crate) struct Types {
-    lot: Lot,
+    draws: Random,
     types: Vec<Generator>,
     asked: Asked,
     /// A value that was dumped.
@@ -65,7 +64,7 @@ impl Types {
         };
         Self {
             types: (0..TYPES).map(|_| draw()).collect(),
-            lot: Lot(random.next()),
+            draws: Random(random.next()),
             asked: Asked::Commands { replies: 0, is_guarded: false },
             dump: None,
             seen: None,
@@ -76,7 +75,7 @@ impl Types {
         if let Some(seen) = self.seen.take() {
             return self.transaction(seen);
         }
-        match self.lot.below(16) {
+        match self.draws.below(16) {
             0 => {
                 self.asked = Asked::Dump;
                 Commands::Pipeline(vec![vec![b"DUMP".to_vec(), self.key()]])
@@ -107,18 +106,18 @@ impl Types {
     }
 
     fn several(&mut self) -> Vec<Command> {
-        (0..[1, 1, 2, 5][self.lot.below(4)]).map(|_| self.command()).collect()
+        (0..[1, 1, 2, 5][self.draws.below(4)]).map(|_| self.command()).collect()
     }
 
     /// Draws a command, on keys of its type.
     fn command(&mut self) -> Command {
         loop {
-            let Generator { name, shapes, fill, .. } = &mut self.types[self.lot.below(TYPES)];
+            let Generator { name, shapes, fill, .. } = &mut self.types[self.draws.below(TYPES)];
             let (name, shapes) = (*name, *shapes);
             // What chance takes cannot be compared with Redis, but among servers.
-            let by_chance = name == "sets" && self.lot.below(8) == 0;
-            let shape = self.lot.pick(if by_chance { BY_CHANCE } else { shapes });
-            let mut command = fill(shape, &mut self.lot);
+            let by_chance = name == "sets" && self.draws.below(8) == 0;
+            let shape = self.draws.pick(if by_chance { BY_CHANCE } else { shapes });
+            let mut command = fill(shape, &mut self.draws);
             let Some(spec) = spec_of(&command) else { continue };
             let bytes: usize = command.iter().map(Vec::len).sum();
             // The keys of others stay.
@@ -157,7 +156,7 @@ impl Types {
 
     fn life(&mut self) -> Vec<u8> {
         let most = usize::try_from(TTL_MAX / MS).expect("a short life");
-        (20 + self.lot.below(most - 20)).to_string().into_bytes()
+        (20 + self.draws.below(most - 20)).to_string().into_bytes()
     }
 
     fn key(&mut self) -> Vec<u8> {
@@ -172,7 +171,7 @@ impl Types {
     }
 
     fn restore(&mut self) -> Command {
-        let life = if self.lot.below(2) == 0 { b"0".to_vec() } else { self.life() };
+        let life = if self.draws.below(2) == 0 { b"0".to_vec() } else { self.life() };
         let dump = self.dump.clone().unwrap_or_default();
         let mut command = words("RESTORE");
         command.extend([self.key(), life, dump, b"REPLACE".to_vec()]);

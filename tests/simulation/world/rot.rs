@@ -9,8 +9,8 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use raftkv::raft::Options;
+use raftkv_test_support::disk::{Rot, SECTOR, Survival};
 
-use crate::disk::{Rot, SECTOR, Survival};
 use crate::leases::Leases;
 use crate::plan::{MS, Plan, SECOND, Workload};
 use crate::world::{Event, World};

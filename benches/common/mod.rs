@@ -1,0 +1,13 @@
+//! Code shared by the cluster benchmarks: server setup, load generation and reports.
+
+#![allow(dead_code, reason = "each benchmark uses a subset")]
+
+pub(crate) mod bystander;
+pub(crate) mod clients;
+pub(crate) mod load;
+pub(crate) mod machine;
+pub(crate) mod pacer;
+pub(crate) mod peers;
+pub(crate) mod report;
+
+pub(crate) type Fallible<T> = Result<T, Box<dyn std::error::Error>>;

@@ -1,0 +1,40 @@
+//! Real processes under operating conditions: changed files, slow links and mixed versions.
+
+mod data_dir;
+mod relay;
+mod slow_link;
+mod upgrade;
+
+use raftkv_test_support::process::client::Value;
+use raftkv_test_support::process::{Node, wait_for};
+
+/// Writes `count` keys with values of this size.
+fn fill(leader: &Node, count: usize, bytes: usize) {
+    let (mut client, value) = (leader.resp(), "x".repeat(bytes));
+    for number in 0..count {
+        let reply = client.call(&["SET", &format!("fill:{number}"), &value]);
+        assert_eq!(reply, Ok(Value::Simple("OK".into())));
+    }
+}
+
+/// Returns a number from `/status`.
+fn status(node: &Node, field: &str) -> u64 {
+    wait_for(field, || node.status()?[field].as_u64())
+}
+
+/// Writes until the leader has a snapshot of its current state, and has dropped the log before it.
+fn compact(leader: &Node) {
+    // More than the log that stays in memory below a snapshot.
+    fill(leader, 8, 256 << 10);
+    let index = status(leader, "applied_index");
+    wait_for("a snapshot", || {
+        fill(leader, 1, 128 << 10);
+        (status(leader, "snapshot_index") >= index).then_some(())
+    });
+}
+
+/// Waits until the leader counts a follower as silent, and so keeps no log for it.
+fn wait_until_silent(leader: &Node) {
+    let is_silent = || Some(leader.status()?.to_string().contains(r#""live":false"#));
+    wait_for("a silent follower", || is_silent()?.then_some(()));
+}

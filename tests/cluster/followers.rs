@@ -1,0 +1,221 @@
+//! Followers that catch up, clients that wait for them, and clients that read there, with real
+//! processes.
+
+use std::time::{Duration, Instant};
+
+use raftkv_test_support::process::client::{Resp, Value};
+use raftkv_test_support::process::{Cluster, Node, ONE_LEADER, wait_for};
+use rustix::process::Signal;
+
+#[test]
+fn a_follower_that_was_away_catches_up_by_the_log() {
+    let mut cluster = Cluster::start(3, &[]);
+    let away = cluster.follower();
+    cluster.nodes[away].kill();
+    let leader = cluster.leader();
+    let mut client = cluster.nodes[leader].resp();
+    for at in 0..100 {
+        client.call(&["SET", &format!("k{at}"), "v"]).unwrap();
+    }
+    cluster.nodes[away].start();
+    cluster.assert_converged();
+    assert_eq!(
+        cluster.nodes[away].status().unwrap()["snapshot_index"],
+        0,
+        "no snapshot was needed"
+    );
+}
+
+fn write_thousand(client: &mut Resp, thousand: u32) {
+    let value = "v".repeat(64);
+    for at in 0..1000 {
+        client.send(&["SET", &format!("key:{thousand}:{at}"), &value]).unwrap();
+    }
+    for _ in 0..1000 {
+        assert_eq!(client.receive().unwrap(), Value::Simple("OK".into()));
+    }
+}
+
+#[test]
+fn a_follower_behind_the_log_catches_up_by_a_snapshot() {
+    let mut cluster = Cluster::start(3, &["--snapshot-log-bytes", "1048576", ONE_LEADER]);
+    let away = cluster.follower();
+    cluster.nodes[away].kill();
+    let leader = cluster.leader();
+    // For one who was heard just now the leader would keep the log, and so it would if its only
+    // snapshot were not much longer than what trails each.
+    let id = cluster.nodes[away].id.as_str();
+    wait_for("the leader to give up the follower", || {
+        let status = cluster.nodes[leader].status()?;
+        let peer = status["peers"].as_array()?.iter().find(|peer| peer["id"] == id)?;
+        (peer["live"] == false).then_some(())
+    });
+    let mut client = cluster.nodes[leader].resp();
+    let mut write = || {
+        for _ in 0..2 {
+            for thousand in 0..50 {
+                write_thousand(&mut client, thousand);
+            }
+        }
+        cluster.nodes[leader].status().unwrap()["last_log_index"].as_u64().unwrap()
+    };
+    let halfway = write();
+    write();
+    wait_for("a snapshot of more than half the log", || {
+        let status = cluster.nodes[leader].status()?;
+        (status["snapshot_index"].as_u64()? >= halfway).then_some(())
+    });
+    client.call(&["SET", "mortal", "v", "PX", "600000"]).unwrap();
+    cluster.nodes[away].start();
+    cluster.assert_converged();
+    let status = cluster.nodes[away].status().unwrap();
+    assert!(status["snapshot_index"].as_u64().unwrap() > 0, "a snapshot was installed: {status}");
+    assert!(cluster.nodes[leader].log().contains("sending snapshot"));
+    // What it took over, it can serve and hand on after a restart.
+    cluster.nodes[away].kill();
+    cluster.nodes[away].start();
+    client.call(&["SET", "after", "v"]).unwrap();
+    cluster.assert_converged();
+}
+
+#[test]
+fn wait_hears_of_a_follower_that_catches_up() {
+    let cluster = Cluster::start(3, &[]);
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    cluster.nodes[follower].signal(Signal::STOP);
+    let mut waiting = cluster.nodes[leader].resp();
+    waiting.call(&["SET", "k", "v"]).unwrap();
+    waiting.send(&["WAIT", "2", "15000"]).unwrap();
+    // Meanwhile one is all there is; this gives the other one time to begin.
+    let reply = cluster.nodes[leader].resp().call(&["WAIT", "2", "200"]);
+    assert_eq!(reply, Ok(Value::Integer(1)));
+    cluster.nodes[follower].signal(Signal::CONT);
+    assert_eq!(waiting.receive().unwrap(), Value::Integer(2));
+}
+
+/// Whoever waits for a list is served by a push on another connection, in the order in which they
+/// came; a time that is over, CLIENT UNBLOCK and the client's leaving end a wait, and then nothing
+/// is taken.
+#[test]
+fn clients_wait_for_what_is_pushed() {
+    let cluster = Cluster::start(3, &[]);
+    let leader = &cluster.nodes[cluster.leader()];
+    let text = |text: &str| Value::Bulk(text.into());
+    let taken = |value: &str| Value::Array(vec![text("k"), text(value)]);
+    let mut other = leader.resp();
+    let mut blocked = |count: usize| {
+        wait_for("clients that wait", || {
+            let Ok(Value::Bulk(info)) = other.call(&["INFO", "clients"]) else { return None };
+            let line = format!("blocked_clients:{count}\r\n");
+            String::from_utf8_lossy(&info).contains(&line).then_some(())
+        });
+    };
+    let mut clients: Vec<_> = (0..3).map(|_| leader.resp()).collect();
+    for (at, client) in clients.iter_mut().enumerate() {
+        client.send(&["BLPOP", "k", "0"]).unwrap();
+        blocked(at + 1);
+    }
+    // The second leaves, so the third is next to the first.
+    drop(clients.remove(1));
+    blocked(2);
+    let mut pusher = leader.resp();
+    assert_eq!(pusher.call(&["RPUSH", "k", "a", "b", "c"]), Ok(Value::Integer(3)));
+    assert_eq!(pusher.call(&["LRANGE", "k", "0", "-1"]), Ok(Value::Array(vec![text("c")])));
+    assert_eq!(clients[0].receive().unwrap(), taken("a"));
+    assert_eq!(clients[1].receive().unwrap(), taken("b"));
+
+    let started = std::time::Instant::now();
+    assert_eq!(clients[0].call(&["BLPOP", "none", "0.05"]), Ok(Value::Null));
+    let waited = started.elapsed();
+    assert!(waited >= std::time::Duration::from_millis(50), "{waited:?}");
+
+    let Ok(Value::Integer(id)) = clients[0].call(&["CLIENT", "ID"]) else { panic!("an id") };
+    for (how, expected) in [
+        ("TIMEOUT", Value::Null),
+        ("ERROR", Value::Error("UNBLOCKED client unblocked via CLIENT UNBLOCK".to_owned())),
+    ] {
+        clients[0].send(&["BLMPOP", "0", "1", "none", "LEFT"]).unwrap();
+        blocked(1);
+        let unblock = pusher.call(&["CLIENT", "UNBLOCK", &id.to_string(), how]);
+        assert_eq!(unblock, Ok(Value::Integer(1)));
+        assert_eq!(clients[0].receive().unwrap(), expected);
+    }
+    let unblock = pusher.call(&["CLIENT", "UNBLOCK", &id.to_string()]);
+    assert_eq!(unblock, Ok(Value::Integer(0)));
+}
+
+/// A leader that is about to stop tells those who wait that nothing was taken, and where to go on.
+#[test]
+fn a_leader_that_stops_ends_what_waits() {
+    let mut cluster = Cluster::start(3, &[]);
+    let leader = cluster.leader();
+    let mut client = cluster.nodes[leader].resp();
+    client.send(&["BLPOP", "k", "0"]).unwrap();
+    let mut other = cluster.nodes[leader].resp();
+    wait_for("a client that waits", || {
+        let Ok(Value::Bulk(info)) = other.call(&["INFO", "clients"]) else { return None };
+        String::from_utf8_lossy(&info).contains("blocked_clients:1").then_some(())
+    });
+    assert!(cluster.nodes[leader].stop().success());
+    let Value::Error(error) = client.receive().unwrap() else { panic!("an error") };
+    assert!(error.starts_with("MOVED ") || error.starts_with("CLUSTERDOWN "), "{error}");
+}
+
+/// Whoever is asked, and whatever becomes of the leader.
+#[test]
+fn after_readonly_followers_answer_with_what_was_written_last() {
+    let mut cluster = Cluster::start(3, &[ONE_LEADER]);
+    for round in 0..3 {
+        let leader = cluster.leader();
+        cluster.assert_converged();
+        let mut on_leader = cluster.nodes[leader].resp();
+        let mut readers: Vec<_> = cluster.nodes.iter().map(Node::resp).collect();
+        for reader in &mut readers {
+            assert_eq!(reader.call(&["READONLY"]), Ok(Value::Simple("OK".into())));
+        }
+        let mut answered = 0;
+        for number in 0..200 {
+            let written = format!("{round}:{number}");
+            assert_eq!(on_leader.call(&["SET", "k", &written]), Ok(Value::Simple("OK".into())));
+            for reader in &mut readers {
+                let read = reader.call(&["GET", "k"]).unwrap();
+                // One that is far behind sends its clients to the leader.
+                assert!(read.text() == Some(&written) || read.moved_to().is_some(), "{read:?}");
+                answered += usize::from(read.moved_to().is_none());
+            }
+        }
+        assert!(answered > 400, "followers answer, too: {answered} of 600");
+        for command in [&["SET", "k", "v"][..], &["WATCH", "k"]] {
+            let reply = readers[(leader + 1) % 3].call(command).unwrap();
+            assert!(reply.moved_to().is_some(), "{reply:?}");
+        }
+        cluster.nodes[leader].kill();
+        wait_for("another leader", || {
+            let reply = readers[(leader + 1) % 3].call(&["GET", "k"]).ok()?;
+            (reply.text() == Some(&format!("{round}:199"))).then_some(())
+        });
+        cluster.nodes[leader].start();
+    }
+}
+
+/// Many clients look for the leader only when they are told to.
+#[test]
+fn a_leader_that_stops_takes_its_time_to_say_who_leads() {
+    let mut cluster = Cluster::start(3, &[ONE_LEADER]);
+    // On a busy machine it may take too long to hand over.
+    let told_for = (0..5).find_map(|_| {
+        let leader = cluster.leader();
+        let mut client = cluster.nodes[leader].resp();
+        client.call(&["SET", "k", "v"]).unwrap();
+        let (stopped, mut is_told) = (Instant::now(), false);
+        cluster.nodes[leader].signal(Signal::TERM);
+        while let Ok(answer) = client.call(&["SET", "k", "v"]) {
+            is_told |= matches!(answer, Value::Error(error) if error.starts_with("MOVED "));
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        assert!(cluster.nodes[leader].end().success());
+        cluster.nodes[leader].start();
+        is_told.then(|| stopped.elapsed())
+    });
+    assert!(told_for.unwrap() > Duration::from_secs(1));
+}

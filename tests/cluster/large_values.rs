@@ -1,0 +1,84 @@
+//! Values of 100 MB through three real processes: written, read, replicated, restored, and never at
+//! the price of an election.
+
+use std::collections::BTreeMap;
+
+use raftkv_test_support::process::client::{Http, Value};
+use raftkv_test_support::process::{Cluster, PATIENCE, Permit, Port, wait_for};
+
+/// As `--max-value-bytes`.
+const VALUE_BYTES_MAX: usize = 100 << 20;
+
+/// A value in which every part differs from all others.
+fn value(length: usize, salt: u32) -> Vec<u8> {
+    let words = (0u32..).flat_map(|at| (at ^ salt).wrapping_mul(0x9e37_79b1).to_le_bytes());
+    words.take(length).collect()
+}
+
+fn terms(cluster: &Cluster) -> Option<Vec<u64>> {
+    cluster.nodes.iter().map(|node| node.status()?["term"].as_u64()).collect()
+}
+
+/// Writes and reads a value, and returns whether that was without an election.
+fn is_steady(cluster: &Cluster, key: &str, value: &[u8]) -> bool {
+    let mut resp = cluster.nodes[cluster.leader()].resp();
+    cluster.assert_converged();
+    let before = terms(cluster);
+    let set = resp.call(&[b"SET", key.as_bytes(), value]);
+    let is_written = set == Ok(Value::Simple("OK".into()));
+    let read = if is_written { resp.call(&["GET", key]) } else { set };
+    cluster.assert_converged();
+    let is_steady = terms(cluster) == before;
+    assert!(!is_steady || read == Ok(Value::Bulk(value.to_vec())), "{key} has another value");
+    is_steady
+}
+
+#[test]
+fn a_value_of_100_mb_is_a_value_like_any_other() {
+    let _alone = Permit::exclusive();
+    let (limit, segment) = (VALUE_BYTES_MAX.to_string(), (256 << 20).to_string());
+    let flags = ["--max-value-bytes", &limit, "--wal-segment-bytes", &segment];
+    let mut cluster = Cluster::start(3, &flags);
+    let mut known = BTreeMap::new();
+    for at in 0..2u32 {
+        let key = format!("large:{at}");
+        let value = value(VALUE_BYTES_MAX - at as usize, at);
+        // A disk that is too slow for others, too, costs a leader, but not each time.
+        wait_for("a large value that costs no election", || {
+            is_steady(&cluster, &key, &value).then_some(())
+        });
+        known.insert(key, value);
+    }
+    let leader = cluster.leader();
+    let mut resp = cluster.nodes[leader].resp();
+    let address = cluster.nodes[leader].address(Port::Http);
+    let mut http = Http::connect_within(address, PATIENCE).unwrap();
+    let accept = ["Accept: application/octet-stream"];
+    let (status, body) = http.call("GET", "/kv/large:1", &accept, b"").unwrap();
+    assert!(status == 200 && body == known["large:1"], "{status}, {} bytes", body.len());
+
+    // One byte too long, however it comes to be.
+    let refused = resp.call(&["APPEND", "large:0", "!"]);
+    let Ok(Value::Error(error)) = refused else { panic!("{refused:?}") };
+    assert!(error.starts_with("ERR string exceeds maximum allowed size"), "{error}");
+    let at_the_end = (VALUE_BYTES_MAX - 1).to_string();
+    let fits = resp.call(&["SETRANGE", "sparse", &at_the_end, "x"]);
+    assert_eq!(fits, Ok(Value::Integer(VALUE_BYTES_MAX as i64)));
+    let refused = resp.call(&["SETRANGE", "sparse", &limit, "x"]);
+    assert!(matches!(refused, Ok(Value::Error(_))), "{refused:?}");
+
+    // From the log or a snapshot, and by a follower that was away.
+    for node in &mut cluster.nodes {
+        node.kill();
+    }
+    for node in &mut cluster.nodes {
+        node.start();
+    }
+    let leader = cluster.leader();
+    let mut resp = cluster.nodes[leader].resp();
+    for (key, value) in &known {
+        let read = resp.call(&["GET", key]);
+        assert!(read == Ok(Value::Bulk(value.clone())), "{key} has another value");
+    }
+    cluster.assert_converged();
+}

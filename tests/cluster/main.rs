@@ -1,0 +1,19 @@
+//! End-to-end tests: clusters of real `raftkv` processes on loopback.
+//!
+//! Tests run in parallel, each with its own ports and directory. A test that saturates the machine
+//! or is sensitive to load begins with `Permit::exclusive()`.
+
+#![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
+
+mod bad_input;
+mod bulk;
+mod deployment;
+mod disk_loss;
+mod failover;
+mod followers;
+mod large_values;
+mod long_commands;
+mod memory;
+mod operator;
+mod repair;
+mod tracking;

@@ -1,0 +1,236 @@
+//! Real processes with an operator's command lines: addresses, priority, wrong clocks, mismatched
+//! settings and a diverged replica.
+
+use std::process::{Child, Command, Stdio};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use raftkv::persist;
+use raftkv_storage::data_dir::DataDir;
+use raftkv_storage::types::Payload;
+use raftkv_storage::wal::{Record, WalOptions};
+use raftkv_test_support::process::client::{Http, Resp, Value, http_get};
+use raftkv_test_support::process::shim::Shim;
+use raftkv_test_support::process::{
+    Cluster, Host, Node, ONE_LEADER, program, run_to_end, wait_for,
+};
+use serde_json::Value as Json;
+
+const HOUR_MS: i64 = 3_600_000;
+
+fn stopped(size: usize, flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::on(vec![Host::default(); size], tempfile::tempdir().unwrap());
+    cluster.connect_directly(flags);
+    cluster
+}
+
+fn with_clocks(size: usize) -> (Cluster, Shim) {
+    let mut cluster = stopped(size, &[ONE_LEADER]);
+    let shim = Shim::new(cluster.dir(), size).unwrap();
+    for (node, variables) in cluster.nodes.iter_mut().zip(shim.variables()) {
+        node.host.variables = variables;
+    }
+    cluster.start_all();
+    (cluster, shim)
+}
+
+fn call(cluster: &Cluster, command: &str) -> Value {
+    wait_for(command, || {
+        let words: Vec<&str> = command.split(' ').collect();
+        let reply = cluster.nodes[cluster.leader()].resp().call(&words).ok();
+        reply.filter(|reply| !matches!(reply, Value::Error(_)))
+    })
+}
+
+fn wait_for_status(node: &Node, what: &str, holds: impl Fn(&Json) -> bool) {
+    wait_for(what, || node.status().filter(&holds));
+}
+
+fn assert_time_is_right(cluster: &Cluster) {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
+    call(cluster, &format!("SET k v EXAT {}", now + 600));
+    for key in ["k", "lock"] {
+        let ttl = call(cluster, &format!("TTL {key}"));
+        assert!(matches!(ttl, Value::Integer(400..=601)), "{key}: {ttl:?}");
+    }
+}
+
+#[test]
+fn fast_clock_on_the_leader_expires_no_lock_and_is_reported() {
+    let (cluster, shim) = with_clocks(3);
+    call(&cluster, "SET lock mine EX 600");
+    let at = cluster.leader();
+    shim.set_clock(at, HOUR_MS);
+    assert_time_is_right(&cluster);
+    let node = &cluster.nodes[at];
+    wait_for_status(node, "skew", |status| status["clock_skew_ms"].as_i64() > Some(HOUR_MS / 2));
+    wait_for("the log line", || node.log().contains("clock skew").then_some(()));
+    let info = node.resp().call(&["INFO", "raftkv"]).unwrap();
+    assert!(info.text().unwrap().contains("alarms:clock_skew"));
+}
+
+#[test]
+fn boot_a_day_behind_then_ntp_step_expires_no_lock() {
+    let (mut cluster, shim) = with_clocks(1);
+    call(&cluster, "SET lock mine EX 600");
+    cluster.nodes[0].kill();
+    shim.set_clock(0, -24 * HOUR_MS);
+    cluster.start_all();
+    cluster.leader();
+    shim.set_clock(0, 0);
+    assert_time_is_right(&cluster);
+}
+
+#[test]
+fn reset_clock_command_survives_a_restart() {
+    let (mut cluster, shim) = with_clocks(1);
+    shim.set_clock(0, HOUR_MS);
+    call(&cluster, "SET lock mine EX 600");
+    shim.set_clock(0, 0);
+    let endpoint = format!("--endpoint=http://127.0.0.1:{}", cluster.nodes[0].http);
+    let output = run_to_end(Command::new(program()).args(["cluster", "reset-clock", &endpoint]));
+    assert!(output.status.success(), "{output:?}");
+    assert_time_is_right(&cluster);
+    cluster.nodes[0].kill();
+    cluster.start_all();
+    assert_time_is_right(&cluster);
+    let origin = ["Origin: http://example.com"];
+    let mut http =
+        Http::connect_within(cluster.nodes[0].http, raftkv_test_support::process::PATIENCE)
+            .unwrap();
+    let answer = http.call("POST", "/cluster/reset-clock", &origin, b"");
+    assert_eq!(answer.unwrap().0, 403);
+}
+
+#[test]
+fn preferred_node_leads_again_after_a_restart() {
+    let mut cluster = stopped(3, &[]);
+    cluster.nodes[2].add_flag("--priority=5");
+    for _ in 0..2 {
+        cluster.start_all();
+        wait_for("C to lead", || (cluster.leader() == 2).then_some(()));
+        for node in &cluster.nodes {
+            wait_for("readiness", || http_get(node.http, "/readyz").ok().filter(|it| it.0 == 200));
+        }
+        cluster.assert_converged();
+        cluster.nodes[2].stop();
+        cluster.leader();
+    }
+}
+
+#[test]
+fn mismatched_setting_is_logged_on_connect_with_its_flag() {
+    let mut cluster = stopped(2, &[]);
+    cluster.nodes[1].add_flag("--max-value-bytes=1048576");
+    cluster.start_all();
+    for node in &cluster.nodes {
+        wait_for("the error", || node.log().contains("--max-value-bytes is").then_some(()));
+    }
+}
+
+#[test]
+fn kubernetes_service_variable_is_not_a_port() {
+    let mut command = Command::new(program());
+    for name in ["RAFTKV_GRPC_PORT", "RAFTKV_HTTP_PORT", "RAFTKV_RESP_PORT"] {
+        command.env(name, "tcp://10.96.0.7:80");
+    }
+    // The start ends at a later check, so that no default port is opened.
+    let output = run_to_end(command.args(["serve", "--node-id=A", "--data-dir=d", "--repair"]));
+    assert!(output.stderr.starts_with(b"raftkv: --repair"), "{output:?}");
+}
+
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn nodes_without_resp_flags_find_ports_and_redirect_to_each_other() {
+    let cluster = stopped(3, &[]);
+    // The default port is in use, by this test or by something else.
+    let _taken = std::net::TcpListener::bind("127.0.0.77:7001");
+    let peer = |node: &Node| format!("{}=127.0.0.77:{}", node.id, node.grpc);
+    let peers = cluster.nodes.iter().map(peer).collect::<Vec<_>>().join(",");
+    let start = |node: &Node| {
+        let mut command = Command::new(program());
+        command.args(["serve", "--host=127.0.0.77", "--node-id", &node.id, "--grpc-peers", &peers]);
+        command.args([format!("--grpc-port={}", node.grpc), format!("--http-port={}", node.http)]);
+        Running(
+            command.arg("--data-dir").arg(&node.data_dir).stderr(Stdio::null()).spawn().unwrap(),
+        )
+    };
+    let _running: Vec<_> = cluster.nodes.iter().map(start).collect();
+    for node in &cluster.nodes {
+        wait_for("a leader at the address that the node names", || {
+            let at = std::net::SocketAddr::from(([127, 0, 0, 77], node.http));
+            let status: Json = serde_json::from_slice(&http_get(at, "/status").ok()?.1).ok()?;
+            let leader: std::net::SocketAddr = status["leader"]["resp"].as_str()?.parse().ok()?;
+            let reply = Resp::connect(leader).ok()?.call(&["SET", "k", "v"]).ok()?;
+            (reply == Value::Simple("OK".into())).then_some(())
+        });
+    }
+}
+
+#[test]
+fn wildcard_address_is_never_advertised() {
+    let mut cluster = stopped(3, &[]);
+    let addresses: Vec<_> = cluster.nodes.iter().map(Node::addresses).collect();
+    // The nodes listen on loopback, and know their own addresses as a wildcard only.
+    cluster.connect(&[], |from, to, port| match (from, addresses[to][port as usize]) {
+        (raftkv_test_support::process::End::Node(from), address) if from != to => address,
+        (_, address) => ([0, 0, 0, 0], address.port()).into(),
+    });
+    cluster.start_all();
+    cluster.leader();
+    cluster.assert_converged();
+    for node in &cluster.nodes {
+        let nodes = node.resp().call(&["CLUSTER", "NODES"]).unwrap();
+        assert_eq!(nodes.text().unwrap().matches("127.0.0.1:").count(), 3, "{:?}", nodes.text());
+        assert!(!node.status().unwrap().to_string().contains("0.0.0.0"));
+    }
+}
+
+/// Rewrites a value in the log of a stopped node, with valid checksums.
+fn tamper(node: &Node) {
+    let id = node.id.parse().unwrap();
+    let data_dir = DataDir::open(&node.data_dir, id).unwrap();
+    let mut opened = persist::recover(data_dir, WalOptions::new(id)).unwrap();
+    for entry in &mut opened.recovered.entries {
+        if let Payload::Command(payload) = &mut entry.payload
+            && let Some(head) = payload.strip_suffix(b"right")
+        {
+            *payload = [head, b"wrong"].concat().into();
+        }
+    }
+    let records: Vec<_> = opened.recovered.entries.iter().map(Record::Entry).collect();
+    opened.wal.append(&records).unwrap();
+    opened.wal.sync().unwrap();
+}
+
+#[test]
+fn diverged_node_stays_out_of_service_until_it_is_rebuilt() {
+    let mut cluster = Cluster::start(3, &[]);
+    call(&cluster, "SET k right");
+    let at = cluster.follower();
+    cluster.assert_converged();
+    let node = &mut cluster.nodes[at];
+    node.stop();
+    tamper(node);
+    node.start();
+    wait_for("the marker", || node.data_dir.join("DIVERGED").exists().then_some(()));
+    node.kill();
+    node.start();
+    assert_eq!(wait_for("the status", || node.status())["alarms"][0]["code"], "diverged");
+    assert_eq!(http_get(node.http, "/readyz").unwrap().0, 503);
+    let mut resp = node.resp();
+    resp.call(&["READONLY"]).unwrap();
+    assert!(matches!(resp.call(&["GET", "k"]), Ok(Value::Error(_))));
+    node.kill();
+    std::fs::remove_dir_all(&node.data_dir).unwrap();
+    node.start();
+    wait_for("readiness", || http_get(node.http, "/readyz").ok().filter(|it| it.0 == 200));
+    cluster.assert_converged();
+}

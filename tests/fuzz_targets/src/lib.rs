@@ -1,0 +1,33 @@
+//! What libFuzzer runs, as plain functions of bytes: each plays its input against the real code,
+//! and panics when something holds no longer.
+//!
+//! `tests/corpus.rs` plays the committed inputs in a plain `cargo test`; `.ci/fuzz` looks for more.
+
+#![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
+
+pub mod commands;
+pub mod http_bodies;
+mod input;
+pub mod log_recovery;
+pub mod raft_messages;
+pub mod resp_scanner;
+pub mod restore;
+pub mod snapshot_reader;
+pub mod transactions;
+pub mod waiting;
+
+/// A target.
+pub type Target = fn(&[u8]);
+
+/// All targets, by the names of their programs and corpora.
+pub const TARGETS: [(&str, Target); 9] = [
+    ("resp_scanner", resp_scanner::run),
+    ("http_bodies", http_bodies::run),
+    ("raft_messages", raft_messages::run),
+    ("log_recovery", log_recovery::run),
+    ("snapshot_reader", snapshot_reader::run),
+    ("commands", commands::run),
+    ("restore", restore::run),
+    ("transactions", transactions::run),
+    ("waiting", waiting::run),
+];

@@ -1,0 +1,310 @@
+//! Connections with MULTI, WATCH and EXEC in what their clients send, against a model: commands one
+//! by one, on a connection that knows no transactions.
+//!
+//! The first byte says how many pieces there are, the next ones how long they are, in turns; the
+//! rest is what a client sends. Whatever it is, what comes back is replies, and no more than there
+//! are requests. If all of it are commands whose replies follow from the commands before them, each
+//! reply is that of the model, byte for byte.
+
+use std::cell::OnceCell;
+use std::sync::Arc;
+
+use raftkv_frontends::Kv;
+use raftkv_frontends::resp::scanner::{ProtocolError, Request, Scanner};
+use raftkv_frontends::resp::{Options, Server, inline};
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::command::{Flags, lookup};
+use raftkv_storage::keyspace::watch;
+use raftkv_test_support::mock::resp::{Memory, request, talk_to};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use tokio::runtime::{Builder, Runtime};
+
+use super::input::Input;
+
+/// Session commands whose replies follow from what was said on the connection.
+const SESSION: &str = "\
+    ping echo select auth hello readonly readwrite asking multi exec discard watch unwatch reset \
+    quit";
+/// Commands whose replies are chance.
+const CHANCE: &str = "spop srandmember randomkey hrandfield zrandmember";
+
+type Words = Vec<Vec<u8>>;
+
+/// Plays one input.
+pub fn run(data: &[u8]) {
+    thread_local! {
+        static RUNTIME: OnceCell<Runtime> = const { OnceCell::new() };
+    }
+    let mut input = Input::new(data);
+    let pieces: Vec<usize> = (0..input.below(8)).map(|_| 1 + input.below(40)).collect();
+    let sent = input.rest();
+    RUNTIME.with(|runtime| {
+        let runtime =
+            runtime.get_or_init(|| Builder::new_current_thread().enable_time().build().unwrap());
+        runtime.block_on(play(sent, &pieces));
+    });
+}
+
+async fn play(sent: &[u8], pieces: &[usize]) {
+    let (requests, error) = scan(sent);
+    // Whoever is told to wait does, and this has no time.
+    if requests.iter().flatten().any(|word| word.eq_ignore_ascii_case(b"pause")) {
+        return;
+    }
+    let whole = talk_to(&server(&Memory::new()), &[sent]).await;
+    let mut replies = 0;
+    let mut rest = &whole[..];
+    while !rest.is_empty() {
+        let length = reply_length(rest).expect("what comes back is replies");
+        replies += usize::from(rest[0] != b'>');
+        rest = &rest[length..];
+    }
+    let asked = requests.len() + usize::from(error.is_some());
+    assert!(replies <= asked, "{replies} replies to {asked} requests");
+    if !requests.iter().all(|words| is_plain(words)) {
+        return;
+    }
+    for lengths in [pieces, &[1]] {
+        let parts = split(sent, lengths);
+        let answers = talk_to(&server(&Memory::new()), &parts).await;
+        assert!(answers == whole, "pieces are answered as the whole");
+    }
+    let mut model = Model::begin();
+    let mut expected = Vec::new();
+    for words in &requests {
+        expected.extend(model.answer(words).await);
+        if model.has_ended {
+            break;
+        }
+    }
+    let shown = |bytes: &[u8]| bytes.escape_ascii().to_string();
+    match whole.strip_prefix(&expected[..]) {
+        Some(b"") if error.is_none() || model.has_ended => {}
+        Some(rest) if error.is_some() => assert!(rest.starts_with(b"-ERR "), "{}", shown(rest)),
+        _ => panic!("{}\nand not\n{}", shown(&whole), shown(&expected)),
+    }
+}
+
+fn server(kv: &Memory) -> Arc<Server> {
+    // WAIT does not wait for long.
+    let options = Options { max_wait: std::time::Duration::from_millis(1), ..Options::default() };
+    Server::new(kv.clone(), options, 7001)
+}
+
+/// Cuts bytes into pieces of these lengths, in turns.
+fn split<'a>(sent: &'a [u8], lengths: &[usize]) -> Vec<&'a [u8]> {
+    let mut lengths = lengths.iter().cycle();
+    let mut rest = sent;
+    let mut parts = Vec::new();
+    while !rest.is_empty() {
+        let (part, more) = rest.split_at(rest.len().min(*lengths.next().unwrap_or(&rest.len())));
+        parts.push(part);
+        rest = more;
+    }
+    parts
+}
+
+/// Returns the requests that bytes are, and the error that they end with.
+fn scan(sent: &[u8]) -> (Vec<Words>, Option<ProtocolError>) {
+    let mut scanner = Scanner::new(Options::default().limits());
+    let (mut requests, mut rest) = (Vec::new(), sent);
+    loop {
+        let (words, length) = match scanner.scan(rest) {
+            Ok(None) => return (requests, None),
+            Ok(Some(Request::Inline(length))) => match inline::split(&rest[..length]) {
+                Ok(words) => (words, length),
+                Err(error) => return (requests, Some(error)),
+            },
+            Ok(Some(Request::Array(length))) => {
+                let list = scanner.take_arguments();
+                let at = |range: &std::ops::Range<u32>| {
+                    rest[range.start as usize..range.end as usize].to_vec()
+                };
+                let words = list.iter().map(at).collect();
+                scanner.put_arguments(list);
+                (words, length)
+            }
+            Err(error) => return (requests, Some(error)),
+        };
+        if !words.is_empty() {
+            requests.push(words);
+        }
+        rest = &rest[length..];
+    }
+}
+
+/// Returns whether the reply to a command follows from the commands before it, and comes at once.
+fn is_plain(words: &[Vec<u8>]) -> bool {
+    // What a browser could be made to send ends the conversation.
+    let is_foreign = |word: &Vec<u8>| {
+        word.starts_with(b"/")
+            || word.starts_with(b"HTTP/")
+            || word.eq_ignore_ascii_case(b"post")
+            || word.eq_ignore_ascii_case(b"host:")
+    };
+    let Some(spec) = lookup(&words[0]) else { return !words.iter().any(is_foreign) };
+    let is_one_of = |names: &str| names.split_whitespace().any(|name| name == spec.name);
+    let is_known = if spec.is_session() { is_one_of(SESSION) } else { !is_one_of(CHANCE) };
+    is_known
+        && spec.subcommands.is_empty()
+        && !spec.flags.contains(Flags::BLOCKING)
+        && !words.iter().any(is_foreign)
+}
+
+/// Returns how long the first reply is, if it is all there.
+fn reply_length(bytes: &[u8]) -> Option<usize> {
+    let end = bytes.windows(2).position(|two| two == b"\r\n")? + 2;
+    let count = || std::str::from_utf8(&bytes[1..end - 2]).ok()?.parse::<i64>().ok();
+    let parts = match bytes[0] {
+        b'+' | b'-' | b':' | b',' | b'_' | b'#' | b'(' => 0,
+        b'$' | b'=' => {
+            let Ok(length) = usize::try_from(count()?) else { return Some(end) };
+            return (bytes.len() >= end + length + 2).then_some(end + length + 2);
+        }
+        b'*' | b'~' | b'>' => count()?.max(0),
+        b'%' => 2 * count()?,
+        other => panic!("a reply begins with {}", other.escape_ascii()),
+    };
+    (0..parts).try_fold(end, |at, _| Some(at + reply_length(&bytes[at..])?))
+}
+
+/// A connection on which commands are carried out one by one, and the state of transactions as it
+/// is written in the manual.
+struct Model {
+    kv: Memory,
+    stream: DuplexStream,
+    read: Vec<u8>,
+    queue: Option<Vec<Words>>,
+    has_failed: bool,
+    /// Watched keys, and what each was like.
+    watched: Vec<(Vec<u8>, Reply)>,
+    is_resp3: bool,
+    has_ended: bool,
+}
+
+impl Model {
+    fn begin() -> Self {
+        let kv = Memory::new();
+        let (near, far) = tokio::io::duplex(1 << 20);
+        let (reader, writer) = tokio::io::split(far);
+        let names = ("127.0.0.1:5000".to_owned(), "127.0.0.1:7001".to_owned());
+        tokio::spawn(server(&kv).converse(reader, writer, names.0, names.1));
+        Self {
+            kv,
+            stream: near,
+            read: Vec::new(),
+            queue: None,
+            has_failed: false,
+            watched: Vec::new(),
+            is_resp3: false,
+            has_ended: false,
+        }
+    }
+
+    /// Returns the reply to a request.
+    async fn answer(&mut self, words: &[Vec<u8>]) -> Vec<u8> {
+        let spec = lookup(&words[0]).filter(|spec| spec.accepts(words.len() - 1));
+        let Some(spec) = spec else {
+            if words[0].eq_ignore_ascii_case(b"exec") {
+                self.forget();
+            } else if let Some(queue) = &mut self.queue {
+                queue.clear();
+                self.has_failed = true;
+            }
+            return self.ask(words).await;
+        };
+        let is_queueing = self.queue.is_some();
+        match spec.name {
+            "multi" if is_queueing => b"-ERR MULTI calls can not be nested\r\n".to_vec(),
+            "multi" => {
+                self.queue = Some(Vec::new());
+                b"+OK\r\n".to_vec()
+            }
+            "exec" => self.exec().await,
+            "discard" if !is_queueing => b"-ERR DISCARD without MULTI\r\n".to_vec(),
+            "discard" => {
+                self.forget();
+                b"+OK\r\n".to_vec()
+            }
+            "watch" if is_queueing => b"-ERR WATCH inside MULTI is not allowed\r\n".to_vec(),
+            "watch" => {
+                for key in &words[1..] {
+                    if self.watched.iter().all(|(watched, _)| watched != key) {
+                        let seen = self.see(key).await;
+                        self.watched.push((key.clone(), seen));
+                    }
+                }
+                b"+OK\r\n".to_vec()
+            }
+            "quit" | "reset" => {
+                self.forget();
+                self.has_ended = spec.name == "quit";
+                self.is_resp3 = false;
+                self.ask(words).await
+            }
+            _ if is_queueing => {
+                self.queue.get_or_insert_default().push(words.to_vec());
+                b"+QUEUED\r\n".to_vec()
+            }
+            _ => self.carry_out(words).await,
+        }
+    }
+
+    fn forget(&mut self) {
+        (self.queue, self.has_failed) = (None, false);
+        self.watched.clear();
+    }
+
+    async fn exec(&mut self) -> Vec<u8> {
+        let Some(queue) = self.queue.take() else { return b"-ERR EXEC without MULTI\r\n".to_vec() };
+        let (watched, has_failed) = (std::mem::take(&mut self.watched), self.has_failed);
+        self.forget();
+        if has_failed {
+            let text = "-EXECABORT Transaction discarded because of previous errors.\r\n";
+            return text.into();
+        }
+        for (key, seen) in watched {
+            if self.see(&key).await != seen {
+                return if self.is_resp3 { b"_\r\n".to_vec() } else { b"*-1\r\n".to_vec() };
+            }
+        }
+        let mut answers = format!("*{}\r\n", queue.len()).into_bytes();
+        for words in &queue {
+            answers.extend(self.carry_out(words).await);
+        }
+        answers
+    }
+
+    /// Has a command carried out that is not, or no longer, queued.
+    async fn carry_out(&mut self, words: &[Vec<u8>]) -> Vec<u8> {
+        match lookup(&words[0]).map(|spec| spec.name) {
+            Some("unwatch") => self.watched.clear(),
+            Some("hello") => {
+                let answer = self.ask(words).await;
+                if answer[0] != b'-' {
+                    self.is_resp3 = answer[0] == b'%';
+                }
+                return answer;
+            }
+            _ => {}
+        }
+        self.ask(words).await
+    }
+
+    /// Asks the connection without transactions.
+    async fn ask(&mut self, words: &[Vec<u8>]) -> Vec<u8> {
+        let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+        self.stream.write_all(&request(&words)).await.unwrap();
+        loop {
+            if let Some(length) = reply_length(&self.read) {
+                return self.read.drain(..length).collect();
+            }
+            let read = self.stream.read_buf(&mut self.read).await.unwrap();
+            assert!(read > 0, "every command is answered");
+        }
+    }
+
+    async fn see(&self, key: &[u8]) -> Reply {
+        self.kv.execute(watch::see(&[key])).await.unwrap().pop().unwrap()
+    }
+}

@@ -1,0 +1,215 @@
+//! Decisions that replicas take on node reports: feature level, settings, divergence and priority.
+
+use raftkv::limits::Limits;
+use raftkv::raft::{Message, Options, Recovered, Role};
+use raftkv::replica::{Replica, RequestId, Settings};
+use raftkv_frontends::{AdminAction, Error, Unavailable};
+use raftkv_storage::keyspace::admin::AdminEntry;
+use raftkv_storage::keyspace::command::{Stamp, is_valid};
+use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
+use raftkv_storage::types::{Configuration, NodeId, Payload};
+use raftkv_test_support::replicas::{Cluster, batch, node};
+
+fn levels(cluster: &mut Cluster) -> Vec<u32> {
+    cluster.tick(20);
+    cluster.replicas.values().map(|replica| replica.health().feature_level).collect()
+}
+
+#[test]
+fn new_cluster_starts_at_the_latest_level_also_with_two_of_three() {
+    let mut cluster = Cluster::reporting(&[0, 0, 0]);
+    cluster.cut_off.insert(node("C"));
+    cluster.elect();
+    assert_eq!(levels(&mut cluster), [2, 2, 1]);
+}
+
+#[test]
+fn upgrade_is_explicit_and_needs_every_member() {
+    let mut cluster = Cluster::reporting(&[1, 0, 0]);
+    cluster.old.insert(node("C"));
+    let leader = cluster.elect();
+    let refusal = cluster.administer(leader, AdminAction::Upgrade).unwrap_err();
+    assert!(refusal.contains("node C is too old"), "{refusal}");
+    cluster.old.clear();
+    cluster.tick(10);
+    cluster.cut_off.insert(leader);
+    let next = cluster.elect();
+    let refusal = cluster.administer(next, AdminAction::Upgrade).unwrap_err();
+    assert!(refusal.contains("node A is unreachable"), "{refusal}");
+    cluster.cut_off.clear();
+    assert_eq!(levels(&mut cluster), [1, 1, 1]);
+    assert_eq!(cluster.administer(next, AdminAction::Upgrade), Ok(2));
+    assert_eq!(levels(&mut cluster), [2, 2, 2]);
+}
+
+#[test]
+fn gated_command_never_reaches_the_log() {
+    let mut cluster = Cluster::reporting(&[1, 0, 0]);
+    cluster.old.insert(node("C"));
+    let leader = cluster.elect();
+    let replica = cluster.replicas.get_mut(&leader).unwrap();
+    let last = replica.raft().last();
+    replica.submit(RequestId(1), AdminEntry::ResetClock(1).batch());
+    cluster.settle();
+    let outcome = cluster.outcome(RequestId(1)).unwrap().as_deref();
+    let Ok([Reply::Error(text)]) = outcome else { panic!("{outcome:?}") };
+    assert!(String::from_utf8_lossy(text).contains("raftkv cluster upgrade"));
+    assert_eq!(cluster.replicas[&leader].raft().last(), last);
+}
+
+#[test]
+fn level_is_in_snapshots_and_digests_and_an_unknown_one_is_rejected() {
+    let upgrade =
+        |level| AdminEntry::Upgrade(level).batch().into_parts(Stamp::new(1, 0)).1.unwrap();
+    assert!(!is_valid(&upgrade(FeatureLevel(FeatureLevel::LATEST.0 + 1))));
+    let mut keyspace = Keyspace::default();
+    let before = keyspace.view().digest();
+    keyspace.apply(1, &upgrade(FeatureLevel::V2));
+    keyspace.apply(2, &upgrade(FeatureLevel::V1));
+    assert_ne!(keyspace.view().digest(), before);
+    let mut bytes = Vec::new();
+    keyspace.view().write_to(&mut bytes).unwrap();
+    assert_eq!(Keyspace::read_from(&mut &bytes[..]).unwrap().cluster().level, FeatureLevel::V2);
+    for length in 0..bytes.len() {
+        assert!(Keyspace::read_from(&mut &bytes[..length]).is_err());
+    }
+}
+
+#[test]
+fn leader_refuses_an_entry_that_one_member_would_reject() {
+    let mut cluster = Cluster::reporting(&[1, 0, 0]);
+    let small = Limits::of_values(1 << 20);
+    let replica = cluster.replicas.remove(&node("C")).unwrap().with_limits(small);
+    cluster.replicas.insert(node("C"), replica);
+    let leader = cluster.elect();
+    assert_eq!(cluster.alarms(leader), ["max_value_bytes_mismatch"]);
+    let outcome = cluster.run(leader, &format!("SET k {}", "v".repeat(small.entry_bytes())));
+    assert_eq!(outcome, Err(Error::Unavailable(Unavailable::TooLarge)));
+}
+
+#[test]
+fn nodes_with_different_member_lists_found_no_cluster() {
+    let mut cluster = Cluster::reporting(&[0, 0, 0]);
+    let (b, members) = (node("B"), Configuration::bootstrap(["A", "B"].map(node)));
+    let replica =
+        Replica::new(b, Options::default(), members, Recovered::default(), Keyspace::default(), 7);
+    cluster.replicas.insert(b, replica.with_settings(Settings::default()));
+    cluster.cut_off.insert(node("C"));
+    cluster.tick(1_000);
+    assert!(cluster.replicas.values().all(|replica| replica.raft().last().index == 0));
+    assert_eq!(cluster.alarms(b), ["members_mismatch"]);
+}
+
+/// Writes a key, and has these followers apply another value than the leader.
+fn diverge(cluster: &mut Cluster, leader: NodeId, followers: &[NodeId]) {
+    cluster.submit(leader, "SET k a");
+    cluster.turn(leader);
+    for envelope in cluster.network.iter_mut().filter(|sent| followers.contains(&sent.to)) {
+        if let Message::AppendEntries { entries, .. } = &mut envelope.message
+            && let Payload::Command(payload) = &mut entries[0].payload
+        {
+            *payload = [&payload[..payload.len() - 1], b"b"].concat().into();
+        }
+    }
+    cluster.settle();
+}
+
+fn diverged(cluster: &Cluster) -> Vec<NodeId> {
+    let replicas = cluster.replicas.iter();
+    replicas.filter(|(_, replica)| replica.diverged_at().is_some()).map(|(id, _)| *id).collect()
+}
+
+#[test]
+fn diverged_follower_serves_no_reads_until_it_matches_again() {
+    let (mut cluster, c) = (Cluster::reporting(&[1, 0, 0]), node("C"));
+    let leader = cluster.elect();
+    diverge(&mut cluster, leader, &[c]);
+    cluster.tick(200);
+    assert_eq!((diverged(&cluster), cluster.alarms(leader)), (vec![c], vec!["digest_mismatch"]));
+    let mut read = batch("GET k");
+    read.set_for_any();
+    cluster.replicas.get_mut(&c).unwrap().submit(RequestId(0), read);
+    cluster.settle();
+    assert_eq!(cluster.outcome(RequestId(0)), Some(&Err(Error::NotLeader { leader })));
+    cluster.run(leader, "DEL k").unwrap();
+    cluster.tick(1_000);
+    assert_eq!((diverged(&cluster), cluster.alarms(leader)), (vec![], vec![]));
+}
+
+#[test]
+fn diverged_leader_steps_down_under_load_and_only_votes() {
+    let mut cluster = Cluster::reporting(&[1, 0, 0]);
+    let first = cluster.elect();
+    diverge(&mut cluster, first, &["B", "C"].map(node));
+    for _ in 0..100 {
+        cluster.submit(first, "INCR load");
+        cluster.tick(9);
+    }
+    assert_eq!(diverged(&cluster), [first]);
+    cluster.tick(1_000);
+    let second = cluster.elect();
+    cluster.cut_off.insert(second);
+    assert!(second != first && cluster.elect() != first);
+}
+
+#[test]
+fn mismatch_without_a_majority_raises_an_alarm_and_blames_no_node() {
+    let mut cluster = Cluster::reporting(&[1, 0, 0]);
+    let leader = cluster.elect();
+    cluster.cut_off.insert(node("C"));
+    diverge(&mut cluster, leader, &[node("B")]);
+    cluster.tick(200);
+    assert_eq!((diverged(&cluster), cluster.alarms(leader)), (vec![], vec!["digest_mismatch"]));
+}
+
+/// Only A has the last write: B is rolled back, and C was down.
+#[test]
+fn most_recent_log_wins_after_a_restart_whatever_the_priority() {
+    for (seed, c_restarts) in (0..20).flat_map(|seed| [(seed, true), (seed, false)]) {
+        let (mut cluster, [a, b, c]) = (Cluster::reporting(&[1, 0, 0]), ["A", "B", "C"].map(node));
+        assert_eq!(cluster.elect(), a);
+        cluster.cut_off.insert(c);
+        cluster.run(a, "SET k v").unwrap();
+        cluster.tick(100);
+        cluster.logs.get_mut(&b).unwrap().pop();
+        for (priority, id) in (0..).zip([a, b].into_iter().chain(c_restarts.then_some(c))) {
+            let mut settings = Settings::default();
+            settings.priority = priority;
+            let members = Configuration::bootstrap([a, b, c]);
+            let disk = Recovered { entries: cluster.logs[&id].clone(), ..Recovered::default() };
+            let seed = seed * 3 + u64::from(priority);
+            let replica =
+                Replica::new(id, Options::default(), members, disk, Keyspace::default(), seed);
+            cluster.replicas.insert(id, replica.with_settings(settings));
+        }
+        if c_restarts {
+            // A takes a second longer to load its log.
+            cluster.cut_off = [a].into();
+            cluster.tick(100);
+        }
+        cluster.cut_off.clear();
+        let leader = cluster.elect();
+        assert_eq!(cluster.run(leader, "GET k"), Ok(vec![Reply::bulk("v")]), "seed {seed}");
+    }
+}
+
+#[test]
+fn leadership_moves_to_the_highest_priority_once_it_is_stable() {
+    let (mut cluster, [b, c]) = (Cluster::reporting(&[0, 1, 2]), ["B", "C"].map(node));
+    assert_eq!(cluster.elect(), c);
+    cluster.cut_off.insert(c);
+    cluster.tick(500);
+    for _ in 0..10 {
+        cluster.cut_off.clear();
+        cluster.tick(100);
+        assert_eq!(cluster.replicas[&b].raft().role(), Role::Leader, "C is flapping");
+        cluster.cut_off.insert(c);
+        cluster.tick(10);
+    }
+    cluster.cut_off.clear();
+    cluster.tick(300);
+    assert_eq!(cluster.elect(), c);
+    let term = cluster.replicas[&c].raft().term();
+    cluster.tick(1_000);
+    assert_eq!(cluster.replicas[&c].raft().term(), term);
+}

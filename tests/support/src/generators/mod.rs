@@ -1,0 +1,68 @@
+//! Commands drawn by chance, for each type: shapes, and what fills them in.
+
+pub mod bitmaps;
+pub mod geo;
+pub mod hashes;
+pub mod hyperloglog;
+pub mod lists;
+pub mod sets;
+pub mod sort;
+pub mod streams;
+pub mod strings;
+pub mod zsets;
+
+use std::fmt;
+
+use crate::random::Random;
+
+/// The commands of one type.
+pub struct Generator {
+    pub name: &'static str,
+    /// What is to be there before the first one.
+    pub setup: Vec<Vec<Vec<u8>>>,
+    pub shapes: &'static [&'static str],
+    pub fill: Box<Fill>,
+}
+
+/// Makes a command of a shape.
+type Fill = dyn FnMut(&str, &mut Random) -> Vec<Vec<u8>>;
+
+impl fmt::Debug for Generator {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Generator").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+impl Generator {
+    /// Draws the next command.
+    pub fn draw(&mut self, random: &mut Random) -> Vec<Vec<u8>> {
+        let shape = random.pick(self.shapes);
+        (self.fill)(shape, random)
+    }
+}
+
+/// Returns the commands of all types.
+pub fn all() -> Vec<Generator> {
+    let of = |name, shapes, fill: fn(&str, &mut Random) -> Vec<Vec<u8>>| Generator {
+        name,
+        setup: Vec::new(),
+        shapes,
+        fill: Box::new(fill),
+    };
+    let mut last = 3;
+    vec![
+        of("strings", strings::SHAPES, strings::fill),
+        of("bitmaps", bitmaps::SHAPES, bitmaps::fill),
+        of("hyperloglog", hyperloglog::SHAPES, hyperloglog::fill),
+        of("hashes", hashes::SHAPES, hashes::fill),
+        of("lists", lists::SHAPES, lists::fill),
+        of("sets", sets::SHAPES, sets::fill),
+        of("zsets", zsets::SHAPES, zsets::fill),
+        of("geo", geo::SHAPES, geo::fill),
+        Generator {
+            fill: Box::new(move |shape, random| streams::fill(shape, random, &mut last)),
+            ..of("streams", streams::SHAPES, |_, _| Vec::new())
+        },
+        Generator { setup: sort::weights(), ..of("sort", sort::SHAPES, sort::fill) },
+    ]
+}

@@ -1,0 +1,183 @@
+//! The same commands to a real redis-server and to the keyspace.
+
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::command::{Flags, lookup};
+use tempfile::TempDir;
+
+use super::comparison::{await_another_millisecond, clock_ms, flat, is_same};
+use super::conversation::Conversation;
+use super::{Db, show, split};
+use crate::random::{Random, seed};
+
+/// A redis-server of its own, on a socket of its own, so that it meets no other; it ends with the
+/// test.
+pub struct Redis {
+    _process: Process,
+    _directory: TempDir,
+    socket: PathBuf,
+    conversation: Conversation,
+}
+
+impl Redis {
+    /// Starts one, or says that there is none.
+    pub fn start() -> Option<Self> {
+        let version = Command::new("redis-server").arg("--version").output();
+        let version = version.map(|output| output.stdout).unwrap_or_default();
+        if !String::from_utf8_lossy(&version).contains("v=7.0.") {
+            println!("SKIPPED: no redis-server 7.0 on the PATH to compare with");
+            return None;
+        }
+        let directory = tempfile::tempdir().expect("a directory for the socket");
+        let socket = directory.path().join("redis.sock");
+        let process = Command::new("redis-server")
+            .args(["--port", "0", "--save", "", "--appendonly", "no", "--unixsocket"])
+            .arg(&socket)
+            .stdout(Stdio::null())
+            .spawn();
+        let process = Process(process.expect("redis-server starts"));
+        let deadline = Instant::now() + Duration::from_secs(20);
+        loop {
+            if let Ok(stream) = UnixStream::connect(&socket) {
+                let conversation = Conversation::new(stream);
+                return Some(Self {
+                    _process: process,
+                    _directory: directory,
+                    socket,
+                    conversation,
+                });
+            }
+            assert!(Instant::now() < deadline, "redis-server does not listen");
+            std::thread::yield_now();
+        }
+    }
+
+    pub fn call(&mut self, args: &[Vec<u8>]) -> String {
+        show(&self.reply_to(args))
+    }
+
+    /// Sends a command, and returns the reply as it came.
+    pub fn reply_to(&mut self, args: &[Vec<u8>]) -> Reply {
+        self.conversation.call(args)
+    }
+
+    /// Begins another conversation.
+    pub fn connect(&self) -> Conversation {
+        Conversation::new(UnixStream::connect(&self.socket).expect("redis-server listens"))
+    }
+
+    /// Sends a command inside MULTI, where one that would wait answers at once.
+    fn attempt(&mut self, args: &[Vec<u8>]) -> Reply {
+        self.reply_to(&split("MULTI"));
+        let queued = self.reply_to(args);
+        match self.reply_to(&split("EXEC")) {
+            Reply::Array(mut replies) => replies.pop().expect("a command was queued"),
+            _ => queued,
+        }
+    }
+
+    /// Sends requests of which the last is QUIT, and returns all that is answered, byte for byte.
+    pub fn converse(&self, requests: &[u8]) -> Vec<u8> {
+        self.connect().converse(requests)
+    }
+}
+
+/// Ends with its owner.
+struct Process(Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Both at once.
+pub struct Pair {
+    pub redis: Redis,
+    pub db: Db,
+    /// How many replies differed in ways that are known.
+    pub known: usize,
+    /// When Redis last answered.
+    answered_ms: u64,
+}
+
+impl Pair {
+    pub fn start() -> Option<Self> {
+        Some(Self { redis: Redis::start()?, db: Db::new(), known: 0, answered_ms: 0 })
+    }
+
+    /// Gives both the same command and compares.
+    pub fn check(&mut self, args: &[Vec<u8>]) {
+        await_another_millisecond(args, self.answered_ms);
+        // Time is that of the real clock on both sides.
+        self.db.now = clock_ms();
+        let spec = lookup(&args[0]).expect("a command of ours");
+        let theirs = match spec.flags.contains(Flags::BLOCKING) {
+            true => self.redis.attempt(args),
+            false => self.redis.reply_to(args),
+        };
+        self.answered_ms = clock_ms();
+        let slices: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+        let ours = flat(self.db.call(&slices));
+        self.known += usize::from(!is_same(args, &ours, &theirs));
+    }
+
+    pub fn check_line(&mut self, line: &str) {
+        self.check(&split(line));
+    }
+
+    /// Compares all keys with their values and deadlines.
+    pub fn check_content(&mut self, all: &[&str]) {
+        let Reply::Array(keys) = self.db.call(&[b"KEYS", b"*"]) else { panic!("KEYS is an array") };
+        // Redis counts dead keys until someone looks at them.
+        let mut exists: Vec<Vec<u8>> = vec!["EXISTS".into()];
+        exists.extend(all.iter().map(|key| key.as_bytes().to_vec()));
+        self.check(&exists);
+        self.check_line("DBSIZE");
+        for key in keys {
+            let Reply::Bulk(key) = key else { panic!("keys are bytes") };
+            for command in [&["EXPIRETIME"][..], &["TYPE"], &["OBJECT", "ENCODING"]] {
+                let command = command.iter().map(|word| word.as_bytes().to_vec());
+                self.check(&command.chain([key.to_vec()]).collect::<Vec<_>>());
+            }
+            let type_name = show(&self.db.call(&[b"TYPE", &key]));
+            let read: &[&str] = match type_name.as_str() {
+                "string" => &["GET", "KEY"],
+                "hash" => &["HGETALL", "KEY"],
+                "list" => &["LRANGE", "KEY", "0", "-1"],
+                "set" => &["SMEMBERS", "KEY"],
+                "zset" => &["ZRANGE", "KEY", "0", "-1", "WITHSCORES"],
+                "stream" => &["XRANGE", "KEY", "-", "+"],
+                other => panic!("a type that no test knows how to read: {other}"),
+            };
+            let word = |word: &&str| if *word == "KEY" { key.to_vec() } else { (*word).into() };
+            self.check(&read.iter().map(word).collect::<Vec<_>>());
+        }
+    }
+
+    /// Gives both many commands, made of shapes that are drawn by chance and filled in; from time
+    /// to time compares all that there is at these keys.
+    pub fn check_random(
+        &mut self,
+        shapes: &[&str],
+        keys: &[&str],
+        mut fill: impl FnMut(&str, &mut Random) -> Vec<Vec<u8>>,
+    ) {
+        let rounds = std::env::var("ROUNDS").ok().and_then(|rounds| rounds.parse().ok());
+        let rounds: usize = rounds.unwrap_or(20_000);
+        let mut random = Random(seed());
+        for round in 0..rounds {
+            let shape = random.pick(shapes);
+            self.check(&fill(shape, &mut random));
+            if round % 500 == 0 {
+                self.check_content(keys);
+            }
+        }
+        println!("{rounds} commands, of which {} differ in known ways", self.known);
+    }
+}

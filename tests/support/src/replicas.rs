@@ -1,0 +1,308 @@
+//! Replicas without a process around them, joined by a network that a test can cut.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use raftkv::raft::{Envelope, Options, Recovered, Role};
+use raftkv::replica::{Checkpoint, Outcome, Polled, Replica, RequestId, Settings, Turn, Work};
+use raftkv_frontends::AdminAction;
+use raftkv_storage::keyspace::changes::Change;
+use raftkv_storage::keyspace::command::{self, Batch};
+use raftkv_storage::keyspace::waits::Call;
+use raftkv_storage::keyspace::{Keyspace, Reply};
+use raftkv_storage::types::{Configuration, Entry, NodeId};
+
+/// The correct time at the start of a cluster that exchanges reports.
+const EPOCH_MS: u64 = 1_800_000_000_000;
+
+pub fn node(name: &str) -> NodeId {
+    name.parse().unwrap()
+}
+
+/// Parses `SET k v; GET k` into a batch.
+pub fn batch(commands: &str) -> Batch {
+    let mut batch = Batch::default();
+    for command in commands.split(';') {
+        let words: Vec<&[u8]> = command.split_whitespace().map(str::as_bytes).collect();
+        batch.push(command::lookup(words[0]).unwrap(), &words[1..]);
+    }
+    batch
+}
+
+pub fn bulk(text: &str) -> Reply {
+    Reply::bulk(text)
+}
+
+/// Returns what BLPOP answers.
+pub fn pair(key: &str, value: &str) -> Outcome {
+    Ok(vec![Reply::Array(vec![bulk(key), bulk(value)])])
+}
+
+/// Returns a cluster of three, and who leads it.
+pub fn led() -> (Cluster, NodeId) {
+    let mut cluster = Cluster::with(&["A", "B", "C"], &Options::default());
+    let leader = cluster.elect();
+    (cluster, leader)
+}
+
+/// Replicas joined by a network that delivers at once, but for servers that are cut off, and disks
+/// that never wait.
+pub struct Cluster {
+    pub replicas: BTreeMap<NodeId, Replica>,
+    pub cut_off: BTreeSet<NodeId>,
+    pub network: VecDeque<Envelope>,
+    pub outcomes: BTreeMap<RequestId, Vec<Outcome>>,
+    pub wall_ms: BTreeMap<NodeId, u64>,
+    /// What the clock shows that counts leases.
+    pub now_us: u64,
+    pub changes: BTreeMap<NodeId, Vec<Change>>,
+    /// How many requests were answered away from the loop.
+    pub away: usize,
+    pub next: u64,
+    /// Whether entries that take long are left to [`Cluster::finish`].
+    pub holds_work: bool,
+    pub work: BTreeMap<NodeId, Vec<Work>>,
+    /// Whether ticks advance the wall clocks, and the replicas exchange reports and digests.
+    pub exchanges_reports: bool,
+    /// The nodes that answer polls as the first release does.
+    pub old: BTreeSet<NodeId>,
+    /// Every entry that each node has written.
+    pub logs: BTreeMap<NodeId, Vec<Entry>>,
+}
+
+impl Cluster {
+    pub fn new(names: &[&str]) -> Self {
+        Self::with(names, &Options::default())
+    }
+
+    pub fn with(names: &[&str], options: &Options) -> Self {
+        let ids: Vec<NodeId> = names.iter().map(|name| node(name)).collect();
+        let bootstrap = Configuration::bootstrap(ids.iter().copied());
+        let replica = |(seed, id): (u64, &NodeId)| {
+            let (options, recovered) = (options.clone(), Recovered::default());
+            let keyspace = Keyspace::default();
+            (*id, Replica::new(*id, options, bootstrap.clone(), recovered, keyspace, seed))
+        };
+        Self {
+            replicas: (1..).zip(&ids).map(replica).collect(),
+            cut_off: BTreeSet::new(),
+            network: VecDeque::new(),
+            outcomes: BTreeMap::new(),
+            wall_ms: ids.iter().map(|id| (*id, 1_000_000)).collect(),
+            changes: BTreeMap::new(),
+            now_us: 0,
+            away: 0,
+            next: 0,
+            holds_work: false,
+            work: BTreeMap::new(),
+            exchanges_reports: false,
+            old: BTreeSet::new(),
+            logs: BTreeMap::new(),
+        }
+    }
+
+    /// Returns nodes A, B, … with these priorities, which exchange reports.
+    pub fn reporting(priorities: &[u32]) -> Self {
+        let mut cluster = Self::new(&["A", "B", "C", "D", "E"][..priorities.len()]);
+        for ((id, replica), priority) in
+            std::mem::take(&mut cluster.replicas).into_iter().zip(priorities)
+        {
+            let mut settings = Settings::default();
+            settings.priority = *priority;
+            cluster.replicas.insert(id, replica.with_settings(settings));
+            cluster.wall_ms.insert(id, EPOCH_MS);
+        }
+        Self { exchanges_reports: true, ..cluster }
+    }
+
+    /// Returns the time by a correct clock, in a cluster that exchanges reports.
+    pub fn true_ms(&self) -> u64 {
+        EPOCH_MS + self.now_us / 1_000
+    }
+
+    /// Steps a wall clock to this distance from the correct time.
+    pub fn skew(&mut self, id: NodeId, skew_ms: i64) {
+        let wall_ms = self.true_ms().strict_add_signed(skew_ms);
+        self.wall_ms.insert(id, wall_ms);
+        self.replicas.get_mut(&id).unwrap().set_clocks(wall_ms, self.now_us);
+    }
+
+    /// Does the periodic work of the node around each replica.
+    fn exchange_reports(&mut self) {
+        let mut reports = Vec::new();
+        for ((id, replica), wall_ms) in self.replicas.iter_mut().zip(self.wall_ms.values_mut()) {
+            *wall_ms += 10;
+            replica.set_clocks(*wall_ms, self.now_us);
+            if let Some(view) = replica.take_digest_work() {
+                replica.finish_digest(Checkpoint::of(view));
+            }
+            replica.transfer_to_preferred();
+            reports.push((*id, replica.report()));
+        }
+        for (to, replica) in &mut self.replicas {
+            for (from, report) in reports.iter().filter(|(from, _)| from != to) {
+                let polled = if self.cut_off.contains(from) || self.cut_off.contains(to) {
+                    Polled::Unreachable
+                } else if self.old.contains(from) {
+                    Polled::Unsupported
+                } else {
+                    Polled::Report(report.clone())
+                };
+                replica.handle_polled(*from, self.now_us, polled);
+            }
+        }
+    }
+
+    pub fn begin_admin(&mut self, at: NodeId, action: AdminAction) -> RequestId {
+        self.next += 1;
+        self.replicas.get_mut(&at).unwrap().administer(RequestId(self.next), action);
+        RequestId(self.next)
+    }
+
+    /// Returns the integer that an administrative request answers, or the text of its refusal.
+    pub fn administer(&mut self, at: NodeId, action: AdminAction) -> Result<i64, String> {
+        let request = self.begin_admin(at, action);
+        for _ in 0..1_000 {
+            self.tick(1);
+            match self.outcome(request).map(|outcome| &outcome.as_ref().unwrap()[0]) {
+                Some(Reply::Integer(result)) => return Ok(*result),
+                Some(Reply::Error(text)) => return Err(String::from_utf8_lossy(text).into()),
+                other => assert_eq!(other, None),
+            }
+        }
+        panic!("no outcome in 1,000 ticks");
+    }
+
+    pub fn alarms(&self, id: NodeId) -> Vec<&'static str> {
+        self.replicas[&id].health().alarms.iter().map(|alarm| alarm.code).collect()
+    }
+
+    /// Takes turns and delivers until nothing happens any more.
+    pub fn settle(&mut self) {
+        loop {
+            let mut quiet = true;
+            let ids: Vec<NodeId> = self.replicas.keys().copied().collect();
+            for id in ids {
+                quiet &= !self.turn(id);
+            }
+            while let Some(envelope) = self.network.pop_front() {
+                quiet = false;
+                if !self.cut_off.contains(&envelope.from) && !self.cut_off.contains(&envelope.to) {
+                    self.replicas.get_mut(&envelope.to).unwrap().step(envelope);
+                }
+            }
+            if quiet {
+                return;
+            }
+        }
+    }
+
+    /// Takes one turn, and returns whether it did anything.
+    pub fn turn(&mut self, id: NodeId) -> bool {
+        let replica = self.replicas.get_mut(&id).unwrap();
+        if !self.exchanges_reports {
+            replica.set_time(self.wall_ms[&id]);
+            replica.set_now(self.now_us);
+        }
+        let Turn { messages, write, promises, outcomes, heavy, work, changes, .. } =
+            replica.turn(|| self.now_us);
+        let quiet = messages.is_empty()
+            && write.is_empty()
+            && promises.is_empty()
+            && outcomes.is_empty()
+            && heavy.is_empty()
+            && work.is_none();
+        if let Some(last) = write.entries.last() {
+            replica.persisted(last.id);
+        }
+        self.logs.entry(id).or_default().extend(write.entries);
+        self.work.entry(id).or_default().extend(work);
+        if !self.holds_work {
+            self.finish(id);
+        }
+        self.network.extend(messages.into_iter().chain(promises));
+        self.changes.entry(id).or_default().extend(changes);
+        self.away += heavy.len();
+        for heavy in heavy {
+            let replies = heavy.view.read(&heavy.reads, heavy.clock_ms);
+            self.outcomes.entry(heavy.request).or_default().push(Ok(replies));
+        }
+        for (request, outcome) in outcomes {
+            self.outcomes.entry(request).or_default().push(outcome);
+        }
+        !quiet || self.replicas[&id].wake_at_ms() == Some(0)
+    }
+
+    /// Applies what was to be applied away from the loop.
+    pub fn finish(&mut self, id: NodeId) {
+        for work in self.work.remove(&id).unwrap_or_default() {
+            self.replicas.get_mut(&id).unwrap().finish(work.run());
+        }
+    }
+
+    pub fn tick(&mut self, ticks: usize) {
+        for _ in 0..ticks {
+            self.now_us += 10_000;
+            if self.exchanges_reports {
+                self.exchange_reports();
+            }
+            self.replicas.values_mut().for_each(|replica| replica.tick(false));
+            self.settle();
+        }
+    }
+
+    /// Lets time pass until a server that is not cut off leads, and returns it.
+    pub fn elect(&mut self) -> NodeId {
+        for _ in 0..1_000 {
+            self.tick(1);
+            let leader = self.replicas.iter().find(|(id, replica)| {
+                !self.cut_off.contains(id) && replica.raft().role() == Role::Leader
+            });
+            if let Some((leader, _)) = leader {
+                return *leader;
+            }
+        }
+        panic!("no leader in 1,000 ticks");
+    }
+
+    pub fn submit(&mut self, to: NodeId, commands: &str) -> RequestId {
+        self.next += 1;
+        let request = RequestId(self.next);
+        self.replicas.get_mut(&to).unwrap().submit(request, batch(commands));
+        request
+    }
+
+    /// Has a command carried out that waits, and lets all happen that happens.
+    pub fn wait(&mut self, at: NodeId, command: &str) -> RequestId {
+        let request = self.begin_wait(at, command);
+        self.settle();
+        request
+    }
+
+    /// Asks for a command that waits.
+    pub fn begin_wait(&mut self, at: NodeId, command: &str) -> RequestId {
+        self.next += 1;
+        let request = RequestId(self.next);
+        let words: Vec<&[u8]> = command.split_whitespace().map(str::as_bytes).collect();
+        let call = Call::new(command::lookup(words[0]).unwrap(), &words[1..]);
+        self.replicas.get_mut(&at).unwrap().wait(request, call, 0);
+        request
+    }
+
+    /// Returns the one outcome of a request, if it has ended.
+    pub fn outcome(&self, request: RequestId) -> Option<&Outcome> {
+        let outcomes = self.outcomes.get(&request)?;
+        assert_eq!(outcomes.len(), 1, "a request ends once");
+        outcomes.first()
+    }
+
+    pub fn run(&mut self, to: NodeId, commands: &str) -> Outcome {
+        let request = self.submit(to, commands);
+        self.settle();
+        self.outcome(request).expect("it ended").clone()
+    }
+
+    pub fn set_wall(&mut self, id: NodeId, wall_ms: u64) {
+        self.wall_ms.insert(id, wall_ms);
+        self.replicas.get_mut(&id).unwrap().set_time(wall_ms);
+    }
+}

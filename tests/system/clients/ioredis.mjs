@@ -1,0 +1,175 @@
+// ioredis in mixed traffic, through whatever becomes of the leader:
+// `ioredis.mjs DIRECTORY PORT...`.
+//
+// DIRECTORY is where npm has put ioredis. One Cluster for all, with its default settings; those
+// that wait or watch have one each, for both need a connection of their own. Each is made once.
+// What becomes of an operation is told on standard output, a line each, as tests/system/clients/ledger.rs
+// reads it. It ends when its standard input does.
+
+import { writeSync } from "node:fs";
+import { createRequire } from "node:module";
+import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+
+const [directory, ...ports] = process.argv.slice(2);
+const { Cluster } = createRequire(join(directory, "here.js"))("ioredis");
+
+// How long a program waits that was refused or cut off, before it tries again.
+const PAUSE_MS = 5;
+
+let isStopped = false;
+
+function connect(settings = {}) {
+  const nodes = ports.map((port) => ({ host: "127.0.0.1", port: Number(port) }));
+  const cluster = new Cluster(nodes, settings);
+  // Without somebody who listens, an error is printed as one that nobody has handled.
+  cluster.on("error", () => {});
+  return cluster;
+}
+
+function say(kind, outcome, facts, error) {
+  const why = error ? ` # ${error.name}: ${error.message}`.replaceAll("\n", " ").slice(0, 200) : "";
+  const line = [kind, outcome, process.hrtime.bigint(), ...facts].join(" ") + why + "\n";
+  for (let rest = Buffer.from(line); rest.length > 0; ) {
+    try {
+      rest = rest.subarray(writeSync(1, rest));
+    } catch (full) {
+      if (full.code !== "EAGAIN") throw full;
+    }
+  }
+}
+
+// Does something, and says what became of it. Returns undefined if it came to nothing. What has
+// come has facts of its own: then `facts` is null.
+async function attempt(kind, facts, work) {
+  try {
+    const result = await work();
+    if (facts !== null) say(kind, "done", facts);
+    return result;
+  } catch (error) {
+    say(kind, "unknown", facts ?? [], error);
+    await sleep(PAUSE_MS);
+    return undefined;
+  }
+}
+
+const value = (key) => `v:${key}`;
+const shared = connect();
+
+const sets = (number) =>
+  attempt("set", [`set=s${number}`], () => shared.set(`s${number}`, value(`s${number}`)));
+
+const increments = () => attempt("incr", ["add=counter"], () => shared.incr("counter"));
+
+// Writes in one pipeline, of which each has its own outcome.
+async function pipelines(number) {
+  const keys = [...Array(8).keys()].map((at) => `p${number}:${at}`);
+  const facts = keys.map((key) => `set=${key}`).concat("add={p}counter", `push={p}list=${number}`);
+  const pipeline = shared.pipeline();
+  keys.forEach((key) => pipeline.set(key, value(key)));
+  pipeline.incr("{p}counter").rpush("{p}list", number);
+  let replies;
+  try {
+    replies = await pipeline.exec();
+  } catch (error) {
+    say("pipeline", "unknown", facts, error);
+    await sleep(PAUSE_MS);
+    return;
+  }
+  const failed = replies.map(([error], at) => [error, facts[at]]).filter(([error]) => error);
+  failed.forEach(([error, fact]) => say("pipeline", "unknown", [fact], error));
+  const done = facts.filter((_, at) => !replies[at][0]);
+  if (done.length > 0) say("pipeline", "done", done);
+  if (failed.length > 0) await sleep(PAUSE_MS);
+}
+
+// Throws what is wrong with a transaction, and returns its replies; null if it was not carried out.
+async function execute(transaction) {
+  const replies = await transaction.exec();
+  const failed = replies?.find(([error]) => error);
+  if (failed) throw failed[0];
+  return replies;
+}
+
+function transactions(number) {
+  const key = `{t}${number}`;
+  const facts = [`set=${key}`, "add={t}counter", `push={t}list=${number}`];
+  return attempt("transaction", facts, () =>
+    execute(shared.multi().set(key, value(key)).incr("{t}counter").rpush("{t}list", number)),
+  );
+}
+
+// Counts by reading and writing, which is right only if nobody else did in between. WATCH is of a
+// connection: what is sent again on another one is no longer watched for, so this client must not.
+function watches() {
+  const own = connect({ retryDelayOnFailover: 0 });
+  return async () => {
+    const facts = [];
+    try {
+      await own.watch("{w}counter");
+      const following = Number((await own.get("{w}counter")) ?? 0) + 1;
+      facts.push("add={w}counter");
+      const transaction = own.multi().set("{w}counter", following).rpush("{w}list", following);
+      if (await execute(transaction)) say("watch", "done", facts);
+    } catch (error) {
+      say("watch", "unknown", facts, error);
+      await sleep(PAUSE_MS);
+    }
+  };
+}
+
+const streams = (number) =>
+  attempt("stream", [`xadd=${number}`], () => shared.xadd("stream", "*", "n", number));
+
+// A reader of a group: what it was given and has not acknowledged comes first.
+function group() {
+  const own = connect();
+  let next = "0";
+  return async () => {
+    const begin = next;
+    next = "0";
+    const read = ["GROUP", "g", "c", "COUNT", 10, "BLOCK", 500, "STREAMS", "stream", begin];
+    const reply = await attempt("group", null, () => own.xreadgroup(...read));
+    if (reply === undefined) return;
+    const ids = (reply?.[0]?.[1] ?? []).map(([id]) => id);
+    if (ids.length === 0) {
+      next = ">";
+      return;
+    }
+    const facts = ids.map((id) => `xack=${id}`);
+    const acknowledged = await attempt("group", facts, () => own.xack("stream", "g", ...ids));
+    if (acknowledged !== undefined) next = ">";
+  };
+}
+
+function pushes(number) {
+  const key = ["queue", "{m}from"][number % 2];
+  return attempt("push", [`push=${key}=${number}`], () => shared.rpush(key, number));
+}
+
+function pops() {
+  const own = connect();
+  return async () => {
+    const popped = await attempt("pop", null, () => own.blpop("queue", 1));
+    if (popped) say("pop", "done", [`pop=queue=${popped[1]}`]);
+  };
+}
+
+function moves() {
+  const own = connect();
+  return async () => {
+    const ends = ["LEFT", "RIGHT", 1];
+    const moved = await attempt("move", null, () => own.blmove("{m}from", "{m}to", ...ends));
+    if (moved) say("move", "done", [`move=${moved}`]);
+  };
+}
+
+async function repeat(step) {
+  for (let number = 0; !isStopped; number++) await step(number);
+}
+
+const steps = [sets, increments, pipelines, transactions, watches(), watches(), streams, group()];
+steps.push(pushes, pops(), moves());
+process.stdin.on("end", () => (isStopped = true)).resume();
+await Promise.all(steps.map(repeat));
+process.exit(0);

@@ -1,0 +1,53 @@
+//! System tests: long-running suites against real processes, one subcommand each.
+//!
+//! `cargo test --test system -- SUITE [OPTIONS]` runs one suite. Without a suite, as in a plain
+//! `cargo test`, the short form of each runs in turn.
+
+#![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
+
+mod clients;
+mod disks;
+mod floods;
+mod nemesis;
+mod redis_suite;
+
+use std::process::{Command, ExitCode};
+
+struct Suite {
+    name: &'static str,
+    about: &'static str,
+    main: fn() -> ExitCode,
+}
+
+const SUITES: [Suite; 5] = [
+    Suite { name: "clients", about: "Redis client libraries during failover", main: clients::main },
+    Suite { name: "disks", about: "power cuts and I/O errors (needs root)", main: disks::main },
+    Suite { name: "floods", about: "connection and request floods", main: floods::main },
+    Suite { name: "nemesis", about: "fault injection with history checks", main: nemesis::main },
+    Suite { name: "redis_suite", about: "Redis' own Tcl test suite", main: redis_suite::main },
+];
+
+fn main() -> ExitCode {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let first = arguments.first().map_or("", String::as_str);
+    if let Some(suite) = SUITES.iter().find(|suite| suite.name == first) {
+        return (suite.main)();
+    }
+    if matches!(first, "--help" | "-h") {
+        println!("usage: cargo test --test system -- [SUITE [OPTIONS | --help]]\n");
+        SUITES.iter().for_each(|suite| println!("  {:13}{}", suite.name, suite.about));
+        println!("\nWithout a suite, runs the short form of each.");
+        return ExitCode::SUCCESS;
+    }
+    // One process per suite: they change process-wide state, such as the mount namespace.
+    let program = std::env::current_exe().unwrap();
+    let mut outcome = ExitCode::SUCCESS;
+    for Suite { name, .. } in SUITES {
+        let status = Command::new(&program).arg(name).args(&arguments).status().unwrap();
+        if !status.success() {
+            println!("FAILED: suite {name} ({status})");
+            outcome = ExitCode::FAILURE;
+        }
+    }
+    outcome
+}

@@ -1,0 +1,224 @@
+//! Redis' own tests: the Tcl suite of Redis 7.0.15, run against one node.
+//!
+//! ```text
+//! cargo test --test system -- redis_suite --all                    every file
+//! cargo test --test system -- redis_suite --file unit/type/hash    one of them
+//! cargo test --test system -- redis_suite --all --resp3            in RESP3
+//! cargo test --test system -- redis_suite --all --jobs 2           two files at once
+//! ```
+//!
+//! Nothing of the suite is kept here: its source is fetched once, and what it writes goes
+//! elsewhere. It speaks RESP2, but where a test says HELLO 3 itself. Later versions can be told to
+//! speak RESP3 throughout (`--force-resp3`), this one cannot; so `resp3.tcl` teaches its client.
+//!
+//! What cannot pass, because of what raftkv is, stands in `skip.txt` with the reason; what cannot
+//! in RESP3, because a test is about the form of RESP2, in `skip_resp3.txt`. It is run all the
+//! same: a test of a list that passes is as much a failure as one that fails and is not on it, so
+//! the lists stay true.
+//!
+//! A plain `cargo test` runs a few short files, if tclsh and the source are there already.
+
+mod known;
+mod report;
+mod run;
+mod source;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::{Mutex, mpsc};
+use std::time::{Duration, Instant};
+
+use raftkv_test_support::command_line::{self, Words};
+
+use known::Known;
+use report::{Report, Test, Verdict};
+use run::Runner;
+use source::{Protocol, Source};
+
+/// The files of the suite that are about what raftkv has, and whether a plain `cargo test` runs
+/// them. Those that take longest come first: several may run at once.
+const FILES: [(&str, bool); 24] = [
+    ("unit/hyperloglog", false),
+    ("unit/type/zset", false),
+    ("unit/type/list-3", false),
+    ("unit/type/list-2", false),
+    ("unit/type/set", false),
+    ("unit/scan", false),
+    ("unit/geo", false),
+    ("unit/sort", false),
+    ("unit/type/string", false),
+    ("unit/type/stream", false),
+    ("unit/type/hash", false),
+    ("unit/type/list", false),
+    ("unit/dump", false),
+    ("unit/other", false),
+    ("unit/printver", true),
+    ("unit/quit", true),
+    ("unit/type/incr", true),
+    ("unit/type/stream-cgroups", false),
+    ("unit/expire", false),
+    ("unit/keyspace", true),
+    ("unit/multi", false),
+    ("unit/protocol", true),
+    ("unit/bitops", false),
+    ("unit/bitfield", false),
+];
+
+#[derive(Default)]
+struct Arguments {
+    all: bool,
+    files: Vec<&'static str>,
+    source: Option<PathBuf>,
+    /// Whether all connections are to speak RESP3.
+    in_resp3: bool,
+    /// How many files are run at once, each against a node of its own.
+    jobs: usize,
+    /// Whether the output of the suite is shown.
+    is_verbose: bool,
+}
+
+impl Arguments {
+    /// Returns whether somebody relies on what they asked for, which a plain `cargo test` does not.
+    fn is_explicit(&self) -> bool {
+        self.all || !self.files.is_empty()
+    }
+
+    fn wants(&self, file: &str, is_short: bool) -> bool {
+        self.all || self.files.contains(&file) || (!self.is_explicit() && is_short)
+    }
+}
+
+fn arguments() -> Result<Option<Arguments>, String> {
+    let mut arguments = Arguments { jobs: 1, ..Arguments::default() };
+    let names = FILES.map(|(file, _)| file).join(", ");
+    let usage = "usage: redis_suite [--all | (--file NAME)...] [--resp3] [--jobs N] [--source DIR] \
+                 [--verbose]";
+    let mut words = Words::of("redis_suite", format!("{usage}\nfiles: {names}"));
+    while let Some(word) = words.next() {
+        match word.as_str() {
+            "--all" => arguments.all = true,
+            "--file" => {
+                let name = words.value(&word)?;
+                let file = FILES.iter().find(|(file, _)| *file == name);
+                let unknown = || words.error(&format!("there is no file {name}"));
+                arguments.files.push(file.ok_or_else(unknown)?.0);
+            }
+            "--source" => arguments.source = Some(words.value(&word)?.into()),
+            "--resp3" => arguments.in_resp3 = true,
+            "--jobs" => arguments.jobs = words.number(&word)?.clamp(1, 100) as usize,
+            "--verbose" => arguments.is_verbose = true,
+            word if !words.pass(word)? => return Ok(None),
+            _ => {}
+        }
+    }
+    Ok(Some(arguments))
+}
+
+pub(crate) fn main() -> ExitCode {
+    command_line::run(arguments(), |arguments| {
+        match Source::find(arguments.source.as_deref(), arguments.is_explicit()) {
+            Ok(source) => run(source, &arguments),
+            Err(reason) if arguments.is_explicit() => {
+                println!("FAILED: {reason}");
+                ExitCode::FAILURE
+            }
+            Err(reason) => {
+                println!("skipped: {reason}");
+                ExitCode::SUCCESS
+            }
+        }
+    })
+}
+
+fn run(source: Source, arguments: &Arguments) -> ExitCode {
+    let (always, in_resp3) = (include_str!("skip.txt"), include_str!("skip_resp3.txt"));
+    let (protocol, lists) = match arguments.in_resp3 {
+        false => (Protocol::Resp2, vec![always]),
+        true => (Protocol::Resp3, vec![always, in_resp3]),
+    };
+    let known = Known::read(&lists).unwrap();
+    let runner = Runner { source, protocol, is_verbose: arguments.is_verbose };
+    let mut failures = Vec::new();
+    let mut listed = Vec::new();
+    let mut seen = BTreeSet::new();
+    println!("{HEAD}");
+    let files = FILES.iter().filter(|(file, is_short)| arguments.wants(file, *is_short));
+    let files = Mutex::new(files.map(|(file, _)| *file));
+    let (tell, reports) = mpsc::channel();
+    std::thread::scope(|scope| {
+        for _ in 0..arguments.jobs {
+            let (tell, files, runner, known) = (tell.clone(), &files, &runner, &known);
+            scope.spawn(move || {
+                let next = || files.lock().unwrap().next();
+                while let Some(file) = next() {
+                    let started = Instant::now();
+                    let report = run::file(runner, file, known);
+                    tell.send((file, started.elapsed(), report)).unwrap();
+                }
+            });
+        }
+        drop(tell);
+        for (file, took, report) in reports {
+            let judged = Judged::of(&report, &known);
+            println!("{}", line(file, &report, &judged, took));
+            seen.extend(report.tests.into_iter().map(|test| test.name));
+            failures.extend(judged.failures.iter().map(|what| format!("{file}: {what}")));
+            listed.extend(judged.listed.iter().map(|what| format!("{file}: {what}")));
+        }
+    });
+    if arguments.all {
+        let unseen = known.names().filter(|name| !seen.contains(*name));
+        failures.extend(unseen.map(|name| format!("{name}\n    is on the list, and no test")));
+    }
+    listed.iter().for_each(|what| println!("listed {what}"));
+    failures.iter().for_each(|what| println!("FAILED {what}"));
+    if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+const HEAD: &str = "\
+| file | passed | failed | failed and listed | left out by the suite | time |
+|---|---|---|---|---|---|";
+
+fn line(file: &str, report: &Report, judged: &Judged, took: Duration) -> String {
+    let Judged { passed, failures, listed } = judged;
+    let (failed, listed) = (failures.len(), listed.len());
+    let (left_out, seconds) = (report.left_out(), took.as_secs_f64());
+    format!("| {file} | {passed} | {failed} | {listed} | {left_out} | {seconds:.0} s |")
+}
+
+/// What is to be said of the outcome of a file.
+#[derive(Default)]
+struct Judged {
+    passed: usize,
+    /// What should have been otherwise.
+    failures: Vec<String>,
+    /// What is on the list, with the reason.
+    listed: Vec<String>,
+}
+
+impl Judged {
+    fn of(report: &Report, known: &Known) -> Self {
+        let mut judged = Self::default();
+        for Test { name, verdict } in &report.tests {
+            match (verdict, known.reason(name)) {
+                (Verdict::Passed, None) => judged.passed += 1,
+                // Some tests have the name of another.
+                (Verdict::Passed, Some(_)) if report.has_failed(name) => judged.passed += 1,
+                (Verdict::Passed, Some(_)) => {
+                    judged.failures.push(format!("{name}\n    is on the list, and passes"));
+                }
+                (Verdict::Failed(why), None) => {
+                    judged.failures.push(format!("{name}\n    {}", why.replace('\n', "\n    ")));
+                }
+                (Verdict::Failed(_) | Verdict::Skipped, Some(reason)) => {
+                    judged.listed.push(format!("{name} # {reason}"));
+                }
+                (Verdict::Skipped, None) => {
+                    judged.failures.push(format!("{name}\n    was skipped, and is not listed"));
+                }
+            }
+        }
+        judged
+    }
+}
