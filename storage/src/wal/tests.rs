@@ -22,7 +22,7 @@ fn the_table_decides_every_case() {
     use BatchState::{Nothing, Skips, Torn, Valid};
     use Decision::{Cut, End, Keep, Refuse};
     let cases = [
-        // reads, a later batch is valid, last segment
+        // batch state, a later batch is valid, last segment
         (Valid, false, false, Keep),
         (Valid, false, true, Keep),
         (Valid, true, false, Keep),
@@ -41,7 +41,7 @@ fn the_table_decides_every_case() {
         (Skips, true, true, Refuse),
     ];
     for (state, later, last, expected) in cases {
-        assert_eq!(decide(state, || later, last), expected, "{reads:?} {later} {last}");
+        assert_eq!(decide(state, || later, last), expected, "{state:?} {later} {last}");
     }
 }
 
