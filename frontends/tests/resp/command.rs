@@ -189,7 +189,7 @@ async fn docs_have_the_form_that_redis_gives_them() {
     assert!(resp3(&kv, "COMMAND DOCS client|pause").await.ends_with(&pause.concat()));
     // What Redis does not say.
     let touch = resp3(&kv, "COMMAND DOCS touch").await;
-    let difference = bulks("differences|counts keys, and touches nothing|arguments");
+    let difference = bulks("differences|only counts keys: access times are not recorded|arguments");
     assert!(touch.contains(&difference), "{touch}");
     let object = resp3(&kv, "COMMAND DOCS object").await;
     assert!(object.contains("$11\r\nsubcommands\r\n%5\r\n$15\r\nobject|encoding\r\n%6\r\n"));

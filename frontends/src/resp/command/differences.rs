@@ -1,34 +1,34 @@
-//! How the commands here differ from those of Redis 7.0, and which of those are not here.
+//! Differences from Redis 7.0, and the list of unsupported commands.
 //!
-//! It is said once, in `differences.txt`: COMMAND DOCS shows it, the README's tables are made of
-//! it, and a test holds it against a real redis-server.
+//! `differences.txt` is the single source. COMMAND DOCS shows it, `docs/redis-compatibility.md` is
+//! generated from it, and a test checks its command names against a real redis-server.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
 const TEXT: &str = include_str!("differences.txt");
 
-/// What is said of some commands.
+/// One remark about one or more commands.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Remark {
-    /// Their names; of subcommands as in COMMAND INFO: `client|list`.
+    /// The command names. Subcommands are written as in COMMAND INFO: `client|list`.
     pub names: Vec<&'static str>,
-    /// What is to be said of each.
+    /// The remark, which applies to each of them.
     pub text: &'static str,
 }
 
-/// All that is said, in the order of the file.
+/// All remarks, in file order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Differences {
-    /// Of commands that are here: in what they are different.
+    /// Supported commands, and how they differ.
     pub different: Vec<Remark>,
-    /// Of commands that are not here: why.
+    /// Unsupported commands, and the reason.
     pub absent: Vec<Remark>,
-    /// Of what is here and not in Redis 7.0: where it is from.
+    /// Commands and options that Redis 7.0 lacks, and their origin.
     pub added: Vec<Remark>,
 }
 
-/// Returns what the file says.
+/// Parses `differences.txt`.
 #[must_use]
 pub fn all() -> Differences {
     let mut all = Differences::default();
@@ -40,7 +40,7 @@ pub fn all() -> Differences {
             }
             None => {
                 section = match line {
-                    "not here:" => &mut all.absent,
+                    "unsupported:" => &mut all.absent,
                     "added:" => &mut all.added,
                     _ => &mut all.different,
                 }
@@ -50,17 +50,17 @@ pub fn all() -> Differences {
     all
 }
 
-/// Returns in what a command that is here is different, if it is: a sentence for each remark.
+/// Returns the remarks on a supported command, joined by semicolons.
 pub(super) fn of(name: &str) -> Option<&'static str> {
     static BY_NAME: LazyLock<HashMap<&str, String>> = LazyLock::new(|| {
         let mut by_name: HashMap<_, String> = HashMap::new();
         for Remark { names, text } in all().different {
             for name in names {
-                let said = by_name.entry(name).or_default();
-                if !said.is_empty() {
-                    said.push_str("; ");
+                let joined = by_name.entry(name).or_default();
+                if !joined.is_empty() {
+                    joined.push_str("; ");
                 }
-                said.push_str(text);
+                joined.push_str(text);
             }
         }
         by_name
