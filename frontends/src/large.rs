@@ -11,7 +11,7 @@ use tokio::runtime::Handle;
 const PART: usize = 4;
 
 /// So many parts of replies are freed in less than a millisecond.
-const FREED_AT_ONCE: usize = 4 << 10;
+pub(crate) const FREED_AT_ONCE: usize = 4 << 10;
 
 /// How many arguments or keys of one request are processed before other tasks may run.
 pub(crate) const ITEMS_AT_ONCE: usize = 4 << 10;
@@ -92,51 +92,7 @@ pub(crate) async fn push(pieces: Pieces<'_>) {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc::{Sender, channel};
-    use std::thread::{self, ThreadId};
-
-    use bytes::{Bytes, BytesMut};
-
     use super::*;
-    use crate::resp::encode::{Encoder, Protocol, Step};
-
-    /// Tells on which thread it is freed.
-    struct Noted(Sender<ThreadId>);
-
-    impl AsRef<[u8]> for Noted {
-        fn as_ref(&self) -> &[u8] {
-            b"noted"
-        }
-    }
-
-    impl Drop for Noted {
-        fn drop(&mut self) {
-            let _ = self.0.send(thread::current().id());
-        }
-    }
-
-    #[tokio::test]
-    async fn many_replies_that_nobody_reads_are_freed_elsewhere() {
-        let (noted, freed) = channel();
-        for (count, is_here) in [(10, true), (FREED_AT_ONCE, false)] {
-            let replies = || {
-                let last = Reply::Bulk(Bytes::from_owner(Noted(noted.clone())));
-                let mut replies = vec![Reply::Integer(1); count];
-                replies.push(last);
-                replies
-            };
-            drop(Replies::from(replies()));
-            assert_eq!(freed.recv().unwrap() == thread::current().id(), is_here);
-            drop(Replies::from(vec![Reply::Set(replies())]));
-            assert_eq!(freed.recv().unwrap() == thread::current().id(), is_here);
-            let mut encoder = Encoder::default();
-            let array = Reply::Array(replies());
-            let step = encoder.start(array, Protocol::Resp3, &mut BytesMut::new(), 1);
-            assert_eq!(step, Step::Full);
-            drop(encoder);
-            assert_eq!(freed.recv().unwrap() == thread::current().id(), is_here);
-        }
-    }
 
     /// Nobody gets more than five times what was sent, and what comes piece by piece is moved when
     /// a part is there, and never again.

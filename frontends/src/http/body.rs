@@ -11,10 +11,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use axum::body::Body;
-use axum::http::{HeaderValue, StatusCode, header};
+use axum::http::StatusCode;
 use axum::response::Response;
-use base64::display::Base64Display;
-use base64::engine::{DecodePaddingMode, Engine, GeneralPurpose, GeneralPurposeConfig};
+use base64::engine::Engine;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
@@ -26,13 +25,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Duration, timeout};
 
 use super::error::Failure;
+use super::response::{BASE64, bytes_entry, with_type};
 use crate::large;
-
-/// Standard base64; the padding at the end may be missing when read.
-const BASE64: GeneralPurpose = GeneralPurpose::new(
-    &base64::alphabet::STANDARD,
-    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
-);
 
 /// The longest time to live: the greatest number that JSON carries the same everywhere (285,000
 /// years).
@@ -241,9 +235,9 @@ pub(super) struct Item<'a> {
 impl Serialize for Item<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(None)?;
-        entry(&mut map, ["key", "key_base64"], self.key)?;
+        bytes_entry(&mut map, ["key", "key_base64"], self.key)?;
         if let Some(value) = self.value {
-            entry(&mut map, ["value", "value_base64"], value)?;
+            bytes_entry(&mut map, ["value", "value_base64"], value)?;
         }
         map.serialize_entry("version", &self.version)?;
         if let Some(ttl_ms) = self.ttl_ms {
@@ -265,41 +259,15 @@ pub(super) struct Deleted<'a> {
 impl Serialize for Deleted<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(None)?;
-        entry(&mut map, ["key", "key_base64"], self.key)?;
+        bytes_entry(&mut map, ["key", "key_base64"], self.key)?;
         map.serialize_entry("deleted", &self.deleted)?;
         map.end()
-    }
-}
-
-/// Adds bytes as text under the first name, or as base64 under the second if they are not UTF-8.
-pub(super) fn entry<M: SerializeMap>(
-    map: &mut M,
-    names: [&str; 2],
-    bytes: &[u8],
-) -> Result<(), M::Error> {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => map.serialize_entry(names[0], text),
-        Err(_) => map.serialize_entry(names[1], &Text(Base64Display::new(bytes, &BASE64))),
-    }
-}
-
-/// Something shown as a JSON string without being written out first.
-struct Text<'a>(Base64Display<'a, 'a, GeneralPurpose>);
-
-impl Serialize for Text<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(&self.0)
     }
 }
 
 /// Returns JSON text of something that always has one.
 pub(super) fn text(value: &impl Serialize) -> Result<Vec<u8>, Failure> {
     serde_json::to_vec(value).map_err(|_| Failure::Internal("a response has no form in JSON"))
-}
-
-/// Returns a short response with a JSON body, outside the budget.
-pub(super) fn json(status: StatusCode, text: impl Into<Bytes>) -> Response {
-    with_type(status, Body::from(text.into()), "application/json")
 }
 
 /// Returns a response of any length, within the budget.
@@ -315,13 +283,6 @@ pub(super) fn respond(
         Body::new(Paced { rest: bytes, _held: held })
     };
     Ok(with_type(StatusCode::OK, body, form))
-}
-
-fn with_type(status: StatusCode, body: Body, form: &'static str) -> Response {
-    let mut response = Response::new(body);
-    *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(form));
-    response
 }
 
 /// A long body that leaves piece by piece, and gives its part of the budget back with the last.

@@ -9,16 +9,17 @@ use std::borrow::Cow;
 use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{Index, NodeId};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
-use super::{body, router};
-use crate::{Cluster, Error, Unavailable};
+use super::response;
+use crate::cluster::Cluster;
 
 /// Why a request was not done, or may not have been.
 #[derive(Debug)]
-pub(super) enum Failure {
+pub(crate) enum Failure {
     /// The request cannot be understood: a code, and what is wrong.
     Invalid(&'static str, String),
     /// The key is not there.
@@ -181,7 +182,7 @@ impl Serialize for Body<'_> {
         map.serialize_entry("error", self.code)?;
         map.serialize_entry("message", self.message)?;
         match self.failure {
-            Failure::NotFound(key) => body::entry(&mut map, ["key", "key_base64"], key)?,
+            Failure::NotFound(key) => response::bytes_entry(&mut map, ["key", "key_base64"], key)?,
             Failure::NotLeader { leader, http, .. } => {
                 map.serialize_entry("leader", &Leader { id: leader.as_str(), http })?;
             }
@@ -219,7 +220,7 @@ fn store_status(error: &Error) -> (StatusCode, &'static str) {
 impl Failure {
     fn text(&self) -> (StatusCode, Vec<u8>) {
         let (status, code, message) = self.describe();
-        let text = body::text(&Body { code, message: &message, failure: self });
+        let text = serde_json::to_vec(&Body { code, message: &message, failure: self });
         (status, text.unwrap_or_default())
     }
 
@@ -229,7 +230,7 @@ impl Failure {
         let (status, text) = self.text();
         let mut response = self.into_response();
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
-        router::seal(response.headers_mut());
+        response::add_common_headers(response.headers_mut());
         // Prints the number and the reason.
         let mut bytes = format!("HTTP/1.1 {status}\r\n").into_bytes();
         for (name, value) in response.headers() {
@@ -249,7 +250,7 @@ impl IntoResponse for Failure {
         if let Self::Internal(message) = &self {
             tracing::error!(message, "the store answered an HTTP request in an unknown form");
         }
-        let mut response = body::json(status, text);
+        let mut response = response::json(status, text);
         let headers = response.headers_mut();
         if status == StatusCode::SERVICE_UNAVAILABLE {
             headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));

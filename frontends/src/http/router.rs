@@ -1,7 +1,5 @@
 //! Which path leads where, and what holds for all of them.
 
-pub(super) mod admin;
-
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,80 +10,38 @@ use axum::Router;
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
 use axum::http::uri::Authority;
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version, header};
+use axum::http::{HeaderValue, Method, StatusCode, Uri, Version, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
-use raftkv_storage::keyspace::Reply;
-use raftkv_storage::keyspace::command::Batch;
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tower::ServiceExt;
 
-use super::body::Budget;
+use super::app::App;
 use super::error::Failure;
-use super::{Options, body, kv, status};
-use crate::{ClientId, Cluster, Error, Kv, Member};
-
-/// What every handler shares.
-pub(super) struct App {
-    /// The store.
-    pub(super) kv: Box<dyn Kv>,
-    /// The limits.
-    pub(super) options: Options,
-    /// The bytes of bodies that may be held.
-    pub(super) budget: Budget,
-    /// The requests for keys that may be under way.
-    in_flight: Semaphore,
-    /// Changes when the server stops.
-    stopped: watch::Receiver<()>,
-}
-
-impl App {
-    /// Carries out a batch of one command; an error points to the leader with the same request.
-    pub(super) async fn execute(
-        &self,
-        client: ClientId,
-        batch: Batch,
-        uri: &Uri,
-    ) -> Result<Vec<Reply>, Failure> {
-        let outcome = self.kv.execute_for(client, batch).await;
-        outcome.map_err(|error| self.failure(error, uri))
-    }
-
-    fn failure(&self, error: Error, uri: &Uri) -> Failure {
-        match Failure::from_store(error, &self.kv.cluster().borrow(), uri) {
-            // The leader's address is not known yet.
-            Failure::NotLeader { http, .. } if http.is_empty() => Failure::Store(Error::NoLeader),
-            failure => failure,
-        }
-    }
-
-    /// Waits until the server stops.
-    pub(super) async fn stopping(&self) {
-        // Nothing is ever sent: that the sender has gone is the sign.
-        let _ = self.stopped.clone().changed().await;
-    }
-}
+use super::handlers::{admin, kv, status};
+use super::options::Options;
+use super::response;
+use crate::client_id::ClientId;
+use crate::cluster::{Cluster, Member};
+use crate::kv::Kv;
 
 /// The routes over a store, and the rules that hold for all of them. Those are called by name and
 /// are no layers of the routes: each layer would box the request's future once more.
 pub(super) struct Service {
     app: Arc<App>,
     routes: Router,
+    /// Limits concurrent requests under `/kv`.
+    in_flight: Semaphore,
 }
 
 impl Service {
     /// Returns the routes without the limits that belong to connections. `stopped` tells when
     /// requests that have not arrived yet are waited for no more.
     pub(super) fn new(kv: Box<dyn Kv>, options: &Options, stopped: watch::Receiver<()>) -> Self {
-        let app = Arc::new(App {
-            kv,
-            stopped,
-            budget: Budget::new(options.max_buffered_bytes.max(options.max_body_bytes())),
-            in_flight: Semaphore::new(options.max_in_flight.min(Semaphore::MAX_PERMITS)),
-            options: options.clone(),
-        });
+        let app = Arc::new(App::new(kv, options, stopped));
+        let in_flight = Semaphore::new(options.max_in_flight.min(Semaphore::MAX_PERMITS));
         let routes = Router::new()
             .route("/kv", get(kv::list))
             .route("/", get(index))
@@ -97,7 +53,7 @@ impl Service {
             .fallback(async || Failure::UnknownRoute)
             .method_not_allowed_fallback(async || Failure::Method)
             .with_state(Arc::clone(&app));
-        Self { app, routes }
+        Self { app, routes, in_flight }
     }
 
     /// Lets a request through if it may come, and not too many for keys are under way.
@@ -108,7 +64,7 @@ impl Service {
         if path != "/kv" && !path.starts_with("/kv/") {
             return Ok(None);
         }
-        let held = self.app.in_flight.try_acquire();
+        let held = self.in_flight.try_acquire();
         held.map(Some).map_err(|_| Failure::Busy("too many requests are under way"))
     }
 
@@ -154,7 +110,7 @@ impl Service {
         if is_unread || is_rejected {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
-        seal(headers);
+        response::add_common_headers(headers);
         headers.extend(length.map(|length| (header::CONTENT_LENGTH, length)));
         response
     }
@@ -198,12 +154,6 @@ fn names_a_node(host: &Authority, cluster: &Cluster) -> bool {
     name.parse::<IpAddr>().is_ok() || is_name("localhost") || cluster.members.iter().any(is_member)
 }
 
-/// Says that a response is fresh only now, and is what its type says.
-pub(super) fn seal(headers: &mut HeaderMap) {
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-}
-
 /// A body that tells when it has been read to its end.
 struct Watched {
     body: Body,
@@ -243,5 +193,5 @@ async fn index() -> Response {
         r#""GET /kv?prefix=&after=&limit=","GET /status","GET /livez","GET /readyz","#,
         r#""POST /cluster/upgrade","POST /cluster/reset-clock"]}"#,
     );
-    body::json(StatusCode::OK, ROUTES)
+    response::json(StatusCode::OK, ROUTES)
 }

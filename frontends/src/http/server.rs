@@ -24,11 +24,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::Options;
 use super::error::Failure;
 use super::guard::{End, Guard, LastBody, Stream, Turns};
+use super::options::Options;
 use super::router::Service;
-use crate::{ClientId, Kv};
+use crate::client_id::ClientId;
+use crate::kv::Kv;
 
 /// How long accepting rests when the process has run out of something, such as file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

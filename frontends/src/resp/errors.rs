@@ -7,9 +7,10 @@
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::reply::{SHOWN_BYTES, until_nul};
+use raftkv_storage::outcome::{Error, Unavailable};
 use redis_protocol::redis_keyslot;
 
-use crate::{Cluster, Error, Role, Unavailable};
+use crate::cluster::{Cluster, Role};
 
 /// The slot of commands that name no key.
 pub const NO_KEY_SLOT: u16 = 0;

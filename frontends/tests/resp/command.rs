@@ -197,7 +197,7 @@ async fn docs_have_the_form_that_redis_gives_them() {
 
 #[test]
 fn every_row_has_a_paragraph_and_every_paragraph_a_row() {
-    let texts = std::fs::read_dir("src/resp/command/docs").unwrap();
+    let texts = std::fs::read_dir("src/resp/commands/command/docs").unwrap();
     let texts = texts.map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap());
     let texts = texts.map(|text| text.trim_end().to_owned());
     let texts: Vec<_> = texts.filter(|text| !text.is_empty()).collect();

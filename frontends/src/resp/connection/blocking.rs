@@ -1,148 +1,156 @@
-//! A command that waits: BLPOP and its like, from the first attempt to the reply.
+//! Blocking commands (BLPOP, XREAD BLOCK and others), from the first attempt to the reply.
 //!
-//! While it waits the client is still listened to: it may leave, and then what comes is not for it;
-//! what it sends meanwhile is kept for later, within the client buffer limit.
+//! The socket is still read while the client is blocked. A disconnect cancels the wait, so that no
+//! element is popped for a client that is gone. Other input is kept for later, up to the client
+//! buffer limit.
 
 use std::io;
 use std::time::Duration;
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::waits::{Call, is_nothing};
+use raftkv_storage::outcome::{Error, Unavailable};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::intake::STALL_TIME;
-use super::{Connection, Flow};
-use crate::resp::errors;
-use crate::resp::registry::{Client, Unblock};
-use crate::resp::stats::Fate;
-use crate::{Error, Unavailable};
+use super::context::Context;
+use super::executor::Executor;
+use super::socket::{STALL_TIME, Socket};
+use crate::resp::session::Session;
+use crate::resp::shared::registry::{Client, Unblock};
+use crate::resp::shared::stats::CallStatus;
 
-/// Shows in CLIENT LIST that a client waits, for as long as it does.
-struct Waiting<'a>(&'a Client);
+/// A validated blocking command.
+pub(super) struct BlockingCall {
+    pub(super) call: Call,
+    /// Zero means no timeout.
+    pub(super) timeout_ms: u64,
+    /// The slot of the first key.
+    pub(super) slot: u16,
+}
 
-impl<'a> Waiting<'a> {
-    fn begin(client: &'a Client) -> Self {
-        client.begin_waiting();
+/// The end of a wait.
+struct Wakeup {
+    result: Result<Reply, Error>,
+    /// Set if CLIENT UNBLOCK interrupted the wait.
+    unblocked: Option<Unblock>,
+}
+
+/// Marks a client as blocked in CLIENT LIST until it is dropped.
+struct BlockedGuard<'a>(&'a Client);
+
+impl<'a> BlockedGuard<'a> {
+    fn new(client: &'a Client) -> Self {
+        client.mark_blocked();
         Self(client)
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for BlockedGuard<'_> {
     fn drop(&mut self) {
-        self.0.seen().is_blocked = false;
+        self.0.info().is_blocked = false;
     }
 }
 
-impl Connection<'_> {
-    /// Carries out a call that waits at most so many milliseconds, zero for ever; `slot` is that of
-    /// its first key. All that was asked for before has been answered.
-    pub(super) async fn wait(
-        &mut self,
-        call: Call,
-        patience_ms: u64,
-        slot: u16,
-        is_silent: bool,
-    ) -> io::Result<Flow> {
-        // What is answered already is not to wait as well.
-        self.flush_all().await?;
-        let call_bytes = call.memory_bytes();
-        self.under_way += call_bytes;
-        if self.is_too_much() {
-            self.forget(call_bytes);
-            let error = self.buffer_limit_error("too much is held by clients that wait");
-            return self.end(error, is_silent).await;
-        }
-        let (server, client) = (self.server, self.client);
-        self.session.note(client);
-        let patience = Duration::from_millis(patience_ms);
-        let deadline = Instant::now().checked_add(patience).filter(|_| patience_ms > 0);
-        let (begin, mut begun) = oneshot::channel::<()>();
-        let (mut may_begin, mut waiting) = (true, None);
-        let (stop, stopped) = oneshot::channel::<()>();
-        // Who was told before that the server stops is not told again.
-        let mut stop = Some(stop).filter(|_| !client.is_stopping());
-        let (spec, is_write) = (call.spec, call.spec.is_write());
-        let outcome = async {
-            server.paused.wait(is_write).await;
-            server.kv.wait_for(client.global_id, call, client.id, begin, stopped).await
-        };
-        tokio::pin!(outcome);
-        let mut unblocked = None;
-        let outcome = loop {
-            // What is there is for who says no more, too; what comes later is not.
-            if self.is_at_end && waiting.is_some() {
-                return Ok(Flow::Close);
-            }
-            // Cancel and await the outcome: an element may have been popped already.
-            if self.has_overflowed {
-                stop = None;
-            }
-            let may_read = self.may_read();
-            let has_deadline = deadline.is_some() && stop.is_some();
-            tokio::select! {
-                biased;
-                outcome = &mut outcome => break outcome,
-                has_begun = &mut begun, if may_begin => {
-                    may_begin = false;
-                    waiting = has_begun.ok().map(|()| Waiting::begin(client));
-                }
-                () = sleep_until(deadline.unwrap_or_else(Instant::now)), if has_deadline => {
-                    stop = None;
-                }
-                () = client.nudged() => {
-                    unblocked = unblocked.or(client.take_unblock());
-                    if unblocked.is_some() || client.is_stopping() {
-                        stop = None;
-                    }
-                    if self.take_pushes() {
-                        self.flush_all().await?;
-                    }
-                }
-                read = self.backlog.read_from(&mut self.reader), if may_read => {
-                    self.note_read_ahead(read?).await?;
-                }
-                () = sleep(STALL_TIME), if !may_read && !self.is_at_end => self.check_overflow(),
-            }
-        };
-        drop(waiting);
-        self.forget(call_bytes);
-        if self.has_overflowed && outcome.as_ref().is_ok_and(is_nothing) {
-            return Ok(Flow::Close);
-        }
-        let outcome = self.explained(outcome).await;
-        let refused = outcome.as_ref().err().map(Fate::of_error);
-        let reply = self.end_of_wait(outcome, unblocked, slot);
-        self.tally.note(spec, refused.unwrap_or_else(|| Fate::of(&reply)));
-        self.end(reply, is_silent).await
+/// Runs a blocking command and returns its reply, or `None` if the connection must close. The
+/// pipeline must be empty.
+pub(super) async fn run(
+    context: Context<'_>,
+    session: &Session,
+    executor: &mut Executor<'_>,
+    socket: &mut Socket<'_>,
+    BlockingCall { call, timeout_ms, slot }: BlockingCall,
+) -> io::Result<Option<Reply>> {
+    // Earlier replies must not be held back by the wait.
+    socket.flush_all().await?;
+    let (spec, call_bytes) = (call.spec, call.memory_bytes());
+    if !socket.try_reserve(call_bytes) {
+        return Ok(Some(socket.buffer_limit_error("too much is held by clients that wait")));
     }
-
-    async fn end(&mut self, reply: Reply, is_silent: bool) -> io::Result<Flow> {
-        self.server.stats.note_reply(&reply);
-        self.send(reply, is_silent).await?;
-        self.take_pushes();
-        Ok(Flow::More)
+    session.publish(context.client);
+    let wakeup = wait(context, session, socket, call, timeout_ms).await?;
+    let Some(Wakeup { result, unblocked }) = wakeup else { return Ok(None) };
+    socket.release(call_bytes);
+    if socket.has_overflowed() && result.as_ref().is_ok_and(is_nothing) {
+        return Ok(None);
     }
+    let result = executor.redirect_after_election(socket, result).await;
+    let status = result.as_ref().err().map(CallStatus::of_error);
+    let reply = match result {
+        Ok(reply) if !is_nothing(&reply) => reply,
+        Ok(_) if unblocked == Some(Unblock::Error) => {
+            Reply::error("UNBLOCKED client unblocked via CLIENT UNBLOCK")
+        }
+        Ok(_) if context.client.is_stopping() => {
+            executor.error_reply(&Error::Unavailable(Unavailable::Stopping), slot)
+        }
+        // Redis' timeout reply, even for commands that return a plain null inside a transaction.
+        Ok(_) => Reply::NullArray,
+        Err(error) => executor.error_reply(&error, slot),
+    };
+    executor.count(spec, status.unwrap_or_else(|| CallStatus::of(&reply)));
+    Ok(Some(reply))
+}
 
-    /// Returns what a client is told when its waiting has ended.
-    fn end_of_wait(
-        &self,
-        outcome: Result<Reply, Error>,
-        unblocked: Option<Unblock>,
-        slot: u16,
-    ) -> Reply {
-        match outcome {
-            Ok(reply) if is_nothing(&reply) && unblocked == Some(Unblock::Error) => {
-                Reply::error("UNBLOCKED client unblocked via CLIENT UNBLOCK")
+/// Waits for the store's result, or returns `None` if the client disconnects while blocked.
+///
+/// A timeout or interruption drops `cancel` and still awaits the result, because an element may
+/// have been popped already.
+async fn wait(
+    Context { shared, client }: Context<'_>,
+    session: &Session,
+    socket: &mut Socket<'_>,
+    call: Call,
+    timeout_ms: u64,
+) -> io::Result<Option<Wakeup>> {
+    let timeout = Duration::from_millis(timeout_ms);
+    let deadline = Instant::now().checked_add(timeout).filter(|_| timeout_ms > 0);
+    let (on_blocked, mut blocked) = oneshot::channel::<()>();
+    let (mut may_block, mut guard) = (true, None);
+    let (cancel, cancelled) = oneshot::channel::<()>();
+    // A shutdown that has already been signalled is not signalled again.
+    let mut cancel = Some(cancel).filter(|_| !client.is_stopping());
+    let is_write = call.spec.is_write();
+    let result = async {
+        shared.pause.wait(is_write).await;
+        shared.kv.wait_for(client.global_id, call, client.id, on_blocked, cancelled).await
+    };
+    tokio::pin!(result);
+    let mut unblocked = None;
+    loop {
+        // A half-closed client still gets an element that is available at once.
+        if socket.is_at_eof() && guard.is_some() {
+            return Ok(None);
+        }
+        if socket.has_overflowed() {
+            cancel = None;
+        }
+        let may_read = socket.may_read_ahead();
+        let is_stalled = !may_read && !socket.is_at_eof();
+        let has_deadline = deadline.is_some() && cancel.is_some();
+        tokio::select! {
+            biased;
+            result = &mut result => return Ok(Some(Wakeup { result, unblocked })),
+            has_blocked = &mut blocked, if may_block => {
+                may_block = false;
+                guard = has_blocked.ok().map(|()| BlockedGuard::new(client));
             }
-            Ok(reply) if is_nothing(&reply) && self.client.is_stopping() => {
-                let stopping = Error::Unavailable(Unavailable::Stopping);
-                errors::reply(&stopping, &self.cluster, slot)
+            () = sleep_until(deadline.unwrap_or_else(Instant::now)), if has_deadline => {
+                cancel = None;
             }
-            // Whatever the command says in a transaction, at the end of its time Redis says this.
-            Ok(reply) if is_nothing(&reply) => Reply::NullArray,
-            Ok(reply) => reply,
-            Err(error) => errors::reply(&error, &self.cluster, slot),
+            () = client.notified() => {
+                unblocked = unblocked.or(client.take_unblock());
+                if unblocked.is_some() || client.is_stopping() {
+                    cancel = None;
+                }
+                if socket.append_pushes(session.protocol) {
+                    socket.flush_all().await?;
+                }
+            }
+            read = socket.read_ahead(), if may_read => {
+                socket.note_read_ahead(read?).await?;
+            }
+            () = sleep(STALL_TIME), if is_stalled => socket.check_overflow(),
         }
     }
 }

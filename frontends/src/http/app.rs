@@ -1,0 +1,58 @@
+//! Application state that all HTTP handlers share.
+
+use axum::http::Uri;
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::outcome::Error;
+use tokio::sync::watch;
+
+use super::body::Budget;
+use super::error::Failure;
+use super::options::Options;
+use crate::client_id::ClientId;
+use crate::kv::Kv;
+
+/// What every handler shares.
+pub(crate) struct App {
+    /// The store.
+    pub(super) kv: Box<dyn Kv>,
+    /// The limits.
+    pub(super) options: Options,
+    /// The bytes of bodies that may be held.
+    pub(super) budget: Budget,
+    /// Changes when the server stops.
+    stopped: watch::Receiver<()>,
+}
+
+impl App {
+    pub(super) fn new(kv: Box<dyn Kv>, options: &Options, stopped: watch::Receiver<()>) -> Self {
+        let budget = Budget::new(options.max_buffered_bytes.max(options.max_body_bytes()));
+        Self { kv, options: options.clone(), budget, stopped }
+    }
+
+    /// Carries out a batch of one command; an error points to the leader with the same request.
+    pub(super) async fn execute(
+        &self,
+        client: ClientId,
+        batch: Batch,
+        uri: &Uri,
+    ) -> Result<Vec<Reply>, Failure> {
+        let outcome = self.kv.execute_for(client, batch).await;
+        outcome.map_err(|error| self.failure(error, uri))
+    }
+
+    /// Converts a store error. A redirect repeats `uri` at the leader.
+    pub(super) fn failure(&self, error: Error, uri: &Uri) -> Failure {
+        match Failure::from_store(error, &self.kv.cluster().borrow(), uri) {
+            // The leader's address is not known yet.
+            Failure::NotLeader { http, .. } if http.is_empty() => Failure::Store(Error::NoLeader),
+            failure => failure,
+        }
+    }
+
+    /// Waits until the server stops.
+    pub(super) async fn stopping(&self) {
+        // Nothing is ever sent: that the sender has gone is the sign.
+        let _ = self.stopped.clone().changed().await;
+    }
+}

@@ -1,0 +1,166 @@
+//! Conditional requests: `If-Match` and `If-None-Match` (RFC 9110, section 13).
+//!
+//! The log has conditions on one version only. A write with any other condition is a
+//! compare-and-set loop: each attempt carries a log condition that implies the request's, and a
+//! refusal reports the current version. So both 200 and 412 are decided in one atomic step.
+
+use axum::http::HeaderMap;
+use axum::http::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
+use raftkv_storage::types::Index;
+
+use super::commands::{Condition, Outcome};
+use crate::http::error::Failure;
+use crate::http::params::number;
+
+/// The most attempts at one write. More than two are needed only if the key changes in between.
+const ATTEMPTS_MAX: usize = 64;
+
+/// An entity tag. `None` is one this server has never given out: it is no version of anything.
+type Tag = (Strength, Option<Index>);
+
+/// The versions a condition names.
+#[derive(Debug, PartialEq, Eq)]
+enum Tags {
+    /// `*`: any version at all.
+    Any,
+    /// Those of a list.
+    List(Vec<Tag>),
+}
+
+/// Whether a tag promises the same bytes, or only the same meaning. Ours are strong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Strength {
+    Strong,
+    Weak,
+}
+
+/// The conditions of a request.
+#[derive(Debug)]
+pub(super) struct Preconditions {
+    if_match: Option<Tags>,
+    if_none_match: Option<Tags>,
+}
+
+impl Preconditions {
+    /// Reads them out of the headers.
+    pub(super) fn parse(headers: &HeaderMap) -> Result<Self, Failure> {
+        Ok(Self {
+            if_match: tags(headers, &IF_MATCH)?,
+            if_none_match: tags(headers, &IF_NONE_MATCH)?,
+        })
+    }
+
+    /// Reads those of a PUT or DELETE. An empty `If-None-Match`, as an unset shell variable
+    /// produces, is refused rather than treated as an unconditional write.
+    pub(super) fn parse_for_write(headers: &HeaderMap) -> Result<Self, Failure> {
+        let conditions = Self::parse(headers)?;
+        if matches!(&conditions.if_none_match, Some(Tags::List(tags)) if tags.is_empty()) {
+            return Err(malformed(&IF_NONE_MATCH));
+        }
+        Ok(conditions)
+    }
+
+    /// Performs a write if the conditions hold. `attempt` submits it under one log condition.
+    pub(super) async fn write<T, F>(&self, attempt: impl Fn(Condition) -> F) -> Result<T, Failure>
+    where
+        F: Future<Output = Result<Outcome<T>, Failure>>,
+    {
+        let mut condition = self.first_condition();
+        for _ in 0..ATTEMPTS_MAX {
+            match attempt(condition).await? {
+                Outcome::Done(done) => return Ok(done),
+                Outcome::Refused(current) if self.hold(current) => {
+                    condition = current.map_or(Condition::Absent, Condition::Version);
+                }
+                Outcome::Refused(current) => return Err(Failure::Precondition(current)),
+            }
+        }
+        Err(Failure::Busy("the key changes too often to check the condition; nothing was written"))
+    }
+
+    /// Returns a log condition that implies these, and is equivalent if there is such a one.
+    fn first_condition(&self) -> Condition {
+        // No key has version zero: that attempt only fetches the current version.
+        let never = Condition::Version(0);
+        match (&self.if_match, &self.if_none_match) {
+            (None, None) => Condition::None,
+            (None, Some(_)) => Condition::Absent,
+            (Some(Tags::Any), None) => Condition::Present,
+            (Some(Tags::Any), Some(_)) => never,
+            (Some(Tags::List(tags)), _) => {
+                let strong = tags.iter().filter(|(strength, _)| *strength == Strength::Strong);
+                let newest = strong.filter_map(|(_, version)| *version).max();
+                newest.filter(|version| !self.has(*version)).map_or(never, Condition::Version)
+            }
+        }
+    }
+
+    /// Returns whether a key with this version, or a missing key, may be written.
+    fn hold(&self, current: Option<Index>) -> bool {
+        match current {
+            Some(version) => self.admit(version) && !self.has(version),
+            None => self.if_match.is_none(),
+        }
+    }
+
+    /// Returns whether a read of this version may go on (`If-Match`).
+    pub(super) fn admit(&self, version: Index) -> bool {
+        match &self.if_match {
+            None | Some(Tags::Any) => true,
+            Some(Tags::List(tags)) => tags.contains(&(Strength::Strong, Some(version))),
+        }
+    }
+
+    /// Returns whether the client has this version already (`If-None-Match`).
+    pub(super) fn has(&self, version: Index) -> bool {
+        match &self.if_none_match {
+            None => false,
+            Some(Tags::Any) => true,
+            Some(Tags::List(tags)) => tags.iter().any(|(_, tag)| *tag == Some(version)),
+        }
+    }
+}
+
+/// Reads a header that is `*` or a list of entity tags (RFC 9110, section 13.1).
+fn tags(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Tags>, Failure> {
+    let mut list = Vec::new();
+    let values = headers.get_all(name);
+    let is_present = values.iter().next().is_some();
+    if is_present && values.iter().all(|value| value.as_bytes().trim_ascii() == b"*") {
+        return Ok(Some(Tags::Any));
+    }
+    for value in values {
+        let mut rest = value.as_bytes().trim_ascii();
+        while !rest.is_empty() {
+            // Empty list elements are ignored (RFC 9110, section 5.6.1.2).
+            if let Some(after) = rest.strip_prefix(b",") {
+                rest = after.trim_ascii_start();
+                continue;
+            }
+            let (tag, after) = tag(rest).ok_or_else(|| malformed(name))?;
+            list.push(tag);
+            rest = after;
+        }
+    }
+    Ok(is_present.then_some(Tags::List(list)))
+}
+
+fn malformed(name: &HeaderName) -> Failure {
+    let message = format!("{name} takes * or a version in quotes, as ETag gives it");
+    Failure::Invalid("invalid_condition", message)
+}
+
+/// Reads one entity tag and the comma after it; returns what is left.
+fn tag(text: &[u8]) -> Option<(Tag, &[u8])> {
+    let (strength, quoted) = match text.strip_prefix(b"W/") {
+        Some(rest) => (Strength::Weak, rest),
+        None => (Strength::Strong, text),
+    };
+    let opened = quoted.strip_prefix(b"\"")?;
+    let end = opened.iter().position(|byte| *byte == b'"')?;
+    let rest = opened[end + 1..].trim_ascii_start();
+    let rest = if rest.is_empty() { rest } else { rest.strip_prefix(b",")?.trim_ascii_start() };
+    // A leading zero makes another tag of it, though the number is the same.
+    let version = number(&opened[..end], 1, Index::MAX).filter(|_| opened[0] != b'0');
+    Some(((strength, version), rest))
+}

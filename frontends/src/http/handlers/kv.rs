@@ -1,0 +1,286 @@
+//! Keys: set, read, delete, list.
+//!
+//! Each handler is one conversation: it checks the request, asks the store one thing, and says what
+//! came of it. The `ETag` of a key is its version, so what a client read can be the condition of
+//! what it writes.
+
+use std::sync::Arc;
+
+use axum::extract::{Extension, Request, State};
+use axum::http::{HeaderValue, StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use raftkv_storage::outcome::{Error, Unavailable};
+use raftkv_storage::types::Index;
+
+use super::commands::{self, Listed};
+use super::conditions::Preconditions;
+use crate::client_id::ClientId;
+use crate::http::app::App;
+use crate::http::body::{self, Budget, Deleted, Item, MAX_TTL_MS, Put, WholeNumber};
+use crate::http::error::Failure;
+use crate::http::params::{self, Form};
+use crate::http::response;
+
+/// How many keys a page has if the request does not say.
+const PAGE_KEYS: u64 = 100;
+
+/// How many keys a page may have.
+const PAGE_KEYS_MAX: u64 = 1_000;
+
+/// As much work as an item is, whatever is in it, in bytes that are written out.
+const ITEM_BYTES: usize = 64;
+
+/// The longest link: what the HTTP machinery takes as a request's target, with room for the address
+/// of a node in front.
+const LINK_BYTES_MAX: usize = 65_000;
+
+/// What stands for itself in a link; all else is escaped, so that no client can read it in another
+/// way.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+/// `PUT /kv/{key}`.
+pub(crate) async fn put(
+    app: &App,
+    client: ClientId,
+    request: Request,
+) -> Result<Response, Failure> {
+    let (head, content) = request.into_parts();
+    let key = params::key(&head.uri)?;
+    params::check_write(&head.headers)?;
+    let conditions = Preconditions::parse_for_write(&head.headers)?;
+    let form = Form::sent(&head.headers)?;
+    // Bytes leave no room for a time to live in the body; JSON does, and takes it only there.
+    let ttl_ms = match form {
+        Form::Json => params::query(&head.uri, []).map(|[]| None)?,
+        Form::Bytes => ttl_of_query(&head.uri)?,
+    };
+    let limit = match form {
+        Form::Json => app.options.max_body_bytes(),
+        Form::Bytes => app.options.max_value_bytes,
+    };
+    let time = app.options.body_timeout;
+    // A request that has not arrived has no outcome to wait for.
+    let received = tokio::select! {
+        biased;
+        received = body::receive(content, limit, &app.budget, time) => received?,
+        () = app.stopping() => {
+            return Err(Failure::Store(Error::Unavailable(Unavailable::Stopping)));
+        }
+    };
+    let max_value_bytes = app.options.max_value_bytes;
+    let bytes = received.bytes.clone();
+    let put = body::work_on(bytes.len(), &app.budget, move || {
+        let put = match form {
+            Form::Json => Put::parse(&bytes)?,
+            Form::Bytes => Put { value: bytes, ttl_ms },
+        };
+        put.check(max_value_bytes)
+    })
+    .await?;
+    let attempt = |condition| {
+        let (key, value, ttl_ms, uri) = (key.clone(), put.value.clone(), put.ttl_ms, &head.uri);
+        async move {
+            let bytes = value.len();
+            let encode = move || Ok(commands::put(&key, &value, ttl_ms, condition));
+            let batch = body::work_on(bytes, &app.budget, encode).await?;
+            commands::read_put(&app.execute(client, batch, uri).await?)
+        }
+    };
+    let version = conditions.write(attempt).await?;
+    let text = text(key.clone(), put.value, version, put.ttl_ms, &app.budget).await?;
+    let response = body::respond("application/json", text, &app.budget);
+    // The write is done, whatever becomes of its echo: what cannot be repeated back is left out.
+    let response = response.or_else(|_| {
+        let short = Item { key: &key, value: None, version, ttl_ms: put.ttl_ms };
+        Ok(response::json(StatusCode::OK, body::text(&short)?))
+    })?;
+    Ok(tagged(response, version))
+}
+
+/// Returns a key with its value as JSON.
+async fn text(
+    key: Bytes,
+    value: Bytes,
+    version: Index,
+    ttl_ms: Option<u64>,
+    budget: &Budget,
+) -> Result<Bytes, Failure> {
+    body::work_on(value.len(), budget, move || {
+        body::text(&Item { key: &key, value: Some(&value), version, ttl_ms }).map(Bytes::from)
+    })
+    .await
+}
+
+fn ttl_of_query(uri: &Uri) -> Result<Option<u64>, Failure> {
+    let [ttl_ms] = params::query(uri, ["ttl_ms"])?;
+    let Some(ttl_ms) = ttl_ms else { return Ok(None) };
+    let as_json = || serde_json::from_slice(&ttl_ms).ok().map(|WholeNumber(ttl_ms)| ttl_ms);
+    let ttl_ms = params::number(&ttl_ms, 0, u64::MAX).or_else(as_json);
+    ttl_ms.filter(|ttl_ms| (1..=MAX_TTL_MS).contains(ttl_ms)).map(Some).ok_or_else(|| {
+        let message = format!("ttl_ms is a whole number from 1 to {MAX_TTL_MS}");
+        Failure::Invalid("invalid_query", message)
+    })
+}
+
+/// `GET /kv/{key}`.
+pub(crate) async fn get(
+    app: &App,
+    client: ClientId,
+    request: Request,
+) -> Result<Response, Failure> {
+    let (uri, headers) = (request.uri(), request.headers());
+    let key = params::key(uri)?;
+    params::query(uri, []).map(|[]| ())?;
+    let conditions = Preconditions::parse(headers)?;
+    let reply = commands::read_get(&app.execute(client, commands::get(&key), uri).await?)?;
+    let Some(found) = reply else { return Err(Failure::NotFound(key)) };
+    let Some(value) = found.value else { return Err(Failure::WrongType) };
+    if !conditions.admit(found.version) {
+        return Err(Failure::Precondition(Some(found.version)));
+    }
+    let response = if conditions.has(found.version) {
+        StatusCode::NOT_MODIFIED.into_response()
+    } else if Form::wanted(headers) == Form::Bytes {
+        body::respond("application/octet-stream", value, &app.budget)?
+    } else {
+        let text = text(key, value, found.version, found.ttl_ms, &app.budget).await?;
+        body::respond("application/json", text, &app.budget)?
+    };
+    Ok(tagged(response, found.version))
+}
+
+/// `DELETE /kv/{key}`: the key is gone afterwards, and `deleted` says whether it was there. It
+/// needs no body, and so no content type.
+pub(crate) async fn delete(
+    app: &App,
+    client: ClientId,
+    request: Request,
+) -> Result<Response, Failure> {
+    let uri = request.uri();
+    let key = params::key(uri)?;
+    params::query(uri, []).map(|[]| ())?;
+    params::check_write(request.headers())?;
+    let conditions = Preconditions::parse_for_write(request.headers())?;
+    let attempt = |condition| {
+        let batch = commands::delete(&key, condition);
+        async move { commands::read_delete(&app.execute(client, batch, uri).await?) }
+    };
+    let deleted = conditions.write(attempt).await?;
+    Ok(response::json(StatusCode::OK, body::text(&Deleted { key: &key, deleted })?))
+}
+
+/// `GET /kv?prefix=&after=&limit=`: keys in the order of their bytes, each page from one moment of
+/// the store.
+pub(crate) async fn list(
+    State(app): State<Arc<App>>,
+    Extension(client): Extension<ClientId>,
+    uri: Uri,
+) -> Result<Response, Failure> {
+    let [prefix, after, limit] = params::query(&uri, ["prefix", "after", "limit"])?;
+    let prefix = prefix.unwrap_or_default();
+    if prefix.len().max(after.as_ref().map_or(0, |after| after.len())) > params::MAX_KEY_BYTES {
+        return Err(Failure::KeyTooLong);
+    }
+    let limit = match limit {
+        None => PAGE_KEYS,
+        Some(limit) => params::number(&limit, 1, PAGE_KEYS_MAX).ok_or_else(|| {
+            let message = format!("limit is a whole number from 1 to {PAGE_KEYS_MAX}");
+            Failure::Invalid("invalid_query", message)
+        })?,
+    };
+    let reply = app.execute(client, commands::list(&prefix, after.as_deref(), limit), &uri).await?;
+    let listed = commands::read_list(&reply)?;
+    let of_item = |found: &commands::Found| {
+        ITEM_BYTES + found.key.len() + found.value.as_ref().map_or(0, Bytes::len)
+    };
+    let bytes = listed.items.iter().map(of_item).sum();
+    let max_bytes = app.options.max_page_bytes;
+    let work = move || page(&listed, &prefix, limit, max_bytes);
+    let text = body::work_on(bytes, &app.budget, work).await?;
+    body::respond("application/json", text.into(), &app.budget)
+}
+
+/// Writes a page as JSON. It has at least one key, if there is one, and then as many as fit into
+/// `max_bytes`; fewer, if only there a link to the next page fits into a request.
+fn page(listed: &Listed, prefix: &[u8], limit: u64, max_bytes: usize) -> Result<Vec<u8>, Failure> {
+    let mut text = b"{\"items\":[".to_vec();
+    // Where the text of each item ends.
+    let mut ends: Vec<usize> = Vec::with_capacity(listed.items.len());
+    for found in &listed.items {
+        let (version, ttl_ms) = (found.version, found.ttl_ms);
+        let item = Item { key: &found.key, value: found.value.as_deref(), version, ttl_ms };
+        // What is certain to be too long is not written out first, only to be thrown away.
+        let least = found.key.len() + found.value.as_ref().map_or(0, Bytes::len);
+        let is_first = ends.is_empty();
+        if !is_first && text.len() + least > max_bytes {
+            break;
+        }
+        let item = body::text(&item)?;
+        if !is_first && text.len() + item.len() >= max_bytes {
+            break;
+        }
+        if !is_first {
+            text.push(b',');
+        }
+        text.extend_from_slice(&item);
+        ends.push(text.len());
+    }
+    let key = |at: usize| listed.items.get(at).map(|found| &found.key);
+    let link_behind = |count: usize| {
+        let next = key(count).or(listed.next.as_ref())?;
+        Some(link(prefix, key(count.checked_sub(1)?)?, next, limit))
+    };
+    let mut next = link_behind(ends.len());
+    while next.as_ref().is_some_and(|link| link.len() > LINK_BYTES_MAX) {
+        ends.pop();
+        text.truncate(ends.last().copied().ok_or_else(unlinkable)?);
+        next = link_behind(ends.len());
+    }
+    text.extend_from_slice(b"],\"next\":");
+    text.extend_from_slice(&body::text(&next)?);
+    text.push(b'}');
+    Ok(text)
+}
+
+fn unlinkable() -> Failure {
+    let message = "no link to the next page fits into a request, so long is what the keys here \
+                   have in common: ask with a greater limit, or list them with SCAN";
+    Failure::Invalid("link_too_long", message.into())
+}
+
+/// Returns the path of the page that begins with `next`, after one that ends with `last`. A link,
+/// not a key: it says the same to those who paste it and to those whose library escapes what it is
+/// given, and it can hold any bytes.
+fn link(prefix: &[u8], last: &[u8], next: &[u8], limit: u64) -> String {
+    let path = |after: &[u8]| {
+        let (prefix, after) = (percent_encode(prefix, ESCAPED), percent_encode(after, ESCAPED));
+        format!("/kv?prefix={prefix}&after={after}&limit={limit}")
+    };
+    let link = path(last);
+    if link.len() <= LINK_BYTES_MAX { link } else { path(&between(last, next)) }
+}
+
+/// Returns a short text that comes after no key but those up to `last`: `last` itself, or something
+/// between it and `next`, the key that follows.
+fn between(last: &[u8], next: &[u8]) -> Vec<u8> {
+    let common = last.iter().zip(next).take_while(|(a, b)| a == b).count();
+    if common == last.len() {
+        last.to_vec()
+    } else if next.len() > common + 1 {
+        next[..=common].to_vec()
+    } else {
+        // A byte further on, made greater by one, makes all of it greater than the key.
+        let raised = (common + 1..last.len()).find(|at| last[*at] != u8::MAX);
+        raised.map_or(last.to_vec(), |at| [&last[..at], &[last[at] + 1]].concat())
+    }
+}
+
+/// Adds the version as the entity tag.
+fn tagged(mut response: Response, version: Index) -> Response {
+    if let Ok(tag) = HeaderValue::try_from(format!("\"{version}\"")) {
+        response.headers_mut().insert(header::ETAG, tag);
+    }
+    response
+}

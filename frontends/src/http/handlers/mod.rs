@@ -1,0 +1,7 @@
+//! HTTP request handlers: keys, node status and administration.
+
+pub(super) mod admin;
+mod commands;
+mod conditions;
+pub(super) mod kv;
+pub(super) mod status;

@@ -1,0 +1,180 @@
+//! The node as it sees itself. No key is touched and no leader is needed: this is what one asks
+//! when things go wrong.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, StatusCode, Uri, header};
+use axum::response::Response;
+use raftkv_storage::health::{Health, PeerHealth};
+use raftkv_storage::outcome::{Error, Unavailable};
+use raftkv_storage::types::{Index, Term};
+use serde::Serialize;
+use tokio::time::timeout;
+
+use crate::cluster::{Cluster, Member};
+use crate::http::app::App;
+use crate::http::error::Failure;
+use crate::http::{body, params, response};
+use crate::status::PeerStatus;
+
+/// The answer of `GET /status`.
+#[derive(Serialize)]
+struct Status<'a> {
+    id: &'a str,
+    cluster_id: Option<String>,
+    version: &'a str,
+    role: &'a str,
+    term: Term,
+    leader: Option<Leader<'a>>,
+    loading: bool,
+    recovering: bool,
+    read_mode: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease_held: Option<bool>,
+    commit_index: Index,
+    applied_index: Index,
+    last_log_index: Index,
+    snapshot_index: Index,
+    log_bytes: usize,
+    keys: usize,
+    expiring_keys: usize,
+    #[serde(flatten)]
+    health: Option<&'a Health>,
+    peers: Vec<Peer<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    digest: Option<String>,
+}
+
+#[derive(Serialize)]
+struct Leader<'a> {
+    id: &'a str,
+    http: &'a str,
+    resp: String,
+}
+
+#[derive(Serialize)]
+struct Peer<'a> {
+    id: &'a str,
+    /// Unknown until somebody has led: it is the leader who hears from them.
+    live: Option<bool>,
+    match_index: Option<Index>,
+    behind: Option<u64>,
+    state: Option<&'a str>,
+    #[serde(flatten)]
+    health: Option<PeerHealth>,
+}
+
+impl<'a> Leader<'a> {
+    fn new(member: &'a Member) -> Self {
+        let (host, port) = (&member.resp_host, member.resp_port);
+        let resp = match host.contains(':') {
+            true => format!("[{host}]:{port}"),
+            false => format!("{host}:{port}"),
+        };
+        Self { id: member.id.as_str(), http: &member.http_url, resp }
+    }
+}
+
+impl<'a> Peer<'a> {
+    fn new(peer: &'a PeerStatus, cluster: &Cluster, health: Option<&Health>) -> Self {
+        let health = health.and_then(|health| health.peers.get(&peer.id).copied());
+        let PeerStatus { id, live, match_index, behind, state } = peer;
+        let live = cluster.leader.or(cluster.last_leader).map(|_| *live);
+        let (id, match_index, behind) = (id.as_str(), *match_index, *behind);
+        Self { id, live, match_index, behind, state: *state, health }
+    }
+}
+
+/// Returns the leader, if it is known and can be found.
+fn leader(cluster: &Cluster) -> Option<&Member> {
+    cluster.leader.and_then(|id| cluster.member(id))
+}
+
+/// `GET /status`, and with `?digest=true` a digest of all keys at `applied_index`, which costs a
+/// walk over them.
+pub(crate) async fn status(
+    State(app): State<Arc<App>>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Failure> {
+    let [digest] = params::query(&uri, ["digest"])?;
+    let digest = match digest.as_deref() {
+        None | Some(b"false") => false,
+        Some(b"true") => true,
+        Some(_) => {
+            let message = "digest is true or false".to_owned();
+            return Err(Failure::Invalid("invalid_query", message));
+        }
+    };
+    let figures = app.kv.status(digest).await.map_err(Failure::Store)?;
+    let health = app.kv.health().await.map_err(Failure::Store)?;
+    let mut cluster = Cluster::clone(&app.kv.cluster().borrow());
+    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()?.parse().ok());
+    for member in &mut cluster.members {
+        member.replace_wildcard(host.as_ref().map_or("localhost", Authority::host));
+    }
+    let status = Status {
+        id: cluster.node.as_str(),
+        cluster_id: cluster.cluster.map(|id| id.to_string()),
+        version: env!("CARGO_PKG_VERSION"),
+        role: cluster.role.as_str(),
+        term: cluster.term,
+        leader: leader(&cluster).map(Leader::new),
+        loading: cluster.loading,
+        recovering: figures.recovering,
+        read_mode: if figures.lease.is_some() { "lease" } else { "read-index" },
+        lease_held: figures.lease.map(|lease| lease.held),
+        commit_index: figures.commit_index,
+        applied_index: figures.applied_index,
+        last_log_index: figures.last_log_index,
+        snapshot_index: figures.snapshot_index,
+        log_bytes: figures.log_bytes,
+        keys: figures.keys,
+        expiring_keys: figures.expiring_keys,
+        health: health.as_ref(),
+        peers: figures
+            .peers
+            .iter()
+            .map(|peer| Peer::new(peer, &cluster, health.as_ref()))
+            .collect(),
+        digest: figures.digest.map(|digest| format!("{digest:032x}")),
+    };
+    Ok(response::json(StatusCode::OK, body::text(&status)?))
+}
+
+/// `GET /livez`: whether the node's loop still turns. A node that loads its log is alive.
+pub(crate) async fn livez(State(app): State<Arc<App>>) -> Result<Response, Failure> {
+    match timeout(app.options.probe_timeout, app.kv.status(false)).await {
+        Ok(Ok(_) | Err(Error::Unavailable(Unavailable::Loading))) => {
+            Ok(response::json(StatusCode::OK, r#"{"status":"live"}"#))
+        }
+        Ok(Err(error)) => Err(Failure::Store(error)),
+        Err(_) => Err(Failure::Stalled),
+    }
+}
+
+/// `GET /readyz`: whether requests for keys can be answered here, or at a leader this node can
+/// point to.
+pub(crate) async fn readyz(State(app): State<Arc<App>>) -> Result<Response, Failure> {
+    let cluster = app.kv.cluster().borrow().clone();
+    if cluster.loading {
+        return Err(Failure::Store(Error::Unavailable(Unavailable::Loading)));
+    }
+    let health = timeout(app.options.probe_timeout, app.kv.health()).await;
+    let health = health.map_err(|_| Failure::Stalled)?.map_err(Failure::Store)?.unwrap_or_default();
+    if health.recovering {
+        let message = "the node is catching up from the leader, and does not vote yet";
+        return Ok(response::error(StatusCode::SERVICE_UNAVAILABLE, "recovering", message));
+    }
+    if health.diverged {
+        let message = "the node's keyspace differs from the majority's; see the alarms in /status";
+        return Ok(response::error(StatusCode::SERVICE_UNAVAILABLE, "diverged", message));
+    }
+    let leader = leader(&cluster).filter(|leader| !leader.http_url.is_empty());
+    let Some(leader) = leader else { return Err(Failure::Store(Error::NoLeader)) };
+    // A node id is made of letters, digits, and `_.-`: nothing in it needs an escape.
+    let ready = format!(r#"{{"status":"ready","leader":"{}"}}"#, leader.id);
+    Ok(response::json(StatusCode::OK, ready))
+}

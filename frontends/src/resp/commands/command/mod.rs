@@ -1,0 +1,165 @@
+//! COMMAND: the command table, as clients read it.
+
+pub mod differences;
+mod docs;
+mod info;
+
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::command::{self as table, Spec};
+use raftkv_storage::keyspace::glob;
+use raftkv_storage::keyspace::reply::TOO_MANY_STEPS;
+
+use super::help::help;
+use crate::resp::errors;
+
+/// The most names that INFO and DOCS take at once: more than there are commands and subcommands.
+const NAMES_MAX: usize = 512;
+
+/// `args` begin with the name of the subcommand, if there is one.
+pub(super) fn run(subcommand: Option<&str>, args: &[&[u8]]) -> Reply {
+    let names = args.get(1..).unwrap_or_default();
+    match subcommand {
+        // A few bytes ask for a page of text each.
+        Some("info" | "docs") if names.len() > NAMES_MAX => {
+            Reply::error("ERR more names than there are commands")
+        }
+        None => Reply::Array(table::all().iter().map(info::entry).collect()),
+        Some("info") if names.is_empty() => {
+            Reply::Array(table::all().iter().map(info::entry).collect())
+        }
+        Some("info") => {
+            let one = |name: &&[u8]| find(name).map_or(Reply::Null, info::entry);
+            Reply::Array(names.iter().map(one).collect())
+        }
+        Some("docs") if names.is_empty() => {
+            Reply::Map(table::all().iter().map(docs::entry).collect())
+        }
+        Some("docs") => {
+            Reply::Map(names.iter().filter_map(|name| find(name)).map(docs::entry).collect())
+        }
+        Some("count") => Reply::Integer(table::all().len() as i64),
+        Some("list") => list(names),
+        Some("getkeys") => with_keys(names, |key, _| Reply::bulk(key)),
+        Some("getkeysandflags") => with_keys(names, |key, flags| {
+            Reply::Array(vec![Reply::bulk(key), info::flag_set(flags)])
+        }),
+        Some("help") => help(HELP),
+        Some(other) => Reply::unknown_subcommand("command", other.as_bytes()),
+    }
+}
+
+/// Finds a row by its name; of a subcommand that is `container|name`.
+fn find(name: &[u8]) -> Option<&'static Spec> {
+    match name.iter().position(|byte| *byte == b'|') {
+        None => table::lookup(name),
+        Some(bar) => table::lookup(&name[..bar])?.subcommand(&name[bar + 1..]),
+    }
+}
+
+/// Subcommands are listed too, each by itself: a container may be left out and one of them not.
+fn list(options: &[&[u8]]) -> Reply {
+    let names = |is_in: &mut dyn FnMut(&Spec) -> bool| {
+        let rows =
+            table::all().iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
+        let rows = rows.filter(|spec| is_in(spec));
+        Reply::Array(rows.map(|spec| Reply::bulk(spec.name)).collect())
+    };
+    let [filter, by, value] = options else {
+        return if options.is_empty() { names(&mut |_| true) } else { errors::syntax() };
+    };
+    if !filter.eq_ignore_ascii_case(b"filterby") {
+        return errors::syntax();
+    }
+    if by.eq_ignore_ascii_case(b"module") {
+        names(&mut |_| false)
+    } else if by.eq_ignore_ascii_case(b"pattern") {
+        let (pattern, mut steps) = (value.to_ascii_lowercase(), glob::STEPS_MAX);
+        let fitting = names(&mut |spec| glob::matches(&pattern, spec.name.as_bytes(), &mut steps));
+        if steps == 0 { TOO_MANY_STEPS } else { fitting }
+    } else if by.eq_ignore_ascii_case(b"aclcat") {
+        let is_wanted = |name: &str| name.as_bytes()[1..].eq_ignore_ascii_case(value);
+        names(&mut |spec| spec.flags.categories().any(is_wanted))
+    } else {
+        errors::syntax()
+    }
+}
+
+/// Shows the keys of a call, with what becomes of each.
+fn with_keys(call: &[&[u8]], show: impl Fn(&[u8], &'static str) -> Reply) -> Reply {
+    let Some((row, args)) = call.split_first().and_then(|(name, args)| {
+        let spec = table::lookup(name)?;
+        let row = match args.first().filter(|_| !spec.subcommands.is_empty()) {
+            Some(name) => spec.subcommand(name)?,
+            None => spec,
+        };
+        Some((row, args))
+    }) else {
+        return Reply::error("ERR Invalid command specified");
+    };
+    if row.first_key == 0 && row.more_keys.is_empty() {
+        return Reply::error("ERR The command has no key arguments");
+    }
+    if !row.accepts(args.len()) {
+        return Reply::error("ERR Invalid number of arguments specified for command");
+    }
+    let shown: Vec<Reply> = row
+        .flagged_keys(args)
+        .filter_map(|(place, flags)| {
+            let flags = match row.name {
+                "set" => set_flags(args),
+                "bitfield" => bitfield_flags(args),
+                "delex" if args.len() == 1 => "RM delete",
+                "delex" => "RW access delete",
+                _ => flags,
+            };
+            Some(show(args.get(place)?, flags))
+        })
+        .collect();
+    if shown.is_empty() || !row.has_its_keys(args) {
+        return Reply::error("ERR Invalid arguments specified for command");
+    }
+    Reply::Array(shown)
+}
+
+/// What SET does to its key depends on whether the old value matters.
+fn set_flags(args: &[&[u8]]) -> &'static str {
+    let reads = |arg: &&[u8]| arg.eq_ignore_ascii_case(b"get") || arg.eq_ignore_ascii_case(b"ifeq");
+    if args.iter().skip(2).any(reads) { "RW access update" } else { "OW update" }
+}
+
+/// BITFIELD changes its key unless it only gets.
+fn bitfield_flags(args: &[&[u8]]) -> &'static str {
+    let mut operations = args.get(1..).unwrap_or_default();
+    loop {
+        operations = match operations {
+            [] => return "RO access",
+            [name, _, _, rest @ ..] if name.eq_ignore_ascii_case(b"get") => rest,
+            [name, _, rest @ ..] if name.eq_ignore_ascii_case(b"overflow") => rest,
+            _ => return "RW access update",
+        };
+    }
+}
+
+const HELP: &[&str] = &[
+    "COMMAND <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "(no subcommand)",
+    "    Return details about all Redis commands.",
+    "COUNT",
+    "    Return the total number of commands in this Redis server.",
+    "LIST",
+    "    Return a list of all commands in this Redis server.",
+    "INFO [<command-name> ...]",
+    "    Return details about multiple Redis commands.",
+    "    If no command names are given, documentation details for all",
+    "    commands are returned.",
+    "DOCS [<command-name> ...]",
+    "    Return documentation details about multiple Redis commands.",
+    "    If no command names are given, documentation details for all",
+    "    commands are returned.",
+    "GETKEYS <full-command>",
+    "    Return the keys from a full Redis command.",
+    "GETKEYSANDFLAGS <full-command>",
+    "    Return the keys and the access flags from a full Redis command.",
+    "HELP",
+    "    Prints this help.",
+];

@@ -1,0 +1,457 @@
+//! INFO: what a node says of itself, in the fields that tools look for.
+
+mod process;
+
+use std::collections::BTreeSet;
+use std::fmt::{self, Write};
+use std::time::Instant;
+
+use raftkv_storage::health::Health;
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::types::Index;
+
+use super::cluster;
+use crate::cluster::{Cluster, Member, Role};
+use crate::resp::shared::Shared;
+use crate::resp::shared::registry::ClientInfo;
+use crate::status::Status;
+
+/// The Redis whose protocol and commands this is.
+pub(super) const REDIS_VERSION: &str = "7.0.15";
+
+/// What a node that leads is called in Redis, and what all others are.
+pub(super) fn role_name(cluster: &Cluster) -> &'static str {
+    if cluster.role == Role::Leader { "master" } else { "slave" }
+}
+
+/// What sections are made from.
+struct Facts<'a> {
+    shared: &'a Shared,
+    cluster: Cluster,
+    status: Status,
+    health: Option<Health>,
+}
+
+type Section = (&'static str, fn(&Facts<'_>, &mut String) -> fmt::Result);
+
+/// The section that is shown only to who asks for it, or for all.
+const COMMANDS: &str = "Commandstats";
+
+/// All sections in the order they are shown in.
+const SECTIONS: [Section; 13] = [
+    ("Server", server),
+    ("Clients", clients),
+    ("Memory", memory),
+    ("Persistence", persistence),
+    ("Stats", stats),
+    ("Replication", replication),
+    ("CPU", cpu),
+    ("Modules", |_, _| Ok(())),
+    (COMMANDS, command_stats),
+    ("Errorstats", error_stats),
+    ("Cluster", |_, text| write!(text, "cluster_enabled:1\r\n")),
+    ("Keyspace", keyspace),
+    ("Raftkv", raftkv),
+];
+
+/// INFO [section ...]: with `all` or `everything` all there are; without one, or with `default`,
+/// all but one. Unknown ones are empty.
+pub(super) async fn run(shared: &Shared, args: &[&[u8]]) -> Reply {
+    let status = shared.kv.status(false).await.unwrap_or(UNKNOWN);
+    let cluster = Cluster::clone(&shared.kv.cluster().borrow());
+    let health = shared.kv.health().await.unwrap_or_default();
+    let facts = Facts { shared, cluster, status, health };
+    let asks = |name: &str| args.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
+    let all = asks("all") || asks("everything");
+    let default = all || args.is_empty() || asks("default");
+    let mut text = String::new();
+    for (name, write) in SECTIONS {
+        let is_shown = all || default && name != COMMANDS || asks(name);
+        if !is_shown {
+            continue;
+        }
+        if !text.is_empty() {
+            text.push_str("\r\n");
+        }
+        text.push_str("# ");
+        text.push_str(name);
+        text.push_str("\r\n");
+        write(&facts, &mut text).expect("a string takes all that is written to it");
+    }
+    Reply::Verbatim(text.into())
+}
+
+/// What is shown when the node is too busy stopping to say.
+const UNKNOWN: Status = Status {
+    commit_index: 0,
+    applied_index: 0,
+    last_log_index: 0,
+    snapshot_index: 0,
+    log_bytes: 0,
+    recovering: false,
+    lease: None,
+    unsaved_changes: 0,
+    keys: 0,
+    expiring_keys: 0,
+    peers: Vec::new(),
+    digest: None,
+};
+
+fn server(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
+    let shared = facts.shared;
+    let uptime = shared.started.elapsed().as_secs();
+    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+    write!(
+        text,
+        "redis_version:{REDIS_VERSION}\r\n\
+         redis_git_sha1:00000000\r\n\
+         redis_git_dirty:0\r\n\
+         redis_build_id:0\r\n\
+         redis_mode:cluster\r\n\
+         os:{} {}\r\n\
+         arch_bits:{}\r\n\
+         multiplexing_api:tokio\r\n\
+         process_id:{}\r\n\
+         run_id:{}\r\n\
+         tcp_port:{}\r\n\
+         server_time_usec:{}\r\n\
+         uptime_in_seconds:{uptime}\r\n\
+         uptime_in_days:{}\r\n\
+         hz:10\r\n\
+         configured_hz:10\r\n\
+         executable:\r\n\
+         config_file:\r\n",
+        std::env::consts::OS,
+        std::env::consts::ARCH,
+        usize::BITS,
+        std::process::id(),
+        cluster::node_id(facts.cluster.node),
+        shared.port,
+        now.unwrap_or_default().as_micros(),
+        uptime / 86_400,
+    )
+}
+
+fn clients(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
+    let clients = facts.shared.clients.all();
+    let count = |is_one: fn(&ClientInfo) -> bool| {
+        clients.iter().filter(|client| is_one(&client.info())).count()
+    };
+    write!(
+        text,
+        "connected_clients:{}\r\n\
+         cluster_connections:0\r\n\
+         maxclients:{}\r\n\
+         blocked_clients:{}\r\n\
+         tracking_clients:{}\r\n\
+         watching_clients:{}\r\n\
+         clients_in_timeout_table:0\r\n",
+        clients.len(),
+        facts.shared.options.max_connections,
+        count(|info| info.is_blocked),
+        facts.shared.tracking.figures().clients,
+        count(|info| info.watched > 0),
+    )
+}
+
+fn memory(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
+    // Where nothing is known of the process, the log is the best guess.
+    let log_bytes = facts.status.log_bytes;
+    let guess = process::Memory { resident: log_bytes as u64, peak: log_bytes as u64 };
+    let process::Memory { resident, peak } = process::memory().unwrap_or(guess);
+    let health = facts.health.as_ref();
+    for (name, bytes) in [
+        ("used_memory", Some(resident)),
+        ("used_memory_rss", Some(resident)),
+        ("used_memory_peak", Some(peak)),
+        ("total_system_memory", process::memory_of_machine()),
+        ("maxmemory", Some(health.map_or(0, |health| health.maxmemory))),
+    ] {
+        let Some(bytes) = bytes else { continue };
+        write!(text, "{name}:{bytes}\r\n{name}_human:{}\r\n", human(bytes))?;
+    }
+    if let Some(dataset) = health.map(|health| health.used_memory_dataset) {
+        let rest = resident.saturating_sub(dataset);
+        write!(text, "used_memory_dataset:{dataset}\r\nmem_not_counted_for_evict:{rest}\r\n")?;
+    }
+    write!(
+        text,
+        "used_memory_lua:0\r\n\
+         maxmemory_policy:noeviction\r\n\
+         mem_fragmentation_ratio:1.00\r\n\
+         mem_allocator:system\r\n\
+         lazyfree_pending_objects:0\r\n\
+         raft_log_bytes:{log_bytes}\r\n",
+    )
+}
+
+/// Returns a size as people read it.
+fn human(bytes: u64) -> String {
+    let (mut size, mut units) = (bytes as f64, "KMGTP".chars());
+    let mut unit = 'B';
+    while size >= 1024.0
+        && let Some(next) = units.next()
+    {
+        (size, unit) = (size / 1024.0, next);
+    }
+    if unit == 'B' { format!("{bytes}B") } else { format!("{size:.2}{unit}") }
+}
+
+fn cpu(_: &Facts<'_>, text: &mut String) -> fmt::Result {
+    let Some(process::Time { system, user }) = process::time() else { return Ok(()) };
+    write!(
+        text,
+        "used_cpu_sys:{system:.6}\r\n\
+         used_cpu_user:{user:.6}\r\n\
+         used_cpu_sys_children:0.000000\r\n\
+         used_cpu_user_children:0.000000\r\n"
+    )
+}
+
+fn persistence(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
+    write!(
+        text,
+        "loading:{}\r\n\
+         async_loading:0\r\n\
+         rdb_changes_since_last_save:{}\r\n\
+         rdb_bgsave_in_progress:0\r\n\
+         rdb_last_bgsave_status:ok\r\n\
+         aof_enabled:1\r\n\
+         aof_rewrite_in_progress:0\r\n\
+         aof_rewrite_scheduled:0\r\n\
+         aof_last_bgrewrite_status:ok\r\n\
+         aof_last_write_status:ok\r\n",
+        u8::from(facts.cluster.loading),
+        facts.status.unsaved_changes,
+    )
+}
+
+fn stats(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
+    let (stats, tracking) = (&facts.shared.stats, facts.shared.tracking.figures());
+    write!(
+        text,
+        "total_connections_received:{}\r\n\
+         total_commands_processed:{}\r\n\
+         instantaneous_ops_per_sec:{}\r\n\
+         total_net_input_bytes:{}\r\n\
+         total_net_output_bytes:{}\r\n\
+         rejected_connections:{}\r\n\
+         sync_full:0\r\n\
+         sync_partial_ok:0\r\n\
+         sync_partial_err:0\r\n\
+         evicted_keys:0\r\n\
+         pubsub_channels:0\r\n\
+         pubsub_patterns:0\r\n\
+         migrate_cached_sockets:0\r\n\
+         tracking_total_keys:{}\r\n\
+         tracking_total_items:{}\r\n\
+         tracking_total_prefixes:{}\r\n\
+         total_error_replies:{}\r\n\
+         total_batches:{}\r\n",
+        stats.connections_received.value(),
+        stats.commands_processed.value(),
+        stats.commands_per_second(Instant::now()),
+        stats.input_bytes.value(),
+        stats.output_bytes.value(),
+        stats.connections_rejected.value(),
+        tracking.keys,
+        tracking.items,
+        tracking.prefixes,
+        stats.error_replies.value(),
+        stats.batches.value(),
+    )
+}
+
+/// How often each command was called. How long calls took is not measured: those that come together
+/// are carried out together.
+fn command_stats(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
+    for (name, calls) in facts.shared.stats.commands() {
+        write!(
+            text,
+            "cmdstat_{name}:calls={},usec=0,usec_per_call=0.00,rejected_calls={},failed_calls={}\r\n",
+            calls.done.value(),
+            calls.rejected.value(),
+            calls.failed.value(),
+        )?;
+    }
+    Ok(())
+}
+
+fn error_stats(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
+    for (word, count) in facts.shared.stats.errors() {
+        write!(text, "errorstat_{}:count={count}\r\n", String::from_utf8_lossy(&word))?;
+    }
+    Ok(())
+}
+
+/// ROLE: of the leader, who follows and how far; of a follower, whom it follows.
+pub(super) async fn role(shared: &Shared) -> Reply {
+    let status = shared.kv.status(false).await.unwrap_or(UNKNOWN);
+    let cluster = Cluster::clone(&shared.kv.cluster().borrow());
+    let offset = |index: Index| Reply::Integer(i64::try_from(index).unwrap_or(i64::MAX));
+    let name = Reply::bulk(role_name(&cluster));
+    if cluster.role == Role::Leader {
+        let replicas = live_replicas(&cluster, &status).map(|(member, index)| {
+            let parts = [member.resp_host.clone(), member.resp_port.to_string(), index.to_string()];
+            Reply::Array(parts.into_iter().map(Reply::bulk).collect())
+        });
+        return Reply::Array(vec![
+            name,
+            offset(status.applied_index),
+            Reply::Array(replicas.collect()),
+        ]);
+    }
+    let (host, port) = followed(&cluster);
+    let link = if cluster.leader.is_some() { "connected" } else { "connect" };
+    Reply::Array(vec![
+        name,
+        Reply::bulk(host),
+        Reply::Integer(port.into()),
+        Reply::bulk(link),
+        offset(status.applied_index),
+    ])
+}
+
+/// Returns where the node listens that this one follows: nowhere, if it led last itself.
+fn followed(cluster: &Cluster) -> (&str, u16) {
+    let master = cluster::master(cluster).filter(|member| member.id != cluster.node);
+    master.map_or(("", 0), |member| (member.resp_host.as_str(), member.resp_port))
+}
+
+/// Returns the followers that a leader hears from, each with the last index known to be there.
+fn live_replicas<'a>(
+    cluster: &'a Cluster,
+    status: &'a Status,
+) -> impl Iterator<Item = (&'a Member, Index)> {
+    let replicas = cluster.members.iter().filter(|member| member.id != cluster.node);
+    replicas.filter(|member| member.live).map(|member| {
+        let peer = status.peers.iter().find(|peer| peer.id == member.id);
+        (member, peer.and_then(|peer| peer.match_index).unwrap_or(0))
+    })
+}
+
+fn replication(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
+    let (cluster, status) = (&facts.cluster, &facts.status);
+    write!(text, "role:{}\r\n", role_name(cluster))?;
+    let offset = status.applied_index;
+    if cluster.role == Role::Leader {
+        write!(text, "connected_slaves:{}\r\n", live_replicas(cluster, status).count())?;
+        for (number, (member, offset)) in live_replicas(cluster, status).enumerate() {
+            let (host, port) = (&member.resp_host, member.resp_port);
+            write!(
+                text,
+                "slave{number}:ip={host},port={port},state=online,offset={offset},lag=0\r\n"
+            )?;
+        }
+    } else {
+        let (host, port) = followed(cluster);
+        let link = if cluster.leader.is_some() { "up" } else { "down" };
+        write!(
+            text,
+            "master_host:{host}\r\n\
+             master_port:{port}\r\n\
+             master_link_status:{link}\r\n\
+             master_last_io_seconds_ago:0\r\n\
+             master_sync_in_progress:0\r\n\
+             slave_read_repl_offset:{offset}\r\n\
+             slave_repl_offset:{offset}\r\n\
+             slave_priority:100\r\n\
+             slave_read_only:1\r\n\
+             replica_announced:1\r\n\
+             connected_slaves:0\r\n"
+        )?;
+    }
+    write!(
+        text,
+        "master_failover_state:no-failover\r\n\
+         master_replid:{}\r\n\
+         master_replid2:0000000000000000000000000000000000000000\r\n\
+         master_repl_offset:{offset}\r\n\
+         second_repl_offset:-1\r\n\
+         repl_backlog_active:1\r\n\
+         repl_backlog_size:{}\r\n\
+         repl_backlog_first_byte_offset:{}\r\n\
+         repl_backlog_histlen:{}\r\n",
+        cluster::shard_id(cluster),
+        status.log_bytes,
+        status.snapshot_index,
+        status.last_log_index.saturating_sub(status.snapshot_index),
+    )
+}
+
+fn keyspace(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
+    let (keys, expires) = (facts.status.keys, facts.status.expiring_keys);
+    if keys == 0 {
+        return Ok(());
+    }
+    write!(text, "db0:keys={keys},expires={expires},avg_ttl=0\r\n")
+}
+
+fn raftkv(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
+    let (cluster, status) = (&facts.cluster, &facts.status);
+    let leader = cluster.leader.as_ref().map_or("", |leader| leader.as_str());
+    let identity = cluster.cluster.map(|identity| identity.to_string()).unwrap_or_default();
+    write!(
+        text,
+        "raftkv_version:{}\r\n\
+         node:{}\r\n\
+         cluster:{identity}\r\n\
+         raft_role:{}\r\n\
+         term:{}\r\n\
+         leader:{leader}\r\n\
+         members:{}\r\n\
+         commit_index:{}\r\n\
+         applied_index:{}\r\n\
+         last_log_index:{}\r\n\
+         snapshot_index:{}\r\n",
+        facts.shared.options.version,
+        cluster.node,
+        cluster.role.as_str(),
+        cluster.term,
+        cluster.members.len(),
+        status.commit_index,
+        status.applied_index,
+        status.last_log_index,
+        status.snapshot_index,
+    )?;
+    if let Some(health) = &facts.health {
+        write!(text, "recovering:{}\r\n", u8::from(status.recovering))?;
+        write_health(health, text)?;
+    }
+    let Some(lease) = status.lease else { return write!(text, "read_mode:read-index\r\n") };
+    write!(
+        text,
+        "read_mode:lease\r\n\
+         lease_held:{}\r\n\
+         lease_reads:{}\r\n\
+         lease_reads_too_late:{}\r\n",
+        u8::from(lease.held),
+        lease.reads,
+        lease.reads_too_late,
+    )
+}
+
+fn write_health(health: &Health, text: &mut String) -> fmt::Result {
+    let alarms: BTreeSet<&str> = health.alarms.iter().map(|alarm| alarm.code).collect();
+    write!(
+        text,
+        "feature_level:{}\r\n\
+         supported_feature_level:{}\r\n\
+         priority:{}\r\n\
+         diverged:{}\r\n\
+         clock_quorum:{}\r\n\
+         clock_skew_ms:{}\r\n\
+         clock_offset_ms:{}\r\n\
+         log_time_ahead_ms:{}\r\n\
+         alarms:{}\r\n",
+        health.feature_level,
+        health.supported_feature_level,
+        health.priority,
+        u8::from(health.diverged),
+        u8::from(health.clock_quorum),
+        health.clock_skew_ms,
+        health.clock_offset_ms,
+        health.log_time_ahead_ms,
+        Vec::from_iter(alarms).join(","),
+    )
+}

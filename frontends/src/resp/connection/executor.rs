@@ -1,0 +1,172 @@
+//! Batch executor: submits a connection's batches to the store, and waits out leader elections.
+//!
+//! An election, and the start-up of most nodes, takes a fraction of a second. Only some client
+//! libraries retry after CLUSTERDOWN or LOADING, but all cluster clients follow MOVED. So a command
+//! that arrives while there is no leader waits briefly for one. If that wait times out, later
+//! commands in the same term fail immediately.
+
+use std::sync::Arc;
+
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::command::{Batch, Spec};
+use raftkv_storage::outcome::{Error, Unavailable};
+use raftkv_storage::types::Term;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::context::Context;
+use super::socket::Socket;
+use crate::cluster::Cluster;
+use crate::resp::errors;
+use crate::resp::shared::stats::{CallCounter, CallStatus};
+
+/// One connection's access to the store.
+pub(super) struct Executor<'a> {
+    context: Context<'a>,
+    calls: CallCounter<'a>,
+    cluster_updates: watch::Receiver<Arc<Cluster>>,
+    /// The last value of `cluster_updates`, cached so that commands take no lock.
+    cluster: Arc<Cluster>,
+    /// The term in which a wait for a leader timed out.
+    timed_out_term: Option<Term>,
+}
+
+impl<'a> Executor<'a> {
+    pub(super) fn new(context: Context<'a>) -> Self {
+        let cluster_updates = context.shared.kv.cluster();
+        let cluster = Arc::clone(&cluster_updates.borrow());
+        let calls = CallCounter::of(&context.shared.stats);
+        Self { context, calls, cluster_updates, cluster, timed_out_term: None }
+    }
+
+    /// Counts a call for `INFO commandstats`.
+    pub(super) fn count(&mut self, spec: &'static Spec, status: CallStatus) {
+        self.calls.note(spec, status);
+    }
+
+    /// Executes a non-empty batch.
+    pub(super) async fn submit(
+        &mut self,
+        socket: &mut Socket<'_>,
+        mut batch: Batch,
+    ) -> Result<Vec<Reply>, Error> {
+        let Context { shared, client } = self.context;
+        // Only the wait for an election matters here: the store decides whether to take the batch.
+        self.refresh_cluster();
+        self.leadership_error(socket).await;
+        batch.set_origin(client.id);
+        shared.stats.batches.add(1);
+        let result = tokio::select! {
+            biased;
+            () = shared.pause.wait(batch.has_writes()) => {
+                shared.kv.execute_for(client.global_id, batch).await
+            }
+            // A paused batch has not started, so it is safe to reject.
+            () = client.asked_to_stop() => Err(Error::Unavailable(Unavailable::Stopping)),
+        };
+        self.redirect_after_election(socket, result).await
+    }
+
+    /// As [`Executor::submit`], but lets the store execute only a prefix of a read batch whose
+    /// replies are large. Then it also returns the remaining commands.
+    pub(super) async fn submit_divisible(
+        &mut self,
+        socket: &mut Socket<'_>,
+        batch: Batch,
+    ) -> Result<(Vec<Reply>, Option<Batch>), Error> {
+        let (commands, copy) = (batch.len(), batch.divisible());
+        let replies = self.submit(socket, batch).await?;
+        let is_partial = (1..commands).contains(&replies.len()) && copy.is_some();
+        assert!(is_partial || replies.len() == commands, "the store must reply to each command");
+        let remaining = copy.filter(|_| is_partial).map(|mut remaining| {
+            remaining.skip(replies.len());
+            remaining
+        });
+        Ok((replies, remaining))
+    }
+
+    /// Returns the reply for a store error. `slot` is that of the command's first key.
+    pub(super) fn error_reply(&self, error: &Error, slot: u16) -> Reply {
+        errors::reply(error, &self.cluster, slot)
+    }
+
+    pub(super) fn refresh_cluster(&mut self) {
+        // An error means that the sender is gone: the node is stopping.
+        if self.cluster_updates.has_changed().unwrap_or(false) {
+            self.cluster = Arc::clone(&self.cluster_updates.borrow_and_update());
+        }
+    }
+
+    /// Returns whether [`Executor::leadership_error`] will wait. If so, the caller should reply to
+    /// earlier commands first.
+    pub(super) fn will_wait_for_leader(&self) -> bool {
+        let shared = self.context.shared;
+        // A start-up that has already outlasted the timeout may take much longer still.
+        let is_slow_start =
+            self.cluster.loading && shared.started.elapsed() > shared.options.leader_patience;
+        is_transient(errors::refusal(&self.cluster).as_ref())
+            && self.timed_out_term != Some(self.cluster.term)
+            && !is_slow_start
+    }
+
+    /// Returns why this node cannot act as the leader, or `None` if it can. If no leader is known,
+    /// first waits up to `Options::leader_patience` for one.
+    pub(super) async fn leadership_error(&mut self, socket: &mut Socket<'_>) -> Option<Error> {
+        if self.will_wait_for_leader() {
+            self.wait_for_leader(socket).await;
+        }
+        let error = errors::refusal(&self.cluster);
+        self.timed_out_term = is_transient(error.as_ref()).then_some(self.cluster.term);
+        error
+    }
+
+    /// Refreshes the cluster state after a call to the store, and turns [`Error::NoLeader`] into a
+    /// redirect if a leader is elected in time.
+    pub(super) async fn redirect_after_election<T>(
+        &mut self,
+        socket: &mut Socket<'_>,
+        result: Result<T, Error>,
+    ) -> Result<T, Error> {
+        self.refresh_cluster();
+        match result {
+            Err(Error::NoLeader) => {
+                // If this node wins, a redirect to itself makes the client retry.
+                let leader = self.cluster.node;
+                Err(self.leadership_error(socket).await.unwrap_or(Error::NotLeader { leader }))
+            }
+            result => result,
+        }
+    }
+
+    /// Waits for a leader or the timeout. Keeps reading to notice a disconnect, because the
+    /// commands of a client that has given up should not run later.
+    async fn wait_for_leader(&mut self, socket: &mut Socket<'_>) {
+        let Context { shared, client } = self.context;
+        // A write error recurs at the next write.
+        let _ = socket.flush().await;
+        let mut updates = self.cluster_updates.clone();
+        let is_known = |cluster: &Arc<Cluster>| !is_transient(errors::refusal(cluster).as_ref());
+        let known = async { updates.wait_for(is_known).await.is_ok() };
+        let elected = timeout(shared.options.leader_patience, known);
+        tokio::pin!(elected);
+        while !socket.is_at_eof() {
+            let may_read = socket.may_read_ahead();
+            tokio::select! {
+                biased;
+                _ = &mut elected => break,
+                () = client.asked_to_stop() => break,
+                read = socket.read_ahead(), if may_read => {
+                    if socket.note_read_ahead(read.unwrap_or(0)).await.is_err() {
+                        break;
+                    }
+                }
+            }
+        }
+        self.cluster.clone_from(&self.cluster_updates.borrow_and_update());
+    }
+}
+
+/// Returns whether an error usually clears within a moment.
+fn is_transient(error: Option<&Error>) -> bool {
+    matches!(error, Some(Error::NoLeader | Error::Unavailable(Unavailable::Loading)))
+}

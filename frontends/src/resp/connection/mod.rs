@@ -1,0 +1,188 @@
+//! RESP connection: reads requests, executes them in as few batches as possible, and sends the
+//! replies in one write.
+//!
+//! Nothing is read while a batch executes, which provides backpressure. While replies wait for the
+//! client or a command blocks, input is read ahead up to the client buffer limit.
+//!
+//! This module has the read loop. Its parts, from top to bottom:
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `dispatch` | Owns the session, and decides where each command runs |
+//! | `request`, `scripts` | Check a parsed request, and translate known lock scripts |
+//! | `pipeline`, `transaction`, `blocking` | The three ways to run data commands |
+//! | `executor` | Submits batches to the store, and waits out elections |
+//! | `socket` | Buffered I/O and its memory limit; knows no command |
+
+mod blocking;
+mod context;
+mod dispatch;
+mod executor;
+mod pipeline;
+mod request;
+mod scripts;
+pub(super) mod socket;
+mod transaction;
+
+use std::io;
+use std::ops::Range;
+
+use context::Context;
+use dispatch::{Dispatcher, Flow};
+use pipeline::Pipeline;
+use request::{Call, is_http};
+use socket::input::Reader;
+use socket::output::Writer;
+use socket::{REQUEST_COST_BYTES, Socket};
+
+use super::codec::inline;
+use super::codec::scanner::{ProtocolError, Request};
+use super::shared::Shared;
+use super::shared::registry::Client;
+use crate::large;
+
+/// Requests with up to this many arguments are dispatched without an allocation.
+const STACK_ARGS_MAX: usize = 12;
+
+/// One client connection.
+pub(super) struct Connection<'a> {
+    context: Context<'a>,
+    socket: Socket<'a>,
+    dispatcher: Dispatcher<'a>,
+}
+
+impl<'a> Connection<'a> {
+    pub(super) fn new(
+        shared: &'a Shared,
+        client: &'a Client,
+        reader: Reader,
+        writer: Writer,
+    ) -> Self {
+        let context = Context { shared, client };
+        let socket = Socket::new(context, reader, writer);
+        Self { context, socket, dispatcher: Dispatcher::new(context) }
+    }
+
+    /// Serves requests until the client disconnects, breaks the protocol or exceeds a limit, or the
+    /// server stops.
+    pub(super) async fn run(mut self) -> io::Result<()> {
+        let mut flow = Flow::Continue;
+        while flow == Flow::Continue && self.socket.fill(self.dispatcher.protocol()).await? {
+            if self.socket.has_overflowed() || self.socket.grew_past_limit() {
+                self.socket.overflow();
+                break;
+            }
+            flow = self.drain().await?;
+        }
+        if self.socket.has_overflowed() {
+            let error = self.socket.buffer_limit_error("too much input is held by all clients");
+            self.socket.send(error, self.dispatcher.protocol(), false).await?;
+            flow = Flow::Oversized;
+        }
+        let limits = &self.context.shared.linger;
+        let linger = match flow {
+            Flow::Malformed => Some(&limits.malformed),
+            Flow::Oversized => Some(&limits.oversized),
+            Flow::Continue | Flow::Close => None,
+        };
+        // Closing can take long, so free an open transaction first.
+        drop(self.dispatcher);
+        self.socket.close(linger).await
+    }
+
+    /// Runs every complete request in the input buffer, and flushes the replies.
+    async fn drain(&mut self) -> io::Result<Flow> {
+        let input = self.socket.take_input();
+        let mut pipeline = Pipeline::new(&input);
+        let (flow, consumed) = self.run_requests(&mut pipeline).await?;
+        self.dispatcher.execute(&mut self.socket, &mut pipeline).await?;
+        self.socket.flush().await?;
+        self.socket.return_input(input, consumed);
+        Ok(flow)
+    }
+
+    /// Parses and dispatches requests. Also returns how many bytes of input they took.
+    async fn run_requests(&mut self, pipeline: &mut Pipeline<'_>) -> io::Result<(Flow, usize)> {
+        let (mut start, mut count) = (0, 0);
+        self.dispatcher.begin_requests();
+        let flow = loop {
+            let frame = &pipeline.input()[start..];
+            let (flow, length) = match self.socket.scanner().scan(frame) {
+                Ok(None) => break Flow::Continue,
+                Ok(Some(Request::Array(length))) => {
+                    (self.run_array(frame, start, pipeline).await?, length)
+                }
+                Ok(Some(Request::Inline(length))) => {
+                    (self.run_inline(&frame[..length], pipeline).await?, length)
+                }
+                Err(error) => break self.reject(error, pipeline),
+            };
+            self.socket.set_transaction_bytes(self.dispatcher.transaction_bytes());
+            start += length;
+            count += 1;
+            if flow != Flow::Continue {
+                break flow;
+            }
+            // Local replies can be much larger than their requests, so they must not pile up.
+            if pipeline.local_bytes() >= self.context.shared.options.max_output_bytes {
+                self.dispatcher.execute(&mut self.socket, pipeline).await?;
+            }
+            self.socket.maybe_yield(length + REQUEST_COST_BYTES).await;
+        };
+        self.dispatcher.end_requests(count);
+        Ok((flow, start))
+    }
+
+    /// Dispatches the array that the scanner has just found at offset `start` of the input.
+    async fn run_array(
+        &mut self,
+        frame: &[u8],
+        start: usize,
+        pipeline: &mut Pipeline<'_>,
+    ) -> io::Result<Flow> {
+        let at = |range: &Range<u32>| &frame[range.start as usize..range.end as usize];
+        // The scanner is idle until this request is done, and then gets its list back for reuse.
+        let ranges = self.socket.scanner().take_arguments();
+        let mut on_stack: [&[u8]; STACK_ARGS_MAX] = [&[]; STACK_ARGS_MAX];
+        let mut on_heap: Vec<&[u8]>;
+        let args = if ranges.len() <= STACK_ARGS_MAX {
+            for (arg, range) in on_stack.iter_mut().zip(&ranges) {
+                *arg = at(range);
+            }
+            &on_stack[..ranges.len()]
+        } else {
+            on_heap = Vec::with_capacity(ranges.len());
+            for ranges in ranges.chunks(large::ITEMS_AT_ONCE) {
+                on_heap.extend(ranges.iter().map(at));
+                self.socket.maybe_yield(ranges.len()).await;
+            }
+            &on_heap
+        };
+        let call = Call { args, ranges: Some((start, &ranges)) };
+        let flow = self.dispatcher.dispatch(&mut self.socket, pipeline, &call).await;
+        self.socket.scanner().put_arguments(ranges);
+        flow
+    }
+
+    async fn run_inline(&mut self, line: &[u8], pipeline: &mut Pipeline<'_>) -> io::Result<Flow> {
+        let words = match inline::split(line) {
+            Ok(words) => words,
+            Err(error) => return Ok(self.reject(error, pipeline)),
+        };
+        let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+        if is_http(&args) {
+            let client = &self.context.client.peer;
+            tracing::warn!(%client, "closing a client that sent HTTP to the Redis port");
+            return Ok(Flow::Close);
+        }
+        let call = Call { args: &args, ranges: None };
+        self.dispatcher.dispatch(&mut self.socket, pipeline, &call).await
+    }
+
+    /// Reports a protocol error. The connection must close, because the framing is lost.
+    fn reject(&mut self, error: ProtocolError, pipeline: &mut Pipeline<'_>) -> Flow {
+        let scanner = self.socket.scanner();
+        self.dispatcher.reject(pipeline, scanner.explain(error));
+        if scanner.is_oversized(error) { Flow::Oversized } else { Flow::Malformed }
+    }
+}

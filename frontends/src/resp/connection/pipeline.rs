@@ -1,0 +1,179 @@
+//! Pipeline batch: collects the data commands of one socket read into a batch, and merges the
+//! store's replies with local ones in request order.
+//!
+//! ```text
+//! GET a · PING · SET b 1 · FOO      one socket read
+//! batch:  GET a, SET b 1            one call to the store
+//! local:  +PONG  -ERR unknown …     replies that need no store, already encoded
+//! order:  Store Local Store Local   how the two are merged
+//! ```
+
+use std::io;
+use std::ops::Range;
+
+use bytes::BytesMut;
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::command::{Batch, Spec};
+
+use super::context::Context;
+use super::executor::Executor;
+use super::socket::Socket;
+use crate::large::{self, Replies};
+use crate::resp::codec::encode::{self, Protocol};
+use crate::resp::errors;
+use crate::resp::options::Options;
+use crate::resp::session::Session;
+use crate::resp::shared::stats::CallStatus;
+
+/// Commands that have been dispatched and whose replies are not yet in the output buffer.
+#[derive(Debug)]
+pub(super) struct Pipeline<'a> {
+    /// The bytes that the commands were parsed from.
+    input: &'a [u8],
+    batch: Batch,
+    order: Vec<ReplySource>,
+    local: BytesMut,
+}
+
+#[derive(Debug)]
+enum ReplySource {
+    /// This many bytes of [`Pipeline::local`].
+    Local(usize),
+    /// The next reply of the batch.
+    Store(Batched),
+}
+
+/// The details of a batched command that are needed to reply to it.
+#[derive(Debug)]
+pub(super) struct Batched {
+    /// The command or subcommand that `INFO commandstats` counts it under.
+    pub(super) spec: &'static Spec,
+    /// The first key, for a MOVED redirect.
+    pub(super) key: Key,
+    /// Whether CLIENT REPLY suppresses the reply.
+    pub(super) is_silent: bool,
+}
+
+/// A key's hash slot, computed only if a redirect needs it.
+#[derive(Clone, Debug)]
+pub(super) enum Key {
+    /// The key's position in the input.
+    At(Range<usize>),
+    Slot(u16),
+}
+
+impl Key {
+    /// Returns the slot. `input` is the buffer that the key was parsed from.
+    pub(super) fn slot(&self, input: &[u8]) -> u16 {
+        match self {
+            Self::At(range) => errors::slot(&input[range.clone()]),
+            Self::Slot(slot) => *slot,
+        }
+    }
+}
+
+impl<'a> Pipeline<'a> {
+    pub(super) fn new(input: &'a [u8]) -> Self {
+        Self { input, batch: Batch::default(), order: Vec::new(), local: BytesMut::new() }
+    }
+
+    pub(super) fn input(&self) -> &'a [u8] {
+        self.input
+    }
+
+    /// Returns the encoded size of the local replies.
+    pub(super) fn local_bytes(&self) -> usize {
+        self.local.len()
+    }
+
+    pub(super) fn has_batch(&self) -> bool {
+        !self.batch.is_empty()
+    }
+
+    /// Returns whether a command may join the commands that are already in the batch.
+    pub(super) fn can_add(&self, spec: &'static Spec, args: &[&[u8]], options: &Options) -> bool {
+        let batch = &self.batch;
+        let size: usize = args.iter().map(|arg| arg.len()).sum();
+        let is_full = batch.len() >= options.max_batch_commands
+            || batch.size() + size > options.max_batch_bytes
+            || batch.should_end_before(spec);
+        // Long reads are kept apart from writes, so that they can be offloaded to a worker thread.
+        let conflicts =
+            spec.may_walk() && batch.has_writes() || spec.is_write() && batch.may_walk();
+        !is_full && !conflicts
+    }
+
+    /// Adds a data command to the batch.
+    pub(super) async fn add_command(
+        &mut self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        batched: Batched,
+    ) {
+        large::push(self.batch.push_in_pieces(spec, args)).await;
+        self.order.push(ReplySource::Store(batched));
+    }
+
+    /// Adds a reply that needs no store.
+    pub(super) fn add_reply(&mut self, reply: Reply, protocol: Protocol) {
+        let start = self.local.len();
+        encode::encode(reply, protocol, &mut self.local);
+        let length = self.local.len() - start;
+        match self.order.last_mut() {
+            Some(ReplySource::Local(before)) => *before += length,
+            _ => self.order.push(ReplySource::Local(length)),
+        }
+    }
+
+    /// Executes the batch and writes all replies to the output buffer. Leaves the pipeline empty.
+    pub(super) async fn execute(
+        &mut self,
+        context: Context<'_>,
+        session: &Session,
+        executor: &mut Executor<'_>,
+        socket: &mut Socket<'_>,
+    ) -> io::Result<()> {
+        let mut remaining = Some(std::mem::take(&mut self.batch));
+        let (mut replies, mut error) = (Replies::default(), None);
+        let mut offset = 0;
+        for source in self.order.drain(..) {
+            let Batched { spec, key, is_silent } = match source {
+                ReplySource::Store(batched) => batched,
+                ReplySource::Local(length) => {
+                    socket.send_encoded(&self.local[offset..offset + length]).await?;
+                    offset += length;
+                    continue;
+                }
+            };
+            if replies.len() == 0
+                && error.is_none()
+                && let Some(mut batch) = remaining.take()
+            {
+                // Dispatch has already redirected the commands that a follower must not serve.
+                if session.allows_follower_reads(false) {
+                    batch.set_for_any();
+                }
+                match executor.submit_divisible(socket, batch).await {
+                    Ok((first, others)) => (replies, remaining) = (first.into(), others),
+                    Err(failure) => error = Some(failure),
+                }
+            }
+            let reply = match &error {
+                None => replies.next(),
+                Some(error) => Some(executor.error_reply(error, key.slot(self.input))),
+            };
+            let Some(reply) = reply else { continue };
+            let status = error.as_ref().map(CallStatus::of_error);
+            executor.count(spec, status.unwrap_or_else(|| CallStatus::of(&reply)));
+            context.shared.stats.note_reply(&reply);
+            socket.send(reply, session.protocol, is_silent).await?;
+        }
+        assert!(
+            replies.len() == 0 && remaining.is_none_or(|batch| batch.is_empty()),
+            "every batched command must have been replied to"
+        );
+        self.local.clear();
+        socket.append_pushes(session.protocol);
+        Ok(())
+    }
+}

@@ -1,0 +1,73 @@
+//! A request that is complete, and what can be told from its words alone.
+
+use std::ops::Range;
+
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::command::{Flags, Spec};
+
+use super::pipeline::Key;
+use crate::resp::commands::classify;
+use crate::resp::errors;
+use crate::resp::options::Options;
+
+/// The most arguments of a blocking or connection command, including its name. Unlike those of data
+/// commands, they are processed on the event loop in one step.
+const CONTROL_ARGS_MAX: usize = 65_536;
+
+/// A request that is complete: its arguments, and where they are in the input.
+pub(super) struct Call<'a> {
+    pub(super) args: &'a [&'a [u8]],
+    /// Of an array, how to find the range of an argument in the input.
+    pub(super) ranges: Option<(usize, &'a [Range<u32>])>,
+}
+
+impl Call<'_> {
+    /// Returns where the first key is, without looking at it.
+    pub(super) fn first_key(&self, spec: &Spec) -> Key {
+        let Some(first) = spec.keys(&self.args[1..]).next() else {
+            return Key::Slot(errors::NO_KEY_SLOT);
+        };
+        match self.ranges {
+            Some((start, ranges)) => match ranges.get(first + 1) {
+                Some(range) => Key::At(start + range.start as usize..start + range.end as usize),
+                None => Key::Slot(errors::NO_KEY_SLOT),
+            },
+            None => Key::Slot(
+                self.args.get(first + 1).map_or(errors::NO_KEY_SLOT, |key| errors::slot(key)),
+            ),
+        }
+    }
+}
+
+/// Checks the limits that depend on the command: key length and argument count.
+pub(super) fn check_limits(spec: &Spec, args: &[&[u8]], options: &Options) -> Result<(), Reply> {
+    if args.len() >= CONTROL_ARGS_MAX
+        && (spec.flags.contains(Flags::BLOCKING)
+            || classify::is_session_call(spec, args) && spec.keys(args).next().is_none())
+    {
+        let name = spec.name;
+        return Err(Reply::error(format!(
+            "ERR too many arguments for '{name}' command: the fixed limit is {CONTROL_ARGS_MAX}"
+        )));
+    }
+    let max_bytes = options.max_key_bytes;
+    let is_long = |arg: &&[u8]| arg.len() > max_bytes;
+    // Most commands have no argument that is as long.
+    if args.iter().any(is_long) && spec.keys(args).any(|key| args.get(key).is_some_and(is_long)) {
+        return Err(Reply::error(format!("ERR key is longer than {max_bytes} bytes")));
+    }
+    Ok(())
+}
+
+/// A browser can be made to send its user's requests here; what it sends must not be taken for
+/// commands.
+pub(super) fn is_http(words: &[&[u8]]) -> bool {
+    let is_get_path = words.first().is_some_and(|word| word.eq_ignore_ascii_case(b"GET"))
+        && words.get(1).is_some_and(|word| word.starts_with(b"/"));
+    is_get_path || words.last().is_some_and(|word| word.starts_with(b"HTTP/")) && words.len() == 3
+}
+
+/// As Redis does, in whatever form they come.
+pub(super) fn is_cross_protocol(name: &[u8]) -> bool {
+    name.eq_ignore_ascii_case(b"POST") || name.eq_ignore_ascii_case(b"Host:")
+}

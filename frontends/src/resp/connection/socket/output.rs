@@ -1,0 +1,172 @@
+//! Write half of a connection: the reply encoder, its buffer and the queue of unsent bytes.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::task::Poll;
+
+use bytes::{Buf, Bytes, BytesMut};
+use raftkv_storage::keyspace::Reply;
+use tokio::io::{AsyncWrite, AsyncWriteExt};
+
+use crate::resp::codec::encode::{self, Encoder, Protocol, Step};
+
+/// The most bytes in one write. Other tasks run between two writes, so that hundreds of clients
+/// fetching large values cannot delay heartbeats.
+const WRITE_BYTES_MAX: usize = 16 << 10;
+/// The largest buffer that an idle connection keeps. There may be ten thousand of them.
+const IDLE_CAPACITY_MAX: usize = 16 << 10;
+
+/// The write half of any transport.
+pub(crate) type Writer = Box<dyn AsyncWrite + Unpin + Send>;
+
+/// Replies that have not been written yet.
+pub(super) struct Output {
+    writer: Writer,
+    encoder: Encoder,
+    buffer: BytesMut,
+    /// The size at which `buffer` must be flushed.
+    limit_bytes: usize,
+    /// Replies that precede `buffer`.
+    unsent: Unsent,
+}
+
+impl Output {
+    pub(super) fn new(writer: Writer, limit_bytes: usize) -> Self {
+        Self {
+            writer,
+            encoder: Encoder::default(),
+            buffer: BytesMut::new(),
+            limit_bytes,
+            unsent: Unsent::default(),
+        }
+    }
+
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.buffer.len()
+    }
+
+    pub(super) fn unsent_bytes(&self) -> usize {
+        self.unsent.bytes()
+    }
+
+    /// Returns the bytes that count against the client buffer limit.
+    pub(super) fn held_bytes(&self) -> usize {
+        self.unsent.held_bytes()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.buffer.len() >= self.limit_bytes
+    }
+
+    /// Encodes a reply until it is complete or the buffer must be flushed.
+    pub(super) fn start_reply(&mut self, reply: Reply, protocol: Protocol) -> Step {
+        self.encoder.start(reply, protocol, &mut self.buffer, self.limit_bytes)
+    }
+
+    /// Continues an incomplete reply after a flush.
+    pub(super) fn resume_reply(&mut self, protocol: Protocol) -> Step {
+        self.encoder.resume(protocol, &mut self.buffer, self.limit_bytes)
+    }
+
+    pub(super) fn begin_array(&mut self, length: usize) {
+        encode::length(b'*', length, &mut self.buffer);
+    }
+
+    pub(super) fn append(&mut self, encoded: &[u8]) {
+        self.buffer.extend_from_slice(encoded);
+    }
+
+    /// Queues a large value without copying it. The buffer must be empty.
+    pub(super) fn queue_large(&mut self, value: Bytes) {
+        self.unsent.push(value);
+    }
+
+    /// Empties the buffer: writes as much as the socket accepts now, and queues the remainder.
+    pub(super) async fn write_or_queue(&mut self) {
+        let mut written = 0;
+        while self.unsent.bytes() == 0 && written < self.buffer.len() {
+            if written > 0 {
+                tokio::task::yield_now().await;
+            }
+            let piece = &self.buffer[written..self.buffer.len().min(written + WRITE_BYTES_MAX)];
+            let mut writer = Pin::new(&mut self.writer);
+            match poll_fn(|context| Poll::Ready(writer.as_mut().poll_write(context, piece))).await {
+                Poll::Ready(Ok(count @ 1..)) => written += count,
+                // A broken stream fails again when the queued remainder is written.
+                Poll::Ready(_) | Poll::Pending => break,
+            }
+        }
+        if written < self.buffer.len() {
+            self.unsent.push(Bytes::copy_from_slice(&self.buffer[written..]));
+        }
+        self.buffer.clear();
+    }
+
+    /// Makes one write from the queue, which must not be empty. Cancel safe.
+    pub(super) async fn write_queued(&mut self) -> io::Result<()> {
+        let written = self.writer.write(self.unsent.front(WRITE_BYTES_MAX)).await?;
+        if written == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+        self.unsent.advance(written);
+        Ok(())
+    }
+
+    /// Frees the buffer, which must be empty, if a large reply has grown it.
+    pub(super) fn shrink(&mut self) {
+        if self.buffer.capacity() > IDLE_CAPACITY_MAX {
+            self.buffer = BytesMut::new();
+        }
+    }
+
+    pub(super) async fn shutdown(&mut self) -> io::Result<()> {
+        self.writer.shutdown().await
+    }
+}
+
+/// Encoded replies that the socket has not accepted yet.
+///
+/// It is a list of chunks, so growing copies nothing and memory is released as it drains.
+#[derive(Debug, Default)]
+struct Unsent {
+    chunks: VecDeque<Bytes>,
+    bytes: usize,
+}
+
+impl Unsent {
+    fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the bytes that count against the client buffer limit. The newest chunk does not: it
+    /// is one output buffer or one value, which any slow reader may hold.
+    fn held_bytes(&self) -> usize {
+        self.bytes - self.chunks.back().map_or(0, Bytes::len)
+    }
+
+    fn push(&mut self, chunk: Bytes) {
+        if !chunk.is_empty() {
+            self.bytes += chunk.len();
+            self.chunks.push_back(chunk);
+        }
+    }
+
+    /// Returns up to `max_bytes` of the oldest chunk.
+    fn front(&self, max_bytes: usize) -> &[u8] {
+        self.chunks.front().map_or(&[], |chunk| &chunk[..chunk.len().min(max_bytes)])
+    }
+
+    /// Removes a prefix of [`Unsent::front`].
+    fn advance(&mut self, written: usize) {
+        let Some(chunk) = self.chunks.front_mut() else { return };
+        chunk.advance(written);
+        self.bytes -= written;
+        if self.bytes == 0 {
+            *self = Self::default();
+        } else if chunk.is_empty() {
+            self.chunks.pop_front();
+        }
+    }
+}

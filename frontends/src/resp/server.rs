@@ -1,0 +1,186 @@
+//! RESP server: accepts connections, runs a task for each, and shuts down gracefully.
+
+use std::io::{self, Write as _};
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+
+use super::connection::Connection;
+use super::connection::socket::input::Reader;
+use super::connection::socket::output::Writer;
+use super::options::Options;
+use super::shared::Shared;
+use super::shared::registry::Client;
+use crate::kv::Kv;
+
+/// A RESP server for streams that the caller accepts. [`serve`] adds the TCP accept loop.
+pub struct Server {
+    shared: Shared,
+}
+
+impl Server {
+    /// Creates a server without connections. INFO and CONFIG GET report `port`.
+    pub fn new(kv: impl Kv, options: Options, port: u16) -> Arc<Self> {
+        Arc::new(Self { shared: Shared::new(Box::new(kv), options, port) })
+    }
+
+    /// Speaks with one client until it leaves, breaks the protocol, or the server stops.
+    ///
+    /// # Errors
+    ///
+    /// Those of the stream, and [`io::ErrorKind::TimedOut`] if the client does not read.
+    pub fn converse(
+        self: Arc<Self>,
+        reader: impl AsyncRead + Unpin + Send + 'static,
+        writer: impl AsyncWrite + Unpin + Send + 'static,
+        peer: String,
+        local: String,
+    ) -> impl Future<Output = io::Result<()>> + Send + 'static {
+        self.converse_over(Box::new(reader), Box::new(writer), peer, local)
+    }
+
+    /// In a box, as the store is: so it is compiled here alone.
+    fn converse_over(
+        self: Arc<Self>,
+        reader: Reader,
+        writer: Writer,
+        peer: String,
+        local: String,
+    ) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send>> {
+        Box::pin(async move {
+            let client = self.shared.clients.register(peer, local);
+            let _leaves = Leaves { shared: &self.shared, client: &client };
+            self.shared.stats.connections_received.add(1);
+            client
+                .run_until_killed(Connection::new(&self.shared, &client, reader, writer).run())
+                .await
+        })
+    }
+
+    /// Asks every connection to finish what it has read and to close.
+    pub fn stop(&self) {
+        self.shared.clients.stop();
+    }
+}
+
+/// Takes a client off the list, also when its connection panics.
+struct Leaves<'a> {
+    shared: &'a Shared,
+    client: &'a Client,
+}
+
+impl Drop for Leaves<'_> {
+    fn drop(&mut self) {
+        self.shared.clients.unregister(self.client.id);
+        self.shared.tracking.stop(self.client.id);
+    }
+}
+
+/// Serves RESP until `stop` is ready; then finishes what was read, closes all connections, and
+/// returns.
+///
+/// # Errors
+///
+/// If the listener has no address. Nothing that a client does, and nothing that `accept` returns,
+/// ends it.
+pub async fn serve(
+    listener: TcpListener,
+    kv: impl Kv,
+    options: Options,
+    stop: impl Future<Output = ()>,
+) -> io::Result<()> {
+    let local = listener.local_addr()?;
+    let server = Server::new(kv, options, local.port());
+    let mut connections = JoinSet::new();
+    tokio::pin!(stop);
+    loop {
+        tokio::select! {
+            biased;
+            () = &mut stop => break,
+            Some(ended) = connections.join_next(), if !connections.is_empty() => report(ended),
+            accepted = listener.accept() => match accepted {
+                Ok((stream, peer)) => {
+                    accept(&server, &mut connections, stream, peer, local);
+                    // A client that comes again and again is not to hold up those that are here.
+                    tokio::task::yield_now().await;
+                }
+                Err(error) => back_off(&error).await,
+            },
+        }
+    }
+    drop(listener);
+    server.stop();
+    let finish = async {
+        while let Some(ended) = connections.join_next().await {
+            report(ended);
+        }
+    };
+    if tokio::time::timeout(server.shared.options.stop_timeout, finish).await.is_err() {
+        tracing::warn!(connections = connections.len(), "cutting off connections that do not end");
+        connections.shutdown().await;
+    }
+    Ok(())
+}
+
+fn accept(
+    server: &Arc<Server>,
+    connections: &mut JoinSet<io::Result<()>>,
+    stream: TcpStream,
+    peer: SocketAddr,
+    local: SocketAddr,
+) {
+    if connections.len() >= server.shared.options.max_connections {
+        server.shared.stats.connections_rejected.add(1);
+        // The socket is new: its send buffer takes so short a line at once, or the client is gone.
+        if let Ok(mut stream) = stream.into_std() {
+            let _ = stream.write(b"-ERR max number of clients reached\r\n");
+        }
+        return;
+    }
+    if let Err(error) = prepare(&stream) {
+        tracing::debug!(%peer, %error, "a client left at once");
+        return;
+    }
+    let server = Arc::clone(server);
+    let local = stream.local_addr().unwrap_or(local).to_string();
+    let (reader, writer) = stream.into_split();
+    connections.spawn(server.converse(reader, writer, peer.to_string(), local));
+}
+
+/// Small replies leave at once, and a peer that vanished without a word is noticed within minutes.
+fn prepare(stream: &TcpStream) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let keepalive = socket2::TcpKeepalive::new()
+        .with_time(Duration::from_secs(300))
+        .with_interval(Duration::from_secs(100))
+        .with_retries(3);
+    socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive)
+}
+
+/// A client that gave up before it was accepted is no reason to wait; having no file descriptors
+/// left is.
+async fn back_off(error: &io::Error) {
+    let is_gone = matches!(
+        error.kind(),
+        io::ErrorKind::ConnectionAborted
+            | io::ErrorKind::ConnectionReset
+            | io::ErrorKind::Interrupted
+    );
+    if !is_gone {
+        tracing::warn!(%error, "cannot accept RESP connections");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+fn report(ended: Result<io::Result<()>, tokio::task::JoinError>) {
+    match ended {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => tracing::debug!(%error, "a RESP connection broke"),
+        Err(error) => tracing::error!(%error, "a RESP connection failed"),
+    }
+}

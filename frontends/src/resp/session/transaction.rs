@@ -1,0 +1,161 @@
+//! MULTI: the commands that wait for EXEC, and the keys that must not change until then.
+//!
+//! What is queued is only looked at as far as a name and a number of arguments go, and none of that
+//! asks the cluster: MULTI, what is queued and DISCARD never fail because there is no leader. Only
+//! EXEC may, and then nothing was done.
+
+use std::collections::HashSet;
+
+use bytes::Bytes;
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::command::Spec;
+
+use super::command_queue::CommandQueue;
+
+/// Memory per watched key, in addition to its bytes.
+const WATCH_COST_BYTES: usize = 192;
+
+/// Watched keys, and what each was like.
+pub(crate) type Watched = Vec<(Bytes, Bytes)>;
+
+/// The state of a connection between WATCH or MULTI and EXEC.
+#[derive(Debug, Default)]
+pub(crate) struct Transaction {
+    /// The commands since MULTI, if there was one.
+    queue: Option<CommandQueue>,
+    /// Whether a command since MULTI was refused: then EXEC carries out none.
+    has_failed: bool,
+    watched: Watched,
+    /// The keys of `watched`, to find duplicates.
+    watched_keys: HashSet<Bytes>,
+    watched_bytes: usize,
+}
+
+impl Transaction {
+    /// Returns how many commands wait, if MULTI was said.
+    pub(crate) fn queued(&self) -> Option<usize> {
+        self.queue.as_ref().map(CommandQueue::len)
+    }
+
+    /// Returns how many keys are watched.
+    pub(crate) fn watched(&self) -> usize {
+        self.watched.len()
+    }
+
+    /// Returns how many bytes all that takes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.queue.as_ref().map_or(0, CommandQueue::bytes) + self.watched_bytes
+    }
+
+    /// Returns whether a command has to wait for EXEC.
+    pub(crate) fn queues(&self, spec: &Spec) -> bool {
+        let is_at_once =
+            matches!(spec.name, "multi" | "exec" | "discard" | "watch" | "quit" | "reset");
+        self.queue.is_some() && !is_at_once
+    }
+
+    /// MULTI.
+    pub(crate) fn begin(&mut self) -> Reply {
+        if self.queue.is_some() {
+            return Reply::error("ERR MULTI calls can not be nested");
+        }
+        self.queue = Some(CommandQueue::default());
+        Reply::Ok
+    }
+
+    /// Lets a command wait, unless all would be larger than a batch may be.
+    pub(crate) async fn queue(
+        &mut self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        is_tracked: bool,
+        max_bytes: usize,
+    ) -> Reply {
+        let queue = self.queue.get_or_insert_default();
+        if queue.bytes() + CommandQueue::cost(args) > max_bytes {
+            self.fail();
+            return Reply::error(format!(
+                "ERR the transaction has more than {max_bytes} bytes (grows with --max-value-bytes)"
+            ));
+        }
+        if !self.has_failed {
+            queue.push(spec, args, is_tracked).await;
+        }
+        Reply::Simple("QUEUED")
+    }
+
+    /// A command was refused: if it was to be queued, so is EXEC.
+    pub(crate) fn fail(&mut self) {
+        if let Some(queue) = &mut self.queue {
+            *queue = CommandQueue::default();
+            self.has_failed = true;
+        }
+    }
+
+    /// A call was refused for its arguments. Returns what the client is told: an EXEC that cannot
+    /// be understood ends the transaction, if there is one, rather than leave the client in it.
+    pub(crate) fn refuse(&mut self, spec: &Spec, error: Reply) -> Reply {
+        if spec.name != "exec" {
+            self.fail();
+            return error;
+        }
+        *self = Self::default();
+        let Reply::Error(text) = &error else { return error };
+        let reason = text.strip_prefix(b"ERR ").unwrap_or(text);
+        Reply::error_quoting("EXECABORT Transaction discarded because of: ", reason, "")
+    }
+
+    /// DISCARD.
+    pub(crate) fn discard(&mut self) -> Reply {
+        if self.queue.is_none() {
+            return Reply::error("ERR DISCARD without MULTI");
+        }
+        *self = Self::default();
+        Reply::Ok
+    }
+
+    /// UNWATCH.
+    pub(crate) fn unwatch(&mut self) -> Reply {
+        (self.watched, self.watched_keys, self.watched_bytes) = Default::default();
+        Reply::Ok
+    }
+
+    /// Refuses a WATCH that would take the watched keys over `max_bytes`.
+    pub(crate) fn check_watch(&self, keys: &[&[u8]], max_bytes: usize) -> Result<(), Reply> {
+        let mut bytes = self.watched_bytes;
+        let Some(fitting) = keys.iter().position(|key| {
+            bytes += key.len() + WATCH_COST_BYTES;
+            bytes > max_bytes
+        }) else {
+            return Ok(());
+        };
+        Err(Reply::error(format!(
+            "ERR more than {} keys are watched: the limit is {max_bytes} bytes (grows with \
+             --max-value-bytes)",
+            self.watched.len() + fitting
+        )))
+    }
+
+    /// Takes note of what a key is like. One that is watched already stays as it was.
+    pub(crate) fn watch(&mut self, key: &[u8], version: Bytes) {
+        let key = Bytes::copy_from_slice(key);
+        if self.watched_keys.insert(key.clone()) {
+            self.watched_bytes += key.len() + WATCH_COST_BYTES;
+            self.watched.push((key, version));
+        }
+    }
+
+    /// EXEC: takes the commands and the watched keys, each with what it was like; or tells why
+    /// there is nothing to carry out.
+    pub(crate) fn end(&mut self) -> Result<(CommandQueue, Watched), Reply> {
+        let Some(queue) = self.queue.take() else {
+            return Err(Reply::error("ERR EXEC without MULTI"));
+        };
+        let ended = std::mem::take(self);
+        if ended.has_failed {
+            let text = "EXECABORT Transaction discarded because of previous errors.";
+            return Err(Reply::error(text));
+        }
+        Ok((queue, ended.watched))
+    }
+}

@@ -1,0 +1,56 @@
+//! Limits of the lingering close.
+//!
+//! Closing a socket with unread input resets the connection, and a client that is still sending
+//! would never see its error. So its input is discarded first, within a server-wide rate limit.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tokio::time::{Duration, Instant};
+
+use crate::pace::Pace;
+
+/// How much input is discarded, over all clients.
+#[derive(Debug)]
+pub(crate) struct LingerLimits {
+    pub(crate) malformed: Allowance,
+    /// Covers the largest argument that Redis accepts.
+    pub(crate) oversized: Allowance,
+}
+
+impl Default for LingerLimits {
+    fn default() -> Self {
+        let allowance = |bytes_per_second, burst_bytes, seconds| Allowance {
+            limiter: Mutex::new(Pace::new(bytes_per_second, burst_bytes)),
+            time: Duration::from_secs(seconds),
+        };
+        Self {
+            malformed: allowance(4 << 20, 16 << 20, 1),
+            oversized: allowance(32 << 20, 512 << 20, 30),
+        }
+    }
+}
+
+/// A shared rate limit on discarded bytes, and how long one connection may linger.
+#[derive(Debug)]
+pub(crate) struct Allowance {
+    limiter: Mutex<Pace>,
+    time: Duration,
+}
+
+impl Allowance {
+    pub(crate) fn time(&self) -> Duration {
+        self.time
+    }
+
+    fn limiter(&self) -> MutexGuard<'_, Pace> {
+        self.limiter.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn is_spent(&self) -> bool {
+        self.limiter().wait(Instant::now()).is_some()
+    }
+
+    pub(crate) fn spend(&self, bytes: usize) {
+        let _ = self.limiter().note(u32::try_from(bytes).unwrap_or(u32::MAX), Instant::now());
+    }
+}

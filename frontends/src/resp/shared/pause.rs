@@ -1,0 +1,68 @@
+//! CLIENT PAUSE: a time in which commands for keys wait, or those of them that write.
+//!
+//! It is this node's clients that wait. What a connection answers by itself goes on: PING tells
+//! that the node is there.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+/// The longest pause: what is longer ends with CLIENT UNPAUSE.
+const CENTURY_MS: u64 = 100 * 365 * 24 * 60 * 60 * 1000;
+
+/// Until when who waits.
+#[derive(Clone, Copy, Debug)]
+struct Pause {
+    until: Instant,
+    only_writes: bool,
+}
+
+/// The pause, if there is one, and those who wait for its end.
+#[derive(Debug)]
+pub(crate) struct PauseGate(watch::Sender<Option<Pause>>);
+
+impl Default for PauseGate {
+    fn default() -> Self {
+        Self(watch::Sender::new(None))
+    }
+}
+
+impl PauseGate {
+    /// Waits until a batch may be carried out.
+    pub(crate) async fn wait(&self, writes: bool) {
+        // Nearly always there is no pause, and then this is one look.
+        let is_held = |pause: &Option<Pause>| {
+            pause.filter(|pause| writes || !pause.only_writes).map(|pause| pause.until)
+        };
+        if is_held(&self.0.borrow()).is_none() {
+            return;
+        }
+        let mut changes = self.0.subscribe();
+        loop {
+            let Some(until) = is_held(&changes.borrow_and_update()) else { return };
+            tokio::select! {
+                () = sleep_until(until) => return,
+                _ = changes.changed() => {}
+            }
+        }
+    }
+
+    /// Starts a pause. A pause in progress only becomes longer or stricter.
+    pub(crate) fn begin(&self, milliseconds: u64, only_writes: bool) {
+        let until = Instant::now() + Duration::from_millis(milliseconds.min(CENTURY_MS));
+        self.0.send_modify(|pause| {
+            let now = Instant::now();
+            let earlier = pause.filter(|pause| pause.until > now);
+            *pause = Some(Pause {
+                until: earlier.map_or(until, |earlier| earlier.until.max(until)),
+                only_writes: only_writes && earlier.is_none_or(|earlier| earlier.only_writes),
+            });
+        });
+    }
+
+    /// CLIENT UNPAUSE.
+    pub(crate) fn end(&self) {
+        self.0.send_replace(None);
+    }
+}

@@ -1,0 +1,223 @@
+//! Who is connected, and how much all hold together.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::io;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
+use std::time::Instant;
+
+use atomic_waker::AtomicWaker;
+
+use super::push::Pushes;
+use crate::client_id::ClientId;
+use crate::resp::codec::encode::Protocol;
+
+/// All clients, by their id.
+#[derive(Debug, Default)]
+pub(crate) struct Registry {
+    last_id: AtomicU64,
+    clients: Mutex<BTreeMap<u64, Arc<Client>>>,
+    is_stopping: AtomicBool,
+}
+
+impl Registry {
+    /// Gives a new connection its id.
+    pub(crate) fn register(&self, peer: String, local: String) -> Arc<Client> {
+        let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
+        let client = Arc::new(Client {
+            id,
+            global_id: ClientId::unique(),
+            peer,
+            local,
+            since: Instant::now(),
+            info: Mutex::new(ClientInfo::default()),
+            pushes: Pushes::default(),
+            task: AtomicWaker::new(),
+            is_killed: AtomicBool::new(false),
+            is_notified: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
+            unblock: Mutex::default(),
+        });
+        self.lock().insert(id, Arc::clone(&client));
+        // Whoever comes between the two lines of stop() is either seen there or sees this here.
+        if self.is_stopping.load(Ordering::SeqCst) {
+            client.ask_to_stop();
+        }
+        client
+    }
+
+    pub(crate) fn unregister(&self, id: u64) {
+        self.lock().remove(&id);
+    }
+
+    /// Asks all clients, also those that are just being admitted, to finish and close.
+    pub(crate) fn stop(&self) {
+        self.is_stopping.store(true, Ordering::SeqCst);
+        self.all().iter().for_each(|client| client.ask_to_stop());
+    }
+
+    /// Returns all clients, by age.
+    pub(crate) fn all(&self) -> Vec<Arc<Client>> {
+        self.lock().values().cloned().collect()
+    }
+
+    pub(crate) fn find(&self, id: u64) -> Option<Arc<Client>> {
+        self.lock().get(&id).cloned()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Client>>> {
+        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// One connection, as the others may see it.
+#[derive(Debug)]
+pub(crate) struct Client {
+    /// The number that CLIENT ID returns.
+    pub(crate) id: u64,
+    /// Identifies the connection to the store.
+    pub(crate) global_id: ClientId,
+    pub(crate) peer: String,
+    pub(crate) local: String,
+    pub(crate) since: Instant,
+    info: Mutex<ClientInfo>,
+    pub(crate) pushes: Pushes,
+    /// Looks at the three below whenever it is woken: most who are served are told nothing, and to
+    /// wait for it in due form would cost them more than a request.
+    task: AtomicWaker,
+    is_killed: AtomicBool,
+    is_notified: AtomicBool,
+    is_stopping: AtomicBool,
+    unblock: Mutex<Option<Unblock>>,
+}
+
+/// How a client that waits is told to wait no longer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unblock {
+    /// As if its time were over.
+    Timeout,
+    /// With an error.
+    Error,
+}
+
+/// What CLIENT LIST shows beyond the addresses; brought up to date once for what was read at once.
+#[derive(Clone, Debug)]
+pub(crate) struct ClientInfo {
+    pub(crate) name: String,
+    pub(crate) library: String,
+    pub(crate) library_version: String,
+    pub(crate) last_command: &'static str,
+    pub(crate) last_active: Instant,
+    pub(crate) protocol: Protocol,
+    /// Commands that wait for EXEC, if MULTI was said.
+    pub(crate) queued: Option<usize>,
+    /// Keys that are watched.
+    pub(crate) watched: usize,
+    /// Whether a command waits for something to come.
+    pub(crate) is_blocked: bool,
+    /// Whether READONLY was said.
+    pub(crate) is_readonly: bool,
+}
+
+impl Default for ClientInfo {
+    fn default() -> Self {
+        Self {
+            name: String::new(),
+            library: String::new(),
+            library_version: String::new(),
+            last_command: "NULL",
+            last_active: Instant::now(),
+            protocol: Protocol::default(),
+            queued: None,
+            watched: 0,
+            is_blocked: false,
+            is_readonly: false,
+        }
+    }
+}
+
+impl Client {
+    pub(crate) fn info(&self) -> MutexGuard<'_, ClientInfo> {
+        self.info.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Ends the connection wherever it is.
+    pub(crate) fn kill(&self) {
+        self.tell(&self.is_killed);
+    }
+
+    fn tell(&self, what: &AtomicBool) {
+        what.store(true, Ordering::SeqCst);
+        self.task.wake();
+    }
+
+    /// Carries out the client's conversation until it ends, or the client is killed.
+    pub(crate) async fn run_until_killed(
+        &self,
+        connection: impl Future<Output = io::Result<()>>,
+    ) -> io::Result<()> {
+        let mut connection = pin!(connection);
+        poll_fn(|context| {
+            // What is told from here on wakes the task again.
+            self.task.register(context.waker());
+            if self.is_killed.load(Ordering::SeqCst) {
+                return Poll::Ready(Ok(()));
+            }
+            connection.as_mut().poll(context)
+        })
+        .await
+    }
+
+    /// A command waits from now on.
+    pub(crate) fn mark_blocked(&self) {
+        self.take_unblock();
+        self.info().is_blocked = true;
+    }
+
+    /// Has a command that waits wait no longer; returns whether there is one.
+    pub(crate) fn unblock(&self, how: Unblock) -> bool {
+        let is_blocked = self.info().is_blocked;
+        if is_blocked {
+            *self.unblock.lock().unwrap_or_else(PoisonError::into_inner) = Some(how);
+            self.tell(&self.is_notified);
+        }
+        is_blocked
+    }
+
+    /// Returns how a command is to wait no longer, if it was told to.
+    pub(crate) fn take_unblock(&self) -> Option<Unblock> {
+        self.unblock.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+
+    fn ask_to_stop(&self) {
+        self.is_stopping.store(true, Ordering::SeqCst);
+        self.tell(&self.is_notified);
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::SeqCst)
+    }
+
+    /// Waits until the server stops. Only within [`Client::run_until_killed`], which hears of it.
+    pub(crate) async fn asked_to_stop(&self) {
+        poll_fn(|_| if self.is_stopping() { Poll::Ready(()) } else { Poll::Pending }).await;
+    }
+
+    /// Tells the client something it has not asked for, if it speaks a protocol that can say it.
+    pub(crate) fn push(&self, message: &[u8]) {
+        if self.info().protocol == Protocol::Resp3 {
+            self.pushes.add(message);
+            self.tell(&self.is_notified);
+        }
+    }
+
+    /// Waits until there is a push, or the connection is asked to stop. Comes in vain at times.
+    /// Only within [`Client::run_until_killed`], too.
+    pub(crate) async fn notified(&self) {
+        let is_notified = || self.is_notified.swap(false, Ordering::SeqCst);
+        poll_fn(|_| if is_notified() { Poll::Ready(()) } else { Poll::Pending }).await;
+    }
+}
