@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use raftkv_storage::types::{ClusterId, NodeId, Term};
 
-/// What a node knows of its cluster. Changes seldom.
+/// One node's view of the cluster. It changes rarely.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
     /// This node.
@@ -13,9 +13,9 @@ pub struct Cluster {
     pub role: Role,
     /// Its term.
     pub term: Term,
-    /// Who leads in that term, if known.
+    /// The leader of that term, if known.
     pub leader: Option<NodeId>,
-    /// Who led when last a leader was known: what topology commands show during an election.
+    /// The last known leader, which topology commands show during an election.
     pub last_leader: Option<NodeId>,
     /// Whether the node still replays its log.
     pub loading: bool,
@@ -44,7 +44,7 @@ pub struct Member {
     pub resp_port: u16,
     /// The base URL of its HTTP listener, without a trailing slash; empty while it is unknown.
     pub http_url: String,
-    /// Whether it answered its leader lately, by what the leader said last.
+    /// Whether it has responded to the leader recently, as last reported by the leader.
     pub live: bool,
 }
 
@@ -68,12 +68,12 @@ impl Member {
     }
 }
 
-/// What a node is in its term (§5.1).
+/// A node's Raft role (§5.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Takes orders from a leader, or waits for one.
+    /// Replicates a leader's log, or waits for a leader.
     Follower,
-    /// Asks whether it could win an election.
+    /// Runs a pre-vote, to learn whether it could win an election.
     PreCandidate,
     /// Campaigns.
     Candidate,

@@ -16,17 +16,16 @@ use crate::client_id::ClientId;
 use crate::cluster::Cluster;
 use crate::status::{Followers, Status};
 
-/// What a store is asked for, until it answers.
+/// The future of a call to the store.
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;
 
 /// The store, as a frontend sees it.
 ///
-/// An object and not a parameter of the frontends, so that they are compiled once, and not again
-/// for every store in every program.
+/// It is used as a trait object, so that the frontends are compiled once rather than per store.
 pub trait Kv: Send + Sync + 'static {
-    /// Carries out a batch and returns one reply for each command, in order. Of reads that can be
-    /// divided ([`Batch::divisible`]) the last ones may be left out, if all replies would take too
-    /// much memory; never the first.
+    /// Executes a batch and returns one reply per command, in order. For a divisible read batch
+    /// ([`Batch::divisible`]) whose replies would take too much memory, it may return only a
+    /// non-empty prefix.
     ///
     /// Linearizable: reads see every write that was acknowledged before the call. An error is for
     /// the whole batch.
@@ -38,13 +37,12 @@ pub trait Kv: Send + Sync + 'static {
         self.execute(batch)
     }
 
-    /// Carries out a command that waits, if there is nothing for it, until there is; or until
-    /// `stop`'s sender is gone: then it is answered what there was until then, or the reply for
-    /// nothing. To drop the future is to wait no longer, too. `begun` is told when there is nothing
-    /// at first; `origin` is that of [`Batch::set_origin`].
+    /// Executes a blocking command. `begun` is signalled if the command has to block. Dropping the
+    /// sender of `stop` ends the wait, with any result obtained so far or else the empty reply.
+    /// Dropping the future also cancels it. `origin` is as in [`Batch::set_origin`].
     ///
-    /// An error that says that nothing was done ([`Error::NotLeader`], …) also ends a wait: then
-    /// nothing was taken.
+    /// An error that guarantees no effect, such as [`Error::NotLeader`], can also end the wait.
+    /// Then nothing was popped.
     fn wait(
         &self,
         call: Call,
@@ -69,14 +67,14 @@ pub trait Kv: Send + Sync + 'static {
     /// liveness.
     fn cluster(&self) -> watch::Receiver<Arc<Cluster>>;
 
-    /// Returns figures that change with every entry; with `digest`, also the keyspace's digest,
-    /// which costs a walk over it.
+    /// Returns the node's status. With `digest` it includes the keyspace digest, which costs a full
+    /// scan.
     fn status(&self, digest: bool) -> Pending<'_, Status>;
 
-    /// Returns what is committed, and a way to wait for followers to get there.
+    /// Returns the commit index, and a subscription to the followers' progress.
     fn followers(&self) -> Pending<'_, Followers>;
 
-    /// Hands over who is told of changed keys; once for each store.
+    /// Registers the observer of key changes. Call it at most once per store.
     fn observe(&self, observer: Arc<dyn Observer>);
 
     /// Returns the node's health, if the store tracks it.
@@ -91,13 +89,13 @@ pub trait Kv: Send + Sync + 'static {
     }
 }
 
-/// Who wants to know which keys change, because others keep copies of them.
+/// A subscriber to key changes, used to invalidate client-side caches.
 pub trait Observer: fmt::Debug + Send + Sync {
-    /// Returns whether changes are to be recorded. Asked before a store carries out what was
-    /// submitted: who has said yes before a read learns of all changes after it.
+    /// Returns whether changes must be recorded. The store checks this before executing submitted
+    /// batches, so an observer that is watching before a read sees every change after it.
     fn is_watching(&self) -> bool;
 
-    /// Takes note of changes, before those who made them are answered. The store's own thread calls
-    /// this, so it must not wait.
+    /// Receives changes before their writers get a reply. Runs on the store's thread and must not
+    /// block.
     fn changed(&self, changes: &[Change]);
 }

@@ -1,5 +1,7 @@
-//! What is large, and must not hold up the others: to copy hundreds of megabytes, or to free
-//! millions of replies, takes longer than a node may be silent.
+//! Helpers that keep large copies and drops from blocking the event loop.
+//!
+//! Copying hundreds of megabytes or freeing millions of replies can outlast an election timeout. So
+//! copies yield between chunks, and drops are offloaded to a worker thread.
 
 use std::vec;
 
@@ -7,17 +9,18 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Pieces;
 use tokio::runtime::Handle;
 
-/// Room for all that is announced is made when this part of it has come.
-const PART: usize = 4;
+/// A declared length is reserved once the missing bytes are at most this multiple of those
+/// received.
+const RESERVE_RATIO: usize = 4;
 
-/// So many parts of replies are freed in less than a millisecond.
+/// This many reply elements can be freed in less than a millisecond.
 pub(crate) const FREED_AT_ONCE: usize = 4 << 10;
 
 /// How many arguments or keys of one request are processed before other tasks may run.
 pub(crate) const ITEMS_AT_ONCE: usize = 4 << 10;
 
-/// Replies that nobody may live to read. What is left of many is freed away from the loop: a client
-/// that has asked for millions and goes must not cost the node its leadership.
+/// An iterator over replies that frees a large remainder on a worker thread. A client that requests
+/// millions of elements and disconnects must not cost the node its leadership.
 #[derive(Debug, Default)]
 pub(crate) struct Replies(vec::IntoIter<Reply>);
 
@@ -54,20 +57,20 @@ pub(crate) fn are_many<'a>(replies: impl IntoIterator<Item = &'a Reply>) -> bool
     Reply::are_beyond(replies, FREED_AT_ONCE)
 }
 
-/// Frees something away from the loop, if there is one.
+/// Drops a value on a worker thread, or in place outside a runtime.
 pub(crate) fn free(large: impl Send + 'static) {
     if let Ok(runtime) = Handle::try_current() {
         runtime.spawn_blocking(move || drop(large));
     }
 }
 
-/// Returns for how many more bytes there is to be room when so many have `arrived`, and so many are
-/// known to be `missing`; zero, if that is to be decided by what else is known.
+/// Returns how many bytes to reserve for a value of declared length: all that are `missing`, or
+/// zero if too few have `arrived`.
 ///
-/// To make room is to copy what is there, which is not to be done at each doubling. But room counts
-/// as held, and to announce much is cheap: a part of it has to be there.
-pub(crate) fn room(arrived: usize, missing: usize) -> usize {
-    if missing / PART <= arrived { missing } else { 0 }
+/// One reservation avoids a copy at each doubling. But capacity counts against memory limits and
+/// declaring a length is free, so the client must first send part of the data.
+pub(crate) fn bytes_to_reserve(arrived: usize, missing: usize) -> usize {
+    if missing / RESERVE_RATIO <= arrived { missing } else { 0 }
 }
 
 /// As [`Vec::reserve_exact`], but yields while it moves a large buffer.
@@ -94,13 +97,12 @@ pub(crate) async fn push(pieces: Pieces<'_>) {
 mod tests {
     use super::*;
 
-    /// Nobody gets more than five times what was sent, and what comes piece by piece is moved when
-    /// a part is there, and never again.
+    /// A client never gets more than five times the memory that it has sent.
     #[test]
-    fn room_is_made_for_what_has_begun_to_come() {
-        assert_eq!(room(0, 512 << 20), 0);
-        assert_eq!(room((128 << 20) - 1, 512 << 20), 0);
-        assert_eq!(room(128 << 20, 512 << 20), 512 << 20);
-        assert_eq!((room(0, 3), room(100, 0)), (3, 0));
+    fn declared_length_is_reserved_only_after_part_has_arrived() {
+        assert_eq!(bytes_to_reserve(0, 512 << 20), 0);
+        assert_eq!(bytes_to_reserve((128 << 20) - 1, 512 << 20), 0);
+        assert_eq!(bytes_to_reserve(128 << 20, 512 << 20), 512 << 20);
+        assert_eq!((bytes_to_reserve(0, 3), bytes_to_reserve(100, 0)), (3, 0));
     }
 }

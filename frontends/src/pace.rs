@@ -1,43 +1,43 @@
-//! The pace of what costs much and gives nothing: so much of it a second, so much of it at once.
+//! GCRA rate limiter, with a sustained rate and a burst size.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How fast something may go on: the generic cell rate algorithm (ITU-T I.371).
+/// A rate limiter that uses the generic cell rate algorithm (GCRA, ITU-T I.371).
 #[derive(Debug)]
 pub struct Pace {
     per_second: u32,
-    /// The time in which what may come at once would come by itself.
+    /// The burst size, as the time that it takes at the sustained rate.
     burst: Duration,
-    /// When all that has come would have come by itself.
+    /// The theoretical arrival time: when all recorded units are paid for at the sustained rate.
     due: Instant,
 }
 
 impl Pace {
-    /// Returns a pace of so many a second, of which so many may come at once.
+    /// Creates a limiter for `per_second` units, with bursts of up to `at_once`.
     ///
     /// # Panics
     ///
-    /// If it is none a second.
+    /// If `per_second` is zero.
     #[must_use]
     pub fn new(per_second: u32, at_once: u32) -> Self {
         let burst = Duration::from_secs(1) * at_once / per_second;
         Self { per_second, burst, due: Instant::now() }
     }
 
-    /// Takes note of what has come, and returns how long the next must wait, if it was too much.
+    /// Records `count` units. If they exceed the limit, returns how long to wait.
     pub fn note(&mut self, count: u32, now: Instant) -> Option<Duration> {
         let cost = Duration::from_secs(1) * count / self.per_second;
         self.due = self.due.max(now) + cost;
         self.wait(now)
     }
 
-    /// Returns how long the next must wait, if too much has come.
+    /// Returns how long to wait, if the limit is currently exceeded.
     #[must_use]
     pub fn wait(&self, now: Instant) -> Option<Duration> {
-        let ahead = self.due.saturating_duration_since(now);
-        ahead.checked_sub(self.burst).filter(|wait| !wait.is_zero())
+        let debt = self.due.saturating_duration_since(now);
+        debt.checked_sub(self.burst).filter(|wait| !wait.is_zero())
     }
 }
 
@@ -46,17 +46,17 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn what_comes_too_fast_waits_and_nothing_is_saved_up() {
+    async fn excess_is_delayed_and_idle_time_earns_at_most_one_burst() {
         let start = Instant::now();
-        let mut pace = Pace::new(1000, 500);
-        assert_eq!(pace.note(500, start), None, "a burst");
-        assert_eq!(pace.note(1, start), Some(Duration::from_millis(1)));
-        assert_eq!(pace.note(1000, start), Some(Duration::from_millis(1001)));
+        let mut limiter = Pace::new(1000, 500);
+        assert_eq!(limiter.note(500, start), None, "a burst");
+        assert_eq!(limiter.note(1, start), Some(Duration::from_millis(1)));
+        assert_eq!(limiter.note(1000, start), Some(Duration::from_millis(1001)));
         let later = start + Duration::from_millis(1001);
-        assert_eq!(pace.wait(later), None);
-        assert_eq!(pace.note(1, later), Some(Duration::from_millis(1)), "the burst is used up");
+        assert_eq!(limiter.wait(later), None);
+        assert_eq!(limiter.note(1, later), Some(Duration::from_millis(1)), "the burst is used up");
         let much_later = start + Duration::from_secs(3600);
-        assert_eq!(pace.note(500, much_later), None);
-        assert_eq!(pace.note(500, much_later), Some(Duration::from_millis(500)));
+        assert_eq!(limiter.note(500, much_later), None);
+        assert_eq!(limiter.note(500, much_later), Some(Duration::from_millis(500)));
     }
 }

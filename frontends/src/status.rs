@@ -3,7 +3,7 @@
 use raftkv_storage::types::{Index, NodeId};
 use tokio::sync::watch;
 
-/// Figures of a node at one moment.
+/// A point-in-time view of a node's log and keyspace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// Known to be committed.
@@ -16,36 +16,35 @@ pub struct Status {
     pub snapshot_index: Index,
     /// Bytes of the log that the newest snapshot does not contain.
     pub log_bytes: usize,
-    /// Whether the node has lost what it acknowledged, and neither votes nor leads until it has it
-    /// back.
+    /// Whether the node has lost acknowledged entries. It neither votes nor leads until it has
+    /// caught up.
     pub recovering: bool,
-    /// How reads on a lease fare; `None` where every read takes a round.
+    /// Lease statistics; `None` if every read uses ReadIndex.
     pub lease: Option<Lease>,
     /// How often keys were changed since the newest snapshot, as far as applied.
     pub unsaved_changes: u64,
     /// Keys.
     pub keys: usize,
-    /// Keys with a deadline.
+    /// Keys with a TTL.
     pub expiring_keys: usize,
-    /// The other members; on a leader with how far each is known to be.
+    /// The other members. Only a leader knows their progress.
     pub peers: Vec<PeerStatus>,
     /// The digest of the keyspace at `applied_index`, if asked for.
     pub digest: Option<u128>,
 }
 
-/// How reads on a lease fare.
+/// Statistics of leader lease reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// Whether the node leads and has been promised that nobody else is elected for now.
+    /// Whether the node is the leader and holds an unexpired lease.
     pub held: bool,
-    /// The reads that were answered on the strength of that.
+    /// Reads served under the lease.
     pub reads: u64,
-    /// The reads that were done too late for it, and took a round.
+    /// Reads that finished after the lease expired, and fell back to ReadIndex.
     pub reads_too_late: u64,
 }
 
-/// What is known of another member: on a leader all of it, on others whether it lives, by what
-/// their leader says.
+/// Another member's replication status. A follower knows only `live`, from the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
     /// The member.
@@ -61,17 +60,16 @@ pub struct PeerStatus {
     pub state: Option<&'static str>,
 }
 
-/// What a leader has committed, and how far its followers are from then on.
+/// The commit index at one moment, and a subscription to the followers' progress.
 #[derive(Clone, Debug)]
 pub struct Followers {
     /// Known to be committed when this was asked for.
     pub commit_index: Index,
-    /// All followers, in the order of their ids, kept up to date while somebody holds this; none on
-    /// a node that does not lead, or leads no longer.
+    /// All followers by id, updated as long as this receiver exists. Empty unless the node leads.
     pub followers: watch::Receiver<Vec<Follower>>,
 }
 
-/// How far a follower is known to be.
+/// One follower's replication progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Follower {
     /// Whether it answered lately.

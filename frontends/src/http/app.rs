@@ -12,7 +12,7 @@ use super::options::Options;
 use crate::client_id::ClientId;
 use crate::kv::Kv;
 
-/// What every handler shares.
+/// The store and the limits, shared by all handlers.
 pub(crate) struct App {
     /// The store.
     pub(super) kv: Box<dyn Kv>,
@@ -30,7 +30,7 @@ impl App {
         Self { kv, options: options.clone(), budget, stopped }
     }
 
-    /// Carries out a batch of one command; an error points to the leader with the same request.
+    /// Executes a batch of one command.
     pub(super) async fn execute(
         &self,
         client: ClientId,
@@ -52,7 +52,7 @@ impl App {
 
     /// Waits until the server stops.
     pub(super) async fn stopping(&self) {
-        // Nothing is ever sent: that the sender has gone is the sign.
+        // No value is ever sent: dropping the sender is the signal.
         let _ = self.stopped.clone().changed().await;
     }
 }

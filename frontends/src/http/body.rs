@@ -1,8 +1,7 @@
-//! Bodies: JSON in and out, and the budget of bytes that both take from.
+//! HTTP bodies: JSON parsing and encoding, within a server-wide memory budget.
 //!
-//! A body is read as it arrives, and each byte that is held, of a request or of a response, is
-//! taken from one budget for all connections. A client that sends or reads slowly holds what it
-//! holds until a timeout; it cannot make the node hold more.
+//! Request bodies are charged to the budget as they arrive, and large responses until they are
+//! sent. A slow client keeps its share until a timeout, but cannot make the node exceed the budget.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -36,12 +35,12 @@ pub(super) const MAX_TTL_MS: u64 = (1 << 53) - 1;
 /// pieces of it.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// Work on so many bytes takes longer than it takes to hand it to another thread: up to half a
-/// millisecond, and many clients may ask for it at once.
-const APART_BYTES: usize = 32 << 10;
+/// Work on this many bytes is offloaded to a worker thread. It takes up to half a millisecond,
+/// which is more than the hand-off, and many clients may request it at once.
+const OFFLOAD_BYTES: usize = 32 << 10;
 
-/// So much of it is done at once: each may take several times the value's length.
-const APART_MAX: usize = 4;
+/// Concurrent offloaded jobs. Each may need several times the value's size in memory.
+const OFFLOAD_JOBS_MAX: usize = 4;
 
 /// What bodies may still take of the node.
 #[derive(Clone, Debug)]
@@ -54,7 +53,7 @@ impl Budget {
     /// Returns a budget of so many bytes.
     pub(super) fn new(bytes: usize) -> Self {
         let bytes = Arc::new(Semaphore::new(bytes.min(Semaphore::MAX_PERMITS)));
-        Self { bytes, work: Arc::new(Semaphore::new(APART_MAX)) }
+        Self { bytes, work: Arc::new(Semaphore::new(OFFLOAD_JOBS_MAX)) }
     }
 
     fn take(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Failure> {
@@ -86,19 +85,19 @@ pub(super) async fn receive(
     timeout(time, collect(body, limit, budget)).await.unwrap_or(Err(Failure::SlowBody))
 }
 
-/// Works on so many bytes: away from the loop, which has others to serve, if they are many.
-pub(super) async fn work_on<T: Send + 'static>(
+/// Runs `work` in place, or on a worker thread if `bytes` is large.
+pub(super) async fn offload_if_large<T: Send + 'static>(
     bytes: usize,
     budget: &Budget,
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
-    if bytes < APART_BYTES {
+    if bytes < OFFLOAD_BYTES {
         return work();
     }
     let broken = Failure::Internal("the work on a large value broke off");
-    let Ok(turn) = Arc::clone(&budget.work).acquire_owned().await else { return Err(broken) };
+    let Ok(permit) = Arc::clone(&budget.work).acquire_owned().await else { return Err(broken) };
     let done = tokio::task::spawn_blocking(move || {
-        let _turn = turn;
+        let _permit = permit;
         work()
     });
     done.await.unwrap_or(Err(broken))
@@ -119,7 +118,7 @@ async fn collect(mut body: Body, limit: usize, budget: &Budget) -> Result<Receiv
             None => held = Some(permit),
         }
         let missing = usize::try_from(body.size_hint().lower()).unwrap_or(0);
-        bytes.reserve(piece.len() + large::room(bytes.len(), missing));
+        bytes.reserve(piece.len() + large::bytes_to_reserve(bytes.len(), missing));
         bytes.extend_from_slice(&piece);
     }
     Ok(Received { bytes: bytes.freeze(), _held: held })
@@ -280,18 +279,18 @@ pub(super) fn respond(
         Body::from(bytes)
     } else {
         let held = budget.take(bytes.len())?;
-        Body::new(Paced { rest: bytes, _held: held })
+        Body::new(ChunkedBody { rest: bytes, _held: held })
     };
     Ok(with_type(StatusCode::OK, body, form))
 }
 
-/// A long body that leaves piece by piece, and gives its part of the budget back with the last.
-struct Paced {
+/// A large response body, sent in chunks. Dropping it releases its share of the budget.
+struct ChunkedBody {
     rest: Bytes,
     _held: OwnedSemaphorePermit,
 }
 
-impl HttpBody for Paced {
+impl HttpBody for ChunkedBody {
     type Data = Bytes;
     type Error = Infallible;
 

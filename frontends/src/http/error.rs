@@ -1,8 +1,8 @@
-//! What can go wrong with a request, and the one place that says which status that is.
+//! HTTP errors: maps each failure to a status, a code and a message.
 //!
-//! Every body of an error is an object with `error`, a code for programs, and `message`, a sentence
-//! for people. The codes fall into the outcomes of the store: 504 is *unknown*, and every other
-//! error means that nothing was done (but for 500, a bug of ours, which promises nothing).
+//! An error body is a JSON object with `error`, a stable code, and `message`, a sentence for
+//! people. 504 means that the outcome is unknown. 500 is a bug and guarantees nothing. Every other
+//! error means that the request had no effect.
 
 use std::borrow::Cow;
 
@@ -224,9 +224,9 @@ impl Failure {
         (status, text.unwrap_or_default())
     }
 
-    /// Returns the bytes of the response, for a connection that ends with it and has no request to
-    /// answer in the usual way. The answer to a HEAD request only announces its body.
-    pub(super) fn last_words(self, is_head: bool) -> Vec<u8> {
+    /// Encodes a complete HTTP response that closes the connection, for use outside hyper. The
+    /// response to a HEAD request has the length but no body.
+    pub(super) fn closing_response(self, is_head: bool) -> Vec<u8> {
         let (status, text) = self.text();
         let mut response = self.into_response();
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));

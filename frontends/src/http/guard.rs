@@ -1,17 +1,15 @@
-//! A connection that cannot be held open by doing nothing.
+//! Stream wrapper beneath hyper that adds timeouts, rejects URL fragments and intercepts hyper's
+//! own error responses.
 //!
-//! Two clocks run beside the HTTP machinery. One starts with the first byte of a request's head and
-//! stops when the request is handed on; it is why a head that trickles in is cut off long before an
-//! idle connection is. The other runs while the client takes nothing of a response.
-//!
-//! It also looks for a `#` in what a request asks for, where none may be: the HTTP machinery would
-//! cut it off, with all that follows, and `PUT /kv/user#1` write another key than was meant. Of
-//! requests that are sent ahead of an answer only the first is looked at, for the others have been
-//! read by then; nobody who escapes too little sends them so.
-//!
-//! And it keeps back what the HTTP machinery answers by itself, to what it does not take for a
-//! request: a status and nothing else. What it writes while no request of ours is being answered is
-//! such an answer, and always the connection's last; only its status is kept.
+//! - The header timeout runs from the first byte of a request until its head is complete, so a
+//!   slowly sent head is cut off long before an idle connection. The write timeout runs while the
+//!   client reads nothing of a response.
+//! - A `#` in the request target is an error. Hyper would drop it and all that follows, so `PUT
+//!   /kv/user#1` would write the wrong key. Of pipelined requests only the first is checked,
+//!   because hyper has already buffered the others.
+//! - Hyper answers a malformed request with a bare status. Anything written while no request is
+//!   being handled is such a response, and the connection's last. It is suppressed and its status
+//!   recorded, so that the server can send a JSON error instead.
 
 use std::io::{self, Error, ErrorKind};
 use std::pin::Pin;
@@ -30,26 +28,26 @@ use tokio::time::{Sleep, sleep};
 /// How a HEAD request begins.
 const HEAD: &[u8] = b"HEAD ";
 
-/// What carries the bytes of a connection.
-pub(super) trait Carrier: AsyncRead + AsyncWrite + Unpin + Send {}
-impl<C: AsyncRead + AsyncWrite + Unpin + Send> Carrier for C {}
-/// Any carrier.
-pub(super) type Stream = Box<dyn Carrier>;
+/// A bidirectional byte stream.
+pub(super) trait Transport: AsyncRead + AsyncWrite + Unpin + Send {}
+impl<C: AsyncRead + AsyncWrite + Unpin + Send> Transport for C {}
+/// A boxed transport.
+pub(super) type Stream = Box<dyn Transport>;
 
-/// A connection with its two clocks.
+/// A stream with a header timeout and a write timeout.
 pub(super) struct Guard {
     stream: Stream,
-    turns: Turns,
-    /// The turns there had been at the last read.
-    seen: usize,
-    head: Clock,
-    stall: Clock,
+    phases: Phases,
+    /// The phase number at the last read.
+    last_phase: usize,
+    head: Timeout,
+    stall: Timeout,
     /// Whether the head that is being read is one of a HEAD request.
     is_head: bool,
     /// Where in its first line the last bytes ended.
     line: Line,
-    /// The status of what the HTTP machinery answered by itself.
-    verdict: Option<StatusCode>,
+    /// The status of hyper's intercepted error response.
+    hyper_status: Option<StatusCode>,
 }
 
 /// What is looked at of a request's first line.
@@ -83,44 +81,43 @@ impl Line {
 #[derive(Debug)]
 pub(super) struct End {
     /// The head of a request took too long.
-    pub(super) is_cut: bool,
+    pub(super) head_timed_out: bool,
     /// What it asked for had a `#`.
     pub(super) has_fragment: bool,
-    /// The HTTP machinery refused what came, with this status.
-    pub(super) verdict: Option<StatusCode>,
+    /// Hyper rejected the request with this status.
+    pub(super) hyper_status: Option<StatusCode>,
     /// What came began as a HEAD request, whose answer has no body.
     pub(super) is_head: bool,
 }
 
-/// Whose turn it is on a connection: that of the client, who is to send a head, or ours, while a
-/// request is being answered.
+/// Tracks whether a connection is waiting for a request head or handling a request.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Turns(Arc<Counts>);
+pub(super) struct Phases(Arc<Counts>);
 
 #[derive(Debug, Default)]
 struct Counts {
-    /// Even, the client is to send a head; odd, a request is being answered.
+    /// Even while waiting for a head, odd while handling a request.
     begun: AtomicUsize,
-    /// What `begun` was when all that had been answered had left.
+    /// The value of `begun` when all responses were last flushed.
     settled: AtomicUsize,
 }
 
-/// Our turn, from the head of a request until all of its response has been handed on.
+/// Marks a request as active, from its complete head until hyper has taken the whole response.
 #[derive(Debug)]
-pub(super) struct Turn(Turns);
+pub(super) struct ActiveRequest(Phases);
 
-impl Turns {
+impl Phases {
     /// A head is complete.
-    pub(super) fn begin(&self) -> Turn {
+    pub(super) fn begin(&self) -> ActiveRequest {
         self.0.begun.fetch_add(1, Ordering::Relaxed);
-        Turn(self.clone())
+        ActiveRequest(self.clone())
     }
 
     fn count(&self) -> usize {
         self.0.begun.load(Ordering::Relaxed)
     }
 
-    /// All that was written has left.
+    /// Records that all output has been flushed.
     fn settle(&self) {
         let count = self.count();
         if count.is_multiple_of(2) {
@@ -134,28 +131,27 @@ impl Turns {
     }
 }
 
-impl Drop for Turn {
+impl Drop for ActiveRequest {
     fn drop(&mut self) {
         self.0.0.begun.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-/// The body of a response, which ends our turn when it is dropped: the HTTP machinery does so when
-/// it has taken in all of it.
+/// A response body that ends the active request when hyper has consumed and dropped it.
 #[derive(Debug)]
-pub(super) struct LastBody {
+pub(super) struct ResponseBody {
     body: Body,
-    _turn: Turn,
+    _active: ActiveRequest,
 }
 
-impl LastBody {
-    /// Returns a body that takes the turn with it.
-    pub(super) fn new(body: Body, turn: Turn) -> Self {
-        Self { body, _turn: turn }
+impl ResponseBody {
+    /// Ties `active` to the lifetime of `body`.
+    pub(super) fn new(body: Body, active: ActiveRequest) -> Self {
+        Self { body, _active: active }
     }
 }
 
-impl HttpBody for LastBody {
+impl HttpBody for ResponseBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -175,16 +171,16 @@ impl HttpBody for LastBody {
     }
 }
 
-/// A timeout that is started and stopped. It begins when somebody waits for the first time: most
-/// never have to, and a timer for each request would cost more than that.
+/// A restartable timeout. Its timer is created only when I/O first has to wait, because most
+/// requests never do.
 #[derive(Debug)]
-struct Clock {
+struct Timeout {
     time: Duration,
     is_running: bool,
     sleep: Option<Pin<Box<Sleep>>>,
 }
 
-impl Clock {
+impl Timeout {
     fn new(time: Duration) -> Self {
         Self { time, is_running: false, sleep: None }
     }
@@ -197,7 +193,7 @@ impl Clock {
         (self.is_running, self.sleep) = (false, None);
     }
 
-    /// Returns an error once the clock has run out; until then the task is woken when it does.
+    /// Returns an error if the timeout has expired, and otherwise schedules a wake-up for it.
     fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         if !self.is_running {
             return Ok(());
@@ -212,33 +208,36 @@ impl Clock {
 }
 
 impl Guard {
-    /// Returns a guarded connection, to be told of the turns.
-    pub(super) fn new(stream: Stream, head: Duration, stall: Duration, turns: Turns) -> Self {
+    /// Wraps a stream. The caller reports each request through `phases`.
+    pub(super) fn new(stream: Stream, head: Duration, stall: Duration, phases: Phases) -> Self {
         Self {
             stream,
-            turns,
-            seen: 0,
-            head: Clock::new(head),
-            stall: Clock::new(stall),
+            phases,
+            last_phase: 0,
+            head: Timeout::new(head),
+            stall: Timeout::new(stall),
             is_head: false,
             line: Line::Over,
-            verdict: None,
+            hyper_status: None,
         }
     }
 
     /// Returns the connection and how it ended; `unread` is what the HTTP machinery did not
     /// consume.
     pub(super) fn into_parts(self, unread: &[u8]) -> (Stream, End) {
-        // What was read before the last turn belongs to an earlier request.
-        let is_last = self.seen == self.turns.count();
-        let is_cut = is_last && self.head.sleep.is_some_and(|sleep| sleep.is_elapsed());
+        // Bytes read in an earlier phase belong to an earlier request.
+        let is_last = self.last_phase == self.phases.count();
+        let head_timed_out = is_last && self.head.sleep.is_some_and(|sleep| sleep.is_elapsed());
         let is_head = is_last && self.is_head || unread.starts_with(HEAD);
         let has_fragment = self.line == Line::Fragment;
-        (self.stream, End { is_cut, has_fragment, verdict: self.verdict, is_head })
+        (
+            self.stream,
+            End { head_timed_out, has_fragment, hyper_status: self.hyper_status, is_head },
+        )
     }
 
-    /// Takes note of bytes of a head.
-    fn look_at(&mut self, bytes: &[u8]) {
+    /// Scans received bytes of a request head.
+    fn scan_head(&mut self, bytes: &[u8]) {
         if !self.head.is_running {
             self.is_head = bytes.starts_with(HEAD);
             self.line = Line::Begins;
@@ -254,12 +253,12 @@ impl Guard {
 
     /// Keeps back what is not ours; returns whether it did.
     fn intercept(&mut self, bytes: &[u8]) -> bool {
-        if !self.turns.is_settled() {
+        if !self.phases.is_settled() {
             return false;
         }
         let status = bytes.strip_prefix(b"HTTP/1.").and_then(|rest| rest.get(2..5));
         let status = status.and_then(|digits| StatusCode::from_bytes(digits).ok());
-        self.verdict = self.verdict.or(status);
+        self.hyper_status = self.hyper_status.or(status);
         true
     }
 
@@ -284,10 +283,10 @@ impl AsyncRead for Guard {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        // Any turn since the last read ends the head that was being read then.
-        let turns = self.turns.count();
-        if turns != self.seen {
-            self.seen = turns;
+        // A phase change since the last read means that the head was completed.
+        let phases = self.phases.count();
+        if phases != self.last_phase {
+            self.last_phase = phases;
             self.head.stop();
         }
         let before = buffer.filled().len();
@@ -296,8 +295,8 @@ impl AsyncRead for Guard {
             self.head.check(context)?;
         }
         ready!(read)?;
-        if turns.is_multiple_of(2) && buffer.filled().len() > before {
-            self.look_at(&buffer.filled()[before..]);
+        if phases.is_multiple_of(2) && buffer.filled().len() > before {
+            self.scan_head(&buffer.filled()[before..]);
         }
         let is_sound = self.line != Line::Fragment;
         Poll::Ready(is_sound.then_some(()).ok_or(Error::from(ErrorKind::InvalidData)))
@@ -335,7 +334,7 @@ impl AsyncWrite for Guard {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         // The HTTP machinery flushes us when it has nothing left to write.
-        self.turns.settle();
+        self.phases.settle();
         Pin::new(&mut self.stream).poll_flush(context)
     }
 

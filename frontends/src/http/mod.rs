@@ -1,21 +1,24 @@
-//! HTTP and JSON: the store for curl, scripts, and any language without a Redis client.
+//! HTTP frontend: a JSON API for curl, scripts and languages without a Redis client.
 //!
-//! | request | does |
+//! | Request | Effect |
 //! |---|---|
-//! | `PUT /kv/{key}` | sets a key; `If-Match`, `If-None-Match` make it compare-and-set |
-//! | `GET /kv/{key}` | reads it, as JSON or as bytes |
-//! | `DELETE /kv/{key}` | deletes it; asking twice is no error |
-//! | `GET /kv?prefix=&after=&limit=` | lists keys in order, a page at a time |
-//! | `GET /status`, `/livez`, `/readyz` | the node as it sees itself; answered without a leader |
+//! | `PUT /kv/{key}` | Sets a key; `If-Match` or `If-None-Match` makes it a compare-and-set |
+//! | `GET /kv/{key}` | Reads a key, as JSON or as raw bytes |
+//! | `DELETE /kv/{key}` | Deletes a key; idempotent |
+//! | `GET /kv?prefix=&after=&limit=` | Lists keys in order, one page at a time |
+//! | `GET /status`, `/livez`, `/readyz` | Node status and health probes; need no leader |
+//! | `POST /cluster/upgrade`, `/cluster/reset-clock` | Administration |
 //!
-//! Every request for keys becomes one batch for [`Kv::execute`](crate::Kv::execute), so it is as
-//! linearizable as a Redis command: there is no second path. A key is the percent-decoded bytes of
-//! the path after `/kv/`, slashes and all, within what a request line may hold (64 KiB). Text goes
-//! as JSON strings; bytes that are not UTF-8 go as base64 in a field whose name says so
-//! (`value_base64`, `key_base64`).
+//! Key requests become batches for [`Kv`](crate::Kv), so they are linearizable like Redis commands.
+//! A key is the percent-decoded path after `/kv/`, including slashes, and must fit in a request
+//! line (64 KiB). Data that is not UTF-8 is sent as base64, in the fields `key_base64` and
+//! `value_base64`.
 //!
 //! Cross-site requests cannot write: forms cannot send `PUT` or `DELETE`, scripts need a CORS
 //! preflight, which is never granted, and a browser's `PUT` must also name its content type.
+//!
+//! Each layer imports only from later ones: `server`, `router`, `handlers`, `app`, then `body` and
+//! `params`, then `error`, then `response`, `guard` and `options`.
 
 mod app;
 mod body;

@@ -5,9 +5,9 @@ use std::time::Duration;
 /// The limits of the HTTP frontend. Nothing a client does goes beyond them.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Open connections. One more is told 503 and closed.
+    /// Open connections. Further ones get 503 and are closed.
     pub max_connections: usize,
-    /// Requests for keys under way. One more is answered 503 at once.
+    /// Concurrent requests under `/kv`. Further ones get 503 immediately.
     pub max_in_flight: usize,
     /// The longest value. A longer one is answered 413.
     pub max_value_bytes: usize,
@@ -28,7 +28,7 @@ pub struct Options {
     pub write_timeout: Duration,
     /// How long the node may take to answer a probe before `/livez` calls it stalled.
     pub probe_timeout: Duration,
-    /// How long requests under way may still take when the server stops.
+    /// How long requests in progress may take to finish at shutdown.
     pub stop_timeout: Duration,
 }
 
@@ -51,8 +51,8 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Returns the longest body of a request: a value of the greatest length as base64, and room
-    /// for the rest.
+    /// Returns the largest request body: a maximum-size value in base64, plus 64 KiB for other
+    /// JSON.
     pub(super) fn max_body_bytes(&self) -> usize {
         let base64 = self.max_value_bytes.saturating_add(2) / 3;
         base64.saturating_mul(4).saturating_add(64 << 10)

@@ -1,8 +1,7 @@
-//! What a request says outside its body: the key in its path, its query, and the headers that
-//! describe its content.
+//! Request parameter parsing: the key in the path, the query string and the content headers.
 //!
-//! Strict throughout: a parameter or a condition that is not understood is refused. To ignore it
-//! would be to list everything instead of a prefix, or to overwrite what was to be compared first.
+//! Parsing is strict. Ignoring a misspelled parameter or condition could list every key instead of
+//! a prefix, or turn a compare-and-set into an overwrite.
 
 use std::borrow::Cow;
 

@@ -21,7 +21,7 @@ pub(super) fn json(status: StatusCode, text: impl Into<Bytes>) -> Response {
     with_type(status, Body::from(text.into()), "application/json")
 }
 
-/// Returns an error response in the form of all others.
+/// Returns a JSON error with the standard `error` and `message` fields.
 pub(super) fn error(status: StatusCode, code: &str, message: &str) -> Response {
     json(status, json!({ "error": code, "message": message }).to_string())
 }
@@ -33,7 +33,7 @@ pub(super) fn with_type(status: StatusCode, body: Body, form: &'static str) -> R
     response
 }
 
-/// Says that a response is fresh only now, and is what its type says.
+/// Disables caching and content type sniffing.
 pub(super) fn add_common_headers(headers: &mut HeaderMap) {
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -51,7 +51,7 @@ pub(super) fn bytes_entry<M: SerializeMap>(
     }
 }
 
-/// Something shown as a JSON string without being written out first.
+/// Serialises base64 as a JSON string without an intermediate buffer.
 struct Text<'a>(Base64Display<'a, 'a, GeneralPurpose>);
 
 impl Serialize for Text<'_> {

@@ -1,4 +1,5 @@
-//! Which path leads where, and what holds for all of them.
+//! HTTP router, and the checks common to all routes: the Host header, the concurrency limit and
+//! unread bodies.
 
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -27,8 +28,8 @@ use crate::client_id::ClientId;
 use crate::cluster::{Cluster, Member};
 use crate::kv::Kv;
 
-/// The routes over a store, and the rules that hold for all of them. Those are called by name and
-/// are no layers of the routes: each layer would box the request's future once more.
+/// The routes and their common checks. The checks are plain calls rather than tower layers, because
+/// each layer would box the request's future again.
 pub(super) struct Service {
     app: Arc<App>,
     routes: Router,
@@ -37,8 +38,7 @@ pub(super) struct Service {
 }
 
 impl Service {
-    /// Returns the routes without the limits that belong to connections. `stopped` tells when
-    /// requests that have not arrived yet are waited for no more.
+    /// Builds the routes. `stopped` signals shutdown, which ends the wait for incomplete bodies.
     pub(super) fn new(kv: Box<dyn Kv>, options: &Options, stopped: watch::Receiver<()>) -> Self {
         let app = Arc::new(App::new(kv, options, stopped));
         let in_flight = Semaphore::new(options.max_in_flight.min(Semaphore::MAX_PERMITS));
@@ -56,7 +56,7 @@ impl Service {
         Self { app, routes, in_flight }
     }
 
-    /// Lets a request through if it may come, and not too many for keys are under way.
+    /// Checks the Host header, and takes a concurrency permit for a key request.
     fn admit(&self, request: &Request) -> Result<Option<SemaphorePermit<'_>>, Failure> {
         check_host(request, &*self.app.kv)?;
         // The probes are outside the limit: an operator must see a node that is busy.
@@ -68,9 +68,8 @@ impl Service {
         held.map(Some).map_err(|_| Failure::Busy("too many requests are under way"))
     }
 
-    /// Hands a request to who answers it. Those for keys, which are most, take no way through the
-    /// routes: there a key is decoded and kept once more, and the request's future boxed three
-    /// times, which is a tenth of what a PUT costs here.
+    /// Calls the handler. Key requests bypass axum's router, which would decode and copy the key
+    /// again and box the future three times: a tenth of the frontend's cost of a PUT.
     async fn dispatch(&self, client: ClientId, mut request: Request) -> Response {
         if !request.uri().path().starts_with("/kv/") {
             request.extensions_mut().insert(client);
@@ -89,8 +88,8 @@ impl Service {
         answered.into_response()
     }
 
-    /// Answers a request, with what every response carries. One that leaves a body unread says that
-    /// the connection ends, as it then must, and so does one to what is no request.
+    /// Handles a request and adds the common headers. The connection closes after a malformed
+    /// request or an unread body.
     pub(super) async fn answer(&self, client: ClientId, request: Request) -> Response {
         let is_read = (!request.body().is_end_stream()).then(Arc::<AtomicBool>::default);
         let request = match is_read.clone() {
@@ -116,10 +115,8 @@ impl Service {
     }
 }
 
-/// Refuses a request for no host, and a browser's request for a host that this node is not. A page
-/// of somebody else's whose name is made to resolve to this node would otherwise be let in, as if
-/// it came from here. Other programs cannot be led astray like that, and those that do not look
-/// like a browser may call the node what they like.
+/// Rejects a request without a Host header. Against DNS rebinding, also rejects a browser's request
+/// whose host is not a name of this cluster. Other clients may use any host name.
 fn check_host(request: &Request, kv: &dyn Kv) -> Result<(), Failure> {
     let headers = request.headers();
     // RFC 9112, section 3.2: without it nobody could say whom the request is meant for.

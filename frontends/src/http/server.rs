@@ -1,8 +1,8 @@
-//! Connections: accepted, bounded in number and in time, and ended in good order.
+//! HTTP server: accept loop, connection limit, timeouts and graceful shutdown.
 //!
-//! Accepting survives every error. What no longer fits is told so and closed, at once and at little
-//! cost; a connection that ends with bytes unread is closed in two steps, since a plain close would
-//! take the response back (a reset throws away what the client has not read yet).
+//! No accept error ends the loop. A connection over the limit gets a 503 and is closed. Connections
+//! end with a lingering close, because closing with unread input sends a TCP reset, which can
+//! discard a response that the client has not read yet.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -25,13 +25,13 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::error::Failure;
-use super::guard::{End, Guard, LastBody, Stream, Turns};
+use super::guard::{End, Guard, Phases, ResponseBody, Stream};
 use super::options::Options;
 use super::router::Service;
 use crate::client_id::ClientId;
 use crate::kv::Kv;
 
-/// How long accepting rests when the process has run out of something, such as file descriptors.
+/// The delay after an accept error, such as running out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Connections beyond [`Options::max_connections`] that are told so, at one time; any further one
@@ -78,9 +78,9 @@ pub async fn serve(
                 // acknowledgement.
                 let _ = stream.set_nodelay(true);
                 let (routes, options) = (routes.clone(), options.clone());
-                let conversation = converse(Box::new(stream), routes, options, stopped.clone());
+                let connection = serve_boxed(Box::new(stream), routes, options, stopped.clone());
                 connections.spawn(async move {
-                    conversation.await;
+                    connection.await;
                     drop(held);
                 });
             }
@@ -109,7 +109,7 @@ pub async fn serve_connection(
 ) {
     let (_stopping, stopped) = watch::channel(());
     let routes = Arc::new(Service::new(Box::new(kv), &options, stopped.clone()));
-    converse(Box::new(stream), routes, Arc::new(options), stopped).await;
+    serve_boxed(Box::new(stream), routes, Arc::new(options), stopped).await;
 }
 
 fn report(ended: Result<(), tokio::task::JoinError>) {
@@ -165,33 +165,33 @@ impl Slots {
     }
 }
 
-/// Answers the requests of one connection until either side has enough. In a box, as the store is:
-/// so it is compiled here alone.
-fn converse(
+/// Serves one connection until either side closes. Boxed, so that generic callers do not compile it
+/// again.
+fn serve_boxed(
     stream: Stream,
     routes: Arc<Service>,
     options: Arc<Options>,
     stopped: watch::Receiver<()>,
 ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-    Box::pin(answer_all(stream, routes, options, stopped))
+    Box::pin(serve_requests(stream, routes, options, stopped))
 }
 
-async fn answer_all(
+async fn serve_requests(
     stream: Stream,
     routes: Arc<Service>,
     options: Arc<Options>,
     mut stopped: watch::Receiver<()>,
 ) {
-    let turns = Turns::default();
+    let phases = Phases::default();
     let (head, stall) = (options.header_timeout, options.write_timeout);
-    let guard = Guard::new(stream, head, stall, turns.clone());
+    let guard = Guard::new(stream, head, stall, phases.clone());
     let client = ClientId::unique();
-    let ours = turns.clone();
+    let service_phases = phases.clone();
     let service = service_fn(move |request: Request<Incoming>| {
-        let (routes, turn) = (Arc::clone(&routes), ours.begin());
+        let (routes, active) = (Arc::clone(&routes), service_phases.begin());
         Box::pin(async move {
             let response = routes.answer(client, request.map(Body::new)).await;
-            Ok::<_, Infallible>(response.map(|body| LastBody::new(body, turn)))
+            Ok::<_, Infallible>(response.map(|body| ResponseBody::new(body, active)))
         })
     });
     let mut connection = Builder::new()
@@ -207,7 +207,7 @@ async fn answer_all(
             _ = stopped.changed(), if !is_stopping => {
                 is_stopping = true;
                 // All that may have come is a part of a request.
-                if turns.is_settled() {
+                if phases.is_settled() {
                     break Ok(());
                 }
                 Pin::new(&mut connection).graceful_shutdown();
@@ -219,9 +219,9 @@ async fn answer_all(
     }
     let parts = connection.into_parts();
     let (mut stream, end) = parts.io.into_inner().into_parts(&parts.read_buf);
-    if let Some(failure) = last_failure(&end, ended.err(), turns.is_settled()) {
-        let words = failure.last_words(end.is_head);
-        let _ = timeout(LINGER_TIME, stream.write_all(&words)).await;
+    if let Some(failure) = last_failure(&end, ended.err(), phases.is_settled()) {
+        let response = failure.closing_response(end.is_head);
+        let _ = timeout(LINGER_TIME, stream.write_all(&response)).await;
     }
     // A server that stops finished what it had begun, and keeps nobody waiting.
     if !is_stopping {
@@ -231,7 +231,7 @@ async fn answer_all(
 
 /// Returns what a client is to be told when its connection ends, if it has not been told.
 fn last_failure(end: &End, error: Option<hyper::Error>, is_settled: bool) -> Option<Failure> {
-    if end.is_cut {
+    if end.head_timed_out {
         return Some(Failure::SlowHead);
     }
     if end.has_fragment {
@@ -240,14 +240,14 @@ fn last_failure(end: &End, error: Option<hyper::Error>, is_settled: bool) -> Opt
     }
     // While something else is being answered, nobody could tell what the answer is to.
     let error = error.filter(|error| error.is_parse() && is_settled)?;
-    let status = end.verdict.unwrap_or(StatusCode::BAD_REQUEST);
+    let status = end.hyper_status.unwrap_or(StatusCode::BAD_REQUEST);
     Some(Failure::Rejected(status, error.to_string()))
 }
 
-/// Tells a client that there is no room.
+/// Sends 503 to a connection over the limit.
 async fn refuse(mut stream: TcpStream, stopped: watch::Receiver<()>, _held: OwnedSemaphorePermit) {
-    let words = Failure::Busy("too many connections are open here").last_words(false);
-    if let Ok(Ok(())) = timeout(LINGER_TIME, stream.write_all(&words)).await {
+    let response = Failure::Busy("too many connections are open here").closing_response(false);
+    if let Ok(Ok(())) = timeout(LINGER_TIME, stream.write_all(&response)).await {
         linger(Box::new(stream), stopped).await;
     }
 }

@@ -1,9 +1,9 @@
-//! What went wrong, in the words that Redis clients act on.
+//! Error replies, and the mapping of store errors to Redis error prefixes.
 //!
-//! Client libraries decide by an error's first word whether to send a command again, and to whom.
-//! After `MOVED` all of them do, and after `CLUSTERDOWN`, `TRYAGAIN` and `LOADING` many, without
-//! asking; these may only be said when nothing was done. An unknown outcome gets a word none of
-//! them knows, which they hand to whoever called them.
+//! Client libraries decide by the prefix whether and where to retry. Cluster clients retry after
+//! `MOVED`, and many after `CLUSTERDOWN`, `TRYAGAIN` and `LOADING`, so these are used only if the
+//! command did not run. An unknown outcome gets `TIMEOUT`, which libraries do not recognise and
+//! pass to the application.
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::reply::{SHOWN_BYTES, until_nul};
@@ -82,9 +82,9 @@ pub fn unknown_command(name: &[u8], arguments: &[&[u8]]) -> Reply {
         if shown.len() >= SHOWN_BYTES {
             break;
         }
-        let room = SHOWN_BYTES - shown.len();
+        let remaining = SHOWN_BYTES - shown.len();
         shown.push(b'\'');
-        shown.extend_from_slice(cut(argument, room));
+        shown.extend_from_slice(cut(argument, remaining));
         shown.extend_from_slice(b"' ");
     }
     let name = cut(name, SHOWN_BYTES);

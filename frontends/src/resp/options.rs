@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use super::codec::scanner::{self, Limits};
 
-/// Every limit of this frontend, and what it says of itself.
+/// Limits and timeouts of the RESP frontend, and the version that it reports.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The version of the program.
     pub version: &'static str,
-    /// Connections at once; one more is told so and closed.
+    /// Open connections. Further ones get an error and are closed.
     pub max_connections: usize,
     /// Arguments of one request, the command's name among them. By default only
     /// `max_request_bytes` limits them.
@@ -30,16 +30,15 @@ pub struct Options {
     pub max_batch_commands: usize,
     /// Bytes of commands in one batch, unless a single command has more.
     pub max_batch_bytes: usize,
-    /// Bytes of encoded replies that wait for the socket; what does not fit is encoded when these
-    /// are gone.
+    /// Size of a connection's output buffer. Encoding pauses until a full buffer is flushed.
     pub max_output_bytes: usize,
     /// How long a client may leave its replies unread before it is cut off.
     pub write_timeout: Duration,
     /// How long connections may take to finish what they read before the node stops.
     pub stop_timeout: Duration,
-    /// The longest WAIT, also for those who would wait for ever.
+    /// The maximum duration of WAIT, even with timeout 0.
     pub max_wait: Duration,
-    /// How long a command waits for a leader to be elected before it is refused.
+    /// Leader wait timeout: how long a command waits for an election before it is rejected.
     pub leader_patience: Duration,
 }
 

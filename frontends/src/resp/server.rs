@@ -29,7 +29,8 @@ impl Server {
         Arc::new(Self { shared: Shared::new(Box::new(kv), options, port) })
     }
 
-    /// Speaks with one client until it leaves, breaks the protocol, or the server stops.
+    /// Serves one connection until the client disconnects or breaks the protocol, or the server
+    /// stops.
     ///
     /// # Errors
     ///
@@ -41,11 +42,11 @@ impl Server {
         peer: String,
         local: String,
     ) -> impl Future<Output = io::Result<()>> + Send + 'static {
-        self.converse_over(Box::new(reader), Box::new(writer), peer, local)
+        self.serve_boxed(Box::new(reader), Box::new(writer), peer, local)
     }
 
-    /// In a box, as the store is: so it is compiled here alone.
-    fn converse_over(
+    /// Returns a boxed future, so that generic callers do not compile the connection code again.
+    fn serve_boxed(
         self: Arc<Self>,
         reader: Reader,
         writer: Writer,
@@ -54,7 +55,7 @@ impl Server {
     ) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send>> {
         Box::pin(async move {
             let client = self.shared.clients.register(peer, local);
-            let _leaves = Leaves { shared: &self.shared, client: &client };
+            let _registration = Registration { shared: &self.shared, client: &client };
             self.shared.stats.connections_received.add(1);
             client
                 .run_until_killed(Connection::new(&self.shared, &client, reader, writer).run())
@@ -68,13 +69,13 @@ impl Server {
     }
 }
 
-/// Takes a client off the list, also when its connection panics.
-struct Leaves<'a> {
+/// Unregisters a client on drop, even if its connection panics.
+struct Registration<'a> {
     shared: &'a Shared,
     client: &'a Client,
 }
 
-impl Drop for Leaves<'_> {
+impl Drop for Registration<'_> {
     fn drop(&mut self) {
         self.shared.clients.unregister(self.client.id);
         self.shared.tracking.stop(self.client.id);
@@ -106,7 +107,7 @@ pub async fn serve(
             accepted = listener.accept() => match accepted {
                 Ok((stream, peer)) => {
                     accept(&server, &mut connections, stream, peer, local);
-                    // A client that comes again and again is not to hold up those that are here.
+                    // A flood of new connections must not starve existing ones.
                     tokio::task::yield_now().await;
                 }
                 Err(error) => back_off(&error).await,
@@ -142,7 +143,7 @@ fn accept(
         }
         return;
     }
-    if let Err(error) = prepare(&stream) {
+    if let Err(error) = set_socket_options(&stream) {
         tracing::debug!(%peer, %error, "a client left at once");
         return;
     }
@@ -152,8 +153,8 @@ fn accept(
     connections.spawn(server.converse(reader, writer, peer.to_string(), local));
 }
 
-/// Small replies leave at once, and a peer that vanished without a word is noticed within minutes.
-fn prepare(stream: &TcpStream) -> io::Result<()> {
+/// Disables Nagle's algorithm, and enables TCP keepalive to detect dead peers.
+fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let keepalive = socket2::TcpKeepalive::new()
         .with_time(Duration::from_secs(300))
@@ -162,8 +163,7 @@ fn prepare(stream: &TcpStream) -> io::Result<()> {
     socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive)
 }
 
-/// A client that gave up before it was accepted is no reason to wait; having no file descriptors
-/// left is.
+/// Sleeps after an accept error that will recur, such as running out of file descriptors.
 async fn back_off(error: &io::Error) {
     let is_gone = matches!(
         error.kind(),

@@ -1,5 +1,4 @@
-//! What a connection answers by itself, whatever the state of the cluster: a session command never
-//! fails because there is no leader.
+//! Session state of one connection: protocol version, reply mode, transaction and tracking mode.
 
 pub(super) mod caching;
 pub(super) mod command_queue;
@@ -13,16 +12,16 @@ use transaction::Transaction;
 use super::codec::encode::Protocol;
 use super::shared::registry::Client;
 
-/// What one connection has agreed on with its client.
+/// The state that commands read and change on one connection.
 #[derive(Debug)]
 pub(super) struct Session {
     pub(super) protocol: Protocol,
     pub(super) reply_mode: ReplyMode,
     pub(super) caching: Caching,
     pub(super) transaction: Transaction,
-    /// How many commands EXEC is answering now, if it is.
+    /// The number of commands in the transaction, while EXEC runs them.
     pub(super) in_exec: Option<usize>,
-    /// Whether READONLY was said.
+    /// Whether READONLY is in effect.
     pub(super) is_readonly: bool,
     /// What CLIENT LIST shows as `cmd`.
     pub(super) last_command: &'static Spec,
@@ -65,14 +64,14 @@ impl Session {
         }
     }
 
-    /// Returns whether a follower may answer reads: of keys if READONLY was said, and others
-    /// always, since for them there is no slot to be sent to. Not to those who keep what they have
-    /// read: a follower hears of a change when it is made, and they have to know before.
+    /// Returns whether a follower may serve a read. Reads of keys need READONLY; keyless reads do
+    /// not, since they have no slot to redirect to. Tracking clients always use the leader, because
+    /// a follower learns of a write too late to invalidate in time.
     pub(super) fn allows_follower_reads(&self, has_keys: bool) -> bool {
         (self.is_readonly || !has_keys) && !self.caching.is_on()
     }
 
-    /// Makes what happened visible to CLIENT LIST.
+    /// Copies the session's state to the client registry, for CLIENT LIST.
     pub(super) fn publish(&self, client: &Client) {
         let mut info = client.info();
         info.last_command = self.last_command.name;

@@ -1,4 +1,4 @@
-//! The HTTP routes, byte by byte: real requests on a socket, over a store in memory.
+//! HTTP API tests: exact responses of each route, over a socket and an in-memory store.
 
 use raftkv_frontends::{Kv, Role};
 use raftkv_storage::keyspace::{Reply, http};
@@ -176,7 +176,7 @@ async fn a_condition_that_is_not_understood_is_refused() {
 }
 
 #[tokio::test]
-async fn a_read_can_say_what_it_has() {
+async fn get_supports_conditional_requests() {
     let server = Server::start().await;
     server.put("/kv/a", &[], r#"{"value":"v"}"#).await;
     let same = "HTTP/1.1 304 Not Modified\r\netag: \"1\"\r\ncache-control: no-store\r\n\

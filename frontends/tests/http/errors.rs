@@ -1,5 +1,4 @@
-//! Every error of the HTTP frontend, byte by byte: the status, the code, the headers that say what
-//! to do next.
+//! HTTP error tests: the status, code, message and headers of each failure.
 
 use raftkv_frontends::http::Options;
 use raftkv_frontends::{Error, Role, Unavailable};
@@ -38,7 +37,7 @@ async fn a_follower_points_to_the_leader_with_the_same_request() {
 }
 
 #[tokio::test]
-async fn what_the_store_cannot_do_now_has_a_status_each() {
+async fn each_store_error_maps_to_a_status() {
     let server = Server::start().await;
     let (again, busy) = (["retry-after: 1"].as_slice(), "503 Service Unavailable");
     let unavailable = Error::Unavailable;
@@ -116,7 +115,7 @@ async fn probes_need_no_leader() {
 }
 
 #[tokio::test]
-async fn a_loop_that_does_not_turn_is_not_alive() {
+async fn stalled_event_loop_fails_livez() {
     let options =
         Options { probe_timeout: std::time::Duration::from_millis(5), ..Options::default() };
     let server = Server::with(options).await;

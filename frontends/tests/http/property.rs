@@ -1,4 +1,4 @@
-//! Any key and any value come back as they went in, in every form they can take.
+//! Property test: any key and value survive a round trip in every encoding.
 
 use proptest::collection::vec;
 use proptest::prelude::*;

@@ -1,4 +1,4 @@
-//! What is refused before it is a request, byte by byte, and the odd forms that are none the worse.
+//! Malformed HTTP requests, which get JSON errors, and unusual but valid ones, which are accepted.
 
 use std::collections::BTreeSet;
 
@@ -62,7 +62,7 @@ fn rejections() -> Vec<(Vec<u8>, String)> {
 }
 
 #[tokio::test]
-async fn what_is_no_request_is_answered_in_json_too() {
+async fn malformed_request_gets_a_json_error() {
     let server = Server::start().await;
     let index = server.get("/", &[]).await;
     for (bytes, expected) in rejections() {
@@ -87,7 +87,7 @@ async fn what_is_no_request_is_answered_in_json_too() {
 }
 
 #[tokio::test]
-async fn what_begins_as_head_is_answered_without_a_body() {
+async fn malformed_head_request_gets_no_body() {
     let server = Server::start().await;
     let good = request("HEAD", "/", &[], "");
     for (rest, is_left) in [

@@ -1,4 +1,4 @@
-//! Connections of the HTTP frontend: how many, how long, and how they end.
+//! HTTP server tests: connection limits, timeouts and shutdown.
 
 use std::time::{Duration, Instant};
 
@@ -52,7 +52,7 @@ async fn requests_on_one_connection_are_answered_in_order() {
 }
 
 #[tokio::test]
-async fn a_client_may_wait_for_leave_to_send_its_body() {
+async fn expect_100_continue_is_supported() {
     let server = Server::start().await;
     let mut client = server.connect().await;
     let headers = ["content-type: application/json", "content-length: 13", "expect: 100-continue"];
@@ -240,7 +240,7 @@ async fn the_bytes_of_all_bodies_have_a_limit() {
 }
 
 #[tokio::test]
-async fn one_connection_too_many_is_told_so() {
+async fn connection_over_the_limit_gets_503() {
     let server = Server::with(Options { max_connections: 1000, ..Options::default() }).await;
     let mut open = Vec::new();
     for _ in 0..1000 {
@@ -264,7 +264,7 @@ async fn one_connection_too_many_is_told_so() {
 }
 
 #[tokio::test]
-async fn one_request_too_many_is_told_so() {
+async fn request_over_the_limit_gets_503() {
     let server = Server::with(Options { max_in_flight: 2, ..Options::default() }).await;
     server.kv.hold(true);
     let (mut first, mut second) = (server.connect().await, server.connect().await);

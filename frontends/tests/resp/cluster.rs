@@ -1,4 +1,4 @@
-//! The Raft group as a Redis Cluster, CONFIG and INFO, byte for byte.
+//! Exact replies of CLUSTER, ROLE, WAIT, CONFIG and INFO; waiting for a leader; follower reads.
 
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ fn orphan() -> Memory {
 }
 
 #[tokio::test]
-async fn slots_shows_the_leader_first_and_then_who_lives() {
+async fn slots_lists_the_leader_and_then_live_followers() {
     let node = |port: u16, name: &str, meta: &str| {
         format!("*4\r\n$9\r\n127.0.0.1\r\n:{port}\r\n$40\r\n{name}\r\n{meta}\r\n")
     };
@@ -89,7 +89,7 @@ async fn nodes_has_one_myself_and_slots_on_the_master_alone() {
 }
 
 #[tokio::test]
-async fn shards_says_how_far_and_how_well() {
+async fn shards_reports_offsets_and_health() {
     let node = |port: u16, name: &str, role: &str, offset: u64, health: &str| {
         format!(
             "$2\r\nid\r\n$40\r\n{name}\r\n$4\r\nport\r\n:{port}\r\n$2\r\nip\r\n$9\r\n127.0.0.1\r\n\
@@ -120,7 +120,7 @@ async fn shards_says_how_far_and_how_well() {
 
 /// Some clients ask again until the master is well, rather than go by an error.
 #[tokio::test]
-async fn a_leader_that_was_is_not_well() {
+async fn lost_leader_is_reported_as_failed() {
     let healths = |text: String| -> Vec<String> {
         let health = text.lines().zip(text.lines().skip(2)).filter(|(name, _)| *name == "health");
         health.map(|(_, health)| health.to_owned()).collect()
@@ -130,7 +130,7 @@ async fn a_leader_that_was_is_not_well() {
 }
 
 #[tokio::test]
-async fn role_tells_who_follows_and_whom() {
+async fn role_reports_replicas_or_master() {
     let replica = |port: u16, index: u8| {
         let digits = index.to_string();
         format!("*3\r\n$9\r\n127.0.0.1\r\n$4\r\n{port}\r\n${}\r\n{digits}\r\n", digits.len())
@@ -209,7 +209,7 @@ async fn a_command_waits_for_a_leader() {
 
 /// What is answered does not wait, nobody waits twice in vain, and who has left gets nothing done.
 #[tokio::test(start_paused = true)]
-async fn waiting_for_a_leader_has_an_end() {
+async fn waiting_for_a_leader_times_out() {
     let kv = orphan();
     let mut client = connect(&kv);
     let asked = "PING\r\nGET a\r\nSET a 1\r\n";
@@ -347,7 +347,7 @@ async fn wait_ends_when_a_follower_arrives_or_nobody_does() {
 }
 
 #[tokio::test]
-async fn config_takes_note_of_what_tools_set() {
+async fn config_set_records_common_parameters() {
     let kv = Memory::new();
     let patterns = format!("CONFIG GET{}", " *a*a*a*b".repeat(1_000));
     for (command, expected) in [

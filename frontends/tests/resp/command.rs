@@ -1,9 +1,8 @@
-//! COMMAND: byte for byte, and against a real redis-server.
+//! COMMAND tests: exact replies, and a comparison with a real redis-server.
 //!
-//! The comparison runs where a `redis-server` of version 7.0 is on the PATH, and says so where
-//! there is none. Redis' sets have no order, and it has commands that we do not have: replies are
-//! compared with their sets in order and without those. What is said to people is said in our own
-//! words: of sentences only the facts are compared, and that they are not Redis' sentences.
+//! The comparison is skipped, with a notice, unless `redis-server` 7.0 is on the PATH. It sorts
+//! sets and ignores commands that only one side has. In prose fields it compares only the facts,
+//! and checks that the wording is not Redis'.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +18,8 @@ async fn resp3(kv: &Memory, command: &str) -> String {
 }
 
 /// All rows, those of subcommands among them.
-fn rows() -> impl Iterator<Item = &'static Spec> {
-    all().iter().flat_map(|row| std::iter::once(row).chain(row.subcommands))
+fn specs() -> impl Iterator<Item = &'static Spec> {
+    all().iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands))
 }
 
 #[tokio::test]
@@ -62,7 +61,7 @@ async fn command_describes_the_table_as_redis_does() {
     let count: usize = ask(&kv, "COMMAND COUNT").await[1..].trim_end().parse().unwrap();
     assert!(ask(&kv, "COMMAND").await.starts_with(&format!("*{count}\r\n*10\r\n")));
     assert!(ask(&kv, "COMMAND INFO").await.starts_with(&format!("*{count}\r\n*10\r\n")));
-    assert!(ask(&kv, "COMMAND LIST").await.starts_with(&format!("*{}\r\n$", rows().count())));
+    assert!(ask(&kv, "COMMAND LIST").await.starts_with(&format!("*{}\r\n$", specs().count())));
     assert!(ask(&kv, "COMMAND DOCS").await.starts_with(&format!("*{}\r\n$", count * 2)));
 }
 
@@ -72,7 +71,7 @@ async fn command_describes_the_table_as_redis_does() {
 async fn more_names_than_there_are_commands_are_refused() {
     let kv = Memory::new();
     let names = |count: usize| vec!["set"; count].join(" ");
-    assert!(rows().count() <= 512, "all names at once are never refused");
+    assert!(specs().count() <= 512, "all names at once are never refused");
     for subcommand in ["INFO", "DOCS"] {
         let all = ask(&kv, &format!("COMMAND {subcommand} {}", names(512))).await;
         assert!(all.starts_with("*512\r\n") || all.starts_with("*1024\r\n"), "{subcommand}");
@@ -90,7 +89,7 @@ async fn too_many_prefixes_are_refused_before_they_are_compared() {
 }
 
 #[tokio::test]
-async fn key_specs_say_what_becomes_of_each_key() {
+async fn key_specs_have_access_flags() {
     let kv = Memory::new();
     let spec = |flags: &str, index: u8| {
         format!(
@@ -196,7 +195,7 @@ async fn docs_have_the_form_that_redis_gives_them() {
 }
 
 #[test]
-fn every_row_has_a_paragraph_and_every_paragraph_a_row() {
+fn command_docs_cover_exactly_the_command_table() {
     let texts = std::fs::read_dir("src/resp/commands/command/docs").unwrap();
     let texts = texts.map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap());
     let texts = texts.map(|text| text.trim_end().to_owned());
@@ -208,8 +207,8 @@ fn every_row_has_a_paragraph_and_every_paragraph_a_row() {
     let text = texts.join("\n\n");
     let mut paragraphs = paragraphs(&text);
     paragraphs.sort_unstable();
-    let rows: BTreeSet<_> = rows().map(|row| row.name).collect();
-    assert_eq!(paragraphs, rows.into_iter().collect::<Vec<_>>());
+    let specs: BTreeSet<_> = specs().map(|spec| spec.name).collect();
+    assert_eq!(paragraphs, specs.into_iter().collect::<Vec<_>>());
     for line in text.lines().skip_while(|line| line.is_empty()) {
         let name = line.trim_start().split([':', ' ']).next().unwrap_or_default();
         let is_name = paragraphs.iter().any(|name| name == line) || line.is_empty();
@@ -392,11 +391,11 @@ const KEYED: &str = "zunionstore d 2 a b|zunion 2 a b|zinterstore d 2 a b|zdiffs
 async fn command_answers_as_redis_does() {
     let Some(redis) = Redis::start() else { return };
     // Those that Redis 7.0 has.
-    let rows: Vec<_> = rows().filter(|row| row.since < "7.2.0").collect();
-    let names: BTreeSet<_> = rows.iter().map(|row| row.name).collect();
+    let specs: Vec<_> = specs().filter(|spec| spec.since < "7.2.0").collect();
+    let names: BTreeSet<_> = specs.iter().map(|spec| spec.name).collect();
     let mut calls: Vec<String> = CALLS.split('|').map(|call| format!("COMMAND {call}")).collect();
-    calls.extend(rows.iter().map(|row| format!("COMMAND INFO {}", row.name)));
-    calls.extend(rows.iter().map(|row| format!("COMMAND DOCS {}", row.name)));
+    calls.extend(specs.iter().map(|spec| format!("COMMAND INFO {}", spec.name)));
+    calls.extend(specs.iter().map(|spec| format!("COMMAND DOCS {}", spec.name)));
     let lists = ["", " FILTERBY PATTERN *e?|*", " FILTERBY PATTERN *get", " FILTERBY ACLCAT read"];
     calls.extend(lists.map(|list| format!("COMMAND LIST{list}")));
 

@@ -1,11 +1,9 @@
-//! What a connection answers, byte for byte as a real redis-server, in both protocols: commands of
-//! all types drawn by chance, alone and in transactions; HELLO in the middle; and commands that
-//! wait.
+//! Differential tests against a real redis-server, byte for byte in RESP2 and RESP3: random
+//! commands of all types, transactions, protocol switches and blocking commands.
 //!
-//! Runs where a `redis-server` of version 7.0 is on the PATH, and says so where there is none.
-//! `SEED=… ROUNDS=…` choose other sequences and more of them. What is known to differ in what is
-//! drawn is listed in `keyspace_support/comparison.rs`, with what has no order and what is chance;
-//! what a connection says of itself, in `SAYS_OF_ITSELF`.
+//! They are skipped, with a notice, unless `redis-server` 7.0 is on the PATH. `SEED` and `ROUNDS`
+//! select other and longer sequences. The shared `comparison` module lists known differences and
+//! unordered or random replies. `SELF_DESCRIBING` covers replies that describe the connection.
 
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
@@ -263,7 +261,7 @@ const CONVERSATIONS: &[&str] = &[
 
 /// What is answered in another way, as long as it is of the same form: who is connected, when and
 /// where; what a node is and can be told; and that it is one of a cluster.
-const SAYS_OF_ITSELF: &[&str] = &[
+const SELF_DESCRIBING: &[&str] = &[
     "HELLO",
     "CLIENT ID",
     "CLIENT INFO",
@@ -278,12 +276,12 @@ const SAYS_OF_ITSELF: &[&str] = &[
 
 /// Returns whether a reply is that of Redis, or tells of the one who gives it.
 fn agrees(call: &str, ours: &Reply, theirs: &Reply) -> bool {
-    let is_own = SAYS_OF_ITSELF.iter().any(|own| call.starts_with(own));
+    let is_own = SELF_DESCRIBING.iter().any(|own| call.starts_with(own));
     ours == theirs || is_own && is_alike(ours, theirs)
 }
 
 #[test]
-fn conversations_go_byte_for_byte() {
+fn scripted_sessions_match_redis() {
     let Some(mut both) = Both::start() else { return };
     for conversation in CONVERSATIONS {
         both.pair = both.connect();
@@ -348,7 +346,7 @@ const SERVED: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn who_waits_is_answered_byte_for_byte() {
+fn blocking_commands_match_redis() {
     let Some(mut both) = Both::start() else { return };
     for protocol in ["2", "3"] {
         for (call, served_by) in SERVED {

@@ -1,4 +1,4 @@
-//! A client that sends faster than it can be served does not have the loop to itself.
+//! Fairness tests: a client that sends faster than it is served cannot monopolise the event loop.
 
 use std::io;
 use std::pin::Pin;
@@ -113,7 +113,7 @@ async fn flood(said: Vec<u8>, says_all_first: bool) -> Arc<Counts> {
 }
 
 #[tokio::test]
-async fn requests_that_cost_nothing_let_others_have_their_turn() {
+async fn flood_of_cheap_requests_yields_to_other_tasks() {
     // Empty requests, commands that are none, and one that is answered at once.
     for request in [b"*0\r\n".as_slice(), b"x\n", b"*1\r\n$4\r\nPING\r\n"] {
         let counts = flood(request.repeat((1 << 20) / request.len()), false).await;
@@ -125,7 +125,7 @@ async fn requests_that_cost_nothing_let_others_have_their_turn() {
 }
 
 #[tokio::test]
-async fn a_value_that_is_on_its_way_lets_others_have_their_turn() {
+async fn large_upload_yields_to_other_tasks() {
     let value = vec![b'v'; 8 << 20];
     let counts = flood(crate::support::request(&[b"SET", b"k", &value]), false).await;
     assert!(counts.turns.load(Ordering::Relaxed) >= 100, "{counts:?}");
@@ -136,7 +136,7 @@ async fn a_value_that_is_on_its_way_lets_others_have_their_turn() {
 
 /// Else a client that does not listen could keep a node busy with throwing away what it says.
 #[tokio::test]
-async fn what_comes_behind_an_error_is_thrown_away_up_to_a_limit() {
+async fn input_after_a_protocol_error_is_discarded_up_to_a_limit() {
     let mut said = b"*1000000000\r\n".to_vec();
     said.resize(64 << 20, b'*');
     let counts = flood(said, false).await;
@@ -183,7 +183,7 @@ impl AsyncRead for Late {
 
 /// Many that wait for what comes are not allowed as much each.
 #[tokio::test]
-async fn what_is_thrown_away_is_limited_for_all_clients_together() {
+async fn discard_limit_is_shared_by_all_clients() {
     let clients = 500;
     let missing = Arc::new(AtomicUsize::new(clients));
     let read = Arc::new(AtomicUsize::new(0));

@@ -1,4 +1,4 @@
-//! Wrong options of writes: told in their place, and without asking the log.
+//! Option validation: invalid writes are rejected in pipeline order, without a log entry.
 
 use raftkv_frontends::{Error, Role, Unavailable};
 
@@ -23,7 +23,7 @@ async fn text(kv: &Memory, lines: &str) -> String {
 
 /// A leader that has lost its majority and does not know yet: whatever it proposes ends in TIMEOUT.
 #[tokio::test]
-async fn a_leader_without_a_majority_still_tells_what_is_wrong() {
+async fn invalid_options_are_reported_without_a_quorum() {
     for (line, error) in WRONG {
         let kv = Memory::new();
         kv.fail([Error::Unknown]);

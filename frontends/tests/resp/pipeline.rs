@@ -1,4 +1,4 @@
-//! Pipelines: order, batches, limits, pieces, and clients that do not read.
+//! Pipelining tests: reply order, batching, limits, fragmented input and clients that do not read.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +55,7 @@ async fn a_pipeline_cut_anywhere_gets_the_same_answers() {
 }
 
 #[tokio::test]
-async fn what_is_read_at_once_is_one_batch() {
+async fn one_socket_read_becomes_one_batch() {
     let kv = Memory::counting();
     let input = [words("GET a"), words("PING"), words("SET a 1"), b"GET b\r\n".to_vec()].concat();
     assert_eq!(talk(&kv, &input).await, b":1\r\n+PONG\r\n:2\r\n:3\r\n");
@@ -63,7 +63,7 @@ async fn what_is_read_at_once_is_one_batch() {
 }
 
 #[tokio::test]
-async fn a_session_command_that_looks_back_or_ahead_comes_after_the_batch_before_it() {
+async fn order_dependent_session_command_runs_after_the_pending_batch() {
     for command in ["CLIENT ID", "WAIT 0 0", "INFO cluster", "TIME", "HELLO 2", "CLUSTER MYID"] {
         let kv = Memory::counting();
         talk(&kv, &[words("SET a 1"), words(command), words("SET a 2")].concat()).await;
@@ -214,7 +214,7 @@ async fn unfinished_requests_share_a_limit() {
 
 /// So do commands that wait, with all their keys.
 #[tokio::test]
-async fn commands_that_wait_share_the_limit() {
+async fn blocked_commands_count_against_the_buffer_limit() {
     let options = Options { max_held_bytes: 1 << 20, ..Options::default() };
     let server = Server::new(Memory::new(), options, 7001);
     let keys: Vec<String> = (0..8000).map(|at| format!("key:{at}")).collect();

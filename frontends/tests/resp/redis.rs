@@ -1,14 +1,16 @@
-//! What a connection answers by itself, word for word as a redis-server does: each request here is
-//! sent to ours and, where a `redis-server` of version 7.0 is on the PATH, to a real one, and both
-//! must say what is written beside it.
+//! Redis conformance of session commands. Each request must get the expected reply from raftkv and,
+//! if `redis-server` 7.0 is on the PATH, from Redis.
 //!
-//! What is not here differs on purpose. HELP, LOLWUT alone, INFO and CONFIG GET * tell of raftkv.
-//! A name longer than 1 KiB, a request over 60 MiB or argument over 8 MiB are refused, and so are
-//! bytes in place of a line end, and a NUL in an inline request. HELLO takes all it is told or
-//! nothing; WAIT waits for no more followers than there are; an empty request does not use up
-//! CLIENT REPLY SKIP; QUIT and a broken protocol close the connection also when replies are off;
-//! CLIENT REPLY OFF and SKIP in a transaction have a null among its replies, where Redis leaves a
-//! gap.
+//! These deliberate differences are not compared:
+//!
+//! - HELP, LOLWUT without arguments, INFO and `CONFIG GET *` describe raftkv.
+//! - Names over 1 KiB, requests over 60 MiB, arguments over 8 MiB, a missing CRLF and a NUL in an
+//!   inline request are rejected.
+//! - HELLO applies all its options or none.
+//! - WAIT does not wait for more followers than exist.
+//! - An empty request does not consume CLIENT REPLY SKIP.
+//! - QUIT and protocol errors close the connection even when replies are off.
+//! - CLIENT REPLY OFF and SKIP return null inside a transaction, where Redis omits the element.
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -194,7 +196,7 @@ async fn words_of_a_line_end_where_they_end_in_redis() {
 }
 
 #[tokio::test]
-async fn silence_covers_what_it_covers_in_redis() {
+async fn client_reply_suppresses_the_same_replies_as_redis() {
     agree(&[
         (b"CLIENT REPLY SKIP\r\nRESET\r\nECHO a", b"$1\r\na"),
         (b"CLIENT REPLY OFF\r\nRESET\r\nPING", b"+RESET\r\n+PONG"),

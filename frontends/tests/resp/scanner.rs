@@ -1,4 +1,4 @@
-//! The scanner against the rules, against Redis' texts, and against `redis_protocol`.
+//! Request parser tests: limits, Redis' error texts, and agreement with `redis_protocol`.
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;

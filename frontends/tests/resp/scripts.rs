@@ -1,5 +1,4 @@
-//! The scripts by which clients give back a lock or keep it for longer, in the forms in which they
-//! send them.
+//! Lock script tests: the release and extend scripts as client libraries send them.
 
 use raftkv_storage::keyspace::Reply;
 
@@ -49,7 +48,7 @@ async fn call(kv: &Memory, args: &[&str]) -> String {
 }
 
 #[tokio::test]
-async fn a_lock_is_given_back_by_who_has_it() {
+async fn only_the_owner_releases_a_lock() {
     let calls = [
         ["EVALSHA", DIGEST, "1", "lock"],
         ["eval", REDIS_PY, "1", "lock"],
@@ -68,7 +67,7 @@ async fn a_lock_is_given_back_by_who_has_it() {
 
 /// In a transaction it is queued as any command; what comes behind it is not mistaken for it.
 #[tokio::test]
-async fn a_lock_is_given_back_in_a_transaction() {
+async fn lock_is_released_in_a_transaction() {
     let kv = Memory::new();
     let requests: Vec<_> = [
         &["SET", "lock", "mine"][..],
@@ -115,7 +114,7 @@ fn in_lua(may_add: bool, is_spared: bool) -> String {
 }
 
 #[test]
-fn a_lock_is_kept_for_longer_as_in_redis() {
+fn lock_is_extended_as_in_redis() {
     let Some(mut both) = Both::start() else { return };
     let of_redis_py = KEEP_REDIS_PY.map(|(digest, may_add, is_spared)| {
         (["EVAL".to_owned(), in_lua(may_add, is_spared)], ["EVALSHA", digest], may_add)

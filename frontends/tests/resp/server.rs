@@ -1,4 +1,4 @@
-//! The listener: real sockets on the loopback.
+//! RESP server tests over loopback sockets: the connection limit, CLIENT KILL and shutdown.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -69,7 +69,7 @@ async fn clients_are_served_until_the_end_and_then_closed() {
 }
 
 #[tokio::test]
-async fn one_client_too_many_is_told_so() {
+async fn client_over_the_connection_limit_gets_an_error() {
     let options = Options { max_connections: 2, ..Options::default() };
     let server = start(Memory::new(), options).await;
     let (mut one, mut two) = (server.connect().await, server.connect().await);
@@ -153,7 +153,7 @@ async fn a_server_that_stops_waits_for_no_request_that_is_half_sent() {
 
 /// What only waits is answered at once, and says what was done.
 #[tokio::test(start_paused = true)]
-async fn a_server_that_stops_ends_what_only_waits() {
+async fn shutdown_interrupts_waiting_commands() {
     let stopping = "-CLUSTERDOWN The node is shutting down\r\n";
     for (input, answer) in [
         (words("WAIT 2 0"), ":1\r\n".to_owned()),

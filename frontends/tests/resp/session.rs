@@ -1,5 +1,4 @@
-//! Conversations, byte for byte: what a connection answers by itself, and how it writes what the
-//! store answers.
+//! Session tests: exact replies of session commands, and the encoding of store replies and errors.
 
 use bytes::Bytes;
 use raftkv_frontends::{Error, Role, Unavailable};
@@ -349,7 +348,7 @@ async fn protocol_errors_are_answered_in_order_and_close() {
 }
 
 #[tokio::test]
-async fn http_is_not_spoken_here() {
+async fn http_request_closes_the_connection() {
     for text in [
         "POST / HTTP/1.1\r\nPING\r\n",
         "GET / HTTP/1.1\r\nPING\r\n",

@@ -1,4 +1,4 @@
-//! What a client may set on a node: pauses, and parameters that are taken note of.
+//! CONFIG SET validation and CLIENT PAUSE.
 
 use tokio::time::{Duration, Instant};
 

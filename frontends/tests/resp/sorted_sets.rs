@@ -1,4 +1,4 @@
-//! The shapes of what sorted sets answer, in both protocols, byte for byte as a redis-server's.
+//! Sorted set reply formats in RESP2 and RESP3, which must match Redis byte for byte.
 
 use crate::keyspace_support::redis::Redis;
 use crate::support::{Memory, talk, words};

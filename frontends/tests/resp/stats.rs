@@ -44,7 +44,7 @@ async fn calls_and_errors_count_as_in_redis() {
 }
 
 #[tokio::test]
-async fn what_is_refused_for_want_of_a_leader_is_rejected() {
+async fn calls_without_a_leader_count_as_rejected() {
     let kv = Memory::new();
     kv.fail([Error::Unknown]);
     // What is asked for at once fails at once: so the session has a word in between.
@@ -76,7 +76,7 @@ async fn what_is_refused_for_want_of_a_leader_is_rejected() {
 }
 
 #[tokio::test]
-async fn calls_are_shown_to_who_asks_for_them() {
+async fn commandstats_is_shown_only_on_request() {
     let kv = Memory::new();
     for (asked, has_calls) in [
         ("INFO", false),

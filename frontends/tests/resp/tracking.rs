@@ -1,9 +1,9 @@
-//! CLIENT TRACKING, byte for byte: whole conversations as Redis has them, and what only shows when
-//! things happen at the same time.
+//! CLIENT TRACKING tests: golden transcripts from Redis, and the ordering of invalidations under
+//! concurrency.
 //!
-//! `tracking/conversations.txt` is what redis-server 7.0 answers, and what is answered here. It is
-//! compared with a redis-server where there is one; after a deliberate change of the questions
-//! `UPDATE_GOLDENFILES=1` has one write the answers.
+//! `tracking/conversations.txt` holds the replies that both redis-server 7.0 and raftkv must give.
+//! It is checked against Redis if that is installed. After changing its requests, run with
+//! `UPDATE_GOLDENFILES=1` to record Redis' replies.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -291,7 +291,7 @@ fn server(kv: &Memory) -> Arc<Server> {
 /// A change that comes while the reply to an earlier read is still on its way: the reply shows the
 /// old value, so the change has to be told behind it.
 #[tokio::test(start_paused = true)]
-async fn a_change_is_told_behind_the_reply_that_does_not_show_it() {
+async fn invalidation_follows_the_stale_reply() {
     let kv = Memory::new();
     let server = server(&kv);
     let (mut a, mut b) = (Talk::with(&server).await, Talk::with(&server).await);
@@ -311,7 +311,7 @@ async fn a_change_is_told_behind_the_reply_that_does_not_show_it() {
 /// In one pipeline, reads behind a write are told of what comes after them, and the pushes stand
 /// behind all replies.
 #[tokio::test(start_paused = true)]
-async fn a_pipeline_is_told_behind_its_replies() {
+async fn invalidations_follow_the_replies_of_a_pipeline() {
     let kv = Memory::new();
     let server = server(&kv);
     let mut a = Talk::with(&server).await;
@@ -331,7 +331,7 @@ async fn a_pipeline_is_told_behind_its_replies() {
 /// What a client asks while something is on its way to it is answered, though nothing more comes
 /// from it.
 #[tokio::test(start_paused = true)]
-async fn what_is_asked_while_a_push_is_on_its_way_is_answered() {
+async fn request_sent_during_a_push_is_answered() {
     let kv = Memory::new();
     let server = server(&kv);
     let (mut a, mut b) = (Talk::with(&server).await, Talk::with(&server).await);
@@ -355,7 +355,7 @@ async fn what_is_asked_while_a_push_is_on_its_way_is_answered() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn death_and_lost_leadership_are_changes() {
+async fn expiry_and_lost_leadership_invalidate() {
     let kv = Memory::new();
     let server = server(&kv);
     let (mut a, mut b) = (Talk::with(&server).await, Talk::with(&server).await);
@@ -375,7 +375,7 @@ async fn death_and_lost_leadership_are_changes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_asked_for_silence_is_told_all_the_same() {
+async fn invalidations_ignore_client_reply_off() {
     let server = server(&Memory::new());
     let (mut a, mut b) = (Talk::with(&server).await, Talk::with(&server).await);
     a.ask("CLIENT TRACKING on", "+OK\r\n").await;
@@ -433,7 +433,7 @@ async fn info_counts_what_is_tracked() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_table_forgets_and_says_so() {
+async fn full_tracking_table_evicts_and_invalidates() {
     let server = server(&Memory::new());
     let mut a = Talk::with(&server).await;
     a.ask("CLIENT TRACKING on", "+OK\r\n").await;
@@ -451,7 +451,7 @@ async fn a_full_table_forgets_and_says_so() {
 /// A client that does not read has nothing pile up for it, and is cut off like any other that
 /// leaves its replies unread.
 #[tokio::test(start_paused = true)]
-async fn who_does_not_read_is_told_that_all_has_changed() {
+async fn push_queue_overflow_invalidates_everything() {
     let server = server(&Memory::new());
     let (mut a, mut b) = (Talk::with(&server).await, Talk::with(&server).await);
     a.ask("CLIENT TRACKING on BCAST", "+OK\r\n").await;

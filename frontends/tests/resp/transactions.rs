@@ -1,5 +1,5 @@
-//! MULTI, EXEC, DISCARD, WATCH: what is queued, what is carried out, and that only EXEC depends on
-//! the cluster. Conversations of one client are in `redis.rs`, beside what Redis says.
+//! Transaction tests: queueing, WATCH, size limits and behaviour without a leader. The
+//! single-client comparisons with Redis are in `redis.rs`.
 
 use std::sync::Arc;
 
@@ -116,7 +116,7 @@ async fn a_watched_key_that_has_changed_stops_the_transaction() {
 }
 
 #[tokio::test]
-async fn a_key_that_dies_while_it_is_watched_stops_the_transaction() {
+async fn expiry_of_a_watched_key_aborts_the_transaction() {
     let kv = Memory::new();
     let server = Server::new(kv.clone(), Options::default(), 7001);
     let mut dialogue = Dialogue::begin(&server);

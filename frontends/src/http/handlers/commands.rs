@@ -1,4 +1,4 @@
-//! The one place that knows how the keyspace is asked and how it answers.
+//! Keyspace adapter: builds the batches for HTTP requests and decodes their replies.
 
 use bytes::Bytes;
 use raftkv_storage::keyspace::command::Batch;
@@ -42,7 +42,7 @@ pub(super) fn read_put(replies: &[Reply]) -> Result<Outcome<Index>, Failure> {
 
 /// Returns what a key holds.
 pub(super) fn read_get(replies: &[Reply]) -> Result<Option<Found>, Failure> {
-    http::found(one(replies)?).ok_or(ODD)
+    http::found(one(replies)?).ok_or(UNEXPECTED_REPLY)
 }
 
 /// Returns whether there was anything to delete.
@@ -55,18 +55,18 @@ pub(super) fn read_delete(replies: &[Reply]) -> Result<Outcome<bool>, Failure> {
 
 /// Returns the keys of a page.
 pub(super) fn read_list(replies: &[Reply]) -> Result<Listed, Failure> {
-    let (items, next) = http::listed(one(replies)?).ok_or(ODD)?;
+    let (items, next) = http::listed(one(replies)?).ok_or(UNEXPECTED_REPLY)?;
     Ok(Listed { items, next })
 }
 
-const ODD: Failure = Failure::Internal("the store's reply is not one to this request");
+const UNEXPECTED_REPLY: Failure = Failure::Internal("the store's reply is not one to this request");
 
 /// Returns the reply to the one command of a batch.
 fn one(replies: &[Reply]) -> Result<&Reply, Failure> {
     match replies {
         [reply] if *reply == OUT_OF_MEMORY => Err(Failure::OutOfMemory),
         [reply] => Ok(reply),
-        _ => Err(ODD),
+        _ => Err(UNEXPECTED_REPLY),
     }
 }
 
@@ -78,6 +78,6 @@ fn refused<T>(outcome: Option<http::Outcome>) -> Result<Outcome<T>, Failure> {
         Some(http::Outcome::InvalidTtl) => {
             Err(Failure::Invalid("invalid_body", "ttl_ms reaches beyond all time".into()))
         }
-        Some(http::Outcome::Done(_)) | None => Err(ODD),
+        Some(http::Outcome::Done(_)) | None => Err(UNEXPECTED_REPLY),
     }
 }

@@ -1,8 +1,7 @@
-//! Keys: set, read, delete, list.
+//! Handlers for `/kv`: put, get, delete and list.
 //!
-//! Each handler is one conversation: it checks the request, asks the store one thing, and says what
-//! came of it. The `ETag` of a key is its version, so what a client read can be the condition of
-//! what it writes.
+//! Each validates the request, calls the store and builds the response. A key's `ETag` is its
+//! version, so a client can make a write conditional on the value that it read.
 
 use std::sync::Arc;
 
@@ -71,7 +70,7 @@ pub(crate) async fn put(
     };
     let max_value_bytes = app.options.max_value_bytes;
     let bytes = received.bytes.clone();
-    let put = body::work_on(bytes.len(), &app.budget, move || {
+    let put = body::offload_if_large(bytes.len(), &app.budget, move || {
         let put = match form {
             Form::Json => Put::parse(&bytes)?,
             Form::Bytes => Put { value: bytes, ttl_ms },
@@ -84,7 +83,7 @@ pub(crate) async fn put(
         async move {
             let bytes = value.len();
             let encode = move || Ok(commands::put(&key, &value, ttl_ms, condition));
-            let batch = body::work_on(bytes, &app.budget, encode).await?;
+            let batch = body::offload_if_large(bytes, &app.budget, encode).await?;
             commands::read_put(&app.execute(client, batch, uri).await?)
         }
     };
@@ -107,7 +106,7 @@ async fn text(
     ttl_ms: Option<u64>,
     budget: &Budget,
 ) -> Result<Bytes, Failure> {
-    body::work_on(value.len(), budget, move || {
+    body::offload_if_large(value.len(), budget, move || {
         body::text(&Item { key: &key, value: Some(&value), version, ttl_ms }).map(Bytes::from)
     })
     .await
@@ -198,7 +197,7 @@ pub(crate) async fn list(
     let bytes = listed.items.iter().map(of_item).sum();
     let max_bytes = app.options.max_page_bytes;
     let work = move || page(&listed, &prefix, limit, max_bytes);
-    let text = body::work_on(bytes, &app.budget, work).await?;
+    let text = body::offload_if_large(bytes, &app.budget, work).await?;
     body::respond("application/json", text.into(), &app.budget)
 }
 

@@ -1,5 +1,5 @@
-//! The node as it sees itself. No key is touched and no leader is needed: this is what one asks
-//! when things go wrong.
+//! Handlers for `/status`, `/livez` and `/readyz`. They report the node's local view and need no
+//! leader, so they work during an outage.
 
 use std::sync::Arc;
 
@@ -108,7 +108,7 @@ pub(crate) async fn status(
             return Err(Failure::Invalid("invalid_query", message));
         }
     };
-    let figures = app.kv.status(digest).await.map_err(Failure::Store)?;
+    let node = app.kv.status(digest).await.map_err(Failure::Store)?;
     let health = app.kv.health().await.map_err(Failure::Store)?;
     let mut cluster = Cluster::clone(&app.kv.cluster().borrow());
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()?.parse().ok());
@@ -123,23 +123,19 @@ pub(crate) async fn status(
         term: cluster.term,
         leader: leader(&cluster).map(Leader::new),
         loading: cluster.loading,
-        recovering: figures.recovering,
-        read_mode: if figures.lease.is_some() { "lease" } else { "read-index" },
-        lease_held: figures.lease.map(|lease| lease.held),
-        commit_index: figures.commit_index,
-        applied_index: figures.applied_index,
-        last_log_index: figures.last_log_index,
-        snapshot_index: figures.snapshot_index,
-        log_bytes: figures.log_bytes,
-        keys: figures.keys,
-        expiring_keys: figures.expiring_keys,
+        recovering: node.recovering,
+        read_mode: if node.lease.is_some() { "lease" } else { "read-index" },
+        lease_held: node.lease.map(|lease| lease.held),
+        commit_index: node.commit_index,
+        applied_index: node.applied_index,
+        last_log_index: node.last_log_index,
+        snapshot_index: node.snapshot_index,
+        log_bytes: node.log_bytes,
+        keys: node.keys,
+        expiring_keys: node.expiring_keys,
         health: health.as_ref(),
-        peers: figures
-            .peers
-            .iter()
-            .map(|peer| Peer::new(peer, &cluster, health.as_ref()))
-            .collect(),
-        digest: figures.digest.map(|digest| format!("{digest:032x}")),
+        peers: node.peers.iter().map(|peer| Peer::new(peer, &cluster, health.as_ref())).collect(),
+        digest: node.digest.map(|digest| format!("{digest:032x}")),
     };
     Ok(response::json(StatusCode::OK, body::text(&status)?))
 }

@@ -1,14 +1,13 @@
-//! Replies as bytes, in RESP2 or RESP3.
+//! Streaming reply encoder for RESP2 and RESP3.
 //!
-//! A reply may be far larger than what a reader who does not read may cost: `MGET` of a thousand
-//! values of 8 MiB is a thousand pointers here and gigabytes on the wire. So an aggregate is
-//! encoded step by step, with the socket between the steps, and a large value is never copied at
-//! all.
+//! An `MGET` of a thousand 8 MiB values is a thousand pointers in memory but gigabytes on the wire.
+//! To bound the cost of a slow reader, aggregates are encoded in steps with socket writes in
+//! between, and large values are never copied.
 //!
-//! The replies that matter for speed are written by hand; so are null arrays and the heads of
-//! aggregates, which `redis_protocol` either cannot say or can only say of a tree that is complete
-//! in memory; and doubles, which have to look as Redis prints them. It writes verbatim strings. Of
-//! what it writes only as much is kept as it says it wrote: it reserves a byte too many for some.
+//! Most types are encoded here: the common ones for speed, doubles to match Redis' formatting, and
+//! null arrays and aggregate headers because `redis_protocol` cannot emit them on their own. That
+//! crate encodes verbatim strings. It can reserve a byte too many, so its output is truncated to
+//! the length that it reports.
 
 use std::vec;
 
@@ -258,27 +257,27 @@ mod tests {
     use super::*;
     use crate::large::{FREED_AT_ONCE, Replies};
 
-    /// Tells on which thread it is freed.
-    struct Noted(Sender<ThreadId>);
+    /// Reports the thread that drops it.
+    struct DropProbe(Sender<ThreadId>);
 
-    impl AsRef<[u8]> for Noted {
+    impl AsRef<[u8]> for DropProbe {
         fn as_ref(&self) -> &[u8] {
             b"noted"
         }
     }
 
-    impl Drop for Noted {
+    impl Drop for DropProbe {
         fn drop(&mut self) {
             let _ = self.0.send(thread::current().id());
         }
     }
 
     #[tokio::test]
-    async fn many_replies_that_nobody_reads_are_freed_elsewhere() {
+    async fn large_unread_replies_are_freed_on_a_worker_thread() {
         let (noted, freed) = channel();
         for (count, is_here) in [(10, true), (FREED_AT_ONCE, false)] {
             let replies = || {
-                let last = Reply::Bulk(Bytes::from_owner(Noted(noted.clone())));
+                let last = Reply::Bulk(Bytes::from_owner(DropProbe(noted.clone())));
                 let mut replies = vec![Reply::Integer(1); count];
                 replies.push(last);
                 replies

@@ -1,4 +1,4 @@
-//! Inline requests: a line of words, for people with a terminal.
+//! Inline command parser: splits a line, as typed in telnet, into arguments.
 
 use super::scanner::ProtocolError;
 

@@ -1,9 +1,9 @@
-//! Where a request ends: the only code that meets bytes nobody has checked.
+//! Incremental RESP request parser: finds request and argument boundaries in untrusted input.
 //!
-//! A request is an inline line or a flat array of bulk strings; nothing nests, so nothing recurses.
-//! The scanner is fed the same buffer again and again as it grows, remembers how far it got, and
-//! looks at each byte once. It reserves memory for what has arrived, never for what a length
-//! announces, and judges every limit as soon as the bytes that break it are there.
+//! A request is an inline line or a flat array of bulk strings, so parsing never recurses. The
+//! scanner is called repeatedly on a growing buffer, resumes where it stopped, and examines each
+//! byte once. It allocates for data that has arrived, never for a declared length, and enforces
+//! each limit as early as possible.
 
 use std::ops::Range;
 

@@ -15,8 +15,8 @@ use crate::resp::session::{ReplyMode, Session};
 use crate::resp::shared::Shared;
 use crate::resp::shared::registry::Client;
 
-/// RESET: the connection is as new, and says so even after CLIENT REPLY OFF; not when it is
-/// itself what CLIENT REPLY SKIP was for.
+/// RESET: restores the initial session state. It replies even after CLIENT REPLY OFF, but not after
+/// CLIENT REPLY SKIP.
 pub(super) fn reset(session: &mut Session, shared: &Shared, client: &Client) -> Outcome {
     caching::stop(session, shared, client);
     (session.transaction, session.is_readonly) = (Transaction::default(), false);
@@ -48,15 +48,15 @@ pub(super) fn select(database: &[u8]) -> Reply {
     }
 }
 
-/// The clock of this node; nothing that is replicated looks at it.
+/// TIME: this node's local clock.
 pub(super) fn time() -> Reply {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let text = |number: u64| Reply::bulk(number.to_string());
     Reply::Array(vec![text(now.as_secs()), text(u64::from(now.subsec_micros()))])
 }
 
-/// LOLWUT [VERSION number [arguments of the drawing]]: alone it draws. Redis 7 has no drawing of
-/// its own, but shows those of 5 and 6 to who asks for them, and the others a line.
+/// LOLWUT: draws a picture without arguments, or for `VERSION 5` or `VERSION 6`, the versions for
+/// which Redis 7 has one. Otherwise it prints only the version.
 pub(super) fn lolwut(version: &str, args: &[&[u8]]) -> Reply {
     let line = Reply::Verbatim(format!("Redis ver. {}\n", info::REDIS_VERSION).into());
     let mut options = args.iter();
@@ -88,7 +88,7 @@ pub(super) fn lolwut(version: &str, args: &[&[u8]]) -> Reply {
     Reply::Verbatim(format!("{art}\nRedis ver. {}, raftkv {version}\n", info::REDIS_VERSION).into())
 }
 
-/// There are no functions; those who flush them before a test get what they ask for.
+/// FUNCTION: behaves as if none were loaded, so that test suites can call FUNCTION FLUSH.
 pub(super) fn function(subcommand: &str, args: &[&[u8]]) -> Reply {
     match (subcommand, args.get(1..).unwrap_or_default()) {
         ("flush", []) => Reply::Ok,

@@ -1,5 +1,4 @@
-//! CLIENT TRACKING, CACHING, TRACKINGINFO, GETREDIR: how a client asks to be told of changes to
-//! what it has cached.
+//! Client-side caching commands: CLIENT TRACKING, CACHING, TRACKINGINFO and GETREDIR.
 
 use bytes::Bytes;
 use raftkv_storage::keyspace::Reply;
@@ -31,12 +30,12 @@ pub(super) fn tracking(
     args: &[&[u8]],
 ) -> Reply {
     let (switch, options) = (args[0], &args[1..]);
-    let asked = match Asked::read(shared, options) {
-        Ok(asked) => asked,
+    let requested = match TrackingOptions::read(shared, options) {
+        Ok(requested) => requested,
         Err(error) => return error,
     };
     if switch.eq_ignore_ascii_case(b"on") {
-        match mode(shared.tracking.mode(client.id), &asked) {
+        match mode(shared.tracking.mode(client.id), &requested) {
             Ok(mode) => {
                 session.caching.enable(&mode);
                 shared.tracking.start(client.id, mode);
@@ -52,9 +51,9 @@ pub(super) fn tracking(
     }
 }
 
-/// The options of CLIENT TRACKING, not yet compared with each other.
+/// The parsed options of CLIENT TRACKING, not yet checked for conflicts.
 #[derive(Debug, Default)]
-struct Asked<'a> {
+struct TrackingOptions<'a> {
     redirect: u64,
     prefixes: Vec<&'a [u8]>,
     is_broadcast: bool,
@@ -63,12 +62,12 @@ struct Asked<'a> {
     opt_out: bool,
 }
 
-impl<'a> Asked<'a> {
+impl<'a> TrackingOptions<'a> {
     fn read(shared: &Shared, mut options: &[&'a [u8]]) -> Result<Self, Reply> {
-        let mut asked = Self::default();
+        let mut requested = Self::default();
         while let [option, rest @ ..] = options {
             options = match (option.to_ascii_lowercase().as_slice(), rest) {
-                (b"redirect", [_, ..]) if asked.redirect != 0 => {
+                (b"redirect", [_, ..]) if requested.redirect != 0 => {
                     let error = "ERR A client can only redirect to a single other client";
                     return Err(Reply::error(error));
                 }
@@ -76,53 +75,53 @@ impl<'a> Asked<'a> {
                     let id = scanner::integer(id).ok_or_else(errors::not_an_integer)?;
                     let there =
                         u64::try_from(id).ok().filter(|id| shared.clients.find(*id).is_some());
-                    asked.redirect = there.ok_or_else(|| {
+                    requested.redirect = there.ok_or_else(|| {
                         Reply::error("ERR The client ID you want redirect to does not exist")
                     })?;
                     rest
                 }
                 (b"prefix", [prefix, rest @ ..]) => {
-                    asked.prefixes.push(prefix);
+                    requested.prefixes.push(prefix);
                     rest
                 }
                 (b"bcast", rest) => {
-                    asked.is_broadcast = true;
+                    requested.is_broadcast = true;
                     rest
                 }
                 (b"noloop", rest) => {
-                    asked.is_noloop = true;
+                    requested.is_noloop = true;
                     rest
                 }
                 (b"optin", rest) => {
-                    asked.opt_in = true;
+                    requested.opt_in = true;
                     rest
                 }
                 (b"optout", rest) => {
-                    asked.opt_out = true;
+                    requested.opt_out = true;
                     rest
                 }
                 _ => return Err(errors::syntax()),
             };
         }
-        Ok(asked)
+        Ok(requested)
     }
 }
 
 /// Returns how a client is to track that has tracked like `before`, if at all.
-fn mode(before: Option<Mode>, asked: &Asked<'_>) -> Result<Mode, Reply> {
+fn mode(before: Option<Mode>, requested: &TrackingOptions<'_>) -> Result<Mode, Reply> {
     let refuse = |text: &'static str| Err(Reply::error(text));
-    if !asked.is_broadcast && !asked.prefixes.is_empty() {
+    if !requested.is_broadcast && !requested.prefixes.is_empty() {
         return refuse("ERR PREFIX option requires BCAST mode to be enabled");
     }
-    if before.as_ref().is_some_and(|before| before.is_broadcast != asked.is_broadcast) {
+    if before.as_ref().is_some_and(|before| before.is_broadcast != requested.is_broadcast) {
         return refuse(
             "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and \
              then re-enabling it with a different mode.",
         );
     }
-    let rule = match (asked.opt_in, asked.opt_out) {
+    let rule = match (requested.opt_in, requested.opt_out) {
         (false, false) => Rule::All,
-        _ if asked.is_broadcast => {
+        _ if requested.is_broadcast => {
             return refuse("ERR OPTIN and OPTOUT are not compatible with BCAST");
         }
         (true, true) => return refuse("ERR You can't specify both OPTIN mode and OPTOUT mode"),
@@ -137,26 +136,26 @@ fn mode(before: Option<Mode>, asked: &Asked<'_>) -> Result<Mode, Reply> {
         );
     }
     let mut prefixes = before.map(|before| before.prefixes).unwrap_or_default();
-    if asked.is_broadcast {
+    if requested.is_broadcast {
         // Before they are compared, each with each: what may be kept is also what may be compared.
-        let asked_bytes = asked.prefixes.iter().map(|prefix| prefix.len() + PREFIX_COST_BYTES);
+        let new_bytes = requested.prefixes.iter().map(|prefix| prefix.len() + PREFIX_COST_BYTES);
         let bytes: usize =
-            prefixes.iter().map(|prefix| prefix.len() + PREFIX_COST_BYTES).chain(asked_bytes).sum();
+            prefixes.iter().map(|prefix| prefix.len() + PREFIX_COST_BYTES).chain(new_bytes).sum();
         if bytes > PREFIX_BYTES_MAX {
             return refuse("ERR The prefixes of this client take too much memory");
         }
-        check_prefixes(&prefixes, &asked.prefixes)?;
-        prefixes.extend(asked.prefixes.iter().map(|prefix| Bytes::copy_from_slice(prefix)));
-        if asked.prefixes.is_empty() {
+        check_prefixes(&prefixes, &requested.prefixes)?;
+        prefixes.extend(requested.prefixes.iter().map(|prefix| Bytes::copy_from_slice(prefix)));
+        if requested.prefixes.is_empty() {
             prefixes.insert(Bytes::new());
         }
     }
     Ok(Mode {
-        redirect: asked.redirect,
+        redirect: requested.redirect,
         is_broken: false,
-        is_broadcast: asked.is_broadcast,
+        is_broadcast: requested.is_broadcast,
         prefixes,
-        is_noloop: asked.is_noloop,
+        is_noloop: requested.is_noloop,
         rule,
     })
 }
@@ -164,7 +163,7 @@ fn mode(before: Option<Mode>, asked: &Asked<'_>) -> Result<Mode, Reply> {
 /// Refuses prefixes of which one begins with another: a key would be told twice.
 fn check_prefixes<'a>(
     before: impl IntoIterator<Item = &'a Bytes> + Copy,
-    asked: &[&[u8]],
+    requested: &[&[u8]],
 ) -> Result<(), Reply> {
     let overlaps = |one: &[u8], other: &[u8]| one.starts_with(other) || other.starts_with(one);
     let refuse = |prefix: &[u8], what: &str, other: &[u8]| {
@@ -173,11 +172,11 @@ fn check_prefixes<'a>(
         let after = b"'. Prefixes for a single client must not overlap.";
         Err(Reply::Error([&before[..], &between, after].concat().into()))
     };
-    for (at, prefix) in asked.iter().enumerate() {
+    for (at, prefix) in requested.iter().enumerate() {
         if let Some(other) = before.into_iter().find(|other| overlaps(prefix, other)) {
             return refuse(prefix, "an existing", other);
         }
-        if let Some(other) = asked[at + 1..].iter().find(|other| overlaps(prefix, other)) {
+        if let Some(other) = requested[at + 1..].iter().find(|other| overlaps(prefix, other)) {
             return refuse(prefix, "another provided", other);
         }
     }

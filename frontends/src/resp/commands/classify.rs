@@ -16,7 +16,8 @@ pub(crate) fn check_arity(spec: &'static Spec, args: &[&[u8]]) -> Result<(), Rep
     }
 }
 
-/// Returns the row of a call: of a container that of the subcommand, if there is that.
+/// Returns the spec of a call: for a container command that of its subcommand, or `None` if the
+/// subcommand is unknown.
 pub(crate) fn resolve(spec: &'static Spec, args: &[&[u8]]) -> Option<&'static Spec> {
     match args.first() {
         Some(name) if !spec.subcommands.is_empty() => spec.subcommand(name),
@@ -24,16 +25,15 @@ pub(crate) fn resolve(spec: &'static Spec, args: &[&[u8]]) -> Option<&'static Sp
     }
 }
 
-/// Returns whether the session answers a call: that of a session command, or for the explanation of
-/// a container whose other subcommands are for the keyspace.
+/// Returns whether the frontend runs a call itself: a session command, or any HELP subcommand.
 pub(crate) fn is_session_call(spec: &Spec, args: &[&[u8]]) -> bool {
     spec.is_session()
         || !spec.subcommands.is_empty()
             && args.first().is_some_and(|name| name.eq_ignore_ascii_case(b"help"))
 }
 
-/// Returns whether a command neither asks about what came before it nor changes how the rest is
-/// answered.
+/// Returns whether a session command may run before the pending batch, because it neither depends
+/// on earlier commands nor changes how their replies are sent.
 pub(crate) fn is_independent(spec: &Spec) -> bool {
     matches!(
         spec.name,

@@ -1,4 +1,4 @@
-//! CLIENT: who is connected, by what name, and who is to be.
+//! CLIENT subcommands: naming, listing, pausing, unblocking and killing connections.
 
 use std::collections::BTreeSet;
 use std::time::Instant;

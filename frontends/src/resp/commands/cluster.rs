@@ -1,8 +1,8 @@
-//! CLUSTER: the Raft group, told as a Redis Cluster.
+//! CLUSTER subcommands: present the Raft group as a Redis Cluster with one shard.
 //!
-//! The leader is the master of all slots; the others are its replicas. While there is no leader the
-//! last one is shown: clients treat an error, or a cluster without a master, as the end, and a
-//! master that does not answer as something to try again.
+//! The leader is the master of all slots, and the followers are its replicas. During an election
+//! the previous leader is shown, because clients treat an error or a missing master as fatal, but
+//! retry an unreachable one.
 
 use std::fmt::Write;
 
@@ -52,14 +52,14 @@ pub(super) async fn run(
         "myshardid" => Reply::bulk(shard_id(&cluster)),
         "keyslot" => Reply::Integer(errors::slot(args[0]).into()),
         "countkeysinslot" => match slot(args[0]) {
-            Ok(Some(slot)) => ask(shared, client, slot, slots::count(slot)).await,
+            Ok(Some(slot)) => query_slot(shared, client, slot, slots::count(slot)).await,
             Ok(None) => Reply::error("ERR Invalid slot"),
             Err(error) => error,
         },
         "getkeysinslot" => match (slot(args[0]), scanner::integer(args[1])) {
             (Ok(Some(slot)), Some(count @ 0..)) => {
                 let limit = usize::try_from(count).unwrap_or(usize::MAX);
-                ask(shared, client, slot, slots::keys(slot, limit)).await
+                query_slot(shared, client, slot, slots::keys(slot, limit)).await
             }
             (Ok(_), Some(_)) => Reply::error("ERR Invalid slot or number of keys"),
             (Err(error), _) => error,
@@ -77,11 +77,10 @@ fn slot(text: &[u8]) -> Result<Option<u16>, Reply> {
     Ok(u16::try_from(number).ok().filter(|slot| *slot < SLOTS))
 }
 
-/// Asks the keyspace about the keys of a slot. It is not divided by slots, since nothing is ever
-/// moved by slot: this walks over all keys.
-async fn ask(shared: &Shared, client: &Client, slot: u16, mut question: Batch) -> Reply {
-    question.set_for_any();
-    match shared.kv.execute_for(client.global_id, question).await {
+/// Runs a query on the keys of a slot. The keyspace has no slot index, so this scans all keys.
+async fn query_slot(shared: &Shared, client: &Client, slot: u16, mut batch: Batch) -> Reply {
+    batch.set_for_any();
+    match shared.kv.execute_for(client.global_id, batch).await {
         Ok(mut replies) => replies.pop().unwrap_or(Reply::Null),
         Err(error) => errors::reply(&error, &shared.kv.cluster().borrow(), slot),
     }

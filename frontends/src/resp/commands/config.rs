@@ -1,8 +1,8 @@
-//! CONFIG: what tools ask for before they trust a server.
+//! CONFIG subcommands, mainly for tools that check or set parameters when they connect.
 //!
-//! raftkv is configured by flags. Here it shows what corresponds to parameters that Redis has, and
-//! takes note of some that tools insist on setting, to no effect; every other parameter is refused.
-//! Two take effect: `tracking-table-max-keys` on this node, and `maxmemory` on the whole cluster.
+//! raftkv is configured by flags. CONFIG GET reports the equivalent Redis parameters. CONFIG SET
+//! records some common ones without effect, and rejects unknown ones. Two take effect:
+//! `tracking-table-max-keys` on this node, and `maxmemory` on the whole cluster.
 
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};

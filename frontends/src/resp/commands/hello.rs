@@ -1,4 +1,4 @@
-//! How a conversation begins: HELLO and AUTH.
+//! Connection handshake: HELLO and AUTH.
 
 use raftkv_storage::keyspace::Reply;
 

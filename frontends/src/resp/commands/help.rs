@@ -1,4 +1,5 @@
-//! What the containers of the keyspace say of themselves when they are asked for HELP.
+//! HELP replies, and the texts for OBJECT, MEMORY, XGROUP and XINFO, whose other subcommands run in
+//! the keyspace.
 
 use raftkv_storage::keyspace::Reply;
 

@@ -26,7 +26,7 @@ use super::session::Session;
 use super::shared::Shared;
 use super::shared::registry::Client;
 
-/// Carries out a session command whose number of arguments has been checked.
+/// Runs a session command whose arity has been checked.
 pub(super) async fn run(
     session: &mut Session,
     shared: &Shared,
@@ -34,7 +34,7 @@ pub(super) async fn run(
     spec: &'static Spec,
     args: &[&[u8]],
 ) -> Outcome {
-    // A container's subcommand has its own row, and its name shows in CLIENT LIST.
+    // CLIENT LIST shows the name of the subcommand.
     let resolved = classify::resolve(spec, args).unwrap_or(spec);
     if session.in_exec.is_none() {
         session.last_command = resolved;

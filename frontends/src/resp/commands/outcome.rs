@@ -2,16 +2,16 @@
 
 use raftkv_storage::keyspace::Reply;
 
-/// What comes of a session command.
+/// The result of a session command.
 #[derive(Debug)]
 pub(crate) enum Outcome {
-    /// This reply, if the client wants replies.
+    /// A reply, unless CLIENT REPLY suppresses it.
     Reply(Reply),
-    /// This reply, even if the client wanted none.
+    /// A reply that is sent regardless of CLIENT REPLY.
     Always(Reply),
-    /// Nothing.
+    /// No reply at all.
     NoReply,
-    /// This reply, and then the end.
+    /// A reply, after which the connection closes.
     Close(Reply),
 }
 

@@ -1,13 +1,11 @@
-//! WAIT: how many followers hold what this connection has written.
+//! WAIT: counts the followers that have this connection's writes.
 //!
-//! In raftkv a write is acknowledged when a majority has it on disk, so WAIT is never needed for
-//! safety. It tells how far beyond the majority a write has got: the number of live followers that
-//! have acknowledged everything that was committed when WAIT arrived. Only the leader knows that;
-//! elsewhere the answer is 0, at once, since nothing was written here.
+//! A write is acknowledged only when a majority has it on disk, so WAIT is never needed for safety.
+//! It returns the number of live followers that have every entry committed before the call. Only
+//! the leader knows that; other nodes return 0 immediately.
 //!
-//! Nobody waits longer than [`Options::max_wait`](crate::resp::options::Options::max_wait), not even with timeout
-//! 0, and nobody waits for more followers than there are: the reply says how many there were in the
-//! end, which is what WAIT's reply is for. So does a node that stops.
+//! The wait is capped at `Options::max_wait`, even with timeout 0. It also ends when all followers
+//! have caught up or the node stops. In every case the reply is the count at that moment.
 
 use std::time::Duration;
 
@@ -20,12 +18,12 @@ use crate::resp::shared::Shared;
 use crate::resp::shared::registry::Client;
 use crate::status::{Follower, Followers};
 
-/// Without `is_patient` it tells how many there are now, as a transaction does, which never waits.
+/// Runs WAIT. Without `may_block`, as inside a transaction, it returns the current count.
 pub(super) async fn run(
     shared: &Shared,
     client: &Client,
     args: &[&[u8]],
-    is_patient: bool,
+    may_block: bool,
 ) -> Reply {
     let Some(wanted) = scanner::integer(args[0]) else { return errors::not_an_integer() };
     let timeout = match scanner::integer(args[1]) {
@@ -43,7 +41,7 @@ pub(super) async fn run(
     let holds = |follower: &&Follower| follower.live && follower.match_index >= commit_index;
     let count = |followers: &[Follower]| followers.iter().filter(holds).count() as i64;
     let enough = |followers: &Vec<Follower>| {
-        !is_patient || count(followers) >= wanted.min(followers.len() as i64)
+        !may_block || count(followers) >= wanted.min(followers.len() as i64)
     };
     let stopping = async {
         if !client.is_stopping() {

@@ -1,4 +1,5 @@
-//! A request that is complete, and what can be told from its words alone.
+//! Parsed requests, and the checks that need only their arguments: size limits and cross-protocol
+//! attacks.
 
 use std::ops::Range;
 

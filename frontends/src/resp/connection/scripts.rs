@@ -1,8 +1,7 @@
-//! The scripts that are understood: those by which clients give back a lock, or keep it for longer.
+//! Lock script emulation: translates well-known EVAL and EVALSHA calls into built-in commands.
 //!
-//! There is no Lua here. But the lock classes of many libraries need a script or two, and these say
-//! the same in all of them: remove the key, or let it live on, if it still holds my token. There
-//! are commands that do that, so a call of a script becomes one of its command.
+//! There is no Lua interpreter. But the lock classes of many client libraries use the same few
+//! scripts: delete a key, or extend its TTL, if it still holds the caller's token.
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Spec, internal, lookup};
@@ -71,11 +70,11 @@ const SCRIPTS: [Script; 5] = [
 /// A longer text is another one.
 const TEXT_BYTES_MAX: usize = 512;
 
-/// Returns the command that does what a call of a script does, and how it is called.
+/// Returns the built-in command and arguments equivalent to a known script call.
 pub(super) fn translate<'a>(call: &[&'a [u8]]) -> Option<(&'static Spec, Vec<&'a [u8]>)> {
     let [name, script, b"1", key, args @ ..] = call else { return None };
     let known = if name.eq_ignore_ascii_case(b"eval") {
-        let text = plain(script)?;
+        let text = normalise(script)?;
         SCRIPTS.iter().find(|known| known.texts.contains(&text.as_slice()))
     } else if is_by_digest(name) {
         SCRIPTS.iter().find(|known| script.eq_ignore_ascii_case(known.digest))
@@ -87,8 +86,8 @@ pub(super) fn translate<'a>(call: &[&'a [u8]]) -> Option<(&'static Spec, Vec<&'a
     Some((spec, [&[spec.name.as_bytes(), key], args].concat()))
 }
 
-/// Returns the error for a command that is not here. Who calls a script by its digest sends its
-/// text when he hears that nobody knows it.
+/// Returns the error for a call that is not supported. NOSCRIPT makes a client resend the script's
+/// text with EVAL, which may then be recognised.
 pub(super) fn unknown_script_or_command(name: &[u8], args: &[&[u8]]) -> Reply {
     if is_by_digest(name) && args.len() > 1 {
         return Reply::error("NOSCRIPT No matching script. Please use EVAL.");
@@ -100,9 +99,9 @@ fn is_by_digest(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"evalsha")
 }
 
-/// Returns a text without what makes no difference, if it is short enough to be known.
-fn plain(text: &[u8]) -> Option<Vec<u8>> {
+/// Normalises whitespace, case and quotes, unless the text is too long to be a known script.
+fn normalise(text: &[u8]) -> Option<Vec<u8>> {
     let letters = text.iter().filter(|byte| !byte.is_ascii_whitespace());
-    let plain = |byte: &u8| if *byte == b'"' { b'\'' } else { byte.to_ascii_lowercase() };
-    (text.len() <= TEXT_BYTES_MAX).then(|| letters.map(plain).collect())
+    let normalise = |byte: &u8| if *byte == b'"' { b'\'' } else { byte.to_ascii_lowercase() };
+    (text.len() <= TEXT_BYTES_MAX).then(|| letters.map(normalise).collect())
 }

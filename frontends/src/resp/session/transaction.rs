@@ -1,8 +1,8 @@
-//! MULTI: the commands that wait for EXEC, and the keys that must not change until then.
+//! Transaction state: the commands queued since MULTI, and the watched keys.
 //!
-//! What is queued is only looked at as far as a name and a number of arguments go, and none of that
-//! asks the cluster: MULTI, what is queued and DISCARD never fail because there is no leader. Only
-//! EXEC may, and then nothing was done.
+//! Queueing checks only a command's name, arity and size, and does not involve the cluster. So
+//! MULTI, queued commands and DISCARD work without a leader. An EXEC that is rejected for lack of
+//! one has no effect.
 
 use std::collections::HashSet;
 
@@ -15,7 +15,7 @@ use super::command_queue::CommandQueue;
 /// Memory per watched key, in addition to its bytes.
 const WATCH_COST_BYTES: usize = 192;
 
-/// Watched keys, and what each was like.
+/// Watched keys, each with its WATCH version.
 pub(crate) type Watched = Vec<(Bytes, Bytes)>;
 
 /// The state of a connection between WATCH or MULTI and EXEC.
@@ -136,7 +136,7 @@ impl Transaction {
         )))
     }
 
-    /// Takes note of what a key is like. One that is watched already stays as it was.
+    /// Watches a key. A key that is already watched keeps its first version.
     pub(crate) fn watch(&mut self, key: &[u8], version: Bytes) {
         let key = Bytes::copy_from_slice(key);
         if self.watched_keys.insert(key.clone()) {
@@ -145,8 +145,7 @@ impl Transaction {
         }
     }
 
-    /// EXEC: takes the commands and the watched keys, each with what it was like; or tells why
-    /// there is nothing to carry out.
+    /// EXEC: takes the queued commands and the watched keys, or returns the error reply.
     pub(crate) fn end(&mut self) -> Result<(CommandQueue, Watched), Reply> {
         let Some(queue) = self.queue.take() else {
             return Err(Reply::error("ERR EXEC without MULTI"));

@@ -2,8 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Bytes of unfinished requests that all connections hold together, beyond what each may hold for
-/// nothing.
+/// Bytes that all connections hold together, beyond the free allowance of each.
 #[derive(Debug, Default)]
 pub(crate) struct BufferUsage(AtomicU64);
 
@@ -13,26 +12,26 @@ impl BufferUsage {
     }
 }
 
-/// What one connection holds of them; nothing any more once it is gone.
+/// One connection's part of the total, released on drop.
 #[derive(Debug)]
 pub(crate) struct BufferShare<'a> {
-    held: &'a BufferUsage,
+    total: &'a BufferUsage,
     bytes: u64,
 }
 
 impl<'a> BufferShare<'a> {
-    pub(crate) fn of(held: &'a BufferUsage) -> Self {
-        Self { held, bytes: 0 }
+    pub(crate) fn of(total: &'a BufferUsage) -> Self {
+        Self { total, bytes: 0 }
     }
 
-    /// Says how much it is now; returns whether it has grown.
+    /// Sets the connection's usage, and returns whether it has grown.
     pub(crate) fn set(&mut self, bytes: usize) -> bool {
         let bytes = bytes as u64;
         let has_grown = bytes > self.bytes;
         if has_grown {
-            self.held.0.fetch_add(bytes - self.bytes, Ordering::Relaxed);
+            self.total.0.fetch_add(bytes - self.bytes, Ordering::Relaxed);
         } else if bytes < self.bytes {
-            self.held.0.fetch_sub(self.bytes - bytes, Ordering::Relaxed);
+            self.total.0.fetch_sub(self.bytes - bytes, Ordering::Relaxed);
         }
         self.bytes = bytes;
         has_grown

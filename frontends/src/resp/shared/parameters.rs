@@ -116,9 +116,8 @@ fn save_points(value: &[u8]) -> Option<String> {
     is_valid.then(|| words.join(" "))
 }
 
-/// Parameters with no effect here: how Redis lays out what it stores, what it logs, how it would
-/// save.
-const NOTED: &[(&str, &str, Kind)] = &[
+/// Settable parameters and their defaults. Except for [`TRACKING`], they are only recorded.
+const SETTABLE: &[(&str, &str, Kind)] = &[
     ("busy-reply-threshold", "5000", COUNT),
     ("client-query-buffer-limit", "16777216", Kind::Memory(1 << 20)),
     ("hash-max-listpack-entries", "512", COUNT),
@@ -145,8 +144,7 @@ const NOTED: &[(&str, &str, Kind)] = &[
     ("zset-max-listpack-value", "64", SIZE),
 ];
 
-/// What is true and cannot be changed: the log is synced before a write is acknowledged, nothing is
-/// ever evicted.
+/// Immutable parameters: the log is synced before a write is acknowledged, and no key is evicted.
 const FIXED: &[(&str, &str)] = &[
     ("appendfsync", "always"),
     ("appendonly", "yes"),
@@ -184,13 +182,13 @@ struct Parameter {
 
 impl Parameters {
     pub(crate) fn new(options: &Options, port: u16) -> Self {
-        let noted = |(name, value, kind): &(&'static str, &str, Kind)| {
+        let settable = |(name, value, kind): &(&'static str, &str, Kind)| {
             (*name, Parameter { value: (*value).to_owned(), kind: Some(*kind) })
         };
         let fixed = |(name, value): &(&'static str, &str)| {
             (*name, Parameter { value: (*value).to_owned(), kind: None })
         };
-        let mut all: BTreeMap<_, _> = NOTED.iter().map(noted).collect();
+        let mut all: BTreeMap<_, _> = SETTABLE.iter().map(settable).collect();
         all.extend(FIXED.iter().map(fixed));
         let own = [("maxclients", options.max_connections.to_string()), ("port", port.to_string())];
         all.extend(own.map(|(name, value)| (name, Parameter { value, kind: None })));
@@ -207,8 +205,8 @@ impl Parameters {
         Self(Mutex::new(all))
     }
 
-    /// Shows each parameter once: one that was asked for by name as it was written, one that fits a
-    /// pattern by its own name.
+    /// CONFIG GET: returns each matching parameter once. An exact name is echoed as the client
+    /// spelled it.
     pub(crate) fn get(&self, asked: &[&[u8]]) -> Reply {
         let (all, mut steps) = (self.lock(), glob::STEPS_MAX);
         let mut shown: BTreeMap<&str, &[u8]> = BTreeMap::new();

@@ -1,7 +1,7 @@
-//! CLIENT PAUSE: a time in which commands for keys wait, or those of them that write.
+//! CLIENT PAUSE state: delays all data commands, or only writes, until a deadline.
 //!
-//! It is this node's clients that wait. What a connection answers by itself goes on: PING tells
-//! that the node is there.
+//! It affects only this node's RESP clients. Session commands still run, so PING keeps working as a
+//! health check.
 
 use std::time::Duration;
 
@@ -11,14 +11,14 @@ use tokio::time::{Instant, sleep_until};
 /// The longest pause: what is longer ends with CLIENT UNPAUSE.
 const CENTURY_MS: u64 = 100 * 365 * 24 * 60 * 60 * 1000;
 
-/// Until when who waits.
+/// An active pause.
 #[derive(Clone, Copy, Debug)]
 struct Pause {
     until: Instant,
     only_writes: bool,
 }
 
-/// The pause, if there is one, and those who wait for its end.
+/// Holds batches back while a pause is active.
 #[derive(Debug)]
 pub(crate) struct PauseGate(watch::Sender<Option<Pause>>);
 

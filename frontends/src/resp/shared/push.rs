@@ -1,8 +1,7 @@
-//! What a connection is told without having asked: RESP3 pushes, on their way from whoever pushes
-//! to the connection.
+//! RESP3 push messages: their encoding, and the queue of each connection.
 //!
-//! Whoever pushes does not wait, and the connection may be slow. So what waits is bounded: when it
-//! is more, all of it gives way to one message, that nothing the client has cached holds any more.
+//! Senders never wait for a slow connection, so the queue is bounded. On overflow its contents are
+//! replaced by one message that invalidates the client's whole cache.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};

@@ -1,4 +1,5 @@
-//! Who is connected, and how much all hold together.
+//! Client registry: the open connections, and the signals that other tasks send them (kill,
+//! unblock, push, shutdown).
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -24,7 +25,7 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    /// Gives a new connection its id.
+    /// Registers a new connection and assigns its ids.
     pub(crate) fn register(&self, peer: String, local: String) -> Arc<Client> {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
         let client = Arc::new(Client {
@@ -42,7 +43,7 @@ impl Registry {
             unblock: Mutex::default(),
         });
         self.lock().insert(id, Arc::clone(&client));
-        // Whoever comes between the two lines of stop() is either seen there or sees this here.
+        // A client that races with stop() is either in its list or sees the flag here.
         if self.is_stopping.load(Ordering::SeqCst) {
             client.ask_to_stop();
         }
@@ -53,7 +54,7 @@ impl Registry {
         self.lock().remove(&id);
     }
 
-    /// Asks all clients, also those that are just being admitted, to finish and close.
+    /// Asks all clients, including any that are registering now, to finish and close.
     pub(crate) fn stop(&self) {
         self.is_stopping.store(true, Ordering::SeqCst);
         self.all().iter().for_each(|client| client.ask_to_stop());
@@ -85,8 +86,8 @@ pub(crate) struct Client {
     pub(crate) since: Instant,
     info: Mutex<ClientInfo>,
     pub(crate) pushes: Pushes,
-    /// Looks at the three below whenever it is woken: most who are served are told nothing, and to
-    /// wait for it in due form would cost them more than a request.
+    /// Wakes the connection's task, which then polls the three flags below. Signals are rare, and
+    /// registering with a `Notify` for each would cost more than a request.
     task: AtomicWaker,
     is_killed: AtomicBool,
     is_notified: AtomicBool,
@@ -94,7 +95,7 @@ pub(crate) struct Client {
     unblock: Mutex<Option<Unblock>>,
 }
 
-/// How a client that waits is told to wait no longer.
+/// How CLIENT UNBLOCK ends a blocking command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unblock {
     /// As if its time were over.
@@ -103,7 +104,7 @@ pub(crate) enum Unblock {
     Error,
 }
 
-/// What CLIENT LIST shows beyond the addresses; brought up to date once for what was read at once.
+/// The session fields of CLIENT LIST, updated once per socket read.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientInfo {
     pub(crate) name: String,
@@ -112,13 +113,13 @@ pub(crate) struct ClientInfo {
     pub(crate) last_command: &'static str,
     pub(crate) last_active: Instant,
     pub(crate) protocol: Protocol,
-    /// Commands that wait for EXEC, if MULTI was said.
+    /// The number of queued commands, inside MULTI.
     pub(crate) queued: Option<usize>,
     /// Keys that are watched.
     pub(crate) watched: usize,
-    /// Whether a command waits for something to come.
+    /// Whether the client is in a blocking command.
     pub(crate) is_blocked: bool,
-    /// Whether READONLY was said.
+    /// Whether READONLY is in effect.
     pub(crate) is_readonly: bool,
 }
 
@@ -146,22 +147,22 @@ impl Client {
 
     /// Ends the connection wherever it is.
     pub(crate) fn kill(&self) {
-        self.tell(&self.is_killed);
+        self.signal(&self.is_killed);
     }
 
-    fn tell(&self, what: &AtomicBool) {
-        what.store(true, Ordering::SeqCst);
+    fn signal(&self, flag: &AtomicBool) {
+        flag.store(true, Ordering::SeqCst);
         self.task.wake();
     }
 
-    /// Carries out the client's conversation until it ends, or the client is killed.
+    /// Runs the connection's future until it ends or the client is killed.
     pub(crate) async fn run_until_killed(
         &self,
         connection: impl Future<Output = io::Result<()>>,
     ) -> io::Result<()> {
         let mut connection = pin!(connection);
         poll_fn(|context| {
-            // What is told from here on wakes the task again.
+            // Register first, so that no later signal is missed.
             self.task.register(context.waker());
             if self.is_killed.load(Ordering::SeqCst) {
                 return Poll::Ready(Ok(()));
@@ -171,51 +172,52 @@ impl Client {
         .await
     }
 
-    /// A command waits from now on.
+    /// Marks the client as blocked, and discards a stale unblock request.
     pub(crate) fn mark_blocked(&self) {
         self.take_unblock();
         self.info().is_blocked = true;
     }
 
-    /// Has a command that waits wait no longer; returns whether there is one.
+    /// Interrupts the client's blocking command, and returns whether there was one.
     pub(crate) fn unblock(&self, how: Unblock) -> bool {
         let is_blocked = self.info().is_blocked;
         if is_blocked {
             *self.unblock.lock().unwrap_or_else(PoisonError::into_inner) = Some(how);
-            self.tell(&self.is_notified);
+            self.signal(&self.is_notified);
         }
         is_blocked
     }
 
-    /// Returns how a command is to wait no longer, if it was told to.
+    /// Takes the pending unblock request, if any.
     pub(crate) fn take_unblock(&self) -> Option<Unblock> {
         self.unblock.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
     fn ask_to_stop(&self) {
         self.is_stopping.store(true, Ordering::SeqCst);
-        self.tell(&self.is_notified);
+        self.signal(&self.is_notified);
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::SeqCst)
     }
 
-    /// Waits until the server stops. Only within [`Client::run_until_killed`], which hears of it.
+    /// Waits for shutdown. Works only inside [`Client::run_until_killed`], which registers the
+    /// waker.
     pub(crate) async fn asked_to_stop(&self) {
         poll_fn(|_| if self.is_stopping() { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 
-    /// Tells the client something it has not asked for, if it speaks a protocol that can say it.
+    /// Queues a push message, if the client uses RESP3.
     pub(crate) fn push(&self, message: &[u8]) {
         if self.info().protocol == Protocol::Resp3 {
             self.pushes.add(message);
-            self.tell(&self.is_notified);
+            self.signal(&self.is_notified);
         }
     }
 
-    /// Waits until there is a push, or the connection is asked to stop. Comes in vain at times.
-    /// Only within [`Client::run_until_killed`], too.
+    /// Waits for a push, an unblock request or shutdown, and may return spuriously. Works only
+    /// inside [`Client::run_until_killed`].
     pub(crate) async fn notified(&self) {
         let is_notified = || self.is_notified.swap(false, Ordering::SeqCst);
         poll_fn(|_| if is_notified() { Poll::Ready(()) } else { Poll::Pending }).await;

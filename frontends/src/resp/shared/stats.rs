@@ -1,5 +1,5 @@
-//! What is counted for INFO, until CONFIG RESETSTAT: bytes and batches, errors by their first word,
-//! and the calls of each command.
+//! Server statistics for INFO: traffic, errors by prefix and calls by command. CONFIG RESETSTAT
+//! zeroes them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,11 +10,10 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{self as table, Spec};
 use raftkv_storage::outcome::Error;
 
-/// The most words that errors are told apart by. All that we say fit; further ones count in the
-/// total alone.
-const WORDS_MAX: usize = 128;
-/// The longest word, as in Redis.
-const WORD_BYTES_MAX: usize = 30;
+/// The most error prefixes counted separately. Further ones count only in the total.
+const PREFIXES_MAX: usize = 128;
+/// The longest error prefix, as in Redis.
+const PREFIX_BYTES_MAX: usize = 30;
 /// The least time over which a rate is taken: two who ask at once are told the same.
 const RATE_PERIOD_MIN: Duration = Duration::from_secs(1);
 
@@ -36,23 +35,23 @@ impl Counter {
     }
 }
 
-/// What became of a call.
+/// The result of a call, as `INFO commandstats` classifies it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CallStatus {
     Done,
-    /// It was carried out, and answers an error.
+    /// It ran and returned an error.
     Failed,
-    /// It was not carried out.
+    /// It did not run.
     Rejected,
 }
 
 impl CallStatus {
-    /// Returns what became of a call that was carried out, by its reply.
+    /// Classifies an executed call by its reply.
     pub(crate) fn of(reply: &Reply) -> Self {
         if matches!(reply, Reply::Error(_)) { Self::Failed } else { Self::Done }
     }
 
-    /// Returns what became of a call whose batch met this error.
+    /// Classifies a call whose batch failed.
     pub(crate) fn of_error(error: &Error) -> Self {
         if *error == Error::Unknown { Self::Failed } else { Self::Rejected }
     }
@@ -113,7 +112,8 @@ pub(crate) struct Stats {
 
 impl Default for Stats {
     fn default() -> Self {
-        let rows = table::all().iter().flat_map(|row| std::iter::once(row).chain(row.subcommands));
+        let specs =
+            table::all().iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
         Self {
             connections_received: Counter::default(),
             connections_rejected: Counter::default(),
@@ -124,7 +124,7 @@ impl Default for Stats {
             batches: Counter::default(),
             rate: Mutex::new(Rate { since: Instant::now(), processed: 0, per_second: 0 }),
             errors: Mutex::default(),
-            commands: rows.map(|row| (row.name, Calls::default())).collect(),
+            commands: specs.map(|spec| (spec.name, Calls::default())).collect(),
         }
     }
 }
@@ -164,18 +164,18 @@ impl Stats {
     pub(crate) fn note_reply(&self, reply: &Reply) {
         let Reply::Error(text) = reply else { return };
         self.error_replies.add(1);
-        let word = word_of(text);
+        let prefix = prefix_of(text);
         let mut errors = self.lock_errors();
-        if let Some(count) = errors.get_mut(word) {
+        if let Some(count) = errors.get_mut(prefix) {
             *count += 1;
-        } else if errors.len() < WORDS_MAX {
-            errors.insert(word.into(), 1);
+        } else if errors.len() < PREFIXES_MAX {
+            errors.insert(prefix.into(), 1);
         }
     }
 
     /// Returns how many errors began with each word.
     pub(crate) fn errors(&self) -> Vec<(Box<[u8]>, u64)> {
-        self.lock_errors().iter().map(|(word, count)| (word.clone(), *count)).collect()
+        self.lock_errors().iter().map(|(prefix, count)| (prefix.clone(), *count)).collect()
     }
 
     /// Returns the commands that were called, by name.
@@ -192,13 +192,13 @@ impl Stats {
     }
 }
 
-/// Returns the first word of an error. One that has none is of the usual kind.
-fn word_of(text: &[u8]) -> &[u8] {
-    let blank = text.iter().take(WORD_BYTES_MAX + 1).position(|byte| *byte == b' ');
+/// Returns an error's prefix, or `ERR` if it has none.
+fn prefix_of(text: &[u8]) -> &[u8] {
+    let blank = text.iter().take(PREFIX_BYTES_MAX + 1).position(|byte| *byte == b' ');
     blank.map_or(&b"ERR"[..], |end| &text[..end])
 }
 
-/// Counts the calls of one connection: most are of the same command as the one before.
+/// Counts one connection's calls. Caches the last look-up, since commands tend to repeat.
 #[derive(Debug)]
 pub(crate) struct CallCounter<'a> {
     stats: &'a Stats,
@@ -211,9 +211,9 @@ impl<'a> CallCounter<'a> {
     }
 
     /// Counts a call of a command, or of a subcommand.
-    pub(crate) fn note(&mut self, row: &'static Spec, status: CallStatus) {
-        if self.last.is_none_or(|(name, _)| !std::ptr::eq(name, row.name)) {
-            self.last = self.stats.commands.get(row.name).map(|calls| (row.name, calls));
+    pub(crate) fn note(&mut self, spec: &'static Spec, status: CallStatus) {
+        if self.last.is_none_or(|(name, _)| !std::ptr::eq(name, spec.name)) {
+            self.last = self.stats.commands.get(spec.name).map(|calls| (spec.name, calls));
         }
         if let Some((_, calls)) = self.last {
             calls.add(status);
@@ -226,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_are_told_apart_by_so_many_words_and_no_more() {
+    fn number_of_error_prefixes_is_bounded() {
         let stats = Stats::default();
         for number in 0..200 {
             stats.note_reply(&Reply::error(format!("E{number} text")));
@@ -234,7 +234,7 @@ mod tests {
         }
         stats.note_reply(&Reply::Ok);
         let errors = stats.errors();
-        assert_eq!(errors.len(), WORDS_MAX);
+        assert_eq!(errors.len(), PREFIXES_MAX);
         assert_eq!(errors[0], (b"E0"[..].into(), 201));
         assert_eq!(stats.error_replies.value(), 400);
         stats.reset();
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rate_is_that_since_somebody_asked() {
+    fn rate_covers_the_time_since_the_previous_query() {
         let stats = Stats::default();
         let start = stats.rate.lock().unwrap().since;
         let rate = |commands, milliseconds| {
@@ -258,11 +258,11 @@ mod tests {
     }
 
     #[test]
-    fn the_first_word_is_that_of_redis() {
-        assert_eq!(word_of(b"WRONGTYPE Operation"), b"WRONGTYPE");
-        assert_eq!(word_of(b"nonsense"), b"ERR");
-        let longest = "W".repeat(WORD_BYTES_MAX);
-        assert_eq!(word_of(format!("{longest} x").as_bytes()), longest.as_bytes());
-        assert_eq!(word_of(format!("W{longest} x").as_bytes()), b"ERR");
+    fn error_prefix_is_parsed_as_in_redis() {
+        assert_eq!(prefix_of(b"WRONGTYPE Operation"), b"WRONGTYPE");
+        assert_eq!(prefix_of(b"nonsense"), b"ERR");
+        let longest = "W".repeat(PREFIX_BYTES_MAX);
+        assert_eq!(prefix_of(format!("{longest} x").as_bytes()), longest.as_bytes());
+        assert_eq!(prefix_of(format!("W{longest} x").as_bytes()), b"ERR");
     }
 }

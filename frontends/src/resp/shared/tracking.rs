@@ -1,15 +1,16 @@
-//! Who is told of which key: the table behind CLIENT TRACKING.
+//! Tracking table for client-side caching: maps keys and prefixes to the clients to invalidate.
 //!
 //! ```text
-//! GET k   remembered when it is asked      table: k → clients that have read it
-//! SET k   applied: they are told, once     prefixes: p → clients that want all of p (BCAST)
+//! GET k   tracked before it is submitted     keys:     k → clients that have read it
+//! SET k   invalidates once, when applied     prefixes: p → BCAST clients subscribed to p
 //! ```
 //!
-//! What makes it safe to cache: a read is remembered before it is submitted, and a push is written
-//! behind the replies to all that its connection had asked before. So whatever a reply says, a
-//! change that it does not show is told after it. A key may be told that has not changed; none that
-//! has changed may be left out. Who tracks reads only at the node that leads; one that no longer
-//! does hears of changes too late: then everything is told to have changed.
+//! Two rules make caching safe: a read is tracked before it is submitted, and a push is written
+//! after the replies to all earlier commands of its connection. So any change that a reply does not
+//! reflect is reported after that reply. Spurious invalidations are allowed; missed ones are not.
+//!
+//! Tracking clients read only from the leader. A deposed leader would learn of changes too late, so
+//! it invalidates everything.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -32,7 +33,7 @@ pub(crate) const KEYS_MAX: usize = 1_000_000;
 const TABLE_BYTES_MAX: usize = 256 << 20;
 const KEY_COST_BYTES: usize = 96;
 const ITEM_BYTES: usize = 8;
-/// More keys than this are dropped away from the loop.
+/// A table with more keys than this is dropped on a worker thread.
 const DROPPED_KEYS_MAX: usize = 1024;
 
 /// What a client has asked for with CLIENT TRACKING.
@@ -50,7 +51,7 @@ pub(crate) struct Mode {
     pub(crate) rule: Rule,
 }
 
-/// Which reads are remembered.
+/// Which reads are tracked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Rule {
     #[default]
@@ -79,13 +80,13 @@ struct Table {
     /// Bytes of keys, and what they cost.
     bytes: usize,
     keys_max: usize,
-    /// Where the next key to be forgotten is looked for.
-    next_forgotten: Bytes,
+    /// The key at which the next eviction starts looking.
+    eviction_cursor: Bytes,
 }
 
-/// What INFO shows.
+/// The table's sizes, for INFO.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Figures {
+pub(crate) struct TableSizes {
     pub(crate) clients: usize,
     pub(crate) keys: usize,
     pub(crate) items: usize,
@@ -101,7 +102,7 @@ impl Tracking {
             items: 0,
             bytes: 0,
             keys_max: KEYS_MAX,
-            next_forgotten: Bytes::new(),
+            eviction_cursor: Bytes::new(),
         };
         Self { registry, is_used: AtomicBool::new(false), table: Mutex::new(table) }
     }
@@ -111,9 +112,9 @@ impl Tracking {
         self.lock().clients.get(&client).cloned()
     }
 
-    pub(crate) fn figures(&self) -> Figures {
+    pub(crate) fn sizes(&self) -> TableSizes {
         let table = self.lock();
-        Figures {
+        TableSizes {
             clients: table.clients.len(),
             keys: table.keys.len(),
             items: table.items,
@@ -131,8 +132,7 @@ impl Tracking {
         self.is_used.store(true, Ordering::SeqCst);
     }
 
-    /// A client no longer tracks, or is gone. What it has read stays in the table until it changes
-    /// or has to make room.
+    /// Ends tracking for a client. Its keys stay in the table until they change or are evicted.
     pub(crate) fn stop(&self, client: u64) {
         if !self.is_watching() {
             return;
@@ -149,22 +149,22 @@ impl Tracking {
             }
         }
         if table.clients.is_empty() {
-            // Nobody hears of changes from now on, so nothing may be taken to be unchanged later.
-            table.forget_all();
+            // Changes are no longer observed, so the table would become stale.
+            table.clear();
             self.is_used.store(false, Ordering::SeqCst);
         }
     }
 
-    /// A client is about to read these keys.
-    fn remember<'a>(&self, client: u64, keys: impl Iterator<Item = &'a [u8]>) {
+    /// Tracks keys that a client is about to read. If the table fills, evicts and invalidates keys.
+    fn track<'a>(&self, client: u64, keys: impl Iterator<Item = &'a [u8]>) {
         let mut table = self.lock();
         for key in keys {
-            table.remember(client, key);
+            table.track(client, key);
             while table.is_full() {
-                let Some((key, clients)) = table.forget_next() else { break };
+                let Some((key, clients)) = table.evict_next() else { break };
                 let message = push::invalidate([&*key].into_iter());
                 for client in clients {
-                    self.tell_reader(&mut table, client, &message);
+                    self.notify_reader(&mut table, client, &message);
                 }
             }
         }
@@ -172,23 +172,23 @@ impl Tracking {
 
     /// Tracks the keys of a call for a client, yielding between groups of keys.
     pub(crate) async fn track_keys(&self, client: u64, spec: &Spec, args: &[&[u8]]) {
-        let mut places = spec.keys(args).peekable();
+        let mut positions = spec.keys(args).peekable();
         loop {
-            let group = places.by_ref().take(large::ITEMS_AT_ONCE);
-            self.remember(client, group.filter_map(|key| args.get(key).copied()));
-            if places.peek().is_none() {
+            let group = positions.by_ref().take(large::ITEMS_AT_ONCE);
+            self.track(client, group.filter_map(|key| args.get(key).copied()));
+            if positions.peek().is_none() {
                 return;
             }
             tokio::task::yield_now().await;
         }
     }
 
-    /// Sets the most keys that are remembered; zero for any number.
+    /// Sets the limit on tracked keys; zero means no limit.
     pub(crate) fn set_keys_max(&self, keys_max: usize) {
         let mut table = self.lock();
         table.keys_max = if keys_max == 0 { usize::MAX } else { keys_max };
         if table.is_full() {
-            self.tell_everything(&mut table);
+            self.invalidate_all(&mut table);
         }
     }
 
@@ -196,40 +196,40 @@ impl Tracking {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// All keys may have changed.
-    fn tell_everything(&self, table: &mut Table) {
-        table.forget_all();
+    /// Clears the table, and invalidates every client's whole cache.
+    fn invalidate_all(&self, table: &mut Table) {
+        table.clear();
         let message = push::everything();
         for (client, mode) in &mut table.clients {
-            self.tell(*client, mode, &message);
+            self.notify(*client, mode, &message);
         }
     }
 
-    /// Tells those that have read a key, and forgets that they have.
-    fn tell_of(&self, table: &mut Table, key: &[u8], origin: u64) {
-        let Some(mut clients) = table.forget(key) else { return };
+    /// Invalidates a key for the clients that have read it, and stops tracking it for them.
+    fn invalidate_key(&self, table: &mut Table, key: &[u8], origin: u64) {
+        let Some(mut clients) = table.untrack(key) else { return };
         let message = push::invalidate([key].into_iter());
         clients.retain(|client| {
             let is_own =
                 *client == origin && table.clients.get(client).is_some_and(|mode| mode.is_noloop);
             if !is_own {
-                self.tell_reader(table, *client, &message);
+                self.notify_reader(table, *client, &message);
             }
             is_own
         });
-        // Who knows of this change is still to hear of the next one.
+        // A NOLOOP client that made this change must still be notified of the next one.
         for client in clients {
-            table.remember(client, key);
+            table.track(client, key);
         }
     }
 
-    fn tell_reader(&self, table: &mut Table, client: u64, message: &[u8]) {
+    fn notify_reader(&self, table: &mut Table, client: u64, message: &[u8]) {
         if let Some(mode) = table.clients.get_mut(&client).filter(|mode| !mode.is_broadcast) {
-            self.tell(client, mode, message);
+            self.notify(client, mode, message);
         }
     }
 
-    fn tell(&self, client: u64, mode: &mut Mode, message: &[u8]) {
+    fn notify(&self, client: u64, mode: &mut Mode, message: &[u8]) {
         let to = if mode.redirect == 0 { client } else { mode.redirect };
         match (self.registry.find(to), self.registry.find(client)) {
             (Some(to), _) => to.push(message),
@@ -241,7 +241,7 @@ impl Tracking {
         }
     }
 
-    /// Tells those that listen to prefixes: of each, all keys at once.
+    /// Notifies BCAST clients, with one message per prefix.
     fn broadcast(&self, table: &mut Table, changed: &BTreeMap<Bytes, Changed<'_>>) {
         for (prefix, keys) in changed {
             let Some(listeners) = table.prefixes.get(prefix) else { continue };
@@ -249,9 +249,9 @@ impl Tracking {
             for client in listeners {
                 let Some(mode) = table.clients.get_mut(client) else { continue };
                 if !mode.is_noloop {
-                    self.tell(*client, mode, &all);
+                    self.notify(*client, mode, &all);
                 } else if let Some(message) = of_others(keys, *client) {
-                    self.tell(*client, mode, &message);
+                    self.notify(*client, mode, &message);
                 }
             }
         }
@@ -277,20 +277,20 @@ impl Observer for Tracking {
         let mut broadcast = BTreeMap::<Bytes, Changed<'_>>::new();
         for Change { key, origin } in changes {
             let Some(key) = key else {
-                self.tell_everything(&mut table);
+                self.invalidate_all(&mut table);
                 continue;
             };
             for prefix in table.prefixes_of(key) {
                 broadcast.entry(prefix).or_default().insert(key, *origin);
             }
-            self.tell_of(&mut table, key, *origin);
+            self.invalidate_key(&mut table, key, *origin);
         }
         self.broadcast(&mut table, &broadcast);
     }
 }
 
 impl Table {
-    fn remember(&mut self, client: u64, key: &[u8]) {
+    fn track(&mut self, client: u64, key: &[u8]) {
         let clients = match self.keys.get_mut(key) {
             Some(clients) => clients,
             None => {
@@ -298,8 +298,8 @@ impl Table {
                 self.keys.entry(Bytes::copy_from_slice(key)).or_default()
             }
         };
-        if let Err(place) = clients.binary_search(&client) {
-            clients.insert(place, client);
+        if let Err(position) = clients.binary_search(&client) {
+            clients.insert(position, client);
             self.items += 1;
         }
     }
@@ -308,27 +308,27 @@ impl Table {
         self.keys.len() > self.keys_max || self.bytes + self.items * ITEM_BYTES > TABLE_BYTES_MAX
     }
 
-    fn forget(&mut self, key: &[u8]) -> Option<Vec<u64>> {
+    fn untrack(&mut self, key: &[u8]) -> Option<Vec<u64>> {
         let clients = self.keys.remove(key)?;
         self.bytes -= key.len() + KEY_COST_BYTES;
         self.items -= clients.len();
         Some(clients)
     }
 
-    /// Forgets one key to make room: each time the next one in their order, round and round.
-    fn forget_next(&mut self) -> Option<(Bytes, Vec<u64>)> {
-        let from = (Bound::Included(&self.next_forgotten), Bound::Unbounded);
+    /// Evicts one key, round-robin in key order.
+    fn evict_next(&mut self) -> Option<(Bytes, Vec<u64>)> {
+        let from = (Bound::Included(&self.eviction_cursor), Bound::Unbounded);
         let next = self.keys.range::<Bytes, _>(from).next().or_else(|| self.keys.iter().next());
         let key = next?.0.clone();
-        let clients = self.forget(&key)?;
-        self.next_forgotten = key.clone();
+        let clients = self.untrack(&key)?;
+        self.eviction_cursor = key.clone();
         Some((key, clients))
     }
 
-    fn forget_all(&mut self) {
+    fn clear(&mut self) {
         (self.items, self.bytes) = (0, 0);
         let keys = std::mem::take(&mut self.keys);
-        // There may be a million, and the loop that leads may be waiting.
+        // Freeing a million keys would stall the event loop.
         if keys.len() > DROPPED_KEYS_MAX
             && let Ok(runtime) = Handle::try_current()
         {
@@ -391,14 +391,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn figures_add_up_whatever_is_forgotten() {
+    async fn sizes_stay_consistent_through_eviction_and_invalidation() {
         let tracking = Tracking::new(Arc::default());
         tracking.start(1, Mode::default());
         tracking.start(2, Mode { is_noloop: true, ..Mode::default() });
         tracking.set_keys_max(3);
         for key in ["d", "a", "c", "b", "e", "f"] {
-            tracking.remember(1, [key.as_bytes()].into_iter());
-            tracking.remember(2, [key.as_bytes(), key.as_bytes()].into_iter());
+            tracking.track(1, [key.as_bytes()].into_iter());
+            tracking.track(2, [key.as_bytes(), key.as_bytes()].into_iter());
         }
         let check = |keys: usize, items: usize| {
             let table = tracking.lock();
@@ -416,7 +416,7 @@ mod tests {
         tracking.changed(&[Change { key: None, origin: 0 }]);
         check(0, 0);
         tracking.stop(1);
-        tracking.remember(2, [&b"k"[..]].into_iter());
+        tracking.track(2, [&b"k"[..]].into_iter());
         tracking.stop(2);
         check(0, 0);
         assert!(!tracking.is_watching());

@@ -1,19 +1,18 @@
-//! COMMAND DOCS: what is said of commands to people.
+//! COMMAND DOCS: human-readable command documentation.
 //!
-//! The facts are those of Redis 7.0, since it is Redis' commands that we have: versions, costs,
-//! names and forms of arguments. The sentences are our own. They stand in `docs`: for each command
-//! a paragraph that begins with its name, then fields, then its arguments, a line each,
-//! those that are part of another one indented below it:
+//! Versions, complexities and argument syntax are those of Redis 7.0; the wording is our own. The
+//! files in the `docs` folder beside this module have one paragraph per command, sorted by name:
+//! the name, the fields, then one line per argument. Nested arguments are indented.
 //!
 //! ```text
 //! persist
-//! summary: Let a key live for ever
+//! summary: Clear a key's expiry
 //! complexity: O(1)
-//! - key key key=0             name and type; key: which of the key specs; also token=, since=,
-//!                             deprecated=, and after them flags: optional, multiple, …
+//! - key key key=0             name and type; then key= (index of the key spec), token=, since=,
+//!                             deprecated=; then flags: optional, multiple, …
 //! ```
 //!
-//! Group and version are in the rows of the table. One field Redis does not have: `differences`.
+//! The group and version come from the command spec. The `differences` field is an extension.
 
 use std::collections::HashMap;
 use std::iter::Peekable;
@@ -73,8 +72,8 @@ pub(super) fn entry(spec: &'static Spec) -> (Reply, Reply) {
         fields.push((Reply::bulk("arguments"), Reply::Array(arguments)));
     }
     if !spec.subcommands.is_empty() {
-        let rows = spec.subcommands.iter().map(entry).collect();
-        fields.push((Reply::bulk("subcommands"), Reply::Map(rows)));
+        let specs = spec.subcommands.iter().map(entry).collect();
+        fields.push((Reply::bulk("subcommands"), Reply::Map(specs)));
     }
     (Reply::bulk(spec.name), Reply::Map(fields))
 }

@@ -3,7 +3,7 @@
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Begin, Find, Spec};
 
-/// The ten elements that COMMAND says of each command.
+/// Returns the ten-element description of a command.
 pub(super) fn entry(spec: &Spec) -> Reply {
     Reply::Array(vec![
         Reply::bulk(spec.name),
@@ -18,13 +18,13 @@ pub(super) fn entry(spec: &Spec) -> Reply {
         match spec.subcommands {
             [] => Reply::Set(Vec::new()),
             // Redis has a set of none, and an array of some.
-            rows => Reply::Array(rows.iter().map(entry).collect()),
+            specs => Reply::Array(specs.iter().map(entry).collect()),
         },
     ])
 }
 
-/// Where the keys are and what becomes of them, in the newer form: one element for all keys, or,
-/// where they fare differently, one for each; and those that no range tells.
+/// Returns the key specifications: one for the key range, or one per key if their flags differ,
+/// followed by those for keys outside the range.
 fn key_specs(spec: &Spec) -> Vec<Reply> {
     let (first, last, step) = (spec.first_key, spec.last_key, spec.key_step);
     let in_range = |flags, first: i16, last| {
@@ -36,12 +36,12 @@ fn key_specs(spec: &Spec) -> Vec<Reply> {
         // Here the last key is counted from the first one; from the end it stays as it is.
         [flags] => vec![in_range(flags, first, if last < 0 { last } else { last - first })],
         each => {
-            let places = (first..).step_by(step.unsigned_abs().into());
+            let positions = (first..).step_by(step.unsigned_abs().into());
             // The last one is for all that are left.
             let is_last = |at| at + 1 == each.len();
             let until = |at| if is_last(at) { last.min(0) } else { 0 };
-            let places = places.zip(each).enumerate();
-            places.map(|(at, (place, flags))| in_range(flags, place, until(at))).collect()
+            let positions = positions.zip(each).enumerate();
+            positions.map(|(at, (position, flags))| in_range(flags, position, until(at))).collect()
         }
     };
     specs.extend(spec.more_keys.iter().map(|keys| {
@@ -55,8 +55,9 @@ fn key_specs(spec: &Spec) -> Vec<Reply> {
         };
         let find = match keys.find {
             Find::Count => {
-                let places = [number("keynumidx", 0), number("firstkey", 1), number("keystep", 1)];
-                typed("keynum", places.into())
+                let positions =
+                    [number("keynumidx", 0), number("firstkey", 1), number("keystep", 1)];
+                typed("keynum", positions.into())
             }
             Find::Range { last, limit } => {
                 let range = [number("lastkey", last), number("keystep", 1), number("limit", limit)];

@@ -1,4 +1,4 @@
-//! COMMAND: the command table, as clients read it.
+//! COMMAND subcommands: introspection of the command table.
 
 pub mod differences;
 mod docs;
@@ -48,7 +48,7 @@ pub(super) fn run(subcommand: Option<&str>, args: &[&[u8]]) -> Reply {
     }
 }
 
-/// Finds a row by its name; of a subcommand that is `container|name`.
+/// Finds a command spec by name. A subcommand is written `container|name`.
 fn find(name: &[u8]) -> Option<&'static Spec> {
     match name.iter().position(|byte| *byte == b'|') {
         None => table::lookup(name),
@@ -59,10 +59,10 @@ fn find(name: &[u8]) -> Option<&'static Spec> {
 /// Subcommands are listed too, each by itself: a container may be left out and one of them not.
 fn list(options: &[&[u8]]) -> Reply {
     let names = |is_in: &mut dyn FnMut(&Spec) -> bool| {
-        let rows =
+        let specs =
             table::all().iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
-        let rows = rows.filter(|spec| is_in(spec));
-        Reply::Array(rows.map(|spec| Reply::bulk(spec.name)).collect())
+        let specs = specs.filter(|spec| is_in(spec));
+        Reply::Array(specs.map(|spec| Reply::bulk(spec.name)).collect())
     };
     let [filter, by, value] = options else {
         return if options.is_empty() { names(&mut |_| true) } else { errors::syntax() };
@@ -86,36 +86,36 @@ fn list(options: &[&[u8]]) -> Reply {
 
 /// Shows the keys of a call, with what becomes of each.
 fn with_keys(call: &[&[u8]], show: impl Fn(&[u8], &'static str) -> Reply) -> Reply {
-    let Some((row, args)) = call.split_first().and_then(|(name, args)| {
+    let Some((resolved, args)) = call.split_first().and_then(|(name, args)| {
         let spec = table::lookup(name)?;
-        let row = match args.first().filter(|_| !spec.subcommands.is_empty()) {
+        let resolved = match args.first().filter(|_| !spec.subcommands.is_empty()) {
             Some(name) => spec.subcommand(name)?,
             None => spec,
         };
-        Some((row, args))
+        Some((resolved, args))
     }) else {
         return Reply::error("ERR Invalid command specified");
     };
-    if row.first_key == 0 && row.more_keys.is_empty() {
+    if resolved.first_key == 0 && resolved.more_keys.is_empty() {
         return Reply::error("ERR The command has no key arguments");
     }
-    if !row.accepts(args.len()) {
+    if !resolved.accepts(args.len()) {
         return Reply::error("ERR Invalid number of arguments specified for command");
     }
-    let shown: Vec<Reply> = row
+    let shown: Vec<Reply> = resolved
         .flagged_keys(args)
-        .filter_map(|(place, flags)| {
-            let flags = match row.name {
+        .filter_map(|(position, flags)| {
+            let flags = match resolved.name {
                 "set" => set_flags(args),
                 "bitfield" => bitfield_flags(args),
                 "delex" if args.len() == 1 => "RM delete",
                 "delex" => "RW access delete",
                 _ => flags,
             };
-            Some(show(args.get(place)?, flags))
+            Some(show(args.get(position)?, flags))
         })
         .collect();
-    if shown.is_empty() || !row.has_its_keys(args) {
+    if shown.is_empty() || !resolved.has_its_keys(args) {
         return Reply::error("ERR Invalid arguments specified for command");
     }
     Reply::Array(shown)

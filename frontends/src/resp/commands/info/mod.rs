@@ -1,4 +1,4 @@
-//! INFO: what a node says of itself, in the fields that tools look for.
+//! INFO and ROLE: node state and statistics, under the field names that Redis tools expect.
 
 mod process;
 
@@ -24,15 +24,15 @@ pub(super) fn role_name(cluster: &Cluster) -> &'static str {
     if cluster.role == Role::Leader { "master" } else { "slave" }
 }
 
-/// What sections are made from.
-struct Facts<'a> {
+/// The inputs of all sections.
+struct Sources<'a> {
     shared: &'a Shared,
     cluster: Cluster,
     status: Status,
     health: Option<Health>,
 }
 
-type Section = (&'static str, fn(&Facts<'_>, &mut String) -> fmt::Result);
+type Section = (&'static str, fn(&Sources<'_>, &mut String) -> fmt::Result);
 
 /// The section that is shown only to who asks for it, or for all.
 const COMMANDS: &str = "Commandstats";
@@ -60,7 +60,7 @@ pub(super) async fn run(shared: &Shared, args: &[&[u8]]) -> Reply {
     let status = shared.kv.status(false).await.unwrap_or(UNKNOWN);
     let cluster = Cluster::clone(&shared.kv.cluster().borrow());
     let health = shared.kv.health().await.unwrap_or_default();
-    let facts = Facts { shared, cluster, status, health };
+    let sources = Sources { shared, cluster, status, health };
     let asks = |name: &str| args.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
     let all = asks("all") || asks("everything");
     let default = all || args.is_empty() || asks("default");
@@ -76,7 +76,7 @@ pub(super) async fn run(shared: &Shared, args: &[&[u8]]) -> Reply {
         text.push_str("# ");
         text.push_str(name);
         text.push_str("\r\n");
-        write(&facts, &mut text).expect("a string takes all that is written to it");
+        write(&sources, &mut text).expect("a string takes all that is written to it");
     }
     Reply::Verbatim(text.into())
 }
@@ -97,8 +97,8 @@ const UNKNOWN: Status = Status {
     digest: None,
 };
 
-fn server(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
-    let shared = facts.shared;
+fn server(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
+    let shared = sources.shared;
     let uptime = shared.started.elapsed().as_secs();
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     write!(
@@ -125,15 +125,15 @@ fn server(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
         std::env::consts::ARCH,
         usize::BITS,
         std::process::id(),
-        cluster::node_id(facts.cluster.node),
+        cluster::node_id(sources.cluster.node),
         shared.port,
         now.unwrap_or_default().as_micros(),
         uptime / 86_400,
     )
 }
 
-fn clients(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
-    let clients = facts.shared.clients.all();
+fn clients(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
+    let clients = sources.shared.clients.all();
     let count = |is_one: fn(&ClientInfo) -> bool| {
         clients.iter().filter(|client| is_one(&client.info())).count()
     };
@@ -147,19 +147,19 @@ fn clients(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
          watching_clients:{}\r\n\
          clients_in_timeout_table:0\r\n",
         clients.len(),
-        facts.shared.options.max_connections,
+        sources.shared.options.max_connections,
         count(|info| info.is_blocked),
-        facts.shared.tracking.figures().clients,
+        sources.shared.tracking.sizes().clients,
         count(|info| info.watched > 0),
     )
 }
 
-fn memory(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
+fn memory(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
     // Where nothing is known of the process, the log is the best guess.
-    let log_bytes = facts.status.log_bytes;
+    let log_bytes = sources.status.log_bytes;
     let guess = process::Memory { resident: log_bytes as u64, peak: log_bytes as u64 };
     let process::Memory { resident, peak } = process::memory().unwrap_or(guess);
-    let health = facts.health.as_ref();
+    let health = sources.health.as_ref();
     for (name, bytes) in [
         ("used_memory", Some(resident)),
         ("used_memory_rss", Some(resident)),
@@ -197,7 +197,7 @@ fn human(bytes: u64) -> String {
     if unit == 'B' { format!("{bytes}B") } else { format!("{size:.2}{unit}") }
 }
 
-fn cpu(_: &Facts<'_>, text: &mut String) -> fmt::Result {
+fn cpu(_: &Sources<'_>, text: &mut String) -> fmt::Result {
     let Some(process::Time { system, user }) = process::time() else { return Ok(()) };
     write!(
         text,
@@ -208,7 +208,7 @@ fn cpu(_: &Facts<'_>, text: &mut String) -> fmt::Result {
     )
 }
 
-fn persistence(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
+fn persistence(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
     write!(
         text,
         "loading:{}\r\n\
@@ -221,13 +221,13 @@ fn persistence(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
          aof_rewrite_scheduled:0\r\n\
          aof_last_bgrewrite_status:ok\r\n\
          aof_last_write_status:ok\r\n",
-        u8::from(facts.cluster.loading),
-        facts.status.unsaved_changes,
+        u8::from(sources.cluster.loading),
+        sources.status.unsaved_changes,
     )
 }
 
-fn stats(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
-    let (stats, tracking) = (&facts.shared.stats, facts.shared.tracking.figures());
+fn stats(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
+    let (stats, tracking) = (&sources.shared.stats, sources.shared.tracking.sizes());
     write!(
         text,
         "total_connections_received:{}\r\n\
@@ -264,8 +264,8 @@ fn stats(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
 
 /// How often each command was called. How long calls took is not measured: those that come together
 /// are carried out together.
-fn command_stats(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
-    for (name, calls) in facts.shared.stats.commands() {
+fn command_stats(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
+    for (name, calls) in sources.shared.stats.commands() {
         write!(
             text,
             "cmdstat_{name}:calls={},usec=0,usec_per_call=0.00,rejected_calls={},failed_calls={}\r\n",
@@ -277,8 +277,8 @@ fn command_stats(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
     Ok(())
 }
 
-fn error_stats(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
-    for (word, count) in facts.shared.stats.errors() {
+fn error_stats(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
+    for (word, count) in sources.shared.stats.errors() {
         write!(text, "errorstat_{}:count={count}\r\n", String::from_utf8_lossy(&word))?;
     }
     Ok(())
@@ -330,8 +330,8 @@ fn live_replicas<'a>(
     })
 }
 
-fn replication(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
-    let (cluster, status) = (&facts.cluster, &facts.status);
+fn replication(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
+    let (cluster, status) = (&sources.cluster, &sources.status);
     write!(text, "role:{}\r\n", role_name(cluster))?;
     let offset = status.applied_index;
     if cluster.role == Role::Leader {
@@ -379,16 +379,16 @@ fn replication(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
     )
 }
 
-fn keyspace(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
-    let (keys, expires) = (facts.status.keys, facts.status.expiring_keys);
+fn keyspace(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
+    let (keys, expires) = (sources.status.keys, sources.status.expiring_keys);
     if keys == 0 {
         return Ok(());
     }
     write!(text, "db0:keys={keys},expires={expires},avg_ttl=0\r\n")
 }
 
-fn raftkv(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
-    let (cluster, status) = (&facts.cluster, &facts.status);
+fn raftkv(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
+    let (cluster, status) = (&sources.cluster, &sources.status);
     let leader = cluster.leader.as_ref().map_or("", |leader| leader.as_str());
     let identity = cluster.cluster.map(|identity| identity.to_string()).unwrap_or_default();
     write!(
@@ -404,7 +404,7 @@ fn raftkv(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
          applied_index:{}\r\n\
          last_log_index:{}\r\n\
          snapshot_index:{}\r\n",
-        facts.shared.options.version,
+        sources.shared.options.version,
         cluster.node,
         cluster.role.as_str(),
         cluster.term,
@@ -414,7 +414,7 @@ fn raftkv(facts: &Facts<'_>, text: &mut String) -> fmt::Result {
         status.last_log_index,
         status.snapshot_index,
     )?;
-    if let Some(health) = &facts.health {
+    if let Some(health) = &sources.health {
         write!(text, "recovering:{}\r\n", u8::from(status.recovering))?;
         write_health(health, text)?;
     }

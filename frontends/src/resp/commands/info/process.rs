@@ -1,6 +1,6 @@
-//! What the system knows of this process, for INFO: its memory, and the time it has computed.
+//! Process memory and CPU time for INFO, from Linux's `/proc`.
 //!
-//! From files of Linux that are always there and never block. Elsewhere nothing is known.
+//! These files never block. If they are missing, the functions return `None`.
 
 use std::fs::read_to_string;
 

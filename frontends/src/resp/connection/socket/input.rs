@@ -103,7 +103,7 @@ impl Input {
     /// Reserves capacity for `bytes` more, or for the rest of a large argument.
     async fn reserve(&mut self, bytes: usize, options: &Options) {
         let (length, capacity) = (self.buffer.len(), self.buffer.capacity());
-        let needed = match large::room(length, self.scanner.missing(length)) {
+        let needed = match large::bytes_to_reserve(length, self.scanner.missing(length)) {
             // One read more, or the last read would grow the buffer again.
             rest if rest > READ_BYTES_MAX => rest + READ_BYTES_MAX,
             _ => bytes,
