@@ -57,7 +57,7 @@ impl Budget {
     }
 
     fn take(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Failure> {
-        let busy = || Failure::Busy("too many bytes of requests and responses are under way");
+        let busy = || Failure::Busy("the memory limit for HTTP bodies is reached; retry later");
         let bytes = u32::try_from(bytes).map_err(|_| busy())?;
         Arc::clone(&self.bytes).try_acquire_many_owned(bytes).map_err(|_| busy())
     }
@@ -94,7 +94,7 @@ pub(super) async fn offload_if_large<T: Send + 'static>(
     if bytes < OFFLOAD_BYTES {
         return work();
     }
-    let broken = Failure::Internal("the work on a large value broke off");
+    let broken = Failure::Internal("the worker task for a large value failed");
     let Ok(permit) = Arc::clone(&budget.work).acquire_owned().await else { return Err(broken) };
     let done = tokio::task::spawn_blocking(move || {
         let _permit = permit;
@@ -107,7 +107,7 @@ async fn collect(mut body: Body, limit: usize, budget: &Budget) -> Result<Receiv
     let mut bytes = BytesMut::new();
     let mut held: Option<OwnedSemaphorePermit> = None;
     while let Some(frame) = body.frame().await {
-        let broken = |_| Failure::Invalid("invalid_body", "the body ends before its length".into());
+        let broken = |_| Failure::Invalid("invalid_body", "the request body is incomplete".into());
         let Ok(piece) = frame.map_err(broken)?.into_data() else { continue };
         if piece.len() > limit - bytes.len() {
             return Err(Failure::TooLarge(limit));
@@ -211,7 +211,7 @@ impl Put {
             return Err(Failure::TooLarge(max_value_bytes));
         }
         if self.ttl_ms.is_some_and(|ttl| ttl == 0 || ttl > MAX_TTL_MS) {
-            let message = format!("ttl_ms is a whole number from 1 to {MAX_TTL_MS}");
+            let message = format!("ttl_ms must be a whole number from 1 to {MAX_TTL_MS}");
             return Err(Failure::Invalid("invalid_body", message));
         }
         Ok(self)
@@ -266,7 +266,7 @@ impl Serialize for Deleted<'_> {
 
 /// Returns JSON text of something that always has one.
 pub(super) fn text(value: &impl Serialize) -> Result<Vec<u8>, Failure> {
-    serde_json::to_vec(value).map_err(|_| Failure::Internal("a response has no form in JSON"))
+    serde_json::to_vec(value).map_err(|_| Failure::Internal("cannot encode the response as JSON"))
 }
 
 /// Returns a response of any length, within the budget.

@@ -17,6 +17,9 @@ use serde::{Serialize, Serializer};
 use super::response;
 use crate::cluster::Cluster;
 
+const MISDIRECTED: &str = "the Host header names none of this cluster's nodes: use an address, \
+                           localhost, or a name from --http-peers";
+
 /// Why a request was not done, or may not have been.
 #[derive(Debug)]
 pub(crate) enum Failure {
@@ -87,7 +90,7 @@ impl Failure {
             Self::Invalid(code, message) => (S::BAD_REQUEST, code, message.clone().into()),
             Self::NotFound(_) => (S::NOT_FOUND, "not_found", "the key does not exist".into()),
             Self::UnknownRoute => {
-                (S::NOT_FOUND, "unknown_route", "nothing lives here; GET / lists what does".into())
+                (S::NOT_FOUND, "unknown_route", "unknown route; GET / lists the routes".into())
             }
             Self::Method => (
                 S::METHOD_NOT_ALLOWED,
@@ -98,16 +101,14 @@ impl Failure {
                 let (code, message) = describe_rejected(*status, reason);
                 (*status, code, message)
             }
-            Self::SlowHead => (
-                S::REQUEST_TIMEOUT,
-                "timeout",
-                "the head of the request did not arrive in time".into(),
-            ),
+            Self::SlowHead => {
+                (S::REQUEST_TIMEOUT, "timeout", "the request headers did not arrive in time".into())
+            }
             Self::SlowBody => {
                 (S::REQUEST_TIMEOUT, "timeout", "the body did not arrive in time".into())
             }
             Self::WrongType => {
-                (S::CONFLICT, "wrong_type", "the key holds another type than a string".into())
+                (S::CONFLICT, "wrong_type", "the key's value is not a string".into())
             }
             Self::OutOfMemory => (
                 S::INSUFFICIENT_STORAGE,
@@ -115,33 +116,28 @@ impl Failure {
                 "used memory exceeds maxmemory: delete keys or raise the limit".into(),
             ),
             Self::NotLeader { leader, .. } => {
-                (S::CONFLICT, "not_leader", format!("node {leader} leads; ask there").into())
+                let message = format!("node {leader} is the leader; retry there");
+                (S::CONFLICT, "not_leader", message.into())
             }
             Self::Precondition(_) => (
                 S::PRECONDITION_FAILED,
                 "precondition_failed",
-                "the key is not as the condition asks".into(),
+                "the key's version does not satisfy If-Match or If-None-Match".into(),
             ),
             Self::KeyTooLong => {
-                (S::URI_TOO_LONG, "key_too_long", "a key has at most 65536 bytes".into())
+                (S::URI_TOO_LONG, "key_too_long", "the key is longer than 65536 bytes".into())
             }
             Self::TooLarge(limit) => (
                 S::PAYLOAD_TOO_LARGE,
                 "too_large",
-                format!("the limit is {limit} bytes for this (--max-value-bytes)").into(),
+                format!("the body or value exceeds {limit} bytes (--max-value-bytes)").into(),
             ),
             Self::MediaType => (
                 S::UNSUPPORTED_MEDIA_TYPE,
                 "unsupported_media_type",
                 "send Content-Type: application/json, or application/octet-stream for bytes".into(),
             ),
-            Self::Misdirected => (
-                S::MISDIRECTED_REQUEST,
-                "misdirected",
-                "the Host header names none of this cluster's nodes: use an address, localhost, or \
-                 a name from --http-peers"
-                    .into(),
-            ),
+            Self::Misdirected => (S::MISDIRECTED_REQUEST, "misdirected", MISDIRECTED.into()),
             Self::Store(error) => {
                 let (status, code) = store_status(error);
                 (status, code, error.to_string().into())
@@ -159,10 +155,10 @@ impl Failure {
 fn describe_rejected(status: StatusCode, reason: &str) -> (&'static str, Cow<'static, str>) {
     match status {
         StatusCode::URI_TOO_LONG => {
-            ("uri_too_long", "a request target has at most 65534 bytes".into())
+            ("uri_too_long", "the request target is longer than 65534 bytes".into())
         }
         StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE => {
-            ("head_too_large", "the head of a request has at most 256 KiB and 100 headers".into())
+            ("head_too_large", "the request head exceeds 256 KiB or 100 headers".into())
         }
         StatusCode::NOT_IMPLEMENTED => ("unsupported_transfer_encoding", reason.to_owned().into()),
         _ => ("malformed_request", format!("not an HTTP/1 request: {reason}").into()),
@@ -248,7 +244,7 @@ impl IntoResponse for Failure {
     fn into_response(self) -> Response {
         let (status, text) = self.text();
         if let Self::Internal(message) = &self {
-            tracing::error!(message, "the store answered an HTTP request in an unknown form");
+            tracing::error!(message, "HTTP request failed with an internal error");
         }
         let mut response = response::json(status, text);
         let headers = response.headers_mut();

@@ -34,10 +34,10 @@ pub(super) fn decode(text: &[u8]) -> Option<Bytes> {
 pub(super) fn key(uri: &Uri) -> Result<Bytes, Failure> {
     let Some(encoded) = uri.path().strip_prefix("/kv/") else { return Err(Failure::UnknownRoute) };
     let Some(key) = decode(encoded.as_bytes()) else {
-        return Err(Failure::Invalid("invalid_key", "a % in the path begins no escape".into()));
+        return Err(Failure::Invalid("invalid_key", "invalid percent-encoding in the key".into()));
     };
     if key.is_empty() {
-        return Err(Failure::Invalid("invalid_key", "a key has at least one byte".into()));
+        return Err(Failure::Invalid("invalid_key", "the key must not be empty".into()));
     }
     if key.len() > MAX_KEY_BYTES {
         return Err(Failure::KeyTooLong);
@@ -63,7 +63,7 @@ pub(super) fn query<const N: usize>(
             return Err(invalid(format!("{name} is given twice")));
         }
         let Some(value) = decode(value.replace('+', " ").as_bytes()) else {
-            return Err(invalid(format!("a % in {name} begins no escape")));
+            return Err(invalid(format!("invalid percent-encoding in {name}")));
         };
         values[at] = Some(value);
     }

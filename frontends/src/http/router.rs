@@ -65,7 +65,7 @@ impl Service {
             return Ok(None);
         }
         let held = self.in_flight.try_acquire();
-        held.map(Some).map_err(|_| Failure::Busy("too many requests are under way"))
+        held.map(Some).map_err(|_| Failure::Busy("too many requests in flight; retry later"))
     }
 
     /// Calls the handler. Key requests bypass axum's router, which would decode and copy the key
@@ -122,7 +122,7 @@ fn check_host(request: &Request, kv: &dyn Kv) -> Result<(), Failure> {
     // RFC 9112, section 3.2: without it nobody could say whom the request is meant for.
     let hosts = headers.get_all(header::HOST).iter().count();
     if hosts > 1 || hosts == 0 && request.version() == Version::HTTP_11 {
-        let reason = "it takes one Host header".to_owned();
+        let reason = "exactly one Host header is required".to_owned();
         return Err(Failure::Rejected(StatusCode::BAD_REQUEST, reason));
     }
     // To an address that is not to be trusted a browser tells neither, if it reads. But it always

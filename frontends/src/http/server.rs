@@ -95,7 +95,7 @@ pub async fn serve(
     drop((listener, stopping));
     let finish = async { while connections.join_next().await.map(report).is_some() {} };
     if timeout(options.stop_timeout, finish).await.is_err() {
-        tracing::warn!("HTTP requests still under way are cut off");
+        tracing::warn!("shutdown timed out; aborting HTTP requests in progress");
     }
     Ok(())
 }
@@ -114,7 +114,7 @@ pub async fn serve_connection(
 
 fn report(ended: Result<(), tokio::task::JoinError>) {
     if let Err(error) = ended {
-        tracing::error!(%error, "an HTTP connection ended by a panic");
+        tracing::error!(%error, "HTTP connection task panicked");
     }
 }
 
@@ -132,7 +132,7 @@ async fn accept(listener: &TcpListener) -> TcpStream {
                         | ErrorKind::Interrupted
                 ) => {}
             Err(error) => {
-                tracing::warn!(%error, "accepting HTTP connections pauses");
+                tracing::warn!(%error, "cannot accept HTTP connections; retrying");
                 sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -235,7 +235,7 @@ fn last_failure(end: &End, error: Option<hyper::Error>, is_settled: bool) -> Opt
         return Some(Failure::SlowHead);
     }
     if end.has_fragment {
-        let reason = "a # in its target, which in a key is written %23".to_owned();
+        let reason = "the target contains #; encode it as %23".to_owned();
         return Some(Failure::Rejected(StatusCode::BAD_REQUEST, reason));
     }
     // While something else is being answered, nobody could tell what the answer is to.
@@ -246,7 +246,7 @@ fn last_failure(end: &End, error: Option<hyper::Error>, is_settled: bool) -> Opt
 
 /// Sends 503 to a connection over the limit.
 async fn refuse(mut stream: TcpStream, stopped: watch::Receiver<()>, _held: OwnedSemaphorePermit) {
-    let response = Failure::Busy("too many connections are open here").closing_response(false);
+    let response = Failure::Busy("too many open connections; retry later").closing_response(false);
     if let Ok(Ok(())) = timeout(LINGER_TIME, stream.write_all(&response)).await {
         linger(Box::new(stream), stopped).await;
     }

@@ -54,10 +54,10 @@ pub fn reply(error: &Error, cluster: &Cluster, slot: u16) -> Reply {
             Reply::error("CLUSTERDOWN The node is shutting down")
         }
         Error::Unavailable(Unavailable::Busy) => {
-            Reply::error("TRYAGAIN What was asked for before takes too long, nothing was done")
+            Reply::error("TRYAGAIN Timed out waiting behind earlier requests, nothing was done")
         }
         Error::Unavailable(Unavailable::Overloaded) => {
-            Reply::error("TRYAGAIN Too many writes are under way, nothing was done")
+            Reply::error("TRYAGAIN Too many writes are in flight, nothing was done")
         }
         // To send it again would not help before somebody has made room: Redis' word for "cannot
         // persist".
@@ -69,7 +69,7 @@ pub fn reply(error: &Error, cluster: &Cluster, slot: u16) -> Reply {
              run 'raftkv cluster upgrade', or raise --max-value-bytes on every node",
         ),
         Error::Unknown => Reply::error(
-            "TIMEOUT The outcome is unknown: the command may have been done, or may still be",
+            "TIMEOUT The outcome is unknown: the command may have run, or may still run",
         ),
     }
 }

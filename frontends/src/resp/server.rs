@@ -122,7 +122,7 @@ pub async fn serve(
         }
     };
     if tokio::time::timeout(server.shared.options.stop_timeout, finish).await.is_err() {
-        tracing::warn!(connections = connections.len(), "cutting off connections that do not end");
+        tracing::warn!(connections = connections.len(), "shutdown timed out; closing RESP clients");
         connections.shutdown().await;
     }
     Ok(())
@@ -144,7 +144,7 @@ fn accept(
         return;
     }
     if let Err(error) = set_socket_options(&stream) {
-        tracing::debug!(%peer, %error, "a client left at once");
+        tracing::debug!(%peer, %error, "cannot set socket options; dropping the RESP connection");
         return;
     }
     let server = Arc::clone(server);
@@ -180,7 +180,7 @@ async fn back_off(error: &io::Error) {
 fn report(ended: Result<io::Result<()>, tokio::task::JoinError>) {
     match ended {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::debug!(%error, "a RESP connection broke"),
-        Err(error) => tracing::error!(%error, "a RESP connection failed"),
+        Ok(Err(error)) => tracing::debug!(%error, "RESP connection closed after an I/O error"),
+        Err(error) => tracing::error!(%error, "RESP connection task panicked"),
     }
 }

@@ -67,10 +67,10 @@ async fn a_key_is_the_rest_of_the_path() {
         assert_eq!(reply, json("200 OK", &[&format!("etag: \"{version}\"")], &body), "{target}");
     }
     for target in ["/kv/%", "/kv/%2", "/kv/%zz", "/kv/%2%32", "/kv/a%+1"] {
-        let body = r#"{"error":"invalid_key","message":"a % in the path begins no escape"}"#;
+        let body = r#"{"error":"invalid_key","message":"invalid percent-encoding in the key"}"#;
         assert_eq!(server.get(target, &[]).await, json("400 Bad Request", &[], body), "{target}");
     }
-    let body = r#"{"error":"invalid_key","message":"a key has at least one byte"}"#;
+    let body = r#"{"error":"invalid_key","message":"the key must not be empty"}"#;
     assert_eq!(server.get("/kv/", &[]).await, json("400 Bad Request", &[], body));
     server.stop().await;
 }
@@ -122,7 +122,7 @@ async fn a_write_can_ask_for_the_version_it_replaces() {
     let server = Server::start().await;
     let refused = |version: &str| {
         let body = format!(
-            r#"{{"error":"precondition_failed","message":"the key is not as the condition asks","version":{version}}}"#
+            r#"{{"error":"precondition_failed","message":"the key's version does not satisfy If-Match or If-None-Match","version":{version}}}"#
         );
         json("412 Precondition Failed", &[], &body)
     };
@@ -159,7 +159,7 @@ async fn a_write_can_ask_for_the_version_it_replaces() {
 #[tokio::test]
 async fn a_condition_that_is_not_understood_is_refused() {
     let server = Server::start().await;
-    let quoted = "takes * or a version in quotes, as ETag gives it";
+    let quoted = "must be * or a quoted version, as in the ETag header";
     let cases: [(&[&str], String); 4] = [
         (&["if-match: 1"], format!("if-match {quoted}")),
         (&["if-none-match: \"1"], format!("if-none-match {quoted}")),
@@ -327,7 +327,7 @@ async fn the_index_lists_the_routes() {
 #[tokio::test]
 async fn a_key_of_another_type_is_a_conflict() {
     let server = Server::start().await;
-    let body = r#"{"error":"wrong_type","message":"the key holds another type than a string"}"#;
+    let body = r#"{"error":"wrong_type","message":"the key's value is not a string"}"#;
     // There is no other type yet: a string that has lost its value stands for one.
     server.put("/kv/a", &[], r#"{"value":"lost"}"#).await;
     let mut replies = server.kv.execute(http::get(b"a")).await.unwrap();

@@ -14,7 +14,7 @@ async fn a_follower_points_to_the_leader_with_the_same_request() {
     let server = Server::start().await;
     server.kv.change(|cluster| (cluster.role, cluster.leader) = (Role::Follower, Some(node("B"))));
     server.kv.answer(Err(Error::NotLeader { leader: node("B") }));
-    let body = r#"{"error":"not_leader","message":"node B leads; ask there","leader":{"id":"B","http":"http://127.0.0.1:8002"}}"#;
+    let body = r#"{"error":"not_leader","message":"node B is the leader; retry there","leader":{"id":"B","http":"http://127.0.0.1:8002"}}"#;
     for (method, target) in [
         ("GET", "/kv/a%2Fb%00"),
         ("DELETE", "/kv/a"),
@@ -161,12 +161,12 @@ async fn a_body_that_is_not_the_expected_json_is_refused() {
         (
             "{\"value\":\"a\",\"ttl_ms\":0}",
             "invalid_body",
-            "ttl_ms is a whole number from 1 to 9007199254740991",
+            "ttl_ms must be a whole number from 1 to 9007199254740991",
         ),
         (
             "{\"value\":\"a\",\"ttl_ms\":9007199254740992}",
             "invalid_body",
-            "ttl_ms is a whole number from 1 to 9007199254740991",
+            "ttl_ms must be a whole number from 1 to 9007199254740991",
         ),
         (
             "{\"value\":\"a\",\"ttl_ms\":-1}",
@@ -234,7 +234,7 @@ async fn a_form_cannot_write() {
 async fn too_large_is_said_before_it_is_read() {
     let server = Server::with(Options { max_value_bytes: 10, ..Options::default() }).await;
     let too_large = |limit: u64| {
-        let message = format!("the limit is {limit} bytes for this (--max-value-bytes)");
+        let message = format!("the body or value exceeds {limit} bytes (--max-value-bytes)");
         error("413 Payload Too Large", &["connection: close"], "too_large", &message)
     };
     let limit = 16 + (64 << 10);
@@ -264,11 +264,11 @@ async fn too_large_is_said_before_it_is_read() {
 #[tokio::test]
 async fn an_unknown_parameter_is_refused() {
     let server = Server::start().await;
-    let limit = "limit is a whole number from 1 to 1000";
+    let limit = "limit must be a whole number from 1 to 1000";
     let cases = [
         ("/kv?prefx=a", "unknown parameter \\\"prefx\\\""),
         ("/kv?prefix=a&prefix=b", "prefix is given twice"),
-        ("/kv?prefix=%4", "a % in prefix begins no escape"),
+        ("/kv?prefix=%4", "invalid percent-encoding in prefix"),
         ("/kv?limit=0", limit),
         ("/kv?limit=1001", limit),
         ("/kv?limit=-1", limit),
@@ -276,7 +276,7 @@ async fn an_unknown_parameter_is_refused() {
         ("/kv?limit=", limit),
         ("/kv?limit=99999999999999999999", limit),
         ("/kv/a?ttl_ms=1", "unknown parameter \\\"ttl_ms\\\""),
-        ("/status?digest=yes", "digest is true or false"),
+        ("/status?digest=yes", "digest must be true or false"),
     ];
     for (target, message) in cases {
         let expected = error("400 Bad Request", &[], "invalid_query", message);
@@ -284,7 +284,7 @@ async fn an_unknown_parameter_is_refused() {
     }
     let bytes = "content-type: application/octet-stream";
     let reply = server.ask(request("PUT", "/kv/a?ttl_ms=0", &[bytes], "v")).await;
-    let message = "ttl_ms is a whole number from 1 to 9007199254740991";
+    let message = "ttl_ms must be a whole number from 1 to 9007199254740991";
     let expected = error("400 Bad Request", &["connection: close"], "invalid_query", message);
     assert_eq!(reply, expected);
     server.stop().await;
@@ -294,7 +294,7 @@ async fn an_unknown_parameter_is_refused() {
 async fn unknown_routes_and_methods_are_json_too() {
     let server = Server::start().await;
     let unknown =
-        error("404 Not Found", &[], "unknown_route", "nothing lives here; GET / lists what does");
+        error("404 Not Found", &[], "unknown_route", "unknown route; GET / lists the routes");
     for (method, target) in
         [("GET", "/x"), ("PUT", "/kvx"), ("POST", "/KV/a"), ("GET", "//kv/a"), ("OPTIONS", "*")]
     {

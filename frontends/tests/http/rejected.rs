@@ -25,8 +25,8 @@ fn rejections() -> Vec<(Vec<u8>, String)> {
     let coding = malformed("invalid transfer-encoding parsed");
     let header = malformed("invalid HTTP header parsed");
     let version = malformed("invalid HTTP version parsed");
-    let too_long = "a request target has at most 65534 bytes";
-    let too_large = "the head of a request has at most 256 KiB and 100 headers";
+    let too_long = "the request target is longer than 65534 bytes";
+    let too_large = "the request head exceeds 256 KiB or 100 headers";
     let too_large = rejected("431 Request Header Fields Too Large", "head_too_large", too_large);
     vec![
         (b"\0\0\0\0\r\n\r\n".to_vec(), malformed("invalid HTTP method parsed")),
@@ -154,7 +154,7 @@ async fn an_answer_is_not_taken_for_a_rejection() {
 #[tokio::test]
 async fn a_target_has_no_fragment() {
     let server = Server::start().await;
-    let refused = malformed("a # in its target, which in a key is written %23");
+    let refused = malformed("the target contains #; encode it as %23");
     let put = |target: &str| {
         let value = r##"{"value":"#"}"##;
         request("PUT", target, &["content-type: application/json", "x-any: #"], value)
@@ -187,7 +187,7 @@ async fn a_target_has_no_fragment() {
 #[tokio::test]
 async fn a_request_names_one_host() {
     let server = Server::start().await;
-    let message = "not an HTTP/1 request: it takes one Host header";
+    let message = "not an HTTP/1 request: exactly one Host header is required";
     let body = format!(r#"{{"error":"malformed_request","message":"{message}"}}"#);
     let refused = json("400 Bad Request", &["connection: close"], &body);
     for head in ["GET / HTTP/1.1\r\n\r\n", "GET / HTTP/1.1\r\nhost: a\r\nhost: b\r\n\r\n"] {
@@ -239,7 +239,7 @@ async fn the_odd_forms_of_a_request_are_taken() {
         assert!(reply.starts_with(&format!("HTTP/1.1 {status}\r\n")), "{body}: {reply}");
         assert!(reply.contains(r#"{"error":""#), "{body}: {reply}");
     }
-    let empty = r#"{"error":"invalid_key","message":"a key has at least one byte"}"#;
+    let empty = r#"{"error":"invalid_key","message":"the key must not be empty"}"#;
     for method in ["GET", "DELETE"] {
         let reply = server.ask(request(method, "/kv/", &[], "")).await;
         assert_eq!(reply, json("400 Bad Request", &[], empty), "{method}");
@@ -306,8 +306,8 @@ async fn pages_of_keys_that_fit_into_no_link_lead_on() {
         let put = http::put(&long(b"z", 0x80, end), b"v", None, Condition::None);
         server.kv.execute(put).await.expect("a write");
     }
-    let message = "no link to the next page fits into a request, so long is what the keys here \
-                   have in common: ask with a greater limit, or list them with SCAN";
+    let message = "the link to the next page would be too long, because the keys share a long \
+                   prefix: use a larger limit, or list them with SCAN";
     let body = format!(r#"{{"error":"link_too_long","message":"{message}"}}"#);
     assert_eq!(list(&server, 1).await, Err(json("400 Bad Request", &[], &body)));
     for limit in [2, 3, 4, 5] {

@@ -111,7 +111,7 @@ async fn a_request_target_beyond_its_limit_is_refused() {
 #[tokio::test]
 async fn a_slow_head_is_cut_off() {
     let server = Server::with(Options { header_timeout: SHORT, ..Options::default() }).await;
-    let slow = r#"{"error":"timeout","message":"the head of the request did not arrive in time"}"#;
+    let slow = r#"{"error":"timeout","message":"the request headers did not arrive in time"}"#;
     let slow = json("408 Request Timeout", &["connection: close"], slow);
     let mut client = server.connect().await;
     client.send("GET /kv/a HTTP/1.1\r\nhost:").await;
@@ -221,7 +221,7 @@ async fn the_bytes_of_all_bodies_have_a_limit() {
     // The first one still holds its body, and both do not fit.
     let mut second = server.connect().await;
     second.send(put("b")).await;
-    let body = r#"{"error":"overloaded","message":"too many bytes of requests and responses are under way"}"#;
+    let body = r#"{"error":"overloaded","message":"the memory limit for HTTP bodies is reached; retry later"}"#;
     let response = second.response().await;
     assert!(response.starts_with("HTTP/1.1 503 ") && response.ends_with(body), "{response}");
     server.kv.hold(false);
@@ -249,7 +249,7 @@ async fn connection_over_the_limit_gets_503() {
         assert!(client.response().await.starts_with("HTTP/1.1 200 OK\r\n"));
         open.push(client);
     }
-    let full = r#"{"error":"overloaded","message":"too many connections are open here"}"#;
+    let full = r#"{"error":"overloaded","message":"too many open connections; retry later"}"#;
     let headers = ["retry-after: 1", "connection: close"];
     let full = json("503 Service Unavailable", &headers, full);
     for _ in 0..3 {
@@ -271,7 +271,7 @@ async fn request_over_the_limit_gets_503() {
     first.send(request("GET", "/kv/a", &[], "")).await;
     second.send(request("GET", "/kv", &[], "")).await;
     server.kv.called(2).await;
-    let body = r#"{"error":"overloaded","message":"too many requests are under way"}"#;
+    let body = r#"{"error":"overloaded","message":"too many requests in flight; retry later"}"#;
     let reply = server.get("/kv/a", &[]).await;
     assert_eq!(reply, json("503 Service Unavailable", &["retry-after: 1"], body));
     assert!(server.get("/readyz", &[]).await.starts_with("HTTP/1.1 200 OK\r\n"));

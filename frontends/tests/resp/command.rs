@@ -76,7 +76,7 @@ async fn more_names_than_there_are_commands_are_refused() {
         let all = ask(&kv, &format!("COMMAND {subcommand} {}", names(512))).await;
         assert!(all.starts_with("*512\r\n") || all.starts_with("*1024\r\n"), "{subcommand}");
         let more = ask(&kv, &format!("COMMAND {subcommand} {}", names(513))).await;
-        assert_eq!(more, "-ERR more names than there are commands\r\n");
+        assert_eq!(more, "-ERR too many command names: the limit is 512\r\n");
     }
 }
 
@@ -156,7 +156,9 @@ async fn docs_have_the_form_that_redis_gives_them() {
     };
     let get = [
         "%1\r\n$3\r\nget\r\n%5\r\n",
-        &bulks("summary|Read a string|since|1.0.0|group|string|complexity|O(1)|arguments"),
+        &bulks(
+            "summary|Return the string at a key|since|1.0.0|group|string|complexity|O(1)|arguments",
+        ),
         "*1\r\n%3\r\n",
         &bulks("name|key|type|key|key_spec_index"),
         ":0\r\n",
@@ -165,14 +167,16 @@ async fn docs_have_the_form_that_redis_gives_them() {
     // All that a paragraph can have: an old command, a history, arguments within arguments.
     let slots = [
         "%1\r\n$13\r\ncluster|slots\r\n%8\r\n",
-        &bulks("summary|List ranges of slots, each with its nodes|since|3.0.0|group|cluster"),
+        &bulks(
+            "summary|List the slot ranges and the nodes that serve them|since|3.0.0|group|cluster",
+        ),
         &bulks("complexity|O(N), N: nodes|doc_flags"),
         "~1\r\n+deprecated\r\n",
         &bulks("deprecated_since|7.0.0|replaced_by|`CLUSTER SHARDS`|history"),
         "~2\r\n*2\r\n",
-        &bulks("4.0.0|Tells the IDs of nodes"),
+        &bulks("4.0.0|Includes node IDs"),
         "*2\r\n",
-        &bulks("7.0.0|Tells more of how nodes are reached"),
+        &bulks("7.0.0|Includes more network details of each node"),
     ];
     assert_eq!(resp3(&kv, "COMMAND DOCS cluster|slots").await, slots.concat());
     let pause = [

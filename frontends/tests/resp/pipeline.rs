@@ -224,7 +224,7 @@ async fn blocked_commands_count_against_the_buffer_limit() {
     let few = [request(&wait[..100]), words("PING")].concat();
     let many = [request(&wait), words("PING")].concat();
     let answers = talk_to(&server, &[&many]).await;
-    let expected = "-ERR too much is held by clients that wait: the client buffer limit is \
+    let expected = "-ERR blocked clients hold too much memory: the client buffer limit is \
                     1048576 bytes (grows with --node-memory)\r\n+PONG\r\n";
     assert_eq!(String::from_utf8(answers).unwrap(), expected);
     // A timeout that is a key's name is none: an error, and not that there is no room.

@@ -376,11 +376,11 @@ async fn errors_of_the_store_have_the_words_clients_act_on() {
         (unavailable(Unavailable::Stopping), "CLUSTERDOWN The node is shutting down"),
         (
             unavailable(Unavailable::Busy),
-            "TRYAGAIN What was asked for before takes too long, nothing was done",
+            "TRYAGAIN Timed out waiting behind earlier requests, nothing was done",
         ),
         (
             unavailable(Unavailable::Overloaded),
-            "TRYAGAIN Too many writes are under way, nothing was done",
+            "TRYAGAIN Too many writes are in flight, nothing was done",
         ),
         (
             unavailable(Unavailable::NoSpace),
@@ -392,7 +392,7 @@ async fn errors_of_the_store_have_the_words_clients_act_on() {
         ),
         (
             Error::Unknown,
-            "TIMEOUT The outcome is unknown: the command may have been done, or may still be",
+            "TIMEOUT The outcome is unknown: the command may have run, or may still run",
         ),
     ] {
         let kv = Memory::new();

@@ -146,8 +146,7 @@ async fn only_exec_depends_on_the_cluster() {
     let ends = "-ERR EXEC without MULTI\r\n-ERR DISCARD without MULTI\r\n";
     assert_eq!(say(&kv, &commands).await, format!("{queued}{moved}{ends}"));
     kv.fail([Error::Unknown]);
-    let unknown =
-        "-TIMEOUT The outcome is unknown: the command may have been done, or may still be\r\n";
+    let unknown = "-TIMEOUT The outcome is unknown: the command may have run, or may still run\r\n";
     assert_eq!(say(&kv, &commands[..4]).await, format!("{queued}{unknown}"));
     kv.fail([Error::NoLeader]);
     // By the time that it is told, somebody leads.

@@ -59,7 +59,7 @@ pub(super) fn read_list(replies: &[Reply]) -> Result<Listed, Failure> {
     Ok(Listed { items, next })
 }
 
-const UNEXPECTED_REPLY: Failure = Failure::Internal("the store's reply is not one to this request");
+const UNEXPECTED_REPLY: Failure = Failure::Internal("unexpected reply from the store");
 
 /// Returns the reply to the one command of a batch.
 fn one(replies: &[Reply]) -> Result<&Reply, Failure> {
@@ -76,7 +76,7 @@ fn refused<T>(outcome: Option<http::Outcome>) -> Result<Outcome<T>, Failure> {
         Some(http::Outcome::Precondition(version)) => Ok(Outcome::Refused(version)),
         Some(http::Outcome::WrongType) => Err(Failure::WrongType),
         Some(http::Outcome::InvalidTtl) => {
-            Err(Failure::Invalid("invalid_body", "ttl_ms reaches beyond all time".into()))
+            Err(Failure::Invalid("invalid_body", "ttl_ms overflows the expiry timestamp".into()))
         }
         Some(http::Outcome::Done(_)) | None => Err(UNEXPECTED_REPLY),
     }

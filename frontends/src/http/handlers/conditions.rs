@@ -146,7 +146,7 @@ fn tags(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Tags>, Failure>
 }
 
 fn malformed(name: &HeaderName) -> Failure {
-    let message = format!("{name} takes * or a version in quotes, as ETag gives it");
+    let message = format!("{name} must be * or a quoted version, as in the ETag header");
     Failure::Invalid("invalid_condition", message)
 }
 

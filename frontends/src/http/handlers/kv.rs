@@ -118,7 +118,7 @@ fn ttl_of_query(uri: &Uri) -> Result<Option<u64>, Failure> {
     let as_json = || serde_json::from_slice(&ttl_ms).ok().map(|WholeNumber(ttl_ms)| ttl_ms);
     let ttl_ms = params::number(&ttl_ms, 0, u64::MAX).or_else(as_json);
     ttl_ms.filter(|ttl_ms| (1..=MAX_TTL_MS).contains(ttl_ms)).map(Some).ok_or_else(|| {
-        let message = format!("ttl_ms is a whole number from 1 to {MAX_TTL_MS}");
+        let message = format!("ttl_ms must be a whole number from 1 to {MAX_TTL_MS}");
         Failure::Invalid("invalid_query", message)
     })
 }
@@ -185,7 +185,7 @@ pub(crate) async fn list(
     let limit = match limit {
         None => PAGE_KEYS,
         Some(limit) => params::number(&limit, 1, PAGE_KEYS_MAX).ok_or_else(|| {
-            let message = format!("limit is a whole number from 1 to {PAGE_KEYS_MAX}");
+            let message = format!("limit must be a whole number from 1 to {PAGE_KEYS_MAX}");
             Failure::Invalid("invalid_query", message)
         })?,
     };
@@ -244,8 +244,8 @@ fn page(listed: &Listed, prefix: &[u8], limit: u64, max_bytes: usize) -> Result<
 }
 
 fn unlinkable() -> Failure {
-    let message = "no link to the next page fits into a request, so long is what the keys here \
-                   have in common: ask with a greater limit, or list them with SCAN";
+    let message = "the link to the next page would be too long, because the keys share a long \
+                   prefix: use a larger limit, or list them with SCAN";
     Failure::Invalid("link_too_long", message.into())
 }
 

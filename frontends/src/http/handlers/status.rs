@@ -104,7 +104,7 @@ pub(crate) async fn status(
         None | Some(b"false") => false,
         Some(b"true") => true,
         Some(_) => {
-            let message = "digest is true or false".to_owned();
+            let message = "digest must be true or false".to_owned();
             return Err(Failure::Invalid("invalid_query", message));
         }
     };

@@ -89,7 +89,7 @@ impl Encoder {
         out: &mut BytesMut,
         limit: usize,
     ) -> Step {
-        assert!(self.pending.is_empty(), "one reply is complete before the next one begins");
+        assert!(self.pending.is_empty(), "the previous reply must be fully encoded");
         match self.encode(reply, protocol, out) {
             None if self.pending.is_empty() => Step::Done,
             None => self.resume(protocol, out, limit),
@@ -194,7 +194,7 @@ pub fn encode(reply: Reply, protocol: Protocol, out: &mut BytesMut) {
         out.extend_from_slice(&bytes);
         step = encoder.resume(protocol, out, usize::MAX);
     }
-    assert_eq!(step, Step::Done, "only a limit makes an encoder stop");
+    assert_eq!(step, Step::Done, "encoding without a limit must complete");
 }
 
 /// Encodes an error. A line end inside would look like the end of the reply: as in Redis it becomes
@@ -245,7 +245,7 @@ fn foreign(frame: &BorrowedFrame<'_>, out: &mut BytesMut) {
     let start = out.len();
     let end = extend_encode_borrowed(out, frame, false)
         .expect("encoding into a buffer that grows cannot fail");
-    assert!(start < end && end <= out.len(), "the encoder returns where it stopped");
+    assert!(start < end && end <= out.len(), "the encoded frame must end inside the buffer");
     out.truncate(end);
 }
 

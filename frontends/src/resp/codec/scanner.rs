@@ -119,10 +119,7 @@ impl Scanner {
     /// Returns a scanner that stands before a request.
     #[must_use]
     pub fn new(limits: Limits) -> Self {
-        assert!(
-            u32::try_from(limits.request_bytes).is_ok(),
-            "positions within a request are held in 32 bits"
-        );
+        assert!(u32::try_from(limits.request_bytes).is_ok(), "request_bytes must fit in 32 bits");
         Self {
             limits,
             position: 0,

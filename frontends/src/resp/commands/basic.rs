@@ -113,7 +113,7 @@ pub(super) fn function(subcommand: &str, args: &[&[u8]]) -> Reply {
             "LIST",
             "    Return an empty list.",
             "STATS",
-            "    Return that no function is running.",
+            "    Report that no function is running.",
             "HELP",
             "    Prints this help.",
         ]),

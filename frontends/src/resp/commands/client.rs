@@ -280,7 +280,8 @@ fn describe(shared: &Shared, client: &Client) -> String {
         "id={} addr={} laddr={} fd=0 name={} age={age} idle={idle} flags={flags} db=0 \
         sub=0 psub=0 ssub=0 \
          multi={multi} qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 \
-         tot-mem=0 events=r cmd={} user=default redir={redirect} resp={resp} lib-name={} lib-ver={}",
+         tot-mem=0 events=r cmd={} user=default redir={redirect} resp={resp} \
+         lib-name={} lib-ver={}",
         client.id,
         client.peer,
         client.local,
@@ -324,9 +325,9 @@ const HELP: &[&str] = &[
     "REPLY (ON|OFF|SKIP)",
     "    Control the replies sent to the current connection.",
     "PAUSE <timeout> [WRITE|ALL]",
-    "    Let commands for keys wait for <timeout> milliseconds.",
+    "    Delay data commands for <timeout> milliseconds.",
     "SETINFO (LIB-NAME|LIB-VER) <value>",
-    "    Say which library speaks.",
+    "    Record the name or version of the client library.",
     "SETNAME <name>",
     "    Assign the name <name> to the current connection.",
     "TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> [...]]",
@@ -335,11 +336,11 @@ const HELP: &[&str] = &[
     "TRACKINGINFO",
     "    Report tracking status for the current connection.",
     "UNBLOCK <clientid> [TIMEOUT|ERROR]",
-    "    Let a client that waits wait no longer, as if its time were over or with an error.",
+    "    Interrupt a blocked client, with its timeout reply or with an error.",
     "UNPAUSE",
     "    End a pause.",
     "NO-EVICT (ON|OFF)",
-    "    Accepted: connections are never evicted.",
+    "    Has no effect: connections are never evicted.",
     "HELP",
     "    Prints this help.",
 ];

@@ -84,7 +84,7 @@ const HELP: &[&str] = &[
     "RESETSTAT",
     "    Reset statistics reported by the INFO command.",
     "REWRITE",
-    "    Refused: there is no configuration file.",
+    "    Always fails: there is no configuration file.",
     "HELP",
     "    Prints this help.",
 ];

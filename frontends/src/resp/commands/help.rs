@@ -29,8 +29,8 @@ pub(super) const OBJECT_HELP: &[&str] = &[
 pub(super) const MEMORY_HELP: &[&str] = &[
     "MEMORY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "USAGE <key> [SAMPLES <count>]",
-    "    Return about how many bytes the <key> and its value take. All of the value is",
-    "    counted, whatever the <count>.",
+    "    Return the approximate size of <key> and its value in bytes. The whole value is",
+    "    measured; <count> is ignored.",
     "HELP",
     "    Prints this help.",
 ];

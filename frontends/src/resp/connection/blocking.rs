@@ -65,7 +65,7 @@ pub(super) async fn run(
     socket.flush_all().await?;
     let (spec, call_bytes) = (call.spec, call.memory_bytes());
     if !socket.try_reserve(call_bytes) {
-        return Ok(Some(socket.buffer_limit_error("too much is held by clients that wait")));
+        return Ok(Some(socket.buffer_limit_error("blocked clients hold too much memory")));
     }
     session.publish(context.client);
     let wakeup = wait(context, session, socket, call, timeout_ms).await?;

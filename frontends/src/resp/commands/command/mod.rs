@@ -21,7 +21,7 @@ pub(super) fn run(subcommand: Option<&str>, args: &[&[u8]]) -> Reply {
     match subcommand {
         // A few bytes ask for a page of text each.
         Some("info" | "docs") if names.len() > NAMES_MAX => {
-            Reply::error("ERR more names than there are commands")
+            Reply::error(format!("ERR too many command names: the limit is {NAMES_MAX}"))
         }
         None => Reply::Array(table::all().iter().map(info::entry).collect()),
         Some("info") if names.is_empty() => {

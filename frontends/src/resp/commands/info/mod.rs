@@ -76,7 +76,7 @@ pub(super) async fn run(shared: &Shared, args: &[&[u8]]) -> Reply {
         text.push_str("# ");
         text.push_str(name);
         text.push_str("\r\n");
-        write(&sources, &mut text).expect("a string takes all that is written to it");
+        write(&sources, &mut text).expect("writing to a String cannot fail");
     }
     Reply::Verbatim(text.into())
 }
@@ -268,7 +268,8 @@ fn command_stats(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
     for (name, calls) in sources.shared.stats.commands() {
         write!(
             text,
-            "cmdstat_{name}:calls={},usec=0,usec_per_call=0.00,rejected_calls={},failed_calls={}\r\n",
+            "cmdstat_{name}:calls={},usec=0,usec_per_call=0.00,\
+             rejected_calls={},failed_calls={}\r\n",
             calls.done.value(),
             calls.rejected.value(),
             calls.failed.value(),
