@@ -1,7 +1,6 @@
 //! Decoder for the log entry format that `batch` defines. It accepts any bytes, and allocates
 //! nothing for a length that the input does not contain.
 
-use crate::encoding::Fields;
 use crate::keyspace::commands::table;
 use crate::keyspace::primitives::varint;
 use crate::keyspace::spec::args::Args;
@@ -60,16 +59,16 @@ pub enum DecodeError {
 /// If the header is cut short or of another version. What follows is checked as the commands are
 /// taken.
 pub fn decode(payload: &[u8]) -> Result<(Stamp, Commands<'_>), DecodeError> {
-    let mut fields = Fields(payload);
-    let version = fields.u8().ok_or(DecodeError::Short)?;
-    let time_ms = fields.u64().ok_or(DecodeError::Short)?;
-    let seed = fields.u64().ok_or(DecodeError::Short)?;
+    let mut input = Commands { rest: payload };
+    let [version] = input.array()?;
+    let time_ms = u64::from_le_bytes(input.array()?);
+    let seed = u64::from_le_bytes(input.array()?);
     let value_bytes_max = match version {
         VERSION => Stamp::VALUE_BYTES_MAX,
-        VERSION_WITH_LIMIT => fields.u32().ok_or(DecodeError::Short)?,
+        VERSION_WITH_LIMIT => u32::from_le_bytes(input.array()?),
         _ => return Err(DecodeError::Version(version)),
     };
-    Ok((Stamp { time_ms, seed, value_bytes_max }, Commands { rest: fields.0 }))
+    Ok((Stamp { time_ms, seed, value_bytes_max }, input))
 }
 
 /// The commands in a piece of an entry, in order.
@@ -112,7 +111,7 @@ impl<'a> Commands<'a> {
         if self.rest.is_empty() {
             return Ok(None);
         }
-        let id = u16::from_le_bytes([self.byte()?, self.byte()?]);
+        let id = u16::from_le_bytes(self.array()?);
         let spec = table::by_id(id).ok_or(DecodeError::Command(id))?;
         let count = self.varint()?;
         // Each argument takes at least the byte of its length, so a false count is found before
@@ -130,10 +129,10 @@ impl<'a> Commands<'a> {
         Ok(arg)
     }
 
-    fn byte(&mut self) -> Result<u8, DecodeError> {
-        let (byte, rest) = self.rest.split_first().ok_or(DecodeError::Short)?;
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+        let (bytes, rest) = self.rest.split_first_chunk().ok_or(DecodeError::Short)?;
         self.rest = rest;
-        Ok(*byte)
+        Ok(*bytes)
     }
 
     fn varint(&mut self) -> Result<usize, DecodeError> {

@@ -20,6 +20,7 @@ use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::{Handler, Spec, checked};
 use crate::keyspace::spec::memory::Growth;
+use crate::random::SplitMix64;
 
 /// The replies of a pipeline that are made at once, in bytes; the last of them may be larger.
 const PART_BYTES: usize = 16 << 20;
@@ -240,7 +241,7 @@ pub(super) fn reads(
 /// Returns the seed of the next command in a batch: chance is the same on every server, and not the
 /// same for every command.
 fn next_seed(seed: u64) -> u64 {
-    seed.wrapping_add(0x9e37_79b9_7f4a_7c15)
+    seed.wrapping_add(SplitMix64::INCREMENT)
 }
 
 fn too_much() -> Reply {

@@ -2,14 +2,15 @@
 
 use std::io::{self, Write};
 
-use super::hash;
+use siphasher::sip::SipHasher13;
 
 /// The block size of [`Digester`]. Changing it changes every digest of a large collection.
 const BLOCK_BYTES: usize = 64 << 10;
 
 /// Returns 128 bits of hash.
 pub(crate) fn digest_of(bytes: &[u8]) -> u128 {
-    let [high, low] = [1, 2].map(|key| u128::from(hash::sip::<1, 3>(key, key, bytes)));
+    let [high, low] =
+        [1, 2].map(|key| u128::from(SipHasher13::new_with_keys(key, key).hash(bytes)));
     high << 64 | low
 }
 

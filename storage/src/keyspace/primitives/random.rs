@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::number::integer;
 use super::reply::{OUT_OF_RANGE, Reply, SYNTAX};
+use crate::random::SplitMix64;
 
 /// The most that are drawn with repetition: a few bytes ask for as many replies.
 const REPEATED_MAX: u64 = 1 << 20;
@@ -17,27 +18,19 @@ pub(crate) enum Count {
     Repeated(u64),
 }
 
-/// SplitMix64 (Steele, Lea and Flood).
+/// A seeded source of random indexes.
 #[derive(Clone, Debug)]
-pub(crate) struct Random(u64);
+pub(crate) struct Random(SplitMix64);
 
 impl Random {
     pub(crate) fn new(seed: u64) -> Self {
-        Self(seed)
-    }
-
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut number = self.0;
-        number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        number ^ (number >> 31)
+        Self(SplitMix64::new(seed))
     }
 
     /// Returns a number below an end that is not zero.
     pub(crate) fn below(&mut self, end: usize) -> usize {
         // The high half of a product is as even as the numbers are, but for one in 2^64 / end.
-        let product = u128::from(self.next()) * end as u128;
+        let product = u128::from(self.0.next_u64()) * end as u128;
         (product >> 64) as usize
     }
 

@@ -1,51 +1,19 @@
 //! The checksum at the end of a payload: CRC-64 with Jones' polynomial, lowest bit first.
 
-/// The polynomial 0xad93d23594c935a9, its bits turned round.
-const POLYNOMIAL: u64 = 0x95ac_9329_ac4b_c9b5;
+use crc::{CRC_64_REDIS, Crc, Table};
 
-/// What eight zero bits behind a byte make of it; in row `n`, what `n` more zero bytes do.
-static TABLES: [[u64; 256]; 8] = tables();
+static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
-const fn tables() -> [[u64; 256]; 8] {
-    let mut tables = [[0; 256]; 8];
-    let mut byte = 0;
-    while byte < 256 {
-        let mut crc = byte as u64;
-        let mut bit = 0;
-        while bit < 8 {
-            crc = if crc & 1 == 1 { crc >> 1 ^ POLYNOMIAL } else { crc >> 1 };
-            bit += 1;
-        }
-        tables[0][byte] = crc;
-        byte += 1;
-    }
-    let mut row = 1;
-    while row < 8 {
-        let mut byte = 0;
-        while byte < 256 {
-            let before = tables[row - 1][byte];
-            tables[row][byte] = before >> 8 ^ tables[0][(before & 0xff) as usize];
-            byte += 1;
-        }
-        row += 1;
-    }
-    tables
-}
-
-/// Returns the checksum of bytes.
 pub(super) fn crc64(bytes: &[u8]) -> u64 {
-    let (words, tail) = bytes.as_chunks::<8>();
-    let crc = words.iter().fold(0, |crc, word| {
-        let mixed = (crc ^ u64::from_le_bytes(*word)).to_le_bytes();
-        let rows = mixed.iter().zip(TABLES.iter().rev());
-        rows.fold(0, |sum, (byte, row)| sum ^ row[usize::from(*byte)])
-    });
-    tail.iter().fold(crc, |crc, byte| crc >> 8 ^ TABLES[0][usize::from(crc as u8 ^ byte)])
+    CRC.checksum(bytes)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The Jones polynomial 0xad93d23594c935a9, bit-reversed.
+    const POLYNOMIAL: u64 = 0x95ac_9329_ac4b_c9b5;
 
     #[test]
     fn agrees_with_the_definition() {

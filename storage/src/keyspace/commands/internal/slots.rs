@@ -4,6 +4,8 @@
 //! view. They have no names that a client could call; the RESP frontend builds them with [`count`]
 //! and [`keys`].
 
+use crc::{CRC_16_XMODEM, Crc, Table};
+
 use crate::keyspace::db::item::Item;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::primitives::number::{self, parse_u64};
@@ -50,30 +52,10 @@ pub fn slot_of(key: &[u8]) -> u16 {
     crc16(tag.filter(|tag| !tag.is_empty()).unwrap_or(key)) % SLOTS
 }
 
-/// CRC-16/XMODEM: polynomial 1021, nothing reflected, starts at zero.
 fn crc16(bytes: &[u8]) -> u16 {
-    bytes.iter().fold(0, |crc, byte| crc << 8 ^ TABLE[usize::from((crc >> 8) as u8 ^ byte)])
+    static CRC: Crc<u16, Table<16>> = Crc::<u16, Table<16>>::new(&CRC_16_XMODEM);
+    CRC.checksum(bytes)
 }
-
-const TABLE: [u16; 256] = {
-    let mut table = [0; 256];
-    let mut byte = 0;
-    while byte < 256 {
-        let mut crc = (byte as u16) << 8;
-        let mut bit = 0;
-        while bit < 8 {
-            let carry = crc & 0x8000 != 0;
-            crc <<= 1;
-            if carry {
-                crc ^= 0x1021;
-            }
-            bit += 1;
-        }
-        table[byte] = crc;
-        byte += 1;
-    }
-    table
-};
 
 #[cfg(test)]
 mod tests {
@@ -82,6 +64,7 @@ mod tests {
     #[test]
     fn slots_are_those_of_redis() {
         assert_eq!(crc16(b"123456789"), 0x31c3);
+        assert_eq!(crc16(&b"123456789".repeat(9)), 0xa361);
         for (key, slot) in [
             ("k", 7629),
             ("", 0),

@@ -6,13 +6,13 @@
 //! that it takes are done here in integers: text to number, sum, number to text; each correctly
 //! rounded, half to even.
 
-mod big;
 pub(crate) mod double;
 
 use std::cmp::Ordering;
 
+use num_bigint::BigUint;
+
 use super::reply::{NOT_A_FLOAT, Reply};
-use big::Big;
 
 /// The longest text that Redis takes for a number.
 const TEXT_BYTES_MAX: usize = 5 * 1024 - 1;
@@ -214,20 +214,26 @@ fn parse_decimal(is_negative: bool, text: &[u8]) -> Option<Extended> {
     if !(DECIMAL_MIN..=DECIMAL_MAX).contains(&magnitude) {
         return None;
     }
-    let number = Big::from_digits(&digits, 10);
-    let ten = |power: i64| Big::from_digits(&[1], 10).times_ten(usize::try_from(power).ok()?);
+    let number = BigUint::from_radix_be(&digits, 10)?;
+    let scale = BigUint::from(10u32).pow(u32::try_from(power.abs()).ok()?);
     if power >= 0 {
-        let (top, exponent) = number.times_ten(usize::try_from(power).ok()?)?.top();
+        let (top, exponent) = top_bits(&(number * scale))?;
         return nonzero(round(is_negative, top, exponent)?);
     }
-    // The quotient gets two bits more than it keeps; the remainder, if any, leaves its trace in the
-    // last one.
-    let divisor = ten(-power)?;
-    let shift = divisor.bits() as i64 - number.bits() as i64 + i64::from(PRECISION) + 2;
-    let left = usize::try_from(shift.max(0)).ok()?;
-    let right = usize::try_from((-shift).max(0)).ok()?;
-    let quotient = number.shifted(left).divided_by(&divisor.shifted(right));
+    // The quotient has two or more extra bits. A remainder sets the last (sticky) one.
+    let shift = scale.bits() as i64 - number.bits() as i64 + i64::from(PRECISION) + 2;
+    let (dividend, divisor) = (number << shift.max(0), scale << (-shift).max(0));
+    let quotient = u128::try_from(&dividend / &divisor).ok()?;
+    let quotient = quotient | u128::from(divisor * quotient != dividend);
     nonzero(round(is_negative, quotient, i32::try_from(-shift).ok()?)?)
+}
+
+/// Returns the top 96 bits followed by a sticky bit, and the exponent of that last bit.
+fn top_bits(number: &BigUint) -> Option<(u128, i32)> {
+    let dropped = number.bits().saturating_sub(96);
+    let sticky = u128::from(number.trailing_zeros()? < dropped);
+    let top = u128::try_from(number >> dropped).ok()?;
+    Some((top << 1 | sticky, i32::try_from(dropped).ok()? - 1))
 }
 
 fn parse_hexadecimal(is_negative: bool, text: &[u8]) -> Option<Extended> {
@@ -235,7 +241,7 @@ fn parse_hexadecimal(is_negative: bool, text: &[u8]) -> Option<Extended> {
     if digits.is_empty() {
         return Some(Extended::Finite { is_negative, significand: 0, exponent: 0 });
     }
-    let (top, shift) = Big::from_digits(&digits, 16).top();
+    let (top, shift) = top_bits(&BigUint::from_radix_be(&digits, 16)?)?;
     let exponent = i32::try_from(exponent - 4 * behind).ok()?.checked_add(shift)?;
     nonzero(round(is_negative, top, exponent)?)
 }
@@ -254,7 +260,7 @@ impl std::fmt::Display for Extended {
         };
         let sign = if is_negative && significand != 0 { "-" } else { "" };
         if let Ok(shift) = usize::try_from(exponent) {
-            return write!(f, "{sign}{}", Big::from(significand).shifted(shift));
+            return write!(f, "{sign}{}", BigUint::from(significand) << shift);
         }
         let (mut whole, mut fraction) = (0, 0);
         // With 128 bits or more behind the point, 64 of them set at most, nothing is left of the
