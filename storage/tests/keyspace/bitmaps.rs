@@ -1,5 +1,4 @@
-//! Bitmaps: what the rows promise, line by line, a model of bits, and the same commands to a real
-//! redis-server.
+//! Bitmap commands: exact replies, a bit-level model, and comparison with redis-server.
 
 use proptest::prelude::*;
 use raftkv_storage::keyspace::Reply;
@@ -109,7 +108,7 @@ fn nothing_is_written_beyond_the_longest_value() {
 
 /// An entry that changes no bit leaves the key as it was written.
 #[test]
-fn what_changes_nothing_is_no_write() {
+fn no_op_commands_do_not_modify_the_key() {
     let mut db = Db::new();
     db.run("SET b \"\\x80\"");
     db.keyspace.changes().want(true);

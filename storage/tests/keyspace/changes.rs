@@ -1,4 +1,4 @@
-//! Which keys an entry changes: none that has changed may be left out, whatever the command.
+//! Change tracking: every key that a command modifies is reported.
 
 use std::collections::BTreeSet;
 
@@ -198,7 +198,7 @@ fn changed(key: &str, origin: u64) -> Change {
 }
 
 #[test]
-fn changes_stand_in_order_and_say_whose_they_are() {
+fn changes_are_ordered_and_carry_their_origin() {
     let mut db = Db::new();
     db.run("SET unwanted v");
     assert_eq!(db.keyspace.changes().take(), []);
@@ -240,7 +240,7 @@ fn too_many_changes_are_a_change_of_everything() {
 }
 
 #[test]
-fn changes_are_counted_whether_or_not_somebody_wants_to_know_them() {
+fn changes_are_counted_while_recording_is_off() {
     let mut db = Db::new();
     let mut count = 0;
     for (line, changes) in [
@@ -265,7 +265,7 @@ fn changes_are_counted_whether_or_not_somebody_wants_to_know_them() {
     // Keys that come from a snapshot are none.
     db.run("SET b 1");
     let mut bytes = Vec::new();
-    db.keyspace.view().write_to(&mut bytes).expect("memory takes all that is written to it");
+    db.keyspace.view().write_to(&mut bytes).expect("writing to a Vec cannot fail");
     let read = Keyspace::read_from(&mut &bytes[..]).expect("our own bytes");
     assert_eq!(read.view().changed(), 0);
     count += 1;

@@ -1,8 +1,8 @@
-//! The same commands to a real redis-server and to the keyspace: the replies must be the same.
+//! Differential tests: the keyspace and redis-server must reply alike to random commands.
 //!
-//! Runs where a `redis-server` of version 7.0 is on the PATH, and says so where there is none.
-//! `SEED=… ROUNDS=…` choose other sequences and more of them. What is known to differ is listed in
-//! `keyspace_support/comparison.rs`.
+//! They need `redis-server` 7.0 on the PATH, and print a notice without it. `SEED` and `ROUNDS`
+//! select other sequences and more of them. The `comparison` support module lists the known
+//! differences.
 
 use crate::generators::strings::{KEYS, SHAPES, fill};
 use crate::keyspace_support::redis::Pair;

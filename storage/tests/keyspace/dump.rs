@@ -1,4 +1,4 @@
-//! DUMP and RESTORE: values move from redis-server to the keyspace and back, and no bytes do harm.
+//! DUMP and RESTORE: exchanging values with redis-server, and rejecting corrupt payloads.
 
 use raftkv_storage::keyspace::{Keyspace, Reply};
 
@@ -66,7 +66,7 @@ fn strings_are_dumped_as_by_redis() {
 }
 
 #[test]
-fn what_restore_says() {
+fn restore_replies() {
     let mut db = Db::new();
     let mut call = |line: &[&str], bytes: &[u8]| {
         let args = line.iter().map(|word| if *word == "P" { bytes } else { word.as_bytes() });
@@ -424,7 +424,7 @@ fn damage_is_refused_or_another_value() {
                 let mut copy = Db::new();
                 assert_eq!(restore(&mut copy, "damaged", &payload(&bytes)), Reply::Ok);
                 let mut snapshot = Vec::new();
-                copy.keyspace.view().write_to(&mut snapshot).expect("a vector takes all");
+                copy.keyspace.view().write_to(&mut snapshot).expect("writing to a Vec cannot fail");
                 let read = Keyspace::read_from(&mut &snapshot[..]);
                 let read = read.unwrap_or_else(|error| panic!("{}: {error}", bytes.escape_ascii()));
                 assert_eq!(read.view().digest(), copy.keyspace.view().digest());

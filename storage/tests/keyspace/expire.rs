@@ -1,4 +1,4 @@
-//! Deadlines: exact replies, and death by the time in the log alone.
+//! Expiry: exact replies, and expiration by log time alone.
 
 use raftkv_storage::keyspace::command::{Batch, Stamp, lookup, time_entry};
 use raftkv_storage::keyspace::{Keyspace, Reply};
@@ -109,7 +109,7 @@ fn a_deadline_in_the_past_deletes() {
 }
 
 #[test]
-fn a_key_dies_at_its_deadline_and_is_new_afterwards() {
+fn a_key_expires_at_its_deadline_and_is_new_afterwards() {
     script(
         r#"
         SET k v PX 100 -> OK
@@ -169,7 +169,7 @@ fn time_never_runs_backwards() {
 /// When many die at once, all are gone for every command at once, and from memory a bounded number
 /// at each entry.
 #[test]
-fn a_mass_death_is_seen_at_once_and_swept_in_steps() {
+fn mass_expiry_is_visible_at_once_and_swept_in_steps() {
     let mut db = Db::new();
     for key in 0..5000 {
         db.run(&format!("SET {key} v PX 100"));
@@ -195,7 +195,7 @@ fn a_mass_death_is_seen_at_once_and_swept_in_steps() {
 }
 
 #[test]
-fn extreme_times_hurt_nobody() {
+fn extreme_times_do_not_panic() {
     let mut keyspace = Keyspace::default();
     let entry = time_entry(Stamp::new(u64::MAX, u64::MAX));
     assert_eq!(keyspace.apply(1, &entry), []);

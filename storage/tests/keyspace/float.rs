@@ -1,4 +1,4 @@
-//! INCRBYFLOAT against a real redis-server: sums and their digits, to the last one.
+//! INCRBYFLOAT, compared with redis-server to the last digit.
 
 use crate::keyspace_support::redis::Pair;
 use crate::keyspace_support::{Random, seed};

@@ -1,4 +1,4 @@
-//! Keys of any type, command by command: exact replies.
+//! Generic key commands: exact replies.
 
 use raftkv_storage::keyspace::Reply;
 
@@ -160,7 +160,7 @@ fn flushing() {
 }
 
 #[test]
-fn what_was_flushed_is_handed_out() {
+fn flushed_keys_are_returned_as_garbage() {
     let mut db = Db::new();
     assert!(db.keyspace.take_garbage().is_none());
     db.script("MSET a 1 b 2 -> OK\nEXPIRE a 5 -> 1\nFLUSHALL -> OK");
@@ -175,7 +175,7 @@ fn what_was_flushed_is_handed_out() {
 
 /// A large value takes long to drop: however it goes, it is handed out.
 #[test]
-fn a_large_value_that_goes_is_handed_out() {
+fn a_removed_large_value_is_returned_as_garbage() {
     for (end, is_handed_out) in [
         ("DEL k", true),
         ("SET k v", true),
@@ -215,7 +215,7 @@ fn keys_and_random_keys() {
 }
 
 #[test]
-fn every_key_has_its_chance() {
+fn randomkey_can_return_every_key() {
     let mut db = Db::new();
     for key in 0..10 {
         db.run(&format!("SET key{key} x"));

@@ -1,5 +1,4 @@
-//! Places on the earth: what the rows promise, line by line, and the same commands to a real
-//! redis-server.
+//! Geospatial commands: exact replies, and comparison with redis-server.
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::reply::decimal_text;
@@ -10,7 +9,7 @@ use crate::keyspace_support::redis::Pair;
 use crate::keyspace_support::{Db, Random, seed, split};
 
 #[test]
-fn places_are_members_with_scores() {
+fn positions_are_members_with_scores() {
     Db::new().script(
         r#"
         GEOADD g 13.361389 38.115556 Palermo 15.087269 37.502669 Catania -> 2
@@ -47,7 +46,7 @@ fn coordinates_are_shown_to_the_seventeenth_digit() {
 }
 
 #[test]
-fn what_is_near_is_found() {
+fn search_finds_nearby_members() {
     Db::new().script(
         r#"
         GEOADD g 13.361389 38.115556 Palermo 15.087269 37.502669 Catania -> 2

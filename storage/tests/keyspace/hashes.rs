@@ -1,4 +1,4 @@
-//! Hashes: what the rows promise, line by line, and the same commands to a real redis-server.
+//! Hash commands: exact replies, and comparison with redis-server.
 
 use crate::generators::hashes::{KEYS, SHAPES, fill};
 use crate::keyspace_support::Db;

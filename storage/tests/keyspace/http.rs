@@ -1,4 +1,4 @@
-//! The commands behind HTTP, through their constructors and readers.
+//! Internal HTTP commands, tested through their request builders and reply decoders.
 
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::http::{self, Condition, Found, Outcome};
@@ -81,7 +81,7 @@ fn deleting() {
 }
 
 #[test]
-fn a_deadline_beyond_all_time_is_refused() {
+fn an_overflowing_deadline_is_refused() {
     let mut db = Db::new();
     assert_eq!(put(&mut db, "k", Some(u64::MAX), Condition::None), Outcome::InvalidTtl);
     assert_eq!(put(&mut db, "k", Some(i64::MAX as u64), Condition::None), Outcome::InvalidTtl);

@@ -1,5 +1,4 @@
-//! HyperLogLogs: what the rows promise, line by line, and the same commands to a real redis-server:
-//! the bytes of the values are the same too.
+//! HyperLogLog commands: exact replies, and comparison of replies and bytes with redis-server.
 
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
@@ -162,7 +161,7 @@ fn split(line: &str) -> Vec<&[u8]> {
 }
 
 #[test]
-fn what_redis_makes_of_odd_values_is_made_of_them_here() {
+fn unusual_values_are_treated_as_in_redis() {
     let Some(mut pair) = Pair::start() else { return };
     let add = (0..300).fold("PFADD other".to_owned(), |add, number| format!("{add} {number}"));
     pair.check_line(&add);

@@ -1,5 +1,4 @@
-//! Writes that would change nothing: what is said of them without an entry is what an entry would
-//! have brought.
+//! Dry runs: a no-op write gets the same reply with and without a log entry.
 
 use raftkv_storage::keyspace::command::{Batch, Stamp};
 use raftkv_storage::keyspace::{Reply, watch};
@@ -20,7 +19,7 @@ fn batch(lines: &str) -> Batch {
 }
 
 /// Returns whether a batch is found idle that may walk over so many entries.
-fn is_idle(db: &Db, batch: &Batch, entries_max: usize) -> bool {
+fn is_no_op(db: &Db, batch: &Batch, entries_max: usize) -> bool {
     db.keyspace.foretell(batch, Stamp::new(db.now, 1), entries_max).is_some()
 }
 
@@ -36,13 +35,13 @@ fn check(db: &mut Db, commands: &[Vec<Vec<u8>>]) -> bool {
     };
     let before = db.keyspace.view();
     let stamp = Stamp::new(db.now, db.index.wrapping_add(db.now));
-    let foretold = db.keyspace.read_idle(&batch(), stamp, MANY);
-    assert_eq!(db.keyspace.foretell(&batch(), stamp, MANY).is_some(), foretold.is_some());
+    let dry_run = db.keyspace.read_idle(&batch(), stamp, MANY);
+    assert_eq!(db.keyspace.foretell(&batch(), stamp, MANY).is_some(), dry_run.is_some());
     let replies = db.execute(batch());
-    let Some(foretold) = foretold else { return false };
+    let Some(dry_run) = dry_run else { return false };
     let shown: Vec<_> =
         commands.iter().map(|command| command.join(&b' ').escape_ascii().to_string()).collect();
-    assert_eq!(foretold, replies, "{shown:?}");
+    assert_eq!(dry_run, replies, "{shown:?}");
     let after = db.keyspace.view();
     assert_eq!(before.digest(), after.digest(), "{shown:?} changes something");
     assert_eq!(before.changed(), after.changed(), "{shown:?} counts as a change");
@@ -51,7 +50,7 @@ fn check(db: &mut Db, commands: &[Vec<Vec<u8>>]) -> bool {
 
 /// Whatever the commands, alone and together, reads among them, while time passes.
 #[test]
-fn what_is_foretold_is_what_an_entry_brings() {
+fn dry_run_replies_match_apply() {
     let mut random = Random(seed());
     for mut generator in crate::generators::all() {
         let mut found = 0;
@@ -74,7 +73,7 @@ fn what_is_foretold_is_what_an_entry_brings() {
 }
 
 /// What is there, and who finds nothing to do then, with the reply.
-const IDLE: &str = "
+const NO_OPS: &str = "
     SADD s a b 3 | SADD s a 3 -> 0
     SADD s a b | SREM s c d -> 0
     SADD s a b | SMOVE s t c -> 0
@@ -139,22 +138,22 @@ fn db_with(setup: &str) -> Db {
 }
 
 #[test]
-fn the_usual_calls_are_found_idle() {
-    for (setup, case) in cases(IDLE) {
+fn common_no_op_writes_are_detected() {
+    for (setup, case) in cases(NO_OPS) {
         let (commands, expected) = case.split_once(" -> ").unwrap();
         let db = db_with(setup);
         let replies = db.keyspace.read_idle(&batch(commands), Stamp::new(db.now, 1), MANY);
-        let replies = replies.unwrap_or_else(|| panic!("{commands} is not found idle"));
+        let replies = replies.unwrap_or_else(|| panic!("{commands} is not detected as a no-op"));
         let replies: Vec<_> = replies.iter().map(show).collect();
         assert_eq!(replies.join(" "), expected, "{commands}");
     }
 }
 
 #[test]
-fn who_has_something_to_do_is_not_idle() {
+fn an_effective_write_is_not_a_no_op() {
     for (setup, commands) in cases(BUSY) {
         let db = db_with(setup);
-        assert!(!is_idle(&db, &batch(commands), MANY), "{commands}");
+        assert!(!is_no_op(&db, &batch(commands), MANY), "{commands}");
     }
 }
 
@@ -162,35 +161,35 @@ fn who_has_something_to_do_is_not_idle() {
 #[test]
 fn a_key_that_is_due_is_left_to_the_log() {
     let mut db = db_with("SET k v PX 500; SADD s a");
-    let is_idle = |db: &Db, commands| is_idle(db, &batch(commands), MANY);
+    let is_no_op = |db: &Db, commands| is_no_op(db, &batch(commands), MANY);
     db.now += 499;
-    assert!(is_idle(&db, "SETNX k w") && is_idle(&db, "SADD s a"));
+    assert!(is_no_op(&db, "SETNX k w") && is_no_op(&db, "SADD s a"));
     db.now += 1;
-    assert!(!is_idle(&db, "SETNX k w") && !is_idle(&db, "DEL k") && !is_idle(&db, "SADD s a"));
+    assert!(!is_no_op(&db, "SETNX k w") && !is_no_op(&db, "DEL k") && !is_no_op(&db, "SADD s a"));
     db.pass(0);
-    assert!(!is_idle(&db, "SETNX k w") && is_idle(&db, "DEL k") && is_idle(&db, "SADD s a"));
+    assert!(!is_no_op(&db, "SETNX k w") && is_no_op(&db, "DEL k") && is_no_op(&db, "SADD s a"));
 }
 
 /// What was found out before is of no use once there is something else.
 #[test]
-fn what_is_foretold_holds_until_something_is_applied() {
+fn dry_run_result_is_valid_until_the_next_apply() {
     let mut db = db_with("SADD s a; SET k v");
     let foretell = |db: &Db, commands| {
         db.keyspace.foretell(&batch(commands), Stamp::new(db.now, 1), MANY).unwrap()
     };
-    let mut foretold = foretell(&db, "SADD s a; SETNX k w");
-    assert_eq!(foretold.take(&db.keyspace), Some(vec![Reply::Integer(0), Reply::Integer(0)]));
-    assert_eq!(foretold.take(&db.keyspace), None, "they are given away");
-    let mut foretold = foretell(&db, "SADD s a");
+    let mut dry_run = foretell(&db, "SADD s a; SETNX k w");
+    assert_eq!(dry_run.take(&db.keyspace), Some(vec![Reply::Integer(0), Reply::Integer(0)]));
+    assert_eq!(dry_run.take(&db.keyspace), None, "replies are taken only once");
+    let mut dry_run = foretell(&db, "SADD s a");
     db.run("SREM s a");
-    assert_eq!(foretold.take(&db.keyspace), None);
-    let mut foretold = foretell(&db, "SETNX k w; GET k");
-    assert_eq!(foretold.take(&db.keyspace), None, "reads are carried out when it is their time");
+    assert_eq!(dry_run.take(&db.keyspace), None);
+    let mut dry_run = foretell(&db, "SETNX k w; GET k");
+    assert_eq!(dry_run.take(&db.keyspace), None, "reads are deferred");
 }
 
 /// A transaction that ends with its guard changes nothing, whatever else is in it.
 #[test]
-fn a_transaction_that_is_not_carried_out_is_idle() {
+fn an_aborted_transaction_is_a_no_op() {
     let mut db = db_with("SET k v");
     let seen = db.execute(watch::see(&[b"k"]));
     let [Reply::Array(seen)] = &seen[..] else { panic!("{seen:?}") };
@@ -209,27 +208,27 @@ fn a_transaction_that_is_not_carried_out_is_idle() {
 
 /// Nobody looks at many members twice.
 #[test]
-fn a_call_with_many_arguments_is_not_looked_at() {
+fn a_call_with_many_arguments_gets_no_dry_run() {
     let db = Db::new();
-    let is_idle = |count| is_idle(&db, &batch(&format!("DEL{}", " k".repeat(count))), MANY);
-    assert!(is_idle(64) && !is_idle(65));
+    let is_no_op = |count| is_no_op(&db, &batch(&format!("DEL{}", " k".repeat(count))), MANY);
+    assert!(is_no_op(64) && !is_no_op(65));
 }
 
 /// There is no entry yet of which a large value could be a part.
 #[test]
-fn a_large_value_is_not_kept_for_a_look() {
+fn dry_run_does_not_keep_a_large_value() {
     let db = Db::new();
     let mut batch = Batch::new();
     push(&mut batch, &[b"SETNX", b"k", &vec![b'v'; 2 << 20]]);
-    assert!(!is_idle(&db, &batch, MANY));
+    assert!(!is_no_op(&db, &batch, MANY));
 }
 
 /// Reads beside idle writes are carried out with them, so it must not be much that they read.
 #[test]
-fn what_reads_much_is_not_idle() {
+fn a_batch_with_heavy_reads_gets_no_dry_run() {
     let db = db_with("SADD s a b c d; SET k v");
     for commands in ["SMEMBERS s; SETNX k w", "SETNX k w; SMEMBERS s"] {
-        let is_idle = |most| is_idle(&db, &batch(commands), most);
-        assert!(is_idle(MANY) && !is_idle(3), "{commands}");
+        let is_no_op = |most| is_no_op(&db, &batch(commands), most);
+        assert!(is_no_op(MANY) && !is_no_op(3), "{commands}");
     }
 }

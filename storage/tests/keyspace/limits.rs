@@ -1,4 +1,4 @@
-//! How long a string may become: what the leader says, entry by entry.
+//! The string size limit, which the leader sets in each log entry.
 
 use raftkv_storage::keyspace::command::{Batch, Stamp};
 use raftkv_storage::keyspace::{Keyspace, Reply};

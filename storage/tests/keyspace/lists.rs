@@ -1,5 +1,4 @@
-//! Lists: what the rows promise, line by line, the same commands to a real redis-server, and large
-//! lists against plain vectors.
+//! List commands: exact replies, comparison with redis-server, and large lists against a model.
 
 use std::collections::VecDeque;
 
@@ -39,7 +38,7 @@ fn elements_come_and_go_at_either_end() {
 }
 
 #[test]
-fn places_count_from_either_end() {
+fn indexes_count_from_either_end() {
     Db::new().script(
         r#"
         RPUSH l a b c d e -> 5
@@ -64,7 +63,7 @@ fn places_count_from_either_end() {
 }
 
 #[test]
-fn elements_are_found_by_what_they_are() {
+fn elements_are_found_by_value() {
     Db::new().script(
         r#"
         RPUSH l a b c a b c a -> 7
@@ -143,7 +142,7 @@ fn the_first_list_that_is_there_is_popped() {
 
 /// A write that leaves everything as it was is none: the key keeps its version.
 #[test]
-fn what_changes_nothing_is_no_write() {
+fn no_op_commands_do_not_modify_the_key() {
     let mut db = Db::new();
     db.run("RPUSH l a b c");
     let digest = db.keyspace.view().digest();
@@ -166,7 +165,7 @@ fn what_changes_nothing_is_no_write() {
 
 fn snapshot(db: &Db) -> Vec<u8> {
     let mut bytes = Vec::new();
-    db.keyspace.view().write_to(&mut bytes).expect("memory takes it");
+    db.keyspace.view().write_to(&mut bytes).expect("writing to a Vec cannot fail");
     bytes
 }
 
@@ -181,7 +180,7 @@ fn the_format_is_pinned_and_an_empty_list_refused() {
     assert_eq!(bytes[17], 3);
     let empty = [&bytes[..at], &[0; 8], &bytes[bytes.len() - 9..]].concat();
     let error = Keyspace::read_from(&mut &empty[..]).expect_err("it is refused");
-    assert_eq!(error.to_string(), "a list without elements");
+    assert_eq!(error.to_string(), "corrupt snapshot: list is empty");
     for length in 0..bytes.len() {
         assert!(Keyspace::read_from(&mut &bytes[..length]).is_err(), "cut to {length} bytes");
     }

@@ -1,4 +1,4 @@
-//! The keyspace against a model, views against time, SCAN against what goes on meanwhile.
+//! Model tests of the keyspace, view isolation, and SCAN during concurrent writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -95,10 +95,10 @@ fn name(key: u16) -> Vec<u8> {
 
 fn restored(view: &View) -> Keyspace {
     let mut bytes = Vec::new();
-    view.clone().write_to(&mut bytes).expect("memory takes it");
+    view.clone().write_to(&mut bytes).expect("writing to a Vec cannot fail");
     let restored = Keyspace::read_from(&mut &bytes[..]).expect("it reads back");
     let mut again = Vec::new();
-    restored.view().write_to(&mut again).expect("memory takes it");
+    restored.view().write_to(&mut again).expect("writing to a Vec cannot fail");
     assert_eq!(bytes, again, "written again, byte for byte");
     assert_eq!(restored.view().digest(), view.digest());
     restored
@@ -259,14 +259,14 @@ fn any_command() -> impl Strategy<Value = (u16, Vec<String>)> {
 /// Thousands died at once and are swept over many entries: a server restored in the middle sweeps
 /// the same ones, and DBSIZE, which counts what is still there, is the same on both.
 #[test]
-fn a_restored_server_sweeps_the_same_dead_keys() {
+fn a_restored_server_sweeps_the_same_expired_keys() {
     let mut db = Db::new();
     for key in 0..5000 {
         db.run(&format!("SET {key} v PX {}", 10 + key % 100));
     }
     db.pass(200);
     let mut restored = restored(&db.keyspace.view());
-    assert!(restored.view().len() > 2000, "dead keys are part of the state");
+    assert!(restored.view().len() > 2000, "expired keys are part of the state");
     for _ in 0..6 {
         let mut batch = Batch::new();
         push(&mut batch, &[b"SET", b"17", b"w", b"XX"]);

@@ -1,5 +1,4 @@
-//! Wrong options of writes are refused before there is an entry, in the words in which applying one
-//! would refuse them.
+//! Argument validation: invalid writes are refused before the log, with the error of apply.
 
 use std::collections::BTreeSet;
 
@@ -257,7 +256,7 @@ const LATE: &[&str] = &[
 const TIMELY: &[&str] = &["PEXPIRE k 9223372036854775807", "SET k v PX 9223372036854775807"];
 
 fn validating() -> impl Iterator<Item = &'static Spec> {
-    all().iter().filter(|row| row.has_validator())
+    all().iter().filter(|spec| spec.has_validator())
 }
 
 fn parse(line: &str) -> (&'static Spec, Vec<Vec<u8>>) {
@@ -316,9 +315,9 @@ fn wrong_options_are_refused_as_applying_them_would() {
 }
 
 #[test]
-fn every_row_that_validates_is_in_the_list_and_writes() {
+fn every_spec_with_a_validator_is_a_listed_write() {
     let listed: BTreeSet<_> = WRONG.iter().map(|(line, _)| parse(line).0.name).collect();
-    assert_eq!(validating().map(|row| row.name).collect::<BTreeSet<_>>(), listed);
+    assert_eq!(validating().map(|spec| spec.name).collect::<BTreeSet<_>>(), listed);
     assert!(validating().all(Spec::is_write));
 }
 
@@ -374,8 +373,8 @@ proptest! {
 
     /// What is refused before is refused after, whatever the arguments and at any time.
     #[test]
-    fn what_is_refused_early_would_be_refused_late(
-        row in proptest::sample::select(validating().collect::<Vec<_>>()),
+    fn validation_errors_match_apply(
+        spec in proptest::sample::select(validating().collect::<Vec<_>>()),
         args in proptest::collection::vec(proptest::sample::select(vec![
             "k", "b", "0", "1", "-1", "100", "abc", "9223372036854775807", "9223372036854775",
             "5000000000000000000", "-9223372036854775808", "EX", "px", "EXAT", "PXAT", "NX", "xx",
@@ -385,11 +384,11 @@ proptest! {
         now in prop_oneof![Just(1), Just(1_700_000_000_000), Just(u64::MAX / 2)],
     ) {
         let args: Vec<&[u8]> = args.iter().map(|arg| arg.as_bytes()).collect();
-        prop_assume!(row.accepts(args.len()));
-        let early = row.validate(&args);
+        prop_assume!(spec.accepts(args.len()));
+        let early = spec.validate(&args);
         for mut db in states() {
             db.now = db.now.max(now);
-            let late = apply(&mut db, row, &args);
+            let late = apply(&mut db, spec, &args);
             if let Err(early) = &early {
                 prop_assert_eq!(early, &late);
             }

@@ -1,5 +1,4 @@
-//! Patterns that take long to match, with the relatives of SCAN: whoever asks holds up the loop,
-//! and so gets little at a time.
+//! Slow glob patterns in the SCAN family: each call blocks the event loop for a bounded time.
 
 use raftkv_storage::keyspace::Reply;
 

@@ -1,4 +1,4 @@
-//! How many replies are made at once: a request of a few bytes may ask for much, many times.
+//! The reply budget, which bounds the memory of pipelines and transactions with large reads.
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Batch, Stamp};
@@ -90,7 +90,7 @@ fn a_transaction_that_reads_too_much_is_refused_the_rest() {
 
 /// Where nobody waits for the replies the same is written, and nothing is read.
 #[test]
-fn who_does_not_answer_does_not_read() {
+fn apply_without_replies_skips_reads() {
     let mut heard = with_a_list();
     let mut unheard = with_a_list();
     let mut batch = Batch::new();

@@ -1,5 +1,4 @@
-//! Entries that serve those who wait: who gets what, behind which command, and that a server which
-//! hears no replies comes to the same.
+//! Serving blocked clients at apply: order, timing, and agreement between leader and followers.
 
 use raftkv_storage::keyspace::command::{Batch, Stamp, lookup};
 use raftkv_storage::keyspace::waits::Call;
@@ -71,7 +70,7 @@ const SERVED: &[[&str; 4]] = &[
 ];
 
 #[test]
-fn who_waits_longest_is_served_behind_the_command_that_brings_something() {
+fn oldest_blocked_client_is_served_after_the_command_that_adds_data() {
     for [before, calls, commands, expected] in SERVED {
         let mut db = Db::new();
         if !before.is_empty() {

@@ -1,4 +1,4 @@
-//! Sets: what the rows promise, line by line; against a model; and their bytes in a snapshot.
+//! Set commands: exact replies, a model, and the snapshot encoding.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -144,7 +144,7 @@ fn stores_replace_whatever_is_there() {
 }
 
 #[test]
-fn chance_takes_members_that_are_there() {
+fn random_selection_returns_existing_members() {
     let mut db = Db::new();
     db.script(
         r#"
@@ -307,7 +307,7 @@ fn check(db: &mut Db, model: &Model, key: &str) {
 
 fn snapshot(keyspace: &Keyspace) -> Vec<u8> {
     let mut bytes = Vec::new();
-    keyspace.view().write_to(&mut bytes).expect("memory takes it");
+    keyspace.view().write_to(&mut bytes).expect("writing to a Vec cannot fail");
     bytes
 }
 
@@ -344,30 +344,30 @@ fn snapshots_have_one_form() {
         assert!(snapshot(&keyspace) == bytes, "what is read is what is written");
         Ok(())
     };
-    let refused = |text: &str| Err::<(), _>(text.to_owned());
+    let refused = |text: &str| Err::<(), _>(format!("corrupt snapshot: {text}"));
     let mut db = Db::new();
     db.run("SADD k 1");
     assert_eq!(one_set(0, &[&number(1)]), snapshot(&db.keyspace));
     assert_eq!(read(0, &[&number(-5), &number(0), &number(7)]), Ok(()));
-    assert_eq!(read(0, &[&number(0), &number(-5)]), refused("a set with members out of order"));
-    assert_eq!(read(0, &[&number(1), &number(1)]), refused("a set with members out of order"));
-    assert_eq!(read(2, &[&number(1)]), refused("2 where a set says if it is a table"));
-    assert_eq!(read(0, &[]), refused("a set without members"));
-    assert_eq!(read(1, &[]), refused("a set without members"));
-    let none = refused("a set of integers with a member that is none");
+    assert_eq!(read(0, &[&number(0), &number(-5)]), refused("set members are out of order"));
+    assert_eq!(read(0, &[&number(1), &number(1)]), refused("set members are out of order"));
+    assert_eq!(read(2, &[&number(1)]), refused("invalid set encoding 2"));
+    assert_eq!(read(0, &[]), refused("set is empty"));
+    assert_eq!(read(1, &[]), refused("set is empty"));
+    let none = refused("intset member is not 8 bytes long");
     assert_eq!(read(0, &[&number(1)[1..]]), none);
     let numbers: Vec<_> = (0..513).map(number).collect();
     let numbers: Vec<_> = numbers.iter().map(|number| &number[..]).collect();
     assert_eq!(read(0, &numbers[..512]), Ok(()));
-    let many = refused("a set with too many members for one of integers");
+    let many = refused("intset has too many members");
     assert_eq!(read(0, &numbers), many);
-    let wrong_hash = refused("a set with a member under another's hash");
+    let wrong_hash = refused("set member does not match its hash code");
     assert_eq!(read(1, &[b"\0\0\0\0x"]), wrong_hash);
     assert_eq!(read(1, &[b"\0\0\0"]), wrong_hash);
     // The hash of no bytes is in the first bits of its position.
     let empty = &b"\xd1\xfb\xa7\x62"[..];
     assert_eq!(read(1, &[empty]), Ok(()));
-    assert_eq!(read(1, &[empty; 2]), refused("a set with members out of order"));
+    assert_eq!(read(1, &[empty; 2]), refused("set members are out of order"));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Commands of sets to a real redis-server and to the keyspace.
+//! Set commands, compared with redis-server.
 
 use crate::generators::sets::{KEYS, SHAPES, fill};
 use crate::keyspace_support::redis::Pair;
@@ -12,7 +12,7 @@ fn random_commands_are_answered_as_by_redis() {
 
 /// Chance takes other members here and there, so the sets are of members that are all alike.
 #[test]
-fn what_spop_leaves_is_of_the_form_that_redis_gives_it() {
+fn spop_leaves_the_same_encoding_as_redis() {
     let Some(mut pair) = Pair::start() else { return };
     let mut random = Random(seed());
     for _ in 0..500 {

@@ -1,4 +1,4 @@
-//! Snapshots: every damage is an error, none is a panic or a great deal of memory.
+//! Snapshot encoding: corrupt input causes no panic and no large allocation.
 
 use std::io::{self, Read};
 
@@ -10,7 +10,7 @@ use crate::keyspace_support::Db;
 
 fn snapshot(db: &Db) -> Vec<u8> {
     let mut bytes = Vec::new();
-    db.keyspace.view().write_to(&mut bytes).expect("memory takes it");
+    db.keyspace.view().write_to(&mut bytes).expect("writing to a Vec cannot fail");
     bytes
 }
 
@@ -106,11 +106,11 @@ fn malformed_snapshots_are_refused() {
         change(&mut bytes);
         Keyspace::read_from(&mut &bytes[..]).expect_err("it is refused").to_string()
     };
-    assert_eq!(text(&|bytes| bytes[0] = 2), "unknown version 2 of the keyspace's snapshot");
-    assert_eq!(text(&|bytes| bytes[17] = 9), "unknown type 9 of a value");
-    assert_eq!(text(&|bytes| bytes[18] = 7), "7 where a key says if it has a deadline");
+    assert_eq!(text(&|bytes| bytes[0] = 2), "unsupported keyspace snapshot version 2");
+    assert_eq!(text(&|bytes| bytes[17] = 9), "corrupt snapshot: unknown value type 9");
+    assert_eq!(text(&|bytes| bytes[18] = 7), "corrupt snapshot: invalid expiry flag 7");
     let end = bytes.len() - 8;
-    assert_eq!(text(&|bytes| bytes[end] = 3), "5 keys where there should be 3");
+    assert_eq!(text(&|bytes| bytes[end] = 3), "corrupt snapshot: found 5 keys, expected 3");
     // The first key twice.
     let mut db = Db::new();
     db.run("SET k v");
@@ -118,20 +118,20 @@ fn malformed_snapshots_are_refused() {
     let item = &one[17..one.len() - 9];
     let twice = [&one[..17], item, item, &[0], &2u64.to_le_bytes()].concat();
     let error = Keyspace::read_from(&mut &twice[..]).expect_err("it is refused");
-    assert_eq!(error.to_string(), "keys out of order");
+    assert_eq!(error.to_string(), "corrupt snapshot: keys out of order");
     // A deadline of zero, which no key can have.
     let head = [&one[..17], &[1, 1], &item[2..10], &[0; 8], &item[10..]].concat();
     let error = Keyspace::read_from(&mut &head[..]).expect_err("it is refused");
-    assert_eq!(error.to_string(), "a key that died before all time");
+    assert_eq!(error.to_string(), "corrupt snapshot: expiry timestamp is zero");
     // An entry that no log can have.
     let head = [&one[..17], &item[..2], &INDEX_LIMIT.to_le_bytes(), &item[10..]].concat();
     let error = Keyspace::read_from(&mut &head[..]).expect_err("it is refused");
-    assert_eq!(error.to_string(), "a key written by entry 4503599627370496, which no log has");
+    assert_eq!(error.to_string(), "corrupt snapshot: key version 4503599627370496 is out of range");
 }
 
 /// Announces a key of four gigabytes and then ends: memory must follow what is read.
 #[test]
-fn an_announced_length_is_not_believed() {
+fn a_length_prefix_is_not_trusted() {
     let mut head = vec![1];
     head.extend([0; 16]);
     head.extend([1, 0]);

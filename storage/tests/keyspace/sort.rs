@@ -1,4 +1,4 @@
-//! SORT and SORT_RO: exact replies, and the same as redis-server.
+//! SORT and SORT_RO: exact replies, and comparison with redis-server.
 
 use crate::generators::sort::{KEYS, SHAPES, fill, weights};
 use crate::keyspace_support::Db;
@@ -46,7 +46,7 @@ fn by_number_by_bytes_and_not_at_all() {
 }
 
 #[test]
-fn what_is_no_number_cannot_be_sorted_as_one() {
+fn numeric_sort_rejects_non_numbers() {
     script(
         r#"
         SORT words -> ERR One or more scores can't be converted into double
@@ -146,13 +146,13 @@ fn storing() {
 
 /// A few bytes of a request must not gather gigabytes.
 #[test]
-fn what_patterns_find_is_limited() {
+fn pattern_lookups_are_limited() {
     let mut db = Db::new();
     let large = vec![b'x'; 8 << 20];
     db.call(&[b"SET", b"k", &large]);
     let many: Vec<&[u8]> = std::iter::repeat_n(&b""[..], 100).collect();
     db.call(&[&[&b"RPUSH"[..], b"l"], &many[..]].concat());
-    let error = "ERR SORT would find too much by its patterns";
+    let error = "ERR SORT patterns read too much data; sort fewer elements";
     assert_eq!(db.run("SORT l GET k* STORE d"), error);
     assert_eq!(db.run("SORT l BY nosort LIMIT 0 10 GET k* STORE d"), "10");
 }
@@ -167,7 +167,7 @@ fn random_commands_are_answered_as_by_redis() {
 /// The order of a set is nobody's business unless it is stored; that of a list and of a sorted set
 /// is known.
 #[test]
-fn what_is_not_sorted_has_the_order_that_it_had() {
+fn unsorted_output_keeps_the_stored_order() {
     let Some(mut pair) = Pair::start() else { return };
     for size in [5, 200] {
         for at in 0..size {

@@ -1,4 +1,4 @@
-//! Streams: what the rows promise, line by line, and the same commands to a real redis-server.
+//! Stream commands: exact replies, and comparison with redis-server.
 
 use crate::generators::streams::{KEYS, SHAPES, fill};
 use crate::keyspace_support::redis::Pair;
@@ -47,7 +47,7 @@ fn entries_come_in_the_order_of_their_ids() {
 }
 
 #[test]
-fn groups_share_what_is_new_and_keep_what_is_pending() {
+fn groups_share_new_entries_and_track_pending_ones() {
     Db::new().script(
         r#"
         XGROUP CREATE s g $ MKSTREAM -> OK
@@ -93,7 +93,7 @@ fn groups_share_what_is_new_and_keep_what_is_pending() {
 }
 
 #[test]
-fn what_a_group_lags_behind_is_told_where_it_is_known() {
+fn group_lag_is_reported_when_known() {
     Db::new().script(
         r#"
         XADD s 1 a 1 -> "1-0"
@@ -128,7 +128,7 @@ fn a_read_that_waits_is_one_attempt_here() {
 }
 
 #[test]
-fn what_cannot_be_is_refused() {
+fn invalid_calls_are_refused() {
     let mut db = Db::new();
     db.script(
         r#"
@@ -171,7 +171,7 @@ fn what_cannot_be_is_refused() {
 
 /// As in Redis, whole nodes of a hundred go, and not too many at once.
 #[test]
-fn about_is_by_hundreds() {
+fn approximate_trimming_removes_whole_nodes() {
     let mut db = Db::new();
     for number in 1..=1234 {
         db.run(&format!("XADD s {number} a 1"));
@@ -192,7 +192,7 @@ fn about_is_by_hundreds() {
 
 /// Who watches a stream sees entries come and go; what others have read is not a change.
 #[test]
-fn what_changes_groups_alone_is_no_change_of_the_key() {
+fn group_changes_do_not_modify_the_key() {
     let mut db = Db::new();
     db.keyspace.changes().want(true);
     for (line, is_change) in [
@@ -224,7 +224,7 @@ fn random_commands_are_answered_as_by_redis() {
 
 /// Entries that are small and stay until they are trimmed: there Redis' nodes have a hundred too.
 #[test]
-fn trimming_about_is_as_by_redis() {
+fn approximate_trimming_matches_redis() {
     let Some(mut pair) = Pair::start() else { return };
     let shapes = [
         "XADD k i a 1",

@@ -1,4 +1,4 @@
-//! Strings, command by command: exact replies.
+//! String commands: exact replies.
 
 use crate::keyspace_support::{Db, show};
 
@@ -262,7 +262,7 @@ fn the_table_of_lcs_is_bounded() {
 
 /// The largest string there may be, grown by one byte too many.
 #[test]
-fn values_have_an_end() {
+fn string_length_is_limited() {
     let mut db = Db::new();
     assert_eq!(db.run("SETRANGE k 8388607 x"), "8388608");
     let error = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
@@ -288,7 +288,7 @@ fn appending_is_amortised_and_hidden_from_readers() {
 
 /// Conditions on the value, which Redis 7.0 does not have.
 #[test]
-fn what_is_written_only_if_a_string_is_as_expected() {
+fn conditional_writes_compare_the_value() {
     Db::new().script(
         r#"
         SET lock mine IFEQ mine -> null

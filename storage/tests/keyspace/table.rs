@@ -1,4 +1,4 @@
-//! The command table and the bytes of a batch.
+//! The command table and the batch encoding.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use raftkv_storage::keyspace::command::{
 
 const STAMP: Stamp = Stamp::new(1_700_000_000_000, 7);
 
-fn row(name: &str) -> &'static Spec {
+fn spec_named(name: &str) -> &'static Spec {
     lookup(name.as_bytes()).expect("the command is in the table")
 }
 
@@ -29,21 +29,21 @@ fn commands(payload: &[u8]) -> Result<Vec<Command>, DecodeError> {
 }
 
 #[test]
-fn every_row_is_found_by_its_name_in_any_case_and_by_its_number() {
-    let names: Vec<_> = all().iter().map(|row| row.name).collect();
-    assert!(names.is_sorted(), "rows are ordered by name");
+fn every_spec_is_found_by_name_in_any_case_and_by_id() {
+    let names: Vec<_> = all().iter().map(|spec| spec.name).collect();
+    assert!(names.is_sorted(), "specs are ordered by name");
     assert_eq!(names.len(), names.iter().collect::<BTreeSet<_>>().len(), "names are unique");
-    for row in all() {
-        assert_eq!(lookup(row.name.as_bytes()).map(|found| found.name), Some(row.name));
+    for spec in all() {
+        assert_eq!(lookup(spec.name.as_bytes()).map(|found| found.name), Some(spec.name));
         assert_eq!(
-            lookup(row.name.to_uppercase().as_bytes()).map(|found| found.name),
-            Some(row.name)
+            lookup(spec.name.to_uppercase().as_bytes()).map(|found| found.name),
+            Some(spec.name)
         );
-        if !row.is_session() {
-            assert_eq!(by_id(row.id).map(|found| found.name), Some(row.name));
+        if !spec.is_session() {
+            assert_eq!(by_id(spec.id).map(|found| found.name), Some(spec.name));
         }
-        assert!(!row.group.is_empty() && !row.since.is_empty());
-        assert!(row.subcommands.is_sorted_by_key(|row| row.name), "{}", row.name);
+        assert!(!spec.group.is_empty() && !spec.since.is_empty());
+        assert!(spec.subcommands.is_sorted_by_key(|spec| spec.name), "{}", spec.name);
     }
     for name in [&b""[..], b"nonsense", b"http.put", b"get\0", &[b'x'; 100_000]] {
         assert!(lookup(name).is_none());
@@ -56,8 +56,8 @@ fn every_row_is_found_by_its_name_in_any_case_and_by_its_number() {
 fn numbers_in_the_log_never_change() {
     let mut numbers = String::new();
     for id in 0..=u16::MAX {
-        if let Some(row) = by_id(id) {
-            numbers += &format!("{id}={} ", row.name);
+        if let Some(spec) = by_id(id) {
+            numbers += &format!("{id}={} ", spec.name);
         }
     }
     assert_eq!(
@@ -104,18 +104,22 @@ fn numbers_in_the_log_never_change() {
 }
 
 #[test]
-fn flags_agree_with_who_carries_it_out() {
+fn flags_agree_with_the_handler() {
     // A container is what its subcommands are; of those that write, all do but HELP.
-    let container = row("xgroup");
-    let are_writes = |row: &Spec| row.flags.contains(command::Flags::WRITE);
+    let container = spec_named("xgroup");
+    let are_writes = |spec: &Spec| spec.flags.contains(command::Flags::WRITE);
     assert!(container.is_write());
-    assert_eq!(container.subcommands.iter().filter(|row| !are_writes(row)).count(), 1);
-    let rows = all().iter().filter(|row| row.name != container.name);
-    for row in rows.chain((128..=138).filter_map(by_id)) {
-        let write = are_writes(row);
-        assert_eq!(write, matches!(row.handler, Handler::Write(_)), "{}", row.name);
+    assert_eq!(container.subcommands.iter().filter(|spec| !are_writes(spec)).count(), 1);
+    let specs = all().iter().filter(|spec| spec.name != container.name);
+    for spec in specs.chain((128..=138).filter_map(by_id)) {
+        let write = are_writes(spec);
+        assert_eq!(write, matches!(spec.handler, Handler::Write(_)), "{}", spec.name);
     }
-    assert!(row("keys").is_heavy() && row("lcs").is_heavy() && !row("get").is_heavy());
+    assert!(
+        spec_named("keys").is_heavy()
+            && spec_named("lcs").is_heavy()
+            && !spec_named("get").is_heavy()
+    );
     assert!(internal("http.list").is_some_and(Spec::is_heavy));
     assert!(internal("get").is_none());
 }
@@ -123,7 +127,7 @@ fn flags_agree_with_who_carries_it_out() {
 #[test]
 fn flags_and_categories_read_as_in_command_info() {
     let show = |name: &str| {
-        let flags = row(name).flags;
+        let flags = spec_named(name).flags;
         let names: Vec<_> = flags.names().collect();
         let categories: Vec<_> = flags.categories().collect();
         format!("{} / {}", names.join(" "), categories.join(" "))
@@ -136,10 +140,10 @@ fn flags_and_categories_read_as_in_command_info() {
 }
 
 #[test]
-fn keys_are_where_the_row_says() {
+fn key_positions_follow_the_spec() {
     let keys = |name: &str, args: &[&str]| {
         let args: Vec<&[u8]> = args.iter().map(|arg| arg.as_bytes()).collect();
-        row(name).keys(&args).collect::<Vec<_>>()
+        spec_named(name).keys(&args).collect::<Vec<_>>()
     };
     assert_eq!(keys("get", &["k"]), [0]);
     assert_eq!(keys("set", &["k", "v", "EX", "1"]), [0]);
@@ -160,29 +164,37 @@ fn keys_are_where_the_row_says() {
 
 #[test]
 fn arity_counts_the_name() {
-    assert!(row("get").accepts(1) && !row("get").accepts(0) && !row("get").accepts(2));
-    assert!(row("set").accepts(2) && row("set").accepts(9) && !row("set").accepts(1));
+    assert!(
+        spec_named("get").accepts(1)
+            && !spec_named("get").accepts(0)
+            && !spec_named("get").accepts(2)
+    );
+    assert!(
+        spec_named("set").accepts(2)
+            && spec_named("set").accepts(9)
+            && !spec_named("set").accepts(1)
+    );
 }
 
 #[test]
-fn subcommands_are_rows() {
-    let object = row("object");
+fn subcommands_have_specs() {
+    let object = spec_named("object");
     assert_eq!(
-        object.subcommand(b"ENCODING").map(|row| (row.name, row.arity)),
+        object.subcommand(b"ENCODING").map(|spec| (spec.name, spec.arity)),
         Some(("object|encoding", 3))
     );
     assert!(object.subcommand(b"nonsense").is_none());
-    assert_eq!(row("client").subcommand(b"setinfo").map(Spec::short_name), Some("setinfo"));
+    assert_eq!(spec_named("client").subcommand(b"setinfo").map(Spec::short_name), Some("setinfo"));
 }
 
 #[test]
 fn a_batch_parts_before_its_first_write() {
     let mut batch = Batch::new();
     assert!(batch.is_empty() && !batch.has_writes());
-    batch.push(row("get"), &[b"a"]);
+    batch.push(spec_named("get"), &[b"a"]);
     assert!(!batch.has_writes());
-    batch.push(row("set"), &[b"a", b""]);
-    batch.push(row("get"), &[b"a"]);
+    batch.push(spec_named("set"), &[b"a", b""]);
+    batch.push(spec_named("get"), &[b"a"]);
     assert_eq!((batch.len(), batch.has_writes()), (3, true));
     let (reads, payload) = batch.into_parts(STAMP);
     assert!(!reads.is_empty() && !reads.is_heavy());
@@ -192,7 +204,7 @@ fn a_batch_parts_before_its_first_write() {
     assert_eq!(commands(&payload), Ok(vec![set, ("get", vec![b"a".to_vec()])]));
 
     let mut batch = Batch::new();
-    batch.push(row("keys"), &[b"*"]);
+    batch.push(spec_named("keys"), &[b"*"]);
     let (reads, payload) = batch.into_parts(STAMP);
     assert!(reads.is_heavy() && payload.is_none());
 }
@@ -218,19 +230,19 @@ fn malformed_entries_are_named() {
 
 /// Any command of the keyspace with any arguments.
 fn any_command() -> impl Strategy<Value = (&'static Spec, Vec<Vec<u8>>)> {
-    let rows: Vec<_> = (0..=u16::MAX).filter_map(by_id).collect();
+    let specs: Vec<_> = (0..=u16::MAX).filter_map(by_id).collect();
     let arg = prop_oneof![
         9 => proptest::collection::vec(any::<u8>(), 0..20),
         1 => proptest::collection::vec(any::<u8>(), 0..20_000),
     ];
-    (proptest::sample::select(rows), proptest::collection::vec(arg, 0..10))
+    (proptest::sample::select(specs), proptest::collection::vec(arg, 0..10))
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_pushed_comes_back(pushed in proptest::collection::vec(any_command(), 0..20)) {
+    fn batch_encoding_round_trips(pushed in proptest::collection::vec(any_command(), 0..20)) {
         let mut batch = Batch::new();
         for (spec, args) in &pushed {
             let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
@@ -254,7 +266,7 @@ proptest! {
         cut in any::<prop::sample::Index>(),
     ) {
         let mut batch = Batch::new();
-        batch.push(row("set"), &[b"k", b"v"]);
+        batch.push(spec_named("set"), &[b"k", b"v"]);
         for (spec, args) in &pushed {
             let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
             batch.push(spec, &args);

@@ -1,5 +1,4 @@
-//! Sorted sets: what the rows promise, line by line, their snapshots, and the same commands to a
-//! real redis-server.
+//! Sorted set commands: exact replies and the snapshot encoding.
 
 use raftkv_storage::keyspace::Keyspace;
 
@@ -200,7 +199,7 @@ fn many_members_at_once_are_the_same_as_one_by_one() {
 
 /// A write that changes nothing is none: a client that keeps the key hears of no change.
 #[test]
-fn what_changes_nothing_is_no_write() {
+fn no_op_commands_do_not_modify_the_key() {
     let mut db = Db::new();
     db.run("ZADD z 1 a 2 b");
     let digest = db.keyspace.view().digest();
@@ -242,7 +241,7 @@ fn snapshot(is_large: u8, entries: &[(f64, &str)]) -> Vec<u8> {
 fn restored(bytes: &[u8]) -> Option<Db> {
     let keyspace = Keyspace::read_from(&mut &bytes[..]).ok()?;
     let mut written = Vec::new();
-    keyspace.view().write_to(&mut written).expect("memory takes it");
+    keyspace.view().write_to(&mut written).expect("writing to a Vec cannot fail");
     assert_eq!(written, bytes, "what is read is in the only form");
     Some(Db { keyspace, index: 0, now: 1_000_000 })
 }
@@ -251,7 +250,7 @@ fn restored(bytes: &[u8]) -> Option<Db> {
 fn only_the_one_form_is_read_from_a_snapshot() {
     for is_large in [0, 1] {
         let good = snapshot(is_large, &[(f64::NEG_INFINITY, "b"), (0.0, "c"), (0.0, "d")]);
-        let mut db = restored(&good).expect("it is in the one form");
+        let mut db = restored(&good).expect("the encoding is canonical");
         assert_eq!(db.run("ZRANGE z 0 -1 WITHSCORES"), r#"[["b" -inf] ["c" 0] ["d" 0]]"#);
         assert_eq!(db.run("ZSCORE z c"), "0");
         for bad in [
@@ -314,7 +313,7 @@ fn a_snapshot_brings_everything_back() {
     db.run("ZRANGESTORE small large 3 9");
     db.run("ZREMRANGEBYRANK large 4 150");
     let mut bytes = Vec::new();
-    db.keyspace.view().write_to(&mut bytes).expect("memory takes it");
+    db.keyspace.view().write_to(&mut bytes).expect("writing to a Vec cannot fail");
     let mut other = restored(&bytes).expect("it was just written");
     other.index = db.index;
     assert_eq!(other.keyspace.view().digest(), db.keyspace.view().digest());

@@ -1,4 +1,4 @@
-//! The same commands of sorted sets to a real redis-server and to the keyspace.
+//! Sorted set commands, compared with redis-server.
 
 use crate::generators::zsets::{KEYS, SHAPES, fill};
 use crate::keyspace_support::redis::Pair;

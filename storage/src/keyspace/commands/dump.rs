@@ -1,13 +1,4 @@
-//! DUMP and RESTORE: a value as the bytes in which Redis moves it from one server to another.
-//!
-//! ```text
-//! payload  = type u8 | value | version u16 | checksum u64        little-endian
-//! ```
-//!
-//! The values are those of Redis' RDB files, version 10: what Redis 7.0 dumps is restored here, and
-//! what is dumped here is restored there. Of each type the plainest form is written that Redis
-//! reads; read are all that it reads, those of older versions among them. Bytes that come from
-//! anywhere are safe: a value is taken apart to its last entry, and put together anew.
+//! DUMP and RESTORE. The payload format is in [`rdb`](crate::keyspace::rdb).
 
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
@@ -22,25 +13,24 @@ use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::memory::Growth;
 use crate::keyspace::spec::work::WHOLE;
 
-/// The two commands.
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const SPECS: &[Spec] = &[
     Spec::read(79, "dump", 2, dump)
         .with(&[F::CAT_KEYSPACE])
         .keys_at(1, 1, 1)
         .doc("generic", "2.6.0")
         .tips(&["nondeterministic_output"])
-        .walks(WHOLE),
+        .work(WHOLE),
     Spec::write(80, "restore", -4, restore)
         .with(&[F::DENYOOM, F::CAT_KEYSPACE, F::CAT_DANGEROUS])
         .grows(Growth::Derived)
         .keys_at(1, 1, 1)
         .key_flags(&["OW update"])
-        .walks(|args, _| at(args, 2).len() / BYTES_OF_ENTRY)
+        .work(|args, _| at(args, 2).len() / BYTES_PER_ELEMENT)
         .doc("generic", "2.6.0")
         .validated_by(validate),
 ];
-/// So many bytes of a payload are as much work as an entry of a value that is there.
-const BYTES_OF_ENTRY: usize = 16;
+/// This many payload bytes count as one element of work.
+const BYTES_PER_ELEMENT: usize = 16;
 
 fn dump(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let Some(item) = reader.get(args.at(0)) else { return Ok(Reply::Null) };

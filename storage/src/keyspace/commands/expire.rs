@@ -1,7 +1,7 @@
-//! Deadlines: EXPIRE and its relatives, TTL and its.
+//! Expiry commands: the EXPIRE and TTL families, and PERSIST.
 //!
-//! A relative time to live counts from the time of the entry, so the deadline is the same on every
-//! server. A deadline that is reached already removes the key on the spot.
+//! A relative TTL counts from log time, so every replica computes the same deadline. A deadline
+//! that has already passed deletes the key at once.
 
 use crate::keyspace::db::item::Item;
 use crate::keyspace::db::reader::Reader;
@@ -12,32 +12,31 @@ use crate::keyspace::spec::args::{Args, at, from, upper};
 use crate::keyspace::spec::command::{ANY, Spec};
 use crate::keyspace::spec::flags::Flags as F;
 
-/// The commands of deadlines.
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const SPECS: &[Spec] = &[
     Spec::write(96, "expire", -3, |writer, args| EXPIRE.apply(writer, args))
         .with(&[F::FAST, F::CAT_KEYSPACE])
         .keys_at(1, 1, 1)
         .doc("generic", "1.0.0")
         .validated_by(|args| EXPIRE.validate(args))
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::write(97, "pexpire", -3, |writer, args| PEXPIRE.apply(writer, args))
         .with(&[F::FAST, F::CAT_KEYSPACE])
         .keys_at(1, 1, 1)
         .doc("generic", "2.6.0")
         .validated_by(|args| PEXPIRE.validate(args))
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::write(98, "expireat", -3, |writer, args| EXPIREAT.apply(writer, args))
         .with(&[F::FAST, F::CAT_KEYSPACE])
         .keys_at(1, 1, 1)
         .doc("generic", "1.2.0")
         .validated_by(|args| EXPIREAT.validate(args))
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::write(99, "pexpireat", -3, |writer, args| PEXPIREAT.apply(writer, args))
         .with(&[F::FAST, F::CAT_KEYSPACE])
         .keys_at(1, 1, 1)
         .doc("generic", "2.6.0")
         .validated_by(|args| PEXPIREAT.validate(args))
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::read(100, "ttl", 2, ttl)
         .with(&[F::FAST, F::CAT_KEYSPACE])
         .keys_at(1, 1, 1)
@@ -60,7 +59,7 @@ pub(super) const ROWS: &[Spec] = &[
         .with(&[F::FAST, F::CAT_KEYSPACE])
         .keys_at(1, 1, 1)
         .doc("generic", "2.2.0")
-        .idles(ANY),
+        .dry_run_if(ANY),
 ];
 
 /// The time to validate at: an amount that is no deadline counted from the beginning of time is

@@ -1,5 +1,6 @@
-//! Keys, whatever they hold: DEL, EXISTS, RENAME, COPY, OBJECT, MEMORY and their like. KEYS and
-//! SCAN are in [`scan`](super::scan).
+//! Generic commands, for keys of any type: DEL, EXISTS, RENAME, COPY, OBJECT, MEMORY and others.
+//!
+//! The handlers of KEYS, SCAN and RANDOMKEY are in [`scan`](super::scan).
 
 use super::scan::{keys, randomkey, scan};
 use crate::keyspace::db::reader::Reader;
@@ -14,22 +15,21 @@ use crate::keyspace::spec::memory::Growth;
 use crate::keyspace::spec::work::WHOLE;
 use crate::keyspace::values::value::Value;
 
-/// The commands of keys of any type.
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const SPECS: &[Spec] = &[
     Spec::write(64, "del", -2, del)
         .with(&[F::CAT_KEYSPACE])
         .keys_at(1, -1, 1)
         .key_flags(&["RM delete"])
         .doc("generic", "1.0.0")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::write(65, "unlink", -2, del)
         .with(&[F::FAST, F::CAT_KEYSPACE])
         .keys_at(1, -1, 1)
         .key_flags(&["RM delete"])
         .doc("generic", "4.0.0")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::read(66, "exists", -2, exists)
         .with(&[F::FAST, F::CAT_KEYSPACE])
         .keys_at(1, -1, 1)
@@ -71,7 +71,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys_at(1, 2, 1)
         .key_flags(&["RW access delete", "OW insert"])
         .doc("generic", "1.0.0")
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::write(74, "copy", -3, copy)
         .with(&[F::DENYOOM, F::CAT_KEYSPACE])
         .grows(Growth::Derived)
@@ -90,7 +90,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::read(75, "object", -2, object).flags_only(&[]).doc("generic", "2.2.3").contains(OBJECT),
     Spec::read(115, "memory", -2, memory)
         .flags_only(&[])
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("server", "4.0.0")
         .contains(MEMORY),
 ];
@@ -233,9 +233,9 @@ fn parse_database(number: &[u8]) -> Result<i64, Reply> {
 
 /// The subcommands that look at a key. OBJECT HELP does not, so the session answers it.
 fn object(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    let row = container::subcommand("object", OBJECT, args.from(0))?;
+    let spec = container::subcommand("object", OBJECT, args.from(0))?;
     let Some(item) = reader.get(args.at(1)) else { return Ok(Reply::Null) };
-    Ok(match row.short_name() {
+    Ok(match spec.short_name() {
         "encoding" => Reply::bulk(encoding(item.value())),
         "refcount" => Reply::Integer(owners(item.value())),
         "idletime" => Reply::Integer(0),

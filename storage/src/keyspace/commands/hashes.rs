@@ -1,6 +1,4 @@
-//! Hashes: fields, each with a value.
-//!
-//! Here are the rows and their handlers; [`value`] has the type.
+//! Hash commands.
 
 use super::scan;
 use crate::keyspace::db::reader::Reader;
@@ -19,14 +17,13 @@ use crate::keyspace::values::hash::{Field, Hash};
 use crate::keyspace::values::members;
 use crate::keyspace::values::sequence::Sharer;
 
-/// The commands of hashes.
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const SPECS: &[Spec] = &[
     Spec::write(160, "hdel", -3, hdel)
         .with(&[F::FAST, F::CAT_HASH])
         .keys_at(1, 1, 1)
         .key_flags(&["RW delete"])
         .doc("hash", "2.0.0")
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::read(161, "hexists", 3, hexists)
         .with(&[F::FAST, F::CAT_HASH])
         .keys_at(1, 1, 1)
@@ -40,7 +37,7 @@ pub(super) const ROWS: &[Spec] = &[
         .with(&[F::CAT_HASH])
         .keys_at(1, 1, 1)
         .scratch(memory::whole::<2>)
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("hash", "2.0.0")
         .tips(&["nondeterministic_output_order"]),
     Spec::write(164, "hincrby", 4, hincrby)
@@ -59,7 +56,7 @@ pub(super) const ROWS: &[Spec] = &[
         .with(&[F::CAT_HASH])
         .keys_at(1, 1, 1)
         .scratch(memory::whole::<1>)
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("hash", "2.0.0")
         .tips(&["nondeterministic_output_order"]),
     Spec::read(167, "hlen", 2, hlen)
@@ -79,7 +76,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::read(170, "hrandfield", -2, hrandfield)
         .with(&[F::CAT_HASH])
         .keys_at(1, 1, 1)
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("hash", "6.2.0")
         .tips(&["nondeterministic_output"]),
     Spec::read(171, "hscan", -3, hscan)
@@ -97,7 +94,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys_at(1, 1, 1)
         .key_flags(&["RW insert"])
         .doc("hash", "2.0.0")
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::read(174, "hstrlen", 3, hstrlen)
         .with(&[F::FAST, F::CAT_HASH])
         .keys_at(1, 1, 1)
@@ -107,7 +104,7 @@ pub(super) const ROWS: &[Spec] = &[
         .with(&[F::CAT_HASH])
         .keys_at(1, 1, 1)
         .scratch(memory::whole::<1>)
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("hash", "2.0.0")
         .tips(&["nondeterministic_output_order"]),
 ];
@@ -189,8 +186,8 @@ fn hdel(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
         return Ok(Reply::Integer(0));
     }
     let names = args.from(1);
-    let is_idle = |hash: &Hash| names.iter().all(|name| hash.get(name).is_none());
-    let removed = writer.edit_unless(args.at(0), is_idle, |hash| {
+    let is_no_op = |hash: &Hash| names.iter().all(|name| hash.get(name).is_none());
+    let removed = writer.edit_unless(args.at(0), is_no_op, |hash| {
         let names = members::in_storage_order(names, |name| name);
         let removed = names.iter().filter(|name| hash.remove(name)).count();
         (removed, removed > 0)
@@ -200,8 +197,8 @@ fn hdel(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 
 fn hexists(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let hash = reader.kind::<Hash>(args.at(0))?;
-    let is_there = hash.is_some_and(|hash| hash.get(args.at(1)).is_some());
-    Ok(Reply::Integer(is_there.into()))
+    let exists = hash.is_some_and(|hash| hash.get(args.at(1)).is_some());
+    Ok(Reply::Integer(exists.into()))
 }
 
 fn hlen(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
@@ -302,16 +299,16 @@ fn hscan(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     };
     let options = scan::Options::parse(args.from(2), false)?;
     let (mut found, mut sharer) = (Vec::new(), Sharer::default());
-    let mut look = |field: Field<'_>, steps: &mut u64| {
+    let mut visit = |field: Field<'_>, steps: &mut u64| {
         if options.wants_name(field.name(), steps) {
             found.extend(<[Reply; 2]>::from(pair(&field, &mut sharer)));
         }
     };
     let next = match hash.ordered() {
         Some(entries) => scan::large(entries, cursor, &options, |piece, steps| {
-            look(Field::new(piece), steps);
+            visit(Field::new(piece), steps);
         }),
-        None => scan::small(hash.iter_from(0), look)?,
+        None => scan::small(hash.iter_from(0), visit)?,
     };
     Ok(scan::reply(next, found))
 }

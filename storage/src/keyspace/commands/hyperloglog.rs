@@ -1,11 +1,8 @@
-//! HyperLogLogs: how many different things there were, about, in 12 KiB.
+//! HyperLogLog commands: approximate distinct counts in 12 KiB.
 //!
-//! The value is a string, byte for byte as Redis makes it, so that what one has made the other can
-//! go on with. Here are the rows and their handlers; [`value`] has what lies in the string,
-//! [`sparse`] the form that it has while it is small, [`estimate`] hashes and counts.
-//!
-//! To count changes nothing here. Redis writes the count into the value, for the next time; such a
-//! value is taken at its word, and it is marked as out of date when the value changes.
+//! The value is a string with the same bytes as in Redis, so it can move between the two. Unlike in
+//! Redis, PFCOUNT is a pure read and caches nothing. A count that Redis cached is trusted until a
+//! write marks it stale.
 
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
@@ -19,20 +16,19 @@ use crate::keyspace::values::hyperloglog::estimate::place_of;
 use crate::keyspace::values::hyperloglog::{self, Registers, View};
 use crate::keyspace::values::value::Str;
 
-/// The commands of hyperloglog.
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const SPECS: &[Spec] = &[
     Spec::write(368, "pfadd", -2, pfadd)
         .with(&[F::DENYOOM, F::FAST, F::CAT_HYPERLOGLOG])
         .keys_at(1, 1, 1)
         .key_flags(&["RW insert"])
         .doc("hyperloglog", "2.8.9")
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::read(369, "pfcount", -2, pfcount)
         .with(&[F::CAT_HYPERLOGLOG])
         .keys_at(1, -1, 1)
         .key_flags(&["RW access"])
-        .key_notes("Redis keeps the count in the value")
-        .walks(WHOLE)
+        .key_notes("Marked RW to match Redis, which caches the count in the value")
+        .work(WHOLE)
         .doc("hyperloglog", "2.8.9"),
     Spec::write(370, "pfdebug", 3, pfdebug)
         .with(&[F::DENYOOM, F::ADMIN, F::CAT_HYPERLOGLOG])
@@ -43,7 +39,7 @@ pub(super) const ROWS: &[Spec] = &[
         .with(&[F::DENYOOM, F::CAT_HYPERLOGLOG])
         .keys_at(1, -1, 1)
         .key_flags(&["RW access insert", "RO access"])
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("hyperloglog", "2.8.9"),
     Spec::read(372, "pfselftest", 1, pfselftest)
         .flags_only(&[F::ADMIN, F::CAT_HYPERLOGLOG, F::HEAVY])
@@ -76,7 +72,7 @@ fn pfadd(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 fn pfcount(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     if let [key] = args.from(0) {
         let view = view(reader.string(key))?;
-        if let Some(count) = view.as_ref().and_then(View::kept_count) {
+        if let Some(count) = view.as_ref().and_then(View::cached_count) {
             return Ok(number::reply(count));
         }
     }
@@ -153,7 +149,7 @@ fn pfselftest(_: &Reader<'_>, _: &Args<'_>) -> Result<Reply, Reply> {
         registers.join(&View::of(&bytes)?)?;
         let estimate = registers.estimate();
         if estimate.abs_diff(count) * 1000 > count * TOLERANCE {
-            let text = format!("ERR TESTFAILED counted {estimate} where there were {count}");
+            let text = format!("ERR TESTFAILED estimated {estimate} elements, expected {count}");
             return Err(Reply::error(text));
         }
     }

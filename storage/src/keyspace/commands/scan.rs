@@ -1,8 +1,8 @@
-//! KEYS, SCAN, RANDOMKEY: walks over the keys in the order of their positions.
+//! Key iteration: KEYS, SCAN and RANDOMKEY, and the shared parts of HSCAN, SSCAN and ZSCAN.
 //!
-//! A cursor is the position to go on from, without its last bits. Nothing that is inserted or
-//! deleted in between moves any other key, so a walk meets every key that was there all the time
-//! exactly once, and comes to an end: cursors only grow.
+//! Keys are visited in hash order, and a cursor is the top bits of the next hash. Inserts and
+//! deletes do not reorder other keys, so a scan returns each key that exists throughout exactly
+//! once. Cursors only grow, so every scan ends.
 
 use crate::keyspace::db::item::Item;
 use crate::keyspace::db::reader::Reader;
@@ -130,15 +130,14 @@ pub(super) fn scan(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply>
     Ok(reply(next_cursor, found))
 }
 
-/// Looks at all that is in a small value, whatever the cursor, as Redis does, and returns the next
-/// one.
+/// Visits all members of a small value regardless of the cursor, as Redis does. Returns cursor 0.
 pub(super) fn small<M>(
     members: impl Iterator<Item = M>,
-    mut look: impl FnMut(M, &mut u64),
+    mut visit: impl FnMut(M, &mut u64),
 ) -> Result<u64, Reply> {
     let mut steps = 0;
     for member in members {
-        look(member, &mut steps);
+        visit(member, &mut steps);
         if steps > SMALL_STEPS_MAX {
             return Err(TOO_MANY_STEPS);
         }
@@ -156,14 +155,14 @@ pub(super) fn reply(next_cursor: u64, found: Vec<Reply>) -> Reply {
     Reply::Array(vec![Reply::bulk(next_cursor.to_string()), Reply::Array(found)])
 }
 
-/// Looks at the entries that a step of HSCAN, SSCAN or ZSCAN shows, and returns the cursor of the
-/// next one. `look` counts the steps that a pattern takes. The entries of one hash go together,
-/// since a cursor cannot point between them.
+/// Runs one step of HSCAN, SSCAN or ZSCAN on a value in hash order, and returns the next cursor.
+/// `visit` counts glob steps. Entries with equal hashes stay together, because a cursor cannot
+/// point between them.
 pub(super) fn large<'a>(
     entries: &'a Sequence,
     cursor: u64,
     options: &Options<'_>,
-    mut look: impl FnMut(Piece<'a>, &mut u64),
+    mut visit: impl FnMut(Piece<'a>, &mut u64),
 ) -> u64 {
     // One that was never given: there is nothing left.
     let Ok(cursor) = u32::try_from(cursor) else { return 0 };
@@ -180,7 +179,7 @@ pub(super) fn large<'a>(
             return u64::from(head);
         }
         last = Some(head);
-        look(entry, &mut steps);
+        visit(entry, &mut steps);
     }
     0
 }

@@ -1,4 +1,4 @@
-//! The keyspace as a whole: DBSIZE, FLUSHALL, FLUSHDB.
+//! Server commands on the whole keyspace: DBSIZE, FLUSHALL and FLUSHDB.
 
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
@@ -8,8 +8,7 @@ use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags as F;
 
-/// The commands of the whole keyspace.
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const SPECS: &[Spec] = &[
     Spec::read(112, "dbsize", 1, dbsize)
         .with(&[F::FAST, F::CAT_KEYSPACE])
         .doc("server", "1.0.0")
@@ -26,7 +25,7 @@ pub(super) const ROWS: &[Spec] = &[
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
 ];
 
-/// As in Redis, dead keys count until they are removed; see the module's head.
+/// As in Redis, expired keys count until they are removed.
 fn dbsize(reader: &Reader<'_>, _: &Args<'_>) -> Result<Reply, Reply> {
     Ok(number::reply(reader.store.len()))
 }

@@ -1,10 +1,10 @@
-//! The rows of session commands: what a connection or the node answers without the keyspace.
+//! Specs of the session commands. The RESP frontend implements them, and they are never logged.
 
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags as F;
 
 /// The commands of connections, nodes and the cluster. What they do is in the frontends.
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const SPECS: &[Spec] = &[
     Spec::session("asking", 1).with(&[F::FAST, F::CAT_CONNECTION]).doc("cluster", "3.0.0"),
     Spec::session("auth", -2)
         .with(&[

@@ -1,4 +1,4 @@
-//! The command table: the rows of every file, findable by name and by number.
+//! The command table: all specs, indexed by name and by log ID.
 
 use std::sync::LazyLock;
 
@@ -10,29 +10,29 @@ use super::{
 use crate::keyspace::spec::command::{Handler, Spec};
 use crate::keyspace::spec::flags::Flags;
 
-/// Where the rows are written down. A new data type adds its file here.
-const ROWS: [&[Spec]; 21] = [
-    strings::ROWS,
-    generic::ROWS,
-    sort::ROWS,
-    dump::ROWS,
-    expire::ROWS,
-    server::ROWS,
-    session::ROWS,
-    http::ROWS,
-    slots::ROWS,
-    watch::ROWS,
-    serve::ROWS,
-    locks::ROWS,
-    hashes::ROWS,
-    lists::ROWS,
-    sets::ROWS,
-    zsets::ROWS,
-    streams::ROWS,
-    bitmaps::ROWS,
-    hyperloglog::ROWS,
-    geo::ROWS,
-    admin::ROWS,
+/// The specs of all families. A new family is added here.
+const SPECS: [&[Spec]; 21] = [
+    strings::SPECS,
+    generic::SPECS,
+    sort::SPECS,
+    dump::SPECS,
+    expire::SPECS,
+    server::SPECS,
+    session::SPECS,
+    http::SPECS,
+    slots::SPECS,
+    watch::SPECS,
+    serve::SPECS,
+    locks::SPECS,
+    hashes::SPECS,
+    lists::SPECS,
+    sets::SPECS,
+    zsets::SPECS,
+    streams::SPECS,
+    bitmaps::SPECS,
+    hyperloglog::SPECS,
+    geo::SPECS,
+    admin::SPECS,
 ];
 
 /// Slots of the index by name: a power of two, several times the number of commands.
@@ -53,31 +53,31 @@ struct Table {
 
 impl Table {
     fn new() -> Self {
-        let rows = || ROWS.iter().flat_map(|rows| rows.iter().copied());
-        let is_internal = |row: &Spec| row.flags.contains(Flags::INTERNAL);
-        let mut public: Vec<Spec> = rows().filter(|row| !is_internal(row)).collect();
-        public.sort_by_key(|row| row.name);
-        let internal: Vec<Spec> = rows().filter(is_internal).collect();
+        let specs = || SPECS.iter().flat_map(|specs| specs.iter().copied());
+        let is_internal = |spec: &Spec| spec.flags.contains(Flags::INTERNAL);
+        let mut public: Vec<Spec> = specs().filter(|spec| !is_internal(spec)).collect();
+        public.sort_by_key(|spec| spec.name);
+        let internal: Vec<Spec> = specs().filter(is_internal).collect();
 
         let mut by_name = [0; SLOTS];
-        for (position, row) in public.iter().enumerate() {
-            let mut slot = name_slot(row.name.as_bytes());
+        for (position, spec) in public.iter().enumerate() {
+            let mut slot = name_slot(spec.name.as_bytes());
             while by_name[slot] != 0 {
                 slot = (slot + 1) % SLOTS;
             }
-            by_name[slot] = u16::try_from(position + 1).expect("there are few commands");
+            by_name[slot] = u16::try_from(position + 1).expect("the command count fits in 16 bits");
         }
 
         let mut by_id = Vec::new();
-        for (in_internal, rows) in [(false, &public), (true, &internal)] {
-            for (position, row) in rows.iter().enumerate() {
-                if matches!(row.handler, Handler::Session) {
+        for (in_internal, specs) in [(false, &public), (true, &internal)] {
+            for (position, spec) in specs.iter().enumerate() {
+                if matches!(spec.handler, Handler::Session) {
                     continue;
                 }
-                let id = usize::from(row.id);
+                let id = usize::from(spec.id);
                 by_id.resize(by_id.len().max(id + 1), None);
-                assert!(id != 0, "zero is no command's number: {}", row.name);
-                assert!(by_id[id].is_none(), "a number belongs to one command: {}", row.name);
+                assert!(id != 0, "command {} needs a non-zero ID", spec.name);
+                assert!(by_id[id].is_none(), "command {} reuses ID {id}", spec.name);
                 by_id[id] = Some((in_internal, position));
             }
         }
@@ -85,40 +85,40 @@ impl Table {
     }
 }
 
-/// Returns the row of a command by its name, in any case. Internal commands have no name here.
+/// Looks up a command by name, ignoring case. It does not find internal commands.
 #[must_use]
 pub fn lookup(name: &[u8]) -> Option<&'static Spec> {
     let table = &*TABLE;
     let mut slot = name_slot(name);
     loop {
         let position = usize::from(table.by_name[slot]).checked_sub(1)?;
-        let row = &table.public[position];
-        if row.name.as_bytes().eq_ignore_ascii_case(name) {
-            return Some(row);
+        let spec = &table.public[position];
+        if spec.name.as_bytes().eq_ignore_ascii_case(name) {
+            return Some(spec);
         }
         slot = (slot + 1) % SLOTS;
     }
 }
 
-/// Returns the row of a command of the keyspace by the number that the log knows it by.
+/// Looks up a command by its ID in the log.
 #[must_use]
 pub fn by_id(id: u16) -> Option<&'static Spec> {
     let table = &*TABLE;
     let (in_internal, position) = (*table.by_id.get(usize::from(id))?)?;
-    let rows = if in_internal { &table.internal } else { &table.public };
-    rows.get(position)
+    let specs = if in_internal { &table.internal } else { &table.public };
+    specs.get(position)
 }
 
-/// Returns all rows, ordered by name; internal commands are not among them.
+/// Returns all specs except the internal ones, ordered by name.
 #[must_use]
 pub fn all() -> &'static [Spec] {
     &TABLE.public
 }
 
-/// Returns the row of an internal command by its exact name.
+/// Looks up an internal command by its exact name.
 #[must_use]
 pub fn internal(name: &str) -> Option<&'static Spec> {
-    TABLE.internal.iter().find(|row| row.name == name)
+    TABLE.internal.iter().find(|spec| spec.name == name)
 }
 
 /// Spreads names over the slots; letters count the same in either case.
@@ -131,8 +131,8 @@ fn name_slot(name: &[u8]) -> usize {
 }
 
 impl Spec {
-    /// Returns the row that does the same for these arguments, and needs no log if it can: without
-    /// options GETEX is GET, without STORE SORT is SORT_RO.
+    /// Returns the equivalent read for a call that writes nothing, and otherwise `self`. GETEX
+    /// without options is GET, and SORT without STORE is SORT_RO.
     #[must_use]
     pub fn in_effect(&'static self, args: &[&[u8]]) -> &'static Self {
         let read = self.reads_as.filter(|(_, is_read)| is_read(args));

@@ -1,16 +1,16 @@
-//! Which keys the log changes, for those who keep copies of what they have read.
+//! Change tracking: records the keys that log entries modify, for client-side cache invalidation.
 //!
-//! Recorded only while somebody wants to know; else it costs one look at a flag. A key may be named
-//! that has not changed, never the other way round. Too many of them to be named are all keys.
+//! Recording costs one flag check while it is off. It may report an unchanged key, but never omits
+//! a changed one. On overflow the record collapses to "all keys".
 //!
-//! What commands change is counted all the time, for who asks how much a snapshot lacks. And an
-//! entry that serves those who wait (`serve`) is told of its own changes, on every server.
+//! Changes are always counted, to report the changes since the last snapshot. An entry that serves
+//! blocked clients also follows its own changes, on every replica.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-/// Whose change it is when nobody asked for it.
+/// The origin of a change that no client is responsible for.
 pub const NOBODY: u64 = 0;
 
 /// The most bytes that are recorded until they are taken: keys, and what each costs beside.
@@ -22,7 +22,7 @@ const COST_BYTES: usize = 64;
 pub struct Change {
     /// Which one; `None`: all there are.
     pub key: Option<Bytes>,
-    /// Who asked for it ([`Batch::set_origin`](super::command::Batch::set_origin)), or [`NOBODY`].
+    /// The ID of the client that made the change, or [`NOBODY`].
     pub origin: u64,
 }
 
@@ -39,13 +39,13 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// Returns what goes on with the account elsewhere, and records all: whether somebody wants to
-    /// know may change meanwhile.
-    pub(crate) fn lend(&self) -> Self {
+    /// Returns the tracker for an offloaded entry. It always records, because a client may enable
+    /// tracking in the meantime.
+    pub(crate) fn offload(&self) -> Self {
         Self { is_wanted: true, count: self.count, ..Self::default() }
     }
 
-    /// Says whether changes are to be recorded from now on.
+    /// Turns recording on or off.
     pub fn want(&mut self, is_wanted: bool) {
         self.is_wanted = is_wanted;
     }
@@ -62,7 +62,7 @@ impl Changes {
         }
     }
 
-    /// Records that other keys have taken the place of all there were; counts anew.
+    /// Records that all keys were replaced, and resets the count.
     pub fn begin_anew(&mut self) {
         self.note_all();
         self.count = 0;
@@ -114,8 +114,8 @@ impl Changes {
         self.note_all();
     }
 
-    /// Records that a key has died: nobody's wish, whoever moved the time.
-    pub(crate) fn note_death(&mut self, key: &[u8]) {
+    /// Records that a key has expired.
+    pub(crate) fn note_expiry(&mut self, key: &[u8]) {
         if self.is_wanted {
             self.add(Some(Bytes::copy_from_slice(key)), NOBODY);
         }

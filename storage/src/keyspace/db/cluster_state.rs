@@ -14,7 +14,7 @@ use std::io::{self, Read, Write};
 use super::level::FeatureLevel;
 use super::scratch::budget;
 use crate::keyspace::primitives::encoding::{
-    invalid, read_array, read_bytes, read_u64, write_bytes,
+    corrupt, invalid, read_array, read_bytes, read_u64, write_bytes,
 };
 
 const END: u8 = 0;
@@ -74,7 +74,7 @@ impl ClusterState {
             && tag != END
         {
             if std::mem::replace(&mut previous, tag) >= tag {
-                return Err(invalid("cluster state sections are out of order"));
+                return Err(corrupt("cluster state sections are out of order"));
             }
             let bytes = read_bytes(input, usize::MAX)?;
             let section = &mut bytes.as_slice();
@@ -85,11 +85,11 @@ impl ClusterState {
                 _ => return Err(invalid(format!("unknown cluster state section {tag}"))),
             }
             if !section.is_empty() {
-                return Err(invalid(format!("cluster state section {tag} has trailing bytes")));
+                return Err(corrupt(format!("cluster state section {tag} has trailing bytes")));
             }
         }
         if !state.is_stored() {
-            return Err(invalid("cluster state below feature level 2"));
+            return Err(corrupt("cluster state below feature level 2"));
         }
         Ok(state)
     }

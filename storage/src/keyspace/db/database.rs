@@ -1,9 +1,8 @@
-//! The keys and their deadlines, kept in step.
+//! The mutable database: keeps the key trie, the expiry index and the change record consistent.
 //!
-//! This is where the time in the log decides. A key is dead from the moment an entry moves that
-//! time to its deadline: no command sees it any more. Giving its memory back is another matter, and
-//! takes at most [`REMOVED_MAX`] keys at each entry, in the order of their deadlines: the death of
-//! a million keys at once stalls nobody.
+//! A key is invisible from the moment log time reaches its deadline. Its memory is freed
+//! separately: each log entry removes at most [`REMOVED_MAX`] expired keys, earliest first, so a
+//! mass expiry does not stall the node.
 
 use std::any::Any;
 
@@ -17,16 +16,16 @@ use super::trie::Store;
 use crate::keyspace::values::collection::Kind;
 use crate::types::Index;
 
-/// The most dead keys that one entry removes.
+/// The most expired keys that one entry removes.
 pub(crate) const REMOVED_MAX: usize = 1024;
 
-/// The keys, and those with a deadline again in the order in which they die.
+/// The keys, their expiry index and the cluster state.
 #[derive(Debug, Default)]
 pub(crate) struct Database {
     store: Store,
     deadlines: Deadlines,
-    /// How many of them are lent, and the first.
-    lent: (usize, Option<u64>),
+    /// The length and first deadline of the expiry index, while a worker thread has it.
+    offloaded_deadlines: (usize, Option<u64>),
     /// What is gone for every reader, but not from memory.
     garbage: Vec<Garbage>,
     /// Whether the current entry runs on a worker thread, which can free large values itself.
@@ -71,15 +70,15 @@ impl Database {
 
     /// Returns how many keys have a deadline.
     pub(crate) fn expiring(&self) -> usize {
-        self.deadlines.len() + self.lent.0
+        self.deadlines.len() + self.offloaded_deadlines.0
     }
 
-    /// Lends all that changes the keys, and keeps those to be read.
-    pub(crate) fn lend(&mut self) -> Self {
+    /// Returns a writable copy for a worker thread. It takes the expiry index along.
+    pub(crate) fn offload(&mut self) -> Self {
         let next = self.next_deadline();
         let deadlines = std::mem::take(&mut self.deadlines);
-        self.lent = (deadlines.len(), next);
-        let (store, changes) = (self.store.clone(), self.changes.lend());
+        self.offloaded_deadlines = (deadlines.len(), next);
+        let (store, changes) = (self.store.clone(), self.changes.offload());
         let cluster = self.cluster.clone();
         Self { store, deadlines, changes, cluster, is_offloaded: true, ..Self::default() }
     }
@@ -119,7 +118,7 @@ impl Database {
 
     /// Returns the first deadline.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
-        self.deadlines.first().or(self.lent.1)
+        self.deadlines.first().or(self.offloaded_deadlines.1)
     }
 
     /// Writes a key, whatever there was before.
@@ -154,10 +153,10 @@ impl Database {
     ) -> Option<R> {
         let change = |value: &mut T| {
             let (result, has_changed) = change(value);
-            ((result, has_changed, value.is_gone()), has_changed)
+            ((result, has_changed, value.should_delete()), has_changed)
         };
-        let (result, has_changed, is_gone) = self.store.edit_kind(key, version, change)?;
-        if is_gone {
+        let (result, has_changed, should_delete) = self.store.edit_kind(key, version, change)?;
+        if should_delete {
             self.remove(key);
         } else if has_changed {
             self.changes.note(key);
@@ -184,11 +183,11 @@ impl Database {
         Some(item)
     }
 
-    /// Removes keys that are dead at a time, the longest dead first, up to a fixed number.
-    pub(crate) fn remove_dead(&mut self, now: u64) {
+    /// Removes up to [`REMOVED_MAX`] expired keys, earliest first.
+    pub(crate) fn remove_expired(&mut self, now: u64) {
         for _ in 0..REMOVED_MAX {
             let Some(key) = self.deadlines.pop_expired(now) else { return };
-            self.changes.note_death(&key);
+            self.changes.note_expiry(&key);
             let removed = self.store.remove(&key);
             let removed = removed.expect("every deadline belongs to a key of the store");
             if let Some(large) = removed.large() {
@@ -201,7 +200,7 @@ impl Database {
     /// `back_ms`, which is at most `now`.
     pub(crate) fn shift_deadlines(&mut self, now: u64, back_ms: u64) {
         while self.deadlines.first().is_some_and(|deadline| deadline <= now) {
-            self.remove_dead(now);
+            self.remove_expired(now);
         }
         for (deadline, key) in self.deadlines.clear() {
             self.store.set_deadline(&key, Some(deadline - back_ms));

@@ -1,8 +1,8 @@
-//! A key, where it stands, and all that is known of it.
+//! Trie item: a key's hash, and a pointer to its [record](super::record).
 //!
-//! A million small keys are a million [records](super::record), and to look at one costs one more
-//! look at memory than to find its place. Views and replies share records; a write replaces one
-//! that is shared, or whose form changes, and else writes into it.
+//! A small key is one allocation, so reading it costs one memory access after the trie look-up.
+//! Views and replies share records. A write updates a record in place, unless it is shared or its
+//! layout changes.
 
 use std::ops::Range;
 
@@ -34,7 +34,7 @@ pub(crate) struct Written<'a> {
 /// A key and all that is known of it. A clone shares the record.
 #[derive(Clone, Debug)]
 pub(crate) struct Item {
-    /// The key's position; see [`hash`](super::hash).
+    /// The key's position; see [`hash`](crate::keyspace::primitives::hash).
     pub(crate) position: u64,
     record: Record,
 }
@@ -69,16 +69,16 @@ impl Item {
 
     /// Returns the value.
     pub(crate) fn value(&self) -> Value<'_> {
-        match self.record.apart() {
+        match self.record.boxed() {
             None => Value::Str(Str::Short(self)),
-            Some(apart) => apart.as_value(),
+            Some(boxed) => boxed.as_value(),
         }
     }
 
     /// Returns the value if it is so large that whoever drops it last is to do so where that holds
     /// nobody up.
     pub(crate) fn large(&self) -> Option<Collection> {
-        match self.record.apart() {
+        match self.record.boxed() {
             Some(Owned::Collection(collection)) if collection.content().len() >= LARGE_ENTRIES => {
                 Some(collection.clone())
             }
@@ -89,7 +89,7 @@ impl Item {
     /// Returns the bytes that count toward the memory limit.
     pub(crate) fn footprint(&self) -> usize {
         let (key_end, value_end) = self.record.ends();
-        let value = match self.record.apart() {
+        let value = match self.record.boxed() {
             None => footprint::string(value_end - key_end),
             Some(Owned::Str(bytes)) => footprint::string(bytes.len()),
             Some(Owned::Collection(value)) => footprint::BOXED + value.content().footprint(),
@@ -99,8 +99,8 @@ impl Item {
 
     /// Returns how many bytes it takes about, without what the allocator adds.
     pub(crate) fn memory_bytes(&self) -> usize {
-        let apart = self.record.apart();
-        let value = apart.map_or(0, |value| size_of::<Owned>() + value.as_value().content_bytes());
+        let boxed = self.record.boxed();
+        let value = boxed.map_or(0, |value| size_of::<Owned>() + value.as_value().content_bytes());
         size_of::<Self>() + self.record.memory_bytes() + value
     }
 
@@ -135,10 +135,10 @@ impl Item {
         }
         let (start, end) = self.record.ends();
         let Some(mut record) = self.record.get_mut() else { return false };
-        match (short, record.apart()) {
-            (None, Some(apart)) => *apart = written.value.to_owned(),
+        match (short, record.boxed()) {
+            (None, Some(boxed)) => *boxed = written.value.to_owned(),
             (Some(value), None) => record.bytes()[start..end].copy_from_slice(value),
-            _ => unreachable!("a record is as its form says"),
+            _ => unreachable!("record contents match the record's form"),
         }
         if let Some(deadline) = written.deadline {
             record.set_deadline(deadline);
@@ -163,7 +163,7 @@ impl Item {
     /// Changes the bytes of a string: those of a long one in place, if nobody else holds them.
     pub(crate) fn edit_str(&mut self, version: Index, change: impl FnOnce(&mut BytesMut)) {
         match self.value() {
-            Value::Str(Str::Borrowed(_)) => unreachable!("an item has its value"),
+            Value::Str(Str::Borrowed(_)) => unreachable!("a stored string is never borrowed"),
             Value::Str(Str::Short(item)) => {
                 let mut bytes = BytesMut::from(item.short());
                 change(&mut bytes);
@@ -174,12 +174,12 @@ impl Item {
             Value::Str(Str::Long(_)) => {
                 let mut record = self.exclusive();
                 record.set_version(version);
-                match record.apart() {
+                match record.boxed() {
                     Some(Owned::Str(bytes)) => edit(bytes, change),
-                    _ => unreachable!("a long string is apart"),
+                    _ => unreachable!("a long string is boxed"),
                 }
             }
-            Value::Collection(_) => unreachable!("only a string is edited as one"),
+            Value::Collection(_) => unreachable!("the caller checked that the value is a string"),
         }
     }
 
@@ -191,10 +191,10 @@ impl Item {
         change: impl FnOnce(&mut T) -> (R, bool),
     ) -> R {
         let mut record = self.exclusive();
-        let Some(Owned::Collection(collection)) = record.apart() else {
-            unreachable!("entries are apart");
+        let Some(Owned::Collection(collection)) = record.boxed() else {
+            unreachable!("a collection is boxed");
         };
-        let value = T::of_mut(collection).expect("whoever edits has looked at the type");
+        let value = T::of_mut(collection).expect("the caller checked the type");
         let (result, has_changed) = change(value);
         if has_changed {
             record.set_version(version);
@@ -208,7 +208,7 @@ impl Item {
         if self.record.is_shared() {
             self.record = self.record.copy();
         }
-        self.record.get_mut().expect("nobody shares it")
+        self.record.get_mut().expect("the record was just made unique")
     }
 }
 
@@ -241,7 +241,7 @@ impl AsRef<[u8]> for Part {
 fn record(key: &[u8], written: Written<'_>) -> Record {
     let content = match short(written.value) {
         Some(bytes) => Content::Short(bytes),
-        None => Content::Apart(Box::new(written.value.to_owned())),
+        None => Content::Boxed(Box::new(written.value.to_owned())),
     };
     Record::new(key, content, written.version, written.deadline)
 }
@@ -275,7 +275,7 @@ mod tests {
 
     /// What a key and a short value take beside their bytes: the item, and the head of its record.
     #[test]
-    fn what_a_small_item_takes() {
+    fn a_small_item_has_32_bytes_of_overhead() {
         let item = Item::new(0, b"key", written(b"value", 1));
         assert_eq!(item.memory_bytes(), 32 + b"keyvalue".len());
     }
@@ -342,7 +342,7 @@ mod tests {
 
     /// A thousand replies of one long key or value are not a thousand copies.
     #[test]
-    fn what_is_kept_is_shared_unless_it_is_small() {
+    fn replies_share_the_record_unless_they_are_small() {
         let key = [b'k'; COPIED_BYTES_MAX + 1];
         for length in [COPIED_BYTES_MAX + 1, SHORT_BYTES_MAX, SHORT_BYTES_MAX + 1] {
             let bytes = vec![b'x'; length];

@@ -8,37 +8,36 @@ use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::values::collection::Kind;
 use crate::keyspace::values::value::{Str, Value};
 
-/// What a command that reads is given.
+/// The context of a read handler.
 #[derive(Clone, Copy, Debug)]
 pub struct Reader<'a> {
     pub(crate) store: &'a Store,
     pub(crate) cluster: &'a ClusterState,
-    /// The time in the log: who is alive.
+    /// Log time in Unix milliseconds, which decides expiry.
     pub(crate) now: u64,
-    /// The time by the clock, or in the log where that is later: how long they have to live.
+    /// The later of wall-clock time and log time, for reporting TTLs and idle times.
     pub(crate) clock: u64,
-    /// Where chance comes from.
+    /// The random seed of this command.
     pub(crate) seed: u64,
 }
 
 impl<'a> Reader<'a> {
-    /// Returns a key that is alive.
+    /// Returns a key, unless it is missing or expired.
     pub(crate) fn get(&self, key: &[u8]) -> Option<&'a Item> {
         self.store.get(key).filter(|item| item.is_live(self.now))
     }
 
-    /// Returns the value of a key that must be a string if it is there.
+    /// Returns the string at a key, or WRONGTYPE.
     pub(crate) fn string(&self, key: &[u8]) -> Result<Option<Str<'a>>, Reply> {
         self.get(key).map(|item| item.value().as_str()).transpose()
     }
 
-    /// Returns the value of a key that must be of a type of many entries if it is there.
+    /// Returns the collection of type `T` at a key, or WRONGTYPE.
     pub(crate) fn kind<T: Kind>(&self, key: &[u8]) -> Result<Option<&'a T>, Reply> {
         self.get(key).map(|item| item.value().as_kind()).transpose()
     }
 
-    /// Returns how many milliseconds are left until a deadline. None are, if the clock is past it
-    /// and only the log has still to say so.
+    /// Returns the milliseconds until a deadline: zero if the clock has passed it before the log.
     pub(crate) fn left(&self, deadline: u64) -> u64 {
         deadline.saturating_sub(self.clock)
     }

@@ -1,15 +1,14 @@
-//! What is known of a key, in one allocation that is counted.
+//! Key record: key, value, version and deadline in one reference-counted allocation.
 //!
 //! ```text
-//! count u32 | length u32 | version and form u64 | apart? | key | short value? | deadline?
-//!                                                   └────► a value that is not short
+//! count u32 | length u32 | version and form u64 | boxed? | key | short value? | deadline?
+//!                                                   └────► a long string or a collection
 //! ```
 //!
-//! This is an `Arc` of our own because small keys are many: one of a slice would count in 16 bytes
-//! and not in eight, and would have room for the pointer in each record, whether there is something
-//! apart or not. With keys of 16 bytes and values of 64 that is a tenth of all memory. All unsafe
-//! code about it is in this file, and `cargo +nightly miri test -p raftkv-storage keyspace::record`
-//! looks for what tests do not see.
+//! This is a specialised `Arc`. A standard `Arc` of a slice would need 16 bytes of counts instead
+//! of 8, and space for the value pointer in every record. With 16-byte keys and 64-byte values,
+//! that is a tenth of all memory. All of its unsafe code is in this file; check changes with `cargo
+//! +nightly miri test -p raftkv-storage keyspace::db::record`.
 
 #![allow(unsafe_code)]
 
@@ -22,7 +21,7 @@ use std::sync::atomic::{AtomicU32, Ordering, fence};
 use crate::keyspace::values::value::Owned;
 use crate::types::{INDEX_LIMIT, Index};
 
-/// Strings up to this length lie in the record; longer ones are apart.
+/// Strings up to this length are inline in the record. Longer ones are boxed.
 pub(crate) const SHORT_BYTES_MAX: usize = 1024;
 
 /// All that is known of a key. A clone shares it.
@@ -46,7 +45,7 @@ struct Head {
 pub(crate) enum Content<'a> {
     /// Behind the key: at most [`SHORT_BYTES_MAX`].
     Short(&'a [u8]),
-    Apart(Box<Owned>),
+    Boxed(Box<Owned>),
 }
 
 /// The index of the entry that wrote the value, and the form of the record. In one word, because
@@ -57,7 +56,7 @@ struct Stamp(u64);
 /// What is behind the head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Form {
-    /// The length of a short value; none if it is apart.
+    /// The length of an inline value, or `None` for a boxed one.
     pub(crate) short_len: Option<usize>,
     pub(crate) has_deadline: bool,
 }
@@ -67,12 +66,12 @@ const _: () = assert!((INDEX_LIMIT - 1).leading_zeros() >= Stamp::FORM_BITS);
 impl Stamp {
     const LEN_BITS: u32 = (SHORT_BYTES_MAX + 1).next_power_of_two().ilog2();
     const FORM_BITS: u32 = Self::LEN_BITS + 1;
-    /// Stands where a length would if the value is apart.
-    const APART: u64 = SHORT_BYTES_MAX as u64 + 1;
+    /// The length that marks a boxed value.
+    const BOXED: u64 = SHORT_BYTES_MAX as u64 + 1;
 
     fn new(version: Index, form: Form) -> Self {
-        debug_assert!(version < INDEX_LIMIT, "no log gets so far");
-        let len = form.short_len.map_or(Self::APART, |len| len as u64);
+        debug_assert!(version < INDEX_LIMIT, "version exceeds the log index limit");
+        let len = form.short_len.map_or(Self::BOXED, |len| len as u64);
         Self(version << Self::FORM_BITS | u64::from(form.has_deadline) << Self::LEN_BITS | len)
     }
 
@@ -83,14 +82,14 @@ impl Stamp {
     fn form(self) -> Form {
         let len = self.0 & ((1 << Self::LEN_BITS) - 1);
         Form {
-            short_len: (len != Self::APART).then_some(len as usize),
+            short_len: (len != Self::BOXED).then_some(len as usize),
             has_deadline: self.0 >> Self::LEN_BITS & 1 == 1,
         }
     }
 }
 
 impl Form {
-    fn apart_bytes(self) -> usize {
+    fn pointer_bytes(self) -> usize {
         if self.short_len.is_none() { size_of::<Box<Owned>>() } else { 0 }
     }
 
@@ -98,10 +97,10 @@ impl Form {
         if self.has_deadline { size_of::<u64>() } else { 0 }
     }
 
-    /// Returns how a record lies in memory that has so many bytes behind what is apart.
+    /// Returns the layout of a record with `len` bytes after the head and the box pointer.
     fn layout(self, len: usize) -> Layout {
-        let size = size_of::<Head>() + self.apart_bytes() + len;
-        Layout::from_size_align(size, align_of::<Head>()).expect("a key is no longer than memory")
+        let size = size_of::<Head>() + self.pointer_bytes() + len;
+        Layout::from_size_align(size, align_of::<Head>()).expect("record size fits in isize")
     }
 }
 
@@ -120,18 +119,18 @@ impl Record {
     ) -> Self {
         let deadline = deadline.map(u64::to_le_bytes);
         let deadline = deadline.as_ref().map_or(&[][..], |bytes| bytes);
-        let (short, apart) = match content {
+        let (short, boxed) = match content {
             Content::Short(bytes) => (bytes, None),
-            Content::Apart(value) => (&[][..], Some(value)),
+            Content::Boxed(value) => (&[][..], Some(value)),
         };
-        assert!(short.len() <= SHORT_BYTES_MAX, "a short value is short");
-        let short_len = apart.is_none().then_some(short.len());
+        assert!(short.len() <= SHORT_BYTES_MAX, "inline value exceeds SHORT_BYTES_MAX");
+        let short_len = boxed.is_none().then_some(short.len());
         let form = Form { short_len, has_deadline: !deadline.is_empty() };
         let len = key.len() + short.len() + deadline.len();
         let layout = form.layout(len);
-        let len = u32::try_from(len).expect("a key is no longer than a request");
+        let len = u32::try_from(len).expect("record length fits in 32 bits");
         let head = Head { count: AtomicU32::new(1), len, stamp: Stamp::new(version, form) };
-        // SAFETY: The layout has room for the head, which it is aligned for, what is apart, which
+        // SAFETY: The layout has room for the head, which it is aligned for, the box pointer, which
         // is aligned where a head ends, and the parts one after the other; and it is not empty.
         unsafe {
             let start = alloc(layout);
@@ -140,7 +139,7 @@ impl Record {
             };
             place.write(head);
             let mut end = start.add(size_of::<Head>());
-            if let Some(value) = apart {
+            if let Some(value) = boxed {
                 end.cast::<Box<Owned>>().write(value);
                 end = end.add(size_of::<Box<Owned>>());
             }
@@ -166,17 +165,17 @@ impl Record {
         self.head().stamp.version()
     }
 
-    /// Returns where the value is, if it is apart.
-    fn apart_place(&self) -> Option<NonNull<Box<Owned>>> {
+    /// Returns the address of the box pointer, if the value is boxed.
+    fn boxed_ptr(&self) -> Option<NonNull<Box<Owned>>> {
         // SAFETY: There is something behind every head, if only the end of the allocation.
         let place = unsafe { self.head.add(1) };
         self.form().short_len.is_none().then_some(place.cast())
     }
 
     /// Returns where the key begins, and how many bytes there are from there on.
-    fn bytes_place(&self) -> NonNull<[u8]> {
-        // SAFETY: What is apart is behind the head, and all else behind that.
-        let start = unsafe { self.head.add(1).byte_add(self.form().apart_bytes()) };
+    fn bytes_ptr(&self) -> NonNull<[u8]> {
+        // SAFETY: The box pointer, if any, follows the head, and the bytes follow that.
+        let start = unsafe { self.head.add(1).byte_add(self.form().pointer_bytes()) };
         NonNull::slice_from_raw_parts(start.cast(), self.head().len as usize)
     }
 
@@ -184,7 +183,7 @@ impl Record {
     pub(crate) fn bytes(&self) -> &[u8] {
         // SAFETY: They were written when the record was made, and whoever changes them has the only
         // way to it.
-        unsafe { self.bytes_place().as_ref() }
+        unsafe { self.bytes_ptr().as_ref() }
     }
 
     /// Returns where the key ends in [`Record::bytes`], and where a short value does.
@@ -194,10 +193,10 @@ impl Record {
         (value_end - form.short_len.unwrap_or_default(), value_end)
     }
 
-    /// Returns the value if it is apart.
-    pub(crate) fn apart(&self) -> Option<&Owned> {
+    /// Returns the value if it is boxed.
+    pub(crate) fn boxed(&self) -> Option<&Owned> {
         // SAFETY: As for the bytes.
-        self.apart_place().map(|place| unsafe { &**place.as_ref() })
+        self.boxed_ptr().map(|place| unsafe { &**place.as_ref() })
     }
 
     /// Returns when the key dies.
@@ -206,7 +205,7 @@ impl Record {
         Some(u64::from_le_bytes(*bytes))
     }
 
-    /// Returns how many bytes it takes without a value that is apart.
+    /// Returns the size of the allocation, without a boxed value.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.form().layout(self.head().len as usize).size()
     }
@@ -226,8 +225,8 @@ impl Record {
     /// Returns a copy that nobody shares.
     pub(crate) fn copy(&self) -> Self {
         let (key_end, value_end) = self.ends();
-        let content = match self.apart() {
-            Some(value) => Content::Apart(Box::new(value.clone())),
+        let content = match self.boxed() {
+            Some(value) => Content::Boxed(Box::new(value.clone())),
             None => Content::Short(&self.bytes()[key_end..value_end]),
         };
         Self::new(&self.bytes()[..key_end], content, self.version(), self.deadline())
@@ -256,13 +255,13 @@ impl Exclusive<'_> {
     /// Returns the key, a short value and a deadline, one after the other.
     pub(crate) fn bytes(&mut self) -> &mut [u8] {
         // SAFETY: As above.
-        unsafe { self.record.bytes_place().as_mut() }
+        unsafe { self.record.bytes_ptr().as_mut() }
     }
 
-    /// Returns the value if it is apart.
-    pub(crate) fn apart(&mut self) -> Option<&mut Owned> {
+    /// Returns the value if it is boxed.
+    pub(crate) fn boxed(&mut self) -> Option<&mut Owned> {
         // SAFETY: As above.
-        self.record.apart_place().map(|mut place| unsafe { &mut **place.as_mut() })
+        self.record.boxed_ptr().map(|mut place| unsafe { &mut **place.as_mut() })
     }
 }
 
@@ -290,7 +289,7 @@ impl Drop for Record {
         // SAFETY: Nobody else has the record, and nobody will see it again. The layout is the one
         // that it was made with, for neither the length nor the form ever changes.
         unsafe {
-            if let Some(place) = self.apart_place() {
+            if let Some(place) = self.boxed_ptr() {
                 place.drop_in_place();
             }
             dealloc(self.head.as_ptr().cast(), layout);
@@ -324,8 +323,8 @@ mod tests {
         }
     }
 
-    fn apart(held: &Arc<()>) -> Content<'static> {
-        Content::Apart(Box::new(Owned::Str(Bytes::from_owner(Held { _count: Arc::clone(held) }))))
+    fn boxed(held: &Arc<()>) -> Content<'static> {
+        Content::Boxed(Box::new(Owned::Str(Bytes::from_owner(Held { _count: Arc::clone(held) }))))
     }
 
     #[test]
@@ -352,7 +351,7 @@ mod tests {
                         assert_eq!(&record.bytes()[..key_end], key);
                         assert_eq!(&record.bytes()[key_end..value_end], short);
                         assert_eq!((record.version(), record.deadline()), (3, deadline));
-                        assert!(record.apart().is_none());
+                        assert!(record.boxed().is_none());
                     }
                 }
             }
@@ -360,10 +359,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_apart_is_given_back_once_and_by_the_last() {
+    fn the_last_owner_frees_a_boxed_value_once() {
         for deadline in [None, Some(7)] {
             let held = Arc::new(());
-            let record = Record::new(b"key", apart(&held), 1, deadline);
+            let record = Record::new(b"key", boxed(&held), 1, deadline);
             assert_eq!((&record.bytes()[..record.ends().0], record.ends().1), (&b"key"[..], 3));
             let shared = [record.clone(), record.clone()];
             drop(record);
@@ -371,22 +370,22 @@ mod tests {
             let copy = shared[0].copy();
             assert_eq!(copy.deadline(), deadline);
             drop(shared);
-            assert!(matches!(copy.apart(), Some(Owned::Str(bytes)) if bytes == "held"));
+            assert!(matches!(copy.boxed(), Some(Owned::Str(bytes)) if bytes == "held"));
             drop(copy);
             assert_eq!(Arc::strong_count(&held), 1);
         }
     }
 
     #[test]
-    fn only_who_shares_it_with_nobody_changes_it() {
+    fn only_a_unique_record_is_mutable() {
         let held = Arc::new(());
-        let mut record = Record::new(b"key", apart(&held), 1, Some(7));
+        let mut record = Record::new(b"key", boxed(&held), 1, Some(7));
         let shared = record.clone();
         assert!(record.get_mut().is_none());
         drop(shared);
-        let mut exclusive = record.get_mut().expect("nobody else has it");
+        let mut exclusive = record.get_mut().expect("the record is unique");
         exclusive.set_version(2);
-        *exclusive.apart().expect("the value is apart") = Owned::Str(Bytes::new());
+        *exclusive.boxed().expect("the value is boxed") = Owned::Str(Bytes::new());
         exclusive.bytes()[0] = b'K';
         assert_eq!((&record.bytes()[..3], record.version()), (&b"Key"[..], 2));
         assert_eq!((record.deadline(), Arc::strong_count(&held)), (Some(7), 1));
@@ -403,7 +402,7 @@ mod tests {
     fn threads_may_let_it_go_in_any_order() {
         let held = Arc::new(());
         for is_written in [false, true] {
-            let mut record = Record::new(b"key", apart(&held), 1, None);
+            let mut record = Record::new(b"key", boxed(&held), 1, None);
             let readers = [(); 3].map(|()| read_elsewhere(&record));
             while is_written && record.is_shared() {
                 thread::yield_now();

@@ -1,18 +1,18 @@
-//! The whole keyspace as bytes, and its digest.
+//! Snapshot encoding of the keyspace, and its digest.
 //!
 //! ```text
 //! snapshot = version u8 | log time u64 | applied u64 | [sections] | item* | 0 u8 | count u64
 //! item     = type u8 | deadline? u8 | version u64 | [deadline u64] | length u32 | key | value
 //! string   = length u32 | bytes                  a value by its type; integers little-endian
-//! sequence = count u64 | string*                 what other types are made of
+//! sequence = count u64 | string*                 the basis of all collections
 //! ```
 //!
 //! From feature level 2 on, the top bit of the version announces the sections of `cluster_state`.
 //!
-//! Items come in the order of their positions, so equal keyspaces give equal bytes. Dead keys that
-//! still wait to be removed are written too: a server that was restored then removes the same keys
-//! at the same entries as one that was not. Checksums are the business of the file around it; here
-//! bad bytes are found by form, and never cost more memory than they have.
+//! Items are in hash order, so equal keyspaces give equal bytes. Expired keys that await removal
+//! are included, so a restored replica removes them at the same log entries as the others. The
+//! enclosing file has the checksums. This decoder validates the structure, and allocates in
+//! proportion to the bytes that it has read.
 
 use std::io::{self, BufWriter, Read, Write};
 
@@ -22,7 +22,7 @@ use super::item::{Item, Written};
 use super::trie::Store;
 use crate::keyspace::primitives::digest::digest_of;
 use crate::keyspace::primitives::encoding::{
-    invalid, read_array, read_bytes, read_u64, write_bytes,
+    corrupt, invalid, read_array, read_bytes, read_u64, write_bytes,
 };
 use crate::keyspace::primitives::hash;
 use crate::keyspace::values::value::Owned;
@@ -78,7 +78,7 @@ fn write_head(item: &Item, output: &mut impl Write) -> io::Result<()> {
 pub(crate) fn read_from(input: &mut impl Read) -> io::Result<(Database, u64, Index)> {
     let [version] = read_array(input)?;
     if ![VERSION, VERSION_WITH_SECTIONS].contains(&version) {
-        return Err(invalid(format!("unknown version {version} of the keyspace's snapshot")));
+        return Err(invalid(format!("unsupported keyspace snapshot version {version}")));
     }
     let (now, applied) = (read_u64(input)?, read_u64(input)?);
     let mut database = Database::default();
@@ -94,31 +94,31 @@ pub(crate) fn read_from(input: &mut impl Read) -> io::Result<(Database, u64, Ind
         let [has_deadline] = read_array(input)?;
         let version = read_u64(input)?;
         if version >= INDEX_LIMIT {
-            return Err(invalid(format!("a key written by entry {version}, which no log has")));
+            return Err(corrupt(format!("key version {version} is out of range")));
         }
         let deadline = match has_deadline {
             0 => None,
             1 => match read_u64(input)? {
-                0 => return Err(invalid("a key that died before all time")),
+                0 => return Err(corrupt("expiry timestamp is zero")),
                 deadline => Some(deadline),
             },
-            other => return Err(invalid(format!("{other} where a key says if it has a deadline"))),
+            other => return Err(corrupt(format!("invalid expiry flag {other}"))),
         };
         let key = read_bytes(input, usize::MAX)?;
         let value = Owned::read_from(tag, input)?;
         let place = Some((hash::position(&key), key));
         if place <= last {
-            return Err(invalid("keys out of order"));
+            return Err(corrupt("keys out of order"));
         }
         last = place;
-        let (_, key) = last.as_ref().ok_or_else(|| invalid("no key"))?;
+        let (_, key) = last.as_ref().ok_or_else(|| corrupt("no key"))?;
         database.put(key, Written { value: value.as_value(), version, deadline });
     }
     let (count, announced) = (database.store().len() as u64, read_u64(input)?);
     if count != announced {
-        return Err(invalid(format!("{count} keys where there should be {announced}")));
+        return Err(corrupt(format!("found {count} keys, expected {announced}")));
     }
-    // What was put together is no change.
+    // Loading does not count as changing keys.
     database.changes().begin_anew();
     Ok((database, now, applied))
 }

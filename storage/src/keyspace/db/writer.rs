@@ -16,17 +16,17 @@ use crate::keyspace::values::collection::Kind;
 use crate::keyspace::values::value::{Str, Value};
 use crate::types::Index;
 
-/// Values from this size on are parts of their entry rather than copies, if most of it: whoever
-/// hands out entries sees to it that these are not parts of something larger.
+/// A value of this size shares its log entry's buffer if it fills at least half of it. Callers must
+/// not pass such entries as slices of a larger buffer, which the value would keep alive.
 pub const SHARED_BYTES_MIN: usize = 1 << 20;
 
-/// What a command that writes is given.
+/// The context of a write handler.
 #[derive(Debug)]
 pub struct Writer<'a> {
     pub(crate) database: Access<'a>,
-    /// The time in the log.
+    /// Log time in Unix milliseconds.
     pub(crate) now: u64,
-    /// Where chance comes from.
+    /// The random seed of this command.
     pub(crate) seed: u64,
     /// How long a string may become.
     pub(crate) value_bytes_max: usize,
@@ -44,39 +44,38 @@ impl Writer<'_> {
         Reader { store, cluster, now: self.now, clock: self.now, seed: self.seed }
     }
 
-    /// Returns a key that is alive.
+    /// Returns a key, unless it is missing or expired.
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Item> {
         self.database.store().get(key).filter(|item| item.is_live(self.now))
     }
 
-    /// Returns the value of a key that must be a string if it is there.
+    /// Returns the string at a key, or WRONGTYPE.
     pub(crate) fn string(&self, key: &[u8]) -> Result<Option<Str<'_>>, Reply> {
         self.get(key).map(|item| item.value().as_str()).transpose()
     }
 
-    /// Returns the value of a key that must be of a type of many entries if it is there.
+    /// Returns the collection of type `T` at a key, or WRONGTYPE.
     pub(crate) fn kind<T: Kind>(&self, key: &[u8]) -> Result<Option<&T>, Reply> {
         self.get(key).map(|item| item.value().as_kind()).transpose()
     }
 
-    /// Changes the value of a key that must be of a type of many entries if it is there; if it is
-    /// not, begins with one that has none. `change` also says whether it has changed anything, and
-    /// so whether the key counts as written. A value without entries does not stay. Where nothing
-    /// may be changed, `change` is not called, and the error means nothing.
+    /// Edits the collection at a key, starting from an empty one if the key is missing. `change`
+    /// returns its result and whether it modified the value. An emptied value is deleted, unless it
+    /// is a stream. In a dry run `change` is not called, and the error is a placeholder.
     pub(crate) fn edit<T: Kind, R>(
         &mut self,
         key: &[u8],
         change: impl FnOnce(&mut T) -> (R, bool),
     ) -> Result<R, Reply> {
-        let is_there = self.kind::<T>(key)?.is_some();
+        let exists = self.kind::<T>(key)?.is_some();
         let database = self.database.change().ok_or(Reply::Null)?;
-        if is_there {
+        if exists {
             let result = database.edit_kind(key, self.index, change);
-            return Ok(result.expect("the key was looked at"));
+            return Ok(result.expect("the key was just found"));
         }
         let mut value = T::default();
         let (result, has_changed) = change(&mut value);
-        if has_changed && !value.is_gone() {
+        if has_changed && !value.should_delete() {
             let collection = value.into_collection();
             self.put(key, Value::Collection(&collection), None);
         }
@@ -95,7 +94,7 @@ impl Writer<'_> {
     /// Writes an argument at a key, as [`Writer::put`] does. A large one is not copied, if it is so
     /// much of the entry that nothing else is kept with it.
     pub(crate) fn put_argument(&mut self, key: &[u8], value: &[u8], deadline: Option<u64>) {
-        // Where nothing may be changed there is no entry yet.
+        // A dry run has no log entry to share.
         let is_small = value.len() < SHARED_BYTES_MIN || value.len() < self.payload.len() / 2;
         if is_small || self.database.change().is_none() {
             self.put(key, value.into(), deadline);
@@ -140,17 +139,16 @@ impl Writer<'_> {
         self.database.remove(key).filter(|item| item.is_live(self.now))
     }
 
-    /// As [`Writer::edit`], for who may find a value as it is to be. To those that change it this
-    /// costs nothing: `is_idle`, which tells whether a value is, is only asked where nothing may be
-    /// changed.
+    /// As [`Writer::edit`], but a dry run continues if `is_no_op` holds for the current value. Only
+    /// a dry run calls `is_no_op`, so it adds no cost to apply.
     pub(crate) fn edit_unless<T: Kind, R>(
         &mut self,
         key: &[u8],
-        is_idle: impl FnOnce(&T) -> bool,
+        is_no_op: impl FnOnce(&T) -> bool,
         change: impl FnOnce(&mut T) -> (R, bool),
     ) -> Result<R, Reply> {
-        if let Access::Look(..) = self.database
-            && let Some(value) = self.kind::<T>(key)?.filter(|value| is_idle(value))
+        if let Access::DryRun(..) = self.database
+            && let Some(value) = self.kind::<T>(key)?.filter(|value| is_no_op(value))
         {
             return Ok(change(&mut value.clone()).0);
         }
@@ -169,36 +167,36 @@ impl Writer<'_> {
     }
 }
 
-/// What a command that writes may do to the keys and their deadlines.
+/// A writer's access to the database.
 #[derive(Debug)]
 pub(crate) enum Access<'a> {
-    /// All.
-    Change(&'a mut Database),
-    /// Nothing; and whether a change was asked for.
-    Look(&'a Database, bool),
+    /// Full access, while applying an entry.
+    Apply(&'a mut Database),
+    /// Read-only access. The flag is set once a change is attempted, which abandons the dry run.
+    DryRun(&'a Database, bool),
 }
 
 impl Access<'_> {
     pub(crate) fn store(&self) -> &Store {
         match self {
-            Self::Change(database) => database.store(),
-            Self::Look(database, _) => database.store(),
+            Self::Apply(database) => database.store(),
+            Self::DryRun(database, _) => database.store(),
         }
     }
 
     pub(crate) fn cluster(&self) -> &ClusterState {
         match self {
-            Self::Change(database) => database.cluster(),
-            Self::Look(database, _) => database.cluster(),
+            Self::Apply(database) => database.cluster(),
+            Self::DryRun(database, _) => database.cluster(),
         }
     }
 
-    /// Returns what is to be changed, if it may be.
+    /// Returns the database for a change. In a dry run, abandons the run and returns `None`.
     pub(crate) fn change(&mut self) -> Option<&mut Database> {
         match self {
-            Self::Change(database) => Some(database),
-            Self::Look(_, has_refused) => {
-                *has_refused = true;
+            Self::Apply(database) => Some(database),
+            Self::DryRun(_, is_abandoned) => {
+                *is_abandoned = true;
                 None
             }
         }
@@ -206,22 +204,22 @@ impl Access<'_> {
 
     /// Removes a key, and returns what there was. That there is none changes nothing.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Item> {
-        if let Self::Look(database, _) = self {
+        if let Self::DryRun(database, _) = self {
             database.store().get(key)?;
         }
         self.change()?.remove(key)
     }
 
-    /// Returns whether a change was asked for that may not be.
-    pub(crate) fn has_refused(&self) -> bool {
-        matches!(self, Self::Look(_, true))
+    /// Returns whether this is an abandoned dry run.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        matches!(self, Self::DryRun(_, true))
     }
 
     /// Ends a dry run before a command starts, if `will_change` expects the command to write.
     /// Returns whether the dry run has ended. Outside a dry run this does nothing.
-    pub(crate) fn refuses(&mut self, will_change: impl FnOnce() -> bool) -> bool {
-        let Self::Look(_, has_refused) = self else { return false };
-        *has_refused |= will_change();
-        *has_refused
+    pub(crate) fn abandon_if(&mut self, will_change: impl FnOnce() -> bool) -> bool {
+        let Self::DryRun(_, is_abandoned) = self else { return false };
+        *is_abandoned |= will_change();
+        *is_abandoned
     }
 }

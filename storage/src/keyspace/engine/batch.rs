@@ -1,14 +1,7 @@
-//! The bytes of a batch: what a log entry of the keyspace is made of.
+//! Command batches: the encoder for log entries (format in [`entry`](super::entry)).
 //!
-//! ```text
-//! entry   = version u8 | time_ms u64 | seed u64 | value_bytes_max u32 | command*
-//! command = id u16 | argc varint | (length varint | bytes)*
-//! integers are little-endian, varints LEB128
-//! version 1 has no value_bytes_max: it is 8 MiB, as it is where nobody says otherwise
-//! ```
-//!
-//! A [`Batch`] writes this form as commands are pushed, the reads before the first write into a
-//! buffer apart, so that proposing copies nothing but what a pipeline has gathered, once.
+//! A [`Batch`] encodes each command as it is pushed. Reads before the first write go into a
+//! separate buffer and never reach the log, so proposing a pipeline copies it at most once.
 
 use bytes::{Buf, Bytes};
 
@@ -38,8 +31,8 @@ pub struct Batch {
     is_heavy: bool,
     may_walk: bool,
     is_atomic: bool,
-    /// Whether the first write may find nothing to change.
-    may_idle: bool,
+    /// Whether the first write is worth a dry run.
+    may_be_no_op: bool,
     /// Whether one of the commands is a read.
     has_reads: bool,
     origin: u64,
@@ -70,7 +63,7 @@ impl Batch {
     ///
     /// # Panics
     ///
-    /// If the row is a session command.
+    /// If the spec is that of a session command.
     pub fn push(&mut self, spec: &'static Spec, args: &[&[u8]]) {
         self.push_in_pieces(spec, args).for_each(drop);
     }
@@ -81,13 +74,13 @@ impl Batch {
     ///
     /// # Panics
     ///
-    /// If the row is a session command.
+    /// If the spec is that of a session command.
     pub fn push_in_pieces<'a>(
         &'a mut self,
         spec: &'static Spec,
         args: &'a [&'a [u8]],
     ) -> Pieces<'a> {
-        assert!(!spec.is_session(), "only commands of the keyspace go into a batch");
+        assert!(!spec.is_session(), "a session command cannot be added to a batch");
         let bytes: usize = args.iter().map(|arg| varint::len(arg.len()) + arg.len()).sum();
         let bytes = size_of_val(&spec.id) + varint::len(args.len()) + bytes;
         if spec.is_write() && self.entry.is_empty() {
@@ -95,7 +88,7 @@ impl Batch {
             // it is.
             self.entry.reserve_exact(HEADER_BYTES + bytes);
             self.entry.resize(HEADER_BYTES, 0);
-            self.may_idle = spec.may_idle(args);
+            self.may_be_no_op = spec.may_be_no_op(args);
         }
         let buffer = if self.entry.is_empty() {
             self.is_heavy |= spec.is_heavy();
@@ -177,9 +170,9 @@ impl Batch {
         self.parts().1
     }
 
-    /// Has the entry serve calls of those who wait, who came first before the others. Their replies
-    /// come behind those of the commands, one each: null, if there is nothing. There need be no
-    /// command: then they get what there is.
+    /// Adds the calls of blocked clients, oldest first, for the entry to serve. Their replies
+    /// follow those of the commands, with null for a call that stays blocked. The batch may be
+    /// otherwise empty.
     pub fn serve(&mut self, calls: &[Call]) {
         let commands = std::mem::take(&mut self.entry);
         announce_blocked_calls(self, calls.len(), self.is_atomic);
@@ -189,18 +182,18 @@ impl Batch {
         self.entry.extend_from_slice(commands.get(HEADER_BYTES..).unwrap_or_default());
     }
 
-    /// Says who asks, for those who are told of changes but not of their own. Not in the log.
+    /// Sets the client ID, so that tracking can omit a client's own changes. It is not logged.
     pub fn set_origin(&mut self, origin: u64) {
         self.origin = origin;
     }
 
-    /// Returns who asks; zero if it was not said.
+    /// Returns the client ID, or zero if none was set.
     #[must_use]
     pub fn origin(&self) -> u64 {
         self.origin
     }
 
-    /// Says that a follower may answer, if these are only reads. Not in the log.
+    /// Allows a follower read, if the batch has no writes. It is not logged.
     pub fn set_for_any(&mut self) {
         self.is_for_any = true;
     }
@@ -231,7 +224,7 @@ impl Batch {
         let mut commands = Commands { rest: &self.reads };
         let mut args = Args::default();
         for _ in 0..count {
-            commands.next(&mut args).expect("a batch holds what it was given");
+            commands.next(&mut args).expect("a batch decodes its own encoding");
         }
         let skipped = self.reads.len() - commands.rest.len();
         self.reads.drain(..skipped);
@@ -262,9 +255,9 @@ impl Batch {
         !self.entry.is_empty()
     }
 
-    /// Returns whether it is worth a look if the writes would change anything.
-    pub(super) fn may_idle(&self) -> bool {
-        self.may_idle
+    /// Returns whether the batch is worth a dry run.
+    pub(super) fn may_be_no_op(&self) -> bool {
+        self.may_be_no_op
     }
 
     /// Returns whether one of the commands is a read.
@@ -350,7 +343,7 @@ pub struct Reads {
 }
 
 impl Reads {
-    /// Returns where reads take chance from.
+    /// Returns the random seed of the reads.
     pub(super) fn seed(&self) -> u64 {
         self.seed
     }
@@ -414,11 +407,10 @@ fn stamped(mut entry: Vec<u8>, stamp: Stamp) -> Bytes {
     payload
 }
 
-/// Says that the next commands of a batch are calls of those who wait, so many, and whether they
-/// have to wait for its end.
+/// Pushes the `serve` marker: the next `calls` commands belong to blocked clients.
 fn announce_blocked_calls(batch: &mut Batch, calls: usize, is_atomic: bool) {
-    let row = internal("serve").expect("the row above is in the table");
+    let spec = internal("serve").expect("internal commands are in the table");
     let (calls, at_end) = (calls.to_string(), is_atomic.then_some(&b"end"[..]));
     let args: Vec<&[u8]> = std::iter::once(calls.as_bytes()).chain(at_end).collect();
-    batch.push(row, &args);
+    batch.push(spec, &args);
 }

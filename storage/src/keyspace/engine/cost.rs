@@ -1,5 +1,6 @@
-//! What takes long, and is for another place than the loop of a node: told from the arguments of
-//! commands, and from how much there is at their keys.
+//! Cost estimation: decides whether a request runs on the event loop or on a worker thread.
+//!
+//! The estimate uses the commands' arguments and the sizes of their keys. It never affects results.
 
 use super::batch::Reads;
 use super::entry::Commands;
@@ -8,7 +9,7 @@ use crate::keyspace::db::reader::Reader;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::{Handler, Spec};
-use crate::keyspace::spec::work::{BYTES_OF_ENTRY, Walk};
+use crate::keyspace::spec::work::{BYTES_PER_ELEMENT, WorkEstimate};
 use crate::keyspace::values::value::Value;
 
 /// Reads of this encoded size have their arguments counted: MGET of a million keys takes longer
@@ -36,68 +37,67 @@ impl Cost {
 }
 
 /// Estimates reads. Short reads of constant cost are not even decoded.
-pub(super) fn of_reads(reader: &Reader<'_>, reads: &Reads, entries_max: usize) -> Cost {
+pub(super) fn of_reads(reader: &Reader<'_>, reads: &Reads, elements_max: usize) -> Cost {
     if reads.is_heavy() {
         Cost::Heavy
     } else if reads.may_walk() || reads.commands().rest.len() > MANY_ARGUMENTS_BYTES {
-        of_commands(reader, reads.commands(), entries_max)
+        of_commands(reader, reads.commands(), elements_max)
     } else {
         Cost::Light(0)
     }
 }
 
-/// Returns over how many entries commands may walk, their arguments counted, unless it is more
-/// than so many. Costs next to nothing where it depends on no key.
+/// Estimates commands. Each argument also counts as one element.
 pub(super) fn of_commands(
     reader: &Reader<'_>,
     mut commands: Commands<'_>,
-    entries_max: usize,
+    elements_max: usize,
 ) -> Cost {
-    let (mut args, mut entries) = (Args::default(), 0usize);
+    let (mut args, mut total) = (Args::default(), 0usize);
     let mut here = commands.clone();
     while let Ok(Some((spec, count))) = commands.skip() {
-        entries = entries.saturating_add(count);
-        if entries > entries_max || spec.is_heavy() {
+        total = total.saturating_add(count);
+        if total > elements_max || spec.is_heavy() {
             return Cost::Heavy;
         }
-        if let Some(walk) = spec.walks {
+        if let Some(work) = spec.work {
             let _ = here.next(&mut args);
-            entries = entries.saturating_add(of_call(reader, spec, walk, &args, entries_max));
+            total = total.saturating_add(of_call(reader, spec, work, &args, elements_max));
         }
-        if entries > entries_max {
+        if total > elements_max {
             return Cost::Heavy;
         }
         here = commands.clone();
     }
-    Cost::Light(entries)
+    Cost::Light(total)
 }
 
-/// Returns over how many entries a call may walk at most. Nothing is looked up for one that
-/// walks over few, whatever there is.
+/// Returns the most elements that a call visits. Its keys are looked up only if the arguments alone
+/// do not bound the work.
 fn of_call(
     reader: &Reader<'_>,
     spec: &Spec,
-    walk: Walk,
+    work: WorkEstimate,
     call: &Args<'_>,
-    entries_max: usize,
+    elements_max: usize,
 ) -> usize {
     let args = call.from(0);
-    let most = walk(args, usize::MAX);
-    if most <= entries_max {
+    let most = work(args, usize::MAX);
+    if most <= elements_max {
         return most;
     }
     let keys = spec.keys(args).filter_map(|place| args.get(place));
-    let there = keys.filter_map(|key| match reader.store.get(key)?.value() {
+    let elements = keys.filter_map(|key| match reader.store.get(key)?.value() {
         Value::Collection(collection) => Some(collection.content().len()),
-        Value::Str(bytes) => Some(bytes.as_bytes().len() / BYTES_OF_ENTRY),
+        Value::Str(bytes) => Some(bytes.as_bytes().len() / BYTES_PER_ELEMENT),
     });
-    let there = there.sum();
-    let counted = spec.counted_by.filter(|_| there > entries_max);
+    let elements = elements.sum();
+    let counted = spec.counted_by.filter(|_| elements > elements_max);
     let counted = counted.and_then(|id| count(reader, id, call));
-    walk(args, counted.unwrap_or(there))
+    work(args, counted.unwrap_or(elements))
 }
 
-/// Returns what a read answers that counts.
+/// Runs the counting read with this ID.
 fn count(reader: &Reader<'_>, id: u16, call: &Args<'_>) -> Option<usize> {
     let Handler::Read(handler) = table::by_id(id)?.handler else { return None };
     match handler(reader, call) {

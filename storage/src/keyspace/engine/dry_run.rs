@@ -1,12 +1,10 @@
-//! Writes that would change nothing: found out, and answered, without an entry of the log.
+//! Dry run: answers no-op writes without a log entry.
 //!
-//! SADD of a member that is there, SET NX of a key that is, LPOP of one that is not: many writes
-//! find nothing to do. Here the same handlers that make the change are given a keyspace that they
-//! can only look at, and who asks for more is stopped. So the reply is the one that applying the
-//! command would give, and whatever a handler finds out before it changes anything (no such key,
-//! another type, a condition that does not hold) it finds out here too.
+//! Many writes change nothing: SADD of an existing member, SET NX of an existing key, LPOP of a
+//! missing list. A dry run gives the normal handlers read-only access, and is abandoned at the
+//! first attempted change. So its replies, errors included, are those that apply would give.
 //!
-//! [`Spec::idles`] says for which commands this is worth while.
+//! A spec's `dry_run_if` selects the calls for which the attempt is worthwhile.
 
 use bytes::Bytes;
 
@@ -20,12 +18,12 @@ use crate::keyspace::db::writer::{Access, Writer};
 use crate::keyspace::primitives::reply::Reply;
 use crate::types::Index;
 
-/// That a batch would change nothing, and mostly what it is answered.
+/// The result of a dry run that found a batch to be a no-op.
 #[derive(Debug)]
 pub struct Foretold {
-    /// The last entry that was applied then.
+    /// The last applied index at the time of the dry run.
     applied: Index,
-    /// None where there are reads: those may be long, and are carried out when it is their time.
+    /// `None` if the batch has reads, which may be slow and run only when the reply is due.
     replies: Option<Vec<Reply>>,
 }
 
@@ -37,45 +35,49 @@ impl Foretold {
 }
 
 impl Keyspace {
-    /// Foretells what a batch would be answered if it were applied now: if it would change nothing,
-    /// and walks over no more than so many entries. Costs next to nothing where that is not to be
-    /// expected, and ends with the first command that would.
+    /// Dry-runs a batch. Returns `None` if it would change anything or visit more than
+    /// `elements_max` elements. A batch that is unlikely to be a no-op is rejected without running.
     #[must_use]
-    pub fn foretell(&self, batch: &Batch, stamp: Stamp, entries_max: usize) -> Option<Foretold> {
-        let is_heard = !batch.has_reads();
-        let replies = self.look(batch, stamp, entries_max, is_heard)?;
-        Some(Foretold { applied: self.applied, replies: is_heard.then_some(replies) })
+    pub fn foretell(&self, batch: &Batch, stamp: Stamp, elements_max: usize) -> Option<Foretold> {
+        let wants_replies = !batch.has_reads();
+        let replies = self.dry_run(batch, stamp, elements_max, wants_replies)?;
+        Some(Foretold { applied: self.applied, replies: wants_replies.then_some(replies) })
     }
 
-    /// Returns the replies of such a batch, those of its reads among them.
+    /// As [`Keyspace::foretell`], but returns all replies of the no-op batch, reads included.
     #[must_use]
-    pub fn read_idle(&self, batch: &Batch, stamp: Stamp, entries_max: usize) -> Option<Vec<Reply>> {
-        self.look(batch, stamp, entries_max, true)
-    }
-
-    fn look(
+    pub fn read_idle(
         &self,
         batch: &Batch,
         stamp: Stamp,
-        entries_max: usize,
-        is_heard: bool,
+        elements_max: usize,
+    ) -> Option<Vec<Reply>> {
+        self.dry_run(batch, stamp, elements_max, true)
+    }
+
+    fn dry_run(
+        &self,
+        batch: &Batch,
+        stamp: Stamp,
+        elements_max: usize,
+        wants_replies: bool,
     ) -> Option<Vec<Reply>> {
         let now = self.now.max(stamp.time_ms);
-        // A key that is dead by then is one only when the log has said so.
+        // Only a log entry can expire a key.
         let is_due = || self.next_deadline().is_some_and(|deadline| deadline <= now);
         // Writes that the memory limit refuses change nothing either.
-        if !(batch.may_idle() || self.is_full()) || is_due() {
+        if !(batch.may_be_no_op() || self.is_full()) || is_due() {
             return None;
         }
         let (reads, entry) = batch.parts();
-        // Reads that take long are for an entry, which can be applied elsewhere.
+        // Heavy commands need a log entry, which a worker thread can apply.
         if [&reads, &entry].iter().any(|part| {
-            cost::of_commands(&self.reader(), (*part).clone(), entries_max) == Cost::Heavy
+            cost::of_commands(&self.reader(), (*part).clone(), elements_max) == Cost::Heavy
         }) {
             return None;
         }
         let mut writer = Writer {
-            database: Access::Look(&self.database, false),
+            database: Access::DryRun(&self.database, false),
             now,
             seed: stamp.seed,
             value_bytes_max: stamp.value_bytes_max as usize,
@@ -84,11 +86,11 @@ impl Keyspace {
             usage: Usage::default(),
         };
         let mut replies = Vec::new();
-        for commands in is_heard.then_some(reads).into_iter().chain([entry]) {
+        for commands in wants_replies.then_some(reads).into_iter().chain([entry]) {
             writer.seed = stamp.seed;
-            let more = execute::entry(&mut writer, commands, is_heard, batch.is_atomic());
-            replies.extend(more.expect("a batch holds what it was given"));
+            let more = execute::entry(&mut writer, commands, wants_replies, batch.is_atomic());
+            replies.extend(more.expect("a batch decodes its own encoding"));
         }
-        (!writer.database.has_refused()).then_some(replies)
+        (!writer.database.is_abandoned()).then_some(replies)
     }
 }

@@ -1,5 +1,14 @@
-//! Decoder for the log entry format that `batch` defines. It accepts any bytes, and allocates
-//! nothing for a length that the input does not contain.
+//! Log entry format, and its decoder.
+//!
+//! ```text
+//! entry   = version u8 | time_ms u64 | seed u64 | value_bytes_max u32 | command*
+//! command = id u16 | argc varint | (length varint | bytes)*
+//! integers are little-endian, varints LEB128
+//! version 1 has no value_bytes_max: it uses the default of 8 MiB
+//! ```
+//!
+//! The decoder accepts any bytes, and allocates nothing for a length that the input does not
+//! contain.
 
 use crate::keyspace::commands::table;
 use crate::keyspace::primitives::varint;
@@ -10,22 +19,20 @@ use crate::keyspace::spec::command::Spec;
 pub(super) const VERSION: u8 = 1;
 pub(super) const VERSION_WITH_LIMIT: u8 = 2;
 
-/// When, with what luck and within what limit an entry is applied: chosen by the leader, the same
-/// on every server.
+/// The leader-assigned timestamp, random seed and size limit of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
     /// Milliseconds since 1970 by the leader's clock, never less than in an earlier entry once
     /// applied.
     pub time_ms: u64,
-    /// Where a command needs chance, it takes it from here.
+    /// The seed for commands that need randomness.
     pub seed: u64,
-    /// How long a string may become, in bytes. Servers may be started with different limits: that
-    /// of the leader counts.
+    /// The longest string that the entry may create, in bytes. The leader's setting counts.
     pub value_bytes_max: u32,
 }
 
 impl Stamp {
-    /// How long a string may become where nobody says otherwise: 8 MiB.
+    /// The default string size limit: 8 MiB.
     pub const VALUE_BYTES_MAX: u32 = 8 << 20;
 
     /// Returns a stamp with the usual limit.
@@ -41,8 +48,8 @@ pub enum DecodeError {
     /// The format is of another version.
     #[error("unknown format version {0}")]
     Version(u8),
-    /// The bytes end early, or a count promises more than follows.
-    #[error("cut short")]
+    /// The input ends early, or a count exceeds the remaining bytes.
+    #[error("truncated entry")]
     Short,
     /// A length is not in its shortest form, or has more than 32 bits.
     #[error("malformed length")]

@@ -1,15 +1,14 @@
-//! Carrying out the commands of an entry, or of a read, one after the other, with no more replies
-//! than may be held.
+//! Command execution: runs the commands of a log entry or a read in order, within a reply budget.
 //!
-//! A request of a few bytes can ask for all of a large collection, and a pipeline or a transaction
-//! for that ten thousand times. Reads of a pipeline are then answered in part, and asked for again
-//! from there; in a transaction, where nothing may come between, the last ones are refused.
+//! A short request can read a whole large collection, and a pipeline can repeat that thousands of
+//! times. Once the budget is spent, a pipeline's remaining reads are left for the caller to
+//! resubmit. A transaction cannot be split, so its remaining large reads get an error.
 
 use super::batch::Reads;
-use super::blocking::serve::Waiting;
+use super::blocking::serve::BlockedCalls;
 use super::entry::{Commands, DecodeError};
 use super::memory::{Admission, OUT_OF_MEMORY, Quota, TRANSACTION_OUT_OF_MEMORY};
-use super::prefetch::Ahead;
+use super::prefetch::Prefetcher;
 use crate::keyspace::commands::internal::serve;
 use crate::keyspace::db::cluster_state::ClusterState;
 use crate::keyspace::db::reader::Reader;
@@ -29,36 +28,35 @@ const WHOLE_BYTES: usize = 256 << 20;
 /// A reply up to this size is returned even beyond that budget.
 const SMALL_BYTES: usize = 1 << 10;
 
-/// Carries out the commands of an entry. Without anybody to hear the replies, reads are left out,
-/// and there are none. Where nothing may be changed, it ends with the first one that would. Behind
-/// the replies of the commands are those of the calls that they may have served.
+/// Runs the commands of a log entry. Returns their replies, then those of the blocked calls.
+/// Without `wants_replies` it skips reads and returns nothing. A dry run stops at the first change.
 pub(super) fn entry(
     writer: &mut Writer<'_>,
     mut commands: Commands<'_>,
-    is_heard: bool,
+    wants_replies: bool,
     mut is_transaction: bool,
 ) -> Result<Vec<Reply>, DecodeError> {
     let replies = Replies::new(writer.database.cluster().scratch_bytes(WHOLE_BYTES));
     writer.usage = Usage { data_before: writer.used_memory(), replies: 0 };
-    let mut run = Run { replies, waiting: None, quota: Quota::of(writer), is_heard };
+    let mut run = Run { replies, blocked: None, quota: Quota::of(writer), wants_replies };
     if commands.peek_id() == Some(serve::SERVE) {
         let mut args = Args::default();
         commands.next(&mut args)?;
-        let waiting = Waiting::take(&args, &mut commands, writer)?;
-        is_transaction = waiting.is_transaction();
-        run.waiting = Some(waiting);
+        let blocked = BlockedCalls::take(&args, &mut commands, writer)?;
+        is_transaction = blocked.is_transaction();
+        run.blocked = Some(blocked);
     }
     let end = if is_transaction {
         run.transaction(writer, commands)?
     } else {
         run.commands(writer, commands, Check::EachCommand)?
     };
-    if let Some(mut waiting) = run.waiting {
+    if let Some(mut blocked) = run.blocked {
         if end == End::Done {
-            waiting.serve_all(writer);
+            blocked.serve_all(writer);
         }
-        let served = waiting.end(writer);
-        if is_heard {
+        let served = blocked.end(writer);
+        if wants_replies {
             run.replies.all.extend(served);
         }
     }
@@ -68,9 +66,9 @@ pub(super) fn entry(
 /// The execution of one entry.
 struct Run {
     replies: Replies,
-    waiting: Option<Waiting>,
+    blocked: Option<BlockedCalls>,
     quota: Quota,
-    is_heard: bool,
+    wants_replies: bool,
 }
 
 /// How the memory limit applies to a run of commands.
@@ -108,7 +106,7 @@ impl Run {
             })
             .unwrap_or(Ok(End::OutOfMemory))?,
         };
-        if end == End::OutOfMemory && self.is_heard {
+        if end == End::OutOfMemory && self.wants_replies {
             self.replies.all.clear();
             while commands.skip()?.is_some() {
                 self.replies.all.push(TRANSACTION_OUT_OF_MEMORY);
@@ -125,12 +123,15 @@ impl Run {
     ) -> Result<End, DecodeError> {
         let (quota, is_pipeline) = (self.quota, check == Check::EachCommand);
         let mut args = Args::default();
-        let mut ahead = Ahead::default();
-        while let Some(spec) = ahead.next(&mut commands, &mut args, writer.database.store())? {
+        let mut prefetcher = Prefetcher::default();
+        while let Some(spec) = prefetcher.next(&mut commands, &mut args, writer.database.store())? {
             let growth = spec.growth(args.from(0));
             let reply = if is_pipeline && quota.refuses(growth, writer.used_memory()) {
                 OUT_OF_MEMORY
-            } else if writer.database.refuses(|| spec.is_write() && !spec.may_idle(args.from(0))) {
+            } else if writer
+                .database
+                .abandon_if(|| spec.is_write() && !spec.may_be_no_op(args.from(0)))
+            {
                 return Ok(End::Stopped);
             } else if check != Check::Nothing && spec.lacks_working_memory(writer, args.from(0)) {
                 NO_WORKING_MEMORY
@@ -154,14 +155,14 @@ impl Run {
                 self.replies.may_hold_copies |= !is_pipeline && spec.copies();
             }
             let is_abort = spec.guards_entry && reply != Reply::Ok;
-            if self.is_heard {
+            if self.wants_replies {
                 self.replies.add(spec, reply);
             }
-            if is_abort || writer.database.has_refused() {
+            if is_abort || writer.database.is_abandoned() {
                 return Ok(End::Stopped);
             }
-            if let Some(waiting) = &mut self.waiting {
-                waiting.serve(writer);
+            if let Some(blocked) = &mut self.blocked {
+                blocked.serve(writer);
             }
             writer.seed = next_seed(writer.seed);
         }
@@ -174,8 +175,8 @@ impl Run {
                 writer.database.cluster().level.require(spec.required_level(args.from(0)))?;
                 handler(writer, args)
             }),
-            Handler::Read(_) if !self.is_heard => Reply::Null,
-            Handler::Read(_) if self.replies.refuses(spec) => too_much(),
+            Handler::Read(_) if !self.wants_replies => Reply::Null,
+            Handler::Read(_) if self.replies.refuses(spec) => replies_too_large(),
             Handler::Read(handler) => checked(spec, args, |args| {
                 let reader = writer.reader();
                 reader.check_read(spec.working_memory(&reader, args.from(0)))?;
@@ -191,7 +192,7 @@ fn tentatively<R>(
     writer: &mut Writer<'_>,
     change: impl FnOnce(&mut Writer<'_>) -> Option<R>,
 ) -> Option<R> {
-    let Access::Change(database) = &mut writer.database else { return change(writer) };
+    let Access::Apply(database) = &mut writer.database else { return change(writer) };
     let savepoint = database.savepoint();
     let result = change(writer);
     let database = writer.database.change().expect("this is not a dry run");
@@ -215,17 +216,17 @@ pub(super) fn reads(
     let mut replies = Replies::new(budget);
     let mut commands = reads.commands();
     let mut args = Args::default();
-    let mut ahead = Ahead::default();
-    let mut next = |args: &mut _| ahead.next(&mut commands, args, store);
-    while let Some(spec) = next(&mut args).expect("a batch holds what it was given") {
+    let mut prefetcher = Prefetcher::default();
+    let mut next = |args: &mut _| prefetcher.next(&mut commands, args, store);
+    while let Some(spec) = next(&mut args).expect("a batch decodes its own encoding") {
         let Handler::Read(handler) = spec.handler else {
-            unreachable!("reads are reads: a batch keeps the others apart")
+            unreachable!("the reads of a batch contain no writes")
         };
         if replies.is_full() && !reads.is_atomic() {
             break;
         }
         let reply = if replies.refuses(spec) {
-            too_much()
+            replies_too_large()
         } else {
             checked(spec, &args, |args| {
                 reader.check_read(spec.working_memory(&reader, args.from(0)))?;
@@ -238,14 +239,13 @@ pub(super) fn reads(
     replies.all
 }
 
-/// Returns the seed of the next command in a batch: chance is the same on every server, and not the
-/// same for every command.
+/// Returns the seed for the next command: different per command, and equal on all replicas.
 fn next_seed(seed: u64) -> u64 {
     seed.wrapping_add(SplitMix64::INCREMENT)
 }
 
-fn too_much() -> Reply {
-    Reply::error("ERR the replies of this transaction take too much memory, read less at once")
+fn replies_too_large() -> Reply {
+    Reply::error("ERR transaction replies exceed the memory limit; read less data per transaction")
 }
 
 /// Replies, and how much memory they take: those that may be large are weighed.
@@ -276,7 +276,7 @@ impl Replies {
             self.bytes_left = self.bytes_left.saturating_sub(reply.bytes());
         } else if self.may_hold_copies {
             if self.is_full() && reply.bytes() > SMALL_BYTES {
-                reply = too_much();
+                reply = replies_too_large();
             } else if spec.returns_slice
                 && let Reply::Bulk(slice) = &reply
             {

@@ -22,7 +22,7 @@ use crate::keyspace::db::snapshot::{self, Snapshot};
 use crate::keyspace::db::writer::{Access, Writer};
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
-use crate::keyspace::spec::command::Waits;
+use crate::keyspace::spec::command::BlocksOn;
 use crate::types::Index;
 
 /// The keys and their values: a pure function of the log.
@@ -35,8 +35,8 @@ pub struct Keyspace {
 }
 
 impl Keyspace {
-    /// Applies the payload of the committed entry at `index`, and returns the replies of its
-    /// commands; of a transaction that is not to be carried out ([`watch::guard`]), only the first.
+    /// Applies the committed entry at `index`, and returns one reply per command. A transaction
+    /// that WATCH aborts has only the reply of its [guard](crate::keyspace::watch::guard).
     ///
     /// # Panics
     ///
@@ -47,20 +47,21 @@ impl Keyspace {
         self.run(index, payload, true)
     }
 
-    /// As [`Keyspace::apply`], where nobody waits for the replies: what only reads is left out.
+    /// As [`Keyspace::apply`], but skips reads and discards replies. Followers use this.
     pub fn apply_unheard(&mut self, index: Index, payload: &Bytes) {
         self.run(index, payload, false);
     }
 
-    fn run(&mut self, index: Index, payload: &Bytes, is_heard: bool) -> Vec<Reply> {
+    fn run(&mut self, index: Index, payload: &Bytes, wants_replies: bool) -> Vec<Reply> {
         assert!(index > self.applied, "entry {index} applied after entry {}", self.applied);
-        let (stamp, commands) = decode(payload).unwrap_or_else(|error| not_ours(index, error));
+        let (stamp, commands) =
+            decode(payload).unwrap_or_else(|error| panic_undecodable(index, error));
         self.now = self.now.max(stamp.time_ms);
-        self.database.remove_dead(self.now);
+        self.database.remove_expired(self.now);
 
         let database = &mut self.database;
         let mut writer = Writer {
-            database: Access::Change(database),
+            database: Access::Apply(database),
             now: self.now,
             seed: stamp.seed,
             value_bytes_max: stamp.value_bytes_max as usize,
@@ -68,8 +69,8 @@ impl Keyspace {
             usage: Usage::default(),
             index,
         };
-        let replies = execute::entry(&mut writer, commands, is_heard, false)
-            .unwrap_or_else(|error| not_ours(index, error));
+        let replies = execute::entry(&mut writer, commands, wants_replies, false)
+            .unwrap_or_else(|error| panic_undecodable(index, error));
         (self.now, self.applied) = (writer.now, index);
         self.database.end_entry();
         replies
@@ -86,21 +87,20 @@ impl Keyspace {
         }
     }
 
-    /// Carries out reads. `clock_ms` only says how long a key still has to live (TTL); whether it
-    /// is dead, the log says. When the replies have become too many to be held, the last ones are
-    /// missing; [`Batch::divisible`](command::Batch::divisible) asks for those.
+    /// Runs reads. `clock_ms` only affects reported times such as TTLs; log time decides expiry. If
+    /// the replies exceed their budget, the last ones are missing: see [`Batch::divisible`].
     #[must_use]
     pub fn read(&self, reads: &Reads, clock_ms: u64) -> Vec<Reply> {
         execute::reads(self.database.store(), self.cluster(), self.now, reads, clock_ms)
     }
 
-    /// Returns for how many of those who wait in a lane there may be something.
+    /// Returns how many elements are available to the blocked clients of a wait queue.
     ///
     /// # Errors
     ///
-    /// If nothing can come any more: what all of them are to be told.
+    /// The reply for all of those clients, if their stream or consumer group is gone.
     pub fn there_is(&self, lane: &Lane) -> Result<usize, Reply> {
-        lane.there_is(&self.reader())
+        lane.available(&self.reader())
     }
 
     pub(super) fn reader(&self) -> Reader<'_> {
@@ -108,23 +108,23 @@ impl Keyspace {
         Reader { store, cluster, now: self.now, clock: self.now, seed: 0 }
     }
 
-    /// Lends all that changes the keyspace, to have an entry applied elsewhere. What stays can be
-    /// read as it was, and takes no entries: the one that was lent is to take its place.
+    /// Offloads the keyspace: returns a writable copy, to apply an entry on a worker thread. `self`
+    /// stays readable but must apply nothing, and the copy must replace it afterwards.
     #[must_use]
     pub fn lend(&mut self) -> Self {
-        Self { database: self.database.lend(), now: self.now, applied: self.applied }
+        Self { database: self.database.offload(), now: self.now, applied: self.applied }
     }
 
-    /// Returns a call that waits as it is to be repeated: from what there is now.
+    /// Returns a blocked call in a form that can be retried: XREAD's `$` becomes the last ID.
     #[must_use]
     pub fn pinned(&self, call: &Call) -> Call {
-        if call.spec.waits != Some(Waits::Streams) {
+        if call.spec.blocks_on != Some(BlocksOn::Streams) {
             return call.clone();
         }
         Call { spec: call.spec, args: read::pinned(&self.reader(), &call.args()) }
     }
 
-    /// Returns what keeps account of changed keys, while somebody wants to know them.
+    /// Returns the change tracker.
     pub fn changes(&mut self) -> &mut Changes {
         self.database.changes()
     }
@@ -147,8 +147,8 @@ impl Keyspace {
         self.applied
     }
 
-    /// Returns when the next key dies, if any has a deadline. In the past, while dead keys wait to
-    /// be removed: another time entry removes more of them.
+    /// Returns the earliest expiry deadline. It is in the past while expired keys await removal;
+    /// each further entry removes some.
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {
         self.database.next_deadline()
@@ -227,11 +227,11 @@ impl Keyspace {
     }
 }
 
-fn not_ours(index: Index, error: DecodeError) -> ! {
+fn panic_undecodable(index: Index, error: DecodeError) -> ! {
     panic!("entry {index} cannot be applied: {error}")
 }
 
-/// Returns whether [`Keyspace::apply`](super::Keyspace::apply) understands these bytes.
+/// Returns whether [`Keyspace::apply`] can decode this payload.
 #[must_use]
 pub fn is_valid(payload: &[u8]) -> bool {
     let Ok((_, mut commands)) = decode(payload) else { return false };
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_that_waits_can_be_made_again() {
+    fn a_blocked_xread_can_be_retried() {
         let mut keyspace = Keyspace::default();
         let mut batch = Batch::new();
         for line in ["xadd s 5-1 a b", "xgroup create n g 0 mkstream", "set x v"] {

@@ -18,7 +18,7 @@ use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::memory::Growth;
-use crate::keyspace::spec::work::BYTES_OF_ENTRY;
+use crate::keyspace::spec::work::BYTES_PER_ELEMENT;
 use crate::keyspace::values::footprint;
 
 /// The reply to a write that the memory limit refuses.
@@ -180,8 +180,8 @@ fn estimate_working_memory(
         let (key, args) = (call.at(0), call.from(0));
         if spec.grows == Growth::Derived {
             temporary = spec.working_memory(&reader, args).max(temporary);
-        } else if let Some(walk) = spec.walks.filter(|_| spec.copies()) {
-            let reach = walk(args, 0).saturating_mul(BYTES_OF_ENTRY).min(value_bytes_max);
+        } else if let Some(work) = spec.work.filter(|_| spec.copies()) {
+            let reach = work(args, 0).saturating_mul(BYTES_PER_ELEMENT).min(value_bytes_max);
             let size = edited.entry(key).or_insert(reader.get(key).map_or(0, Item::footprint));
             *size = reach.max(*size);
         } else if spec.returns_string(args) {
@@ -207,9 +207,9 @@ fn estimate_built_values(
     while let Ok(Some(spec)) = commands.next(&mut call) {
         let args = call.from(0);
         let size_of = |key| built.get(key).copied().unwrap_or_else(|| stored(key));
-        let (key, size) = match (spec.grows, spec.walks) {
-            (Growth::Offset, Some(walk)) => {
-                let reach = walk(args, 0).saturating_mul(BYTES_OF_ENTRY).min(value_bytes_max);
+        let (key, size) = match (spec.grows, spec.work) {
+            (Growth::Offset, Some(work)) => {
+                let reach = work(args, 0).saturating_mul(BYTES_PER_ELEMENT).min(value_bytes_max);
                 (call.at(0), footprint::string(reach).max(size_of(call.at(0))))
             }
             (Growth::Derived, _) => {

@@ -4,16 +4,16 @@
 
 use super::entry::{Commands, DecodeError};
 use crate::keyspace::db::trie::Store;
-use crate::keyspace::db::trie::prefetch::{KEYS, approach};
+use crate::keyspace::db::trie::prefetch::{KEYS, prefetch};
 use crate::keyspace::primitives::hash;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
 
-/// For how many of the next commands it is done.
+/// Counts the upcoming commands whose keys are already prefetched.
 #[derive(Debug, Default)]
-pub(super) struct Ahead(usize);
+pub(super) struct Prefetcher(usize);
 
-impl Ahead {
+impl Prefetcher {
     /// Takes the next command, as [`Commands::next`] does.
     pub(super) fn next<'a>(
         &mut self,
@@ -22,18 +22,18 @@ impl Ahead {
         store: &Store,
     ) -> Result<Option<&'static Spec>, DecodeError> {
         if self.0 == 0 {
-            self.0 = look_up(commands.clone(), args, store);
+            self.0 = prefetch_next(commands.clone(), args, store);
         }
         self.0 = self.0.saturating_sub(1);
         commands.next(args)
     }
 }
 
-/// Looks up the keys of the next commands, and returns how many commands these are.
-fn look_up<'a>(mut commands: Commands<'a>, args: &mut Args<'a>, store: &Store) -> usize {
+/// Prefetches the keys of the next commands, and returns how many commands that covers.
+fn prefetch_next<'a>(mut commands: Commands<'a>, args: &mut Args<'a>, store: &Store) -> usize {
     let mut positions = [0; KEYS];
     let (mut keys, mut count) = (0, 0);
-    // Whoever takes the commands finds what is wrong with them.
+    // A decoding error is reported later, when the command is taken.
     while keys < KEYS
         && count < KEYS
         && let Ok(Some(spec)) = commands.next(args)
@@ -46,7 +46,7 @@ fn look_up<'a>(mut commands: Commands<'a>, args: &mut Args<'a>, store: &Store) -
         count += 1;
     }
     if keys > 1 {
-        approach(store, &positions[..keys]);
+        prefetch(store, &positions[..keys]);
     }
     count
 }
@@ -64,11 +64,11 @@ mod tests {
             let words: Vec<&[u8]> = command.iter().map(|word| word.as_bytes()).collect();
             batch.push(lookup(words[0]).unwrap(), &words[1..]);
         }
-        look_up(batch.written(), &mut Args::default(), &Store::default())
+        prefetch_next(batch.written(), &mut Args::default(), &Store::default())
     }
 
     #[test]
-    fn one_look_is_for_as_many_keys_as_there_is_room_for() {
+    fn one_prefetch_covers_a_bounded_number_of_keys() {
         let set: &[&str] = &["SET", "a", "1"];
         let pair: &[&str] = &["MSET", "a", "1", "b", "2"];
         assert_eq!(looked_up(&[]), 0);

@@ -17,7 +17,7 @@ pub struct View {
 }
 
 impl View {
-    /// As [`Keyspace::read`].
+    /// As [`Keyspace::read`](super::keyspace::Keyspace::read).
     #[must_use]
     pub fn read(&self, reads: &Reads, clock_ms: u64) -> Vec<Reply> {
         execute::reads(&self.state.store, &self.state.cluster, self.state.now, reads, clock_ms)
@@ -35,7 +35,7 @@ impl View {
         self.state.store.len()
     }
 
-    /// As [`Keyspace::used_memory`].
+    /// Returns the bytes that count toward `maxmemory`.
     #[must_use]
     pub fn used_memory(&self) -> u64 {
         self.state.store.used_memory()

@@ -2,12 +2,12 @@
 
 use std::io::{self, Read, Write};
 
-/// A length is believed this far before bytes are there to show for it.
-const BELIEVED_BYTES: usize = 64 << 10;
+/// The most that a length prefix alone can allocate, before any of its bytes are read.
+const PREALLOCATED_BYTES_MAX: usize = 64 << 10;
 
 /// Writes a length and so many bytes.
 pub(crate) fn write_bytes(bytes: &[u8], output: &mut (impl Write + ?Sized)) -> io::Result<()> {
-    let length = u32::try_from(bytes.len()).map_err(|_| invalid("more than 4 GiB in one piece"))?;
+    let length = u32::try_from(bytes.len()).map_err(|_| invalid("snapshot field exceeds 4 GiB"))?;
     output.write_all(&length.to_le_bytes())?;
     output.write_all(bytes)
 }
@@ -19,13 +19,13 @@ pub(crate) fn read_bytes(
 ) -> io::Result<Vec<u8>> {
     let length = u32::from_le_bytes(read_array(input)?) as usize;
     if length > length_max {
-        return Err(invalid(format!("{length} bytes where {length_max} may be")));
+        return Err(corrupt(format!("field of {length} bytes exceeds the limit of {length_max}")));
     }
     let mut bytes = Vec::new();
     while bytes.len() < length {
         // The buffer becomes the stored value, so it must end without spare capacity.
         let start = bytes.len();
-        let more = (length - start).min(BELIEVED_BYTES.max(start.saturating_mul(15)));
+        let more = (length - start).min(PREALLOCATED_BYTES_MAX.max(start.saturating_mul(15)));
         bytes.reserve_exact(more);
         bytes.resize(start + more, 0);
         input.read_exact(&mut bytes[start..])?;
@@ -43,7 +43,12 @@ pub(crate) fn read_array<const N: usize>(input: &mut (impl Read + ?Sized)) -> io
     Ok(bytes)
 }
 
-/// Returns the error for bytes that are no snapshot of ours.
+/// Returns the error for data that this build cannot read or write.
 pub(crate) fn invalid(text: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, text.into())
+}
+
+/// Returns the error for a snapshot that breaks a rule of its format.
+pub(crate) fn corrupt(reason: impl std::fmt::Display) -> io::Error {
+    invalid(format!("corrupt snapshot: {reason}"))
 }

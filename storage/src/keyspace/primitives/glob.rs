@@ -1,9 +1,8 @@
-//! Patterns as Redis has them: `*`, `?`, `[a-z]`, `[^a]`, `\` before a byte that
-//! means itself.
+//! Glob matching with Redis' syntax: `*`, `?`, `[a-z]`, `[^a]` and `\` escapes.
 //!
-//! A mismatch goes back to the last star alone, so the work is at most the product of both lengths,
-//! and without recursion. That product can still be large: steps are counted, and a match that
-//! takes too many is none.
+//! A mismatch backtracks only to the last star, so there is no recursion, and the work is at most
+//! the product of the two lengths. That can still be large, so a match fails when it exhausts its
+//! step budget.
 
 /// How many steps one match may take, some milliseconds. Patterns made by people take a few for
 /// each byte.

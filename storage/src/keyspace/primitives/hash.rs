@@ -1,9 +1,8 @@
-//! Where a key stands: a fixed hash of its bytes.
+//! The key hash: SipHash-1-3 with a zero key, truncated to 60 bits.
 //!
-//! The keyspace is ordered by this hash, SCAN's cursors are places in that order, and snapshots
-//! are written in it: it is the same on every server and in every version, for ever. It is
-//! SipHash-1-3 with a key of zeros, cut to 60 bits: fast on short keys, and nobody knows how to
-//! write down many keys that collide, which a multiplicative hash would allow.
+//! It defines the order of keys, SCAN cursors and snapshots, so it must never change. SipHash is
+//! fast on short keys and, unlike a multiplicative hash, has no known shortcut for generating many
+//! collisions.
 
 use siphasher::sip::SipHasher13;
 

@@ -1,4 +1,4 @@
-//! Numbers in arguments: exactly the texts that Redis takes.
+//! Integer argument parsing that accepts exactly the same texts as Redis.
 
 use super::reply::{NOT_AN_INTEGER, Reply, until_nul};
 

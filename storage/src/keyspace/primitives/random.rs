@@ -1,4 +1,4 @@
-//! Chance that is the same on every server: a sequence of numbers from the seed of an entry.
+//! Deterministic random sampling, seeded from the log entry so that all replicas agree.
 
 use std::collections::BTreeSet;
 

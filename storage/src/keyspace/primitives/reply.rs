@@ -1,4 +1,4 @@
-//! What a command answers, before any protocol puts it into bytes.
+//! Command replies, independent of the wire protocol, and the common error replies.
 
 use std::borrow::Cow;
 

@@ -1,5 +1,4 @@
-//! Timeouts of commands that wait: seconds with a fraction, as far as Redis' `long double` tells
-//! them apart.
+//! Timeout parsing for blocking commands: fractional seconds, at Redis' `long double` precision.
 
 use super::float::Extended;
 use super::reply::Reply;
@@ -43,7 +42,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_timeout_is_named() {
+    fn invalid_timeouts_get_specific_errors() {
         let negative = Reply::error("ERR timeout is negative");
         for text in
             ["-1", "-0.00100001", "1e19", "-1e300", "1e4932", "inf", "-inf", "9223372036854775.808"]

@@ -1,4 +1,4 @@
-//! Lengths in as few bytes as they take: LEB128, seven bits in each byte, the low ones first.
+//! LEB128 variable-length integers: seven bits per byte, least significant first.
 
 /// The most bytes a length takes: 32 bits, seven in a byte.
 const BYTES_MAX: usize = 5;
@@ -34,7 +34,7 @@ pub(crate) fn put(buffer: &mut Vec<u8>, value: usize) {
 ///
 /// If it has more than 32 bits.
 pub(crate) fn write(value: usize, bytes: &mut [u8]) {
-    let mut value = u32::try_from(value).expect("nothing is as long as 4 GiB");
+    let mut value = u32::try_from(value).expect("length fits in 32 bits");
     let last = bytes.len() - 1;
     for byte in &mut bytes[..last] {
         *byte = (value & 0x7f) as u8 | 0x80;

@@ -1,4 +1,4 @@
-//! The checksum at the end of a payload: CRC-64 with Jones' polynomial, lowest bit first.
+//! CRC-64 with the reflected Jones polynomial: the checksum of a DUMP payload.
 
 use crc::{CRC_64_REDIS, Crc, Table};
 

@@ -1,4 +1,4 @@
-//! Lengths and strings as RDB files have them.
+//! RDB length and string encodings.
 //!
 //! ```text
 //! length = 00 | 6 bits  ·  01 | 14 bits  ·  0x80 | u32 big-endian  ·  0x81 | u64 big-endian

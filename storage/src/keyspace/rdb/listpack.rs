@@ -1,4 +1,4 @@
-//! Listpacks: strings and numbers one behind the other, which can be walked from both ends.
+//! Listpack encoding: packed strings and integers that can be traversed in both directions.
 //!
 //! ```text
 //! listpack = bytes in all u32 | number of entries u16 | entry* | 0xff        little-endian
@@ -10,7 +10,7 @@
 //!            of which all but the first have the highest bit set
 //! ```
 //!
-//! A number of entries that does not fit is 0xffff.
+//! An entry count of 0xffff means that the count is unknown.
 
 use std::borrow::Cow;
 
@@ -55,7 +55,7 @@ impl Builder {
             length @ 0x40..0x1000 => self.bytes.extend((0xe000 | length as u16).to_be_bytes()),
             length => {
                 self.bytes.push(0xf0);
-                let length = u32::try_from(length).expect("nothing is as long as 4 GiB");
+                let length = u32::try_from(length).expect("length fits in 32 bits");
                 self.bytes.extend(length.to_le_bytes());
             }
         }
@@ -91,7 +91,7 @@ impl Builder {
     /// Returns the bytes.
     pub(super) fn finish(mut self) -> Vec<u8> {
         self.bytes.push(END);
-        let size = u32::try_from(self.bytes.len()).expect("nothing is as long as 4 GiB");
+        let size = u32::try_from(self.bytes.len()).expect("length fits in 32 bits");
         let count = u16::try_from(self.count).unwrap_or(u16::MAX);
         self.bytes[..4].copy_from_slice(&size.to_le_bytes());
         self.bytes[4..HEADER_BYTES].copy_from_slice(&count.to_le_bytes());
@@ -258,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn encoding_round_trips() {
         let around = |number: i64| [number.wrapping_sub(1), number, number.wrapping_add(1)];
         let powers = (0..64).flat_map(|bits| [1i64 << bits, (1i64 << bits).wrapping_neg()]);
         let numbers: Vec<i64> = powers.flat_map(around).collect();

@@ -1,4 +1,4 @@
-//! LZF, in which Redis packs strings: literal bytes, and references to what is already unpacked.
+//! LZF decompression, for compressed RDB strings: literal runs and back-references.
 //!
 //! ```text
 //! literal   = 000 count-1 (5 bits) | bytes

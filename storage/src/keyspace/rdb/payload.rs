@@ -28,7 +28,7 @@ pub(crate) fn serialize(value: Value<'_>) -> Result<Vec<u8>, Reply> {
     Ok(payload)
 }
 
-/// Returns the bytes in front of the footer, if that is right.
+/// Checks the version and checksum, and returns the payload without them.
 pub(crate) fn verify(payload: &[u8]) -> Result<&[u8], Reply> {
     let error = Reply::error("ERR DUMP payload version or checksum are wrong");
     let Some(length) = payload.len().checked_sub(FOOTER_BYTES) else { return Err(error) };

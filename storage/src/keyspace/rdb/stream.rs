@@ -1,17 +1,17 @@
-//! Streams as RDB files have them, for DUMP and RESTORE.
+//! RDB stream encoding.
 //!
 //! ```text
 //! stream   = length | (string: ID of a node | string: listpack)* | number of entries | last ID
 //!          | first ID | greatest deleted ID | entries ever added        not in the older form
 //!          | length | group*
 //! node     = entries | deleted entries | fields | name* | 0 | entry*
-//! entry    = flags | ms | sequence, both less those of the node | fields? | (name? | value)*
-//!          | how many elements of the listpack these were
+//! entry    = flags | ms | sequence, both relative to the node | fields? | (name? | value)*
+//!          | number of listpack elements in this entry
 //!            flags: 1 deleted · 2 its fields are those of the node, and not named again
 //! group    = string: name | last ID | entries read (not in the older form)
 //!          | length | (ID | delivered u64 | deliveries)*
 //!          | length | (string: name of a consumer | seen u64 | length | ID*)*
-//! ID       = two lengths; of nodes and of what is pending 16 bytes
+//! ID       = two lengths; 16 bytes for nodes and pending entries
 //! ```
 
 use std::borrow::Cow;
@@ -266,7 +266,7 @@ fn read_group(input: &mut Input<'_>, form: Form, stream: &Stream) -> Result<Grou
     let last_id = read_id(input)?;
     let entries_read = match form {
         Form::Whole => Some(input.length()?.cast_signed()).filter(|read| *read != UNKNOWN),
-        Form::Older => stream.past().count_to(last_id),
+        Form::Older => stream.history().count_to(last_id),
     };
     if entries_read.is_some_and(i64::is_negative) {
         return Err(bad_data());
@@ -286,7 +286,7 @@ fn read_group(input: &mut Input<'_>, form: Form, stream: &Stream) -> Result<Grou
         if group.consumer(&name).is_some() {
             return Err(bad_data());
         }
-        let consumer = group.see(&name, seen);
+        let consumer = group.touch_consumer(&name, seen);
         for _ in 0..input.length()? {
             let id = Id::from_bytes(input.array()?);
             let (time, count) = pending.remove(&id).ok_or_else(bad_data)?;

@@ -1,4 +1,4 @@
-//! Values of each type in the forms of RDB files. Streams are in `streams`.
+//! RDB value encodings, by type byte. Streams are in [`stream`].
 //!
 //! ```text
 //! 0  string    string

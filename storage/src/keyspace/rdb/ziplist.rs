@@ -1,5 +1,4 @@
-//! Ziplists and zipmaps: what servers older than Redis 7.0 dump where it has listpacks, and those
-//! older than 2.6 for a hash. Only read.
+//! Ziplist and zipmap decoders, for payloads from Redis before 7.0 and before 2.6 respectively.
 //!
 //! ```text
 //! ziplist = bytes in all u32 | place of the last entry u32 | number of entries u16 | entry* | 0xff
@@ -14,7 +13,7 @@
 //! length  = u8, less than 254  ·  254 | u32
 //! ```
 //!
-//! A number of entries that does not fit is 0xffff, one of pairs 254 or more.
+//! A count of 0xffff entries, or of 254 pairs or more, means that the count is unknown.
 
 use super::encoding::bad_data;
 use super::listpack::{Entry, Left, Packed, number};

@@ -1,26 +1,24 @@
-//! Commands as data: what a command is called, how many arguments it takes, where its keys are, who
-//! carries it out.
+//! The command spec: name, arity, flags, key positions, execution hints and handler.
 //!
-//! A row of the table is a [`Spec`]. Rows stand beside their handlers, in the file of their data
-//! type; the table itself is put together in `table`, and the bytes of a command are defined in
-//! `batch`. The words are those of Redis' `COMMAND INFO`, and the rows say what Redis 7.0 says.
+//! Anything that the engine does differently for a command is a field of [`Spec`], set by the
+//! builder method that documents it. The public fields match `COMMAND INFO` in Redis 7.0.
 
 use super::args::Args;
 use super::flags::Flags;
 use super::keys::KeySpec;
 use super::memory::{Estimate, Growth, POPPED_PAIR};
-use super::work::Walk;
+use super::work::WorkEstimate;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::ALWAYS_ALLOWED;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::reply::{Reply, wrong_arity};
 
-/// One row of the command table.
+/// A command spec: one entry of the command table.
 #[derive(Clone, Copy, Debug)]
 pub struct Spec {
-    /// Identifies the command in the log, for ever: a number is never used again. Zero for what
-    /// never reaches the log: session commands and the rows of subcommands.
+    /// The command's permanent ID in the log. IDs are never reused. Zero for session commands and
+    /// subcommands, which have no ID.
     pub id: u16,
     /// The name, lower case. A subcommand's is that of `COMMAND INFO`: `object|encoding`.
     pub name: &'static str,
@@ -34,11 +32,11 @@ pub struct Spec {
     pub last_key: i16,
     /// The distance between keys.
     pub key_step: i16,
-    /// What it does to its keys, in Redis' words: to all of them, or to each in turn.
+    /// Redis' key flags, for each key in order. The last one applies to all further keys.
     pub key_flags: &'static [&'static str],
-    /// Why it does so, where that is not plain; in our words.
+    /// An explanation of the key flags, shown by COMMAND INFO.
     pub key_notes: &'static str,
-    /// Where there are more keys than the range tells.
+    /// Keys outside the fixed range.
     pub more_keys: &'static [KeySpec],
     /// Redis' group: `string`, `generic`, `server`, `connection`, `cluster`.
     pub group: &'static str,
@@ -46,27 +44,16 @@ pub struct Spec {
     pub since: &'static str,
     /// Hints for clients, as in COMMAND INFO.
     pub tips: &'static [&'static str],
-    /// The rows of its subcommands, for a command that is a container.
+    /// The subcommand specs of a container command.
     pub subcommands: &'static [Spec],
-    /// Refuses options by themselves, before the log is asked; see [`Spec::validate`].
     validator: Option<Validator>,
-    /// What it waits on, if it waits; see [`waits`](super::waits).
-    pub(crate) waits: Option<Waits>,
-    /// Tells over how many entries a call may walk at most, if that depends on what its keys hold;
-    /// see [`Keyspace::length`](super::Keyspace::length).
-    pub(crate) walks: Option<Walk>,
-    /// The number of a read that counts what a call with the same arguments walks over, where that
-    /// takes a look at more than how much there is.
+    pub(crate) blocks_on: Option<BlocksOn>,
+    pub(crate) work: Option<WorkEstimate>,
     pub(crate) counted_by: Option<u16>,
-    /// The number of a read, and which calls do no more than that one.
     pub(crate) reads_as: Option<(u16, Condition)>,
-    /// Which calls often find that there is nothing to change; see `idle`.
-    idles: Option<Condition>,
-    /// Set if some calls need a feature level above 1.
+    dry_run_if: Option<Condition>,
     gate: Option<Gate>,
-    /// How much data it can add, where the `DENYOOM` flag alone does not tell.
     pub(crate) grows: Growth,
-    /// Set if a short call can need much working memory.
     pub(crate) scratch: Option<Estimate>,
     pub(crate) delivery_scratch: Option<Estimate>,
     runs_alone: bool,
@@ -76,38 +63,37 @@ pub struct Spec {
     pub(crate) appends_to_stream: bool,
     always_adds_if: Option<Condition>,
     pub(crate) guards_entry: bool,
-    /// Who carries it out.
+    /// The implementation.
     pub handler: Handler,
 }
 
-/// Tells the error of arguments, the name not among them, that are wrong whatever the keyspace
-/// holds. The handler finds it by the same function.
+/// Checks arguments without reading the keyspace. It must give the same error as the handler.
 pub(crate) type Validator = fn(&[&[u8]]) -> Result<(), Reply>;
 
-/// Tells of a call, by its arguments, whether it is of some kind.
+/// Selects calls by their arguments.
 type Condition = fn(&[&[u8]]) -> bool;
 
 /// Returns the feature level that a call needs, by its arguments.
 type Gate = fn(&[&[u8]]) -> FeatureLevel;
 
-/// All calls there are.
+/// Selects every call.
 pub(crate) const ANY: Condition = |_| true;
 
-/// The most arguments of a call that is looked at before it is carried out.
-const LOOKED_AT_MAX: usize = 64;
+/// Calls with more arguments get no dry run.
+const DRY_RUN_ARGS_MAX: usize = 64;
 
-/// Who carries out a command.
+/// The implementation of a command.
 #[derive(Clone, Copy, Debug)]
 pub enum Handler {
-    /// The connection itself, or the node: no key is involved.
+    /// Implemented by the frontend.
     Session,
-    /// The keyspace, changing nothing.
+    /// Reads the keyspace.
     Read(fn(&Reader<'_>, &Args<'_>) -> Result<Reply, Reply>),
-    /// The keyspace, by way of the log.
+    /// Changes the keyspace when its log entry is applied.
     Write(fn(&mut Writer<'_>, &Args<'_>) -> Result<Reply, Reply>),
 }
 
-/// How a row is written down: what most rows have in common is the default.
+/// The builder. Start with `read`, `write` or `session`, and set what differs from the defaults.
 impl Spec {
     const fn new(id: u16, name: &'static str, arity: i16, handler: Handler) -> Self {
         Self {
@@ -126,11 +112,11 @@ impl Spec {
             tips: &[],
             subcommands: &[],
             validator: None,
-            waits: None,
-            walks: None,
+            blocks_on: None,
+            work: None,
             counted_by: None,
             reads_as: None,
-            idles: None,
+            dry_run_if: None,
             gate: None,
             grows: Growth::None,
             scratch: None,
@@ -170,7 +156,7 @@ impl Spec {
             .key_flags(&["RW update"])
     }
 
-    /// A command of the session, or a subcommand's row.
+    /// A session command, or a subcommand.
     pub(crate) const fn session(name: &'static str, arity: i16) -> Self {
         Self::new(0, name, arity, Handler::Session)
     }
@@ -191,7 +177,7 @@ impl Spec {
         self.with(flags)
     }
 
-    /// Says where the keys are.
+    /// Sets the fixed key positions. Position 0 is the name, and -1 the last argument.
     pub(crate) const fn keys_at(mut self, first: i16, last: i16, step: i16) -> Self {
         self.first_key = first;
         self.last_key = last;
@@ -199,64 +185,64 @@ impl Spec {
         self
     }
 
-    /// Replaces what is said to be done to the keys.
+    /// Replaces the default key flags.
     pub(crate) const fn key_flags(mut self, flags: &'static [&'static str]) -> Self {
         self.key_flags = flags;
         self
     }
 
-    /// Says why.
+    /// Explains the key flags.
     pub(crate) const fn key_notes(mut self, notes: &'static str) -> Self {
         self.key_notes = notes;
         self
     }
 
-    /// Says where there are more keys.
+    /// Adds keys whose positions depend on the arguments.
     pub(crate) const fn more_keys(mut self, keys: &'static [KeySpec]) -> Self {
         self.more_keys = keys;
         self
     }
 
-    /// Says where it belongs, and since when.
+    /// Sets the Redis command group, and the Redis version that introduced the command.
     pub(crate) const fn doc(mut self, group: &'static str, since: &'static str) -> Self {
         self.group = group;
         self.since = since;
         self
     }
 
-    /// Says who refuses wrong options.
+    /// Rejects invalid arguments before they cost a log entry; see [`Spec::validate`].
     pub(crate) const fn validated_by(mut self, validator: Validator) -> Self {
         self.validator = Some(validator);
         self
     }
 
-    /// Says what it waits on.
-    pub(crate) const fn waits(mut self, waits: Waits) -> Self {
-        self.waits = Some(waits);
+    /// Makes it a blocking command.
+    pub(crate) const fn blocks_on(mut self, blocks_on: BlocksOn) -> Self {
+        self.blocks_on = Some(blocks_on);
         self
     }
 
-    /// Says that it can walk over what its keys hold, and over how much of it.
-    pub(crate) const fn walks(mut self, walk: Walk) -> Self {
-        self.walks = Some(walk);
+    /// Sets the work estimate of a command whose run time depends on the size of its keys.
+    pub(crate) const fn work(mut self, work: WorkEstimate) -> Self {
+        self.work = Some(work);
         self
     }
 
-    /// Says which read counts what it walks over.
+    /// Refines the work estimate with a read that counts the elements for the same arguments.
     pub(crate) const fn counted_by(mut self, id: u16) -> Self {
         self.counted_by = Some(id);
         self
     }
 
-    /// Says which read some calls are, and which they are by their arguments.
+    /// Runs the selected calls as the read with this ID, which needs no log entry.
     pub(crate) const fn reads_as(mut self, id: u16, is_read: Condition) -> Self {
         self.reads_as = Some((id, is_read));
         self
     }
 
-    /// Says which calls often find that there is nothing to change, and do so without a walk.
-    pub(crate) const fn idles(mut self, condition: Condition) -> Self {
-        self.idles = Some(condition);
+    /// Selects calls that are often no-op writes, so that the leader tries a dry run first.
+    pub(crate) const fn dry_run_if(mut self, condition: Condition) -> Self {
+        self.dry_run_if = Some(condition);
         self
     }
 
@@ -379,9 +365,9 @@ impl Spec {
         matches!(self.handler, Handler::Write(_))
     }
 
-    /// Returns whether it is worth a look if a call would change anything.
-    pub(crate) fn may_idle(&self, args: &[&[u8]]) -> bool {
-        args.len() <= LOOKED_AT_MAX && self.idles.is_some_and(|condition| condition(args))
+    /// Returns whether a call is worth a dry run.
+    pub(crate) fn may_be_no_op(&self, args: &[&[u8]]) -> bool {
+        args.len() <= DRY_RUN_ARGS_MAX && self.dry_run_if.is_some_and(|condition| condition(args))
     }
 
     /// Returns whether the session carries it out, without the keyspace.
@@ -390,33 +376,31 @@ impl Spec {
         matches!(self.handler, Handler::Session)
     }
 
-    /// Returns whether it may take so long (`KEYS`, `LCS`, a listing) that it runs on a view, away
-    /// from the loop. A frontend submits such a command as a batch of its own: behind a write it
-    /// would run where the entry is applied.
+    /// Returns whether it always runs on a worker thread, like KEYS. A frontend gives it a batch of
+    /// its own, because after a write it would run as part of the log entry.
     #[must_use]
     pub fn is_heavy(&self) -> bool {
         self.flags.contains(Flags::HEAVY)
     }
 
-    /// Returns whether it is a read that may take long if its keys hold much. A frontend submits
-    /// such commands apart from writes: with those it would run where the entry is applied.
+    /// Returns whether it is a read whose run time depends on the size of its keys. A frontend
+    /// batches such reads separately from writes, to keep them out of log entries.
     #[must_use]
     pub fn may_walk(&self) -> bool {
-        self.walks.is_some() && !self.is_write()
+        self.work.is_some() && !self.is_write()
     }
 
-    /// Returns whether a command of a few bytes that writes can make, or copy, a value of
-    /// megabytes, or tell of as much. In a batch of their own such commands hold up nobody for
-    /// long, and their replies are gone before the next one.
+    /// Returns whether a pipeline should give the command a batch of its own. A short call can
+    /// create, copy or return megabytes, so this bounds the time and memory of each batch.
     #[must_use]
     pub fn is_alone(&self) -> bool {
         self.runs_alone
     }
 
-    /// Returns the row of a subcommand by its name alone (`encoding`), in any case.
+    /// Looks up a subcommand by its short name (`encoding`), ignoring case.
     #[must_use]
     pub fn subcommand(&self, name: &[u8]) -> Option<&'static Spec> {
-        self.subcommands.iter().find(|row| row.short_name().as_bytes().eq_ignore_ascii_case(name))
+        self.subcommands.iter().find(|spec| spec.short_name().as_bytes().eq_ignore_ascii_case(name))
     }
 
     /// Returns the name without that of the container: `encoding` for `object|encoding`.
@@ -446,21 +430,21 @@ impl Spec {
             && self.more_keys.iter().all(|keys| keys.is_complete(args))
     }
 
-    /// As [`Spec::keys`], each with what is done to it, in Redis' words.
+    /// As [`Spec::keys`], with the key flags of each.
     pub fn flagged_keys<'a>(
         &self,
         args: &'a [&[u8]],
     ) -> impl Iterator<Item = (usize, &'static str)> + use<'a> {
         let subcommand = args.first().and_then(|name| self.subcommand(name));
-        let row = subcommand.unwrap_or(self);
-        let last = row.key_flags.last().copied().unwrap_or_default();
-        let flags = row.key_flags.iter().copied().chain(std::iter::repeat(last));
-        let more = row.more_keys.iter();
+        let spec = subcommand.unwrap_or(self);
+        let last = spec.key_flags.last().copied().unwrap_or_default();
+        let flags = spec.key_flags.iter().copied().chain(std::iter::repeat(last));
+        let more = spec.more_keys.iter();
         let more = more.flat_map(|keys| keys.find(args).map(|place| (place, keys.flags)));
-        row.keys_in_range(args.len()).zip(flags).chain(more)
+        spec.keys_in_range(args.len()).zip(flags).chain(more)
     }
 
-    /// Returns the keys among so many arguments that stand in the row's range of places.
+    /// Returns the indexes of the keys at fixed positions, for a call with `args` arguments.
     pub(crate) fn keys_in_range(&self, args: usize) -> impl Iterator<Item = usize> + use<> {
         let count = i64::try_from(args).unwrap_or(i64::MAX).saturating_add(1);
         let first = i64::from(self.first_key);
@@ -475,9 +459,9 @@ impl Spec {
     }
 
     pub(crate) fn growth(&self, args: &[&[u8]]) -> Growth {
-        let row = args.first().and_then(|name| self.subcommand(name)).unwrap_or(self);
-        match row.grows {
-            Growth::None if row.flags.contains(Flags::DENYOOM) => Growth::Arguments,
+        let spec = args.first().and_then(|name| self.subcommand(name)).unwrap_or(self);
+        match spec.grows {
+            Growth::None if spec.flags.contains(Flags::DENYOOM) => Growth::Arguments,
             growth => growth,
         }
     }
@@ -486,7 +470,7 @@ impl Spec {
     pub(crate) fn may_be_costly(&self, args: &[&[u8]]) -> bool {
         self.scratch.is_some()
             && self.is_write()
-            && self.walks.is_some_and(|walk| walk(args, usize::MAX) > ALWAYS_ALLOWED / POPPED_PAIR)
+            && self.work.is_some_and(|work| work(args, usize::MAX) > ALWAYS_ALLOWED / POPPED_PAIR)
     }
 
     /// Estimates the working memory of a call, in bytes.
@@ -534,9 +518,9 @@ pub(crate) fn checked(
     handler(args).unwrap_or_else(|error| error)
 }
 
-/// What a command waits on, and where it says for how long.
+/// The argument layout of a blocking command: its keys and its timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Waits {
+pub(crate) enum BlocksOn {
     /// `key [key …] timeout`: on any of the keys.
     Keys,
     /// `source destination … timeout`: on the source.

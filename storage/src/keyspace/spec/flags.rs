@@ -1,4 +1,4 @@
-//! What is said of a command once and for all: flags, and the ACL categories that it is in.
+//! Command flags and ACL categories.
 
 /// Facts about a command that do not depend on its arguments; the names are Redis' (`COMMAND
 /// INFO`).

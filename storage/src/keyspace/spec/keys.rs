@@ -1,7 +1,6 @@
-//! Where the keys of a command are: in a range of places, or somewhere that its arguments tell.
+//! Key specifications: how to find keys whose positions depend on the arguments.
 //!
-//! The words are those of Redis' key specifications (`COMMAND INFO`). Positions count the name of
-//! the command as zero.
+//! The terms are those of `COMMAND INFO`. Position 0 is the command name.
 
 use super::args::{at, from};
 use crate::keyspace::primitives::number::{key_count, parse_u64};

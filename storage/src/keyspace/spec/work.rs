@@ -1,17 +1,16 @@
 //! Work estimates for command specs, counted in collection elements visited.
 
-/// Tells over how many entries a call may walk, by its arguments and by how many its keys hold.
-pub(crate) type Walk = fn(&[&[u8]], usize) -> usize;
+/// Returns the most elements that a call visits, given its arguments and the number in its keys.
+pub(crate) type WorkEstimate = fn(&[&[u8]], usize) -> usize;
 
-/// All that there are.
-pub(crate) const WHOLE: Walk = |_, there| there;
+/// Visits every element.
+pub(crate) const WHOLE: WorkEstimate = |_, elements| elements;
 
-/// A string is as much work as a value of so many entries: one for each KiB.
-pub(crate) const BYTES_OF_ENTRY: usize = 1 << 10;
+/// This many bytes of a string count as one element.
+pub(crate) const BYTES_PER_ELEMENT: usize = 1 << 10;
 
-/// Says how much work it is to change a string within its first `reach` bytes, that of it which is
-/// there counted already: the value of an entry, or of a snapshot that is being written, is copied
-/// first, and a gap is filled.
-pub(crate) fn edit(there: usize, reach: usize) -> usize {
-    there.max(reach / BYTES_OF_ENTRY)
+/// Estimates an edit of the first `reach` bytes of a string. A shared string is copied first, and a
+/// gap is filled with zeros.
+pub(crate) fn edit(elements: usize, reach: usize) -> usize {
+    elements.max(reach / BYTES_PER_ELEMENT)
 }

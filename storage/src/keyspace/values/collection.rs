@@ -1,7 +1,6 @@
-//! What a key holds that is not a string: one of the types made of many entries.
+//! Collections: the enum of all value types except strings.
 //!
-//! Each type is a [`Kind`]: what all of them can tell of themselves. The rest of the keyspace knows
-//! no more of them than that. The next type is one new file, its variant here, and its rows.
+//! A new type implements [`Content`], and gets a variant and a snapshot tag here.
 
 use std::io::{self, Read};
 
@@ -12,7 +11,7 @@ use super::set::Set;
 use super::stream::Stream;
 use super::zset::Zset;
 use crate::keyspace::primitives::digest::Digester;
-use crate::keyspace::primitives::encoding::invalid;
+use crate::keyspace::primitives::encoding::corrupt;
 
 /// A value of many entries. A clone shares them.
 #[derive(Clone, Debug)]
@@ -24,7 +23,7 @@ pub(crate) enum Collection {
     Stream(Stream),
 }
 
-/// A type of values of many entries.
+/// A concrete collection type, with conversions to and from [`Collection`].
 pub(crate) trait Kind: Content + Clone + Default {
     /// Returns the value, if it is of this type.
     fn of(collection: &Collection) -> Option<&Self>;
@@ -72,7 +71,7 @@ impl Collection {
     /// Returns a hash of everything that a client could see.
     pub(crate) fn digest(&self) -> u128 {
         let mut digester = Digester::default();
-        self.content().write_to(&mut digester).expect("a digest takes all that is written to it");
+        self.content().write_to(&mut digester).expect("writing to a digester cannot fail");
         digester.finish()
     }
 
@@ -84,7 +83,7 @@ impl Collection {
             Set::TAG => Set::read_from(input).map(Self::Set),
             Zset::TAG => Zset::read_from(input).map(Self::Zset),
             Stream::TAG => Stream::read_from(input).map(Self::Stream),
-            _ => Err(invalid(format!("unknown type {tag} of a value"))),
+            _ => Err(corrupt(format!("unknown value type {tag}"))),
         }
     }
 }

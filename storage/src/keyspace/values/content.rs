@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io::{self, Write};
 
-/// What can be asked of a value without knowing its type.
+/// The operations that need no knowledge of the collection's type.
 pub(crate) trait Content: fmt::Debug {
     /// Returns the name of the type, as TYPE tells it.
     fn type_name(&self) -> &'static str;
@@ -21,7 +21,7 @@ pub(crate) trait Content: fmt::Debug {
     fn footprint(&self) -> usize;
 
     /// Returns whether a key with this value is to be removed.
-    fn is_gone(&self) -> bool {
+    fn should_delete(&self) -> bool {
         self.len() == 0
     }
 

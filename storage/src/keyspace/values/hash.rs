@@ -1,12 +1,12 @@
-//! A hash: fields, each with a value.
+//! The hash type: a map from fields to values.
 //!
 //! ```text
 //! entry = hash of the field u32 big-endian | length of the field varint | field | value
 //! ```
 //!
-//! As in Redis a hash begins as a list, whose fields stay in the order in which they came, and is
-//! searched from end to end; when it has grown beyond [`LISTED_MAX`] fields, or one of more than
-//! [`LISTED_BYTES_MAX`] bytes, it is put into the order of `members`, and stays so.
+//! As in Redis, a small hash keeps insertion order and is searched linearly. Beyond [`LISTED_MAX`]
+//! fields, or with a field or value longer than [`LISTED_BYTES_MAX`], it converts permanently to
+//! hash order ([`members`]).
 
 use std::io::{self, Read, Write};
 use std::ops::Range;
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use super::content::Content;
 use super::members::{self, HEAD_BYTES};
 use super::sequence::{Piece, Sequence, Sharer};
-use crate::keyspace::primitives::encoding::{invalid, read_array};
+use crate::keyspace::primitives::encoding::{corrupt, read_array};
 use crate::keyspace::primitives::varint;
 
 /// The most fields of a list, and bytes of a field or value in it: Redis' hash-max-listpack-entries
@@ -151,7 +151,7 @@ fn name_of(entry: &[u8]) -> &[u8] {
 
 /// Returns where the name is in an entry; behind it is the value.
 fn name_range(entry: &[u8]) -> Range<usize> {
-    checked_name_range(entry).expect("entries are made here, or were checked")
+    checked_name_range(entry).expect("stored entries are well-formed")
 }
 
 fn checked_name_range(entry: &[u8]) -> Option<Range<usize>> {
@@ -196,28 +196,28 @@ impl Hash {
         let is_ordered = match read_array(input)? {
             [0] => false,
             [1] => true,
-            [other] => return Err(invalid(format!("{other} where a hash says its order"))),
+            [other] => return Err(corrupt(format!("invalid hash encoding {other}"))),
         };
         let mut hash = Self { entries: Sequence::default(), is_ordered };
         Sequence::read_from(input, |entry| {
             if !is_ordered && hash.entries.len() >= LISTED_MAX {
-                return Err(invalid("a hash with too many fields for a list"));
+                return Err(corrupt("too many fields for the small hash encoding"));
             }
             let Some(name) = checked_name_range(entry).map(|range| &entry[range]) else {
-                return Err(invalid("a hash with an entry that has no field"));
+                return Err(corrupt("hash entry has no field name"));
             };
             if entry[..HEAD_BYTES] != members::head(name) {
-                return Err(invalid("a hash with a field under another's hash"));
+                return Err(corrupt("hash field does not match its hash code"));
             }
             // In order it comes behind all others; in a list it is one that is not there yet.
             if hash.find(name) != Err(hash.entries.len()) {
-                return Err(invalid("a hash with fields out of order"));
+                return Err(corrupt("hash fields are duplicated or out of order"));
             }
             hash.entries.push(entry);
             Ok(())
         })?;
         if hash.entries.is_empty() {
-            return Err(invalid("a hash without fields"));
+            return Err(corrupt("hash is empty"));
         }
         Ok(hash)
     }

@@ -1,7 +1,6 @@
-//! A list: elements in a row, each a byte string, reached from either end.
+//! The list type: a sequence of byte strings.
 //!
-//! It is the sequence of its elements, in memory as in a snapshot; there it has one at least. One
-//! form serves small and large, as in Redis 7.0.
+//! As in Redis 7.0, one encoding serves all sizes. A stored list is never empty.
 
 use std::io::{self, Read, Write};
 use std::ops::Range;
@@ -10,7 +9,7 @@ use bytes::Bytes;
 
 use super::content::Content;
 use super::sequence::{Piece, Sequence, Sharer};
-use crate::keyspace::primitives::encoding::invalid;
+use crate::keyspace::primitives::encoding::corrupt;
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 
 /// An element that is taken alone is copied if it is not longer. To share it would have the rest
@@ -193,7 +192,7 @@ impl List {
             Ok(())
         })?;
         if elements.is_empty() {
-            return Err(invalid("a list without elements"));
+            return Err(corrupt("list is empty"));
         }
         Ok(Self { elements })
     }

@@ -1,13 +1,11 @@
-//! Entries in the order of fixed hashes of their names: fields of hashes, members of sets and of
-//! sorted sets.
+//! Hash order for hash fields, set members and sorted set members.
 //!
 //! ```text
-//! entry = hash u32 big-endian | what the type puts there, the name at its place
+//! entry = hash u32 big-endian | type-specific bytes that include the name
 //! ```
 //!
-//! As with the keys themselves, nothing that is inserted or removed moves any other entry, so a
-//! cursor (the hash to go on from) meets every entry that was there all the time once. Names are
-//! compared only where hashes are equal.
+//! Inserts and deletes do not reorder other entries, so a scan whose cursor is a hash returns each
+//! lasting entry exactly once. Names are compared only when hashes are equal.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;

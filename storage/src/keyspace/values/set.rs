@@ -1,14 +1,14 @@
-//! A set: members, each once, in an order that follows from nothing but the members.
+//! The set type. Its order depends on its members and encoding, not on insertion order.
 //!
 //! ```text
 //! set     = is a table? u8 | entry*
-//! entry   = number i64 big-endian, its sign turned over      of a set of integers
-//! entry   = hash of the member u32 big-endian | member       of a table
+//! entry   = number i64 big-endian, sign bit flipped          in an intset
+//! entry   = hash of the member u32 big-endian | member       in a table
 //! ```
 //!
-//! As in Redis a set begins as one of integers; with the first member that is none, or one more
-//! than [`INTEGERS_MAX`], it becomes a table, in the order of `members`, and stays one. Of both the
-//! order is that of the entries' bytes.
+//! As in Redis, a set starts as an intset. With a non-integer member, or beyond [`INTEGERS_MAX`]
+//! members, it converts permanently to a table in hash order ([`members`]). Both encodings are
+//! sorted by the bytes of their entries.
 
 use std::borrow::Cow;
 use std::io::{self, Read, Write};
@@ -18,7 +18,7 @@ use bytes::Bytes;
 use super::content::Content;
 use super::members::{self, HEAD_BYTES};
 use super::sequence::{Piece, Sequence, Sharer};
-use crate::keyspace::primitives::encoding::{invalid, read_array};
+use crate::keyspace::primitives::encoding::{corrupt, read_array};
 use crate::keyspace::primitives::number::parse_i64;
 
 /// The most members of a set of integers: Redis' set-max-intset-entries.
@@ -87,7 +87,7 @@ impl Set {
             return Member::Entry(piece);
         }
         let number = piece.as_bytes().first_chunk().map(|bytes| u64::from_be_bytes(*bytes));
-        let number = number.expect("entries are made here, or were checked");
+        let number = number.expect("stored entries are well-formed");
         Member::Integer((number ^ SIGN).cast_signed())
     }
 
@@ -121,9 +121,9 @@ impl Set {
         }
     }
 
-    /// Returns a set of the same members as they would be if they came into an empty one: it may be
-    /// that only members of which nothing is left made it a table.
-    pub(crate) fn anew(&self) -> Self {
+    /// Returns the same members in the encoding that a new set would have. A table becomes an
+    /// intset again if its members allow it.
+    pub(crate) fn reencoded(&self) -> Self {
         // A table may become one of integers only if it is small.
         let is_kept = !self.is_table
             || self.len() > INTEGERS_MAX
@@ -210,29 +210,29 @@ impl Set {
         let is_table = match read_array(input)? {
             [0] => false,
             [1] => true,
-            [other] => return Err(invalid(format!("{other} where a set says if it is a table"))),
+            [other] => return Err(corrupt(format!("invalid set encoding {other}"))),
         };
         let mut entries = Sequence::default();
         Sequence::read_from(input, |entry| {
             if is_table {
                 let name = entry.get(HEAD_BYTES..);
                 if name.is_none_or(|name| entry[..HEAD_BYTES] != members::head(name)) {
-                    return Err(invalid("a set with a member under another's hash"));
+                    return Err(corrupt("set member does not match its hash code"));
                 }
             } else if entry.len() != size_of::<i64>() {
-                return Err(invalid("a set of integers with a member that is none"));
+                return Err(corrupt("intset member is not 8 bytes long"));
             } else if entries.len() >= INTEGERS_MAX {
-                return Err(invalid("a set with too many members for one of integers"));
+                return Err(corrupt("intset has too many members"));
             }
             // It comes behind all others.
             if entries.search(|other| other.cmp(entry)) != Err(entries.len()) {
-                return Err(invalid("a set with members out of order"));
+                return Err(corrupt("set members are out of order"));
             }
             entries.push(entry);
             Ok(())
         })?;
         if entries.is_empty() {
-            return Err(invalid("a set without members"));
+            return Err(corrupt("set is empty"));
         }
         Ok(Self { entries, is_table })
     }

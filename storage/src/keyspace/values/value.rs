@@ -1,4 +1,4 @@
-//! What a key holds.
+//! The value of a key, borrowed or owned: a string or a collection.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -11,9 +11,8 @@ use crate::keyspace::primitives::digest::digest_of;
 use crate::keyspace::primitives::encoding::{read_bytes, write_bytes};
 use crate::keyspace::primitives::reply::{Reply, WRONG_TYPE};
 
-/// The most bytes a string can have, as in Redis. How long one may become is less: as long as what
-/// a client may send at once ([`Stamp`](super::command::Stamp)), or `SETRANGE` would make of a
-/// request of forty bytes so much on every node.
+/// The hard limit on a string's length, as in Redis. Each log entry carries its own, usually lower,
+/// limit; otherwise a 40-byte SETRANGE could allocate this much on every node.
 pub(crate) const VALUE_BYTES_MAX: usize = 512 << 20;
 
 const TAG_STRING: u8 = 1;
@@ -147,7 +146,7 @@ impl Value<'_> {
             Self::Collection(collection) => {
                 let mut counter = Counter(0);
                 let written = collection.content().write_to(&mut counter);
-                written.expect("a counter takes all that is written to it");
+                written.expect("writing to a counter cannot fail");
                 counter.0
             }
         }

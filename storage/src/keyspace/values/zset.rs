@@ -1,17 +1,16 @@
-//! A sorted set: members in the order of their scores, and in a large one by name too.
+//! The sorted set type: members ordered by score, with an index by member once it is large.
 //!
 //! ```text
 //! by score:  score f64 big-endian | member              in the order of score, then member
 //! by member: hash of the member u32 big-endian | member | score f64 big-endian
 //! ```
 //!
-//! The place of a member by score is its rank. As in Redis a sorted set begins small, and members
-//! are found by a walk over all; when it has grown beyond [`SMALL_MAX`] members, or one of more
-//! than [`SMALL_BYTES_MAX`] bytes, they are also kept in the order of `members`, and stay so. A
-//! snapshot has those by score alone, behind a byte that tells whether there are others.
+//! A member's position by score is its rank. As in Redis, a small set is searched linearly. Beyond
+//! [`SMALL_MAX`] members, or with a member longer than [`SMALL_BYTES_MAX`], it gains a permanent
+//! index in hash order ([`members`]). Snapshots store a flag for the index, and the score order.
 //!
-//! No score is NaN. In a large set minus zero is a score of its own that a client can see, though
-//! it is equal to zero; in a small one it becomes zero, again as in Redis.
+//! No score is NaN. As in Redis, a large set preserves -0, which compares equal to 0, and a small
+//! set converts it to 0.
 
 use std::cmp::Ordering;
 use std::io::{self, Read, Write};
@@ -22,7 +21,7 @@ use bytes::Bytes;
 use super::content::Content;
 use super::members::{self, HEAD_BYTES};
 use super::sequence::{Piece, Sequence, Sharer};
-use crate::keyspace::primitives::encoding::{invalid, read_array};
+use crate::keyspace::primitives::encoding::{corrupt, read_array};
 
 /// The most members of a small one, and bytes of a member in it: Redis' zset-max-listpack-entries
 /// and -value.
@@ -218,7 +217,7 @@ impl Zset {
         if let Some(by_member) = &mut self.by_member {
             for piece in self.by_score.iter_from(places.start).take(places.len()) {
                 let place = find(by_member, split(piece.as_bytes()).1);
-                by_member.remove(place.expect("each member is in both orders"));
+                by_member.remove(place.expect("each member is in both indexes"));
             }
         }
         self.by_score.remove_range(places);
@@ -230,7 +229,7 @@ impl Zset {
             return self.walk_to(name);
         }
         let score = self.score(name)?;
-        let place = self.find(score, name).expect("each member is in both orders");
+        let place = self.find(score, name).expect("each member is in both indexes");
         Some((place, score))
     }
 
@@ -337,21 +336,21 @@ impl Zset {
         let is_large = match read_array(input)? {
             [0] => false,
             [1] => true,
-            [other] => return Err(invalid(format!("{other} where a sorted set says its size"))),
+            [other] => return Err(corrupt(format!("invalid sorted set encoding {other}"))),
         };
         let mut zset = Self::default();
         let mut last = None;
         Sequence::read_from(input, |entry| {
             if entry.len() < SCORE_BYTES {
-                return Err(invalid("a sorted set with a member that has no score"));
+                return Err(corrupt("sorted set member has no score"));
             }
             let (score, name) = split(entry);
             if score.is_nan() {
-                return Err(invalid("a sorted set with a score that is no number"));
+                return Err(corrupt("sorted set score is NaN"));
             }
             let is_behind = |last: &Vec<u8>| compare(split(last), (score, name)).is_lt();
             if !last.as_ref().is_none_or(is_behind) {
-                return Err(invalid("a sorted set with members out of order"));
+                return Err(corrupt("sorted set members are out of order"));
             }
             if !is_large {
                 zset.check_small(score, name)?;
@@ -361,13 +360,13 @@ impl Zset {
             Ok(())
         })?;
         if zset.by_score.is_empty() {
-            return Err(invalid("a sorted set without members"));
+            return Err(corrupt("sorted set is empty"));
         }
         if is_large {
             zset.put_in_order();
         }
-        if zset.has_one_twice() {
-            return Err(invalid("a sorted set with a member twice"));
+        if zset.has_duplicate() {
+            return Err(corrupt("sorted set has a duplicate member"));
         }
         Ok(zset)
     }
@@ -377,16 +376,16 @@ impl Zset {
     /// Refuses a member that a small set in a snapshot cannot have as its next one.
     fn check_small(&self, score: f64, name: &[u8]) -> io::Result<()> {
         if self.len() >= SMALL_MAX || name.len() > SMALL_BYTES_MAX {
-            return Err(invalid("a sorted set that is too large to be small"));
+            return Err(corrupt("sorted set is too large for the small encoding"));
         }
         if is_minus_zero(score) {
-            return Err(invalid("a small sorted set with a minus zero"));
+            return Err(corrupt("small sorted set has a score of -0"));
         }
         Ok(())
     }
 
     /// Returns whether a member is there with two scores.
-    fn has_one_twice(&self) -> bool {
+    fn has_duplicate(&self) -> bool {
         match &self.by_member {
             Some(by_member) => {
                 let names = || by_member.iter().map(Member::by_member).map(|member| member.name());

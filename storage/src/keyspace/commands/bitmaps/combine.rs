@@ -1,7 +1,6 @@
-//! BITOP: strings combined bit by bit.
+//! BITOP: bitwise operations on strings.
 //!
-//! Shorter strings, and keys that are not there, count as if zeros followed to the length of the
-//! longest.
+//! Shorter strings and missing keys are padded with zeros to the longest length.
 
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::number;

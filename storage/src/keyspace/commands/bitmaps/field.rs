@@ -1,8 +1,7 @@
-//! BITFIELD: integers of 1 to 64 bits, anywhere in a string.
+//! BITFIELD: integers of 1 to 64 bits at any bit offset.
 //!
-//! All that is asked for is read from the arguments first. What is then carried out in order never
-//! fails, so that it is done wholly or not at all. A string grows to the furthest bit that may be
-//! written, even if nothing is, because a value did not fit.
+//! All operations are parsed first and cannot fail afterwards, so the command is atomic. The string
+//! grows to the highest bit that may be written, even if an overflow prevents the write.
 
 use super::offset::{check_length, checked_place};
 use crate::keyspace::db::reader::Reader;

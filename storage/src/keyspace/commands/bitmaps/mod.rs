@@ -1,8 +1,7 @@
-//! Bitmaps: strings as rows of bits.
+//! Bitmap commands: all specs, GETBIT and SETBIT.
 //!
-//! The first bit is the highest one of the first byte; behind the end of a string all bits are
-//! clear. Here are the rows, and what reads and writes one bit; [`range`] counts and finds bits,
-//! [`combine`] has BITOP, [`field`] integers of any width.
+//! A bitmap is a string. Bit 0 is the most significant bit of the first byte, and bits past the end
+//! read as zero.
 
 mod combine;
 mod field;
@@ -23,12 +22,11 @@ use field::{bitfield, bitfield_ro};
 use offset::{check_length, checked_place};
 use range::{bitcount, bitpos};
 
-/// The commands of bitmaps.
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const SPECS: &[Spec] = &[
     Spec::read(352, "bitcount", -2, bitcount)
         .with(&[F::CAT_BITMAP])
         .keys_at(1, 1, 1)
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("bitmap", "2.6.0"),
     Spec::write(353, "bitfield", -2, bitfield)
         .with(&[F::DENYOOM, F::CAT_BITMAP])
@@ -36,8 +34,8 @@ pub(super) const ROWS: &[Spec] = &[
         .keys_at(1, 1, 1)
         .key_flags(&["RW access update variable_flags"])
         .key_notes("The key is changed only if a field is written")
-        .walks(|args, there| {
-            edit(there, field::operations(args).map_or(0, |all| field::reach(&all)))
+        .work(|args, elements| {
+            edit(elements, field::operations(args).map_or(0, |all| field::reach(&all)))
         })
         .doc("bitmap", "3.2.0")
         .validated_by(|args| field::operations(args).map(drop))
@@ -51,13 +49,13 @@ pub(super) const ROWS: &[Spec] = &[
         .grows(Growth::Derived)
         .keys_at(2, -1, 1)
         .key_flags(&["OW update", "RO access"])
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("bitmap", "2.6.0")
         .validated_by(|args| operator(args).map(drop)),
     Spec::read(356, "bitpos", -3, bitpos)
         .with(&[F::CAT_BITMAP])
         .keys_at(1, 1, 1)
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("bitmap", "2.8.7"),
     Spec::read(357, "getbit", 3, getbit)
         .with(&[F::FAST, F::CAT_BITMAP])
@@ -68,7 +66,7 @@ pub(super) const ROWS: &[Spec] = &[
         .grows(Growth::Offset)
         .keys_at(1, 1, 1)
         .key_flags(&["RW access update"])
-        .walks(|args, there| edit(there, new_bit(args).map_or(0, |(place, _)| place / 8)))
+        .work(|args, elements| edit(elements, new_bit(args).map_or(0, |(place, _)| place / 8)))
         .doc("bitmap", "2.2.0")
         .validated_by(|args| new_bit(args).map(drop)),
 ];

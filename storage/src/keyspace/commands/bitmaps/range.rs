@@ -1,7 +1,6 @@
-//! BITCOUNT and BITPOS: how many bits are set in a part of a string, and where the first one is.
+//! BITCOUNT and BITPOS.
 //!
-//! Both go by words of 64 bits. A part need not begin or end with a byte, so what a word or a byte
-//! has too much is taken off at the ends.
+//! Both process 64-bit words, and mask the ends of a range that is not aligned to bytes.
 
 use std::ops::Range;
 
@@ -129,8 +128,8 @@ fn first(bytes: &[u8], bits: Range<usize>, is_set: bool) -> Option<usize> {
         (0, head)
     } else {
         let words = bytes[1..].as_chunks::<8>().0;
-        let dull = words.iter().take_while(|word| **word == [flip; 8]).count();
-        let from = 1 + dull * 8;
+        let skipped = words.iter().take_while(|word| **word == [flip; 8]).count();
+        let from = 1 + skipped * 8;
         let at = from + bytes[from..].iter().position(|byte| *byte != flip)?;
         (at, bytes[at] ^ flip)
     };

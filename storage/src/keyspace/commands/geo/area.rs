@@ -1,8 +1,8 @@
-//! The area that is searched, and the cells that have it in them.
+//! Geospatial search areas, and the geohash cells that cover them.
 //!
-//! The cell around the middle and its eight neighbors cover the area, at the finest step that does
-//! so. Redis' estimate of that step decides what is found first, and near the poles what is found
-//! at all: so this is its estimate.
+//! A search visits the cell of the centre and its eight neighbours, at the finest precision that
+//! covers the area. The precision is estimated as in Redis, because it decides the order of results
+//! and, near the poles, which members are found.
 
 use super::cell::{Cell, DEGREE, EARTH_RADIUS, Edges, Point, STEP_MAX};
 

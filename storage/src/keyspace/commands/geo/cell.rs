@@ -1,16 +1,16 @@
-//! Places on the earth as cells of a grid: how a score tells a place, and how far two are apart.
+//! Geohash cells: conversion between coordinates and scores, and distances.
 //!
 //! ```text
 //! score = column 25 | row 25 | column 24 | … | column 0 | row 0      a bit each, the low one last
 //! ```
 //!
-//! At step `n` the map, as far as the Mercator projection shows it, has 2ⁿ columns and 2ⁿ rows; a
-//! place has the step 26. Cells of a step less are four of these each, and the places in a cell are
-//! a range of scores. The numbers are those of Redis, to the last bit of a score.
+//! At step `n` the Mercator map has 2ⁿ columns and 2ⁿ rows. Members are stored at step 26. A cell
+//! contains four cells of the next step, so its members form one range of scores. Scores match
+//! Redis bit for bit.
 //!
-//! Sines are not computed by the C library: what they decide is kept by GEORADIUS STORE, and must
-//! be the same wherever the log is applied. Sums, products and square roots are exact by IEEE 754;
-//! replicas of a cluster run one program, so that `libm` is of one version.
+//! GEORADIUS STORE saves results, so they must be equal on all replicas. Trigonometry therefore
+//! uses the `libm` crate instead of the C library, and all replicas need a version of it with the
+//! same results. IEEE 754 fixes sums, products and square roots.
 
 use std::ops::Range;
 

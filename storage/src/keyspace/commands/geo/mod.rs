@@ -1,7 +1,6 @@
-//! Places on the earth: sorted sets whose scores tell where each member is.
+//! Geospatial commands: all specs, GEOADD, GEODIST, GEOHASH and GEOPOS.
 //!
-//! Here are the rows and what asks for single places; [`cell`] has what a score tells, [`area`] and
-//! [`search`] find what is near.
+//! A geospatial index is a sorted set whose scores are geohashes ([`cell`]).
 
 mod area;
 mod cell;
@@ -25,14 +24,13 @@ use search::{
     georadius, georadius_ro, georadiusbymember, georadiusbymember_ro, geosearch, geosearchstore,
 };
 
-/// The commands of places.
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const SPECS: &[Spec] = &[
     Spec::write(376, "geoadd", -5, geoadd)
         .with(&[F::DENYOOM, F::CAT_GEO])
         .keys_at(1, 1, 1)
         .doc("geo", "3.2.0")
-        .validated_by(|args| places(args).map(drop))
-        .idles(ANY),
+        .validated_by(|args| parse_geoadd(args).map(drop))
+        .dry_run_if(ANY),
     Spec::read(377, "geodist", -4, geodist)
         .with(&[F::CAT_GEO])
         .keys_at(1, 1, 1)
@@ -47,54 +45,54 @@ pub(super) const ROWS: &[Spec] = &[
         .grows(Growth::Derived)
         .keys_at(1, 1, 1)
         .key_flags(&["RO access"])
-        .more_keys(&[kept_at("STORE", 6), kept_at("STOREDIST", 6)])
+        .more_keys(&[destination_after("STORE", 6), destination_after("STOREDIST", 6)])
         .scratch(search::radius_cost)
-        .walks(WHOLE)
+        .work(WHOLE)
         .runs_alone()
         .doc("geo", "3.2.0"),
     Spec::read(381, "georadius_ro", -6, georadius_ro)
         .with(&[F::CAT_GEO])
         .keys_at(1, 1, 1)
         .doc("geo", "3.2.10")
-        .walks(WHOLE),
+        .work(WHOLE),
     Spec::write(382, "georadiusbymember", -5, georadiusbymember)
         .with(&[F::DENYOOM, F::MOVABLEKEYS, F::CAT_GEO])
         .grows(Growth::Derived)
         .keys_at(1, 1, 1)
         .key_flags(&["RO access"])
-        .more_keys(&[kept_at("STORE", 5), kept_at("STOREDIST", 5)])
+        .more_keys(&[destination_after("STORE", 5), destination_after("STOREDIST", 5)])
         .scratch(search::by_member_cost)
-        .walks(WHOLE)
+        .work(WHOLE)
         .runs_alone()
         .doc("geo", "3.2.0"),
     Spec::read(383, "georadiusbymember_ro", -5, georadiusbymember_ro)
         .with(&[F::CAT_GEO])
         .keys_at(1, 1, 1)
         .doc("geo", "3.2.10")
-        .walks(WHOLE),
+        .work(WHOLE),
     Spec::read(384, "geosearch", -7, geosearch)
         .with(&[F::CAT_GEO])
         .keys_at(1, 1, 1)
         .doc("geo", "6.2.0")
-        .walks(WHOLE),
+        .work(WHOLE),
     Spec::write(385, "geosearchstore", -8, geosearchstore)
         .with(&[F::DENYOOM, F::CAT_GEO])
         .grows(Growth::Derived)
         .keys_at(1, 2, 1)
         .key_flags(&["OW update", "RO access"])
         .scratch(search::store_cost)
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("geo", "6.2.0"),
 ];
 
-/// The key behind a word, which is written over.
-const fn kept_at(word: &'static str, from: i16) -> KeySpec {
+/// The destination key that follows a keyword.
+const fn destination_after(word: &'static str, from: i16) -> KeySpec {
     let find = Find::Range { last: 0, limit: 0 };
     KeySpec { begin: Begin::Keyword(word, from), find, flags: "OW update", notes: "" }
 }
 
 /// Reads the arguments of GEOADD: those of ZADD, with two coordinates for a score.
-fn places<'a>(args: &[&'a [u8]]) -> Result<Addition<'a>, Reply> {
+fn parse_geoadd<'a>(args: &[&'a [u8]]) -> Result<Addition<'a>, Reply> {
     let mut conditions = Conditions::default();
     let mut counts_changed = false;
     let mut place = 1;
@@ -107,19 +105,19 @@ fn places<'a>(args: &[&'a [u8]]) -> Result<Addition<'a>, Reply> {
         }
         place += 1;
     }
-    let (places, []) = from(args, place).as_chunks::<3>() else { return Err(SYNTAX) };
-    if places.is_empty() || conditions.is_new && conditions.is_old {
+    let (triples, []) = from(args, place).as_chunks::<3>() else { return Err(SYNTAX) };
+    if triples.is_empty() || conditions.is_new && conditions.is_old {
         return Err(SYNTAX);
     }
     let member = |[longitude, latitude, name]: &[&'a [u8]; 3]| {
         point(longitude, latitude).map(|point| (point.score(), *name))
     };
-    let members = places.iter().map(member).collect::<Result<_, _>>()?;
+    let members = triples.iter().map(member).collect::<Result<_, _>>()?;
     Ok(Addition { conditions, counts_changed, members, ..Addition::default() })
 }
 
 fn geoadd(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    places(args.from(0))?.apply(writer, args.at(0))
+    parse_geoadd(args.from(0))?.apply(writer, args.at(0))
 }
 
 fn geodist(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
@@ -137,15 +135,15 @@ fn geodist(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 }
 
 fn geohash(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    each_place(reader, args, Reply::Null, |point| Reply::bulk(point.geohash()))
+    each_position(reader, args, Reply::Null, |point| Reply::bulk(point.geohash()))
 }
 
 fn geopos(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    each_place(reader, args, Reply::NullArray, coordinates)
+    each_position(reader, args, Reply::NullArray, coordinates)
 }
 
-/// Shows some members each in a way, and those that are not there in another.
-fn each_place(
+/// Replies with `show` of each member's position, or `missing` for an unknown member.
+fn each_position(
     reader: &Reader<'_>,
     args: &Args<'_>,
     missing: Reply,

@@ -1,4 +1,4 @@
-//! GEOSEARCH, GEORADIUS and their kin: places in an area, shown or kept.
+//! Geospatial search: GEOSEARCH, GEOSEARCHSTORE and the GEORADIUS family.
 
 use bytes::Bytes;
 
@@ -228,10 +228,10 @@ impl<'a> Request<'a> {
     }
 
     /// Refuses options that do not go together.
-    fn check(&self, form: Form, is_kept: bool) -> Result<(), Reply> {
+    fn check(&self, form: Form, is_stored: bool) -> Result<(), Reply> {
         let is_search = matches!(form, Form::Search | Form::SearchStore);
         let is_search_store = form == Form::SearchStore;
-        if is_kept && (self.with_distance || self.with_hash || self.with_coordinates) {
+        if is_stored && (self.with_distance || self.with_hash || self.with_coordinates) {
             let what = if is_search_store { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
             return Err(Reply::error(format!(
                 "ERR {what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
@@ -322,8 +322,8 @@ fn show(reader: &Reader<'_>, args: &Args<'_>, form: Form) -> Result<Reply, Reply
     Ok(Reply::Array(found.map(|found| request.show(found)).collect()))
 }
 
-/// Shows places, or keeps them: each with its score, or with its distance for a score.
-fn show_or_keep(writer: &mut Writer<'_>, args: &Args<'_>, form: Form) -> Result<Reply, Reply> {
+/// Returns the matches, or stores them with their geohash or distance as the score.
+fn query_or_store(writer: &mut Writer<'_>, args: &Args<'_>, form: Form) -> Result<Reply, Reply> {
     let reader = writer.reader();
     let (request, destination) = Request::parse(&reader, args.from(0), form)?;
     let found = request.found().into_iter();
@@ -338,7 +338,7 @@ fn show_or_keep(writer: &mut Writer<'_>, args: &Args<'_>, form: Form) -> Result<
 }
 
 pub(super) fn georadius(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    show_or_keep(writer, args, Form::Radius { may_store: true })
+    query_or_store(writer, args, Form::Radius { may_store: true })
 }
 
 pub(super) fn georadius_ro(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
@@ -346,7 +346,7 @@ pub(super) fn georadius_ro(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply
 }
 
 pub(super) fn georadiusbymember(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    show_or_keep(writer, args, Form::ByMember { may_store: true })
+    query_or_store(writer, args, Form::ByMember { may_store: true })
 }
 
 pub(super) fn georadiusbymember_ro(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
@@ -358,7 +358,7 @@ pub(super) fn geosearch(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, R
 }
 
 pub(super) fn geosearchstore(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    show_or_keep(writer, args, Form::SearchStore)
+    query_or_store(writer, args, Form::SearchStore)
 }
 
 /// Estimates the working memory of a search from the members in the cells that it visits.

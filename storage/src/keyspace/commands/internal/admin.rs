@@ -12,12 +12,12 @@ pub(crate) const RESET_CLOCK: u16 = 401;
 pub(crate) const DEFAULT_MAXMEMORY: u16 = 402;
 pub(crate) const SET_MAXMEMORY: u16 = 403;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const SPECS: &[Spec] = &[
     Spec::write(UPGRADE, "cluster.upgrade", 2, upgrade).with(&[F::INTERNAL]),
     // It rewrites every deadline, so it is always applied on a worker thread.
     Spec::write(RESET_CLOCK, "cluster.reset-clock", 2, reset_clock)
         .with(&[F::INTERNAL])
-        .walks(|_, _| usize::MAX)
+        .work(|_, _| usize::MAX)
         .gated(|_| FeatureLevel::V2),
     Spec::write(DEFAULT_MAXMEMORY, "cluster.default-maxmemory", 2, default_maxmemory)
         .with(&[F::INTERNAL])

@@ -1,12 +1,7 @@
-//! The commands behind HTTP: one round trip through the log for each request, and no name that a
-//! Redis client could call.
+//! Internal commands of the HTTP API: put, get, delete and list, one per request.
 //!
-//! The frontend does not know how arguments are laid out or replies are put together: it calls
-//! [`put`], [`get`], [`delete`], [`list`], and reads replies with [`written`], [`found`],
-//! [`deleted`], [`listed`].
-//!
-//! A key's version is the index of the entry that last wrote its value. A new life of a key has a
-//! higher version than any earlier one, so comparing versions is enough to compare and set.
+//! A key's version is the index of the log entry that last wrote its value. A key that is deleted
+//! and later recreated gets a higher version, so comparing versions is enough for compare-and-set.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -24,17 +19,17 @@ use crate::keyspace::values::value::Value;
 use crate::types::Index;
 
 /// The commands that only the HTTP frontend calls.
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const SPECS: &[Spec] = &[
     Spec::write(128, "http.put", 5, put_command)
         .with(&[F::INTERNAL])
         .grows(Growth::Arguments)
         .keys_at(1, 1, 1)
-        .idles(|args| !at(args, 3).is_empty()),
+        .dry_run_if(|args| !at(args, 3).is_empty()),
     Spec::read(129, "http.get", 2, get_command).with(&[F::INTERNAL]).keys_at(1, 1, 1),
     Spec::write(130, "http.delete", 3, delete_command)
         .with(&[F::INTERNAL])
         .keys_at(1, 1, 1)
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::read(131, "http.list", 4, list_command).with(&[F::INTERNAL, F::HEAVY]),
 ];
 

@@ -1,10 +1,8 @@
-//! The commands behind the scripts by which clients keep a lock for longer: a key lives on if it
-//! still holds their token. The arguments are the key, the token and a time in milliseconds, and
-//! maybe `0` if that is to be added to what is left, or `1` if not; with this, a key without an end
-//! stays as it is.
+//! Lock renewal: internal commands that replace the Lua scripts of common lock libraries.
 //!
-//! Both have no names that a client could call; the RESP frontend calls them in the place of the
-//! scripts.
+//! The arguments are `key token milliseconds [replace]`. The TTL changes only if the key still
+//! holds the token. `replace` is `0` to add to the remaining TTL, or `1` to overwrite it; with
+//! either, a key without a TTL is left alone.
 
 use crate::keyspace::commands::expire::PEXPIRE;
 use crate::keyspace::db::item::Item;
@@ -15,21 +13,21 @@ use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::{ANY, Spec};
 use crate::keyspace::spec::flags::Flags as F;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const SPECS: &[Spec] = &[
     // A time that is over already ends the lock, as with PEXPIRE.
-    Spec::write(137, "lock.expire", -4, |writer, args| live_on(writer, args, i64::MIN))
+    Spec::write(137, "lock.expire", -4, |writer, args| renew(writer, args, i64::MIN))
         .with(&[F::INTERNAL])
         .keys_at(1, 1, 1)
-        .idles(ANY),
+        .dry_run_if(ANY),
     // Such a time leaves the lock as it is.
-    Spec::write(138, "lock.extend", -4, |writer, args| live_on(writer, args, 1))
+    Spec::write(138, "lock.extend", -4, |writer, args| renew(writer, args, 1))
         .with(&[F::INTERNAL])
         .keys_at(1, 1, 1)
-        .idles(ANY),
+        .dry_run_if(ANY),
 ];
 
-/// Returns one if the lock is still theirs, else zero.
-fn live_on(writer: &mut Writer<'_>, args: &Args<'_>, least_ms: i64) -> Result<Reply, Reply> {
+/// Renews a lock. Replies 1 if the caller still holds it, and otherwise 0.
+fn renew(writer: &mut Writer<'_>, args: &Args<'_>, least_ms: i64) -> Result<Reply, Reply> {
     let key = args.at(0);
     if writer.string(key)?.is_none_or(|token| token.as_bytes() != args.at(1)) {
         return Ok(Reply::Integer(0));

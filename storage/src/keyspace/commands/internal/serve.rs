@@ -8,7 +8,7 @@ use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags as F;
 
 /// The command that only the replica calls.
-pub(crate) const ROWS: &[Spec] =
+pub(crate) const SPECS: &[Spec] =
     &[Spec::write(SERVE, "serve", -2, |_, _| Ok(Reply::Null)).with(&[F::INTERNAL])];
 pub(crate) const SERVE: u16 = 136;
 

@@ -1,8 +1,6 @@
-//! The commands behind CLUSTER COUNTKEYSINSLOT and GETKEYSINSLOT.
+//! Redis Cluster hash slots, and the handlers of CLUSTER COUNTKEYSINSLOT and GETKEYSINSLOT.
 //!
-//! There is one shard, and the keyspace is not ordered by slots: both walk over all keys, on a
-//! view. They have no names that a client could call; the RESP frontend builds them with [`count`]
-//! and [`keys`].
+//! There is one shard and no index by slot, so both commands scan all keys on a worker thread.
 
 use crc::{CRC_16_XMODEM, Crc, Table};
 
@@ -15,7 +13,7 @@ use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags as F;
 
 /// The commands that only the RESP frontend calls.
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const SPECS: &[Spec] = &[
     Spec::read(132, "slot.count", 2, count_command).with(&[F::INTERNAL, F::HEAVY]),
     Spec::read(133, "slot.keys", 3, keys_command).with(&[F::INTERNAL, F::HEAVY]),
 ];

@@ -1,7 +1,4 @@
-//! Lists: elements in a row, reached from either end.
-//!
-//! Here are the rows, and what goes by place; [`value`] has the type, `pops`, `moves` and `search`
-//! have the other commands.
+//! List commands: all specs, pushes, and access by index.
 
 mod moves;
 mod pops;
@@ -15,7 +12,7 @@ use crate::keyspace::primitives::number::{self, integer};
 use crate::keyspace::primitives::reply::{NO_SUCH_KEY, Reply};
 use crate::keyspace::primitives::timeout::timeout_ms;
 use crate::keyspace::spec::args::{Args, at};
-use crate::keyspace::spec::command::{ANY, Spec, Waits};
+use crate::keyspace::spec::command::{ANY, BlocksOn, Spec};
 use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::keys::KeySpec;
 use crate::keyspace::spec::memory::{self, POPPED};
@@ -27,57 +24,56 @@ use moves::{blmove, brpoplpush, lmove, rpoplpush};
 use pops::{blmpop, blpop, brpop, lmpop, lpop, rpop};
 use search::{linsert, lpos, lrem};
 
-/// The commands of lists.
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const SPECS: &[Spec] = &[
     Spec::write(192, "blmove", 6, blmove)
         .with(&[F::DENYOOM, F::NOSCRIPT, F::BLOCKING, F::CAT_LIST])
         .keys_at(1, 2, 1)
         .key_flags(&["RW access delete", "RW insert"])
         .copies_value()
         .doc("list", "6.2.0")
-        .waits(Waits::Source)
-        .idles(ANY)
-        .validated_by(|args| moves::waiting_ends(args).map(drop)),
+        .blocks_on(BlocksOn::Source)
+        .dry_run_if(ANY)
+        .validated_by(|args| moves::blocking_ends(args).map(drop)),
     Spec::write(193, "blmpop", -5, blmpop)
         .with(&[F::BLOCKING, F::MOVABLEKEYS, F::CAT_LIST])
         .more_keys(&[KeySpec::counted(2, "RW access delete")])
         .scratch(|reader, args| memory::pop_first(reader, args.get(1..)?, POPPED))
-        .walks(|args, there| number::count(args.last()).min(there))
+        .work(|args, elements| number::count(args.last()).min(elements))
         .doc("list", "7.0.0")
-        .waits(Waits::Counted)
-        .idles(ANY)
-        .validated_by(|args| pops::waiting_first_of(args).map(drop)),
+        .blocks_on(BlocksOn::Counted)
+        .dry_run_if(ANY)
+        .validated_by(|args| pops::blocking_first_of(args).map(drop)),
     Spec::write(194, "blpop", -3, blpop)
         .with(&[F::NOSCRIPT, F::BLOCKING, F::CAT_LIST])
         .keys_at(1, -2, 1)
         .key_flags(&["RW access delete"])
         .doc("list", "2.0.0")
-        .waits(Waits::Keys)
-        .idles(ANY)
-        .validated_by(|args| pops::waiting_keys(args).map(drop)),
+        .blocks_on(BlocksOn::Keys)
+        .dry_run_if(ANY)
+        .validated_by(|args| pops::blocking_keys(args).map(drop)),
     Spec::write(195, "brpop", -3, brpop)
         .with(&[F::NOSCRIPT, F::BLOCKING, F::CAT_LIST])
         .keys_at(1, -2, 1)
         .key_flags(&["RW access delete"])
         .doc("list", "2.0.0")
-        .waits(Waits::Keys)
-        .idles(ANY)
-        .validated_by(|args| pops::waiting_keys(args).map(drop)),
+        .blocks_on(BlocksOn::Keys)
+        .dry_run_if(ANY)
+        .validated_by(|args| pops::blocking_keys(args).map(drop)),
     Spec::write(196, "brpoplpush", 4, brpoplpush)
         .with(&[F::DENYOOM, F::NOSCRIPT, F::BLOCKING, F::CAT_LIST])
         .keys_at(1, 2, 1)
         .key_flags(&["RW access delete", "RW insert"])
         .copies_value()
         .doc("list", "2.2.0")
-        .waits(Waits::Source)
-        .idles(ANY)
+        .blocks_on(BlocksOn::Source)
+        .dry_run_if(ANY)
         .validated_by(|args| timeout_ms(at(args, 2)).map(drop)),
     Spec::read(197, "lindex", 3, lindex).with(&[F::CAT_LIST]).keys_at(1, 1, 1).doc("list", "1.0.0"),
     Spec::write(198, "linsert", 5, linsert)
         .with(&[F::DENYOOM, F::CAT_LIST])
         .keys_at(1, 1, 1)
         .key_flags(&["RW insert"])
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("list", "2.2.0")
         .validated_by(|args| search::is_behind(args).map(drop)),
     Spec::read(199, "llen", 2, llen)
@@ -92,28 +88,28 @@ pub(super) const ROWS: &[Spec] = &[
         .copies_value()
         .doc("list", "6.2.0")
         .validated_by(|args| moves::ends(args).map(drop))
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::write(201, "lmpop", -4, lmpop)
         .with(&[F::MOVABLEKEYS, F::CAT_LIST])
         .more_keys(&[KeySpec::counted(1, "RW access delete")])
         .scratch(|reader, args| memory::pop_first(reader, args, POPPED))
-        .walks(|args, there| number::count(args.last()).min(there))
+        .work(|args, elements| number::count(args.last()).min(elements))
         .doc("list", "7.0.0")
         .validated_by(|args| pops::FirstOf::parse(args).map(drop))
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::write(202, "lpop", -2, lpop)
         .with(&[F::FAST, F::CAT_LIST])
         .keys_at(1, 1, 1)
         .key_flags(&["RW access delete"])
         .scratch(memory::pop::<POPPED>)
-        .walks(|args, there| number::count(args.get(1)).min(there))
+        .work(|args, elements| number::count(args.get(1)).min(elements))
         .doc("list", "1.0.0")
         .validated_by(|args| pops::pop_count(args, "lpop").map(drop))
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::read(203, "lpos", -3, lpos)
         .with(&[F::CAT_LIST])
         .keys_at(1, 1, 1)
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("list", "6.0.6"),
     Spec::write(204, "lpush", -3, lpush)
         .with(&[F::DENYOOM, F::FAST, F::CAT_LIST])
@@ -126,21 +122,21 @@ pub(super) const ROWS: &[Spec] = &[
         .keys_at(1, 1, 1)
         .key_flags(&["RW insert"])
         .doc("list", "2.2.0")
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::read(206, "lrange", 4, lrange)
         .with(&[F::CAT_LIST])
         .keys_at(1, 1, 1)
         .scratch(memory::range)
-        .walks(number::between)
+        .work(number::between)
         .doc("list", "1.0.0"),
     Spec::write(207, "lrem", 4, lrem)
         .with(&[F::CAT_LIST])
         .keys_at(1, 1, 1)
         .key_flags(&["RW delete"])
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("list", "1.0.0")
         .validated_by(|args| integer(at(args, 1)).map(drop))
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::write(208, "lset", 4, lset)
         .with(&[F::DENYOOM, F::CAT_LIST])
         .keys_at(1, 1, 1)
@@ -149,26 +145,26 @@ pub(super) const ROWS: &[Spec] = &[
         .with(&[F::CAT_LIST])
         .keys_at(1, 1, 1)
         .key_flags(&["RW delete"])
-        .walks(|args, there| there - number::between(args, there))
+        .work(|args, elements| elements - number::between(args, elements))
         .doc("list", "1.0.0")
         .validated_by(|args| range(args).map(drop))
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::write(210, "rpop", -2, rpop)
         .with(&[F::FAST, F::CAT_LIST])
         .keys_at(1, 1, 1)
         .key_flags(&["RW access delete"])
         .scratch(memory::pop::<POPPED>)
-        .walks(|args, there| number::count(args.get(1)).min(there))
+        .work(|args, elements| number::count(args.get(1)).min(elements))
         .doc("list", "1.0.0")
         .validated_by(|args| pops::pop_count(args, "rpop").map(drop))
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::write(211, "rpoplpush", 3, rpoplpush)
         .with(&[F::DENYOOM, F::CAT_LIST])
         .keys_at(1, 2, 1)
         .key_flags(&["RW access delete", "RW insert"])
         .copies_value()
         .doc("list", "1.2.0")
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::write(212, "rpush", -3, rpush)
         .with(&[F::DENYOOM, F::FAST, F::CAT_LIST])
         .keys_at(1, 1, 1)
@@ -180,7 +176,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys_at(1, 1, 1)
         .key_flags(&["RW insert"])
         .doc("list", "2.2.0")
-        .idles(ANY),
+        .dry_run_if(ANY),
 ];
 
 fn lpush(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
@@ -192,14 +188,14 @@ fn rpush(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 }
 
 fn lpushx(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    push_if_there(writer, args, End::Left)
+    push_if_exists(writer, args, End::Left)
 }
 
 fn rpushx(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    push_if_there(writer, args, End::Right)
+    push_if_exists(writer, args, End::Right)
 }
 
-fn push_if_there(writer: &mut Writer<'_>, args: &Args<'_>, end: End) -> Result<Reply, Reply> {
+fn push_if_exists(writer: &mut Writer<'_>, args: &Args<'_>, end: End) -> Result<Reply, Reply> {
     match writer.kind::<List>(args.at(0))? {
         Some(_) => push(writer, args, end),
         None => Ok(Reply::Integer(0)),
@@ -244,8 +240,8 @@ fn lrange(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 fn ltrim(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let range = range(args.from(0))?;
     if writer.kind::<List>(args.at(0))?.is_some() {
-        let is_idle = |list: &List| places(range, list.len()).len() == list.len();
-        writer.edit_unless(args.at(0), is_idle, |list| {
+        let is_no_op = |list: &List| places(range, list.len()).len() == list.len();
+        writer.edit_unless(args.at(0), is_no_op, |list| {
             let has_changed = list.trim(places(range, list.len()));
             ((), has_changed)
         })?;

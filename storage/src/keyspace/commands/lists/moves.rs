@@ -1,4 +1,4 @@
-//! From one list to another: LMOVE, RPOPLPUSH, and one attempt of BLMOVE, BRPOPLPUSH.
+//! List moves: LMOVE, RPOPLPUSH, and one non-blocking attempt of BLMOVE and BRPOPLPUSH.
 
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::reply::Reply;
@@ -19,7 +19,7 @@ pub(super) fn rpoplpush(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Repl
 }
 
 pub(super) fn blmove(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    let ends = waiting_ends(args.from(0))?;
+    let ends = blocking_ends(args.from(0))?;
     move_element(writer, args, ends)
 }
 
@@ -34,7 +34,7 @@ pub(super) fn ends(args: &[&[u8]]) -> Result<Ends, Reply> {
 }
 
 /// Reads the ends that BLMOVE names, and its timeout.
-pub(super) fn waiting_ends(args: &[&[u8]]) -> Result<Ends, Reply> {
+pub(super) fn blocking_ends(args: &[&[u8]]) -> Result<Ends, Reply> {
     let ends = ends(args)?;
     timeout_ms(at(args, 4))?;
     Ok(ends)

@@ -1,7 +1,7 @@
-//! Taking elements off: LPOP, RPOP, LMPOP, and one attempt of BLPOP, BRPOP, BLMPOP.
+//! List pops: LPOP, RPOP, LMPOP, and one non-blocking attempt of BLPOP, BRPOP and BLMPOP.
 //!
-//! What waits is built around these handlers: it repeats an attempt when there may be something.
-//! Alone, one that finds nothing answers as Redis does inside MULTI, where nobody may wait.
+//! An attempt that finds nothing replies as Redis does inside MULTI. The engine repeats it for a
+//! blocked client when data arrives.
 
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::number::{NOT_A_COUNT, natural};
@@ -22,12 +22,12 @@ pub(super) fn rpop(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Re
 fn pop(writer: &mut Writer<'_>, args: &Args<'_>, end: End, name: &str) -> Result<Reply, Reply> {
     let key = args.at(0);
     let count = pop_count(args.from(0), name)?;
-    let is_there = writer.kind::<List>(key)?.is_some();
+    let exists = writer.kind::<List>(key)?.is_some();
     match count {
-        None if is_there => Ok(take(writer, key, end, 1)?.pop().unwrap_or(Reply::Null)),
+        None if exists => Ok(take(writer, key, end, 1)?.pop().unwrap_or(Reply::Null)),
         None => Ok(Reply::Null),
-        Some(0) if is_there => Ok(Reply::Array(Vec::new())),
-        Some(count) if is_there => Ok(Reply::Array(take(writer, key, end, count)?)),
+        Some(0) if exists => Ok(Reply::Array(Vec::new())),
+        Some(count) if exists => Ok(Reply::Array(take(writer, key, end, count)?)),
         Some(_) => Ok(Reply::NullArray),
     }
 }
@@ -96,11 +96,11 @@ pub(super) fn lmpop(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, R
 }
 
 pub(super) fn blmpop(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    waiting_first_of(args.from(0))?.take_as_array(writer)
+    blocking_first_of(args.from(0))?.take_as_array(writer)
 }
 
 /// Reads the arguments of BLMPOP.
-pub(super) fn waiting_first_of<'s, 'a>(args: &'s [&'a [u8]]) -> Result<FirstOf<'s, 'a>, Reply> {
+pub(super) fn blocking_first_of<'s, 'a>(args: &'s [&'a [u8]]) -> Result<FirstOf<'s, 'a>, Reply> {
     let first_of = FirstOf::parse(from(args, 1))?;
     timeout_ms(at(args, 0))?;
     Ok(first_of)
@@ -115,14 +115,14 @@ pub(super) fn brpop(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, R
 }
 
 fn pop_one(writer: &mut Writer<'_>, args: &Args<'_>, end: End) -> Result<Reply, Reply> {
-    let keys = waiting_keys(args.from(0))?;
+    let keys = blocking_keys(args.from(0))?;
     let taken = FirstOf { keys, end, count: 1 }.take(writer)?;
     let array = |(key, taken)| Reply::Array(std::iter::once(key).chain(taken).collect());
     Ok(taken.map_or(Reply::NullArray, array))
 }
 
 /// Reads the arguments of BLPOP and BRPOP.
-pub(super) fn waiting_keys<'s, 'a>(args: &'s [&'a [u8]]) -> Result<&'s [&'a [u8]], Reply> {
+pub(super) fn blocking_keys<'s, 'a>(args: &'s [&'a [u8]]) -> Result<&'s [&'a [u8]], Reply> {
     let Some((timeout, keys)) = args.split_last() else { return Ok(&[]) };
     timeout_ms(timeout)?;
     Ok(keys)

@@ -1,4 +1,4 @@
-//! By what an element is, not by where: LPOS, LINSERT, LREM.
+//! List commands that search by value: LPOS, LINSERT and LREM.
 
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;

@@ -1,7 +1,7 @@
-//! What some sets have in common, have together, or one has and no other.
+//! Set intersection, union and difference.
 //!
-//! Nothing is done for each member of a large set that can be done for each of a small one: a large
-//! result begins as a clone of a set, which shares all its members.
+//! Each iterates over the smaller operands where it can. A large result starts as an O(1) clone of
+//! an operand.
 
 use std::collections::BTreeSet;
 
@@ -39,7 +39,7 @@ pub(super) fn intersection<'a>(sets: Vec<Option<&'a Set>>) -> impl Iterator<Item
 pub(super) fn union(sets: Vec<Option<&Set>>) -> Set {
     let mut sets = distinct(sets.into_iter().flatten());
     sets.sort_by_key(|set| set.len());
-    let mut all = sets.pop().map(Set::anew).unwrap_or_default();
+    let mut all = sets.pop().map(Set::reencoded).unwrap_or_default();
     for set in sets {
         all.extend(set.iter_from(0));
     }
@@ -60,11 +60,11 @@ pub(super) fn difference(sets: &[Option<&Set>]) -> Set {
     let looking_up = first.len() * (others.len() + 1) / 2;
     let taking_away = first.len() + others.iter().map(|other| other.len()).sum::<usize>();
     let takes_away = looking_up > taking_away;
-    let mut left = if takes_away { first.anew() } else { (*first).clone() };
+    let mut left = if takes_away { first.reencoded() } else { (*first).clone() };
     for other in distinct(others) {
         subtract(&mut left, other);
     }
-    if takes_away { left } else { left.anew() }
+    if takes_away { left } else { left.reencoded() }
 }
 
 fn subtract(left: &mut Set, other: &Set) {

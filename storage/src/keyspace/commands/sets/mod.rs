@@ -1,7 +1,4 @@
-//! Sets: members, each once.
-//!
-//! Here are the rows and their handlers; [`value`] has the type, [`algebra`] what is made of some
-//! sets together.
+//! Set commands.
 
 mod algebra;
 
@@ -25,14 +22,13 @@ use crate::keyspace::values::set::{Member, Set};
 use crate::keyspace::values::value::Value;
 use algebra::{difference, intersection, sets, union};
 
-/// The commands of sets.
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const SPECS: &[Spec] = &[
     Spec::write(224, "sadd", -3, sadd)
         .with(&[F::DENYOOM, F::FAST, F::CAT_SET])
         .keys_at(1, 1, 1)
         .key_flags(&["RW insert"])
         .doc("set", "1.0.0")
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::read(225, "scard", 2, scard)
         .with(&[F::FAST, F::CAT_SET])
         .keys_at(1, 1, 1)
@@ -41,7 +37,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::read(226, "sdiff", -2, sdiff)
         .with(&[F::CAT_SET])
         .keys_at(1, -1, 1)
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("set", "1.0.0")
         .tips(&["nondeterministic_output_order"]),
     Spec::write(227, "sdiffstore", -3, sdiffstore)
@@ -49,25 +45,25 @@ pub(super) const ROWS: &[Spec] = &[
         .grows(Growth::Derived)
         .keys_at(1, -1, 1)
         .key_flags(&["OW update", "RO access"])
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("set", "1.0.0"),
     Spec::read(228, "sinter", -2, sinter)
         .with(&[F::CAT_SET])
         .keys_at(1, -1, 1)
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("set", "1.0.0")
         .tips(&["nondeterministic_output_order"]),
     Spec::read(229, "sintercard", -3, sintercard)
         .with(&[F::MOVABLEKEYS, F::CAT_SET])
         .more_keys(&[KeySpec::counted(1, "RO access")])
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("set", "7.0.0"),
     Spec::write(230, "sinterstore", -3, sinterstore)
         .with(&[F::DENYOOM, F::CAT_SET])
         .grows(Growth::Derived)
         .keys_at(1, -1, 1)
         .key_flags(&["RW update", "RO access"])
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("set", "1.0.0"),
     Spec::read(231, "sismember", 3, sismember)
         .with(&[F::FAST, F::CAT_SET])
@@ -78,7 +74,7 @@ pub(super) const ROWS: &[Spec] = &[
         .with(&[F::CAT_SET])
         .keys_at(1, 1, 1)
         .scratch(memory::whole::<1>)
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("set", "1.0.0")
         .tips(&["nondeterministic_output_order"]),
     Spec::read(233, "smismember", -3, smismember)
@@ -91,21 +87,21 @@ pub(super) const ROWS: &[Spec] = &[
         .keys_at(1, 2, 1)
         .key_flags(&["RW access delete", "RW insert"])
         .doc("set", "1.0.0")
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::write(235, "spop", -2, spop)
         .with(&[F::FAST, F::CAT_SET])
         .keys_at(1, 1, 1)
         .key_flags(&["RW access delete"])
         .scratch(memory::pop::<POPPED>)
-        .walks(|args, there| number::count(args.get(1)).min(there))
+        .work(|args, elements| number::count(args.get(1)).min(elements))
         .doc("set", "1.0.0")
         .tips(&["nondeterministic_output"])
         .validated_by(|args| pop_count(args).map(drop))
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::read(236, "srandmember", -2, srandmember)
         .with(&[F::CAT_SET])
         .keys_at(1, 1, 1)
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("set", "1.0.0")
         .tips(&["nondeterministic_output"]),
     Spec::write(237, "srem", -3, srem)
@@ -113,7 +109,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys_at(1, 1, 1)
         .key_flags(&["RW delete"])
         .doc("set", "1.0.0")
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::read(238, "sscan", -3, sscan)
         .with(&[F::CAT_SET])
         .keys_at(1, 1, 1)
@@ -122,7 +118,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::read(239, "sunion", -2, sunion)
         .with(&[F::CAT_SET])
         .keys_at(1, -1, 1)
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("set", "1.0.0")
         .tips(&["nondeterministic_output_order"]),
     Spec::write(240, "sunionstore", -3, sunionstore)
@@ -130,7 +126,7 @@ pub(super) const ROWS: &[Spec] = &[
         .grows(Growth::Derived)
         .keys_at(1, -1, 1)
         .key_flags(&["OW update", "RO access"])
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("set", "1.0.0"),
 ];
 
@@ -139,8 +135,8 @@ const POPPED_TIMES: usize = 5;
 
 fn sadd(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let names = args.from(1);
-    let is_idle = |set: &Set| names.iter().all(|name| set.contains(name));
-    let added = writer.edit_unless(args.at(0), is_idle, |set| {
+    let is_no_op = |set: &Set| names.iter().all(|name| set.contains(name));
+    let added = writer.edit_unless(args.at(0), is_no_op, |set| {
         let names = members::in_storage_order(names, |name| name);
         let added = names.iter().filter(|name| set.add(name)).count();
         (added, added > 0)
@@ -153,8 +149,8 @@ fn srem(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
         return Ok(Reply::Integer(0));
     }
     let names = args.from(1);
-    let is_idle = |set: &Set| !names.iter().any(|name| set.contains(name));
-    let removed = writer.edit_unless(args.at(0), is_idle, |set| {
+    let is_no_op = |set: &Set| !names.iter().any(|name| set.contains(name));
+    let removed = writer.edit_unless(args.at(0), is_no_op, |set| {
         let names = members::in_storage_order(names, |name| name);
         let removed = names.iter().filter(|name| set.remove(name)).count();
         (removed, removed > 0)
@@ -193,13 +189,13 @@ fn shown<'a>(members: impl Iterator<Item = Member<'a>>) -> Vec<Reply> {
 fn smove(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let (source, destination, name) = (args.at(0), args.at(1), args.at(2));
     let Some(set) = writer.kind::<Set>(source)? else { return Ok(Reply::Integer(0)) };
-    let is_there = set.contains(name);
+    let exists = set.contains(name);
     writer.kind::<Set>(destination)?;
-    if is_there && source != destination {
+    if exists && source != destination {
         writer.edit(source, |set: &mut Set| ((), set.remove(name)))?;
         writer.edit(destination, |set: &mut Set| ((), set.add(name)))?;
     }
-    Ok(Reply::Integer(is_there.into()))
+    Ok(Reply::Integer(exists.into()))
 }
 
 /// Reads how many members SPOP is to take; none: one, that is not put into a set.
@@ -223,7 +219,7 @@ fn spop(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
         let popped = shown(places.iter().filter_map(|place| set.at(*place)));
         set.remove_at(&places);
         if count.is_some() && set.len() * POPPED_TIMES <= places.len() {
-            *set = set.anew();
+            *set = set.reencoded();
         }
         (popped, !places.is_empty())
     })?;
@@ -306,7 +302,7 @@ fn sdiffstore(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> 
 /// Puts a set in the place of whatever is at a key, and tells how large it is.
 fn store(writer: &mut Writer<'_>, key: &[u8], set: Set) -> Reply {
     let size = number::reply(set.len());
-    if set.is_gone() {
+    if set.should_delete() {
         writer.remove(key);
     } else {
         writer.put(key, Value::Collection(&set.into_collection()), None);
@@ -321,16 +317,16 @@ fn sscan(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     };
     let options = scan::Options::parse(args.from(2), false)?;
     let (mut found, mut sharer) = (Vec::new(), Sharer::default());
-    let mut look = |member: Member<'_>, steps: &mut u64| {
+    let mut visit = |member: Member<'_>, steps: &mut u64| {
         if options.wants_name(&member.name(), steps) {
             found.push(Reply::Bulk(member.share(&mut sharer)));
         }
     };
     let next = match set.table() {
         Some(entries) => scan::large(entries, cursor, &options, |piece, steps| {
-            look(Member::Entry(piece), steps);
+            visit(Member::Entry(piece), steps);
         }),
-        None => scan::small(set.iter_from(0), look)?,
+        None => scan::small(set.iter_from(0), visit)?,
     };
     Ok(scan::reply(next, found))
 }

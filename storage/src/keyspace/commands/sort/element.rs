@@ -1,4 +1,4 @@
-//! What is sorted: elements of a list, members of a set or sorted set, where they lie.
+//! SORT input: borrowed elements of a list, set or sorted set.
 
 use std::borrow::Cow;
 use std::ops::Range;

@@ -1,10 +1,8 @@
-//! SORT and SORT_RO: the elements of a list, set or sorted set in the order of what they are, or of
-//! what other keys hold.
+//! SORT and SORT_RO, for lists, sets and sorted sets.
 //!
-//! Nothing is copied to be compared: what is sorted are the places where elements and weights lie.
-//! As in Redis elements of equal weight are in the order of their bytes if weights are numbers, and
-//! else stay as they were. What patterns may find is limited: a few bytes of a request look up as
-//! many keys as there are elements.
+//! Sorting works on references to the stored elements and weights. As in Redis, equal numeric
+//! weights are ordered by element, and equal text weights keep their order. BY and GET patterns
+//! look up a key per element, so the bytes that they read are limited.
 
 mod element;
 mod options;
@@ -35,8 +33,7 @@ use element::{Element, Source};
 use options::Options;
 use pattern::{Finder, Found, Pattern};
 
-/// The two commands.
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const SPECS: &[Spec] = &[
     Spec::write(77, "sort", -2, sort)
         .with(&[
             F::DENYOOM,
@@ -55,12 +52,12 @@ pub(super) const ROWS: &[Spec] = &[
                 find: Find::Option { name: "store", others: options::WITH_ARGUMENTS },
                 ..KeySpec::unknown(
                     "OW update",
-                    "Where the result is kept: an option that may stand anywhere",
+                    "The destination follows STORE, which may appear anywhere",
                 )
             },
         ])
         .scratch(cost)
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("generic", "1.0.0")
         .validated_by(|args| Options::parse(args).map(drop))
         .reads_as(78, |args| Options::parse(args).is_ok_and(|options| options.store.is_none())),
@@ -70,10 +67,10 @@ pub(super) const ROWS: &[Spec] = &[
         .more_keys(&[KeySpec::unknown("RO access", PATTERN_NOTES)])
         .doc("generic", "7.0.0")
         .scratch(cost)
-        .walks(WHOLE),
+        .work(WHOLE),
 ];
 
-const PATTERN_NOTES: &str = "Patterns make keys of what the first key holds";
+const PATTERN_NOTES: &str = "BY and GET patterns derive key names from the sorted elements";
 
 /// What an element is sorted by.
 enum Weight<'a> {
@@ -146,7 +143,7 @@ fn sorted(
         });
         all.drain(range).map(|weighed| weighed.element).collect()
     };
-    gather(&elements, &options.gets, &mut finder)
+    project(&elements, &options.gets, &mut finder)
 }
 
 /// Returns the weight of an element; for one whose weight is no number, but should be, an error.
@@ -189,8 +186,8 @@ fn compare(a: &Weighed<'_>, b: &Weighed<'_>, is_stored: bool) -> Ordering {
     }
 }
 
-/// Returns what is asked for of each element: itself, or what patterns find.
-fn gather<'a>(
+/// Returns the results of the GET patterns for each element, or without patterns the elements.
+fn project<'a>(
     elements: &[Element<'a>],
     gets: &[&[u8]],
     finder: &mut Finder<'a>,
@@ -200,7 +197,7 @@ fn gather<'a>(
         return Ok(elements.iter().map(|element| Some(element.share(&mut sharer))).collect());
     }
     let patterns: Vec<Pattern<'_>> = gets.iter().map(|get| Pattern::parse(get)).collect();
-    let mut gathered = Vec::new();
+    let mut projected = Vec::new();
     for element in elements {
         for pattern in &patterns {
             let found = finder.find(pattern, element)?.map(|found| match found {
@@ -208,8 +205,8 @@ fn gather<'a>(
                 Found::Str(string) => string.to_bytes(),
                 Found::Field(field) => field.share_value(&mut sharer),
             });
-            gathered.push(found);
+            projected.push(found);
         }
     }
-    Ok(gathered)
+    Ok(projected)
 }

@@ -1,4 +1,4 @@
-//! What SORT is asked for.
+//! SORT option parsing.
 
 use std::ops::Range;
 

@@ -1,6 +1,6 @@
-//! Patterns that make keys of elements: `weight_*`, or `*->field` for a field of a hash.
+//! BY and GET patterns of SORT: `weight_*` names a key, and `*->field` a hash field.
 //!
-//! As in Redis they are C's strings where star and arrow are looked for: not behind a NUL.
+//! As in Redis, `*` and `->` are not recognised after a NUL byte.
 
 use super::element::Element;
 use crate::keyspace::db::reader::Reader;
@@ -105,7 +105,7 @@ impl<'a> Finder<'a> {
     fn spend(&mut self, bytes: usize) -> Result<(), Reply> {
         let left = self.bytes_left.checked_sub(bytes);
         self.bytes_left =
-            left.ok_or(Reply::error("ERR SORT would find too much by its patterns"))?;
+            left.ok_or(Reply::error("ERR SORT patterns read too much data; sort fewer elements"))?;
         Ok(())
     }
 }

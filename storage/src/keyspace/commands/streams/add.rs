@@ -5,18 +5,18 @@ use crate::keyspace::primitives::number::{self, integer};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX, wrong_arity};
 use crate::keyspace::spec::args::{Args, at, from, upper};
 use crate::keyspace::values::stream::Stream;
-use crate::keyspace::values::stream::id::{self, Asked, Id};
-use crate::keyspace::values::stream::trim::{NODE_ENTRIES, Stay, Trim};
+use crate::keyspace::values::stream::id::{self, Id, RequestedId};
+use crate::keyspace::values::stream::trim::{NODE_ENTRIES, Retain, Trim};
 
-/// The most entries that go with `~` unless told otherwise: Redis' hundred nodes.
-const ABOUT_MAX: usize = 100 * NODE_ENTRIES;
+/// The default LIMIT of approximate trimming: 100 nodes, as in Redis.
+const DEFAULT_LIMIT: usize = 100 * NODE_ENTRIES;
 
 /// What XADD is asked for.
 pub(super) struct Added<'s, 'a> {
     /// Whether there has to be a stream already.
     no_stream: bool,
     trim: Option<Trim>,
-    id: Asked,
+    id: RequestedId,
     /// Fields and values in turn.
     fields: &'s [&'a [u8]],
 }
@@ -25,8 +25,8 @@ pub(super) struct Added<'s, 'a> {
 #[derive(Default)]
 struct Options {
     no_stream: bool,
-    stay: Option<Stay>,
-    is_about: bool,
+    retain: Option<Retain>,
+    is_approximate: bool,
     limit: Option<i64>,
 }
 
@@ -36,7 +36,7 @@ impl Options {
         let values = from(args, place + 1);
         match upper(at(args, place), &mut [0; 16]) {
             name @ (b"MAXLEN" | b"MINID") if !values.is_empty() => {
-                if self.stay.is_some() {
+                if self.retain.is_some() {
                     return Err(Reply::error(
                         "ERR syntax error, MAXLEN and MINID options at the same time are not \
                          compatible",
@@ -44,12 +44,12 @@ impl Options {
                 }
                 let signs = match values {
                     [sign @ (b"~" | b"="), _, ..] => {
-                        self.is_about = *sign == b"~";
+                        self.is_approximate = *sign == b"~";
                         1
                     }
                     _ => 0,
                 };
-                self.stay = Some(stay(name == b"MAXLEN", values[signs])?);
+                self.retain = Some(retain(name == b"MAXLEN", values[signs])?);
                 Ok(Some(place + signs + 2))
             }
             b"LIMIT" if !values.is_empty() => {
@@ -67,31 +67,33 @@ impl Options {
     /// Returns how to trim, when all has been read.
     fn trim(&self, is_required: bool) -> Result<Option<Trim>, Reply> {
         let error = |text: &str| Err(Reply::error(format!("ERR syntax error, {text}")));
-        if self.stay.is_none() && self.limit.is_some_and(|limit| limit > 0) {
+        if self.retain.is_none() && self.limit.is_some_and(|limit| limit > 0) {
             return error("LIMIT cannot be used without specifying a trimming strategy");
         }
-        if self.stay.is_none() && is_required {
+        if self.retain.is_none() && is_required {
             return error("XTRIM must be called with a trimming strategy");
         }
-        if self.limit.is_some() && !self.is_about {
+        if self.limit.is_some() && !self.is_approximate {
             return error("LIMIT cannot be used without the special ~ option");
         }
         let most = match self.limit {
-            None => ABOUT_MAX,
+            None => DEFAULT_LIMIT,
             // No limit.
             Some(0) => usize::MAX,
             Some(limit) => usize::try_from(limit).unwrap_or(usize::MAX),
         };
-        Ok(self.stay.map(|stay| Trim { stay, about: self.is_about.then_some(most) }))
+        Ok(self
+            .retain
+            .map(|retain| Trim { retain, approximate_limit: self.is_approximate.then_some(most) }))
     }
 }
 
-fn stay(is_length: bool, text: &[u8]) -> Result<Stay, Reply> {
+fn retain(is_length: bool, text: &[u8]) -> Result<Retain, Reply> {
     if !is_length {
-        return id::parse(text, 0).map(Stay::From);
+        return id::parse(text, 0).map(Retain::From);
     }
     match u64::try_from(integer(text)?) {
-        Ok(length) => Ok(Stay::Newest(length)),
+        Ok(length) => Ok(Retain::Newest(length)),
         Err(_) => Err(Reply::error("ERR The MAXLEN argument must be >= 0.")),
     }
 }
@@ -107,7 +109,7 @@ impl<'s, 'a> Added<'s, 'a> {
             } else if let Some(next) = options.read(args, place)? {
                 place = next;
             } else {
-                id = Some(Asked::parse(text)?);
+                id = Some(RequestedId::parse(text)?);
                 place += 1;
                 break;
             }
@@ -116,7 +118,7 @@ impl<'s, 'a> Added<'s, 'a> {
         let fields = from(args, place);
         let id = id.filter(|_| !fields.is_empty() && fields.len().is_multiple_of(2));
         let id = id.ok_or_else(|| wrong_arity("xadd"))?;
-        if id == Asked::Exactly(Id::MIN) {
+        if id == RequestedId::Exactly(Id::MIN) {
             return Err(Reply::error("ERR The ID specified in XADD must be greater than 0-0"));
         }
         Ok(Self { no_stream: options.no_stream, trim, id, fields })
@@ -135,14 +137,15 @@ pub(super) fn xadd(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Re
             "ERR The stream has exhausted the last possible ID, unable to add more items",
         ));
     }
-    let id = added.id.resolve(last, writer.now).ok_or(if added.id == Asked::Next(last.ms) {
-        // What Redis says when a millisecond has no number left.
-        Reply::error("ERR Elements are too large to be stored")
-    } else {
-        Reply::error(
-            "ERR The ID specified in XADD is equal or smaller than the target stream top item",
-        )
-    })?;
+    let id =
+        added.id.resolve(last, writer.now).ok_or(if added.id == RequestedId::Next(last.ms) {
+            // What Redis says when a millisecond has no number left.
+            Reply::error("ERR Elements are too large to be stored")
+        } else {
+            Reply::error(
+                "ERR The ID specified in XADD is equal or smaller than the target stream top item",
+            )
+        })?;
     writer.edit(key, |stream: &mut Stream| {
         stream.append(id, added.fields);
         if let Some(trim) = &added.trim {
@@ -153,11 +156,11 @@ pub(super) fn xadd(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Re
     Ok(id.reply())
 }
 
-/// Returns how many entries of a stream of so many go with what XADD adds. Before an ID there are
-/// few, for who gives one gives the next with each entry.
-pub(super) fn trimmed(args: &[&[u8]], there: usize) -> usize {
+/// Estimates how many entries XADD trims. MINID counts as none, because clients usually advance it
+/// with each entry.
+pub(super) fn trim_work(args: &[&[u8]], elements: usize) -> usize {
     let trim = Added::parse(args).ok().and_then(|added| added.trim);
-    trim.map_or(0, |trim| trim.count(there, |_| 0))
+    trim.map_or(0, |trim| trim.count(elements, |_| 0))
 }
 
 /// Returns what XTRIM is asked for.

@@ -1,6 +1,6 @@
-//! XCLAIM and XAUTOCLAIM: what one consumer was given becomes another's.
+//! XCLAIM and XAUTOCLAIM: transfer pending entries to another consumer.
 
-use super::common::{self, edit_beside, no_group, show};
+use super::common::{self, edit_metadata, entry_reply, no_group};
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::PART;
 use crate::keyspace::db::writer::Writer;
@@ -15,7 +15,7 @@ use crate::keyspace::values::stream::search::{self, entry};
 
 /// How many XAUTOCLAIM claims unless told otherwise, and how many it looks at for each of them.
 const COUNT: i64 = 100;
-const LOOKS: i64 = 10;
+const ATTEMPTS_PER_ENTRY: i64 = 10;
 /// The most that it may be told: as many IDs as Redis could address.
 const COUNT_MAX: i64 = i64::MAX / 16;
 
@@ -35,7 +35,7 @@ fn check_group(writer: &Writer<'_>, key: &[u8], name: &[u8]) -> Result<(), Reply
 #[derive(Debug, Default)]
 struct Options {
     is_forced: bool,
-    is_id_enough: bool,
+    is_just_id: bool,
     /// When the entries are to have been delivered.
     time: Option<i64>,
     /// How often.
@@ -57,7 +57,7 @@ impl Options {
             };
             match (upper(option, &mut [0; 16]), args.as_slice()) {
                 (b"FORCE", _) => options.is_forced = true,
-                (b"JUSTID", _) => options.is_id_enough = true,
+                (b"JUSTID", _) => options.is_just_id = true,
                 (name @ (b"IDLE" | b"TIME" | b"RETRYCOUNT" | b"LASTID"), [value, ..]) => {
                     match name {
                         b"IDLE" => options.time = Some((now as i64).wrapping_sub(number(value)?)),
@@ -94,7 +94,7 @@ pub(super) fn xclaim(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, 
     let ids: Vec<Id> = args.from(4).iter().map_while(|text| id::parse(text, 0).ok()).collect();
     let now = writer.now;
     let options = Options::parse(args.from(4 + ids.len()), now)?;
-    edit_beside(writer, key, |stream| {
+    edit_metadata(writer, key, |stream| {
         let (mut claimed, mut sharer) = (Vec::new(), Sharer::default());
         let Some((mut group, entries)) = stream.group_mut(name) else {
             return Reply::Array(claimed);
@@ -113,19 +113,19 @@ pub(super) fn xclaim(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, 
             };
             let count = match options.count {
                 Some(count @ 0..) => count,
-                _ => delivery.count.wrapping_add(i64::from(!options.is_id_enough)),
+                _ => delivery.count.wrapping_add(i64::from(!options.is_just_id)),
             };
-            let (time, consumer) = (options.time(now), group.see(consumer, now));
+            let (time, consumer) = (options.time(now), group.touch_consumer(consumer, now));
             group.deliver(Delivery { id, consumer, time, count });
-            claimed.push(claim(&piece, options.is_id_enough, &mut sharer));
+            claimed.push(claim(&piece, options.is_just_id, &mut sharer));
         }
         Reply::Array(claimed)
     })
 }
 
 /// Returns what is shown of an entry that was claimed.
-fn claim(piece: &Piece<'_>, is_id_enough: bool, sharer: &mut Sharer) -> Reply {
-    if is_id_enough { Id::of(piece.as_bytes()).reply() } else { show(piece, sharer) }
+fn claim(piece: &Piece<'_>, is_just_id: bool, sharer: &mut Sharer) -> Reply {
+    if is_just_id { Id::of(piece.as_bytes()).reply() } else { entry_reply(piece, sharer) }
 }
 
 /// What XAUTOCLAIM is asked for.
@@ -134,20 +134,21 @@ pub(super) struct Sweep {
     min_idle: i64,
     start: Id,
     count: i64,
-    is_id_enough: bool,
+    is_just_id: bool,
 }
 
-/// Returns how many entries XAUTOCLAIM looks at, at the most, if there are so many.
-pub(super) fn swept(args: &[&[u8]], there: usize) -> usize {
-    let looks = Sweep::parse(args).map_or(0, |sweep| sweep.count.saturating_mul(LOOKS));
-    usize::try_from(looks).unwrap_or(0).min(there)
+/// Returns the most entries that XAUTOCLAIM visits.
+pub(super) fn sweep_work(args: &[&[u8]], elements: usize) -> usize {
+    let attempts =
+        Sweep::parse(args).map_or(0, |sweep| sweep.count.saturating_mul(ATTEMPTS_PER_ENTRY));
+    usize::try_from(attempts).unwrap_or(0).min(elements)
 }
 
 impl Sweep {
     pub(super) fn parse(args: &[&[u8]]) -> Result<Self, Reply> {
         let min_idle = min_idle(at(args, 3), "XAUTOCLAIM")?;
         let start = id::parse_start(at(args, 4))?;
-        let mut sweep = Self { min_idle, start, count: COUNT, is_id_enough: false };
+        let mut sweep = Self { min_idle, start, count: COUNT, is_just_id: false };
         let mut options = from(args, 5).iter();
         while let Some(option) = options.next() {
             match (upper(option, &mut [0; 16]), options.as_slice()) {
@@ -156,7 +157,7 @@ impl Sweep {
                     sweep.count = count.ok_or(Reply::error("ERR COUNT must be > 0"))?;
                     options.next();
                 }
-                (b"JUSTID", _) => sweep.is_id_enough = true,
+                (b"JUSTID", _) => sweep.is_just_id = true,
                 _ => return Err(SYNTAX),
             }
         }
@@ -169,16 +170,16 @@ pub(super) fn xautoclaim(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Rep
     let sweep = Sweep::parse(args.from(0))?;
     check_group(writer, key, name)?;
     let (now, budget, mut spent) = (writer.now, writer.working_memory_left() / 2, 0);
-    edit_beside(writer, key, |stream| {
+    edit_metadata(writer, key, |stream| {
         let (mut claimed, mut deleted, mut sharer) = (Vec::new(), Vec::new(), Sharer::default());
         let Some((mut group, entries)) = stream.group_mut(name) else {
             return Reply::Array(claimed);
         };
         let mut place = search::place(group.pending(), sweep.start).unwrap_or_else(|place| place);
-        let (mut looks, mut left) = (sweep.count * LOOKS, sweep.count);
-        while looks > 0 && left > 0 && spent <= budget {
+        let (mut attempts, mut left) = (sweep.count * ATTEMPTS_PER_ENTRY, sweep.count);
+        while attempts > 0 && left > 0 && spent <= budget {
             let Some(delivery) = group.delivery_at(place) else { break };
-            looks -= 1;
+            attempts -= 1;
             let Some(piece) = entry(entries, delivery.id) else {
                 group.acknowledge(delivery.id);
                 deleted.push(delivery.id.reply());
@@ -190,10 +191,10 @@ pub(super) fn xautoclaim(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Rep
             if sweep.min_idle > 0 && delivery.idle(now) < sweep.min_idle {
                 continue;
             }
-            let count = delivery.count.wrapping_add(i64::from(!sweep.is_id_enough));
-            let consumer = group.see(consumer, now);
+            let count = delivery.count.wrapping_add(i64::from(!sweep.is_just_id));
+            let consumer = group.touch_consumer(consumer, now);
             group.deliver(Delivery { consumer, time: now, count, ..delivery });
-            claimed.push(claim(&piece, sweep.is_id_enough, &mut sharer));
+            claimed.push(claim(&piece, sweep.is_just_id, &mut sharer));
             spent += common::cost(&piece);
             left -= 1;
         }

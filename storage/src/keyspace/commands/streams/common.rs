@@ -25,8 +25,8 @@ pub(super) fn no_such_group(key: &[u8], group: &[u8]) -> Reply {
     quoting(["NOGROUP No such consumer group '", "' for key name '", "'"], [group, key])
 }
 
-/// Changes what a stream that is there knows beside its entries; see the module's head.
-pub(super) fn edit_beside<R>(
+/// Changes the metadata of an existing stream. WATCH does not see this as a modification.
+pub(super) fn edit_metadata<R>(
     writer: &mut Writer<'_>,
     key: &[u8],
     change: impl FnOnce(&mut Stream) -> R,
@@ -39,8 +39,8 @@ pub(super) fn ids(args: &[&[u8]]) -> Result<Vec<Id>, Reply> {
     args.iter().map(|text| id::parse(text, 0)).collect()
 }
 
-/// Returns what is shown of an entry: its ID, and fields and values in turn.
-pub(super) fn show(piece: &Piece<'_>, sharer: &mut Sharer) -> Reply {
+/// Returns the reply for an entry: its ID, then its fields and values.
+pub(super) fn entry_reply(piece: &Piece<'_>, sharer: &mut Sharer) -> Reply {
     let entry = piece.as_bytes();
     let texts = Ranges::from(entry, ID_BYTES).map(|part| Reply::Bulk(sharer.share(piece, part)));
     let texts = texts.collect();

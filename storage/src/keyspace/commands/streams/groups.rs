@@ -1,6 +1,6 @@
-//! XGROUP: groups and their consumers come and go.
+//! XGROUP: manages consumer groups and their consumers.
 
-use super::common::{edit_beside, no_such_group};
+use super::common::{edit_metadata, no_such_group};
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::number::{self, integer};
 use crate::keyspace::primitives::reply::Reply;
@@ -44,9 +44,9 @@ pub(super) const XGROUP: &[Spec] = &[
         .doc("stream", "5.0.0"),
 ];
 
-/// Tells over how much a call may walk: all that a consumer has pending, which may be more than the
-/// stream still has.
-pub(super) fn walked(args: &[&[u8]], _: usize) -> usize {
+/// Estimates the work of XGROUP. DELCONSUMER visits all of a consumer's pending entries, which can
+/// outnumber the entries of the stream.
+pub(super) fn work(args: &[&[u8]], _: usize) -> usize {
     let deletes = args.first().is_some_and(|name| name.eq_ignore_ascii_case(b"delconsumer"));
     if deletes { usize::MAX } else { 0 }
 }
@@ -111,7 +111,7 @@ pub(super) fn xgroup(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, 
         ("setid", 4 | 6) => set_id(writer, args, &call),
         ("createconsumer", _) => create_consumer(writer, args),
         ("delconsumer", _) => {
-            let removed = edit_beside(writer, key, |stream| {
+            let removed = edit_metadata(writer, key, |stream| {
                 stream.group_mut(name).and_then(|(mut group, _)| group.remove_consumer(args.at(3)))
             })?;
             Ok(number::reply(removed.unwrap_or(0)))
@@ -140,7 +140,7 @@ fn create(writer: &mut Writer<'_>, args: &Args<'_>, call: &Call) -> Result<Reply
 
 /// Who waits for the group is to find out: the key counts as changed for those who look at changes.
 fn destroy(writer: &mut Writer<'_>, key: &[u8], name: &[u8]) -> Result<Reply, Reply> {
-    edit_beside(writer, key, |stream| stream.remove_group(name))?;
+    edit_metadata(writer, key, |stream| stream.remove_group(name))?;
     if let Some(database) = writer.database.change() {
         database.changes().note(key);
     }
@@ -152,7 +152,7 @@ fn set_id(writer: &mut Writer<'_>, args: &Args<'_>, call: &Call) -> Result<Reply
         b"$" => None,
         text => Some(id::parse_any(text, 0)?),
     };
-    edit_beside(writer, args.at(1), |stream| {
+    edit_metadata(writer, args.at(1), |stream| {
         let last_id = given.unwrap_or(stream.last_id);
         if let Some((mut group, _)) = stream.group_mut(args.at(2)) {
             (group.last_id, group.entries_read) = (last_id, call.entries_read);
@@ -163,11 +163,11 @@ fn set_id(writer: &mut Writer<'_>, args: &Args<'_>, call: &Call) -> Result<Reply
 
 fn create_consumer(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let (now, consumer) = (writer.now, args.at(3));
-    let is_new = edit_beside(writer, args.at(1), |stream| {
+    let is_new = edit_metadata(writer, args.at(1), |stream| {
         let Some((mut group, _)) = stream.group_mut(args.at(2)) else { return false };
         let is_new = group.consumer(consumer).is_none();
         if is_new {
-            group.see(consumer, now);
+            group.touch_consumer(consumer, now);
         }
         is_new
     })?;

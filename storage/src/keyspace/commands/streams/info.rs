@@ -1,6 +1,6 @@
-//! XINFO: what is known of a stream, its groups, and their consumers.
+//! XINFO: reports on a stream, its consumer groups and their consumers.
 
-use super::common::{no_such_group, show};
+use super::common::{entry_reply, no_such_group};
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::primitives::number::{self, integer};
 use crate::keyspace::primitives::reply::{NO_SUCH_KEY, Reply};
@@ -11,7 +11,7 @@ use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::values::sequence::Sharer;
 use crate::keyspace::values::stream::Stream;
 use crate::keyspace::values::stream::group::{Consumer, Delivery, Group};
-use crate::keyspace::values::stream::history::Past;
+use crate::keyspace::values::stream::history::History;
 use crate::keyspace::values::stream::id::Id;
 use crate::keyspace::values::stream::trim::NODE_ENTRIES;
 
@@ -42,17 +42,17 @@ pub(super) const XINFO: &[Spec] = &[
 const COUNT: usize = 10;
 
 pub(super) fn xinfo(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    let row = container::subcommand("xinfo", XINFO, args.from(0))?;
+    let spec = container::subcommand("xinfo", XINFO, args.from(0))?;
     let (key, name) = (args.at(1), args.at(2));
     let stream = reader.kind::<Stream>(key)?.ok_or(NO_SUCH_KEY)?;
-    Ok(match row.short_name() {
+    Ok(match spec.short_name() {
         "consumers" => {
             let group = stream.group(name).ok_or_else(|| no_such_group(key, name))?;
-            let shown = group.consumers().map(|consumer| known_of(consumer, reader.clock));
+            let shown = group.consumers().map(|consumer| consumer_info(consumer, reader.clock));
             Reply::Array(shown.collect())
         }
         "groups" => {
-            let past = stream.past();
+            let history = stream.history();
             let shown = stream.groups().iter().map(|(name, group)| {
                 map([
                     ("name", Reply::Bulk(name.clone())),
@@ -60,7 +60,7 @@ pub(super) fn xinfo(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply
                     ("pending", number::reply(group.pending().len())),
                     ("last-delivered-id", group.last_id.reply()),
                     ("entries-read", number_or_null(group.entries_read)),
-                    ("lag", number_or_null(past.lag(group.entries_read, group.last_id))),
+                    ("lag", number_or_null(history.lag(group.entries_read, group.last_id))),
                 ])
             });
             Reply::Array(shown.collect())
@@ -93,7 +93,7 @@ fn number_or_null(number: Option<i64>) -> Reply {
     number.map_or(Reply::Null, Reply::Integer)
 }
 
-fn known_of(consumer: &Consumer, now: u64) -> Reply {
+fn consumer_info(consumer: &Consumer, now: u64) -> Reply {
     map([
         ("name", Reply::Bulk(consumer.name.clone())),
         ("pending", number::reply(consumer.pending().len())),
@@ -104,7 +104,7 @@ fn known_of(consumer: &Consumer, now: u64) -> Reply {
 /// Returns what is told in either form. There is no radix tree here: what is told of it is what
 /// Redis has for as many entries in full nodes.
 fn head(stream: &Stream) -> [(&'static str, Reply); 7] {
-    let Past { added, left, first, last, max_deleted } = stream.past();
+    let History { added, left, first, last, max_deleted } = stream.history();
     let nodes = left.div_ceil(NODE_ENTRIES as u64);
     [
         ("length", number::reply(left)),
@@ -120,8 +120,8 @@ fn head(stream: &Stream) -> [(&'static str, Reply); 7] {
 
 fn outline(stream: &Stream) -> Reply {
     let (all, mut sharer) = (stream.places(Id::MIN, Id::MAX), Sharer::default());
-    let first = stream.iter(all.clone()).next().map(|piece| show(&piece, &mut sharer));
-    let last = stream.iter_back(all).next().map(|piece| show(&piece, &mut sharer));
+    let first = stream.iter(all.clone()).next().map(|piece| entry_reply(&piece, &mut sharer));
+    let last = stream.iter_back(all).next().map(|piece| entry_reply(&piece, &mut sharer));
     let [length, keys, nodes, last_id, max_deleted, added, first_id] = head(stream);
     map([
         length,
@@ -139,14 +139,15 @@ fn outline(stream: &Stream) -> Reply {
 
 fn in_full(stream: &Stream, count: usize) -> Reply {
     let (all, mut sharer) = (stream.places(Id::MIN, Id::MAX), Sharer::default());
-    let entries = stream.iter(all).take(count).map(|piece| show(&piece, &mut sharer)).collect();
-    let past = stream.past();
+    let entries =
+        stream.iter(all).take(count).map(|piece| entry_reply(&piece, &mut sharer)).collect();
+    let history = stream.history();
     let groups = stream.groups().iter().map(|(name, group)| {
         map([
             ("name", Reply::Bulk(name.clone())),
             ("last-delivered-id", group.last_id.reply()),
             ("entries-read", number_or_null(group.entries_read)),
-            ("lag", number_or_null(past.lag(group.entries_read, group.last_id))),
+            ("lag", number_or_null(history.lag(group.entries_read, group.last_id))),
             ("pel-count", number::reply(group.pending().len())),
             ("pending", pending(group, count)),
             ("consumers", Reply::Array(consumers(group, count))),

@@ -1,14 +1,7 @@
-//! Streams: entries in the order of their IDs, and who has read them.
+//! Stream commands: all specs, XLEN, XRANGE, XREVRANGE, XDEL and XSETID.
 //!
-//! Here are the rows, and what reads and removes entries; [`add`] has XADD and XTRIM, [`read`]
-//! XREAD and XREADGROUP, [`groups`] XGROUP, [`pending`] XACK and XPENDING, [`claim`] XCLAIM and
-//! XAUTOCLAIM, [`info`] XINFO. [`value`] has the type, [`id`] IDs, [`group`] what a group knows,
-//! [`past`] how far it has read, and [`trim`] how much of the beginning goes; [`dump`] has the
-//! bytes in which Redis moves a stream.
-//!
-//! As in Redis, only entries that come and go count as a change of the key, not what is known
-//! beside them: nobody who watches a stream has a transaction refused because others acknowledge
-//! what they have read.
+//! As in Redis, only adding or removing entries counts as modifying the key. Consumer group
+//! metadata does not, so an XACK never aborts a transaction that watches the stream.
 
 mod add;
 mod claim;
@@ -23,7 +16,7 @@ use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::number::{self, integer};
 use crate::keyspace::primitives::reply::{NO_SUCH_KEY, Reply, SYNTAX};
 use crate::keyspace::spec::args::{Args, at, from};
-use crate::keyspace::spec::command::{ANY, Spec, Waits};
+use crate::keyspace::spec::command::{ANY, BlocksOn, Spec};
 use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::keys::{Begin, Find, KeySpec};
 use crate::keyspace::spec::memory::Growth;
@@ -34,24 +27,23 @@ use crate::keyspace::values::stream::Stream;
 use crate::keyspace::values::stream::id::{self, Id};
 use add::{xadd, xtrim};
 use claim::{xautoclaim, xclaim};
-use common::{edit_beside, ids, show};
+use common::{edit_metadata, entry_reply, ids};
 use groups::xgroup;
 use info::xinfo;
 use pending::{xack, xpending};
 use read::{xread, xreadgroup};
 
-/// The commands of streams.
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const SPECS: &[Spec] = &[
     Spec::write(304, "xack", -4, xack)
         .with(&[F::FAST, F::CAT_STREAM])
         .keys_at(1, 1, 1)
         .doc("stream", "5.0.0")
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::write(305, "xadd", -5, xadd)
         .with(&[F::DENYOOM, F::FAST, F::CAT_STREAM])
         .keys_at(1, 1, 1)
-        .key_notes("What an option trims is changed too")
-        .walks(add::trimmed)
+        .key_notes("MAXLEN and MINID also remove existing entries")
+        .work(add::trim_work)
         .appends_to_stream()
         // An explicit ID may be too low.
         .always_adds_if(|args| at(args, 1) == b"*")
@@ -63,7 +55,7 @@ pub(super) const ROWS: &[Spec] = &[
         .grows(Growth::Bookkeeping)
         .keys_at(1, 1, 1)
         .key_flags(&["RW delete"])
-        .walks(claim::swept)
+        .work(claim::sweep_work)
         .runs_alone()
         .delivery_scratch(claim::sweep_cost)
         .doc("stream", "6.2.0")
@@ -81,19 +73,19 @@ pub(super) const ROWS: &[Spec] = &[
         .keys_at(1, 1, 1)
         .key_flags(&["RW delete"])
         .doc("stream", "5.0.0")
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::write(309, "xgroup", -2, xgroup)
         .flags_only(&[])
         .doc("stream", "5.0.0")
         .contains(groups::XGROUP)
-        .walks(groups::walked)
+        .work(groups::work)
         .validated_by(|args| groups::Call::parse(args).map(drop))
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::read(316, "xinfo", -2, xinfo)
         .flags_only(&[])
         .doc("stream", "5.0.0")
         .contains(info::XINFO)
-        .walks(WHOLE),
+        .work(WHOLE),
     Spec::read(321, "xlen", 2, xlen)
         .with(&[F::FAST, F::CAT_STREAM])
         .keys_at(1, 1, 1)
@@ -102,27 +94,27 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::read(322, "xpending", -3, xpending)
         .with(&[F::CAT_STREAM])
         .keys_at(1, 1, 1)
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("stream", "5.0.0")
         .tips(&["nondeterministic_output"]),
     Spec::read(323, "xrange", -4, xrange)
         .with(&[F::CAT_STREAM])
         .keys_at(1, 1, 1)
-        .walks(read::told_of_range)
+        .work(read::range_work)
         .doc("stream", "5.0.0"),
     Spec::read(324, "xread", -4, xread)
         .with(&[F::BLOCKING, F::MOVABLEKEYS, F::CAT_STREAM])
         .more_keys(&[behind_streams(1)])
-        .waits(Waits::Streams)
-        .walks(read::told)
+        .blocks_on(BlocksOn::Streams)
+        .work(read::read_work)
         .doc("stream", "5.0.0"),
     Spec::write(325, "xreadgroup", -7, xreadgroup)
         .with(&[F::BLOCKING, F::MOVABLEKEYS, F::CAT_STREAM])
         .grows(Growth::Bookkeeping)
         .key_flags(&["RO access"])
         .more_keys(&[behind_streams(4)])
-        .waits(Waits::Streams)
-        .walks(read::told)
+        .blocks_on(BlocksOn::Streams)
+        .work(read::read_work)
         .runs_alone()
         .delivery_scratch(read::group_cost)
         .doc("stream", "5.0.0")
@@ -130,7 +122,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::read(326, "xrevrange", -4, xrevrange)
         .with(&[F::CAT_STREAM])
         .keys_at(1, 1, 1)
-        .walks(read::told_of_range)
+        .work(read::range_work)
         .doc("stream", "5.0.0"),
     Spec::write(327, "xsetid", -3, xsetid)
         .with(&[F::DENYOOM, F::FAST, F::CAT_STREAM])
@@ -141,7 +133,7 @@ pub(super) const ROWS: &[Spec] = &[
         .with(&[F::CAT_STREAM])
         .keys_at(1, 1, 1)
         .key_flags(&["RW delete"])
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("stream", "5.0.0")
         .tips(&["nondeterministic_output"])
         .validated_by(|args| add::trim(args).map(drop)),
@@ -193,9 +185,9 @@ fn range(reader: &Reader<'_>, args: &Args<'_>, is_reverse: bool) -> Result<Reply
     let (places, mut sharer) = (stream.places(start, end), Sharer::default());
     reader.check_read(common::cost_from(stream, start, most.min(places.len())))?;
     Ok(Reply::Array(if is_reverse {
-        stream.iter_back(places).take(most).map(|piece| show(&piece, &mut sharer)).collect()
+        stream.iter_back(places).take(most).map(|piece| entry_reply(&piece, &mut sharer)).collect()
     } else {
-        stream.iter(places).take(most).map(|piece| show(&piece, &mut sharer)).collect()
+        stream.iter(places).take(most).map(|piece| entry_reply(&piece, &mut sharer)).collect()
     }))
 }
 
@@ -205,8 +197,8 @@ fn xdel(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
         return Ok(Reply::Integer(0));
     }
     let ids = ids(args.from(1))?;
-    let is_idle = |stream: &Stream| ids.iter().all(|id| stream.places(*id, *id).is_empty());
-    let removed = writer.edit_unless(key, is_idle, |stream| {
+    let is_no_op = |stream: &Stream| ids.iter().all(|id| stream.places(*id, *id).is_empty());
+    let removed = writer.edit_unless(key, is_no_op, |stream| {
         let removed = ids.iter().filter(|id| stream.remove(**id)).count();
         (removed, removed > 0)
     })?;
@@ -258,14 +250,14 @@ fn xsetid(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
         if reset.last < top {
             return Err(too_small("the target stream top item"));
         }
-        let len = stream.past().left;
+        let len = stream.history().left;
         if reset.added.is_some_and(|added| added.unsigned_abs() < len) {
             return Err(Reply::error(
                 "ERR The entries_added specified in XSETID is smaller than the target stream length",
             ));
         }
     }
-    edit_beside(writer, key, |stream| {
+    edit_metadata(writer, key, |stream| {
         stream.last_id = reset.last;
         if let Some(added) = reset.added {
             stream.entries_added = added.unsigned_abs();

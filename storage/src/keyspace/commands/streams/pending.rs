@@ -16,11 +16,11 @@ pub(super) fn xack(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Re
         return Ok(Reply::Integer(0));
     }
     let ids = ids(args.from(2))?;
-    let is_idle = |stream: &Stream| {
+    let is_no_op = |stream: &Stream| {
         let group = stream.group(name);
         group.is_none_or(|group| ids.iter().all(|id| group.delivery(*id).is_none()))
     };
-    let acknowledged = writer.edit_unless(key, is_idle, |stream| {
+    let acknowledged = writer.edit_unless(key, is_no_op, |stream| {
         let Some((mut group, _)) = stream.group_mut(name) else { return (0, false) };
         (ids.iter().filter(|id| group.acknowledge(**id)).count(), false)
     })?;

@@ -1,10 +1,9 @@
-//! XREAD and XREADGROUP: what is behind an ID in some streams, or what nobody else in a group has
-//! been given.
+//! XREAD and XREADGROUP.
 //!
-//! Here is one attempt, which answers a null array where there is nothing. Who is to wait
-//! ([`block_ms`]) tries again with the same arguments ([`pinned`]) when a stream has changed.
+//! Each handler makes one attempt, and replies with a null array if there are no entries. A blocked
+//! client ([`block_ms`]) retries when a stream changes, with `$` fixed to an ID ([`pinned`]).
 
-use super::common::{cost, cost_from, edit_beside, no_group, show};
+use super::common::{cost, cost_from, edit_metadata, entry_reply, no_group};
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::PART;
 use crate::keyspace::db::writer::Writer;
@@ -14,7 +13,7 @@ use crate::keyspace::spec::args::{Args, from, upper};
 use crate::keyspace::values::sequence::{Piece, Sequence, Sharer};
 use crate::keyspace::values::stream::Stream;
 use crate::keyspace::values::stream::group::{Delivery, Group};
-use crate::keyspace::values::stream::history::Past;
+use crate::keyspace::values::stream::history::History;
 use crate::keyspace::values::stream::id::{self, Id};
 use crate::keyspace::values::stream::search::{entry, places};
 
@@ -91,14 +90,14 @@ impl<'s, 'a> Call<'s, 'a> {
     }
 }
 
-/// Returns how many entries XREAD or XREADGROUP tells of at the most, if there are so many.
-pub(super) fn told(args: &[&[u8]], there: usize) -> usize {
-    read_either(args).map_or(0, |call| call.count.saturating_mul(call.keys.len()).min(there))
+/// Returns the most entries that XREAD or XREADGROUP replies with.
+pub(super) fn read_work(args: &[&[u8]], elements: usize) -> usize {
+    read_either(args).map_or(0, |call| call.count.saturating_mul(call.keys.len()).min(elements))
 }
 
-/// Returns how many entries XRANGE or XREVRANGE tells of at the most, if there are so many.
-pub(super) fn told_of_range(args: &[&[u8]], there: usize) -> usize {
-    args.get(4).map_or(there, |count| number::count(Some(count)).min(there))
+/// Returns the most entries that XRANGE or XREVRANGE replies with.
+pub(super) fn range_work(args: &[&[u8]], elements: usize) -> usize {
+    args.get(4).map_or(elements, |count| number::count(Some(count)).min(elements))
 }
 
 fn timeout(text: &[u8]) -> Result<u64, Reply> {
@@ -174,7 +173,7 @@ pub(super) fn xread(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply
         if !places.is_empty() {
             let mut sharer = Sharer::default();
             let entries = stream.iter(places).take(call.count);
-            let entries = entries.map(|piece| show(&piece, &mut sharer)).collect();
+            let entries = entries.map(|piece| entry_reply(&piece, &mut sharer)).collect();
             found.push((Reply::bulk(key), Reply::Array(entries)));
         }
     }
@@ -205,15 +204,15 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Rep
     // Half, so that other consumers that this log entry serves get a share.
     let budget = writer.working_memory_left() / 2 / wanted.len();
     for (key, wanted) in wanted {
-        let entries = edit_beside(writer, key, |stream| {
-            let past = stream.past();
+        let entries = edit_metadata(writer, key, |stream| {
+            let history = stream.history();
             let (mut group, entries) = stream.group_mut(name)?;
             let group = &mut *group;
             let reading =
-                Reading { group, entries, past, consumer, now, count: call.count, budget };
+                Reading { group, entries, history, consumer, now, count: call.count, budget };
             match wanted {
-                Wanted::New => reading.give_new(call.is_acknowledged),
-                Wanted::Own(start) => Some(reading.give_own(start)),
+                Wanted::New => reading.deliver_new(call.is_acknowledged),
+                Wanted::Own(start) => Some(reading.redeliver_pending(start)),
             }
         })?;
         found.extend(entries.map(|entries| (Reply::bulk(key), Reply::Array(entries))));
@@ -255,7 +254,7 @@ fn wanted_by(text: &[u8]) -> Result<Wanted, Reply> {
 struct Reading<'a> {
     group: &'a mut Group,
     entries: &'a Sequence,
-    past: Past,
+    history: History,
     consumer: &'a [u8],
     now: u64,
     count: usize,
@@ -264,41 +263,39 @@ struct Reading<'a> {
 }
 
 impl Reading<'_> {
-    /// Gives it what nobody in the group has been given, if there is anything. If there is not,
-    /// nobody has seen the consumer either.
-    fn give_new(self, is_acknowledged: bool) -> Option<Vec<Reply>> {
-        let Self { group, entries, past, now, .. } = self;
+    /// Delivers entries that are new to the group. Without any, the consumer is not touched.
+    fn deliver_new(self, is_acknowledged: bool) -> Option<Vec<Reply>> {
+        let Self { group, entries, history, now, .. } = self;
         let places = places(entries, group.last_id.next()?, Id::MAX);
         if places.is_empty() {
             return None;
         }
-        let (consumer, mut sharer) = (group.see(self.consumer, now), Sharer::default());
+        let (consumer, mut sharer) = (group.touch_consumer(self.consumer, now), Sharer::default());
         let mut spent = 0;
-        let give = |piece: Piece<'_>| {
+        let deliver = |piece: Piece<'_>| {
             if spent > self.budget {
                 return None;
             }
             let id = Id::of(piece.as_bytes());
-            group.entries_read = past.read_one(group.entries_read, id);
+            group.entries_read = history.read_one(group.entries_read, id);
             group.last_id = id;
             if !is_acknowledged {
                 group.deliver(Delivery { id, consumer, time: now, count: 1 });
             }
             spent += cost(&piece);
-            Some(show(&piece, &mut sharer))
+            Some(entry_reply(&piece, &mut sharer))
         };
-        Some(entries.iter_from(places.start).take(self.count).map_while(give).collect())
+        Some(entries.iter_from(places.start).take(self.count).map_while(deliver).collect())
     }
 
-    /// Gives it again what it was given behind an ID and has not acknowledged; of what was deleted,
-    /// the IDs.
-    fn give_own(self, start: Id) -> Vec<Reply> {
+    /// Redelivers the consumer's pending entries from `start` on. Deleted ones have only an ID.
+    fn redeliver_pending(self, start: Id) -> Vec<Reply> {
         let Self { group, entries, now, .. } = self;
-        let consumer = group.see(self.consumer, now);
+        let consumer = group.touch_consumer(self.consumer, now);
         let own = group.numbered(consumer).map(|consumer| consumer.pending().clone());
         let (own, mut sharer) = (own.unwrap_or_default(), Sharer::default());
         let mut spent = 0;
-        let give = |piece: Piece<'_>| {
+        let deliver = |piece: Piece<'_>| {
             if spent > self.budget {
                 return None;
             }
@@ -312,9 +309,9 @@ impl Reading<'_> {
                 group.deliver(Delivery { time: now, count, ..delivery });
             }
             spent += cost(&piece);
-            Some(show(&piece, &mut sharer))
+            Some(entry_reply(&piece, &mut sharer))
         };
         let places = places(&own, start, Id::MAX);
-        own.iter_from(places.start).take(self.count).map_while(give).collect()
+        own.iter_from(places.start).take(self.count).map_while(deliver).collect()
     }
 }

@@ -1,7 +1,7 @@
-//! DELIFEQ and DELEX: keys that go only if they hold what is expected.
+//! Compare-and-delete: DELIFEQ and DELEX, typically used to release a lock.
 //!
-//! So a lock is given back by whoever still has it. DELIFEQ is Valkey's (9.0), DELEX Redis' (8.4),
-//! here without its conditions on digests. Redis 7.0 has neither.
+//! DELIFEQ comes from Valkey 9.0. DELEX comes from Redis 8.4; its digest conditions are not
+//! supported. Redis 7.0 has neither.
 
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::reply::{Reply, wrong_arity};

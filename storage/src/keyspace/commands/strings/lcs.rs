@@ -1,8 +1,8 @@
-//! LCS: the longest common subsequence of two values.
+//! LCS: the longest common subsequence of two strings.
 //!
-//! The textbook table of lengths is only needed a row at a time; the way back through it needs one
-//! bit for each cell: whether the better neighbour was the one above. So memory is a bit where
-//! Redis takes four bytes, with the same limit on the table, and the same choices on the way back.
+//! The dynamic programming table is computed row by row. Backtracking needs one bit per cell:
+//! whether the cell above was better. Redis uses four bytes per cell; the size limit and the
+//! tie-breaking are the same.
 
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::primitives::number::{self, integer};

@@ -1,8 +1,4 @@
-//! Strings: bytes, and numbers as text.
-//!
-//! Here are the rows, and what reads and writes whole values; [`set`] has SET and its relatives,
-//! [`number`] counting, [`range`] parts of values, [`lcs`] the longest common subsequence,
-//! [`compare`] what depends on the value that is there.
+//! String commands: all specs, and the simple reads and writes of whole values.
 
 mod compare;
 mod lcs;
@@ -25,8 +21,7 @@ use number::{decr, decrby, decrement, incr, incrby, incrbyfloat, increment};
 use range::{append, getrange, offset, setrange, strlen};
 use set::{PSETEX, SETEX, getex, set, validate_getex, validate_set};
 
-/// The commands of strings.
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const SPECS: &[Spec] = &[
     Spec::write(1, "set", -3, set)
         .with(&[F::DENYOOM, F::CAT_STRING])
         .keys_at(1, 1, 1)
@@ -35,7 +30,7 @@ pub(super) const ROWS: &[Spec] = &[
         .returns_string_if(set::has_get_option)
         .doc("string", "1.0.0")
         .validated_by(validate_set)
-        .idles(set::has_condition),
+        .dry_run_if(set::has_condition),
     Spec::read(2, "get", 2, get)
         .with(&[F::FAST, F::CAT_STRING])
         .keys_at(1, 1, 1)
@@ -47,17 +42,17 @@ pub(super) const ROWS: &[Spec] = &[
         .key_flags(&["RW access delete"])
         .returns_string_if(ANY)
         .doc("string", "6.2.0")
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::write(4, "getex", -2, getex)
         .with(&[F::FAST, F::CAT_STRING])
         .keys_at(1, 1, 1)
         .key_flags(&["RW access update"])
-        .key_notes("How long the key lives is changed, the string is not")
+        .key_notes("Changes the TTL but not the value")
         .returns_string_if(ANY)
         .doc("string", "6.2.0")
         .validated_by(validate_getex)
         .reads_as(2, |args| args.len() == 1)
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::write(5, "getset", 3, getset)
         .with(&[F::DENYOOM, F::FAST, F::CAT_STRING])
         .keys_at(1, 1, 1)
@@ -69,7 +64,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys_at(1, 1, 1)
         .key_flags(&["OW insert"])
         .doc("string", "1.0.0")
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::write(7, "setex", 4, |writer, args| SETEX.apply(writer, args))
         .with(&[F::DENYOOM, F::CAT_STRING])
         .keys_at(1, 1, 1)
@@ -102,12 +97,12 @@ pub(super) const ROWS: &[Spec] = &[
         .doc("string", "1.0.1")
         .validated_by(|args| pairs(args, "msetnx").map(drop))
         .tips(&["request_policy:multi_shard", "response_policy:agg_min"])
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::write(12, "append", 3, append)
         .with(&[F::DENYOOM, F::FAST, F::CAT_STRING])
         .keys_at(1, 1, 1)
         .key_flags(&["RW insert"])
-        .walks(|args, there| edit(there, at(args, 1).len()))
+        .work(|args, elements| edit(elements, at(args, 1).len()))
         .runs_alone()
         .copies_value()
         .doc("string", "2.0.0"),
@@ -132,7 +127,7 @@ pub(super) const ROWS: &[Spec] = &[
         .with(&[F::DENYOOM, F::CAT_STRING])
         .grows(Growth::Offset)
         .keys_at(1, 1, 1)
-        .walks(|args, there| edit(there, offset(args).unwrap_or(0)))
+        .work(|args, elements| edit(elements, offset(args).unwrap_or(0)))
         .runs_alone()
         .doc("string", "2.2.0")
         .validated_by(|args| offset(args).map(drop)),
@@ -172,7 +167,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys_at(1, 1, 1)
         .key_flags(&["RW access delete"])
         .doc("string", "9.0.0")
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::write(24, "delex", -2, delex)
         .with(&[F::FAST, F::CAT_STRING])
         .keys_at(1, 1, 1)
@@ -180,7 +175,7 @@ pub(super) const ROWS: &[Spec] = &[
         .key_notes("With a condition the string is read")
         .doc("string", "8.4.0")
         .validated_by(|args| condition(args).map(drop))
-        .idles(ANY),
+        .dry_run_if(ANY),
 ];
 
 fn get(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {

@@ -1,4 +1,4 @@
-//! Counting: INCR, DECR, INCRBY, DECRBY, INCRBYFLOAT.
+//! Counters: INCR, DECR, INCRBY, DECRBY and INCRBYFLOAT.
 
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::float::{Extended, extended};

@@ -1,4 +1,4 @@
-//! Parts of values: APPEND, STRLEN, GETRANGE, SETRANGE.
+//! Substring commands: APPEND, STRLEN, GETRANGE and SETRANGE.
 
 use std::ops::Range;
 

@@ -1,6 +1,6 @@
-//! SET and GETEX with their options, SETEX and PSETEX.
+//! SET, GETEX, SETEX and PSETEX, with their options.
 //!
-//! IFEQ is Valkey's (8.1): SET writes only if the key has the string that is expected.
+//! IFEQ comes from Valkey 8.1: SET writes only if the key holds the given string.
 
 use crate::keyspace::commands::expire::{ANY_TIME, Ttl, Unit, deadline};
 use crate::keyspace::db::writer::Writer;

@@ -1,4 +1,4 @@
-//! ZADD and ZINCRBY: scores for members, under conditions.
+//! ZADD and ZINCRBY, with the NX, XX, GT and LT conditions.
 
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::float::double;
@@ -73,7 +73,7 @@ impl<'a> Request<'a> {
         }
         let (reply, _) = writer.edit_unless(
             key,
-            |zset: &Zset| self.is_idle(zset),
+            |zset: &Zset| self.is_no_op(zset),
             |zset| {
                 let result = self.change(zset);
                 let has_changed = result.as_ref().is_ok_and(|(_, has_changed)| *has_changed);
@@ -84,7 +84,7 @@ impl<'a> Request<'a> {
     }
 
     /// Returns whether all members have the scores that they would get.
-    fn is_idle(&self, zset: &Zset) -> bool {
+    fn is_no_op(&self, zset: &Zset) -> bool {
         self.members.iter().all(|(score, name)| {
             let old = zset.score(name);
             self.new_score(old, *score).is_ok_and(|new| new.is_none() || new == old)

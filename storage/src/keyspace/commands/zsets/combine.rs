@@ -1,6 +1,6 @@
-//! ZUNION, ZINTER and ZDIFF: sorted sets made of others, shown or kept.
+//! ZUNION, ZINTER and ZDIFF, their STORE variants, and ZINTERCARD.
 //!
-//! Members are not copied on the way: a result refers to the memory of its sources.
+//! Intermediate results share the memory of the source sets instead of copying members.
 
 use std::cmp::Ordering;
 
@@ -218,7 +218,7 @@ pub(crate) fn in_order(mut members: Members) -> Members {
     members
 }
 
-fn show(
+fn combine_and_reply(
     reader: &Reader<'_>,
     args: &Args<'_>,
     operation: Operation,
@@ -235,7 +235,7 @@ fn show(
     })
 }
 
-fn keep(
+fn combine_and_store(
     writer: &mut Writer<'_>,
     args: &Args<'_>,
     operation: Operation,
@@ -248,27 +248,27 @@ fn keep(
 }
 
 pub(super) fn zunion(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    show(reader, args, Operation::Union, "zunion")
+    combine_and_reply(reader, args, Operation::Union, "zunion")
 }
 
 pub(super) fn zinter(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    show(reader, args, Operation::Intersection, "zinter")
+    combine_and_reply(reader, args, Operation::Intersection, "zinter")
 }
 
 pub(super) fn zdiff(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    show(reader, args, Operation::Difference, "zdiff")
+    combine_and_reply(reader, args, Operation::Difference, "zdiff")
 }
 
 pub(super) fn zunionstore(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    keep(writer, args, Operation::Union, "zunionstore")
+    combine_and_store(writer, args, Operation::Union, "zunionstore")
 }
 
 pub(super) fn zinterstore(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    keep(writer, args, Operation::Intersection, "zinterstore")
+    combine_and_store(writer, args, Operation::Intersection, "zinterstore")
 }
 
 pub(super) fn zdiffstore(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    keep(writer, args, Operation::Difference, "zdiffstore")
+    combine_and_store(writer, args, Operation::Difference, "zdiffstore")
 }
 
 pub(super) fn zintercard(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {

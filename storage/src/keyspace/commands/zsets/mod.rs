@@ -1,8 +1,4 @@
-//! Sorted sets: members in the order of their scores.
-//!
-//! Here are the rows and what is simple; [`value`] has the type, [`range`] what a range of members
-//! can be given by, `show` those who show one, `add` and `pop` how members come and go, `combine`
-//! what is made of several sets.
+//! Sorted set commands: all specs, look-ups, removals, ZRANDMEMBER and ZSCAN.
 
 pub(super) mod add;
 pub(super) mod combine;
@@ -19,7 +15,7 @@ use crate::keyspace::primitives::number;
 use crate::keyspace::primitives::random::{self, Count, Random};
 use crate::keyspace::primitives::reply::{Reply, double_text};
 use crate::keyspace::spec::args::{Args, at};
-use crate::keyspace::spec::command::{ANY, Spec, Waits};
+use crate::keyspace::spec::command::{ANY, BlocksOn, Spec};
 use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::keys::KeySpec;
 use crate::keyspace::spec::memory::{self, Growth, POPPED_PAIR};
@@ -38,32 +34,31 @@ use query::{
 };
 use range::{By, Range};
 
-/// The commands of sorted sets.
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const SPECS: &[Spec] = &[
     Spec::write(256, "bzmpop", -5, bzmpop)
         .with(&[F::BLOCKING, F::MOVABLEKEYS, F::CAT_SORTEDSET])
         .more_keys(&[KeySpec::counted(2, "RW access delete")])
-        .waits(Waits::Counted)
+        .blocks_on(BlocksOn::Counted)
         .scratch(|reader, args| memory::pop_first(reader, args.get(1..)?, POPPED_PAIR))
-        .walks(|args, there| number::count(args.last()).min(there))
+        .work(|args, elements| number::count(args.last()).min(elements))
         .doc("sorted-set", "7.0.0")
-        .idles(ANY)
-        .validated_by(|args| Many::parse_waiting(args).map(drop)),
+        .dry_run_if(ANY)
+        .validated_by(|args| Many::parse_blocking(args).map(drop)),
     Spec::write(257, "bzpopmax", -3, bzpopmax)
         .with(&[F::NOSCRIPT, F::BLOCKING, F::FAST, F::CAT_SORTEDSET])
         .keys_at(1, -2, 1)
         .key_flags(&["RW access delete"])
-        .waits(Waits::Keys)
+        .blocks_on(BlocksOn::Keys)
         .doc("sorted-set", "5.0.0")
-        .idles(ANY)
+        .dry_run_if(ANY)
         .validated_by(check_bzpop),
     Spec::write(258, "bzpopmin", -3, bzpopmin)
         .with(&[F::NOSCRIPT, F::BLOCKING, F::FAST, F::CAT_SORTEDSET])
         .keys_at(1, -2, 1)
         .key_flags(&["RW access delete"])
-        .waits(Waits::Keys)
+        .blocks_on(BlocksOn::Keys)
         .doc("sorted-set", "5.0.0")
-        .idles(ANY)
+        .dry_run_if(ANY)
         .validated_by(check_bzpop),
     Spec::write(259, "zadd", -4, zadd)
         .with(&[F::DENYOOM, F::FAST, F::CAT_SORTEDSET])
@@ -72,7 +67,7 @@ pub(super) const ROWS: &[Spec] = &[
         .always_adds_if(|args| args.len() == 3)
         .doc("sorted-set", "1.2.0")
         .validated_by(check_zadd)
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::read(260, "zcard", 2, zcard)
         .with(&[F::FAST, F::CAT_SORTEDSET])
         .keys_at(1, 1, 1)
@@ -85,7 +80,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::read(262, "zdiff", -3, zdiff)
         .with(&[F::MOVABLEKEYS, F::CAT_SORTEDSET])
         .more_keys(&[KeySpec::counted(1, "RO access")])
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("sorted-set", "6.2.0"),
     Spec::write(263, "zdiffstore", -4, zdiffstore)
         .with(&[F::DENYOOM, F::MOVABLEKEYS, F::CAT_SORTEDSET])
@@ -94,7 +89,7 @@ pub(super) const ROWS: &[Spec] = &[
         .key_flags(&["OW update"])
         .more_keys(&[KeySpec::counted(2, "RO access")])
         .scratch(|reader, args| reader.sorting(args.get(2)?, usize::MAX))
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("sorted-set", "6.2.0")
         .validated_by(|args| check_sources(args, "zdiffstore")),
     Spec::write(264, "zincrby", 4, zincrby)
@@ -106,12 +101,12 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::read(265, "zinter", -3, zinter)
         .with(&[F::MOVABLEKEYS, F::CAT_SORTEDSET])
         .more_keys(&[KeySpec::counted(1, "RO access")])
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("sorted-set", "6.2.0"),
     Spec::read(266, "zintercard", -3, zintercard)
         .with(&[F::MOVABLEKEYS, F::CAT_SORTEDSET])
         .more_keys(&[KeySpec::counted(1, "RO access")])
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("sorted-set", "7.0.0"),
     Spec::write(267, "zinterstore", -4, zinterstore)
         .with(&[F::DENYOOM, F::MOVABLEKEYS, F::CAT_SORTEDSET])
@@ -120,7 +115,7 @@ pub(super) const ROWS: &[Spec] = &[
         .key_flags(&["OW update"])
         .more_keys(&[KeySpec::counted(2, "RO access")])
         .scratch(|reader, args| memory::intersection(reader, args.get(1..)?))
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("sorted-set", "2.0.0")
         .validated_by(|args| check_sources(args, "zinterstore")),
     Spec::read(268, "zlexcount", 4, zlexcount)
@@ -131,10 +126,10 @@ pub(super) const ROWS: &[Spec] = &[
         .with(&[F::MOVABLEKEYS, F::CAT_SORTEDSET])
         .more_keys(&[KeySpec::counted(1, "RW access delete")])
         .scratch(|reader, args| memory::pop_first(reader, args, POPPED_PAIR))
-        .walks(|args, there| number::count(args.last()).min(there))
+        .work(|args, elements| number::count(args.last()).min(elements))
         .doc("sorted-set", "7.0.0")
         .validated_by(|args| Many::parse(args).map(drop))
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::read(270, "zmscore", -3, zmscore)
         .with(&[F::FAST, F::CAT_SORTEDSET])
         .keys_at(1, 1, 1)
@@ -144,39 +139,39 @@ pub(super) const ROWS: &[Spec] = &[
         .keys_at(1, 1, 1)
         .key_flags(&["RW access delete"])
         .scratch(memory::pop::<POPPED_PAIR>)
-        .walks(|args, there| number::count(args.get(1)).min(there))
+        .work(|args, elements| number::count(args.get(1)).min(elements))
         .doc("sorted-set", "5.0.0")
         .validated_by(|args| pop_count(args).map(drop))
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::write(272, "zpopmin", -2, zpopmin)
         .with(&[F::FAST, F::CAT_SORTEDSET])
         .keys_at(1, 1, 1)
         .key_flags(&["RW access delete"])
         .scratch(memory::pop::<POPPED_PAIR>)
-        .walks(|args, there| number::count(args.get(1)).min(there))
+        .work(|args, elements| number::count(args.get(1)).min(elements))
         .doc("sorted-set", "5.0.0")
         .validated_by(|args| pop_count(args).map(drop))
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::read(273, "zrandmember", -2, zrandmember)
         .with(&[F::CAT_SORTEDSET])
         .keys_at(1, 1, 1)
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("sorted-set", "6.2.0")
         .tips(&["nondeterministic_output"]),
     Spec::read(274, "zrange", -4, zrange)
         .with(&[F::CAT_SORTEDSET])
         .keys_at(1, 1, 1)
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("sorted-set", "1.2.0"),
     Spec::read(275, "zrangebylex", -4, zrangebylex)
         .with(&[F::CAT_SORTEDSET])
         .keys_at(1, 1, 1)
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("sorted-set", "2.8.9"),
     Spec::read(276, "zrangebyscore", -4, zrangebyscore)
         .with(&[F::CAT_SORTEDSET])
         .keys_at(1, 1, 1)
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("sorted-set", "1.0.5"),
     Spec::write(277, "zrangestore", -5, zrangestore)
         .with(&[F::DENYOOM, F::CAT_SORTEDSET])
@@ -184,7 +179,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys_at(1, 2, 1)
         .key_flags(&["OW update", "RO access"])
         .scratch(query::store_cost)
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("sorted-set", "6.2.0")
         .validated_by(check_zrangestore),
     Spec::read(278, "zrank", 3, zrank)
@@ -196,47 +191,47 @@ pub(super) const ROWS: &[Spec] = &[
         .keys_at(1, 1, 1)
         .key_flags(&["RW delete"])
         .doc("sorted-set", "1.2.0")
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::write(280, "zremrangebylex", 4, zremrangebylex)
         .with(&[F::CAT_SORTEDSET])
         .keys_at(1, 1, 1)
         .key_flags(&["RW delete"])
-        .walks(WHOLE)
+        .work(WHOLE)
         .counted_by(268)
         .doc("sorted-set", "2.8.9")
         .validated_by(|args| Range::parse(By::Name, at(args, 1), at(args, 2)).map(drop))
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::write(281, "zremrangebyrank", 4, zremrangebyrank)
         .with(&[F::CAT_SORTEDSET])
         .keys_at(1, 1, 1)
         .key_flags(&["RW delete"])
-        .walks(number::between)
+        .work(number::between)
         .doc("sorted-set", "2.0.0")
         .validated_by(|args| Range::parse(By::Rank, at(args, 1), at(args, 2)).map(drop))
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::write(282, "zremrangebyscore", 4, zremrangebyscore)
         .with(&[F::CAT_SORTEDSET])
         .keys_at(1, 1, 1)
         .key_flags(&["RW delete"])
-        .walks(WHOLE)
+        .work(WHOLE)
         .counted_by(261)
         .doc("sorted-set", "1.2.0")
         .validated_by(|args| Range::parse(By::Score, at(args, 1), at(args, 2)).map(drop))
-        .idles(ANY),
+        .dry_run_if(ANY),
     Spec::read(283, "zrevrange", -4, zrevrange)
         .with(&[F::CAT_SORTEDSET])
         .keys_at(1, 1, 1)
-        .walks(number::between)
+        .work(number::between)
         .doc("sorted-set", "1.2.0"),
     Spec::read(284, "zrevrangebylex", -4, zrevrangebylex)
         .with(&[F::CAT_SORTEDSET])
         .keys_at(1, 1, 1)
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("sorted-set", "2.8.9"),
     Spec::read(285, "zrevrangebyscore", -4, zrevrangebyscore)
         .with(&[F::CAT_SORTEDSET])
         .keys_at(1, 1, 1)
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("sorted-set", "2.2.0"),
     Spec::read(286, "zrevrank", 3, zrevrank)
         .with(&[F::FAST, F::CAT_SORTEDSET])
@@ -255,7 +250,7 @@ pub(super) const ROWS: &[Spec] = &[
         .with(&[F::MOVABLEKEYS, F::CAT_SORTEDSET])
         .more_keys(&[KeySpec::counted(1, "RO access")])
         .scratch(memory::union)
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("sorted-set", "6.2.0"),
     Spec::write(290, "zunionstore", -4, zunionstore)
         .with(&[F::DENYOOM, F::MOVABLEKEYS, F::CAT_SORTEDSET])
@@ -264,7 +259,7 @@ pub(super) const ROWS: &[Spec] = &[
         .key_flags(&["OW update"])
         .more_keys(&[KeySpec::counted(2, "RO access")])
         .scratch(|reader, args| memory::union(reader, args.get(1..)?))
-        .walks(WHOLE)
+        .work(WHOLE)
         .doc("sorted-set", "2.0.0")
         .validated_by(|args| check_sources(args, "zunionstore")),
 ];
@@ -311,8 +306,8 @@ fn zrem(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
         return Ok(Reply::Integer(0));
     }
     let names = args.from(1);
-    let is_idle = |zset: &Zset| names.iter().all(|name| zset.score(name).is_none());
-    let removed = writer.edit_unless(args.at(0), is_idle, |zset| {
+    let is_no_op = |zset: &Zset| names.iter().all(|name| zset.score(name).is_none());
+    let removed = writer.edit_unless(args.at(0), is_no_op, |zset| {
         let removed = names.iter().filter(|name| zset.remove(name)).count();
         (removed, removed > 0)
     })?;
@@ -336,8 +331,8 @@ fn remove_range(writer: &mut Writer<'_>, args: &Args<'_>, by: By) -> Result<Repl
     if writer.kind::<Zset>(args.at(0))?.is_none() {
         return Ok(Reply::Integer(0));
     }
-    let is_idle = |zset: &Zset| range.places(zset, false).is_empty();
-    let removed = writer.edit_unless(args.at(0), is_idle, |zset| {
+    let is_no_op = |zset: &Zset| range.places(zset, false).is_empty();
+    let removed = writer.edit_unless(args.at(0), is_no_op, |zset| {
         let places = range.places(zset, false);
         let removed = places.len();
         zset.remove_range(places);
@@ -373,7 +368,7 @@ fn zscan(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let options = scan::Options::parse(args.from(2), false)?;
     let (mut found, mut sharer) = (Vec::new(), Sharer::default());
     let text_of = if zset.ordered().is_some() { double_text } else { small_score_text };
-    let mut look = |member: Member<'_>, steps: &mut u64| {
+    let mut visit = |member: Member<'_>, steps: &mut u64| {
         if options.wants_name(member.name(), steps) {
             let score = Reply::bulk(text_of(member.score()));
             found.extend([Reply::Bulk(member.share_name(&mut sharer)), score]);
@@ -381,9 +376,9 @@ fn zscan(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     };
     let next = match zset.ordered() {
         Some(entries) => scan::large(entries, cursor, &options, |piece, steps| {
-            look(Member::by_member(piece), steps);
+            visit(Member::by_member(piece), steps);
         }),
-        None => scan::small(zset.iter(0..zset.len()), look)?,
+        None => scan::small(zset.iter(0..zset.len()), visit)?,
     };
     Ok(scan::reply(next, found))
 }

@@ -13,7 +13,7 @@ use crate::keyspace::values::zset::{Member, Zset};
 /// many there are.
 pub(crate) fn store(writer: &mut Writer<'_>, key: &[u8], zset: Zset) -> Reply {
     let count = zset.len();
-    if zset.is_gone() {
+    if zset.should_delete() {
         writer.remove(key);
     } else {
         writer.put(key, Value::Collection(&zset.into_collection()), None);

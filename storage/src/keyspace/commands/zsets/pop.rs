@@ -1,5 +1,4 @@
-//! What takes members away from an end: ZPOPMIN, ZPOPMAX, ZMPOP, and one attempt of those that
-//! wait.
+//! Sorted set pops: ZPOPMIN, ZPOPMAX, ZMPOP, and one attempt of their blocking variants.
 
 use super::output::pair;
 use crate::keyspace::db::writer::Writer;
@@ -147,7 +146,7 @@ impl<'s, 'a> Many<'s, 'a> {
 
     /// Reads the arguments of BZMPOP: those of ZMPOP behind the time to wait, which is looked at
     /// last.
-    pub(super) fn parse_waiting(args: &'s [&'a [u8]]) -> Result<Self, Reply> {
+    pub(super) fn parse_blocking(args: &'s [&'a [u8]]) -> Result<Self, Reply> {
         let many = Self::parse(from(args, 1))?;
         timeout_ms(at(args, 0))?;
         Ok(many)
@@ -167,5 +166,5 @@ pub(super) fn zmpop(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, R
 }
 
 pub(super) fn bzmpop(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    Many::parse_waiting(args.from(0))?.pop(writer)
+    Many::parse_blocking(args.from(0))?.pop(writer)
 }

@@ -1,4 +1,4 @@
-//! ZRANGE and the older names of its parts; ZRANGESTORE keeps what it shows.
+//! Sorted set range queries: ZRANGE, its older variants, and ZRANGESTORE.
 
 use std::ops::Range as Places;
 

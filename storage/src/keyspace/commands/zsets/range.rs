@@ -1,7 +1,6 @@
-//! Ranges of members: by rank, by score, and by name where all scores are the same.
+//! Sorted set ranges: by rank, by score, or lexicographic among equal scores.
 //!
-//! Whatever they are given by, they come down to a range of places, and so take logarithmic time
-//! to find, to count and to skip in.
+//! Each resolves to a range of ranks, so finding, counting and skipping take logarithmic time.
 
 use std::ops::Range as Places;
 

@@ -1,4 +1,4 @@
-//! Where ZUNION, ZINTER and ZDIFF take members from.
+//! Inputs of ZUNION, ZINTER and ZDIFF: sorted sets, or sets whose members all score 1.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! The keys in the order of their positions: a trie that a clone of a pointer freezes.
+//! Copy-on-write hash trie with O(1) snapshots. Keys are ordered by *position*, their 60-bit hash.
 //!
 //! ```text
 //! root ─┬─ 0 ─ leaf   positions 0…    a level for each four bits of the position
@@ -7,13 +7,11 @@
 //!       └─ f ─ leaf
 //! ```
 //!
-//! A view shares all nodes with the store. A write makes the nodes on its path its own first, by
-//! copying those that a view still holds: sixteen pointers for each level and the items of one
-//! leaf, of which only reference counts are touched. With no view around, it writes in place. A
-//! leaf that grows too large becomes an inner node, one that empties is given back, so there is
-//! never a moment when the whole has to be rebuilt.
+//! A clone shares all nodes. A write first copies the shared nodes on its path: 16 pointers per
+//! level and the item pointers of one leaf. Unshared nodes are updated in place. Full leaves split
+//! and empty ones are freed, so there is never a pause to rehash.
 //!
-//! The form of the trie shows nowhere: what is read depends on the items and their order alone.
+//! Results depend only on the items and their order, never on the shape of the trie.
 
 pub(crate) mod prefetch;
 
@@ -171,11 +169,11 @@ impl Store {
         let mut node = &mut self.root;
         let mut level = 0;
         while node.is_inner_for(position, key, level) {
-            let Node::Inner(children) = node else { unreachable!("it was just looked at") };
+            let Node::Inner(children) = node else { unreachable!("expected an inner node") };
             node = &mut Arc::make_mut(children)[child(position, level)];
             level += 1;
         }
-        let Node::Leaf(items) = node else { unreachable!("what is not an inner node is a leaf") };
+        let Node::Leaf(items) = node else { unreachable!("expected a leaf") };
         let items = Arc::make_mut(items);
         match find(items, position, key, level) {
             Ok(place) => {
@@ -224,7 +222,7 @@ impl Store {
         while let Node::Inner(children) = node {
             let (next, rest) = children[child(position, level)..]
                 .split_first()
-                .expect("a child is one of the children");
+                .expect("the child index is below FANOUT");
             iter.stack.push(rest.iter());
             node = next;
             level += 1;
@@ -463,7 +461,7 @@ mod tests {
             assert!(store.get_at(position, name.as_bytes()).is_none());
             assert!(store.remove_at(position ^ 1, name.as_bytes()).is_some());
         }
-        assert!(matches!(store.root, Node::Empty), "what is empty is given back");
+        assert!(matches!(store.root, Node::Empty), "empty nodes are freed");
         assert_eq!(view.iter().count(), 400);
     }
 }

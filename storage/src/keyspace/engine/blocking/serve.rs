@@ -1,20 +1,19 @@
-//! Who waits is served by the entry that brings something, as in Redis: the one who has waited
-//! longest, behind the command that has brought it.
+//! Serving blocked clients at apply: the log entry that adds data also hands it out.
 //!
 //! ```text
 //! entry = serve 2 | BLPOP k 0 | BLPOP k 0 | DEL k | RPUSH k a b c | LLEN k
-//!         who waits, oldest first           what the entry was made for
+//!         blocked calls, oldest first       the client's commands
 //! ```
 //!
-//! The calls behind the first command are not carried out where they stand. Whenever a command has
-//! changed a key, those who wait on it are tried, one after the other, while it has something for
-//! them; so are those who wait where a served BLMOVE puts its element. In a transaction this is
-//! done at its end. At the end of any entry all are tried once more: what they wait for may have
-//! been there before. Nobody is tried at a key that has nothing to give, so all of this costs about
-//! as much as commands and calls together.
+//! The leader lists the blocked calls at the start of the entry, with
+//! [`Batch::serve`](crate::keyspace::engine::batch::Batch::serve). They do not run there. After
+//! each command, the calls blocked on the keys that it changed run, oldest first as in Redis, while
+//! there is data for them. A served BLMOVE can unblock further calls. In a transaction this happens
+//! only after the last command.
 //!
-//! The command has no name that a client could call; the replica that leads has it written with
-//! [`Batch::serve`].
+//! At the end of the entry all calls are tried once more, because their data may have existed
+//! before. No call is tried on a key that has nothing for it, so the cost is about linear in
+//! commands plus calls.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -30,18 +29,18 @@ use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::{Handler, checked};
 
-/// Those who wait for what an entry brings.
+/// The blocked calls of one log entry.
 #[derive(Debug)]
-pub(crate) struct Waiting {
+pub(crate) struct BlockedCalls {
     calls: Vec<Call>,
-    /// What those were answered who have been served.
+    /// The reply of each call that has been served.
     replies: Vec<Option<Reply>>,
-    /// Calls by what they wait on. Who has been served elsewhere may still be there.
+    /// Indexes of calls, by wait queue. A call served through another queue may still be listed.
     lanes: BTreeMap<Lane, VecDeque<usize>>,
     at_end: bool,
 }
 
-impl Waiting {
+impl BlockedCalls {
     /// Takes the calls that were announced from the commands of an entry.
     pub(crate) fn take<'a>(
         announced: &Args<'a>,
@@ -49,20 +48,20 @@ impl Waiting {
         writer: &mut Writer<'_>,
     ) -> Result<Self, DecodeError> {
         let (count, at_end) = (parse_u64(announced.at(0)).unwrap_or(0), announced.len() > 1);
-        let mut waiting =
+        let mut blocked =
             Self { calls: Vec::new(), replies: Vec::new(), lanes: BTreeMap::new(), at_end };
         let mut args = Args::default();
         for _ in 0..count {
             let Some(spec) = commands.next(&mut args)? else { break };
             let call = Call::new(spec, args.from(0));
             for lane in call.lanes() {
-                waiting.lanes.entry(lane).or_default().push_back(waiting.calls.len());
+                blocked.lanes.entry(lane).or_default().push_back(blocked.calls.len());
             }
-            waiting.calls.push(call);
-            waiting.replies.push(None);
+            blocked.calls.push(call);
+            blocked.replies.push(None);
         }
         writer.follow(count > 0);
-        Ok(waiting)
+        Ok(blocked)
     }
 
     /// Returns whether the commands of the entry are one transaction.
@@ -70,14 +69,14 @@ impl Waiting {
         self.at_end
     }
 
-    /// A command has been carried out: whoever waits for what it has brought gets it.
+    /// Serves the calls that the last command unblocked, unless this is a transaction.
     pub(crate) fn serve(&mut self, writer: &mut Writer<'_>) {
         if !self.at_end {
             self.serve_changed(writer);
         }
     }
 
-    /// All commands have been carried out.
+    /// Tries all calls after the last command.
     pub(crate) fn serve_all(&mut self, writer: &mut Writer<'_>) {
         self.serve_changed(writer);
         for lane in self.lanes.keys().cloned().collect::<Vec<_>>() {
@@ -86,7 +85,7 @@ impl Waiting {
         }
     }
 
-    /// Returns what the calls are answered, in their order.
+    /// Returns the replies of the calls, in order.
     pub(crate) fn end(self, writer: &mut Writer<'_>) -> impl Iterator<Item = Reply> {
         writer.follow(false);
         self.replies.into_iter().map(|reply| reply.unwrap_or(Reply::NullArray))
@@ -103,10 +102,10 @@ impl Waiting {
         }
     }
 
-    /// Serves those in a lane, while there is something for them.
+    /// Serves a wait queue while its key has data.
     fn serve_lane(&mut self, lane: &Lane, writer: &mut Writer<'_>) {
         while let Some(first) = self.first_in(lane) {
-            let reply = match lane.there_is(&writer.reader()) {
+            let reply = match lane.available(&writer.reader()) {
                 Ok(0) => return,
                 Ok(_) => writer.serve(&self.calls[first].on(|key| key == lane.key)),
                 Err(error) => error,
@@ -118,11 +117,11 @@ impl Waiting {
         }
     }
 
-    /// Returns who waits longest in a lane.
+    /// Returns the oldest unserved call of a wait queue.
     fn first_in(&mut self, lane: &Lane) -> Option<usize> {
-        let waiting = self.lanes.get_mut(lane)?;
-        while waiting.pop_front_if(|first| self.replies[*first].is_some()).is_some() {}
-        let first = waiting.front().copied();
+        let blocked = self.lanes.get_mut(lane)?;
+        while blocked.pop_front_if(|first| self.replies[*first].is_some()).is_some() {}
+        let first = blocked.front().copied();
         if first.is_none() {
             self.lanes.remove(lane);
         }
@@ -131,14 +130,14 @@ impl Waiting {
 }
 
 impl Writer<'_> {
-    /// Says whether it is to be known what the entry changes from now on.
+    /// Starts or stops recording the keys that this entry changes.
     fn follow(&mut self, is_wanted: bool) {
         if let Some(database) = self.database.change() {
             database.changes().follow(is_wanted);
         }
     }
 
-    /// Carries out a call. What it changes is no change of who asked for the entry.
+    /// Runs a blocked call. Its changes are not attributed to the client that sent the entry.
     fn serve(&mut self, call: &Call) -> Reply {
         let attribute =
             |writer: &mut Self, to| writer.database.change().map(|all| all.changes().attribute(to));

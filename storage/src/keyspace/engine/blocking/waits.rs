@@ -1,8 +1,8 @@
-//! Commands that wait for something to come: for what, for how long, and how one is tried again.
+//! Blocked calls: their keys, wait queues ([`Lane`]) and timeouts, and the writes that unblock
+//! them.
 //!
-//! The handler of such a command is one attempt. Who waits is known to the replica that leads: it
-//! tells an entry who is to have what the entry brings (`serve`). Here is what both have to know of
-//! the commands.
+//! The handler of a blocking command makes one attempt and never waits. The leader tracks blocked
+//! clients, and adds their calls to the log entries that can [`serve`](super::serve) them.
 
 use crate::keyspace::commands::streams::read;
 use crate::keyspace::db::reader::Reader;
@@ -10,20 +10,20 @@ use crate::keyspace::primitives::number::count;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::primitives::timeout::timeout_ms;
 use crate::keyspace::primitives::varint;
-use crate::keyspace::spec::command::{Spec, Waits};
+use crate::keyspace::spec::command::{BlocksOn, Spec};
 use crate::keyspace::spec::flags::Flags;
 use crate::keyspace::values::stream::Stream;
 use crate::keyspace::values::value::Value;
 
-/// Those who wait on one key and take from each other. Whoever the key is of the wrong type for is
-/// thus not in the way of those whom it has something for.
+/// A wait queue: the blocked clients that compete for the same data. Queues are separate by type,
+/// so a client that needs another type does not hold up the rest.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Lane {
     /// The key.
     pub key: Vec<u8>,
-    /// The type that it must be of to have something for them.
+    /// The type that the key must have to unblock the clients.
     pub type_name: &'static str,
-    /// The group for which they read a stream; `None` if they only read, and take nothing.
+    /// The consumer group, for XREADGROUP.
     pub group: Option<Vec<u8>>,
 }
 
@@ -34,14 +34,14 @@ impl Lane {
         Self { key: key.to_vec(), type_name, group: None }
     }
 
-    /// Returns whether those in it take nothing.
+    /// Returns whether the clients consume nothing, as with XREAD.
     #[must_use]
     pub fn only_reads(&self) -> bool {
         self.type_name == "stream" && self.group.is_none()
     }
 
-    /// As [`Keyspace::there_is`](super::Keyspace::there_is).
-    pub(crate) fn there_is(&self, reader: &Reader<'_>) -> Result<usize, Reply> {
+    /// Returns the number of available elements, or an error if the consumer group is gone.
+    pub(crate) fn available(&self, reader: &Reader<'_>) -> Result<usize, Reply> {
         if let Some(group) = &self.group {
             let stream = reader.kind::<Stream>(&self.key).ok().flatten();
             let gone = "UNBLOCKED the stream key no longer exists";
@@ -61,7 +61,7 @@ impl Lane {
 /// A call with its arguments, the name not among them.
 #[derive(Clone, Debug)]
 pub struct Call {
-    /// The row of the command.
+    /// The command spec.
     pub spec: &'static Spec,
     /// The arguments.
     pub args: Vec<Vec<u8>>,
@@ -101,11 +101,11 @@ impl Call {
     pub fn waited_keys(&self) -> Vec<&[u8]> {
         let args = self.args();
         let keys = self.spec.keys(&args).filter_map(|place| args.get(place).copied());
-        match self.spec.waits {
+        match self.spec.blocks_on {
             None => Vec::new(),
-            Some(Waits::Source) => keys.take(1).collect(),
+            Some(BlocksOn::Source) => keys.take(1).collect(),
             // A group may be called `streams`, too.
-            Some(Waits::Streams) => read::keys(&args),
+            Some(BlocksOn::Streams) => read::keys(&args),
             Some(_) => keys.collect(),
         }
     }
@@ -113,8 +113,8 @@ impl Call {
     /// Returns the lanes in which it waits.
     #[must_use]
     pub fn lanes(&self) -> Vec<Lane> {
-        let type_name = match self.spec.waits {
-            Some(Waits::Streams) => "stream",
+        let type_name = match self.spec.blocks_on {
+            Some(BlocksOn::Streams) => "stream",
             _ if self.spec.flags.contains(Flags::CAT_SORTEDSET) => "zset",
             _ => "list",
         };
@@ -131,14 +131,14 @@ impl Call {
         let keys = self.waited_keys();
         let places = (0..keys.len()).filter(|place| has_changed(keys[*place]));
         let some = |args: &[Vec<u8>]| places.clone().map(|place| args[place].clone()).collect();
-        let args: Vec<Vec<u8>> = match self.spec.waits {
-            Some(Waits::Keys) => [some(&self.args), self.args[keys.len()..].to_vec()].concat(),
-            Some(Waits::Counted) => {
+        let args: Vec<Vec<u8>> = match self.spec.blocks_on {
+            Some(BlocksOn::Keys) => [some(&self.args), self.args[keys.len()..].to_vec()].concat(),
+            Some(BlocksOn::Counted) => {
                 let (keys, rest) = (some(&self.args[2..]), &self.args[2 + keys.len()..]);
                 let count = keys.len().to_string().into_bytes();
                 [vec![self.args[0].clone(), count], keys, rest.to_vec()].concat()
             }
-            Some(Waits::Streams) => {
+            Some(BlocksOn::Streams) => {
                 let (rest, streams) = self.args.split_at(self.args.len() - 2 * keys.len());
                 [rest.to_vec(), some(streams), some(&streams[keys.len()..])].concat()
             }
@@ -150,7 +150,7 @@ impl Call {
     /// Returns how much it takes of what it waits for, at most.
     #[must_use]
     pub fn takes(&self) -> usize {
-        let has_count = self.spec.waits == Some(Waits::Counted);
+        let has_count = self.spec.blocks_on == Some(BlocksOn::Counted);
         // Behind timeout, number of keys, keys and end stands `COUNT count`.
         let at = 2 + self.waited_keys().len() + 2;
         if has_count { count(self.args().get(at)).max(1) } else { 1 }
@@ -169,19 +169,19 @@ impl Call {
 }
 
 impl Spec {
-    /// Returns for how many milliseconds a call waits when there is nothing, zero for ever; `None`
-    /// if it does not. The arguments have been checked.
+    /// Returns the blocking timeout of a valid call in milliseconds, where zero means no timeout.
+    /// `None` if the call does not block.
     #[must_use]
     pub fn patience_ms(&self, args: &[&[u8]]) -> Option<u64> {
-        match self.waits? {
-            Waits::Keys | Waits::Source => timeout_ms(args.last()?).ok(),
-            Waits::Counted => timeout_ms(args.first()?).ok(),
-            Waits::Streams => read::block_ms(args),
+        match self.blocks_on? {
+            BlocksOn::Keys | BlocksOn::Source => timeout_ms(args.last()?).ok(),
+            BlocksOn::Counted => timeout_ms(args.first()?).ok(),
+            BlocksOn::Streams => read::block_ms(args),
         }
     }
 
-    /// Returns in which lanes a call may bring something to those who wait, by the first ones of
-    /// each key and type, and how much: any number, where one value takes the place of another.
+    /// Returns the wait queues that a call may unblock, as [`Lane::first`] of each key and type,
+    /// and the most elements that it adds. That is `usize::MAX` if it replaces a whole value.
     #[must_use]
     pub fn brings(&self, args: &[&[u8]]) -> (Vec<Lane>, usize) {
         let (types, count) = match self.group {
@@ -205,7 +205,7 @@ impl Spec {
     }
 }
 
-/// Returns whether an attempt has found nothing, so that there is something to wait for.
+/// Returns whether a blocking command found no data, so that its client must block.
 #[must_use]
 pub fn is_nothing(reply: &Reply) -> bool {
     matches!(reply, Reply::Null | Reply::NullArray)

@@ -36,7 +36,7 @@ impl AdminEntry {
         };
         let argument = argument.map(|number| number.to_string()).unwrap_or_default();
         let mut batch = Batch::new();
-        let spec = by_id(id).expect("the command table includes this module");
+        let spec = by_id(id).expect("internal commands are in the table");
         batch.push(spec, &[argument.as_bytes()]);
         batch
     }

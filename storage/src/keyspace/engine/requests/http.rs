@@ -65,7 +65,7 @@ pub fn list(prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Batch {
 
 fn batch(name: &str, args: &[&[u8]]) -> Batch {
     let mut batch = Batch::new();
-    batch.push(internal(name).expect("the rows above are in the table"), args);
+    batch.push(internal(name).expect("internal commands are in the table"), args);
     batch
 }
 

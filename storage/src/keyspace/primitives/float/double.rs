@@ -1,4 +1,4 @@
-//! The 64-bit numbers that sorted sets are ordered by, in every text that C's `strtod` reads.
+//! `f64` parsing with the syntax of C's `strtod`, for scores, weights and coordinates.
 
 use super::{digits, half_even};
 use crate::keyspace::primitives::reply::until_nul;
@@ -75,9 +75,9 @@ fn read_hexadecimal(text: &[u8]) -> Option<(f64, bool)> {
     }
     let (high, low) = found.digits.split_at(found.digits.len().min(HEX_DIGITS_MAX));
     let value = high.iter().fold(0u128, |sum, digit| sum << 4 | u128::from(*digit));
-    let trace = u128::from(low.iter().any(|digit| *digit != 0));
+    let sticky = u128::from(low.iter().any(|digit| *digit != 0));
     let exponent = found.exponent - 4 * found.behind + 4 * low.len() as i64 - 1;
-    let number = round(value << 1 | trace, exponent);
+    let number = round(value << 1 | sticky, exponent);
     Some((number, number.is_finite() && number != 0.0))
 }
 

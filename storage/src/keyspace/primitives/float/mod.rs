@@ -1,10 +1,8 @@
-//! Floating-point numbers as INCRBYFLOAT knows them: the 80-bit extended numbers of x86.
+//! Software x87 80-bit floating point, for INCRBYFLOAT and blocking timeouts.
 //!
-//! Redis adds C's `long double`s and prints seventeen digits behind the point. What a client sees
-//! depends on all 64 bits of their significand (1000.1 + 0.2 ends in noise that 53 bits would make
-//! another noise), and replicas must agree whatever processor they run on. So the three operations
-//! that it takes are done here in integers: text to number, sum, number to text; each correctly
-//! rounded, half to even.
+//! Redis adds `long double` values and prints 17 decimal places, so replies depend on all 64 bits
+//! of the significand. Replicas must also agree on any processor. Parsing, addition and formatting
+//! therefore use integer arithmetic, each correctly rounded, half to even.
 
 pub(crate) mod double;
 
@@ -154,7 +152,7 @@ fn normalized(is_negative: bool, value: u128, exponent: i32) -> Option<Extended>
     }
     let shift = PRECISION - length;
     let significand = if shift >= 0 { value << shift } else { value >> -shift };
-    let significand = u64::try_from(significand).expect("it was shifted to 64 bits");
+    let significand = u64::try_from(significand).expect("a normalised significand has 64 bits");
     Some(Extended::Finite { is_negative, significand, exponent: exponent - shift })
 }
 

@@ -1,10 +1,9 @@
-//! What a HyperLogLog knows of an element, and how many elements it must have seen to know so much.
+//! HyperLogLog hashing and cardinality estimation.
 //!
-//! The hash of an element chooses a register, and there only the greatest rank stays: the place of
-//! the first bit set in the rest of the hash. Half of all elements have rank one, a quarter rank
-//! two, and so on: how many registers hold each rank tells how many elements there were. The
-//! estimator is that of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog
-//! sketches" (2017), section 4; with the sums in Redis' order, so that the last digit is the same.
+//! An element's hash selects a register, which keeps the highest rank seen: the position of the
+//! first set bit in the rest of the hash. The histogram of ranks gives the estimate, by section 4
+//! of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches" (2017). Terms
+//! are summed in Redis' order, so results match to the last digit.
 
 /// How many bits of the hash choose the register.
 const INDEX_BITS: u32 = 14;

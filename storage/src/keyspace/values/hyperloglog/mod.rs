@@ -1,16 +1,14 @@
-//! What lies in the string of a HyperLogLog: a header, and 16,384 registers in one of two forms.
+//! HyperLogLog string encoding: a header and 16,384 registers, dense or [`sparse`].
 //!
 //! ```text
 //! "HYLL" | form u8: dense 0, sparse 1 | 3 bytes unused | count u64 | registers
 //! ```
 //!
-//! Dense, a register has six bits, and four of them three bytes: the first one is in the lowest
-//! bits of the first byte. The sparse form is in [`sparse`]. The count is what there was
-//! when somebody last counted, its highest bit says that this is out of date. All is little-endian.
+//! A dense register has six bits, starting at the low bits of the first byte. The count is a cached
+//! estimate, and its top bit marks it stale. Integers are little-endian.
 //!
-//! Any string can be written in the place of one. [`View::of`] refuses what cannot be one at first
-//! sight; that the runs of a sparse one are exactly all registers, [`View::check`] and
-//! [`Registers::join`] find.
+//! A client can store any string here. [`View::of`] checks the header and length. [`View::check`]
+//! and [`Registers::join`] also check that sparse runs cover exactly all registers.
 
 pub(crate) mod estimate;
 mod sparse;
@@ -56,8 +54,8 @@ impl<'a> View<'a> {
         self.bytes[FORM_AT] == DENSE
     }
 
-    /// Returns the count that somebody has left, if it is not out of date.
-    pub(crate) fn kept_count(&self) -> Option<u64> {
+    /// Returns the cached estimate, unless it is stale.
+    pub(crate) fn cached_count(&self) -> Option<u64> {
         let count: [u8; 8] = self.bytes[COUNT_AT..HEADER_BYTES].try_into().ok()?;
         Some(u64::from_le_bytes(count)).filter(|_| count[7] & OUT_OF_DATE == 0)
     }
@@ -201,7 +199,7 @@ pub(crate) fn make_dense(bytes: &mut BytesMut) {
         return;
     }
     let mut registers = Registers::default();
-    registers.join(&view).expect("the registers were looked at before the value is changed");
+    registers.join(&view).expect("the caller validated the registers");
     bytes.truncate(HEADER_BYTES);
     bytes[FORM_AT] = DENSE;
     bytes.resize(DENSE_BYTES, 0);

@@ -1,4 +1,4 @@
-//! The form of a HyperLogLog while it is small: runs of registers that hold the same.
+//! Sparse HyperLogLog encoding: run-length encoded registers.
 //!
 //! ```text
 //! 00nnnnnn            n + 1 registers that are empty
@@ -6,10 +6,9 @@
 //! 1rrrrrnn            n + 1 registers that hold rank r + 1
 //! ```
 //!
-//! The same registers can be told in many ways. Which way it is depends on how they came about, and
-//! here each step is the one that Redis takes, so that the bytes are the same: the run that has the
-//! register is cut around it, then a few runs from the one before on are joined where they can be.
-//! What is not worth it any more, or not possible, becomes dense.
+//! The same registers have many encodings. Updates follow Redis' steps, so that the bytes match:
+//! split the run around the register, then merge a few runs, starting at the previous one. A value
+//! becomes dense when it grows too long or a rank does not fit.
 
 use bytes::BytesMut;
 

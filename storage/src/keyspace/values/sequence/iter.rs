@@ -1,4 +1,4 @@
-//! Walks over a sequence, in both directions, and what is taken along from them.
+//! Sequence iterators, and zero-copy sharing of entries with replies.
 
 use std::ops::Range;
 use std::slice;

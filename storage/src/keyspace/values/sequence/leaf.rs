@@ -1,4 +1,4 @@
-//! Entries one behind the other in one piece of memory: `(length varint | bytes)*`.
+//! B-tree leaf: entries packed into one buffer as `(length varint | bytes)*`.
 
 use std::ops::Range;
 
@@ -109,18 +109,18 @@ impl Leaf {
         bytes.len()
     }
 
-    /// Removes the entries of a range that are to go, and returns how many.
+    /// Removes the selected entries of a range, and returns their number.
     pub(super) fn remove_if(
         &mut self,
         range: Range<usize>,
-        goes: &mut impl FnMut(&[u8]) -> bool,
+        should_remove: &mut impl FnMut(&[u8]) -> bool,
     ) -> usize {
         let mut kept: Option<Vec<u8>> = None;
         let (mut start, mut removed) = (0, 0);
         for (index, entry) in self.ranges().enumerate() {
             let whole = start..entry.end;
             start = entry.end;
-            if range.contains(&index) && goes(&self.bytes[entry]) {
+            if range.contains(&index) && should_remove(&self.bytes[entry]) {
                 kept.get_or_insert_with(|| self.bytes[..whole.start].to_vec());
                 removed += 1;
             } else if let Some(kept) = &mut kept {
@@ -234,7 +234,7 @@ impl Iterator for Ranges<'_> {
     #[inline]
     fn next(&mut self) -> Option<Range<usize>> {
         let rest = self.bytes.get(self.at..).filter(|rest| !rest.is_empty())?;
-        let (length, behind) = varint::take(rest).expect("packed bytes are made of entries");
+        let (length, behind) = varint::take(rest).expect("packed entries have valid lengths");
         let start = self.bytes.len() - behind.len();
         self.at = start + length;
         Some(start..self.at)

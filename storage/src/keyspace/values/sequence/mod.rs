@@ -1,5 +1,4 @@
-//! A sequence of byte strings, packed: what lists, hashes, sets, sorted sets and streams are made
-//! of.
+//! Copy-on-write counted B-tree of byte strings, on which every collection type is built.
 //!
 //! ```text
 //! root ─┬─ 412 ─┬─ 40 ─ leaf   a b c …      above: how many entries are below each child
@@ -8,13 +7,11 @@
 //!       └─ 398 ─ …
 //! ```
 //!
-//! A B-tree by position: the entry at an index, its insertion and removal take time logarithmic in
-//! the length; so does finding an entry where they are in order, and its rank comes with it. A
-//! small sequence is one leaf, one piece of memory. A large one is as compact: there are no
-//! pointers but one for each leaf.
+//! Access, insertion and removal by index take logarithmic time. So does searching a sorted
+//! sequence, which also yields the rank. A small sequence is a single leaf, and a large one needs
+//! only one pointer per leaf.
 //!
-//! A clone shares all nodes, so it costs nothing, and a write copies the leaf and the path to it
-//! that are shared. There is never a moment when the whole has to be moved.
+//! A clone is O(1). A write copies the shared nodes on the path to its leaf, never the whole tree.
 
 mod iter;
 mod leaf;
@@ -107,7 +104,7 @@ impl Sequence {
     ///
     /// If the index is beyond the end.
     pub(crate) fn insert(&mut self, index: usize, entry: &[u8]) {
-        assert!(index <= self.len, "an entry is inserted at {index} of {}", self.len);
+        assert!(index <= self.len, "insert index {index} exceeds length {}", self.len);
         let more = self.root.insert(index, entry);
         self.len += 1;
         self.packed_bytes += leaf::size(entry);
@@ -125,7 +122,7 @@ impl Sequence {
 
     /// Puts an entry in the place of the one at an index.
     pub(crate) fn replace(&mut self, index: usize, entry: &[u8]) {
-        assert!(index < self.len, "the entry at {index} of {} is replaced", self.len);
+        assert!(index < self.len, "index {index} is out of bounds for length {}", self.len);
         if let Some(old_bytes) = self.root.replace(index, entry) {
             self.packed_bytes = self.packed_bytes - old_bytes + leaf::size(entry);
         } else {
@@ -145,7 +142,7 @@ impl Sequence {
     ///
     /// If the range ends beyond the end.
     pub(crate) fn remove_range(&mut self, range: Range<usize>) {
-        assert!(range.end <= self.len, "entries {range:?} of {} are removed", self.len);
+        assert!(range.end <= self.len, "range {range:?} exceeds length {}", self.len);
         if range.is_empty() {
             return;
         }
@@ -156,7 +153,7 @@ impl Sequence {
         self.lower();
     }
 
-    /// Removes the entries of a range that are to go, in one walk; returns how many.
+    /// Removes the selected entries of a range in one pass, and returns their number.
     ///
     /// # Panics
     ///
@@ -164,15 +161,15 @@ impl Sequence {
     pub(crate) fn remove_if(
         &mut self,
         range: Range<usize>,
-        mut goes: impl FnMut(&[u8]) -> bool,
+        mut should_remove: impl FnMut(&[u8]) -> bool,
     ) -> usize {
-        assert!(range.end <= self.len, "entries among {range:?} of {} are removed", self.len);
+        assert!(range.end <= self.len, "range {range:?} exceeds length {}", self.len);
         let removed = self.root.remove_if(range, &mut |entry| {
-            let goes = goes(entry);
-            if goes {
+            let should_remove = should_remove(entry);
+            if should_remove {
                 self.packed_bytes -= leaf::size(entry);
             }
-            goes
+            should_remove
         });
         self.len -= removed;
         self.lower();

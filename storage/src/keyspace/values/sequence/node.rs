@@ -1,4 +1,4 @@
-//! The nodes of a sequence: all leaves at one depth, and above them how many entries are below.
+//! B-tree nodes. All leaves have the same depth, and inner nodes count the entries of each child.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -182,15 +182,14 @@ impl Node {
         }
     }
 
-    /// Removes the entries of a range that are to go, and returns how many. The node may be empty
-    /// after that.
+    /// Removes the selected entries of a range, and returns their number. It may empty the node.
     pub(super) fn remove_if(
         &mut self,
         range: Range<usize>,
-        goes: &mut impl FnMut(&[u8]) -> bool,
+        should_remove: &mut impl FnMut(&[u8]) -> bool,
     ) -> usize {
         match self {
-            Self::Leaf(leaf) => leaf.remove_if(range, goes),
+            Self::Leaf(leaf) => leaf.remove_if(range, should_remove),
             Self::Inner(children) => {
                 let children = Arc::make_mut(children);
                 let (mut start, mut removed) = (0, 0);
@@ -199,7 +198,7 @@ impl Node {
                     let within = range.start.max(start)..range.end.min(end);
                     if !within.is_empty() {
                         let within = within.start - start..within.end - start;
-                        let count = child.node.remove_if(within, goes);
+                        let count = child.node.remove_if(within, should_remove);
                         child.count -= count;
                         removed += count;
                     }
@@ -298,7 +297,7 @@ fn locate(children: &[Child], mut index: usize) -> (usize, usize) {
         }
         index -= child.count;
     }
-    unreachable!("the index is one of an entry");
+    unreachable!("index is out of bounds");
 }
 
 /// Returns the child in which to insert before an index: between two, the one before.
@@ -309,7 +308,7 @@ fn locate_gap(children: &[Child], mut index: usize) -> (usize, usize) {
         }
         index -= child.count;
     }
-    unreachable!("the index is one of an entry, or the end");
+    unreachable!("insert index is out of bounds");
 }
 
 fn count(children: &[Child]) -> usize {

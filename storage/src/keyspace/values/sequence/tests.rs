@@ -1,4 +1,4 @@
-//! A sequence against a plain vector, and its views against what they were.
+//! Tests of the sequence against a `Vec`, and of the isolation of its clones.
 
 use proptest::prelude::*;
 
@@ -137,7 +137,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_in_order_is_found(numbers in prop::collection::btree_set(0u32..100_000, 0..2000)) {
+    fn search_finds_sorted_entries(numbers in prop::collection::btree_set(0u32..100_000, 0..2000)) {
         let mut sequence = Sequence::default();
         for number in &numbers {
             sequence.push(&number.to_be_bytes());
@@ -152,11 +152,11 @@ proptest! {
     }
 
     #[test]
-    fn what_is_written_is_read(entries in prop::collection::vec(entry(), 0..200)) {
+    fn encoding_round_trips(entries in prop::collection::vec(entry(), 0..200)) {
         let mut sequence = Sequence::default();
         entries.iter().for_each(|entry| sequence.push(entry));
         let mut bytes = Vec::new();
-        sequence.write_to(&mut bytes).expect("memory takes all that is written to it");
+        sequence.write_to(&mut bytes).expect("writing to a Vec cannot fail");
         let mut read = Vec::new();
         let mut take = |entry: &[u8]| {
             read.push(entry.to_vec());
@@ -226,7 +226,7 @@ fn a_queue_is_emptied_from_its_end() {
 
 /// Replies take along the memory they lie in, and a write after that does not change them.
 #[test]
-fn what_is_shared_stays_as_it_was() {
+fn shared_entries_survive_writes() {
     let mut sequence = Sequence::default();
     sequence.push(b"first");
     sequence.push(b"second");

@@ -1,17 +1,17 @@
-//! A group: how far it has read, its consumers, and what they were given and have not acknowledged.
+//! Stream consumer group: its last delivered ID, consumers and pending entries lists (PELs).
 //!
 //! ```text
 //! pending of a group    = ID | consumer u64 | delivered u64 | deliveries i64      big-endian
 //! pending of a consumer = ID
 //!
-//! snapshot = last ID | entries read i64 (-1: nobody knows)
+//! snapshot = last ID | entries read i64 (-1: unknown)
 //!          | number of consumers u64 | (name | seen u64)*      in the order of their names
-//!          | sequence of the group's pending, each consumer as its place in that order
+//!          | sequence of the group's pending, each consumer as its index in that order
 //! ```
 //!
-//! What is pending in a group is pending in the one consumer that it names, and the other way
-//! round. Both lists are in the order of IDs, so whatever is done to one ID takes logarithmic time,
-//! however many are pending. Names may be long, and so consumers have numbers; no client sees them.
+//! Each entry in the group's PEL is in the PEL of exactly the consumer that it names, and vice
+//! versa. Both are sorted by ID, so an operation on one ID takes logarithmic time. Names can be
+//! long, so entries refer to consumers by internal numbers.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -22,7 +22,7 @@ use triomphe::Arc;
 use super::id::{ID_BYTES, Id};
 use super::search::{entry, place};
 use crate::keyspace::primitives::encoding::{
-    invalid, read_array, read_bytes, read_u64, write_bytes,
+    corrupt, read_array, read_bytes, read_u64, write_bytes,
 };
 use crate::keyspace::values::footprint;
 use crate::keyspace::values::sequence::Sequence;
@@ -81,7 +81,7 @@ pub(crate) struct Delivery {
 impl Delivery {
     /// Returns what an entry of a group's list says.
     pub(crate) fn of(entry: &[u8]) -> Self {
-        let bytes = entry.first_chunk().expect("an entry that is made here, or was checked");
+        let bytes = entry.first_chunk().expect("stored entries are well-formed");
         Self::from_bytes(bytes)
     }
 
@@ -155,9 +155,8 @@ impl Group {
         self.numbered(*self.consumers.numbers.get(name)?)
     }
 
-    /// Notes that a consumer asks for something, and returns its number. It need not have been
-    /// there.
-    pub(crate) fn see(&mut self, name: &[u8], now: u64) -> u64 {
+    /// Updates a consumer's seen time, creating it if necessary, and returns its number.
+    pub(crate) fn touch_consumer(&mut self, name: &[u8], now: u64) -> u64 {
         let consumers = Arc::make_mut(&mut self.consumers);
         if let Some(number) = consumers.numbers.get(name) {
             let consumer = consumers.by_number.get_mut(number);
@@ -189,7 +188,7 @@ impl Group {
         let Delivery { id, consumer, .. } = delivery;
         match place(&self.pending, id) {
             Ok(place) => {
-                let old = self.delivery_at(place).expect("an entry at the place of one").consumer;
+                let old = self.delivery_at(place).expect("the entry was just found").consumer;
                 self.pending.replace(place, &delivery.to_bytes());
                 if old != consumer {
                     remove(self.pending_of(old), id);
@@ -213,7 +212,7 @@ impl Group {
 
     fn pending_of(&mut self, number: u64) -> &mut Sequence {
         let consumer = Arc::make_mut(&mut self.consumers).by_number.get_mut(&number);
-        &mut consumer.expect("what is pending belongs to a consumer").pending
+        &mut consumer.expect("every pending entry has a consumer").pending
     }
 
     pub(crate) fn write_to(&self, output: &mut dyn Write) -> io::Result<()> {
@@ -241,7 +240,7 @@ impl Group {
         for _ in 0..read_u64(input)? {
             let name = Bytes::from(read_bytes(input, usize::MAX)?);
             if consumers.numbers.last_key_value().is_some_and(|(last, _)| *last >= name) {
-                return Err(invalid("a stream with consumers out of order"));
+                return Err(corrupt("stream consumers are out of order"));
             }
             consumers.add(name, read_u64(input)?);
         }
@@ -250,14 +249,14 @@ impl Group {
         let mut last = None;
         Sequence::read_from(input, |entry| {
             let Ok(bytes) = entry.try_into() else {
-                return Err(invalid("a stream with something pending that is no delivery"));
+                return Err(corrupt("pending stream entry has the wrong length"));
             };
             let delivery = Delivery::from_bytes(bytes);
             if last >= Some(delivery.id) {
-                return Err(invalid("a stream with pending entries out of order"));
+                return Err(corrupt("pending stream entries are out of order"));
             }
             if group.numbered(delivery.consumer).is_none() {
-                return Err(invalid("a stream with something pending that is nobody's"));
+                return Err(corrupt("pending stream entry names an unknown consumer"));
             }
             last = Some(delivery.id);
             group.pending.push(entry);

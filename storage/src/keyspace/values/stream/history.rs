@@ -1,13 +1,13 @@
-//! How far a group has read, counted in entries: what is known, and what can be told from the IDs.
+//! Stream history counters, from which a consumer group's `entries-read` and `lag` follow.
 //!
-//! The lag of a group is how many entries it has not been given yet. Where none was deleted by name
-//! it follows from counters; behind a deleted one nobody can tell, and then nothing is said.
+//! Lag is the number of entries not yet delivered to the group. It is unknown if XDEL may have
+//! removed one of them.
 
 use super::id::Id;
 
-/// What is known of all entries that a stream ever had.
+/// Counters over all entries that a stream has ever had.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Past {
+pub(crate) struct History {
     /// How many there were.
     pub(crate) added: u64,
     /// How many there are.
@@ -19,7 +19,7 @@ pub(crate) struct Past {
     pub(crate) max_deleted: Id,
 }
 
-impl Past {
+impl History {
     /// Returns whether entries may be missing from an ID on.
     fn has_gap_from(&self, id: Id) -> bool {
         let is_gap_inside = self.max_deleted >= self.first;

@@ -1,6 +1,6 @@
-//! IDs of entries: a time in milliseconds, and a number among those of that time.
+//! Stream IDs: a time in milliseconds and a sequence number.
 //!
-//! As texts `<ms>-<sequence>`, and in memory 16 bytes that compare as the IDs do.
+//! The text form is `<ms>-<sequence>`. The stored form is 16 bytes that sort in ID order.
 
 use crate::keyspace::primitives::number::{parse_i64, parse_wrapping};
 use crate::keyspace::primitives::reply::{Reply, until_nul};
@@ -148,9 +148,9 @@ pub(crate) fn parse_end(text: &[u8]) -> Result<Id, Reply> {
     }
 }
 
-/// The ID that XADD is asked to give.
+/// The ID argument of XADD.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Asked {
+pub(crate) enum RequestedId {
     /// `*`: from the time.
     Auto,
     /// `<ms>-*`: the next one of that time.
@@ -159,7 +159,7 @@ pub(crate) enum Asked {
     Exactly(Id),
 }
 
-impl Asked {
+impl RequestedId {
     pub(crate) fn parse(text: &[u8]) -> Result<Self, Reply> {
         if until_nul(text) == b"*" {
             return Ok(Self::Auto);

@@ -1,4 +1,4 @@
-//! A stream: entries in the order of their IDs, and the groups that read them.
+//! The stream type: entries ordered by ID, and consumer groups.
 //!
 //! ```text
 //! entry    = ID | (length varint | bytes)*        fields and their values in turn
@@ -8,8 +8,8 @@
 //!          | number of groups u64 | group*        in the order of their names; see `group`
 //! ```
 //!
-//! IDs only grow: no entry is behind the last ID, which stays when its entry is deleted. A stream
-//! without entries is still one, for its last ID and its groups.
+//! No entry's ID exceeds the last ID, which survives the deletion of its entry. An empty stream
+//! keeps its key, to preserve the last ID and the groups.
 
 pub(crate) mod group;
 pub(crate) mod history;
@@ -29,11 +29,11 @@ use triomphe::Arc;
 use super::content::Content;
 use super::sequence::{Piece, Sequence};
 use crate::keyspace::primitives::encoding::{
-    invalid, read_array, read_bytes, read_u64, write_bytes,
+    corrupt, read_array, read_bytes, read_u64, write_bytes,
 };
 use crate::keyspace::primitives::varint;
 use group::Group;
-use history::Past;
+use history::History;
 use id::{ID_BYTES, Id};
 use search::{place, places};
 use trim::Trim;
@@ -85,9 +85,9 @@ impl Drop for GroupMut<'_> {
 }
 
 impl Stream {
-    /// Returns what is known of the entries that there were.
-    pub(crate) fn past(&self) -> Past {
-        Past {
+    /// Returns the history counters.
+    pub(crate) fn history(&self) -> History {
+        History {
             added: self.entries_added,
             left: self.entries.len() as u64,
             first: self.first_id(),
@@ -222,7 +222,7 @@ impl Content for Stream {
         self.entries.len()
     }
 
-    fn is_gone(&self) -> bool {
+    fn should_delete(&self) -> bool {
         false
     }
 
@@ -256,24 +256,24 @@ impl Stream {
         let mut top = Id::MIN;
         Sequence::read_from(input, |entry| {
             if !is_entry(entry) {
-                return Err(invalid("a stream with an entry that is none"));
+                return Err(corrupt("stream entry is malformed"));
             }
             if Id::of(entry) <= top {
-                return Err(invalid("a stream with entries out of order"));
+                return Err(corrupt("stream entries are out of order"));
             }
             top = Id::of(entry);
             entries.push(entry);
             Ok(())
         })?;
         if top > last_id || entries_added < entries.len() as u64 {
-            return Err(invalid("a stream that has more entries than it ever had"));
+            return Err(corrupt("stream entries exceed its last ID or entries-added count"));
         }
         let mut stream =
             Self { entries, last_id, max_deleted_id, entries_added, ..Self::default() };
         for _ in 0..read_u64(input)? {
             let name = Bytes::from(read_bytes(input, usize::MAX)?);
             if stream.groups().last_key_value().is_some_and(|(last, _)| *last >= name) {
-                return Err(invalid("a stream with groups out of order"));
+                return Err(corrupt("stream consumer groups are out of order"));
             }
             stream.add_group(&name, Group::read_from(input)?);
         }

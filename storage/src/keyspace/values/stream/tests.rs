@@ -1,4 +1,4 @@
-//! What is pending, against a model; and streams as bytes.
+//! Tests of pending entries lists against a model, and of the stream snapshot encoding.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,12 +69,12 @@ fn apply(stream: &mut Stream, model: &mut Model, step: &Step) {
     }
     match *step {
         Step::See(consumer) => {
-            group(stream).see(CONSUMERS[consumer], 7);
+            group(stream).touch_consumer(CONSUMERS[consumer], 7);
             model.consumers.insert(CONSUMERS[consumer].to_vec());
         }
         Step::Deliver { id: number, consumer, time, count } => {
             let name = CONSUMERS[consumer];
-            let (id, consumer) = (id(number), group(stream).see(name, time));
+            let (id, consumer) = (id(number), group(stream).touch_consumer(name, time));
             group(stream).deliver(Delivery { id, consumer, time, count });
             model.consumers.insert(name.to_vec());
             model.pending.insert(id, (name.to_vec(), time, count));
@@ -107,7 +107,7 @@ fn check(group: &Group, model: &Model) {
     assert_eq!(names, model.consumers.iter().cloned().collect::<Vec<_>>());
     let found = group.pending().iter().map(|piece| {
         let Delivery { id, consumer, time, count } = Delivery::of(piece.as_bytes());
-        let consumer = group.numbered(consumer).expect("it is somebody's");
+        let consumer = group.numbered(consumer).expect("every pending entry has a consumer");
         (id, (consumer.name.to_vec(), time, count))
     });
     assert!(found.eq(model.pending.iter().map(|(id, of)| (*id, of.clone()))));
@@ -120,7 +120,7 @@ fn check(group: &Group, model: &Model) {
 
 fn bytes_of(stream: &Stream) -> Vec<u8> {
     let mut bytes = Vec::new();
-    stream.write_to(&mut bytes).expect("memory takes all that is written to it");
+    stream.write_to(&mut bytes).expect("writing to a Vec cannot fail");
     bytes
 }
 
@@ -190,7 +190,7 @@ proptest! {
 #[test]
 fn acknowledging_takes_no_time_that_grows() {
     let mut group = Group::default();
-    let consumer = group.see(b"consumer", 1);
+    let consumer = group.touch_consumer(b"consumer", 1);
     for ms in 1..=200_000 {
         let id = Id { ms, sequence: 0 };
         group.deliver(Delivery { id, consumer, time: 1, count: 1 });
