@@ -150,7 +150,7 @@ async fn role_reports_replicas_or_master() {
 
 /// A connection to a node that waits for a leader for a second.
 fn connect(kv: &Memory) -> DuplexStream {
-    let options = Options { leader_patience: PATIENCE, ..Options::default() };
+    let options = Options { leader_patience: LEADER_TIMEOUT, ..Options::default() };
     let server = Server::new(kv.clone(), options, 7001);
     let (client, near) = tokio::io::duplex(1 << 10);
     let (reader, writer) = tokio::io::split(near);
@@ -159,7 +159,7 @@ fn connect(kv: &Memory) -> DuplexStream {
     client
 }
 
-const PATIENCE: Duration = Duration::from_secs(1);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 const DOWN: &str = "-CLUSTERDOWN The cluster is down\r\n";
 
 /// Sends this and reads what is expected; returns how long that has taken.
@@ -178,7 +178,7 @@ async fn a_command_waits_for_a_leader() {
     let elect = |kv: &Memory, role, leader| {
         let kv = kv.clone();
         tokio::spawn(async move {
-            tokio::time::sleep(PATIENCE / 2).await;
+            tokio::time::sleep(LEADER_TIMEOUT / 2).await;
             kv.change(|cluster| {
                 (cluster.role, cluster.leader) = (role, Some(id(leader)));
                 (cluster.term, cluster.loading) = (cluster.term + 1, false);
@@ -191,20 +191,20 @@ async fn a_command_waits_for_a_leader() {
     elect(&kv, Role::Follower, "B");
     let asked = "PING\r\nGET a\r\nSET a 1\r\n";
     let time = exchange(&mut client, asked, &format!("+PONG\r\n{moved}{moved}")).await;
-    assert_eq!(time, PATIENCE / 2);
+    assert_eq!(time, LEADER_TIMEOUT / 2);
     // Nothing was asked while there was a leader: the next election is waited for all the same.
     // This node is elected, and answers.
     kv.change(|cluster| (cluster.role, cluster.leader) = (Role::PreCandidate, None));
     elect(&kv, Role::Leader, "A");
     let asked = "MULTI\r\nSET a 1\r\nEXEC\r\nGET a\r\n";
     let time = exchange(&mut client, asked, "+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n$1\r\n1\r\n").await;
-    assert_eq!(time, PATIENCE / 2);
+    assert_eq!(time, LEADER_TIMEOUT / 2);
     // So is a node that has just been started.
     let kv = orphan();
     kv.change(|cluster| cluster.loading = true);
     let mut client = connect(&kv);
     elect(&kv, Role::Follower, "B");
-    assert_eq!(exchange(&mut client, "GET a\r\n", moved).await, PATIENCE / 2);
+    assert_eq!(exchange(&mut client, "GET a\r\n", moved).await, LEADER_TIMEOUT / 2);
 }
 
 /// What is answered does not wait, nobody waits twice in vain, and who has left gets nothing done.
@@ -214,7 +214,7 @@ async fn waiting_for_a_leader_times_out() {
     let mut client = connect(&kv);
     let asked = "PING\r\nGET a\r\nSET a 1\r\n";
     assert_eq!(exchange(&mut client, asked, "+PONG\r\n").await, Duration::ZERO);
-    assert_eq!(exchange(&mut client, "", &DOWN.repeat(2)).await, PATIENCE);
+    assert_eq!(exchange(&mut client, "", &DOWN.repeat(2)).await, LEADER_TIMEOUT);
     assert_eq!(
         exchange(&mut client, asked, &format!("+PONG\r\n{DOWN}{DOWN}")).await,
         Duration::ZERO

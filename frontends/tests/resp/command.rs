@@ -17,7 +17,7 @@ async fn resp3(kv: &Memory, command: &str) -> String {
     String::from_utf8(answers).unwrap()[hello.len()..].to_owned()
 }
 
-/// All rows, those of subcommands among them.
+/// All command specs, including those of subcommands.
 fn specs() -> impl Iterator<Item = &'static Spec> {
     all().iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands))
 }

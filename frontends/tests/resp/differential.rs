@@ -259,8 +259,8 @@ const CONVERSATIONS: &[&str] = &[
     "HELLO 3|CLIENT REPLY SKIP|PING|ECHO a|CLIENT REPLY OFF|PING|CLIENT REPLY ON|ECHO b|QUIT",
 ];
 
-/// What is answered in another way, as long as it is of the same form: who is connected, when and
-/// where; what a node is and can be told; and that it is one of a cluster.
+/// Commands that describe the connection, the node or the cluster. Only the shape of their replies
+/// is compared.
 const SELF_DESCRIBING: &[&str] = &[
     "HELLO",
     "CLIENT ID",

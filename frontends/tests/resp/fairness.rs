@@ -14,17 +14,17 @@ use crate::support::Memory;
 /// The most that is read at once.
 const READ_BYTES_MAX: usize = 64 << 10;
 
-/// What happens on one thread: bytes that a client sends and is sent, and turns of somebody else.
+/// The bytes that a connection reads and writes, and how often it yields to another task.
 #[derive(Debug, Default)]
 struct Counts {
-    /// Read since it was last the turn of others, and the most that ever was.
+    /// Bytes read since the last yield, and their maximum.
     read: AtomicUsize,
     most_read: AtomicUsize,
     all_read: AtomicUsize,
     written: AtomicUsize,
-    turns: AtomicUsize,
-    /// Turns of others up to the last write, and the most between two writes.
-    turns_answered: AtomicUsize,
+    yields: AtomicUsize,
+    /// Yields up to the last write, and the most between two writes.
+    yields_at_last_write: AtomicUsize,
     most_unanswered: AtomicUsize,
     is_all_read: AtomicBool,
     is_over: AtomicBool,
@@ -74,10 +74,10 @@ impl AsyncWrite for Taking {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
-        let turns = counts.turns.load(Ordering::Relaxed);
-        let before = counts.turns_answered.swap(turns, Ordering::Relaxed);
+        let yields = counts.yields.load(Ordering::Relaxed);
+        let before = counts.yields_at_last_write.swap(yields, Ordering::Relaxed);
         if counts.written.fetch_add(bytes.len(), Ordering::Relaxed) > 0 {
-            counts.most_unanswered.fetch_max(turns - before, Ordering::Relaxed);
+            counts.most_unanswered.fetch_max(yields - before, Ordering::Relaxed);
         }
         Poll::Ready(Ok(bytes.len()))
     }
@@ -95,9 +95,9 @@ impl AsyncWrite for Taking {
 async fn flood(said: Vec<u8>, says_all_first: bool) -> Arc<Counts> {
     let counts = Arc::<Counts>::default();
     let others = Arc::clone(&counts);
-    let turns = tokio::spawn(async move {
+    let yields = tokio::spawn(async move {
         while !others.is_over.load(Ordering::Relaxed) {
-            others.turns.fetch_add(1, Ordering::Relaxed);
+            others.yields.fetch_add(1, Ordering::Relaxed);
             others.read.store(0, Ordering::Relaxed);
             tokio::task::yield_now().await;
         }
@@ -108,7 +108,7 @@ async fn flood(said: Vec<u8>, says_all_first: bool) -> Arc<Counts> {
     let (peer, local) = ("127.0.0.1:5000".to_owned(), "127.0.0.1:7001".to_owned());
     server.converse(reader, writer, peer, local).await.unwrap();
     counts.is_over.store(true, Ordering::Relaxed);
-    turns.await.unwrap();
+    yields.await.unwrap();
     counts
 }
 
@@ -119,8 +119,8 @@ async fn flood_of_cheap_requests_yields_to_other_tasks() {
         let counts = flood(request.repeat((1 << 20) / request.len()), false).await;
         let most = counts.most_read.load(Ordering::Relaxed);
         assert!(most <= 2 * READ_BYTES_MAX, "{most} bytes of {} at once", request.escape_ascii());
-        let turns = counts.turns.load(Ordering::Relaxed);
-        assert!(turns > 250, "{turns} turns of others beside {}", request.escape_ascii());
+        let yields = counts.yields.load(Ordering::Relaxed);
+        assert!(yields > 250, "{yields} yields during {}", request.escape_ascii());
     }
 }
 
@@ -128,7 +128,7 @@ async fn flood_of_cheap_requests_yields_to_other_tasks() {
 async fn large_upload_yields_to_other_tasks() {
     let value = vec![b'v'; 8 << 20];
     let counts = flood(crate::support::request(&[b"SET", b"k", &value]), false).await;
-    assert!(counts.turns.load(Ordering::Relaxed) >= 100, "{counts:?}");
+    assert!(counts.yields.load(Ordering::Relaxed) >= 100, "{counts:?}");
     // However much space there is: filling it takes the system a while.
     let most = counts.most_read.load(Ordering::Relaxed);
     assert!(most <= READ_BYTES_MAX, "{most} bytes at once");
@@ -211,5 +211,5 @@ async fn errors_are_sent_before_all_requests_are_answered() {
     let counts = flood(b"x\n".repeat(512 << 10), true).await;
     assert!(counts.written.load(Ordering::Relaxed) > 16 << 20, "{counts:?}");
     let most = counts.most_unanswered.load(Ordering::Relaxed);
-    assert!(most < 50, "no answer in {most} turns of others");
+    assert!(most < 50, "no answer in {most} yields");
 }

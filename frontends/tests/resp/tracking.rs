@@ -20,7 +20,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 use crate::support::{Memory, words};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn conversations() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/tracking/conversations.txt")
@@ -122,7 +122,7 @@ fn converse(text: &str, connect: &dyn Fn() -> Box<dyn Stream>) -> String {
         ids.insert(name.to_owned(), clients[name].id.clone());
         if command == "QUIT" {
             let gone = clients.remove(name).unwrap();
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + TIMEOUT;
             while admin.ask(&format!("CLIENT LIST ID {}", gone.id)).contains("id=") {
                 assert!(Instant::now() < deadline, "{name} stays");
             }
@@ -185,7 +185,7 @@ fn conversations_are_as_in_redis() {
     let address = listening.recv().unwrap();
     let answers = converse(&text, &|| {
         let stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Box::new(stream)
     });
     assert_same(&text, &answers);
@@ -217,7 +217,7 @@ fn conversations_are_what_redis_answers() {
         .stdout(Stdio::null())
         .spawn();
     let _process = Process(process.unwrap());
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while UnixStream::connect(&socket).is_err() {
         assert!(Instant::now() < deadline, "redis-server does not listen");
         std::thread::yield_now();
@@ -225,7 +225,7 @@ fn conversations_are_what_redis_answers() {
     let text = std::fs::read_to_string(conversations()).unwrap();
     let answers = converse(&text, &|| {
         let stream = UnixStream::connect(&socket).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Box::new(stream)
     });
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
@@ -257,7 +257,7 @@ impl Talk {
     async fn hear_until(&mut self, end: &str) -> String {
         let mut heard = Vec::new();
         while !heard.ends_with(end.as_bytes()) {
-            let byte = tokio::time::timeout(PATIENCE, self.0.read_u8()).await;
+            let byte = tokio::time::timeout(TIMEOUT, self.0.read_u8()).await;
             heard.push(byte.unwrap_or_else(|_| panic!("{} bytes", heard.len())).unwrap());
         }
         String::from_utf8(heard).unwrap()
@@ -266,7 +266,7 @@ impl Talk {
     /// Expects exactly these bytes next.
     async fn hear(&mut self, expected: &str) {
         let mut heard = vec![0; expected.len()];
-        let read = tokio::time::timeout(PATIENCE, self.0.read_exact(&mut heard)).await;
+        let read = tokio::time::timeout(TIMEOUT, self.0.read_exact(&mut heard)).await;
         let heard = String::from_utf8_lossy(&heard).into_owned();
         assert_eq!(heard, expected);
         read.expect("in time").unwrap();
@@ -474,6 +474,6 @@ async fn push_queue_overflow_invalidates_everything() {
     }
     tokio::time::sleep(Options::default().write_timeout * 2).await;
     let mut rest = Vec::new();
-    let ended = tokio::time::timeout(PATIENCE, a.0.read_to_end(&mut rest)).await;
+    let ended = tokio::time::timeout(TIMEOUT, a.0.read_to_end(&mut rest)).await;
     ended.expect("the connection is closed").unwrap();
 }
