@@ -1,8 +1,8 @@
-//! A raftkv cluster against Redis and etcd, in turns, on this machine, under the same loads.
+//! Comparison benchmark: raftkv, Redis and etcd under the same loads, interleaved on one machine.
 //!
 //! `cargo bench --bench compare` needs `redis-server` and `redis-benchmark` on the PATH; `etcd` and
-//! `wrk` are left out where they are not installed. On a machine that other work shares, only the
-//! ratios mean something. See [`Options`] for what can be said after `--`.
+//! `wrk` are optional. On a shared machine only the ratios are meaningful. See [`Options`] for the
+//! flags.
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 

@@ -1,13 +1,12 @@
-//! How long clients cannot write when the leader goes: killed, and asked to stop.
+//! Failover benchmark: write downtime after kill -9 or SIGTERM of the leader.
 //!
-//! `cargo bench --bench failover [-- --rounds N]` (50). Three nodes with default settings under
-//! writes; each round ends the leader and brings it back. A round's figure is the longest time
-//! without an acknowledged write, among all clients, until the node has caught up. At the end every
-//! acknowledged write is looked for.
+//! `cargo bench --bench failover [-- --rounds N]` (default 50). Three nodes with default settings
+//! take writes. Each round stops and restarts the leader, and measures the longest gap between
+//! acknowledged writes until that node has caught up. All acknowledged writes are verified at the
+//! end.
 //!
-//! Meanwhile a bystander syncs on the same disk, and looks at the CPU. The figures are printed once
-//! more without the rounds in which he had to wait for long, or the CPU was gone. That may have
-//! been for the nodes: those figures are the best case, and not the result.
+//! A second set of figures omits the rounds in which the noise probe saw a disk or CPU stall. The
+//! nodes may have caused those stalls, so that set is only a best case.
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 

@@ -1,22 +1,19 @@
-//! How long one durable append takes, and whether segments are still prepared in the way that keeps
-//! it short.
+//! Write-ahead log benchmark: the latency of one durable append, and the effect of segment
+//! preallocation on it.
 //!
-//! Four contenders, in turns, each round in new files, so that whatever else the disk has to do
-//! falls on all:
+//! Four variants are interleaved, with new files each round, so disk noise affects all alike:
 //!
-//! - `aof`: append to a growing file, then fdatasync; what Redis does with `appendfsync always`.
-//!   All ratios are to it.
+//! - `aof`: append to a growing file, then fdatasync, like Redis with `appendfsync always`. This is
+//!   the baseline for all ratios.
 //! - `log`: our log.
-//! - `restarted`: our log after it was closed and opened again, its segment read from disk.
-//! - `1 MiB`: our log, but its segment was filled with writes of 1 MiB instead of 4 KiB. The trap:
-//!   the page cache then holds large folios, and a sync writes a whole one back. If this is not
-//!   slower than `log`, the kernel has changed; if `log` is as slow as this, somebody has changed
-//!   how segments are prepared.
+//! - `restarted`: our log after reopening, with its segment read from disk.
+//! - `1 MiB`: our log, preallocated with 1 MiB writes instead of 4 KiB. The page cache then holds
+//!   large folios, and a sync writes back a whole one. If this is as fast as `log`, the kernel has
+//!   changed; if `log` is as slow as this, preallocation has regressed.
 //!
-//! On a busy machine the median is that of waiting for a processor; look at the tenth percentile
-//! there.
+//! On a busy machine the median measures scheduling delay; use the tenth percentile.
 //!
-//! `cargo bench --bench log`, with `BENCH_DIR` to say on which disk.
+//! Run `cargo bench --bench log`. `BENCH_DIR` selects the disk.
 
 use std::error::Error;
 use std::fs::{File, OpenOptions};

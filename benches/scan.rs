@@ -1,8 +1,6 @@
-//! What it costs to read a request and to write a reply: by hand, and with `redis_protocol`, in the
-//! same run.
+//! RESP codec benchmark: our request parser and reply encoder against `redis_protocol`.
 //!
-//! `cargo bench --bench scan`. Prints nanoseconds per command, medians of several rounds; read the
-//! ratios.
+//! `cargo bench --bench scan` prints median nanoseconds per command. Compare the ratios.
 
 use std::hint::black_box;
 use std::time::Instant;

@@ -1,11 +1,8 @@
-//! Whether clients notice what goes on behind their backs: snapshots of a large keyspace, a
-//! follower that catches up by one, an hour of full load. And what a node takes: memory, and time
-//! to start again.
+//! Steady-state benchmarks: the effect on clients of large snapshots, follower catch-up and an hour
+//! of full load; also memory use and restart time.
 //!
-//! `cargo bench --bench steady [-- --part PART] [--gigabytes N] [--rounds N] [--apart] [--minutes
-//! N]`. A cluster of three on this machine, with everything that it does in the background at its
-//! real size. All nodes and the clients share the cores, so what a node does in the background is
-//! paid by all three at once.
+//! See `cargo bench --bench steady -- --help`. Three nodes and the clients share this machine's
+//! cores, so one node's background work, which runs at full size, slows them all.
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
@@ -25,26 +22,26 @@ use crate::common::Fallible;
 use crate::common::machine::Machine;
 use crate::steady::{catch_up, footprint, snapshot, soak};
 
-/// A raftkv cluster under load while something happens. Without a part: snapshot and catch-up.
+/// Measures a loaded raftkv cluster during background work. Default parts: snapshot and catch-up.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "steady")]
 struct Options {
-    /// Only these parts
+    /// Run only these parts
     #[arg(long = "part", value_name = "PART", value_delimiter = ',')]
     parts: Vec<Part>,
-    /// The size of the keyspace
+    /// Keyspace size in gigabytes
     #[arg(long, default_value_t = 1.0)]
     gigabytes: f64,
-    /// How often a snapshot is awaited, and a follower killed
+    /// Number of snapshots, catch-ups or restarts to measure
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// A follower that catches up gets only the CPU that nobody else wants
+    /// Run the follower that catches up at the lowest CPU priority
     #[arg(long)]
     apart: bool,
-    /// How long full load lasts
+    /// Duration of the soak test in minutes
     #[arg(long, default_value_t = 60.0)]
     minutes: f64,
-    /// What cargo adds
+    /// Passed by `cargo bench`; ignored
     #[arg(long, hide = true)]
     bench: bool,
 }
@@ -53,13 +50,13 @@ struct Options {
 enum Part {
     /// Latency at half the peak rate while snapshots are written
     Snapshot,
-    /// The leader's rate while a follower catches up by a snapshot
+    /// Leader throughput while a follower catches up from a snapshot
     CatchUp,
     /// Elections, pauses and growth under full load
     Soak,
-    /// Memory for a million keys, next to Redis
+    /// Memory for a million keys, compared with Redis
     Memory,
-    /// How long a node takes to start again
+    /// Restart time of a node
     Restart,
 }
 

@@ -1,8 +1,8 @@
-//! What a turn of the core costs a leader of three: propose, send, persist, hear two
-//! acknowledgements, commit.
+//! Raft core benchmark: one event-loop iteration of a leader of three (propose, send, persist,
+//! receive two acknowledgements, commit).
 //!
-//! `cargo bench --bench turn`. The peer, in the same run, is a bare `VecDeque` that the same
-//! entries are pushed into and drained from twice: about the least that could be done with them.
+//! Run `cargo bench --bench turn`. The baseline pushes the same entries through a bare `VecDeque`
+//! twice, which is about the minimum work.
 
 use std::collections::VecDeque;
 use std::hint::black_box;

@@ -1,6 +1,5 @@
-//! Somebody else with a file on the same disk, who syncs a little now and then: what he has to wait
-//! for, the machine takes from everybody, and no database can give it back. He also keeps an eye on
-//! the host of a virtual machine, which may need the CPU for others.
+//! Noise probe: times small periodic syncs on the same disk, and samples CPU steal time. It
+//! identifies stalls that affect every process on the machine.
 
 use std::fs;
 use std::io;

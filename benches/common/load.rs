@@ -1,15 +1,13 @@
-//! The load generator: many connections on one thread, in a closed loop or in an open one.
+//! Load generator: many connections on one thread, in a closed or an open loop.
 //!
-//! Its limits: one thread, so at most one core, which the servers lack on a small machine, as they
-//! do under any generator. What it has used stands beside each result (`generator_share`); near 1
-//! the rate is the generator's and not the server's. HTTP and RESP cost it about the same, gRPC
-//! several times as much.
+//! It uses at most one core, which a small machine takes from the servers. Each result includes its
+//! CPU use (`generator_share`); near 1, the generator is the bottleneck. HTTP and RESP cost it
+//! about the same, and gRPC several times more.
 //!
-//! In an open loop it says how late it was itself (`late_p99_us`, `late ms` in the tables): where
-//! all cores are busy it waits for one like everybody else, and a latency that is not much above
-//! says little of the server. Requests that come one by one, not many at a wake-up, also cost it
-//! about twice as much as in a closed loop, and so a share of the rate of a closed loop is a larger
-//! share of what the machine has left.
+//! An open loop also reports the generator's own scheduling delay (`late_p99_us`, or `late ms` in
+//! the tables). A latency close to that delay says little about the server. Unbatched requests cost
+//! the generator about twice as much, so a given fraction of the closed-loop rate uses a larger
+//! fraction of the machine.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -1,4 +1,4 @@
-//! What was measured on: without it no figure means anything.
+//! Description of the benchmark machine, recorded with the results.
 
 use std::fs;
 use std::path::Path;
@@ -114,7 +114,8 @@ fn file_system_of(dir: &Path) -> Fallible<String> {
 /// does not count.
 fn commit() -> String {
     let commit = said_by("git", &["rev-parse", "--short", "HEAD"]);
-    let changes = ["status", "--porcelain", "--", ".", ":!benches/results", ":!README.md"];
+    let changes =
+        ["status", "--porcelain", "--", ".", ":!benches/results", ":!README.md", ":!docs"];
     match said_by("git", &changes).as_str() {
         "unknown" => commit,
         _ => format!("{commit} and changes"),

@@ -1,9 +1,8 @@
-//! When requests are due in an open loop: at random, at a fixed rate, whatever the server does.
+//! Open-loop request schedule: random arrivals at a fixed mean rate, independent of the server.
 //!
-//! A closed loop asks again when it has been answered, and so asks less of a server that stalls:
-//! one request is slow, and those that would have come meanwhile are left out ("coordinated
-//! omission"). Here every request has its time. It waits in a queue when no connection is free, and
-//! its latency counts from the time at which it was due.
+//! A closed loop sends less while the server stalls, which hides the stall (coordinated omission).
+//! Here each request has a due time, queues if no connection is free, and has its latency measured
+//! from the due time.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;

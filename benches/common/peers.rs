@@ -1,10 +1,8 @@
-//! The systems that are compared: how each is started on loopback, reached, and stopped, and the
-//! CPU time that its processes have used.
+//! Systems under comparison: starts and stops each on loopback, and measures its CPU time.
 //!
-//! All of a table's peers run side by side, with load on one of them at a time, so that what is
-//! compared was measured within seconds. Before each measurement all of them must have come to
-//! rest: what one does behind its replies (a snapshot, a rewrite of the AOF) is not to be paid by
-//! another.
+//! All systems of a table run at once and are loaded one at a time, so compared figures are taken
+//! seconds apart. Each measurement waits until all are idle, so that one system's background work
+//! (a snapshot, an AOF rewrite) does not slow another.
 
 use std::fmt;
 use std::fs;

@@ -1,8 +1,7 @@
-//! What was measured: figures of single runs, their medians and ratios, as a table and as JSON.
+//! Benchmark report: per-run figures, medians and ratios, as a table and as JSON.
 //!
-//! The peers of a row were measured right after one another, round by round. A ratio is the median
-//! of the ratios of the rounds, not the ratio of the medians: a machine that slows down between two
-//! rounds then changes no ratio.
+//! Each round measures the systems of a row back to back. A ratio is the median of the per-round
+//! ratios, so a change in machine speed between rounds does not affect it.
 
 use serde::Serialize;
 use serde_json::{Value as Json, json};
@@ -44,7 +43,7 @@ pub(crate) struct Row {
     /// The peer that the target and what was published are about.
     pub(crate) base: Option<&'static str>,
     pub(crate) target: Option<Ratio>,
-    /// The ratio of rates that the README's tables have.
+    /// The throughput ratio published in `benches/results`.
     pub(crate) published: Option<f64>,
     /// How many entries the log had had.
     pub(crate) log_length: Option<u64>,

@@ -1,4 +1,4 @@
-//! All tests that redis-benchmark runs when nobody names any: plain, pipelined, and in RESP3.
+//! The default tests of redis-benchmark: plain, pipelined and in RESP3.
 
 use super::redis_benchmark::invoke;
 use crate::common::Fallible;

@@ -1,4 +1,4 @@
-//! What can be asked for on the command line.
+//! Command-line options of the comparison benchmark.
 
 use std::path::PathBuf;
 
@@ -6,39 +6,39 @@ use clap::{Parser, ValueEnum};
 
 use crate::common::peers::System;
 
-/// A raftkv cluster against Redis and etcd. Without a part, a sweep or `--all`: all parts.
+/// Compares a raftkv cluster with Redis and etcd. By default, runs all parts and no sweeps.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "compare")]
 pub(crate) struct Options {
-    /// How often everything is measured: the median counts
+    /// Number of rounds; the median is reported
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
-    /// How long our own load generator measures each point, in seconds
+    /// Seconds per measurement with the built-in load generator
     #[arg(long, default_value_t = 1.5)]
     pub(crate) seconds: f64,
-    /// Requests of each run of redis-benchmark, instead of what suits the load
+    /// Requests per redis-benchmark run (default: depends on the workload)
     #[arg(long)]
     pub(crate) requests: Option<u32>,
-    /// Only redis-benchmark; fails if a ratio is below half of that in benches/results, and is so
-    /// again when it is measured once more
+    /// Regression check: run only redis-benchmark, and fail if a ratio is below half of the one in
+    /// benches/results twice in a row
     #[arg(long)]
     pub(crate) check: bool,
-    /// Only these parts
+    /// Run only these parts
     #[arg(long = "part", value_name = "PART", value_delimiter = ',')]
     parts: Vec<PartName>,
-    /// Only these sweeps
+    /// Run only these sweeps
     #[arg(long = "sweep", value_name = "SWEEP", value_delimiter = ',')]
     sweeps: Vec<SweepName>,
-    /// All parts and all sweeps
+    /// Run all parts and all sweeps
     #[arg(long)]
     all: bool,
-    /// The most keys of the sweep of keys
+    /// Largest key count in the `keys` sweep
     #[arg(long, default_value_t = 10_000_000)]
     pub(crate) keys_max: u64,
-    /// Where results.json, tables and plots are written; those of other parts stay
+    /// Output directory for results.json, tables and plots; results of other parts are kept
     #[arg(long, default_value = concat!(env!("CARGO_TARGET_TMPDIR"), "/compare"))]
     pub(crate) results: PathBuf,
-    /// What cargo adds
+    /// Passed by `cargo bench`; ignored
     #[arg(long, hide = true)]
     bench: bool,
 }
@@ -46,22 +46,21 @@ pub(crate) struct Options {
 /// A table without an axis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum PartName {
-    /// Six loads of redis-benchmark, against Redis
+    /// Six redis-benchmark workloads, against Redis
     RedisBenchmark,
-    /// All tests that redis-benchmark runs by itself, plain, with -P 16 and with -3, against Redis
+    /// redis-benchmark's default tests (plain, -P 16 and -3), against Redis
     RedisBenchmarkSuite,
     /// PUT and GET over HTTP by wrk, against etcd
     Wrk,
-    /// The rate that 50 connections reach, by every protocol, against etcd and Redis
+    /// Throughput with 50 connections on each protocol, against etcd and Redis
     Rates,
     /// Latency at the same fixed rates, against etcd and Redis
     Latency,
-    /// Our rates and latency against those of another build, which RAFTKV_OTHER_PROGRAM names: only
-    /// if this is asked for
+    /// Throughput and latency against the build in RAFTKV_OTHER_PROGRAM; runs only when named
     Builds,
 }
 
-/// What is varied while all else stays the same.
+/// The parameter that a sweep varies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum SweepName {
     All,

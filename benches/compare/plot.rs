@@ -1,8 +1,8 @@
-//! A sweep as a picture: an SVG with a row for each kind of request, and in it rate, latency and
-//! cost, by the system.
+//! SVG plot of a sweep: one row per request type, showing each system's throughput, latency and
+//! cost.
 //!
-//! It has a white ground of its own, so that it can be read on pages that are dark. Axes are
-//! logarithmic where figures differ by orders of magnitude; on such an axis a ratio is a distance.
+//! The background is white, to stay readable on dark pages. Axes that span orders of magnitude are
+//! logarithmic.
 
 use std::ops::Range;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Six loads of redis-benchmark, the tool that others know, with the ratios that are aimed at.
+//! Six redis-benchmark workloads, with their target ratios.
 
 use std::process::Command;
 

@@ -1,5 +1,5 @@
-//! What was measured, on disk: a text, a picture and a part of `results.json` for each table, and
-//! the ratios that stand there already.
+//! Result files: writes each table as Markdown, SVG and a section of `results.json`, and reads the
+//! published ratios.
 
 use std::fs;
 use std::path::Path;
@@ -12,7 +12,7 @@ use crate::common::Fallible;
 use crate::common::machine::Machine;
 use crate::common::report::Table;
 
-/// Where the README's tables come from.
+/// The published results.
 const PUBLISHED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/results");
 
 /// Tells each row the ratio that was published for the same load, if there is one.

@@ -1,9 +1,7 @@
-//! Sweeps: one thing is varied, all else stays the same, and every system takes its turn at every
-//! point.
+//! Parameter sweeps: vary one parameter, and measure every system at each value.
 //!
-//! They answer what a single figure cannot: whether the cost of an operation grows with the number
-//! of keys, the length of the log or the time a server runs (it must not), and how it grows with
-//! nodes and the size of values (it must).
+//! They check that the cost of an operation does not grow with key count, log length or uptime, and
+//! show how it grows with cluster size and value size.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! The tables without an axis: what rate 50 connections reach, and how long requests take at a rate
-//! that all can bear.
+//! Fixed-parameter tables: throughput with 50 connections, and latency at rates that every system
+//! sustains.
 
 use std::time::Duration;
 

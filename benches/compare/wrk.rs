@@ -1,5 +1,5 @@
-//! PUT and GET over HTTP by wrk, a load generator that others know and that costs less than ours,
-//! with the ratio that is aimed at.
+//! HTTP PUT and GET measured with wrk, a standard load generator that uses less CPU than ours, with
+//! the target ratio.
 
 use std::io::Write;
 use std::process::Command;

@@ -1,10 +1,9 @@
-//! What a leader loses of its rate while a follower catches up by a snapshot.
+//! Leader throughput while a follower catches up from a snapshot.
 //!
-//! Two things to compare with: two nodes, for that is what there was until the follower came back,
-//! and three, for that is what there will be. On a machine that all share, the follower's own work
-//! (it reads what it has, and builds up what it gets) takes its CPU from the leader; on a machine
-//! of its own it would not. With `--apart` it has the lowest priority, which comes near to that:
-//! what the leader loses then is what sending costs.
+//! There are two baselines: two nodes, as before the follower returns, and three, as afterwards. On
+//! one machine, the follower's recovery and snapshot loading take CPU from the leader. `--apart`
+//! gives it the lowest priority to approximate a separate machine, which leaves only the cost of
+//! sending.
 
 use std::time::{Duration, Instant};
 

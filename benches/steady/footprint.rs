@@ -1,5 +1,4 @@
-//! What a node takes: memory for a million keys, next to a Redis that has the same, and time to
-//! start again.
+//! Memory use for a million keys, compared with Redis, and restart time.
 
 use std::fs;
 use std::io;

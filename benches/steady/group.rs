@@ -1,9 +1,8 @@
-//! Three nodes with a large keyspace, and what has to be known and done to make a snapshot come
-//! when it is wanted.
+//! Benchmark fixture: three nodes with a large keyspace, and control over when a snapshot is due.
 //!
-//! Values of a kilobyte make up the size. Beside them are as many keys again as are written by the
-//! load, with short values: spread over the whole keyspace as all keys are, so that writing them
-//! while a view is held copies as much of it as any writes would, and the size stays what it is.
+//! Values of one kilobyte make up the size. The load writes a separate set of keys with short
+//! values. These are spread over the whole keyspace, so they cause realistic copy-on-write work
+//! during a snapshot without changing the size.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! When something went on, and what the answers of that time were like.
+//! Time phases of a run, and the latency statistics of each.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,20 +1,17 @@
-//! Latency at half the peak rate, before, while and after all three nodes write a snapshot.
+//! Snapshot benchmark: latency at half the peak rate, before, while and after all three nodes write
+//! a snapshot.
 //!
-//! Nobody can ask for a snapshot. So the log is filled up to some way before one is due, and the
-//! load brings it about: all three nodes write theirs at about the same time, to one disk. What
-//! comes after it belongs to it: the log and an old snapshot are removed.
+//! The log is filled almost to the snapshot threshold, and the load triggers it. All nodes then
+//! write to one disk at about the same time. Deleting the log and the old snapshot counts as part
+//! of the snapshot.
 //!
-//! A disk that others use, too, stands still now and then, with a snapshot or without one, the
-//! host of a virtual machine takes the CPU away, and the few seconds of that which fall into a
-//! phase decide its p99. So a bystander syncs on the same disk, and looks at the CPU: what he
-//! waits for is printed beside what clients do, and their figures once more without the times in
-//! which he had to wait for long, or the CPU was gone. It may have been for the snapshots: those
-//! figures are the best case, and not the result. For the same reason the time before lasts as long
-//! as it can: a few seconds may know nothing of what happens once a minute.
+//! A few seconds of disk stall or CPU steal can decide a phase's p99. So the noise probe's figures
+//! are printed too, and the clients' figures again without the stalled periods. Snapshots may have
+//! caused those stalls, so that is only a best case. The baseline phase is as long as possible, to
+//! include rare stalls.
 //!
-//! The peak rate is looked for before each round and after it. Where others use the
-//! machine too, half of what it could do a minute ago may be more than it can do now. A round in
-//! which that happened has measured them, and is repeated.
+//! The peak rate is measured before and after each round. If other load on the machine has pushed
+//! it below the offered rate, the round is repeated.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Full load for a long time: no election that nobody needs, no pause, nothing that grows.
+//! Soak test: sustained full load must cause no needless election, pause or resource growth.
 
 use std::fs;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Bad input from an operator or a stranger: one clear line, or a closed connection, and nothing
-//! lost.
+//! Invalid input from an operator or the network. The node prints one clear error or closes the
+//! connection, and loses no data.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};

@@ -1,7 +1,7 @@
-//! Three real processes, and what may happen to them: kill -9, a pause, a restart of all.
+//! Failover of a three-node cluster: kill -9, pauses and full restarts.
 //!
-//! The promise under test each time: what was acknowledged is there, once, and no read is older
-//! than what was acknowledged before it began.
+//! An acknowledged write must be applied exactly once, and a read must see every write that was
+//! acknowledged before it began.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};

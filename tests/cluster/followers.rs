@@ -1,5 +1,4 @@
-//! Followers that catch up, clients that wait for them, and clients that read there, with real
-//! processes.
+//! Follower catch-up, waiting for replication, and follower reads.
 
 use std::time::{Duration, Instant};
 

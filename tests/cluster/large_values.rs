@@ -1,5 +1,4 @@
-//! Values of 100 MB through three real processes: written, read, replicated, restored, and never at
-//! the price of an election.
+//! Large values: 100 MB values are written, read, replicated and recovered without an election.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Commands that take long on every node of a real cluster: meanwhile it goes on, and answers what
-//! needs no key.
+//! Slow commands: while one is applied, the cluster keeps its leader and answers requests that need
+//! no key.
 
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::{Cluster, Node, Permit, wait_for};

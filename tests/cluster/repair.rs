@@ -1,5 +1,5 @@
-//! A disk that has not kept what it was given, on one node of three and on all: the damage is named
-//! and nothing of it is served; `--repair` brings the node back from the leader.
+//! Disk corruption on one node of three, and on all. The node reports the damage and serves no
+//! corrupt data; `--repair` restores it from the leader.
 
 use std::ops::Range;
 use std::os::unix::fs::FileExt;

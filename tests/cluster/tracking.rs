@@ -1,5 +1,5 @@
-//! Clients that cache what they have read, with three real processes: they hear of every change,
-//! wherever it comes from, and of the end of that.
+//! Client-side caching: tracking clients receive an invalidation for every change, whatever its
+//! source, and learn when tracking ends.
 
 use raftkv_test_support::process::client::{Resp, Value, http};
 use raftkv_test_support::process::{Cluster, Node, Permit, wait_for};

@@ -1,9 +1,9 @@
-//! A crash at every call of a script, in the middle of it and right behind it; then recovery, with
-//! a crash at every call of that, and of the recovery after it.
+//! Crash injection during and right after every file system call of a script. The recovery that
+//! follows is crashed at every call too, and so is the recovery after that.
 //!
-//! `CRASH_RECOVERIES` says how many recoveries there are to be, about; without it a test build
-//! makes a few thousand, and an optimised one crashes at each call of two whole scripts.
-//! `CRASH_SCENARIO` repeats one scenario, with its calls.
+//! `CRASH_RECOVERIES` sets the approximate number of recoveries. The default covers two whole
+//! scripts, or a few thousand recoveries with debug assertions. `CRASH_SCENARIO` replays one
+//! scenario and prints its calls.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,5 +1,5 @@
-//! One call of a script fails, and the process lives on: no acknowledgement that is not true may
-//! come after it.
+//! I/O error injection: one call of a script fails and the process keeps running. It must not
+//! acknowledge anything that is not durable.
 
 use raftkv_storage::Error;
 use raftkv_test_support::disk::{SimDisk, Survival};

@@ -1,5 +1,5 @@
-//! A crash at every call in which the node's own writer puts a leader's snapshot in place and
-//! resets the log to it: one of the two alone would be a node that has lost all it acknowledged.
+//! Crash injection at every call of a snapshot installation. Storing the leader's snapshot and
+//! resetting the log must appear atomic, or the node could lose acknowledged entries.
 
 use std::collections::BTreeSet;
 use std::io::Read;

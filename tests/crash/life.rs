@@ -1,5 +1,5 @@
-//! A process that carries out a script on the simulated disk, and what may be found when it is
-//! gone.
+//! Script runner: one process lifetime on the simulated disk, and the states that recovery may find
+//! afterwards.
 
 use std::io::{Read, Write as _};
 

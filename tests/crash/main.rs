@@ -1,4 +1,5 @@
-//! Crashes, errors and rot on a simulated disk under the real log, snapshots and data directory.
+//! Crash-consistency tests: the real log, snapshots and data directory on a simulated disk, under
+//! crashes, I/O errors and corruption.
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 

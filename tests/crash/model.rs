@@ -1,4 +1,4 @@
-//! The simulated disk keeps its own rules: each of them, shown to bite.
+//! Tests of the simulated disk itself: each rule of its failure model has an observable effect.
 
 use std::collections::BTreeSet;
 use std::path::Path;

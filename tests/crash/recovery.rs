@@ -1,4 +1,4 @@
-//! What a server makes of its disk when snapshots and log do not say the same.
+//! Recovery when the snapshots and the log disagree.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

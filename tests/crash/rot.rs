@@ -1,11 +1,11 @@
-//! Rot at rest: every sector of every file of a closed node, decayed in every way.
+//! Corruption at rest: each kind of damage, in every sector of every file of a stopped node.
 //!
-//! Recovery refuses, or what it finds is no less than what was acknowledged. The only exception is
-//! the one that the log documents: damage to the very last batch with nothing behind it. A node
-//! that is closed in good order writes a mark behind it, and then there is no exception.
+//! Recovery must either fail or return everything that was acknowledged. The one exception,
+//! documented in the log, is damage to the last batch when nothing follows it. A clean shutdown
+//! writes a marker after that batch, which removes the exception.
 //!
-//! What was refused is repaired: the node comes back with its term and vote, knows that it has not
-//! all it acknowledged, and knows it still when it is started again.
+//! After a failed recovery the node is repaired. It keeps its term and vote, and remembers across
+//! restarts that it lacks acknowledged entries.
 
 use std::collections::BTreeMap;
 use std::fmt;

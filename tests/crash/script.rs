@@ -1,7 +1,7 @@
-//! What happens to a node's disk, as a list of steps, and what it holds after each of them.
+//! Storage workload: a list of steps, and the expected disk contents after each.
 //!
-//! Log and snapshots have histories of their own: a snapshot is written beside a log that is not
-//! synced yet. Each step says how far it takes either.
+//! The log and the snapshots have separate histories, because a snapshot can be written while the
+//! log is unsynced. Each step records how far it advances both.
 
 use bytes::Bytes;
 use raftkv_storage::keyspace::Keyspace;

@@ -1,7 +1,7 @@
-//! The rules of the paper, one short test each, in the paper's order.
+//! Conformance tests: one short test per rule of the Raft paper, in the paper's order.
 //!
-//! Numbers with § are sections of *In Search of an Understandable Consensus Algorithm (extended
-//! version)*; those of the thesis are marked as such. The rules are told in our own words.
+//! § refers to a section of *In Search of an Understandable Consensus Algorithm (extended
+//! version)*, unless the thesis is named. The rules are paraphrased.
 
 use bytes::Bytes;
 use raftkv::raft::{Envelope, Message, Options, ProgressState, Raft, Ready, Recovered, Role};

@@ -1,8 +1,8 @@
-//! Random lives of a cluster: whatever the network, the disks and the clocks do, the properties of
-//! Figure 3 hold, no read is stale, and once everything works again, so does the cluster.
+//! Randomised Raft test. Under network, disk and clock faults, the safety properties of Figure 3
+//! hold and no read is stale. Once the faults stop, the cluster makes progress again.
 //!
-//! A failure names its seed. `SEED=17 cargo test --test raft random` plays that one alone and
-//! prints all that happened; `SEEDS=10000` plays as many.
+//! A failure prints its seed. `SEED=17 cargo test --test raft random` replays one seed with a full
+//! trace; `SEEDS=10000` sets the number of seeds.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

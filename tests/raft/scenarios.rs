@@ -1,8 +1,12 @@
-//! Plays the scripts of `tests/scenarios`, each a conversation between servers, and compares every
-//! word.
+//! Golden-file tests: runs each script in `tests/scenarios` and compares the messages that the
+//! servers exchange with the recorded output.
 //!
-//! `UPDATE_GOLDENFILES=1 cargo test --test raft scenarios` writes down what is said now; read the
-//! difference before you keep it.
+//! ```text
+//! SCENARIO=figure_8 cargo test --test raft scenarios -- --nocapture    run and print one script
+//! UPDATE_GOLDENFILES=1 cargo test --test raft scenarios                record the current output
+//! ```
+//!
+//! Review the diff before committing newly recorded output.
 
 use std::error::Error;
 use std::panic::catch_unwind;

@@ -1,4 +1,4 @@
-//! What servers learn of each other beside what they say.
+//! Transport failure detection: a leader is notified when a follower stops.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

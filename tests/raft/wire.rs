@@ -1,4 +1,4 @@
-//! The bytes between servers: what goes in comes out, and what no server would send is refused.
+//! Peer wire format: messages round-trip, and malformed ones are rejected.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! Clients: one request at a time each, to whom they think leads, every value written once.
+//! Simulated clients. Each sends one request at a time to its presumed leader, and writes unique
+//! values.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

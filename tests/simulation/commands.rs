@@ -1,5 +1,5 @@
-//! Commands as a client of the Redis protocol sends them: in a pipeline, in a transaction, or one
-//! that waits. They are no operations of the history; whoever asks for them has a check of its own.
+//! Redis commands as pipelines, transactions or blocking calls. They are not part of the
+//! linearizability history; each workload checks its own.
 
 use std::fmt;
 

@@ -1,7 +1,7 @@
-//! What goes wrong, when, and for how long.
+//! Fault injection: starts and ends each kind of fault.
 //!
-//! No plan destroys the last good copy: at any time the servers whose sectors have rotted, and that
-//! have not been repaired, and those that have lost their disks for good are a minority.
+//! The last good copy is never destroyed: servers with unrepaired corruption or a permanently lost
+//! disk are always a minority.
 
 use std::path::Path;
 

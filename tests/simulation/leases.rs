@@ -1,4 +1,4 @@
-//! Reads on leases: who counts on them, and what has to be so for them to be right.
+//! Leader leases: which servers use them, and the conditions under which lease reads are correct.
 
 use std::fmt;
 

@@ -1,17 +1,16 @@
-//! Deterministic simulation: whole clusters of the real code, on a simulated network, disk and
-//! clock, in one thread, from one seed.
+//! Deterministic simulation: clusters of real replicas on a simulated network, disk and clock, in
+//! one thread, driven by one seed.
 //!
 //! ```text
 //! cargo test --test simulation -- --seeds 5000 [--first 1] [--minutes 10]
-//! cargo test --test simulation -- --seed 17    one run, with all that happens
-//! cargo test --test simulation -- --rot        each sector of one node decays, each file is gone
+//! cargo test --test simulation -- --seed 17    one run, with a full trace
+//! cargo test --test simulation -- --rot        corrupt each sector, delete each file of one node
 //! ```
 //!
-//! A run that fails is shrunk: as many faults and clients as possible are left out as long as it
-//! still fails, and the shortest is printed with the command that plays it again.
+//! A failing run is shrunk by removing faults and clients while it still fails, and is printed with
+//! the command that replays it.
 //!
-//! That it would find what is wrong is shown by bugs that are planted: `bugs/` has them as patches,
-//! and `.ci/planted-bugs` plays with one after the other.
+//! `bugs/` holds planted bugs. `.ci/planted-bugs` applies each and checks that it is caught.
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 

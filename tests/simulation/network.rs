@@ -1,7 +1,7 @@
-//! The network: every message arrives some time later, or never, or more than once.
+//! Simulated network that delays, drops and duplicates messages.
 //!
-//! A link goes one way. On a healthy one messages stay in order, as on the streams of the real
-//! transport; the core promises more than that, and so there are faults that reorder.
+//! Links are one-way. A healthy link preserves order, like the real transport's streams. Raft must
+//! not depend on that, so some faults reorder messages.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;

@@ -1,7 +1,7 @@
-//! What a seed stands for: how large the cluster is, what it is asked, and what goes wrong.
+//! Run plan derived from a seed: cluster size, workload and enabled faults.
 //!
-//! Swarm testing: each run has only some kinds of trouble, drawn anew. Runs in which everything
-//! goes wrong at once hide the bugs that need one thing to go wrong for long.
+//! This is swarm testing: each run enables a random subset of faults. Enabling all of them would
+//! hide bugs that need one fault to persist.
 
 use std::ops::Range;
 

@@ -1,5 +1,5 @@
-//! The process of a simulated server: the small loop that the real one has around a `Replica`,
-//! with the same order of steps.
+//! Simulated server process: an event loop around a `Replica`, with the same order of steps as the
+//! real node.
 
 mod reports;
 mod serving;

@@ -1,4 +1,4 @@
-//! What is to happen, by time, and at one time in the order of coming.
+//! Event queue, ordered by time and then by insertion.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

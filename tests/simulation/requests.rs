@@ -1,5 +1,4 @@
-//! Operations of a history as the store's requests, and the store's replies as those of the
-//! history.
+//! Conversion of history operations to commands, and of their replies back to history results.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Runs seeds, reports what they were like, and makes a failure small.
+//! Simulation runner: parses arguments, runs seeds, prints statistics and shrinks failures.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -27,10 +27,21 @@ const ALL_KINDS_AFTER: u64 = 300;
 
 const TEST: &str = "cargo test --test simulation --";
 const USAGE: &str = "\
-usage: simulation [--seeds N] [--first N] [--minutes N] [--no-shrink]
-       simulation --seed N [--without FAULT,...] [--clients N] [--workers WORK,...] [--quiet]
-       simulation --rot [--seed N] [--case N]
-       simulation --list-faults";
+usage: cargo test --test simulation -- [OPTIONS]
+
+  --seeds N             run N seeds (default 300)
+  --first N             start at seed N (default 1)
+  --minutes N           run seeds for N minutes
+  --no-shrink           report a failure without minimising it
+  --seed N              run one seed and print its trace
+  --quiet               with --seed, omit the trace
+  --without FAULT,...   disable these faults
+  --clients N           override the number of clients
+  --workers WORK,...    override the extra workloads
+  --rot                 corrupt each sector and delete each file of one node, in turn
+  --case N              with --rot, run one case
+  --list-faults         print the fault names
+";
 
 /// What the command line asks for.
 #[derive(Clone, Debug)]
@@ -69,7 +80,7 @@ fn arguments() -> Result<Option<Arguments>, String> {
     let mut words = std::env::args().skip(1);
     while let Some(word) = words.next() {
         let mut number = || {
-            let value = words.next().ok_or(format!("{word} wants a number"))?;
+            let value = words.next().ok_or(format!("{word} needs a number"))?;
             value.parse::<u64>().map_err(|_| format!("{word}: {value} is not a number"))
         };
         match word.as_str() {
@@ -82,17 +93,17 @@ fn arguments() -> Result<Option<Arguments>, String> {
             "--seed" => arguments.seed = Some(number()?),
             "--clients" => arguments.clients = Some(usize::try_from(number()?).unwrap_or(1)),
             "--workers" => {
-                let names = words.next().ok_or("--workers wants kinds of work")?;
+                let names = words.next().ok_or("--workers needs workload names")?;
                 let work = |name: &str| Work::ALL.into_iter().find(|work| work.name() == name);
                 let workers = names.split(',').filter(|name| !name.is_empty());
                 let workers: Option<Vec<Work>> = workers.map(work).collect();
-                arguments.workers = Some(workers.ok_or(format!("there is no work {names}"))?);
+                arguments.workers = Some(workers.ok_or(format!("unknown workload in {names}"))?);
             }
             "--without" => {
-                let names = words.next().ok_or("--without wants names of faults")?;
+                let names = words.next().ok_or("--without needs fault names")?;
                 for name in names.split(',').filter(|name| !name.is_empty()) {
                     let fault = Fault::ALL.iter().find(|fault| fault.name() == name);
-                    arguments.without.push(*fault.ok_or(format!("there is no fault {name}"))?);
+                    arguments.without.push(*fault.ok_or(format!("unknown fault {name}"))?);
                 }
             }
             "--rot" => arguments.rot = true,
@@ -105,6 +116,7 @@ fn arguments() -> Result<Option<Arguments>, String> {
             }
             // What `cargo test` hands to every test program.
             "--nocapture" | "--include-ignored" | "--ignored" | "-q" => {}
+            "--help" | "-h" => return Err(USAGE.into()),
             "--list" => return Ok(None),
             word if word.starts_with("--test-threads") => {}
             // A filter of tests: this program is one test.
@@ -113,11 +125,11 @@ fn arguments() -> Result<Option<Arguments>, String> {
                     return Ok(None);
                 }
             }
-            word => return Err(format!("{word} is not known\n{USAGE}")),
+            word => return Err(format!("unknown option {word}\n{USAGE}")),
         }
     }
     if arguments.case.is_some() && !arguments.rot {
-        return Err(format!("--case is one of --rot\n{USAGE}"));
+        return Err(format!("--case needs --rot\n{USAGE}"));
     }
     Ok(Some(arguments))
 }
@@ -358,7 +370,7 @@ fn play_rot(seed: u64, case: Option<usize>) -> ExitCode {
         }
     };
     if let Some(case) = case.filter(|case| *case >= decays.len()) {
-        println!("there is no case {case} of {}", decays.len());
+        println!("--case {case} is out of range: there are {} cases", decays.len());
         return ExitCode::from(2);
     }
     let mut outcomes = Vec::new();

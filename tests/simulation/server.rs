@@ -1,4 +1,4 @@
-//! A simulated machine: its disk, its clock, and the lives of the process on it.
+//! Simulated machine: its disk, its clock, and the starts and crashes of its process.
 
 use raftkv::limits::Limits;
 use raftkv::persist::{self, Writer};

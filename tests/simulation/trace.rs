@@ -1,4 +1,4 @@
-//! What happened, as a number that two runs can be compared by, and as text for people.
+//! Event trace: a digest for checking determinism, and optional text output.
 
 /// Collects a run's events.
 #[derive(Debug, Default)]

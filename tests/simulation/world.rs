@@ -1,4 +1,4 @@
-//! One run: a clock that jumps from event to event, and all that can happen.
+//! Discrete-event loop and state of one simulation run.
 
 pub(crate) mod rot;
 

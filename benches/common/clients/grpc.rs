@@ -1,8 +1,7 @@
-//! etcd's own API, over gRPC.
+//! gRPC client for etcd.
 //!
-//! The two calls that a load needs, and their messages, stand here as in etcd's `rpc.proto`. The
-//! crate etcd-client speaks through the same tonic, but can only be built where `protoc` is
-//! installed.
+//! The two calls and their messages are declared here, matching etcd's `rpc.proto`. The etcd-client
+//! crate also uses tonic, but needs `protoc` to build.
 
 use bytes::Bytes;
 use tokio::task::JoinSet;

@@ -1,4 +1,4 @@
-//! HTTP/1.1 with connections that are kept: our API, and etcd's JSON gateway.
+//! Keep-alive HTTP/1.1 client for raftkv's API and etcd's JSON gateway.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;

@@ -1,8 +1,7 @@
-//! Clients of the load generator: one small trait, and the protocols behind it.
+//! Protocol clients of the load generator, behind one trait.
 //!
-//! They say what the load needs and nothing more, so that little of the machine goes to them: RESP
-//! and HTTP/1.1 over a bare socket, with requests written by hand. Only gRPC is heavier, for it
-//! takes all of HTTP/2.
+//! They are minimal, to leave the CPU to the servers: RESP and HTTP/1.1 requests are written
+//! directly to the socket. The gRPC client is heavier, because it needs a full HTTP/2 stack.
 
 pub(crate) mod grpc;
 pub(crate) mod http;

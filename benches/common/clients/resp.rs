@@ -1,4 +1,4 @@
-//! The Redis protocol: SET and GET, any number at once.
+//! RESP client: pipelined SET and GET.
 
 use bytes::{Buf, BytesMut};
 use tokio::io::AsyncWriteExt;

@@ -1,4 +1,4 @@
-//! The JSON API over real connections, on a node that is a keyspace in memory.
+//! HTTP API tests over real connections, against a mock store.
 
 mod api;
 mod errors;

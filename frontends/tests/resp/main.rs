@@ -1,4 +1,4 @@
-//! The Redis protocol, byte by byte, on a node that is a keyspace in memory.
+//! Byte-level tests of the Redis protocol, against a mock store.
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 

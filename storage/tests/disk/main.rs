@@ -1,4 +1,4 @@
-//! The log, snapshots and the data directory on real files.
+//! Tests of the write-ahead log, snapshots and the data directory on real files.
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 

@@ -1,5 +1,4 @@
-//! The keyspace, by its commands: what they do alone, and what a real redis-server answers to the
-//! same.
+//! Keyspace tests: command behaviour, and differential tests against a real redis-server.
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 

@@ -1,6 +1,6 @@
-//! The application of commands, on two replicas: one plays all entries, the other is written into a
-//! snapshot and read back in the middle. Replies, digests and bytes are the same; and no view sees
-//! what is written after it.
+//! Fuzz target for command execution. Two replicas apply the same entries, and one is restored from
+//! a snapshot midway. Their replies, digests and bytes must match, and no view may see a later
+//! write.
 
 use bytes::Bytes;
 use raftkv_storage::keyspace::command::{Batch, Spec, Stamp, by_id, is_valid};

@@ -1,7 +1,7 @@
-//! HTTP against a model: whatever is sent is answered in JSON that can be understood, and what was
-//! accepted is there.
+//! Fuzz target for the HTTP API, checked against a model: responses are valid JSON, and accepted
+//! writes are stored.
 //!
-//! An input is the bytes of one connection, or a list of requests whose outcomes are known.
+//! An input is either the raw bytes of a connection or a list of requests with known outcomes.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;

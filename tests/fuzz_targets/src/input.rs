@@ -1,4 +1,4 @@
-//! Bytes as decisions: a target draws what it does from the front of its input.
+//! Fuzz input decoder: consumes bytes from the front and turns them into choices.
 
 /// What is left of an input. When nothing is, everything drawn is zero or empty.
 pub(crate) struct Input<'a>(&'a [u8]);

@@ -1,7 +1,8 @@
-//! What libFuzzer runs, as plain functions of bytes: each plays its input against the real code,
-//! and panics when something holds no longer.
+//! Fuzz targets. Each is a function that runs a byte string against the real code and panics if an
+//! invariant is violated.
 //!
-//! `tests/corpus.rs` plays the committed inputs in a plain `cargo test`; `.ci/fuzz` looks for more.
+//! This crate's `corpus` test replays the committed inputs. `.ci/fuzz` searches for new ones with
+//! libFuzzer.
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 

@@ -1,8 +1,8 @@
-//! The log after its files were damaged: it opens as what it once was, or says which file is bad.
+//! Fuzz target for log recovery: a damaged log opens in an earlier valid state, or the error names
+//! the bad file.
 //!
-//! The input is a life of a log on a simulated disk, and then what happens to the files. Damage
-//! that changes bytes blindly must be found by the checksums; forged records, with right ones,
-//! must at least harm nobody.
+//! An input is a sequence of log operations on a simulated disk, followed by damage to the files.
+//! Checksums must detect random damage. Forged records with valid checksums must not cause a panic.
 
 use std::path::{Path, PathBuf};
 

@@ -1,8 +1,9 @@
-//! One server among peers that say anything: it never panics, and keeps its own promises.
+//! Fuzz target for Raft: a server that receives arbitrary messages never panics and keeps its local
+//! invariants.
 //!
-//! The input is a life of the server: ticks, clients, its disk, restarts, and messages. These go
-//! through the bytes of `proto/raft.proto`, made from a few choices near the server's state, or
-//! given as they are.
+//! An input is a sequence of ticks, client requests, disk events, restarts and messages. Messages
+//! pass through the encoding of `proto/raft.proto`. They are either raw bytes or built from values
+//! close to the server's state.
 
 use std::collections::{BTreeMap, BTreeSet};
 

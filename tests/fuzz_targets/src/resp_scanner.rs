@@ -1,7 +1,7 @@
-//! The scanner of requests against `redis_protocol`, and against itself in other pieces.
+//! Fuzz target for the RESP request parser. It must agree with `redis_protocol`, and give the same
+//! result however the bytes are split.
 //!
-//! The first byte says how many pieces there are, the next ones how long they are, in turns; the
-//! rest is what a client sends.
+//! An input is a count of chunk lengths, those lengths (used cyclically), and the client's bytes.
 
 use std::ops::Range;
 

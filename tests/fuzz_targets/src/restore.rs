@@ -1,7 +1,7 @@
-//! RESTORE of bytes with a right footer, as no server need have written them: they are refused, or
-//! they are a value like any other, of which DUMP makes bytes that restore the same.
+//! Fuzz target for RESTORE, with arbitrary payloads and a valid footer. A payload is either
+//! rejected or yields an ordinary value that round-trips through DUMP.
 //!
-//! An input is a few commands for the key, and the value.
+//! An input is a few commands on the key, followed by the payload.
 
 use raftkv_storage::keyspace::command::{Batch, Stamp, lookup};
 use raftkv_storage::keyspace::{Keyspace, Reply};

@@ -1,5 +1,5 @@
-//! Snapshots that are damaged, forged, or come in pieces: what is read is what was written, or an
-//! error that names the file.
+//! Fuzz target for reading damaged, forged or chunked snapshots. The result is the data that was
+//! written, or an error that names the file.
 
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};

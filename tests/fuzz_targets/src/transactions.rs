@@ -1,10 +1,9 @@
-//! Connections with MULTI, WATCH and EXEC in what their clients send, against a model: commands one
-//! by one, on a connection that knows no transactions.
+//! Fuzz target for MULTI, WATCH and EXEC. The model runs the same commands one by one, on a
+//! connection without transactions.
 //!
-//! The first byte says how many pieces there are, the next ones how long they are, in turns; the
-//! rest is what a client sends. Whatever it is, what comes back is replies, and no more than there
-//! are requests. If all of it are commands whose replies follow from the commands before them, each
-//! reply is that of the model, byte for byte.
+//! An input is a count of chunk lengths, those lengths (used cyclically), and the client's bytes.
+//! The output must be well-formed, with at most one reply per request. If all commands are
+//! deterministic, the replies must equal the model's byte for byte.
 
 use std::cell::OnceCell;
 use std::sync::Arc;

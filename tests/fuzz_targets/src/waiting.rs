@@ -1,9 +1,9 @@
-//! Clients that wait, on replicas without a process: they come, are served, leave, run out of time
-//! and lose their leader in any order, while others write.
+//! Fuzz target for blocking commands on in-memory replicas. Clients block, are served, disconnect,
+//! time out and lose their leader in any order, while others write.
 //!
-//! Nobody is told twice, no element is given twice, none is lost that nobody removes; whoever came
-//! first is served first; when all is quiet nobody waits for what is there; and who waits no longer
-//! is forgotten.
+//! Invariants: no client gets two replies; no element is duplicated or lost; clients are served in
+//! FIFO order; once the cluster is idle, no client is blocked on available data; and unblocked
+//! clients leave no state behind.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Commands that wait: who gets what comes, in which order, and what those hear who get nothing. On
-//! replicas without a process around them.
+//! Blocking commands: which blocked client is served, in which order, and the replies to clients
+//! that are not served.
 
 use raftkv::replica::{Outcome, RequestId};
 use raftkv_frontends::Error;

@@ -1,5 +1,5 @@
-//! XREAD and XREADGROUP that wait: all who only read get what comes, and one in each group. On
-//! replicas without a process around them.
+//! Blocking XREAD and XREADGROUP: a new entry goes to every plain reader, and to one consumer per
+//! group.
 
 use raftkv::replica::{Outcome, RequestId};
 use raftkv_storage::keyspace::Reply;

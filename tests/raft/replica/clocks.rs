@@ -1,4 +1,4 @@
-//! When a key dies: at a time in the log, whatever any server's clock says.
+//! Key expiry follows the timestamps in the log, regardless of any node's own clock.
 
 use raftkv::replica::RequestId;
 use raftkv_frontends::AdminAction;

@@ -1,5 +1,5 @@
-//! Entries that take long to apply: the cluster goes on meanwhile, and all that needs what they
-//! bring waits for it, in order. On replicas without a process around them.
+//! Entries that are slow to apply: the cluster keeps running, and requests that depend on them wait
+//! in order.
 
 use raftkv::limits::Limits;
 use raftkv::raft::{Envelope, Message, Options, Role};

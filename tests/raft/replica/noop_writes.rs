@@ -1,5 +1,5 @@
-//! Writes that would change nothing: answered as reads are, and right also where something comes
-//! between the look at them and the answer.
+//! No-op writes: they are served like reads, and stay correct when the state changes between the
+//! dry run and the reply.
 
 use raftkv::raft::{Envelope, Message, Options};
 use raftkv::replica::{LeaseReads, RequestId};

@@ -1,5 +1,4 @@
-//! What becomes of a request: done, not done, or unknown. Each exactly once, on replicas without a
-//! process around them.
+//! Request outcomes: every request resolves exactly once, as done, not done or unknown.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! An increment that was acknowledged was applied once, one that was refused not at all, and one
-//! of which nothing is known at most once.
+//! Counter check: an increment is applied once if acknowledged, never if rejected, and at most once
+//! if its outcome is unknown.
 
 use std::collections::BTreeMap;
 

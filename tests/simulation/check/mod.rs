@@ -1,6 +1,6 @@
-//! What must be true, whatever happens: one file for each kind of promise.
+//! Invariant checkers, one file per property.
 //!
-//! A checker panics with its name and what it saw; the run's seed is added outside.
+//! A checker panics with its name and the violation. The runner adds the seed.
 
 pub(crate) mod counters;
 pub(crate) mod elections;

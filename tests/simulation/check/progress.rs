@@ -1,4 +1,5 @@
-//! What one server knows only grows: its term for ever, commit and applied as long as it lives.
+//! Monotonicity check: a server's term never decreases, and its commit and applied indexes never
+//! decrease between restarts.
 
 use std::collections::BTreeMap;
 

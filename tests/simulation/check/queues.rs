@@ -1,5 +1,5 @@
-//! What is handed over is handed to one: no element is taken twice, none that was refused is seen,
-//! and none that was acknowledged is lost, but to one who has not heard what it took.
+//! Queue check: no element is delivered twice, and no rejected element appears. An acknowledged
+//! element may be missing only if a pop had an unknown outcome.
 
 use std::collections::BTreeMap;
 

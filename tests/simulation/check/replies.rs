@@ -1,5 +1,5 @@
-//! Each request is answered at most once, by the server that took it, and with replies that
-//! belong to it.
+//! Reply check: each request is answered at most once, by the server that accepted it, with its own
+//! replies.
 
 use std::collections::BTreeMap;
 

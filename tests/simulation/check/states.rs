@@ -1,9 +1,8 @@
-//! Equal logs make equal states: at one index every keyspace has one digest, and every server the
-//! same configuration.
+//! State check: at the same index, all servers have the same keyspace digest and configuration.
 //!
-//! To look at a state is to look at every key, so not every state is looked at: those at every
-//! eighth index are, those that become a snapshot or come from one, and the last. What differs
-//! stays different until it is written over, and clients go on to new keys every few seconds.
+//! A digest reads every key, so states are sampled: every eighth index, each snapshot taken or
+//! restored, and the final state. A divergence lasts until it is overwritten, and clients move to
+//! new keys every few seconds, so sampling rarely misses one.
 
 use std::collections::BTreeMap;
 

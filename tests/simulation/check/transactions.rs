@@ -1,5 +1,5 @@
-//! A transaction is done as a whole or not at all, with nothing between: amounts that are moved
-//! keep their sum, and a count that is written only if it is as it was read misses none.
+//! Atomicity and isolation check: transfers preserve their sum, and a counter updated under WATCH
+//! loses no increment.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! One vote in a term, and neither vote nor term is forgotten: what has left a server is still
-//! known to it after a crash.
+//! Vote check: a server votes once per term, and any vote or term that it has sent survives a
+//! crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 

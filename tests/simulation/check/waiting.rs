@@ -1,5 +1,5 @@
-//! Nobody waits for long beside what they wait for: an attempt is proposed as soon as there is
-//! something, and served when it is applied.
+//! Liveness check for blocked clients: once data is available, a retry must be proposed promptly
+//! and answered when it is applied.
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::types::Index;

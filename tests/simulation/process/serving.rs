@@ -1,5 +1,4 @@
-//! Clients' requests at a process: who waits for an answer, who for something to come, and when
-//! each is told.
+//! Client request handling in a simulated process: pending requests, blocked clients and replies.
 
 use raftkv::raft::Role;
 use raftkv::replica::{Outcome, RequestId};

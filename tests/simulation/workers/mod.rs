@@ -1,5 +1,4 @@
-//! Clients whose requests are no operations of the history, because nobody could search an order
-//! for them: each kind has a check of its own instead.
+//! Workloads that the linearizability checker cannot model. Each has its own check.
 
 pub(crate) mod queues;
 mod transactions;

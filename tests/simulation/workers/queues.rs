@@ -1,5 +1,5 @@
-//! Elements that are handed over, each made once: by lists, by a sorted set, by a stream with a
-//! group; to whoever asks, or waits.
+//! Queue workload: unique elements pass through lists, a sorted set and a stream's consumer group,
+//! to polling and blocked consumers.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Amounts that are moved between two places, and counts that are read, watched and written.
+//! Transaction workload: transfers between two balances, and counters updated under WATCH.
 
 use raftkv_storage::keyspace::{Reply, View};
 use raftkv_test_support::random::Random;

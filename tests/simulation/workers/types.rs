@@ -1,5 +1,5 @@
-//! Commands of all types, drawn as those are that are compared with Redis. Nobody looks at the
-//! replies, but at how many there are; what counts is that every server makes the same of them.
+//! Mixed workload of all data types, from the generators of the differential tests. Only the number
+//! of replies is checked here; the purpose is to detect replicas that diverge.
 
 use raftkv_storage::keyspace::{Reply, View};
 use raftkv_test_support::generators::{self, Generator};

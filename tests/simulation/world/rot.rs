@@ -1,9 +1,9 @@
-//! Rot at rest, in a cluster: each sector of each file of one node of three; and each file is gone.
+//! Corruption sweep (`--rot`): corrupts each sector, and deletes each file, of one node of three.
 //!
-//! The node says that it cannot start on what it holds, or what has decayed was of no use to it.
-//! In both cases it is as good as the others in the end: it takes back from the leader what it has
-//! lost. Meanwhile everything is checked that is checked in any run, so it serves nothing and votes
-//! for nobody on the strength of what it lost, and nothing that was acknowledged is missing.
+//! Either the node refuses to start or the damaged data was not needed. In both cases it must end
+//! up with the same state as the others, fetching lost data from the leader. All the usual checkers
+//! run, so the node must not serve or vote on the basis of lost data, and no acknowledged write may
+//! be missing.
 
 use std::fmt;
 use std::path::{Path, PathBuf};

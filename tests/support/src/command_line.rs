@@ -1,10 +1,10 @@
-//! The command line of a test program that is its own harness. Some words are for it; others are
-//! those that `cargo test` hands to every test program, and that it has to bear with.
+//! Argument parsing for the system test suites, which run without libtest. They must also accept
+//! the libtest options and filters that `cargo test` passes to every test binary.
 
 use std::process::ExitCode;
 
-/// Options of the usual harness that say nothing to a program that is a single test.
-const IDLE: [&str; 10] = [
+/// libtest options that have no effect on a suite.
+const IGNORED: [&str; 10] = [
     "--bench",
     "--exact",
     "--ignored",
@@ -16,31 +16,35 @@ const IDLE: [&str; 10] = [
     "--test",
     "-q",
 ];
-/// Those that have a value, behind `=` or as the next word.
-const IDLE_WITH_VALUE: [&str; 6] =
+/// Ignored options that take a value, after `=` or as the next argument.
+const IGNORED_WITH_VALUE: [&str; 6] =
     ["--color", "--format", "--logfile", "--skip", "--test-threads", "-Z"];
 
-/// The words that have not been read yet.
-pub struct Words {
-    program: &'static str,
+/// Iterator over the remaining arguments of a suite.
+pub struct Parser {
+    suite: &'static str,
     usage: String,
     rest: std::vec::IntoIter<String>,
 }
 
-impl Words {
-    /// Returns those that this program was started with.
-    pub fn of(program: &'static str, usage: String) -> Self {
-        let words: Vec<String> = std::env::args().skip(1).collect();
-        Self { program, usage, rest: words.into_iter() }
-    }
+impl Iterator for Parser {
+    type Item = String;
 
-    pub fn next(&mut self) -> Option<String> {
+    fn next(&mut self) -> Option<String> {
         self.rest.next()
     }
+}
 
-    /// Returns the word behind an option.
+impl Parser {
+    /// Starts after the subcommand, which is the suite's name.
+    pub fn new(suite: &'static str, usage: String) -> Self {
+        let words: Vec<String> = std::env::args().skip(2).collect();
+        Self { suite, usage, rest: words.into_iter() }
+    }
+
+    /// Returns the value that follows an option.
     pub fn value(&mut self, option: &str) -> Result<String, String> {
-        self.next().ok_or_else(|| self.error(&format!("{option} wants a value")))
+        self.next().ok_or_else(|| self.error(&format!("{option} needs a value")))
     }
 
     pub fn number(&mut self, option: &str) -> Result<u64, String> {
@@ -48,30 +52,34 @@ impl Words {
         value.parse().map_err(|_| self.error(&format!("{option}: {value} is not a number")))
     }
 
-    /// Takes a word that is not for this program in particular. Returns false if nothing is to be
-    /// run: what was asked for is a list of tests, or others than this one.
-    pub fn pass(&mut self, word: &str) -> Result<bool, String> {
+    /// Handles an argument that the suite does not define. Returns false if the suite should not
+    /// run: it is filtered out, or help or a list of tests was requested.
+    pub fn libtest_argument(&mut self, word: &str) -> Result<bool, String> {
         let (option, value) = word.split_once('=').map_or((word, None), |(o, v)| (o, Some(v)));
-        if IDLE_WITH_VALUE.contains(&option) {
+        if IGNORED_WITH_VALUE.contains(&option) {
             let value = value.map_or_else(|| self.value(option), |value| Ok(value.to_owned()))?;
-            return Ok(option != "--skip" || !self.program.contains(&value));
+            return Ok(option != "--skip" || !self.suite.contains(&value));
         }
         match word {
+            "--help" | "-h" => {
+                println!("{}", self.usage);
+                Ok(false)
+            }
             "--list" => Ok(false),
-            word if IDLE.contains(&word) => Ok(true),
-            word if word.starts_with('-') => Err(self.error(&format!("{word} is not known"))),
-            // A filter of tests: this program is one test.
-            word => Ok(self.program.contains(word)),
+            word if IGNORED.contains(&word) => Ok(true),
+            word if word.starts_with('-') => Err(self.error(&format!("unknown option {word}"))),
+            // A test name filter. The whole suite counts as one test.
+            word => Ok(self.suite.contains(word)),
         }
     }
 
-    /// Returns what to say of a command line that asks for what there is not.
+    /// Formats a usage error.
     pub fn error(&self, what: &str) -> String {
-        format!("{}: {what}\n{}", self.program, self.usage)
+        format!("{}: {what}\n{}", self.suite, self.usage)
     }
 }
 
-/// Runs what the command line asks for, if that is anything.
+/// Runs a suite with its parsed arguments, if any, or reports the usage error.
 pub fn run<A>(asked: Result<Option<A>, String>, run: impl FnOnce(A) -> ExitCode) -> ExitCode {
     match asked {
         Ok(Some(arguments)) => run(arguments),
@@ -83,7 +91,7 @@ pub fn run<A>(asked: Result<Option<A>, String>, run: impl FnOnce(A) -> ExitCode)
     }
 }
 
-/// Returns the command that runs a test program with these words.
-pub fn again(program: &str, words: &str) -> String {
-    format!("cargo test --test system -- {program} {words}")
+/// Returns the command that runs a suite with these arguments.
+pub fn replay_command(suite: &str, words: &str) -> String {
+    format!("cargo test --test system -- {suite} {words}")
 }

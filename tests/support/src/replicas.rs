@@ -1,4 +1,4 @@
-//! Replicas without a process around them, joined by a network that a test can cut.
+//! In-memory replica harness, with a network that tests can partition.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,5 +1,4 @@
-//! What the tests of the log share: a fast directory, short ways to write entries, and a look at
-//! the bytes.
+//! Write-ahead log test helpers: temporary directories, entry constructors and segment parsing.
 
 use std::path::{Path, PathBuf};
 

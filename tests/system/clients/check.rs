@@ -1,8 +1,8 @@
-//! Whether what a program was told is true: the leader is asked for all of it.
+//! Verification of a workload's logged outcomes against the data on the leader.
 //!
-//! A client that sends again what it has got no answer to may do a thing twice: once on the leader
-//! that died before it could answer, and once on the next. So each kill may cost one of what a
-//! worker had under way, and no more; a client that does not send again may do nothing twice.
+//! A client that retries unanswered requests can execute one twice: on the old leader and on the
+//! new one. Such a client is allowed one duplicate per kill of what each worker had in flight.
+//! Other clients are allowed none.
 
 use std::collections::{BTreeMap, BTreeSet};
 

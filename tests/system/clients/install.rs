@@ -1,5 +1,5 @@
-//! Where the clients come from: each from the registry of its language, in the version that is
-//! asked for, once, beside what cargo builds.
+//! Installs a pinned version of each client library from its package registry into cargo's target
+//! directory, once.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

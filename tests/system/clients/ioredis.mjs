@@ -1,10 +1,8 @@
-// ioredis in mixed traffic, through whatever becomes of the leader:
-// `ioredis.mjs DIRECTORY PORT...`.
+// Failover workload for ioredis: `ioredis.mjs DIRECTORY PORT...`.
 //
-// DIRECTORY is where npm has put ioredis. One Cluster for all, with its default settings; those
-// that wait or watch have one each, for both need a connection of their own. Each is made once.
-// What becomes of an operation is told on standard output, a line each, as tests/system/clients/ledger.rs
-// reads it. It ends when its standard input does.
+// DIRECTORY is where npm installed ioredis. Workers share one Cluster with default settings, except
+// those that block or WATCH, which need their own connection. Each is created once. Prints one line
+// per operation, in the format of ledger.rs, and exits when standard input closes.
 
 import { writeSync } from "node:fs";
 import { createRequire } from "node:module";

@@ -1,4 +1,4 @@
-//! What a program has told of its operations, a line each.
+//! Parser for the operation log of a workload program, one line per operation.
 //!
 //! ```text
 //! set done 81234567890 set=s17
@@ -6,17 +6,17 @@
 //! KIND OUTCOME NANOSECONDS FACT... # WHY
 //! ```
 //!
-//! The outcome is `done`, `refused` (nothing was done), or `unknown`; the time is that of the
-//! system's monotonic clock. A fact is what is so if the operation was done:
+//! The outcome is `done`, `refused` (not executed) or `unknown`. The time is from the system's
+//! monotonic clock. The facts hold if the operation was executed:
 //!
 //! ```text
-//! set=KEY            KEY holds v:KEY; nobody else writes KEY
-//! add=KEY            KEY holds a number that is greater by one
-//! push=LIST=VALUE    LIST has VALUE at its end; the program pushes it once
-//! pop=LIST=VALUE     VALUE is gone from LIST
+//! set=KEY            KEY holds v:KEY, and has no other writer
+//! add=KEY            KEY was incremented by one
+//! push=LIST=VALUE    VALUE, which is unique, was appended to LIST
+//! pop=LIST=VALUE     VALUE was removed from LIST
 //! move=VALUE         VALUE is in {m}to
 //! xadd=VALUE         an entry of `stream` holds VALUE
-//! xack=ID            nobody is still to acknowledge ID in group g of `stream`
+//! xack=ID            ID is no longer pending in group g of `stream`
 //! ```
 
 use std::collections::BTreeMap;

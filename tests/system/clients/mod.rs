@@ -1,20 +1,18 @@
-//! Real clients: redis-py, redis-rs and ioredis in mixed traffic, while the leader is killed.
+//! Client library tests: redis-py, redis-rs and ioredis under mixed traffic during failovers.
 //!
 //! ```text
-//! cargo test --test system -- clients --all                       every client
-//! cargo test --test system -- clients --only redis-py-cluster     one of them
-//! cargo test --test system -- clients --all --install             fetch and build them, and play none
+//! cargo test --test system -- clients --all
+//! cargo test --test system -- clients --only redis-py-cluster
 //! ```
 //!
-//! Each has a cluster of three real processes to itself. A program, written in the client's
-//! language, makes its clients once and then writes, counts, queues, waits, reads streams, sends
-//! pipelines and transactions, all at once, and tells of each operation what it was told. Three
-//! times the leader is killed in mid-traffic. After each, every kind of traffic must go on by
-//! itself; in the end the new leader must have all that was acknowledged. And whether that can be
-//! seen is tried each time: something of each sort is taken away, and must be missed.
+//! Each library gets its own three-node cluster. A workload program creates its clients once, then
+//! concurrently runs writes, counters, queues, blocking pops, streams, pipelines and transactions,
+//! and logs every outcome. The leader is killed three times. All traffic must resume unaided, and
+//! the final leader must hold every acknowledged write. Each run also tests the check itself, by
+//! deleting data that it must then report as missing.
 //!
-//! What is needed is fetched once. A plain `cargo test` plays one client with one kill, if that is
-//! there already.
+//! Libraries are downloaded once. A plain `cargo test` runs one client with one kill, if it is
+//! already installed.
 
 mod check;
 mod install;
@@ -25,7 +23,7 @@ mod spoil;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::{Command, ExitCode};
 
-use raftkv_test_support::command_line::{self, Words};
+use raftkv_test_support::command_line::{self, Parser};
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::{Cluster, wait_for};
 
@@ -149,10 +147,19 @@ impl Arguments {
     }
 }
 
+const USAGE: &str = "\
+usage: cargo test --test system -- clients [OPTIONS]
+
+  --all                 test every client library
+  --only NAME           test this client (repeatable)
+  --kills N             kill the leader N times (default 3; 1 in the short form)
+  --install             only download and build the selected clients
+  --verbose             print more detail
+";
+
 fn arguments() -> Result<Option<Arguments>, String> {
     let names = CLIENTS.each_ref().map(|client| client.name).join(", ");
-    let usage = "usage: clients [--all | (--only NAME)...] [--kills N] [--install] [--verbose]";
-    let mut words = Words::of("clients", format!("{usage}\nclients: {names}"));
+    let mut words = Parser::new("clients", format!("{USAGE}\nclients: {names}"));
     let mut arguments =
         Arguments { all: false, only: Vec::new(), kills: 0, installs: false, is_verbose: false };
     while let Some(word) = words.next() {
@@ -161,14 +168,14 @@ fn arguments() -> Result<Option<Arguments>, String> {
             "--only" => {
                 let name = words.value(&word)?;
                 if !CLIENTS.iter().any(|client| client.name == name) {
-                    return Err(words.error(&format!("there is no client {name}")));
+                    return Err(words.error(&format!("unknown client {name}")));
                 }
                 arguments.only.push(name);
             }
             "--kills" => arguments.kills = usize::try_from(words.number(&word)?).unwrap(),
             "--install" => arguments.installs = true,
             "--verbose" => arguments.is_verbose = true,
-            word if !words.pass(word)? => return Ok(None),
+            word if !words.libtest_argument(word)? => return Ok(None),
             _ => {}
         }
     }

@@ -1,4 +1,4 @@
-//! A program that uses a client: started, listened to, asked to end.
+//! Workload subprocess: starts it, collects its output and stops it.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};

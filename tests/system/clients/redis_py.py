@@ -1,8 +1,8 @@
-"""redis-py in mixed traffic, through whatever becomes of the leader: `redis_py.py MODE PORT...`.
+"""Failover workload for redis-py: `redis_py.py MODE PORT...`.
 
-MODE is `cluster` (one RedisCluster) or `plain` (a Redis for each node; the program goes where MOVED
-says). Each client is made once. What becomes of an operation is told on standard output, a line
-each, as tests/system/clients/ledger.rs reads it. It ends when its standard input does.
+MODE is `cluster` (one RedisCluster) or `plain` (one Redis per node, following MOVED). Each client
+is created once. Prints one line per operation, in the format of ledger.rs, and exits when standard
+input closes.
 """
 
 import itertools

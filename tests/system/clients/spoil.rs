@@ -1,5 +1,4 @@
-//! Whether the check can fail: something acknowledged is taken away, of each sort, and must be
-//! missed.
+//! Self-test of the check: deletes acknowledged data of each kind, which must be detected.
 
 use super::check::Check;
 use super::ledger::Outcome;

@@ -1,4 +1,4 @@
-//! A disk that has lost sectors: a sync that fails, a page that cannot be read, a log that cannot.
+//! Bad sectors: a failed sync, an unreadable page and an unreadable log.
 
 use std::path::Path;
 use std::process::Command;

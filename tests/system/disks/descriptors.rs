@@ -1,5 +1,4 @@
-//! No file descriptors left: by clients that take all they can get, and by a limit that is lowered
-//! under a running node.
+//! File descriptor exhaustion, caused by client connections or by lowering a running node's limit.
 
 use std::net::{Ipv4Addr, TcpStream};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A disk: a file system in a file, on a loop device, that can be made to fail.
+//! Test disk: a file system on a loop device, with fault injection.
 
 use std::fs::File;
 use std::io::{ErrorKind, Write};

@@ -1,4 +1,4 @@
-//! A full disk: the node is read-only, says so, and is well again when there is room.
+//! Full disk: the node becomes read-only, reports it, and recovers when space is freed.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A disk that hangs: it fails nothing and finishes nothing.
+//! Hung disk: I/O neither fails nor completes.
 
 use std::thread;
 use std::time::{Duration, Instant};

@@ -1,8 +1,8 @@
-//! A place for disks of which nothing is left, whatever happens.
+//! Private mount namespace that guarantees the cleanup of test disks.
 //!
-//! The program goes on in a mount namespace of its own, and everything it mounts is on a tmpfs in
-//! there. When its last process ends, be it by kill -9, the kernel unmounts all of it, which gives
-//! back the loop devices. Nodes end with the thread that started them, by the parent-death signal.
+//! The suite re-executes itself in a new mount namespace and mounts everything under a tmpfs. When
+//! its last process exits, even by kill -9, the kernel unmounts it all and frees the loop devices.
+//! The parent-death signal kills nodes when the thread that started them exits.
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -61,7 +61,7 @@ pub(crate) fn finish(command: &mut Command) -> Result<String, String> {
     let found = std::env::var_os("PATH")
         .is_some_and(|path| std::env::split_paths(&path).any(|dir| dir.join(&name).is_file()));
     if !found {
-        return Err(format!("there is no {name}"));
+        return Err(format!("{name} is not on the PATH"));
     }
     let output = run_to_end(command);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();

@@ -1,18 +1,15 @@
-//! Real disks that fail: power cuts and I/O errors, on real file systems under real processes.
+//! Disk failure tests: power cuts and I/O errors on real file systems, under real processes.
 //!
 //! ```text
-//! cargo test --test system -- disks                                 what is cheap
-//! cargo test --test system -- disks --all                        all of it
-//! cargo test --test system -- disks --power-cuts 100 [--seed 1]  power cuts alone
-//! cargo test --test system -- disks --only NAME                  one case
+//! cargo test --test system -- disks --all
+//! cargo test --test system -- disks --power-cuts 100 [--seed 1]
 //! ```
 //!
-//! Each node has a disk of its own: an ext4 file system on a loop device. This needs root and loop
-//! devices; where they are missing, one line says so, and nothing is tested. That is a failure for
-//! whoever has asked for any of it by name.
+//! Each node has its own ext4 file system on a loop device, which needs root. Without root or loop
+//! devices the short form is skipped with a message, and explicitly requested cases fail.
 //!
-//! kill -9 proves nothing about durability, for what a process has stored into a mapped file
-//! survives it. Only a file system that stops at once, and forgets what was not synced, does.
+//! kill -9 cannot test durability, because stores to a mapped file survive in the page cache. That
+//! takes a file system that stops at once and drops unsynced data.
 
 mod broken;
 mod btrfs;
@@ -29,7 +26,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use raftkv_test_support::command_line::{self, Words};
+use raftkv_test_support::command_line::{self, Parser};
 
 use lab::Lab;
 
@@ -90,11 +87,19 @@ impl Arguments {
     }
 }
 
+const USAGE: &str = "\
+usage: cargo test --test system -- disks [OPTIONS]
+
+  --all                 run every case, and 100 power cuts
+  --power-cuts N        run N power cuts
+  --seed N              seed of the power cuts (default: random)
+  --only NAME           run one case
+";
+
 fn arguments() -> Result<Option<Arguments>, String> {
     let mut arguments = Arguments { all: false, power_cuts: None, seed: None, only: None };
     let names = CASES.map(|case| case.name).join(", ");
-    let usage = "usage: disks [--all] [--power-cuts N] [--seed N] [--only NAME]";
-    let mut words = Words::of("disks", format!("{usage}\ncases: {names}"));
+    let mut words = Parser::new("disks", format!("{USAGE}\ncases: {names}"));
     while let Some(word) = words.next() {
         match word.as_str() {
             "--all" => arguments.all = true,
@@ -103,11 +108,11 @@ fn arguments() -> Result<Option<Arguments>, String> {
             "--only" => {
                 let name = words.value(&word)?;
                 if !CASES.iter().any(|case| case.name == name) {
-                    return Err(words.error(&format!("there is no case {name}")));
+                    return Err(words.error(&format!("unknown case {name}")));
                 }
                 arguments.only = Some(name);
             }
-            word if !words.pass(word)? => return Ok(None),
+            word if !words.libtest_argument(word)? => return Ok(None),
             _ => {}
         }
     }
@@ -139,7 +144,7 @@ fn run(lab: &Lab, arguments: &Arguments) -> ExitCode {
         let verdict = if passed { "ok" } else { "FAILED" };
         println!("{verdict}: {name} ({:.1} s)", started.elapsed().as_secs_f64());
         if !passed {
-            failed.push(command_line::again("disks", again));
+            failed.push(command_line::replay_command("disks", again));
         }
     };
     let cuts = arguments.power_cuts();
@@ -151,7 +156,7 @@ fn run(lab: &Lab, arguments: &Arguments) -> ExitCode {
         play(case.name, &format!("--only {}", case.name), &|| (case.run)(lab));
     }
     for again in &failed {
-        println!("play it again with: {again}");
+        println!("replay with: {again}");
     }
     if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

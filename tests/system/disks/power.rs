@@ -1,9 +1,8 @@
-//! Power cuts: the disk of one machine, of two, or of all at the same moment, under load.
+//! Power cuts under load, on one node, two, or all at once.
 //!
-//! A cycle lets clients write, cuts the power, kills what is left, mounts the disks again, starts
-//! the nodes, lets the clients go on, and checks: every write that was acknowledged is there, none
-//! that was refused, the counter was counted right, and the three replicas are equal. At the end
-//! all of it is checked once more.
+//! Each cycle cuts the power while clients write, kills the nodes, remounts the disks and restarts.
+//! It then checks that acknowledged writes are present, rejected ones are absent, the counter is
+//! correct and the replicas are equal. A final pass checks all cycles again.
 
 use std::sync::Barrier;
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
-//! The power fails: a file system that stops at once.
+//! Simulated power failure through `EXT4_IOC_SHUTDOWN`.
 //!
-//! `EXT4_IOC_SHUTDOWN` is what file system developers test power failures with. After it nothing
-//! reaches the disk any more, and every call that would write fails with EIO.
+//! File system developers use this ioctl for the same purpose. After it, nothing reaches the disk
+//! and every write fails with EIO.
 
 use std::fs::File;
 

@@ -1,5 +1,5 @@
-//! System calls that fail once, injected by strace into a running node: a call that is made again
-//! would succeed, so this shows what is not made again.
+//! One-time system call failures, injected into a running node by strace. A retry would succeed, so
+//! these cases show which calls the node does not retry.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};

@@ -1,4 +1,4 @@
-//! What a flood is made of: threads that send, connections that are held, and a count of both.
+//! Flood building blocks: sender threads, held connections and their counters.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};

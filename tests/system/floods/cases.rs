@@ -1,4 +1,4 @@
-//! The floods: what a client can do that means no good, or has a bug.
+//! Flood definitions: traffic patterns of malicious or buggy clients.
 
 use std::io::Write as _;
 use std::net::TcpStream;

@@ -1,5 +1,4 @@
-//! The load whose latency counts: few requests, sent when they are due, whether or not the ones
-//! before them were answered in time.
+//! Foreground load whose latency is measured: a low rate of requests in an open loop.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,4 @@
-//! HTTP/2 frames, written by hand (RFC 9113), as nobody who means well sends them.
+//! Hand-built HTTP/2 frames (RFC 9113) for the floods.
 
 /// The preface, and our empty SETTINGS.
 pub(crate) fn opening() -> Vec<u8> {

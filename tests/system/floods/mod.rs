@@ -1,18 +1,19 @@
-//! Floods: what floods one node of three, while others' requests are timed.
+//! Overload tests: floods one node of three while measuring the latency of other clients.
 //!
 //! ```text
 //! cargo test --test system -- floods --full [--timed] [--only NAME]
 //! ```
 //!
-//! A flood must have sent what it is there to send. It must cause no election, and leave the memory
-//! of every node within what the README allows; half requests must come near that and then be
-//! refused. The 99th percentile of the others is always told. With `--timed`, on a machine that
-//! does nothing else, it must stay within three times of what it was just before, or 5 ms; but not
-//! under redirects, pipelines, slow readers and half requests, whose own work is as much as the
-//! others'.
+//! A flood must reach its minimum volume, cause no election, and keep every node within a fixed
+//! memory bound. Incomplete requests must approach the client buffer limit (`docs/limits.md`) and
+//! then be rejected.
 //!
-//! A plain `cargo test` floods less and for a short time: it looks that something is sent, at
-//! memory, and at the answers of the others. What it runs beside is not known.
+//! The other clients' p99 latency is always reported. With `--timed`, which needs an idle machine,
+//! it must stay within three times its value before the flood, or 5 ms. Redirects, pipelines, slow
+//! readers and incomplete requests are exempt, because they cost as much as the measured load.
+//!
+//! A plain `cargo test` may share the machine, so it runs small, short floods and checks only that
+//! traffic is sent, memory stays bounded and the other clients are answered.
 
 mod attack;
 mod cases;
@@ -22,7 +23,7 @@ mod http2;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use raftkv_test_support::command_line::{self, Words};
+use raftkv_test_support::command_line::{self, Parser};
 use raftkv_test_support::process::{Cluster, Host, wait_for};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -34,7 +35,7 @@ use foreground::{Foreground, Measured};
 const FLOOR: Duration = Duration::from_millis(5);
 /// How much larger it may be than without the flood.
 const FACTOR: u32 = 3;
-/// What a node may hold while it is flooded, in MiB, as the README has it.
+/// Memory bound for a flooded node, in MiB.
 const MEMORY_MIB: u64 = 512;
 
 const FULL: Scale = Scale { idle: 10_000, many: 500, few: 8 };
@@ -47,11 +48,19 @@ struct Arguments {
     only: Option<String>,
 }
 
+const USAGE: &str = "\
+usage: cargo test --test system -- floods [OPTIONS]
+
+  --full                run the floods at full size
+  --timed               fail if p99 latency rises too much (needs an idle machine)
+  --only NAME           run one flood
+";
+
 fn arguments() -> Result<Option<Arguments>, String> {
     let mut arguments = Arguments { is_full: false, is_timed: false, only: None };
     let names = ALL.map(|flood| flood.name).join(", ");
-    let usage = format!("usage: floods [--full] [--timed] [--only NAME]\nfloods: {names}");
-    let mut words = Words::of("floods", usage);
+    let usage = format!("{USAGE}\nfloods: {names}");
+    let mut words = Parser::new("floods", usage);
     while let Some(word) = words.next() {
         match word.as_str() {
             "--full" => arguments.is_full = true,
@@ -59,11 +68,11 @@ fn arguments() -> Result<Option<Arguments>, String> {
             "--only" => {
                 let name = words.value(&word)?;
                 if !ALL.iter().any(|flood| flood.name == name) {
-                    return Err(words.error(&format!("there is no flood {name}")));
+                    return Err(words.error(&format!("unknown flood {name}")));
                 }
                 arguments.only = Some(name);
             }
-            word if !words.pass(word)? => return Ok(None),
+            word if !words.libtest_argument(word)? => return Ok(None),
             _ => {}
         }
     }

@@ -1,16 +1,24 @@
-//! What the command line asks for.
+//! Command-line options of the nemesis suite.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use raftkv_test_support::command_line::{self, Words};
+use raftkv_test_support::command_line::{self, Parser};
 
 use super::links::Wanted;
 use super::plan::Fault;
 
 const USAGE: &str = "\
-usage: nemesis [--nodes N] [--minutes N | --seconds N] [--operations N] [--seed N]
-               [--network netns|proxy|auto] [--faults NAME,...] [--verbose]
-faults: ";
+usage: cargo test --test system -- nemesis [OPTIONS]
+
+  --nodes N             cluster size, 3 to 9 (default 3)
+  --minutes N           duration in minutes
+  --seconds N           duration in seconds (default 8)
+  --operations N        fail if fewer than N operations succeed
+  --seed N              seed of the fault schedule (default: random)
+  --network KIND        netns (needs root), proxy or auto
+  --faults NAME,...     inject only these faults
+  --verbose             print every step
+";
 
 /// How long a plain `cargo test` takes.
 const SHORT: Duration = Duration::from_secs(8);
@@ -43,7 +51,7 @@ impl Arguments {
         if self.faults != Fault::ALL {
             words += &format!(" --faults {}", names(&self.faults, ","));
         }
-        command_line::again("nemesis", &words)
+        command_line::replay_command("nemesis", &words)
     }
 }
 
@@ -66,7 +74,8 @@ pub(crate) fn parse() -> Result<Option<Arguments>, String> {
     // Alone, it runs beside other tests, and as anybody.
     let mut network = None;
     let mut is_asked = false;
-    let mut words = Words::of("nemesis", format!("{USAGE}{}", names(&Fault::ALL, ", ")));
+    let mut words =
+        Parser::new("nemesis", format!("{USAGE}\nfaults: {}", names(&Fault::ALL, ", ")));
     while let Some(word) = words.next() {
         match word.as_str() {
             "--nodes" => arguments.nodes = usize::try_from(words.number(&word)?).unwrap_or(0),
@@ -79,25 +88,25 @@ pub(crate) fn parse() -> Result<Option<Arguments>, String> {
                     "netns" => Wanted::Netns,
                     "proxy" => Wanted::Proxy,
                     "auto" => Wanted::Auto,
-                    other => return Err(words.error(&format!("there is no network {other}"))),
+                    other => return Err(words.error(&format!("unknown network {other}"))),
                 });
             }
             "--faults" => {
                 arguments.faults.clear();
                 for name in words.value(&word)?.split(',') {
                     let fault = Fault::ALL.into_iter().find(|fault| fault.name() == name);
-                    let unknown = || words.error(&format!("there is no fault {name}"));
+                    let unknown = || words.error(&format!("unknown fault {name}"));
                     arguments.faults.push(fault.ok_or_else(unknown)?);
                 }
             }
             "--verbose" => arguments.is_verbose = true,
-            word if !words.pass(word)? => return Ok(None),
+            word if !words.libtest_argument(word)? => return Ok(None),
             _ => continue,
         }
         is_asked = true;
     }
     if !(3..=9).contains(&arguments.nodes) {
-        return Err(words.error("--nodes: 3 to 9"));
+        return Err(words.error("--nodes must be between 3 and 9"));
     }
     arguments.network = network.unwrap_or(if is_asked { Wanted::Auto } else { Wanted::Proxy });
     Ok(Some(arguments))

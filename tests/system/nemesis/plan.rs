@@ -1,7 +1,7 @@
-//! What goes wrong, and when: drawn from the seed, before anything happens.
+//! Fault schedule, derived from the seed in advance.
 //!
-//! Who is hit is drawn too, but where the leader is meant, that is whoever leads at the time. So a
-//! seed gives the same schedule each time, and not the same run.
+//! Targets come from the seed too, but "the leader" is resolved when the fault starts. So a seed
+//! reproduces the schedule, not the exact run.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What all clients did and saw in one round, and the figures of the whole run.
+//! Client history of one round, and statistics of the whole run.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

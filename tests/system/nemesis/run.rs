@@ -1,4 +1,4 @@
-//! A run: rounds of trouble, each followed by peace, in which everything must be found in order.
+//! Main loop: rounds of faults, each followed by recovery and verification.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;

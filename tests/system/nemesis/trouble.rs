@@ -1,4 +1,4 @@
-//! Carries out what the plan says, and puts it right again.
+//! Fault injector: applies the scheduled faults and heals them.
 
 use std::time::Duration;
 

@@ -1,11 +1,11 @@
-//! The tests that are known to fail, and why.
+//! Parser for the lists of expected failures.
 //!
 //! ```text
 //! the name of the test # why it cannot pass
 //! the name of the test # not run: why it cannot pass, and must not be tried
 //! ```
 //!
-//! Empty lines and those that begin with `#` are for people.
+//! Empty lines and lines that begin with `#` are ignored.
 
 use std::collections::BTreeMap;
 

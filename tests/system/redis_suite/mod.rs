@@ -1,22 +1,19 @@
-//! Redis' own tests: the Tcl suite of Redis 7.0.15, run against one node.
+//! Redis compatibility tests: the Tcl test suite of Redis 7.0.15, run against one node.
 //!
 //! ```text
-//! cargo test --test system -- redis_suite --all                    every file
-//! cargo test --test system -- redis_suite --file unit/type/hash    one of them
-//! cargo test --test system -- redis_suite --all --resp3            in RESP3
-//! cargo test --test system -- redis_suite --all --jobs 2           two files at once
+//! cargo test --test system -- redis_suite --all [--resp3] [--jobs 2]
+//! cargo test --test system -- redis_suite --file unit/type/hash
 //! ```
 //!
-//! Nothing of the suite is kept here: its source is fetched once, and what it writes goes
-//! elsewhere. It speaks RESP2, but where a test says HELLO 3 itself. Later versions can be told to
-//! speak RESP3 throughout (`--force-resp3`), this one cannot; so `resp3.tcl` teaches its client.
+//! The suite is downloaded once, and neither it nor its output is kept in the repository. It uses
+//! RESP2 unless a test sends HELLO 3. This version has no `--force-resp3`, so `resp3.tcl` patches
+//! its client.
 //!
-//! What cannot pass, because of what raftkv is, stands in `skip.txt` with the reason; what cannot
-//! in RESP3, because a test is about the form of RESP2, in `skip_resp3.txt`. It is run all the
-//! same: a test of a list that passes is as much a failure as one that fails and is not on it, so
-//! the lists stay true.
+//! `skip.txt` lists the tests that fail by design, with reasons; `skip_resp3.txt` adds those that
+//! depend on RESP2. Listed tests still run, and an unexpected pass is a failure, which keeps the
+//! lists accurate.
 //!
-//! A plain `cargo test` runs a few short files, if tclsh and the source are there already.
+//! A plain `cargo test` runs a few short files, if tclsh and the source are already present.
 
 mod known;
 mod report;
@@ -29,7 +26,7 @@ use std::process::ExitCode;
 use std::sync::{Mutex, mpsc};
 use std::time::{Duration, Instant};
 
-use raftkv_test_support::command_line::{self, Words};
+use raftkv_test_support::command_line::{self, Parser};
 
 use known::Known;
 use report::{Report, Test, Verdict};
@@ -89,26 +86,35 @@ impl Arguments {
     }
 }
 
+const USAGE: &str = "\
+usage: cargo test --test system -- redis_suite [OPTIONS]
+
+  --all                 run every test file
+  --file NAME           run this file (repeatable)
+  --resp3               use RESP3 on all connections
+  --jobs N              run N files in parallel (default 1; at most 8 are active)
+  --source DIR          use this Redis source tree instead of downloading one
+  --verbose             print the suite's output
+";
+
 fn arguments() -> Result<Option<Arguments>, String> {
     let mut arguments = Arguments { jobs: 1, ..Arguments::default() };
     let names = FILES.map(|(file, _)| file).join(", ");
-    let usage = "usage: redis_suite [--all | (--file NAME)...] [--resp3] [--jobs N] [--source DIR] \
-                 [--verbose]";
-    let mut words = Words::of("redis_suite", format!("{usage}\nfiles: {names}"));
+    let mut words = Parser::new("redis_suite", format!("{USAGE}\nfiles: {names}"));
     while let Some(word) = words.next() {
         match word.as_str() {
             "--all" => arguments.all = true,
             "--file" => {
                 let name = words.value(&word)?;
                 let file = FILES.iter().find(|(file, _)| *file == name);
-                let unknown = || words.error(&format!("there is no file {name}"));
+                let unknown = || words.error(&format!("unknown file {name}"));
                 arguments.files.push(file.ok_or_else(unknown)?.0);
             }
             "--source" => arguments.source = Some(words.value(&word)?.into()),
             "--resp3" => arguments.in_resp3 = true,
             "--jobs" => arguments.jobs = words.number(&word)?.clamp(1, 100) as usize,
             "--verbose" => arguments.is_verbose = true,
-            word if !words.pass(word)? => return Ok(None),
+            word if !words.libtest_argument(word)? => return Ok(None),
             _ => {}
         }
     }

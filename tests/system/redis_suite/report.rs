@@ -1,4 +1,4 @@
-//! What the suite says of its tests, read from its output.
+//! Parser for the output of the Tcl suite.
 //!
 //! ```text
 //! [ok]: name (3 ms)
@@ -12,8 +12,8 @@
 //! [exception]: Executing test client: what went wrong
 //! ```
 //!
-//! An error between tests is an `[err]` without a name. It ends the block it is in, so that the
-//! tests behind it are not run.
+//! An error between tests is an `[err]` without a name. It aborts its block, whose remaining tests
+//! do not run.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,8 @@
-# Has every connection of the suite speak RESP3, and hear what RESP2 would have said.
+# Switches every connection of the suite to RESP3, and converts replies to their RESP2 shape.
 #
-# It is loaded behind the suite's own client. What a reply is, is told by its kind; only two forms
-# have to be known by the command: pairs, which RESP2 has one behind the other, and what was found
-# by key, which RESP2 has as pairs. Who says HELLO 3 wants to see RESP3, until they say HELLO 2;
-# who reads bytes and has not said it wants to see those of RESP2.
+# Loaded after the suite's own client. The reply type decides the conversion, except for two shapes
+# that depend on the command: pairs, which RESP2 flattens, and per-key results, which RESP2 sends as
+# pairs. A test that sends HELLO 3 sees RESP3 until it sends HELLO 2; other raw reads see RESP2.
 
 set ::redis::pair_commands {
     HRANDFIELD ZDIFF ZINTER ZPOPMAX ZPOPMIN ZRANDMEMBER ZRANGE ZRANGEBYSCORE ZREVRANGE

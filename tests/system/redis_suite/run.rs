@@ -1,4 +1,4 @@
-//! One file of the suite, run against a node of its own.
+//! Runs one file of the suite against a fresh node.
 
 use std::fs::File;
 use std::os::unix::process::CommandExt as _;

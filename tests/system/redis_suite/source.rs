@@ -1,5 +1,5 @@
-//! Where the suite comes from: a directory that is given, or the source package of Debian, fetched
-//! once and kept beside what cargo builds.
+//! Locates the suite's source: a given directory, or Debian's source package, downloaded once into
+//! cargo's target directory.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

@@ -1,5 +1,5 @@
-//! Every write that a client was told to be done is committed, and is on every server at the end.
-//! What it left is read by a client once all is over, and judged with the rest of the history.
+//! Durability check: every acknowledged write is committed, and is on every server at the end. A
+//! final read adds its effect to the history for the linearizability check.
 
 use raftkv_storage::types::{Index, NodeId};
 

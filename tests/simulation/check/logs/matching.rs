@@ -1,8 +1,8 @@
 //! Log Matching (Figure 3): if two logs contain an entry with the same index and term, they are
 //! identical in all entries up through it.
 //!
-//! An entry is known by index and term. That it holds the same and stands behind the same entry in
-//! every log is Log Matching, by induction.
+//! The check is that an index and term have the same payload and the same predecessor in every log.
+//! The property follows by induction.
 
 use std::collections::BTreeMap;
 

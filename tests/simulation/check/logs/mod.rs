@@ -1,5 +1,5 @@
-//! What every server's log holds, followed by what it hands out to be written; a file for each
-//! property of Figure 3 that speaks of logs, and for what their disks owe.
+//! Log checkers. Each server's log is mirrored from the writes that it issues, and checked for
+//! durability and for the log properties of Figure 3.
 
 mod acknowledged;
 mod append_only;

@@ -1,4 +1,5 @@
-//! A log comes back from its disk as far as it was durable, and with nothing that nobody wrote.
+//! Recovery check: a recovered log contains every durable entry, and only entries that were
+//! written.
 
 use raftkv::raft::Recovered;
 use raftkv_storage::types::{Index, NodeId};

@@ -1,4 +1,4 @@
-//! What can go wrong on a machine that stays on, and when it goes off.
+//! Fault injection: decides which calls fail, and when the machine loses power.
 
 use std::io;
 

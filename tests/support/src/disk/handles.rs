@@ -1,4 +1,4 @@
-//! What a process holds of the machine: the storage code's own traits.
+//! The storage crate's file system traits, implemented on the simulated machine.
 
 use std::fmt;
 use std::io;

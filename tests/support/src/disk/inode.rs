@@ -1,7 +1,7 @@
-//! A file: what the cache holds of it, and what the disk has.
+//! Simulated file: its cached and its durable contents.
 //!
-//! The bytes are kept once. Of a sector that the cache has changed, the old content is kept beside
-//! them until a sync covers it; a sync then only forgets.
+//! The bytes are stored once. The old content of each dirty sector is kept alongside, and a sync
+//! discards it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! The machine behind the handles: nodes, names, and who may still call.
+//! State of the simulated machine: inodes, directories and the validity of handles.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

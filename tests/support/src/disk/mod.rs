@@ -1,19 +1,20 @@
-//! A disk that loses, tears, reorders, fails and rots, and does all of it again for the same seed.
+//! Simulated disk with deterministic fault injection: lost, torn and reordered writes, I/O errors
+//! and corruption.
 //!
-//! It is a POSIX file system over a volatile cache, seen by a pessimist:
+//! It is a pessimistic model of a POSIX file system with a volatile page cache:
 //!
-//! - Files and names are changed in the cache. A sync of a file, or of the pages of a mapping that
-//!   lie in the range, makes its bytes and its length durable; a sync of a directory its names.
-//! - A crash decides sector by sector what of the rest survives ([`Survival`]); of the changes to a
-//!   directory that no sync covered, some of the first.
-//! - A sync that fails leaves sectors that the cache calls clean and the disk never got, until the
-//!   cache is dropped. No later sync writes them.
-//! - Handles, mappings and locks belong to one life of the machine. After a crash each call on them
-//!   fails, and stores are ignored.
+//! - Changes go to the cache. Syncing a file, or a range of a mapping, makes those bytes and the
+//!   length durable. Syncing a directory makes its entries durable.
+//! - A crash decides per sector which unsynced data survives ([`Survival`]). A prefix of each
+//!   directory's unsynced changes survives.
+//! - A failed sync marks sectors clean without writing them. They stay readable until the cache is
+//!   dropped, and no later sync writes them.
+//! - Handles, mappings and locks belong to one boot. After a crash, calls on them fail and stores
+//!   are ignored.
 //!
-//! [`SimDisk`] is the remote control of one machine and, as a file system of the storage code, all
-//! that a process on it sees. A clone belongs to the life in which it is made, so each start of a
-//! process begins with [`SimDisk::place`] or `clone`.
+//! [`SimDisk`] both controls a machine and implements the file system that its process sees. A
+//! clone belongs to the boot in which it was made, so each process start begins with
+//! [`SimDisk::place`] or `clone`.
 
 mod faults;
 mod handles;

@@ -1,4 +1,4 @@
-//! A directory: the names as they are seen, and those that the disk has.
+//! Simulated directory: its visible and its durable entries.
 
 use std::collections::BTreeMap;
 

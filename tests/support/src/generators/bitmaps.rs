@@ -1,4 +1,4 @@
-//! Commands of bitmaps, drawn by chance.
+//! Random bitmap commands.
 
 use crate::random::Random;
 

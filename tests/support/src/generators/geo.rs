@@ -1,4 +1,4 @@
-//! Commands of places, drawn by chance.
+//! Random geospatial commands.
 
 use crate::random::Random;
 

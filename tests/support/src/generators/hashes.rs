@@ -1,4 +1,4 @@
-//! Commands of hashes, drawn by chance.
+//! Random hash commands.
 
 use crate::random::Random;
 

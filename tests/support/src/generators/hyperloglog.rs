@@ -1,4 +1,4 @@
-//! Commands of HyperLogLogs, drawn by chance.
+//! Random HyperLogLog commands.
 
 use crate::random::Random;
 

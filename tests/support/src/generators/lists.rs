@@ -1,4 +1,4 @@
-//! Commands of lists, drawn by chance.
+//! Random list commands.
 
 use crate::random::Random;
 

@@ -1,4 +1,5 @@
-//! Commands drawn by chance, for each type: shapes, and what fills them in.
+//! Random command generators. Each data type has templates (`SHAPES`) and a function that fills in
+//! their arguments.
 
 pub mod bitmaps;
 pub mod geo;

@@ -1,4 +1,4 @@
-//! Commands of sets, drawn by chance.
+//! Random set commands.
 
 use crate::random::Random;
 

@@ -1,4 +1,4 @@
-//! Calls of SORT, and of what it sorts, drawn by chance.
+//! Random SORT commands, and writes to the keys that they read.
 
 use crate::keyspace::split;
 use crate::random::Random;

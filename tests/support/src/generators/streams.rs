@@ -1,4 +1,4 @@
-//! Commands of streams, drawn by chance.
+//! Random stream commands.
 
 use crate::random::Random;
 

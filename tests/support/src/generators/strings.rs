@@ -1,4 +1,4 @@
-//! Commands of strings, and of keys whatever they hold, drawn by chance.
+//! Random string commands and generic key commands.
 
 use crate::random::Random;
 

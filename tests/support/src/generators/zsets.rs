@@ -1,4 +1,4 @@
-//! Commands of sorted sets, drawn by chance.
+//! Random sorted set commands.
 
 use crate::keyspace::split;
 use crate::random::Random;

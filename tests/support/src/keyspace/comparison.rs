@@ -1,4 +1,4 @@
-//! Replies of ours and of a redis-server: what is the same, and what is known to differ.
+//! Reply comparison with redis-server, allowing for the known differences.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -1,5 +1,4 @@
-//! A conversation with a server: requests as clients send them, and replies both in their bytes and
-//! as what they say.
+//! Blocking RESP client that returns replies as raw bytes or as parsed values.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;

@@ -1,4 +1,4 @@
-//! A keyspace that is fed with lines of text, for the tests.
+//! Keyspace test harness: runs commands written as lines of text, with a manual clock.
 
 pub mod comparison;
 pub mod conversation;

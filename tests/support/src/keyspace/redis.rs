@@ -1,4 +1,4 @@
-//! The same commands to a real redis-server and to the keyspace.
+//! Differential testing: runs the same commands on a real redis-server and on the keyspace.
 
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;

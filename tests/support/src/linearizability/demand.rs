@@ -1,12 +1,13 @@
-//! What an operation must meet to be answered as it was, and whether a guess can lead there.
+//! Search pruning: the state that an operation's result requires, and whether a guess can produce
+//! it. A guess is an operation of unknown outcome that is assumed to have taken effect.
 //!
-//! At a dead end every operation of unknown outcome might be what is missing, and so might every
-//! chain of them. Most cannot: a read that saw `x` is helped only by what writes `x`, or a
-//! beginning of it to which something is appended, or a smaller number that is counted up. What is
-//! ruled out here is ruled out for certain; the rest the search has to try.
+//! At a dead end, any guess or chain of guesses might be the missing step, but most cannot be. A
+//! read of `x` is explained only by a write of `x`, of a prefix that is then appended to, or of a
+//! smaller number that is then incremented. The pruning is conservative: the search tries
+//! everything that is not certainly impossible.
 //!
-//! Behind a guess no write comes that does not look at what is there: it would make the guess idle.
-//! So a value grows from the one that the guess left, or from one that was written on a condition.
+//! A blind write never follows a guess, because it would make the guess redundant. So a value
+//! derives from the guess or from a conditional write.
 
 use std::borrow::Cow;
 

@@ -1,19 +1,18 @@
-//! Linearizability: is there one order of all that clients did that explains all that they saw?
+//! Linearizability checker for client histories.
 //!
-//! A [`History`] records what clients asked, when, and what they were told. [`History::check`]
-//! looks for an order in which every operation takes effect at one moment between its call and its
-//! return, and in which a single store would have answered the same. The search is the one of Wing
-//! and Gong with the memory that Lowe added: the same operations behind it and the same state never
-//! have to be searched twice. Keys are independent, so each is searched alone (Herlihy and Wing:
-//! linearizability is a local property).
+//! A [`History`] records each operation's call, return and result. [`History::check`] searches for
+//! an order in which every operation takes effect at one instant between its call and its return,
+//! and a sequential store gives the same results. It uses Wing and Gong's algorithm with Lowe's
+//! memoisation. Each key is checked separately, since linearizability is a local property (Herlihy
+//! and Wing).
 //!
-//! What a client was told decides what is asked of the order:
+//! An operation's outcome constrains the order:
 //!
-//! - [`History::ok`]: it took effect between its call and its return, and this was the answer.
-//! - [`History::fail`]: it was certainly not done. Its effect seen anywhere is a violation.
-//! - [`History::unknown`], and whatever has no end: at any time after its call, or never.
+//! - [`History::ok`]: it took effect between its call and its return, with this result.
+//! - [`History::fail`]: it did not take effect. Observing its effect is a violation.
+//! - [`History::unknown`], or no return: it took effect at any time after its call, or never.
 //!
-//! Nothing here knows a simulator or a socket: times are of any clock that all clients share.
+//! Timestamps can come from any clock that all clients share, simulated or real.
 
 mod demand;
 mod explain;

@@ -1,8 +1,8 @@
-//! One key, as a single store would keep it: what an operation may have met, given what it was
-//! answered, and what it leaves.
+//! Sequential model of one key: the states that are consistent with an operation's result, and the
+//! state after it.
 //!
-//! Two things are not told to every client, and the model carries them as unknown until somebody
-//! sees them: the version that a write gave the key, and the moment at which a deadline passes.
+//! Clients do not always learn the version that a write assigned, or the moment of expiry. The
+//! model treats both as unknown until they are observed.
 
 use std::collections::HashMap;
 

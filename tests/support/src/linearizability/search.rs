@@ -1,17 +1,15 @@
-//! The search for an order (Wing and Gong 1993; Lowe 2017), for one key.
+//! Linearization search for one key (Wing and Gong 1993; Lowe 2017).
 //!
-//! Depth first: of the operations that may come next, which are those called before any other
-//! returned, take one, carry it out on the state, go on; at a dead end go back. Three things keep
-//! that short:
+//! A depth-first search with backtracking. The candidates at each step are the operations called
+//! before any remaining operation returned. Three rules prune it:
 //!
-//! - A set of operations that is done, with the state it left, is searched once.
-//! - A read that fits, and tells nothing new, is taken at once: it changes nothing, so no order
-//!   needs it later. (That it also tells the time does no harm: what it read has not ended by its
-//!   call, nor has what is written by operations that had not returned by then.)
-//! - An operation of unknown outcome is tried last, and only where it matters: what follows it must
-//!   not also follow without it, and not also before it. Every order can be brought into that form
-//!   by leaving out or moving back such operations, so none is missed, and a hundred writes that
-//!   timed out do not mean all the ways to order a hundred writes.
+//! - Each pair of a set of completed operations and a state is visited once.
+//! - A read that matches and reveals nothing new is taken at once: it changes nothing, so no order
+//!   needs it later. Its effect on time is harmless, because neither the value it read nor the
+//!   writes still pending at its call had expired by then.
+//! - An operation of unknown outcome is tried last, and only if the next operation is possible
+//!   neither without it nor before it. Any valid order can be put in that form by dropping or
+//!   delaying such operations. So none is missed, and timed-out writes cause no factorial blow-up.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasherDefault, Hasher};

@@ -1,4 +1,4 @@
-//! A store in memory behind a real listener, and a client that sends bytes as they stand.
+//! Mock store behind a real HTTP listener, and a client that sends raw bytes.
 
 use std::future::ready;
 use std::net::SocketAddr;

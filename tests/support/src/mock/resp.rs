@@ -1,4 +1,4 @@
-//! A store in memory, and a client that speaks bytes: what the protocol tests are written with.
+//! Mock store and a byte-level client for RESP tests.
 
 use std::collections::VecDeque;
 use std::future::ready;

@@ -1,5 +1,4 @@
-//! The smallest clients that can tell the truth: RESP and HTTP/1.1 over a blocking socket with a
-//! time limit.
+//! Minimal blocking RESP and HTTP/1.1 clients with timeouts.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};

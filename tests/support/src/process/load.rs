@@ -1,10 +1,9 @@
-//! Clients that write, and the ledger of what they were told.
+//! Write load generator, with a ledger of outcomes to verify afterwards.
 //!
-//! Every write is of a key of its own, with a value that follows from the key, and is sent once.
-//! So each answer can be checked afterwards: what was acknowledged is there, what was refused is
-//! not, and what nobody knows is there as it was sent or not at all. A shared counter shows what
-//! was done twice. RESP clients send pipelines, HTTP clients one request at a time; all follow the
-//! leader.
+//! Each write is sent once, to a unique key, with a value derived from the key. Acknowledged writes
+//! must be present, rejected ones absent, and those of unknown outcome either intact or absent. A
+//! shared counter detects duplicates. RESP clients pipeline, HTTP clients send one request at a
+//! time, and all follow the leader.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

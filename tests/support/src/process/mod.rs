@@ -1,8 +1,6 @@
-//! Real processes: a cluster of the built program on loopback, and plain clients for both
-//! protocols.
+//! Process harness: clusters of the real `raftkv` binary, by default on loopback.
 //!
-//! Everything is bounded in time. Nodes are killed by their own process id when the cluster is
-//! dropped.
+//! Every wait has a timeout. Dropping a cluster kills its nodes by process id.
 
 pub mod client;
 pub mod load;
@@ -25,7 +23,7 @@ use serde_json::Value as Json;
 pub use permit::Permit;
 pub use ports::free_port;
 
-/// The longest anything may take on a machine that is busy with other tests.
+/// Timeout for any single wait, long enough for a machine that is busy with other tests.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The flag for a cluster that is to keep its leader: where a node may not run for half a second,
@@ -39,7 +37,7 @@ pub fn wait_for<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
         if let Some(value) = probe() {
             return value;
         }
-        assert!(Instant::now() < deadline, "waited in vain for {what}");
+        assert!(Instant::now() < deadline, "timed out waiting for {what}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }

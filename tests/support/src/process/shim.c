@@ -1,7 +1,7 @@
-/* Stands between a node and the C library: its wall clock may be wrong, and its syncs slow.
+/* LD_PRELOAD library that skews a node's wall clock and slows its syncs.
  *
- * What is wrong is read from a file that both processes map, so it takes no call to look at it. The
- * monotonic clock stays as it is: the system promises that it never jumps. */
+ * The settings come from a memory-mapped file, so reading them needs no system call. The monotonic
+ * clock is left alone, because the kernel guarantees that it never jumps. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>

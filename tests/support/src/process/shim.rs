@@ -1,6 +1,5 @@
-//! Clocks that jump and disks that are slow: a small library (`shim.c`) that every node is started
-//! with, and that this file tells what is wrong. The comparison with Redis has its slow disks from
-//! it, too.
+//! Clock skew and slow syncs for real processes: builds and controls the `LD_PRELOAD` library in
+//! `shim.c`. Benchmarks use it for slow disks too.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;

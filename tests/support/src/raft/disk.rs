@@ -1,4 +1,4 @@
-//! A disk that forgets what was not synced.
+//! In-memory Raft storage that loses unsynced writes in a crash.
 
 use raftkv::raft::{Envelope, Recovered, Write};
 use raftkv_storage::types::{EntryId, SnapshotMeta};

@@ -1,10 +1,10 @@
-//! A cluster in memory: servers, a network and disks that a test plays by hand.
+//! In-memory Raft harness: servers, a network and disks that a test drives step by step.
 //!
-//! Nothing happens by itself. A message stays in the network until it is delivered or dropped, a
-//! write stays unsynced until it is synced (at once, unless a test wants otherwise), and a crash
-//! loses what was not. The state machine is the list of commands it was given.
+//! A message stays in the network until the test delivers or drops it. Writes are synced at once
+//! unless the test defers that, and a crash loses unsynced writes. The state machine is the list of
+//! applied commands.
 //!
-//! All that happens is written down in [`Cluster::trace`], and checked against the properties of
+//! Every event is recorded in [`Cluster::trace`] and checked against the safety properties of
 //! Figure 3.
 
 pub mod disk;

@@ -1,4 +1,4 @@
-//! How messages and servers are written down: `n1@2 → n3 AppendEntries prev=4@1 [5@2] commit=4`.
+//! Trace notation for messages and servers: `n1@2 → n3 AppendEntries prev=4@1 [5@2] commit=4`.
 
 use raftkv::raft::{Envelope, Message, ProgressState, Role, Status, Write};
 use raftkv_storage::types::{Configuration, Entry, HardState, NodeId, Payload, Term};

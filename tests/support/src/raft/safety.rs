@@ -1,5 +1,5 @@
-//! The five properties of Figure 3, and that no read is stale, checked whenever something happens
-//! that could break them.
+//! Safety checker: the five properties of Figure 3 and the absence of stale reads, checked on every
+//! event that could violate them.
 
 use std::collections::BTreeMap;
 

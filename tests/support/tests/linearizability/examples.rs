@@ -1,6 +1,4 @@
-//! The checker of client histories is itself checked: histories known to be good and bad, every
-//! small history against all orders there are, and long ones of a store that is simple enough to
-//! be right by inspection.
+//! Hand-written histories that the checker must accept or reject.
 
 use raftkv_test_support::linearizability::{Clock, Condition, Failure, History, Op, Reply, Seen};
 

@@ -1,7 +1,8 @@
-//! The checker of client histories against random ones: small histories against all orders there
-//! are, long ones of a store that is simple enough to be right by inspection.
+//! Random histories: small ones are compared with a brute-force search, and long ones come from a
+//! simple reference store.
 //!
-//! A failure names its seed; `SEED=17 cargo test --test linearizability_random` plays that alone.
+//! A failure prints its seed. Replay it with
+//! `SEED=17 cargo test --workspace --test linearizability`.
 
 use std::collections::BTreeMap;
 use std::time::Instant;

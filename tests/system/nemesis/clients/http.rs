@@ -1,4 +1,4 @@
-//! Operations as requests of HTTP, and its responses as replies of a history.
+//! Conversion between history operations and HTTP requests and responses.
 
 use std::io;
 

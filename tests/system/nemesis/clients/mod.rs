@@ -1,8 +1,7 @@
-//! Clients: each a thread with one connection, some by RESP with pipelines, some by HTTP.
+//! Nemesis clients: one thread and connection each, using pipelined RESP or HTTP.
 //!
-//! Most follow the leader. Some wander: they ask a node by lot, and so now and then one that
-//! believes that it leads and does not. All know three outcomes, and never take one for another:
-//! done, not done, and unknown, which is also what a lost connection leaves.
+//! Most follow the leader. Some pick nodes at random, and so sometimes reach a deposed leader.
+//! Every operation is recorded as done, not done or unknown; a lost connection means unknown.
 
 mod http;
 mod resp;

@@ -1,4 +1,4 @@
-//! Operations as requests of RESP, and its replies as those of a history.
+//! Conversion between history operations and RESP requests and replies.
 
 use raftkv_test_support::linearizability::{Condition, Op, Reply, Seen};
 use raftkv_test_support::process::client::{Value, encode};

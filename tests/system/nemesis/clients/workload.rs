@@ -1,4 +1,4 @@
-//! What clients ask for: every value written once, on keys that soon make room for others.
+//! Workload generator: unique values on a rotating set of keys.
 
 use std::time::{Duration, Instant};
 

@@ -1,8 +1,7 @@
-//! The network between nodes, and between clients and nodes: one trait, two ways to spoil it.
+//! Network fault injection among nodes and clients: one trait with two implementations.
 //!
-//! [`netns`] gives every node a machine of its own, as far as the network goes, and the kernel's
-//! packet filter between them; it needs root. [`proxy`] carries every connection through this
-//! process, and works everywhere.
+//! [`netns`] uses a network namespace per node and the kernel's packet filter, and needs root.
+//! [`proxy`] relays every connection through this process, and needs no privileges.
 
 pub(crate) mod netns;
 pub(crate) mod proxy;

@@ -1,13 +1,13 @@
-//! A network namespace for each node and one for all clients, and a packet filter in each.
+//! Network namespaces with packet filters: one per node, and one for all clients.
 //!
 //! ```text
 //!   node A ── eth0 ┐              ┌ eth0 ── node C        10.77.0.1 …
 //!   node B ── eth0 ┴── switch ────┴ eth0 ── clients       10.77.0.100
 //! ```
 //!
-//! The switch is a bridge in a namespace of its own, so nothing of this is seen from outside. Rules
-//! stand where packets arrive, by where they come from: that makes every direction of its own. The
-//! kernel here may have no netem, so a slow link is a narrow one: what queues, waits.
+//! The switch is a bridge in its own namespace, so the host's network is unaffected. Rules match
+//! incoming packets by source, so each direction is controlled separately. The kernel may lack
+//! netem, so a slow link is made by limiting bandwidth.
 
 use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -1,8 +1,7 @@
-//! A small proxy for each link, in this process: bytes wait, come late, or find their connection
-//! closed.
+//! In-process TCP proxy for each link, which can hold back data, delay it or close the connection.
 //!
-//! A direction that is cut holds back what passes in it, as TCP does with what it has to send again
-//! and again; so is lost what is lost by chance: it comes later, as after one retransmission.
+//! A cut direction holds its data until it is healed, as TCP retransmission would. Packet loss
+//! appears as the delay of one retransmission.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,5 @@
-//! The four clients of redis-rs behind one trait, and what a program does beside each.
+//! Adapters that put the four redis-rs clients behind one trait, with the application code that
+//! each needs.
 
 use std::time::Duration;
 

@@ -1,9 +1,8 @@
-//! redis-rs in mixed traffic, through whatever becomes of the leader:
-//! `raftkv-redis-rs MODE PORT...`.
+//! Failover workload for redis-rs: `raftkv-redis-rs MODE PORT...`.
 //!
-//! MODE is `plain`, `manager`, `cluster` or `cluster-async`, after the client. What becomes of an
-//! operation is told on standard output, a line each, as `tests/system/clients/ledger.rs` reads it. It
-//! ends when its standard input does.
+//! MODE selects the client: `plain`, `manager`, `cluster` or `cluster-async`. The program prints
+//! one line per operation, in the format of `tests/system/clients/ledger.rs`, and exits when its
+//! standard input closes.
 
 mod clients;
 
