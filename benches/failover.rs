@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use raftkv_test_support::process::load::{Load, Mix};
 use raftkv_test_support::process::{Cluster, Node, wait_for};
 
-use crate::common::bystander::{Bystander, Span};
+use crate::common::noise_probe::{NoiseProbe, Span};
 
 /// A way for a node to end.
 type End = fn(&mut Node);
@@ -38,9 +38,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         let mut cluster = Cluster::start(3, &["--wal-segment-bytes", "67108864"]);
         let load = Load::start(&cluster, Mix::plain(8));
         load.wait_for_progress();
-        let bystander = Bystander::start()?;
+        let noise_probe = NoiseProbe::start()?;
         let gaps: Vec<Span> = (0..rounds).map(|_| round(&mut cluster, &load, end)).collect();
-        let seen = bystander.stop()?;
+        let seen = noise_probe.stop()?;
         let ledger = load.stop();
         ledger.check(&cluster);
         cluster.assert_converged();

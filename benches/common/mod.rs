@@ -2,10 +2,10 @@
 
 #![allow(dead_code, reason = "each benchmark uses a subset")]
 
-pub(crate) mod bystander;
 pub(crate) mod clients;
 pub(crate) mod load;
 pub(crate) mod machine;
+pub(crate) mod noise_probe;
 pub(crate) mod pacer;
 pub(crate) mod peers;
 pub(crate) mod report;

@@ -231,10 +231,10 @@ impl fmt::Debug for Peer {
 /// on the disk: the next one is not to wait for that.
 pub(crate) fn settle(peers: &[Peer]) -> Fallible<()> {
     const STEP: Duration = Duration::from_millis(100);
-    const PATIENCE: Duration = Duration::from_secs(5);
+    const TIMEOUT: Duration = Duration::from_secs(5);
     let used = || peers.iter().map(Peer::cpu).sum::<Fallible<Duration>>();
     rustix::fs::sync();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let mut before = used()?;
     while Instant::now() < deadline {
         std::thread::sleep(STEP);

@@ -42,11 +42,11 @@ pub(crate) fn measure_memory() -> Fallible<()> {
 /// that it keeps, which is bounded: what is left when it has given back all that it does not need.
 fn memory_beside_log(peer: &mut Peer) -> Fallible<u64> {
     const STEP: Duration = Duration::from_millis(100);
-    const PATIENCE: Duration = Duration::from_secs(3);
+    const TIMEOUT: Duration = Duration::from_secs(3);
     settle_all(peer)?;
     let status = format!("/proc/{}/status", peer.server_pid());
     let (mut least, mut since) = (u64::MAX, Instant::now());
-    while since.elapsed() < PATIENCE {
+    while since.elapsed() < TIMEOUT {
         let bytes = kib_of(&status, "RssAnon")? * 1024;
         if bytes < least {
             (least, since) = (bytes, Instant::now());

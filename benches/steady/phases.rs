@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use super::group::is_written_to;
 use crate::common::Fallible;
-use crate::common::bystander::Span;
 use crate::common::load::{Answer, histogram};
+use crate::common::noise_probe::Span;
 use crate::common::pacer::as_nanos;
 
 /// How often it is looked whether a snapshot is being written.

@@ -19,8 +19,8 @@ use std::time::{Duration, Instant};
 use super::group::Group;
 use super::phases::{Phase, Watch, with_gaps};
 use crate::common::Fallible;
-use crate::common::bystander::{Bystander, Seen, Span};
 use crate::common::load::{Answer, Pace, measure, measure_each};
+use crate::common::noise_probe::{NoiseProbe, Seen, Span};
 use crate::common::report::median;
 
 /// What is measured after the snapshots, at least.
@@ -64,7 +64,7 @@ pub(crate) fn measure_snapshots(gigabytes: f64, rounds: usize) -> Fallible<()> {
         let seen = seen?;
         seen.clients.print(round, "");
         seen.calm.print(round, ", calm");
-        seen.bystander.print(round, ", bystander");
+        seen.noise_probe.print(round, ", noise probe");
         seen_rounds.push(seen);
         if seen_rounds.len() == rounds {
             break;
@@ -77,7 +77,7 @@ pub(crate) fn measure_snapshots(gigabytes: f64, rounds: usize) -> Fallible<()> {
     println!("\ntargets: at most 2 times the p99 before, and no stall above 50 ms");
     conclude("clients", &seen_rounds, |round| &round.clients);
     conclude("clients while disk and CPU are there", &seen_rounds, |round| &round.calm);
-    conclude("a bystander's syncs", &seen_rounds, |round| &round.bystander);
+    conclude("the noise probe's syncs", &seen_rounds, |round| &round.noise_probe);
     Ok(())
 }
 
@@ -86,7 +86,7 @@ struct Round {
     clients: Phases,
     /// The same without the times in which the disk stood still, or the CPU was gone.
     calm: Phases,
-    bystander: Phases,
+    noise_probe: Phases,
 }
 
 fn conclude(whose: &str, rounds: &[Round], of: impl Fn(&Round) -> &Phases) {
@@ -169,13 +169,13 @@ fn round_of(group: &mut Group, peak: &Peak, written: Duration, round: usize) -> 
     // towards the next one, which is due a third later.
     let limit = group.limit()?;
     group.approach_snapshot(limit / 3)?;
-    let (watch, bystander) = (Watch::start(group.snapshot_dirs()), Bystander::start()?);
+    let (watch, noise_probe) = (Watch::start(group.snapshot_dirs()), NoiseProbe::start()?);
     let log_bytes_per_second = peak.log_bytes_per_second / 2.0;
     let third = Duration::from_secs_f64(limit as f64 / 3.0 / log_bytes_per_second);
     let time = third + written.max(third * 2) + AFTER * 2;
     let load = group.load(Pace::Open(peak.per_second / 2.0), time);
     let measured = measure_each(&group.peer, &load);
-    let (spans, seen) = (watch.stop(), bystander.stop()?);
+    let (spans, seen) = (watch.stop(), noise_probe.stop()?);
     let (figures, answers) = measured?;
     if figures.refused > 0 {
         return Err(format!("{} writes were refused", figures.refused).into());
@@ -191,7 +191,7 @@ fn round_of(group: &mut Group, peak: &Peak, written: Duration, round: usize) -> 
     let round = Round {
         clients: split(&answers, &spans, |_| true)?,
         calm: split(&answers, &spans, is_calm)?,
-        bystander: split(&syncs, &spans, |_| true)?,
+        noise_probe: split(&syncs, &spans, |_| true)?,
     };
     eprintln!(
         "the generator was late by {:.2} ms at the p99, and used {:.2} of a core",

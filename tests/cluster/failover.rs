@@ -10,7 +10,7 @@ use std::net::{Ipv4Addr, TcpStream};
 use raftkv::transport::wire::proto;
 use raftkv_test_support::process::client::{Value, http, http_get};
 use raftkv_test_support::process::load::{Load, Mix};
-use raftkv_test_support::process::{Cluster, Node, ONE_LEADER, PATIENCE, wait_for};
+use raftkv_test_support::process::{Cluster, Node, ONE_LEADER, TIMEOUT, wait_for};
 use rustix::process::Signal;
 
 #[test]
@@ -377,7 +377,7 @@ fn who_led_once_has_no_say_in_who_is_dead() {
     wait_for("all to live", shown);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let said = runtime.block_on(async {
-        tokio::time::timeout(PATIENCE, slander(follower, &cluster.nodes[old])).await
+        tokio::time::timeout(TIMEOUT, slander(follower, &cluster.nodes[old])).await
     });
     said.expect("an answer in time");
     assert!(shown().is_some(), "{:?}", dead(follower, &cluster.nodes));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use raftkv_test_support::process::client::{Http, Value};
-use raftkv_test_support::process::{Cluster, PATIENCE, Permit, Port, wait_for};
+use raftkv_test_support::process::{Cluster, Permit, Port, TIMEOUT, wait_for};
 
 /// As `--max-value-bytes`.
 const VALUE_BYTES_MAX: usize = 100 << 20;
@@ -51,7 +51,7 @@ fn a_value_of_100_mb_is_a_value_like_any_other() {
     let leader = cluster.leader();
     let mut resp = cluster.nodes[leader].resp();
     let address = cluster.nodes[leader].address(Port::Http);
-    let mut http = Http::connect_within(address, PATIENCE).unwrap();
+    let mut http = Http::connect_within(address, TIMEOUT).unwrap();
     let accept = ["Accept: application/octet-stream"];
     let (status, body) = http.call("GET", "/kv/large:1", &accept, b"").unwrap();
     assert!(status == 200 && body == known["large:1"], "{status}, {} bytes", body.len());

@@ -11,7 +11,7 @@ use raftkv_storage::wal::{Record, WalOptions};
 use raftkv_test_support::process::client::{Http, Resp, Value, http_get};
 use raftkv_test_support::process::shim::Shim;
 use raftkv_test_support::process::{
-    Cluster, Host, Node, ONE_LEADER, program, run_to_end, wait_for,
+    Cluster, End, Host, Node, ONE_LEADER, TIMEOUT, program, run_to_end, wait_for,
 };
 use serde_json::Value as Json;
 
@@ -94,9 +94,7 @@ fn reset_clock_command_survives_a_restart() {
     cluster.start_all();
     assert_time_is_right(&cluster);
     let origin = ["Origin: http://example.com"];
-    let mut http =
-        Http::connect_within(cluster.nodes[0].http, raftkv_test_support::process::PATIENCE)
-            .unwrap();
+    let mut http = Http::connect_within(cluster.nodes[0].http, TIMEOUT).unwrap();
     let answer = http.call("POST", "/cluster/reset-clock", &origin, b"");
     assert_eq!(answer.unwrap().0, 403);
 }
@@ -180,7 +178,7 @@ fn wildcard_address_is_never_advertised() {
     let addresses: Vec<_> = cluster.nodes.iter().map(Node::addresses).collect();
     // The nodes listen on loopback, and know their own addresses as a wildcard only.
     cluster.connect(&[], |from, to, port| match (from, addresses[to][port as usize]) {
-        (raftkv_test_support::process::End::Node(from), address) if from != to => address,
+        (End::Node(from), address) if from != to => address,
         (_, address) => ([0, 0, 0, 0], address.port()).into(),
     });
     cluster.start_all();

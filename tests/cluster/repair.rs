@@ -41,22 +41,22 @@ fn newest(node: &Node, dir: &str) -> PathBuf {
 }
 
 /// Overwrites so many sectors from an offset on.
-fn spoil(path: &Path, offset: u64, sectors: usize) {
+fn corrupt(path: &Path, offset: u64, sectors: usize) {
     let file = std::fs::OpenOptions::new().write(true).open(path).unwrap();
     file.write_all_at(&vec![0xa5; 512 * sectors], offset).unwrap();
 }
 
-/// Spoils the newest file of the log, and returns it.
-fn spoil_log(node: &Node) -> PathBuf {
+/// Corrupts the newest log segment, and returns it.
+fn corrupt_log(node: &Node) -> PathBuf {
     let path = newest(node, "wal");
-    spoil(&path, 0, 1);
+    corrupt(&path, 0, 1);
     path
 }
 
 /// Spoils all snapshots, and returns the newest. With an older one, the log that reaches back to it
 /// would make up for the rest.
-fn spoil_snapshots(node: &Node) -> PathBuf {
-    files(node, "snapshots").iter().for_each(|path| spoil(path, 512, 1));
+fn corrupt_snapshots(node: &Node) -> PathBuf {
+    files(node, "snapshots").iter().for_each(|path| corrupt(path, 512, 1));
     newest(node, "snapshots")
 }
 
@@ -85,12 +85,12 @@ fn a_damaged_node_says_what_is_wrong_and_is_repaired_from_the_leader() {
     for (round, damaged) in ["wal", "snapshots", "IDENTITY", "VOTE"].into_iter().enumerate() {
         let node = &cluster.nodes[at];
         let path = match damaged {
-            "wal" => spoil_log(node),
-            "snapshots" => spoil_snapshots(node),
+            "wal" => corrupt_log(node),
+            "snapshots" => corrupt_snapshots(node),
             file => {
                 let path = node.data_dir.join(file);
                 // A vote is lost only with both of its slots.
-                spoil(&path, 0, if file == "VOTE" { 16 } else { 1 });
+                corrupt(&path, 0, if file == "VOTE" { 16 } else { 1 });
                 path
             }
         };
@@ -161,13 +161,13 @@ fn a_node_whose_directory_is_lost_comes_back_on_an_empty_one() {
 
 #[test]
 fn damaged_logs_on_all_nodes_are_refused_by_all_and_not_repaired_into_an_empty_store() {
-    damage_on_all_nodes(|node| (spoil_log(node), 0..1));
+    damage_on_all_nodes(|node| (corrupt_log(node), 0..1));
 }
 
 #[test]
 fn damaged_snapshots_on_all_nodes_are_refused_by_all_and_not_repaired_into_an_empty_store() {
     // What is spoiled belongs to the first block, which begins behind the header.
-    damage_on_all_nodes(|node| (spoil_snapshots(node), 1..512));
+    damage_on_all_nodes(|node| (corrupt_snapshots(node), 1..512));
 }
 
 /// Damages the data of every node by `damage`, which returns in which file, and within which bytes,

@@ -11,7 +11,7 @@ use std::str::FromStr;
 use raftkv_test_support::disk::{SimDisk, Survival};
 use raftkv_test_support::random::Random;
 
-use crate::life::{Life, Reached, recover, recover_and_go_on};
+use crate::runner::{Reached, Runner, recover, recover_and_go_on};
 use crate::script::Script;
 
 const STEPS: usize = 24;
@@ -72,10 +72,10 @@ fn crash(disk: &SimDisk, script: &Script, scenario: &Scenario) -> Reached {
     } else {
         disk.stop_at(scenario.call);
     }
-    let mut life = Life::new(disk, script);
-    let ended = life.run();
+    let mut runner = Runner::new(disk, script);
+    let ended = runner.run();
     assert!(ended.is_ok() || disk.is_off(), "{scenario}: {:#}", ended.unwrap_err());
-    let reached = life.reached;
+    let reached = runner.reached;
     disk.crash(scenario.survival);
     reached
 }
@@ -182,7 +182,7 @@ fn crashes_at_every_call_lose_nothing() {
     for seed in 0..scripts {
         let script = Script::new(seed, STEPS);
         let disk = SimDisk::new(0);
-        Life::new(&disk, &script).run().unwrap();
+        Runner::new(&disk, &script).run().unwrap();
         for call in 1..=disk.calls() {
             for torn in [false, true] {
                 let survivals = [Survival::LoseAll, Survival::KeepAll, Survival::Random];

@@ -6,7 +6,7 @@ use raftkv_test_support::disk::{SimDisk, Survival};
 use raftkv_test_support::random::Random;
 use rustix::io::Errno;
 
-use crate::life::{Life, recover, recover_and_go_on};
+use crate::runner::{Runner, recover, recover_and_go_on};
 use crate::script::{Script, Step};
 
 const STEPS: usize = 24;
@@ -19,9 +19,9 @@ enum Then {
     Ends,
 }
 
-fn react(life: &mut Life<'_>, script: &Script, error: &anyhow::Error) -> Then {
-    let (step, _) = &script.steps[life.reached.step];
-    let Some(opened) = &mut life.opened else { return Then::Ends };
+fn react(runner: &mut Runner<'_>, script: &Script, error: &anyhow::Error) -> Then {
+    let (step, _) = &script.steps[runner.reached.step];
+    let Some(opened) = &mut runner.opened else { return Then::Ends };
     let no_space = error.downcast_ref::<Error>().is_some_and(Error::is_no_space);
     let is_of_vote = error.downcast_ref::<Error>().and_then(Error::path);
     let is_of_vote = is_of_vote.is_some_and(|path| path.ends_with("VOTE"));
@@ -50,24 +50,24 @@ fn react(life: &mut Life<'_>, script: &Script, error: &anyhow::Error) -> Then {
 fn run(script: &Script, call: u64, errno: Errno, survival: Survival, recoveries: &mut u64) -> bool {
     let disk = SimDisk::new(call);
     disk.fail_at(call, errno);
-    let mut life = Life::new(&disk, script);
+    let mut runner = Runner::new(&disk, script);
     let goes_on = loop {
-        match life.advance() {
+        match runner.advance() {
             Ok(true) => {}
             Ok(false) => break true,
             Err(error) => {
-                if matches!(react(&mut life, script, &error), Then::Ends) {
+                if matches!(react(&mut runner, script, &error), Then::Ends) {
                     break false;
                 }
-                let again = life.advance();
+                let again = runner.advance();
                 assert!(again.is_ok(), "{errno} at call {call}, once more: {again:?}");
             }
         }
     };
-    let reached = life.reached;
+    let reached = runner.reached;
     disk.crash(survival);
     disk.heal();
-    drop(life);
+    drop(runner);
     let found = recover_and_go_on(&disk, recoveries);
     if let Err(reason) = found.and_then(|seen| reached.check(script, &seen)) {
         let step = script.steps.get(reached.step);
@@ -85,7 +85,7 @@ fn after_an_error_at_any_call_nothing_false_is_acknowledged() {
     for seed in 200..200 + scripts {
         let script = Script::new(seed, STEPS);
         let disk = SimDisk::new(0);
-        Life::new(&disk, &script).run().unwrap();
+        Runner::new(&disk, &script).run().unwrap();
         for call in 1..=disk.fallible_calls() {
             for errno in [Errno::IO, Errno::NOSPC, Errno::MFILE] {
                 for survival in [Survival::LoseAll, Survival::KeepAll, Survival::Random] {
@@ -107,9 +107,9 @@ fn after_an_error_at_any_call_nothing_false_is_acknowledged() {
 fn a_sector_that_cannot_be_read_is_damage() {
     let script = Script::new(7, STEPS);
     let disk = SimDisk::new(7);
-    let mut life = Life::new(&disk, &script);
-    life.run().unwrap();
-    drop(life);
+    let mut runner = Runner::new(&disk, &script);
+    runner.run().unwrap();
+    drop(runner);
     let state = disk.clone_state();
     let (mut unreadable, calls) = (0, disk.fallible_calls());
     drop(recover(&disk).unwrap());

@@ -11,7 +11,7 @@ use raftkv_storage::snapshot::SnapshotReceiver;
 use raftkv_storage::types::{Entry, EntryId, HardState, Payload, SnapshotMeta};
 use raftkv_test_support::disk::{SimDisk, Survival};
 
-use crate::life::{file_of, recover, recover_and_go_on};
+use crate::runner::{file_of, recover, recover_and_go_on};
 use crate::script::configuration;
 
 const BEFORE: EntryId = EntryId { term: 1, index: 2 };

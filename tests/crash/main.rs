@@ -3,11 +3,11 @@
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
+mod corruption;
 mod crashes;
 mod errors;
 mod install;
-mod life;
 mod model;
 mod recovery;
-mod rot;
+mod runner;
 mod script;

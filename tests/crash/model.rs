@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use raftkv_storage::fs::{FileSystem, Kind};
-use raftkv_test_support::disk::{Fault, Rot, SECTOR, SimDisk, Survival};
+use raftkv_test_support::disk::{Corruption, Fault, SECTOR, SimDisk, Survival};
 use rustix::io::Errno;
 
 const FILE: &str = "/file";
@@ -238,14 +238,14 @@ fn calls_fail_by_kind_by_rate_and_by_number() {
 
 #[test]
 fn rot_changes_one_sector_of_what_is_durable() {
-    for rot in [Rot::FlipBit, Rot::Zero, Rot::Garbage] {
+    for corruption in [Corruption::FlipBit, Corruption::Zero, Corruption::Garbage] {
         let disk = disk_with_file(1);
         assert_eq!(disk.files(), [(FILE.into(), (SECTORS * SECTOR) as u64)]);
-        assert!(disk.corrupt(Path::new(FILE), 3, rot));
+        assert!(disk.corrupt(Path::new(FILE), 3, corruption));
         let bytes = read(&disk);
         let bad = (0..bytes.len()).filter(|at| bytes[*at] != 1).map(|at| at / SECTOR);
-        assert_eq!(bad.collect::<BTreeSet<_>>(), BTreeSet::from([3]), "{rot:?}");
-        assert!(!disk.corrupt(Path::new(FILE), SECTORS, rot), "there is no such sector");
+        assert_eq!(bad.collect::<BTreeSet<_>>(), BTreeSet::from([3]), "{corruption:?}");
+        assert!(!disk.corrupt(Path::new(FILE), SECTORS, corruption), "there is no such sector");
     }
     let disk = disk_with_file(1);
     disk.remove_all();

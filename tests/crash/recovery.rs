@@ -135,7 +135,7 @@ fn a_snapshot_that_no_server_writes_is_refused() {
     };
     assert_eq!(restore(7, &bytes).unwrap().applied(), 7);
     let ahead = restore(6, &bytes).unwrap_err();
-    assert_eq!(ahead, "the keyspace is that of entry 7, the snapshot's is 6@1");
+    assert_eq!(ahead, "corrupt snapshot: applied index 7 is beyond its last entry 6@1");
     let longer = restore(7, &[&bytes[..], b"x"].concat()).unwrap_err();
-    assert_eq!(longer, "the snapshot goes on behind the keyspace");
+    assert_eq!(longer, "corrupt snapshot: trailing bytes after the keyspace");
 }

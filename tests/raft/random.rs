@@ -31,7 +31,7 @@ impl Random {
 
 /// How rough a life is. Drawn from the seed, so that some have only one kind of trouble, and some
 /// have all.
-struct Weather {
+struct Faults {
     lossy: bool,
     reordering: bool,
     partitions: bool,
@@ -41,9 +41,9 @@ struct Weather {
     snapshots: bool,
 }
 
-struct Life {
+struct Run {
     random: Random,
-    weather: Weather,
+    faults: Faults,
     cluster: Cluster,
     nodes: Vec<NodeId>,
     /// Its clock stands almost still: a leader that does not notice how long it was alone.
@@ -53,11 +53,11 @@ struct Life {
     answered: usize,
 }
 
-impl Life {
+impl Run {
     fn new(seed: u64) -> Self {
         let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         random.below(2);
-        let weather = Weather {
+        let faults = Faults {
             lossy: random.one_in(2),
             reordering: random.one_in(2),
             partitions: random.one_in(2),
@@ -89,9 +89,9 @@ impl Life {
             ..Options::default()
         };
         let mut cluster = Cluster::new(configuration, options, seed);
-        cluster.sync_at_once = !weather.slow_disks;
+        cluster.sync_at_once = !faults.slow_disks;
         cluster.traced = std::env::var("SEED").is_ok();
-        Self { random, weather, cluster, nodes, slow: None, proposed: 0, asked: 0, answered: 0 }
+        Self { random, faults, cluster, nodes, slow: None, proposed: 0, asked: 0, answered: 0 }
     }
 
     fn live(&mut self, steps: usize) {
@@ -122,10 +122,10 @@ impl Life {
         if length == 0 {
             return;
         }
-        let at = if self.weather.reordering { self.random.below(length) } else { 0 };
-        if self.weather.lossy && self.random.one_in(8) {
+        let at = if self.faults.reordering { self.random.below(length) } else { 0 };
+        if self.faults.lossy && self.random.one_in(8) {
             self.cluster.drop_at(at);
-        } else if self.weather.reordering && self.random.one_in(8) {
+        } else if self.faults.reordering && self.random.one_in(8) {
             // Delivered now, and again at some other time.
             let again = self.cluster.network[at].clone();
             self.cluster.network.push(again);
@@ -156,7 +156,7 @@ impl Life {
     fn disk(&mut self) {
         let node = self.random.pick(&self.nodes);
         self.cluster.sync(node);
-        if self.weather.snapshots && self.random.one_in(4) {
+        if self.faults.snapshots && self.random.one_in(4) {
             self.cluster.snapshot(node);
         }
     }
@@ -165,16 +165,16 @@ impl Life {
         let node = self.random.pick(&self.nodes);
         let other = self.random.pick(&self.nodes);
         match self.random.below(10) {
-            0 | 1 if self.weather.partitions => self.cluster.isolate(node),
-            2 if self.weather.partitions => drop(self.cluster.cut.insert((node, other))),
-            3 if self.weather.partitions => self.cluster.cut.clear(),
-            4 if self.weather.crashes => self.crash(node),
-            5 | 6 if self.weather.crashes => self.cluster.restart(node),
-            8 if self.weather.slow_clocks => {
+            0 | 1 if self.faults.partitions => self.cluster.isolate(node),
+            2 if self.faults.partitions => drop(self.cluster.cut.insert((node, other))),
+            3 if self.faults.partitions => self.cluster.cut.clear(),
+            4 if self.faults.crashes => self.crash(node),
+            5 | 6 if self.faults.crashes => self.cluster.restart(node),
+            8 if self.faults.slow_clocks => {
                 let leader = self.cluster.leaders().first().copied();
                 self.slow = if self.slow.is_none() { leader } else { None };
             }
-            7 if self.weather.lossy => {
+            7 if self.faults.lossy => {
                 // A stream breaks: what is on it is lost, and its sender told.
                 self.cluster.network.retain(|e| {
                     let snapshot = matches!(e.message, Message::InstallSnapshot { .. });
@@ -233,20 +233,20 @@ impl Life {
 }
 
 fn play(seed: u64) -> usize {
-    let mut life = Life::new(seed);
+    let mut run = Run::new(seed);
     let lived = catch_unwind(AssertUnwindSafe(|| {
-        life.live(3000);
-        life.heal();
+        run.live(3000);
+        run.heal();
     }));
     if let Err(panic) = lived {
-        println!("{}", life.cluster.trace.join("\n"));
+        println!("{}", run.cluster.trace.join("\n"));
         println!("replay with SEED={seed}");
         std::panic::resume_unwind(panic);
     }
-    let terms = life.nodes.iter().map(|node| life.cluster.term(*node)).max();
-    assert!(life.nodes.iter().any(|node| life.cluster.raft(*node).role() == Role::Leader));
+    let terms = run.nodes.iter().map(|node| run.cluster.term(*node)).max();
+    assert!(run.nodes.iter().any(|node| run.cluster.raft(*node).role() == Role::Leader));
     assert!(terms.is_some_and(|term| term > 0));
-    life.answered
+    run.answered
 }
 
 #[test]

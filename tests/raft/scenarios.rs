@@ -70,7 +70,7 @@ enum Command {
     /// and nothing is lost.
     Campaign(String),
     Elect(String),
-    /// All followers lose patience with their leader, but none campaigns.
+    /// All followers time out on their leader, but none campaigns.
     ForgetLeader,
     /// One server, or `all` in turn with everything delivered.
     Tick(String, #[arg(optional)] u32),

@@ -25,7 +25,7 @@ const EPOCH_KEYS: u64 = 16;
 /// How long a client waits after it was refused, at most.
 const BACKOFF: u64 = 100 * MS;
 /// How long a client waits for an answer once everything works.
-const PATIENCE_MAX: u64 = 8 * SECOND;
+const TIMEOUT_MAX: u64 = 8 * SECOND;
 /// One request in so many goes to any server: a client that has found a leader would else stay
 /// with it for as long as it answers, and never see that there is another.
 const ELSEWHERE: u64 = 4;
@@ -261,8 +261,8 @@ impl World {
             let event = ServerEvent::Request { client: at, id, request };
             self.at(time, Event::Server(target, life, event));
         }
-        let patience = if self.chaos { plan.patience } else { PATIENCE_MAX };
-        self.after(patience, Event::GiveUp(at, id));
+        let timeout = if self.chaos { plan.timeout } else { TIMEOUT_MAX };
+        self.after(timeout, Event::GiveUp(at, id));
     }
 
     /// A client hears of its request.

@@ -73,7 +73,7 @@ impl Commands {
         let [command] = &commands[..] else { return None };
         let (spec, args) = (spec_of(command)?, args_of(command));
         spec.validate(&args).ok().filter(|()| spec.accepts(args.len()))?;
-        spec.patience_ms(&args).map(|patience| (Call::new(spec, &args), patience))
+        spec.patience_ms(&args).map(|timeout| (Call::new(spec, &args), timeout))
     }
 }
 

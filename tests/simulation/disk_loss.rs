@@ -76,7 +76,7 @@ impl World {
         let has_open_vote = self.servers.len() > 3
             && processes.any(|process| process.replica.raft().role() == Role::Candidate);
         let server = &self.servers[at];
-        server.process.is_some() && server.is_sound() && self.may_spoil(at) && !has_open_vote
+        server.process.is_some() && server.is_sound() && self.may_corrupt(at) && !has_open_vote
     }
 
     /// Stops a server, releases it from its promises, and schedules its restart.

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use raftkv_test_support::disk::{Fault as DiskFault, Rot, SECTOR, Survival};
+use raftkv_test_support::disk::{Corruption, Fault as DiskFault, SECTOR, Survival};
 
 use crate::plan::{Fault, MS, SECOND};
 use crate::server::Server;
@@ -140,7 +140,7 @@ impl World {
             | F::PowerLossInSnapshot
             | F::PowerLossInRecovery
             | F::RestartLoop => self.crash_fault(fault, at),
-            F::HandOver => self.hand_over(),
+            F::HandOver => self.transfer_leadership(),
             F::ShortPause => self.pause(at, self.plan.election() / 4),
             F::LongPause => self.pause(at, self.plan.election() * 3),
             F::PauseLeader => self.pause(self.leader_or(at), self.plan.election() * 3),
@@ -163,9 +163,9 @@ impl World {
             | F::WriteError
             | F::FullDisk
             | F::NoDescriptors => Applied::Until(self.disk_fault(fault, at, length)),
-            F::FlipBit => Applied::done(self.rot(at, Rot::FlipBit)),
-            F::ZeroSector => Applied::done(self.rot(at, Rot::Zero)),
-            F::GarbageSector => Applied::done(self.rot(at, Rot::Garbage)),
+            F::FlipBit => Applied::done(self.corrupt(at, Corruption::FlipBit)),
+            F::ZeroSector => Applied::done(self.corrupt(at, Corruption::Zero)),
+            F::GarbageSector => Applied::done(self.corrupt(at, Corruption::Garbage)),
             F::LoseDisk => Applied::done(self.lose_disk(at)),
             F::WipeDisk => Applied::done(self.wipe(at)),
             F::RollBackDisk => Applied::done(self.roll_back(at)),
@@ -188,7 +188,7 @@ impl World {
         Applied::No
     }
 
-    fn hand_over(&mut self) -> Applied {
+    fn transfer_leadership(&mut self) -> Applied {
         let leader = self.servers.iter().position(Server::leads);
         if let Some(leader) = leader {
             self.notify(leader, 0, ServerEvent::HandOver);
@@ -405,7 +405,7 @@ impl World {
     }
 
     fn lose_disk(&mut self, at: usize) -> bool {
-        let may = self.may_spoil(at) && !self.servers[at].has_refused;
+        let may = self.may_corrupt(at) && !self.servers[at].has_refused;
         if may {
             self.servers[at].is_rotten = true;
             self.servers[at].has_refused = true;
@@ -416,7 +416,7 @@ impl World {
     }
 
     /// Returns whether a server's disk may be damaged: a majority must remain able to vote.
-    pub(crate) fn may_spoil(&self, at: usize) -> bool {
+    pub(crate) fn may_corrupt(&self, at: usize) -> bool {
         let others = self.servers.iter().enumerate().filter(|(other, _)| *other != at);
         others.filter(|(_, server)| server.is_sound()).count() > self.servers.len() / 2
     }
@@ -425,7 +425,7 @@ impl World {
     ///
     /// Damage to the last batch of a log cannot be told from a sync that never returned, as
     /// `storage/src/wal/recovery.rs` says, so the segment that is written is left alone.
-    fn rot(&mut self, at: usize, rot: Rot) -> bool {
+    fn corrupt(&mut self, at: usize, corruption: Corruption) -> bool {
         let disk = self.servers[at].disk.clone();
         let mut files = disk.files();
         files.retain(|(path, length)| *length > 0 && !path.ends_with("LOCK"));
@@ -437,15 +437,16 @@ impl World {
             files.remove(written);
         }
         files.retain(|(path, _)| path.extension().is_none_or(|kind| kind != "tmp"));
-        if files.is_empty() || !self.may_spoil(at) {
+        if files.is_empty() || !self.may_corrupt(at) {
             return false;
         }
         let (path, length) = &files[self.index(files.len())];
         let sector = self.fault_random.below_u64(length.div_ceil(SECTOR as u64));
-        let changed = disk.corrupt(path, usize::try_from(sector).expect("a short file"), rot);
+        let changed =
+            disk.corrupt(path, usize::try_from(sector).expect("a short file"), corruption);
         self.servers[at].is_rotten |= changed;
         self.trace.note(self.now, &[8, at as u64, sector], || {
-            format!("  {} sector {sector}: {rot:?}", path.display())
+            format!("  {} sector {sector}: {corruption:?}", path.display())
         });
         self.crash_and_restart(at, Survival::KeepAll);
         changed

@@ -197,7 +197,7 @@ pub(crate) struct Plan {
     /// The time between a client's requests.
     pub(crate) think: Range<u64>,
     /// How long a client waits for an answer.
-    pub(crate) patience: u64,
+    pub(crate) timeout: u64,
     /// How long trouble lasts before everything is mended.
     pub(crate) chaos: u64,
     pub(crate) faults: Vec<Fault>,
@@ -314,7 +314,7 @@ impl Plan {
             gather: random.pick(&[0, 0, 100, 2 * MS]),
             entries_on_loop: away.pick(&[0, 2, 4, 16 << 10, 16 << 10, 16 << 10]),
             work: work / 2..work * 2,
-            patience: random.pick(&[300 * MS, SECOND, 8 * SECOND]),
+            timeout: random.pick(&[300 * MS, SECOND, 8 * SECOND]),
             quiet: random.pick(&[20 * MS, 200 * MS, 2 * SECOND]),
         }
     }

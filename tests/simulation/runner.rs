@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crate::leases::Tally;
 use crate::plan::{Fault, Plan};
 use crate::workers::{self, Work};
-use crate::world::rot::{self, Found};
+use crate::world::corruption::{self, Found};
 use crate::world::{Summary, World};
 
 /// Seeds that a plain `cargo test` plays. Without optimisation each takes ten times as long.
@@ -55,8 +55,8 @@ struct Arguments {
     clients: Option<usize>,
     workers: Option<Vec<Work>>,
     quiet: bool,
-    /// Sectors decay at rest, one by one.
-    rot: bool,
+    /// Whether to run the corruption sweep.
+    corruption: bool,
     /// One of them alone.
     case: Option<usize>,
     /// A failure is told as it is.
@@ -73,7 +73,7 @@ fn arguments() -> Result<Option<Arguments>, String> {
         clients: None,
         workers: None,
         quiet: false,
-        rot: false,
+        corruption: false,
         case: None,
         no_shrink: false,
     };
@@ -106,7 +106,7 @@ fn arguments() -> Result<Option<Arguments>, String> {
                     arguments.without.push(*fault.ok_or(format!("unknown fault {name}"))?);
                 }
             }
-            "--rot" => arguments.rot = true,
+            "--rot" => arguments.corruption = true,
             "--case" => arguments.case = Some(usize::try_from(number()?).unwrap_or(usize::MAX)),
             "--quiet" => arguments.quiet = true,
             "--no-shrink" => arguments.no_shrink = true,
@@ -128,7 +128,7 @@ fn arguments() -> Result<Option<Arguments>, String> {
             word => return Err(format!("unknown option {word}\n{USAGE}")),
         }
     }
-    if arguments.case.is_some() && !arguments.rot {
+    if arguments.case.is_some() && !arguments.corruption {
         return Err(format!("--case needs --rot\n{USAGE}"));
     }
     Ok(Some(arguments))
@@ -140,11 +140,11 @@ thread_local! {
 
 /// Plays a plan; an error is what was wrong.
 fn play(plan: &Plan, printed: bool) -> Result<Summary, String> {
-    told(|| World::new(plan.clone(), printed).run())
+    catch_failure(|| World::new(plan.clone(), printed).run())
 }
 
-/// Returns what a panic said as an error.
-fn told<T>(play: impl FnOnce() -> T) -> Result<T, String> {
+/// Converts a panic into an error with its message.
+fn catch_failure<T>(play: impl FnOnce() -> T) -> Result<T, String> {
     FAILURE.take();
     let played = catch_unwind(AssertUnwindSafe(play));
     played.map_err(|_| FAILURE.take().unwrap_or_else(|| "a panic without a message".into()))
@@ -358,36 +358,36 @@ fn play_one(seed: u64, arguments: &Arguments) -> ExitCode {
     }
 }
 
-/// Lets every sector decay, and every file be gone, each in a run of its own.
-fn play_rot(seed: u64, case: Option<usize>) -> ExitCode {
+/// Corrupts every sector and deletes every file, each in a separate run.
+fn run_corruption_sweep(seed: u64, case: Option<usize>) -> ExitCode {
     let started = Instant::now();
-    let plan = rot::plan(seed);
-    let decays = match told(|| rot::decays(&plan)) {
-        Ok(decays) => decays,
+    let plan = corruption::plan(seed);
+    let damages = match catch_failure(|| corruption::damages(&plan)) {
+        Ok(damages) => damages,
         Err(failure) => {
             println!("FAILED: {failure}");
             return ExitCode::FAILURE;
         }
     };
-    if let Some(case) = case.filter(|case| *case >= decays.len()) {
-        println!("--case {case} is out of range: there are {} cases", decays.len());
+    if let Some(case) = case.filter(|case| *case >= damages.len()) {
+        println!("--case {case} is out of range: there are {} cases", damages.len());
         return ExitCode::from(2);
     }
     let mut outcomes = Vec::new();
-    let cases = decays.into_iter().enumerate();
-    for (at, decay) in cases.filter(|(at, _)| case.is_none_or(|case| case == *at)) {
-        match told(|| World::new(plan.clone(), case.is_some()).run_with(&decay)) {
-            Ok(found) => outcomes.push((decay, found)),
+    let cases = damages.into_iter().enumerate();
+    for (at, damage) in cases.filter(|(at, _)| case.is_none_or(|case| case == *at)) {
+        match catch_failure(|| World::new(plan.clone(), case.is_some()).run_with(&damage)) {
+            Ok(found) => outcomes.push((damage, found)),
             Err(failure) => {
-                println!("FAILED: {decay}: {failure}");
+                println!("FAILED: {damage}: {failure}");
                 println!("  replay: {TEST} --rot --seed {seed} --case {at}");
                 return ExitCode::FAILURE;
             }
         }
     }
     let mut counts = BTreeMap::<(String, Found), usize>::new();
-    for (decay, found) in &outcomes {
-        *counts.entry((decay.kind(), *found)).or_default() += 1;
+    for (damage, found) in &outcomes {
+        *counts.entry((damage.kind(), *found)).or_default() += 1;
     }
     println!(
         "rot in a sector, or the loss of a file, of one node of three, after {:.0} s:",
@@ -397,9 +397,9 @@ fn play_rot(seed: u64, case: Option<usize>) -> ExitCode {
         println!("  {kind}: {count} {found}");
     }
     // What one case alone was to find depends on the others.
-    let wrong = if case.is_none() { rot::wrong(&outcomes) } else { Vec::new() };
-    for (decay, found) in &wrong {
-        println!("FAILED: {decay}: others like it {found}");
+    let wrong = if case.is_none() { corruption::wrong(&outcomes) } else { Vec::new() };
+    for (damage, found) in &wrong {
+        println!("FAILED: {damage}: others like it {found}");
     }
     if wrong.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
@@ -415,7 +415,7 @@ pub(crate) fn main() -> ExitCode {
     };
     quiet_panics();
     match arguments.seed {
-        seed if arguments.rot => play_rot(seed.unwrap_or(1), arguments.case),
+        seed if arguments.corruption => run_corruption_sweep(seed.unwrap_or(1), arguments.case),
         Some(seed) => play_one(seed, &arguments),
         None => play_many(&arguments),
     }

@@ -1,6 +1,6 @@
 //! Discrete-event loop and state of one simulation run.
 
-pub(crate) mod rot;
+pub(crate) mod corruption;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -24,8 +24,8 @@ use super::input::Input;
 const SESSION: &str = "\
     ping echo select auth hello readonly readwrite asking multi exec discard watch unwatch reset \
     quit";
-/// Commands whose replies are chance.
-const CHANCE: &str = "spop srandmember randomkey hrandfield zrandmember";
+/// Commands with random replies.
+const NONDETERMINISTIC: &str = "spop srandmember randomkey hrandfield zrandmember";
 
 type Words = Vec<Vec<u8>>;
 
@@ -143,7 +143,8 @@ fn is_plain(words: &[Vec<u8>]) -> bool {
     };
     let Some(spec) = lookup(&words[0]) else { return !words.iter().any(is_foreign) };
     let is_one_of = |names: &str| names.split_whitespace().any(|name| name == spec.name);
-    let is_known = if spec.is_session() { is_one_of(SESSION) } else { !is_one_of(CHANCE) };
+    let is_known =
+        if spec.is_session() { is_one_of(SESSION) } else { !is_one_of(NONDETERMINISTIC) };
     is_known
         && spec.subcommands.is_empty()
         && !spec.flags.contains(Flags::BLOCKING)

@@ -403,7 +403,7 @@ impl Play<'_> {
                 matches!(wait.kind, Kind::List | Kind::Moved | Kind::Zset)
                     && is_same(other.kind)
                     && other.keys.contains(key)
-                    && self.has_room(other)
+                    && self.has_capacity(other)
             });
             assert!(
                 passed.is_none(),
@@ -415,7 +415,7 @@ impl Play<'_> {
 
     /// Returns whether an element can go where it is to go. Who asks for what cannot be is told so,
     /// unless all is gone when that is found.
-    fn has_room(&self, wait: &Wait) -> bool {
+    fn has_capacity(&self, wait: &Wait) -> bool {
         let is_list_or_none = |key: &String| {
             matches!(self.read(&format!("TYPE {key}")), Reply::Simple("list" | "none"))
         };

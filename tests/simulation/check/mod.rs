@@ -2,6 +2,7 @@
 //!
 //! A checker panics with its name and the violation. The runner adds the seed.
 
+pub(crate) mod blocked;
 pub(crate) mod counters;
 pub(crate) mod elections;
 pub(crate) mod logs;
@@ -11,7 +12,6 @@ pub(crate) mod replies;
 pub(crate) mod states;
 pub(crate) mod transactions;
 pub(crate) mod votes;
-pub(crate) mod waiting;
 
 /// Fails the run.
 macro_rules! violation {

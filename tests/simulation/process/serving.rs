@@ -5,7 +5,7 @@ use raftkv::replica::{Outcome, RequestId};
 use raftkv_frontends::{Error, Unavailable};
 
 use super::Process;
-use crate::check::waiting::Patience;
+use crate::check::blocked::Liveness;
 use crate::plan::{MS, SECOND};
 use crate::requests::Request;
 use crate::workers::queues;
@@ -30,7 +30,7 @@ pub(super) struct Blocked {
     /// The keys of which whatever is there is for those who wait.
     keys: Vec<Vec<u8>>,
     /// Kept from the moment on at which the first attempt has found nothing.
-    patience: Option<Patience>,
+    liveness: Option<Liveness>,
 }
 
 impl Process {
@@ -77,19 +77,19 @@ impl World {
             let refused = Err(Error::Unavailable(Unavailable::NoSpace));
             return self.answered(at, key, &waiting, refused);
         }
-        let Some((call, patience_ms)) = call else {
+        let Some((call, timeout_ms)) = call else {
             process.waiting.insert(key, waiting);
             process.replica.submit(key, batch);
             return;
         };
         let keys = queues::keys_of(&call);
-        process.blocked.insert(key, Blocked { waiting, keys, patience: None });
+        process.blocked.insert(key, Blocked { waiting, keys, liveness: None });
         process.replica.wait(key, call, 0);
-        let patience = match patience_ms {
+        let timeout = match timeout_ms {
             0 => WAIT_MAX,
-            patience_ms => patience_ms.saturating_mul(MS).min(WAIT_MAX),
+            timeout_ms => timeout_ms.saturating_mul(MS).min(WAIT_MAX),
         };
-        self.notify(at, patience, ServerEvent::StopWaiting(key));
+        self.notify(at, timeout, ServerEvent::StopWaiting(key));
     }
 
     /// Answers those who have waited for too long.
@@ -137,7 +137,7 @@ impl World {
         let Some(process) = &mut self.servers[at].process else { return };
         for request in begun {
             if let Some(blocked) = process.blocked.get_mut(request) {
-                blocked.patience = Some(Patience::default());
+                blocked.liveness = Some(Liveness::default());
             }
         }
         if process.blocked.is_empty() {
@@ -148,10 +148,10 @@ impl World {
         let (applied, last) = (process.replica.applied(), process.replica.status().last.index);
         let view = process.replica.view();
         for blocked in process.blocked.values_mut() {
-            let Some(patience) = &mut blocked.patience else { continue };
+            let Some(liveness) = &mut blocked.liveness else { continue };
             let keys = blocked.keys.iter().filter(|_| leads);
             let there = keys.filter_map(|key| queues::there_is(&view, key)).collect();
-            patience.sees(blocked.waiting.client, there, applied, last);
+            liveness.sees(blocked.waiting.client, there, applied, last);
         }
     }
 }

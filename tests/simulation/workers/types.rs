@@ -31,7 +31,7 @@ const READS: [&str; 11] = [
 ];
 
 /// Shapes of sets, beside those that are compared with Redis.
-const BY_CHANCE: &[&str] = &["SPOP k", "SPOP k 2", "SPOP k 5"];
+const RANDOM_SHAPES: &[&str] = &["SPOP k", "SPOP k 2", "SPOP k 5"];
 
 #[derive(Debug)]
 enum Asked {
@@ -115,8 +115,8 @@ impl Types {
             let Generator { name, shapes, fill, .. } = &mut self.types[self.draws.below(TYPES)];
             let (name, shapes) = (*name, *shapes);
             // What chance takes cannot be compared with Redis, but among servers.
-            let by_chance = name == "sets" && self.draws.below(8) == 0;
-            let shape = self.draws.pick(if by_chance { BY_CHANCE } else { shapes });
+            let is_random = name == "sets" && self.draws.below(8) == 0;
+            let shape = self.draws.pick(if is_random { RANDOM_SHAPES } else { shapes });
             let mut command = fill(shape, &mut self.draws);
             let Some(spec) = spec_of(&command) else { continue };
             let bytes: usize = command.iter().map(Vec::len).sum();
@@ -137,16 +137,16 @@ impl Types {
 
     /// Gives keys a short life: all must die within the run, and the longest is known.
     fn shorten(&mut self, name: &str, command: &mut Command) {
-        let life = self.life();
+        let ttl = self.ttl();
         match (name, command.len()) {
             ("expire" | "expireat" | "pexpire" | "pexpireat", 3..) => {
                 command.truncate(2);
                 command[0] = b"PEXPIRE".to_vec();
-                command.push(life);
+                command.push(ttl);
             }
             ("setex" | "psetex", 4) => {
                 command[0] = b"PSETEX".to_vec();
-                command[2] = life;
+                command[2] = ttl;
             }
             ("set", _) => command.truncate(3),
             ("getex", _) => command.truncate(2),
@@ -154,8 +154,8 @@ impl Types {
         }
     }
 
-    fn life(&mut self) -> Vec<u8> {
-        let most = usize::try_from(TTL_MAX / MS).expect("a short life");
+    fn ttl(&mut self) -> Vec<u8> {
+        let most = usize::try_from(TTL_MAX / MS).expect("the TTL fits in usize");
         (20 + self.draws.below(most - 20)).to_string().into_bytes()
     }
 
@@ -171,10 +171,10 @@ impl Types {
     }
 
     fn restore(&mut self) -> Command {
-        let life = if self.draws.below(2) == 0 { b"0".to_vec() } else { self.life() };
+        let ttl = if self.draws.below(2) == 0 { b"0".to_vec() } else { self.ttl() };
         let dump = self.dump.clone().unwrap_or_default();
         let mut command = words("RESTORE");
-        command.extend([self.key(), life, dump, b"REPLACE".to_vec()]);
+        command.extend([self.key(), ttl, dump, b"REPLACE".to_vec()]);
         command
     }
 

@@ -18,7 +18,7 @@ mod check;
 mod install;
 mod ledger;
 mod program;
-mod spoil;
+mod self_test;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::{Command, ExitCode};
@@ -244,7 +244,7 @@ fn run(client: &Client, command: Command, arguments: &Arguments) -> Result<(), V
     report(client, &ledger, arguments, &checked);
     let mut wrong: Vec<String> =
         checked.findings.iter().map(|found| format!("{}: {}", found.about, found.what)).collect();
-    let unnoticed = spoil::unnoticed(&check);
+    let unnoticed = self_test::unnoticed(&check);
     wrong.extend(unnoticed.iter().map(|about| format!("what was spoiled is not seen: {about}")));
     cluster.assert_converged();
     if wrong.is_empty() { Ok(()) } else { Err(wrong) }

@@ -10,7 +10,7 @@ use raftkv_test_support::process::{program, wait_for};
 use rustix::fs::{Advice, fadvise};
 
 use super::disk::Disk;
-use super::lab::{Lab, Machines, must};
+use super::namespace::{Machines, Namespace, must};
 
 const DISK_BYTES: u64 = 512 << 20;
 const MIX: Mix =
@@ -18,8 +18,8 @@ const MIX: Mix =
 
 /// What the leader has in memory cannot be written: the sync fails, and the node ends. The page
 /// cache calls the pages clean and holds what the disk has not, so a second try would succeed.
-pub(crate) fn writeback(lab: &Lab) {
-    let mut machines = Machines::start(lab, DISK_BYTES);
+pub(crate) fn writeback(namespace: &Namespace) {
+    let mut machines = Machines::start(namespace, DISK_BYTES);
     let load = Load::start(&machines.cluster, MIX);
     load.wait_for_progress();
     // Nothing but this one write is under way when the disk has broken.
@@ -43,15 +43,15 @@ pub(crate) fn writeback(lab: &Lab) {
 
 /// The store behind the disk has less room than the disk says: what was promised when the file was
 /// allocated cannot be kept.
-pub(crate) fn backing_store(lab: &Lab) {
-    let room = lab.room();
-    let small = room.path().join("small");
+pub(crate) fn backing_store(namespace: &Namespace) {
+    let case_dir = namespace.case_dir();
+    let small = case_dir.path().join("small");
     std::fs::create_dir(&small).unwrap();
     let small = Small(small);
     must("mount", &["-t", "tmpfs", "-o", "size=120m", "none", small.0.to_str().unwrap()]);
     let mut disks = vec![Disk::create(&small.0, "disk0", DISK_BYTES)];
-    disks.extend((1..3).map(|at| Disk::create(room.path(), &format!("disk{at}"), DISK_BYTES)));
-    let mut machines = Machines::on(disks, room);
+    disks.extend((1..3).map(|at| Disk::create(case_dir.path(), &format!("disk{at}"), DISK_BYTES)));
+    let mut machines = Machines::on(disks, case_dir);
     let load = Load::start(&machines.cluster, MIX);
     // A failed sync of the log stops the node. If a new segment fails first, it becomes read-only.
     let node = &mut machines.cluster.nodes[0];
@@ -78,14 +78,14 @@ struct Small(std::path::PathBuf);
 
 impl Drop for Small {
     fn drop(&mut self) {
-        let _ = super::lab::finish(Command::new("umount").arg("--lazy").arg(&self.0));
+        let _ = super::namespace::finish(Command::new("umount").arg("--lazy").arg(&self.0));
     }
 }
 
 /// A page of the active segment that is no longer in memory cannot be read back for the store that
 /// is to go to it: SIGBUS.
-pub(crate) fn page(lab: &Lab) {
-    let mut machines = Machines::start(lab, DISK_BYTES);
+pub(crate) fn page(namespace: &Namespace) {
+    let mut machines = Machines::start(namespace, DISK_BYTES);
     let load = Load::start(&machines.cluster, MIX);
     load.wait_for_progress();
     let broken = machines.cluster.follower();
@@ -117,8 +117,8 @@ fn is_marked(segment: &Path) -> bool {
 }
 
 /// A node whose log cannot be read does not start, and says what it could not read and where.
-pub(crate) fn at_start(lab: &Lab) {
-    let mut machines = Machines::start(lab, DISK_BYTES);
+pub(crate) fn at_start(namespace: &Namespace) {
+    let mut machines = Machines::start(namespace, DISK_BYTES);
     let load = Load::start(&machines.cluster, MIX);
     load.wait_for_progress();
     let broken = machines.cluster.follower();

@@ -4,19 +4,19 @@ use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::wait_for;
 
 use super::disk::Disk;
-use super::lab::{Lab, Machines, must};
+use super::namespace::{Machines, Namespace, must};
 
 /// Tests a new data directory, and one whose files were created with copy-on-write.
-pub(crate) fn full(lab: &Lab) {
+pub(crate) fn full(namespace: &Namespace) {
     for is_existing in [false, true] {
-        let room = lab.room();
-        let disk = match Disk::try_create_btrfs(room.path(), 512 << 20) {
+        let case_dir = namespace.case_dir();
+        let disk = match Disk::try_create_btrfs(case_dir.path(), 512 << 20) {
             Err(error) if error.contains("unknown filesystem type") => {
                 return println!("skipped: the kernel has no btrfs");
             }
             disk => disk.unwrap(),
         };
-        let mut machines = Machines::on(vec![disk], room);
+        let mut machines = Machines::on(vec![disk], case_dir);
         if is_existing {
             let node = &mut machines.cluster.nodes[0];
             node.kill();

@@ -7,7 +7,7 @@ use raftkv_test_support::process::client::{Resp, Value};
 use raftkv_test_support::process::load::{Load, Mix};
 use raftkv_test_support::process::wait_for;
 
-use super::lab::{Lab, Machines, must};
+use super::namespace::{Machines, Namespace, must};
 
 /// Clients that keep their connections, and fill a segment within seconds.
 const MIX: Mix =
@@ -18,8 +18,8 @@ const FILES: usize = 760;
 const FLOOD: usize = 400;
 
 /// Clients take every connection, and then there is not even a descriptor for a file.
-pub(crate) fn exhausted(lab: &Lab) {
-    let mut machines = Machines::start(lab, 512 << 20);
+pub(crate) fn exhausted(namespace: &Namespace) {
+    let mut machines = Machines::start(namespace, 512 << 20);
     for node in &mut machines.cluster.nodes {
         node.kill();
         node.host.enter.extend(["prlimit".to_owned(), format!("--nofile={FILES}:{FILES}")]);

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use super::lab::{finish, must};
+use super::namespace::{finish, must};
 
 /// The size of a block of the file system.
 const BLOCK: u64 = 4096;

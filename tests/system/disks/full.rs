@@ -6,15 +6,15 @@ use raftkv_test_support::process::client::{Value, http, http_get};
 use raftkv_test_support::process::load::{Load, Mix};
 use raftkv_test_support::process::wait_for;
 
-use super::lab::{Lab, Machines};
+use super::namespace::{Machines, Namespace};
 
 const DISK_BYTES: u64 = 320 << 20;
 const MIX: Mix =
     Mix { resp: 3, http: 1, pipeline: 8, ballast: 1 << 20, pause: Duration::from_millis(2) };
 
 /// The leader's disk is full: writes are refused on both ports, reads are served.
-pub(crate) fn leader(lab: &Lab) {
-    let mut machines = Machines::start(lab, DISK_BYTES);
+pub(crate) fn leader(namespace: &Namespace) {
+    let mut machines = Machines::start(namespace, DISK_BYTES);
     let load = Load::start(&machines.cluster, MIX);
     load.wait_for_progress();
     let full = machines.cluster.leader();
@@ -58,8 +58,8 @@ pub(crate) fn leader(lab: &Lab) {
 }
 
 /// The disk of a follower is full: nobody notices but who looks.
-pub(crate) fn follower(lab: &Lab) {
-    let machines = Machines::start(lab, DISK_BYTES);
+pub(crate) fn follower(namespace: &Namespace) {
+    let machines = Machines::start(namespace, DISK_BYTES);
     let load = Load::start(&machines.cluster, MIX);
     load.wait_for_progress();
     let full = machines.cluster.follower();

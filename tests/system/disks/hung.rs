@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use raftkv_test_support::process::client::{Resp, Value};
 use raftkv_test_support::process::load::{Load, Mix};
-use raftkv_test_support::process::{PATIENCE, wait_for};
+use raftkv_test_support::process::{TIMEOUT, wait_for};
 
-use super::lab::{Lab, Machines};
+use super::namespace::{Machines, Namespace};
 
 const MIX: Mix =
     Mix { resp: 3, http: 1, pipeline: 8, ballast: 4 << 10, pause: Duration::from_millis(4) };
@@ -15,8 +15,8 @@ const MIX: Mix =
 const TAKE_OVER_MAX: Duration = Duration::from_secs(12);
 
 /// The leader's disk hangs: it gives up leading, another takes over, and it comes back in the end.
-pub(crate) fn leader(lab: &Lab) {
-    let mut machines = Machines::start(lab, 512 << 20);
+pub(crate) fn leader(namespace: &Namespace) {
+    let mut machines = Machines::start(namespace, 512 << 20);
     let load = Load::start(&machines.cluster, MIX);
     load.wait_for_progress();
     let hung = machines.cluster.leader();
@@ -40,7 +40,7 @@ pub(crate) fn leader(lab: &Lab) {
     let redirect = machines.cluster.nodes[hung].resp().call(&["GET", "k"]).unwrap();
     assert_eq!(redirect.moved_to(), Some(machines.cluster.nodes[leader].resp), "{redirect:?}");
     assert!(machines.cluster.nodes[hung].log().contains("the disk hangs"));
-    assert!(frozen.elapsed() < PATIENCE, "the disk was frozen all the time");
+    assert!(frozen.elapsed() < TIMEOUT, "the disk was frozen all the time");
 
     machines.disks[hung].thaw();
     load.wait_for_progress();
@@ -51,10 +51,10 @@ pub(crate) fn leader(lab: &Lab) {
 
 /// The leader's disk hangs for a moment, and more is written than memory has room for: the clients
 /// wait, and nothing is refused.
-pub(crate) fn briefly(lab: &Lab) {
+pub(crate) fn briefly(namespace: &Namespace) {
     const CLIENTS: usize = 8;
     const WRITES: usize = 20;
-    let mut machines = Machines::start(lab, 1 << 30);
+    let mut machines = Machines::start(namespace, 1 << 30);
     let at = machines.cluster.leader();
     machines.disks[at].freeze();
     let node = &machines.cluster.nodes[at];

@@ -17,7 +17,7 @@ mod descriptors;
 mod disk;
 mod full;
 mod hung;
-mod lab;
+mod namespace;
 mod power;
 mod shutdown;
 mod syscalls;
@@ -28,7 +28,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use raftkv_test_support::command_line::{self, Parser};
 
-use lab::Lab;
+use namespace::Namespace;
 
 /// Power cuts that a plain `cargo test` makes, and those of `--all`.
 const POWER_CUTS: (u64, u64) = (2, 100);
@@ -38,7 +38,7 @@ struct Case {
     name: &'static str,
     /// Whether a plain `cargo test` runs it.
     is_cheap: bool,
-    run: fn(&Lab),
+    run: fn(&Namespace),
 }
 
 const CASES: [Case; 11] = [
@@ -120,8 +120,8 @@ fn arguments() -> Result<Option<Arguments>, String> {
 }
 
 pub(crate) fn main() -> ExitCode {
-    command_line::run(arguments(), |arguments| match Lab::enter() {
-        Ok(lab) => run(&lab, &arguments),
+    command_line::run(arguments(), |arguments| match Namespace::enter() {
+        Ok(namespace) => run(&namespace, &arguments),
         Err(reason) if arguments.is_explicit() => {
             println!("FAILED: needs root and loop devices ({reason})");
             ExitCode::FAILURE
@@ -133,7 +133,7 @@ pub(crate) fn main() -> ExitCode {
     })
 }
 
-fn run(lab: &Lab, arguments: &Arguments) -> ExitCode {
+fn run(namespace: &Namespace, arguments: &Arguments) -> ExitCode {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     let seed = arguments.seed.unwrap_or(u64::from(now.subsec_nanos()));
     let mut failed = Vec::new();
@@ -150,10 +150,10 @@ fn run(lab: &Lab, arguments: &Arguments) -> ExitCode {
     let cuts = arguments.power_cuts();
     if cuts > 0 {
         let again = format!("--power-cuts {cuts} --seed {seed}");
-        play("power_cuts", &again, &|| power::cut(lab, cuts, seed));
+        play("power_cuts", &again, &|| power::cut(namespace, cuts, seed));
     }
     for case in CASES.iter().filter(|case| arguments.wants(case)) {
-        play(case.name, &format!("--only {}", case.name), &|| (case.run)(lab));
+        play(case.name, &format!("--only {}", case.name), &|| (case.run)(namespace));
     }
     for again in &failed {
         println!("replay with: {again}");

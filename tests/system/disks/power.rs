@@ -11,7 +11,7 @@ use raftkv_test_support::process::load::{Load, Mix};
 use raftkv_test_support::process::wait_for;
 use raftkv_test_support::random::Random;
 
-use super::lab::{Lab, Machines};
+use super::namespace::{Machines, Namespace};
 use super::shutdown::shut_down;
 
 /// Large enough for what a hundred cycles write; what is not written takes no memory.
@@ -24,10 +24,10 @@ const WRITING_MS_MAX: u64 = 300;
 const PROGRESS: Duration = Duration::from_secs(10);
 
 /// Cuts so often, as the seed says.
-pub(crate) fn cut(lab: &Lab, cycles: u64, seed: u64) {
+pub(crate) fn cut(namespace: &Namespace, cycles: u64, seed: u64) {
     println!("power cuts: seed {seed}");
     let mut random = Random::for_part(seed, "power");
-    let mut machines = Machines::start(lab, DISK_BYTES);
+    let mut machines = Machines::start(namespace, DISK_BYTES);
     let load = Load::start(&machines.cluster, MIX);
     let mut cuts = [0; 3];
     let mut checked = load.ledger().position();

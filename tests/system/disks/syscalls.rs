@@ -8,15 +8,15 @@ use std::time::Duration;
 use raftkv_test_support::process::load::{Load, Mix};
 use raftkv_test_support::process::{Node, wait_for};
 
-use super::lab::{Lab, Machines, must};
+use super::namespace::{Machines, Namespace, must};
 
 const MIX: Mix =
     Mix { resp: 3, http: 1, pipeline: 8, ballast: 64 << 10, pause: Duration::from_millis(4) };
 
 /// A sync of the log that fails once ends the node; one of a file that nothing depends on does not.
-pub(crate) fn injected(lab: &Lab) {
+pub(crate) fn injected(namespace: &Namespace) {
     must("strace", &["-V"]);
-    let mut machines = Machines::start(lab, 512 << 20);
+    let mut machines = Machines::start(namespace, 512 << 20);
     let load = Load::start(&machines.cluster, MIX);
     load.wait_for_progress();
     let leader = machines.cluster.leader();

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use rustix::process::{Pid, setpriority_process};
 
-/// Neither connecting nor sending waits longer before the stop is looked at.
-const PATIENCE: Duration = Duration::from_millis(500);
+/// Socket timeout, after which a sender checks whether it should stop.
+const TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A flood under way. It ends when this is dropped.
 #[derive(Default)]
@@ -34,8 +34,8 @@ pub(crate) struct Orders {
 pub(crate) fn connect(port: u16) -> std::io::Result<TcpStream> {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let stream = TcpStream::connect_timeout(&address, Duration::from_secs(5))?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }

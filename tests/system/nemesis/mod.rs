@@ -12,11 +12,11 @@
 
 mod arguments;
 mod clients;
+mod injector;
 mod links;
 mod plan;
 mod record;
 mod run;
-mod trouble;
 
 pub(crate) fn main() -> std::process::ExitCode {
     run::main()

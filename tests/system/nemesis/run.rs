@@ -10,10 +10,10 @@ use raftkv_test_support::process::{Cluster, End, Port};
 
 use super::arguments::{self, Arguments};
 use super::clients::{Clients, Places, Round, read_all};
+use super::injector::Nemesis;
 use super::links;
 use super::plan::{self, Family, Fault};
 use super::record::{Figures, Shared};
-use super::trouble::Nemesis;
 
 /// How long the trouble of one round lasts, about.
 const ROUND: Duration = Duration::from_secs(12);

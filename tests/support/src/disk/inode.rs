@@ -18,9 +18,9 @@ const PAGE: usize = 4096;
 /// What the disk has of a sector that is newer in the cache; `None` when it never got any of it.
 type Old = Option<Box<[u8; SECTOR]>>;
 
-/// How bytes decay.
+/// A kind of sector corruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rot {
+pub enum Corruption {
     FlipBit,
     Zero,
     Garbage,
@@ -187,8 +187,13 @@ impl Inode {
         self.bytes.truncate(self.durable_length);
     }
 
-    /// Lets a sector decay on the disk; returns whether that changed anything.
-    pub(super) fn rot(&mut self, sector: usize, rot: Rot, random: &mut Random) -> bool {
+    /// Corrupts a sector on the disk; returns whether that changed anything.
+    pub(super) fn corrupt(
+        &mut self,
+        sector: usize,
+        corruption: Corruption,
+        random: &mut Random,
+    ) -> bool {
         let start = sector * SECTOR;
         if start >= self.durable_length {
             return false;
@@ -200,10 +205,10 @@ impl Inode {
             None => &mut self.bytes[start..end],
         };
         let before = bytes.to_vec();
-        match rot {
-            Rot::FlipBit => bytes[random.below(before.len())] ^= 1 << random.below(8),
-            Rot::Zero => bytes.fill(0),
-            Rot::Garbage => bytes.copy_from_slice(&garbage(random)[..before.len()]),
+        match corruption {
+            Corruption::FlipBit => bytes[random.below(before.len())] ^= 1 << random.below(8),
+            Corruption::Zero => bytes.fill(0),
+            Corruption::Garbage => bytes.copy_from_slice(&garbage(random)[..before.len()]),
         }
         bytes != before
     }

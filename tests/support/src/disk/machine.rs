@@ -217,7 +217,7 @@ impl Machine {
         }
     }
 
-    fn room(&self, more: u64) -> io::Result<()> {
+    fn check_space(&self, more: u64) -> io::Result<()> {
         match self.faults.capacity {
             Some(capacity) if self.platter.used() + more > capacity => Err(Errno::NOSPC.into()),
             _ => Ok(()),
@@ -231,7 +231,7 @@ impl Machine {
             return Err(Errno::EXIST.into());
         }
         // An empty file takes a block of its directory, say.
-        self.room(1)?;
+        self.check_space(1)?;
         let node = self.platter.link(dir, name)?;
         self.platter.files.insert(node, Arc::default());
         *self.open.entry(node).or_default() += 1;
@@ -298,7 +298,7 @@ impl Machine {
         if self.platter.dir(dir)?.get(&name).is_some() {
             return Err(Errno::EXIST.into());
         }
-        self.room(1)?;
+        self.check_space(1)?;
         let node = self.platter.link(dir, name)?;
         self.platter.dirs.insert(node, Dir::default());
         Ok(())
@@ -371,7 +371,7 @@ impl Machine {
         };
         let more = (offset + written).saturating_sub(self.platter.file(node)?.len());
         if result.is_ok() && more > 0 {
-            result = self.room(more as u64);
+            result = self.check_space(more as u64);
         }
         if result.is_err() {
             written = self.random.below(written + 1);
@@ -390,7 +390,7 @@ impl Machine {
             Outcome::Torn => return Err(off()),
             Outcome::Fails(errno) => return Err(errno.into()),
         }
-        self.room(bytes.saturating_sub(self.platter.file(node)?.len() as u64))?;
+        self.check_space(bytes.saturating_sub(self.platter.file(node)?.len() as u64))?;
         self.platter.file_mut(node)?.extend(bytes as usize);
         Ok(())
     }

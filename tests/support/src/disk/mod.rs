@@ -31,7 +31,7 @@ use rustix::io::Errno;
 
 pub use self::faults::Fault;
 use self::handles::Handle;
-pub use self::inode::{Rot, SECTOR};
+pub use self::inode::{Corruption, SECTOR};
 use self::machine::{Machine, Platter, Stop};
 use crate::random::Random;
 
@@ -154,13 +154,13 @@ impl SimDisk {
 
     /// Lets a sector of a file decay on the disk. Returns whether the disk holds something else
     /// now.
-    pub fn corrupt(&self, path: &Path, sector: usize, rot: Rot) -> bool {
+    pub fn corrupt(&self, path: &Path, sector: usize, corruption: Corruption) -> bool {
         let machine = &mut *self.0.machine();
         let Some((_, node)) = machine.durable().into_iter().find(|(name, _)| name == path) else {
             return false;
         };
         let Ok(file) = machine.platter.file_mut(node) else { return false };
-        file.rot(sector, rot, &mut machine.random)
+        file.corrupt(sector, corruption, &mut machine.random)
     }
 
     /// Lets a file be gone from the disk. Only where nothing has yet to be written.

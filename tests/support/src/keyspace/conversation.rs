@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use raftkv_storage::keyspace::Reply;
 
-/// Whoever says nothing for so long has failed.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Read timeout for a reply.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One connection to a server, of either protocol.
 pub struct Conversation {
@@ -18,7 +18,7 @@ pub struct Conversation {
 
 impl Conversation {
     pub fn new(stream: UnixStream) -> Self {
-        stream.set_read_timeout(Some(PATIENCE)).expect("a socket takes a timeout");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a socket takes a timeout");
         Self { stream: BufReader::new(stream), raw: Vec::new() }
     }
 

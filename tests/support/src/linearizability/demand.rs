@@ -59,7 +59,7 @@ impl Chain {
         states.fold(Self::default(), |chain, state| Self {
             nothing: chain.nothing || state.is_none(),
             value: chain.value || state.is_some(),
-            unversioned: chain.unversioned || state.is_some_and(|life| life.version.is_none()),
+            unversioned: chain.unversioned || state.is_some_and(|stored| stored.version.is_none()),
         })
     }
 }

@@ -22,11 +22,11 @@ pub struct Clock {
 }
 
 /// A key: nothing, or a value. Values are numbered by [`Model`].
-pub type State = Option<Life>;
+pub type State = Option<Stored>;
 
 /// A value, from one write to the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Life {
+pub struct Stored {
     pub(super) value: u32,
     /// Its version, once somebody was told.
     pub(super) version: Option<u64>,
@@ -92,14 +92,14 @@ impl Model {
     }
 
     /// Returns the bytes of a value.
-    pub(super) fn value(&self, life: Life) -> &[u8] {
-        &self.values[life.value as usize]
+    pub(super) fn value(&self, stored: Stored) -> &[u8] {
+        &self.values[stored.value as usize]
     }
 
     /// Returns the state with this value, of which nothing else is known.
     pub(super) fn start(&mut self, value: Option<&[u8]>) -> State {
         let value = self.number(value?);
-        Some(Life { value, version: None, gone_from: 0, gone_by: u64::MAX })
+        Some(Stored { value, version: None, gone_from: 0, gone_by: u64::MAX })
     }
 
     fn number(&mut self, value: &[u8]) -> u32 {
@@ -117,8 +117,8 @@ impl Model {
     /// that changes nothing is as good as none.
     pub fn step(&mut self, state: State, item: &Item<'_>, moment: Moment, next: &mut Vec<State>) {
         next.clear();
-        let is_gone = state.is_some_and(|life| life.gone_from <= moment.until);
-        let is_there = state.is_none_or(|life| moment.now <= life.gone_by);
+        let is_gone = state.is_some_and(|stored| stored.gone_from <= moment.until);
+        let is_there = state.is_none_or(|stored| moment.now <= stored.gone_by);
         for met in [is_there.then_some(state), is_gone.then_some(None)].into_iter().flatten() {
             if let Some(left) = self.act(met, item, moment.version)
                 && (item.done.is_some() || left != met)
@@ -170,7 +170,7 @@ impl Model {
                 }
             }
             (Op::Append(tail), reply) => {
-                let mut value = met.map_or_else(Vec::new, |life| self.value(life).to_vec());
+                let mut value = met.map_or_else(Vec::new, |stored| self.value(stored).to_vec());
                 value.extend_from_slice(tail);
                 let fits = match reply {
                     None => true,
@@ -190,7 +190,7 @@ impl Model {
         ttl: Option<u64>,
         version: Option<u64>,
         item: &Item<'_>,
-    ) -> Life {
+    ) -> Stored {
         let (gone_from, gone_by) = match ttl {
             None => (u64::MAX, u64::MAX),
             Some(ttl) => {
@@ -202,19 +202,19 @@ impl Model {
                 (from, by)
             }
         };
-        Life { value: self.number(value), version, gone_from, gone_by }
+        Stored { value: self.number(value), version, gone_from, gone_by }
     }
 
     /// Returns what an operation leaves that changes a value and keeps its deadline.
-    fn rewritten(&mut self, met: State, value: &[u8]) -> Life {
+    fn rewritten(&mut self, met: State, value: &[u8]) -> Stored {
         let (gone_from, gone_by) =
-            met.map_or((u64::MAX, u64::MAX), |life| (life.gone_from, life.gone_by));
-        Life { value: self.number(value), version: None, gone_from, gone_by }
+            met.map_or((u64::MAX, u64::MAX), |stored| (stored.gone_from, stored.gone_by));
+        Stored { value: self.number(value), version: None, gone_from, gone_by }
     }
 
     fn sum(&self, met: State, by: i64) -> Option<i64> {
-        let Some(life) = met else { return Some(by) };
-        let text = std::str::from_utf8(self.value(life)).ok()?;
+        let Some(stored) = met else { return Some(by) };
+        let text = std::str::from_utf8(self.value(stored)).ok()?;
         let number: i64 = text.parse().ok()?;
         // As Redis has it, a number has one way to be written.
         (number.to_string() == text).then(|| number.checked_add(by)).flatten()
@@ -228,11 +228,11 @@ impl Model {
         version: Option<u64>,
         told: u64,
     ) -> Option<State> {
-        if met.map(|life| self.value(life)) != value {
+        if met.map(|stored| self.value(stored)) != value {
             return None;
         }
         match (met, version) {
-            (Some(life), Some(version)) => told_version(life, version, told).map(Some),
+            (Some(stored), Some(version)) => told_version(stored, version, told).map(Some),
             (None, Some(_)) => None,
             (_, None) => Some(met),
         }
@@ -245,9 +245,9 @@ impl Model {
             Condition::Absent => met.is_none(),
             Condition::Present => met.is_some(),
             Condition::Version(version) => {
-                met.is_some_and(|life| told_version(life, *version, told).is_some())
+                met.is_some_and(|stored| told_version(stored, *version, told).is_some())
             }
-            Condition::Value(value) => met.is_some_and(|life| self.value(life) == value),
+            Condition::Value(value) => met.is_some_and(|stored| self.value(stored) == value),
         }
     }
 
@@ -256,15 +256,17 @@ impl Model {
     fn refused(&self, met: State, condition: &Condition, seen: Seen, told: u64) -> Option<State> {
         let left = match (met, seen) {
             (_, Seen::Untold) | (None, Seen::Absent) => met,
-            (Some(life), Seen::Version(version)) => Some(told_version(life, version, told)?),
+            (Some(stored), Seen::Version(version)) => Some(told_version(stored, version, told)?),
             (Some(_), Seen::Absent) | (None, Seen::Version(_)) => return None,
         };
         let held = match condition {
             Condition::None => true,
             Condition::Absent => left.is_none(),
             Condition::Present => left.is_some(),
-            Condition::Version(version) => left.is_some_and(|life| life.version == Some(*version)),
-            Condition::Value(value) => left.is_some_and(|life| self.value(life) == value),
+            Condition::Version(version) => {
+                left.is_some_and(|stored| stored.version == Some(*version))
+            }
+            Condition::Value(value) => left.is_some_and(|stored| self.value(stored) == value),
         };
         (!held).then_some(left)
     }
@@ -275,9 +277,9 @@ fn version_told_by(condition: &Condition) -> u64 {
 }
 
 /// Returns the value with its version, now that somebody was told of it; `None` if it cannot be.
-fn told_version(life: Life, version: u64, told: u64) -> Option<Life> {
-    match life.version {
-        Some(known) => (known == version).then_some(life),
-        None => (version > told).then_some(Life { version: Some(version), ..life }),
+fn told_version(stored: Stored, version: u64, told: u64) -> Option<Stored> {
+    match stored.version {
+        Some(known) => (known == version).then_some(stored),
+        None => (version > told).then_some(Stored { version: Some(version), ..stored }),
     }
 }

@@ -235,7 +235,7 @@ impl<'a> Search<'a> {
                 self.leave();
             }
         }
-        let left = self.left.map(|life| self.model.value(life).to_vec());
+        let left = self.left.map(|stored| self.model.value(stored).to_vec());
         Verdict::Violation { longest: std::mem::take(&mut self.longest), left }
     }
 
@@ -334,7 +334,7 @@ impl<'a> Search<'a> {
         let mut fitting = Vec::new();
         next.iter().any(|next| {
             self.steps += 1;
-            let value = left.map(|life| self.model.value(life));
+            let value = left.map(|stored| self.model.value(stored));
             match self.demands.help(value, chain, *next) {
                 Help::Possible => true,
                 Help::Impossible => false,
@@ -464,12 +464,12 @@ fn mix(fingerprint: u128, word: u64) -> u128 {
 }
 
 fn mix_state(fingerprint: u128, state: State) -> u128 {
-    let Some(life) = state else { return mix(fingerprint, 0) };
+    let Some(stored) = state else { return mix(fingerprint, 0) };
     let words = [
-        u64::from(life.value) + 1,
-        life.version.map_or(0, |version| version.wrapping_add(1)),
-        life.gone_from,
-        life.gone_by,
+        u64::from(stored.value) + 1,
+        stored.version.map_or(0, |version| version.wrapping_add(1)),
+        stored.gone_from,
+        stored.gone_by,
     ];
     words.into_iter().fold(fingerprint, mix)
 }

@@ -24,10 +24,10 @@ impl Address for SocketAddr {
     }
 }
 
-fn open(at: impl Address, patience: Duration) -> io::Result<BufReader<TcpStream>> {
-    let stream = TcpStream::connect_timeout(&at.address(), patience)?;
-    stream.set_read_timeout(Some(patience))?;
-    stream.set_write_timeout(Some(patience))?;
+fn open(at: impl Address, timeout: Duration) -> io::Result<BufReader<TcpStream>> {
+    let stream = TcpStream::connect_timeout(&at.address(), timeout)?;
+    stream.set_read_timeout(Some(timeout))?;
+    stream.set_write_timeout(Some(timeout))?;
     stream.set_nodelay(true)?;
     Ok(BufReader::new(stream))
 }
@@ -56,9 +56,9 @@ impl Resp {
         Self::connect_within(at, ANSWER_DEADLINE)
     }
 
-    /// Connects; neither that nor an answer may take longer than `patience`.
-    pub fn connect_within(at: impl Address, patience: Duration) -> io::Result<Self> {
-        Ok(Self { stream: open(at, patience)? })
+    /// Connects; neither that nor an answer may take longer than `timeout`.
+    pub fn connect_within(at: impl Address, timeout: Duration) -> io::Result<Self> {
+        Ok(Self { stream: open(at, timeout)? })
     }
 
     /// Sends a command and returns its reply. An error is of the connection: the outcome is unknown
@@ -189,9 +189,9 @@ pub struct Http {
 }
 
 impl Http {
-    /// Connects; neither that nor an answer may take longer than `patience`.
-    pub fn connect_within(at: impl Address, patience: Duration) -> io::Result<Self> {
-        Ok(Self { stream: open(at, patience)? })
+    /// Connects; neither that nor an answer may take longer than `timeout`.
+    pub fn connect_within(at: impl Address, timeout: Duration) -> io::Result<Self> {
+        Ok(Self { stream: open(at, timeout)? })
     }
 
     /// Sends a request with a JSON body and more header lines, and returns status and body.

@@ -24,7 +24,7 @@ pub use permit::Permit;
 pub use ports::free_port;
 
 /// Timeout for any single wait, long enough for a machine that is busy with other tests.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The flag for a cluster that is to keep its leader: where a node may not run for half a second,
 /// the others choose another.
@@ -32,7 +32,7 @@ pub const ONE_LEADER: &str = "--election-timeout-ms=2000";
 
 /// Waits until `probe` returns something, and fails with `what` when it takes too long.
 pub fn wait_for<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(value) = probe() {
             return value;
@@ -389,7 +389,7 @@ impl Drop for Node {
 pub fn run_to_end(mut command: impl BorrowMut<Command>) -> Output {
     let command = command.borrow_mut();
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while child.try_wait().unwrap().is_none() {
         if Instant::now() > deadline {
             let _ = child.kill();

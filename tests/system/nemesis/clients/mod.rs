@@ -32,15 +32,15 @@ const WANDERS_ONE_IN: u32 = 3;
 const PIPELINE: u64 = 8;
 /// How long clients wait for an answer, by turns. Some are patient enough for most elections;
 /// others are soon elsewhere, so that there is something that a leader of old does not know.
-const PATIENCE: [Duration; 4] = [
+const TIMEOUT: [Duration; 4] = [
     Duration::from_millis(2500),
     Duration::from_millis(250),
     Duration::from_millis(1000),
     Duration::from_millis(500),
 ];
-/// The same for those who wander, and for who reads everything at the end.
-const PATIENCE_WANDERING: Duration = Duration::from_millis(250);
-const PATIENCE_READING: Duration = Duration::from_secs(5);
+/// Timeouts for clients that pick nodes at random, and for the final read of all keys.
+const RANDOM_NODE_TIMEOUT: Duration = Duration::from_millis(250);
+const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client thinks before it asks again, and how much longer when it was refused.
 const THINK_MS: u64 = 6;
 const BACKOFF_MS: u64 = 60;
@@ -112,9 +112,9 @@ struct Client {
 }
 
 impl Client {
-    fn patience(&self) -> Duration {
-        let patience = PATIENCE[self.number as usize % PATIENCE.len()];
-        if self.wanders { PATIENCE_WANDERING } else { patience }
+    fn timeout(&self) -> Duration {
+        let timeout = TIMEOUT[self.number as usize % TIMEOUT.len()];
+        if self.wanders { RANDOM_NODE_TIMEOUT } else { timeout }
     }
 
     /// Waits before the next request; longer after a refusal.
@@ -159,10 +159,9 @@ impl Client {
         let mut connections: BTreeMap<usize, Resp> = BTreeMap::new();
         while !stop.load(Ordering::Relaxed) {
             let target = self.target;
-            let connection = connections.remove(&target).map_or_else(
-                || Resp::connect_within(self.places.resp[target], self.patience()),
-                Ok,
-            );
+            let connection = connections
+                .remove(&target)
+                .map_or_else(|| Resp::connect_within(self.places.resp[target], self.timeout()), Ok);
             let Ok(mut connection) = connection else {
                 self.choose(None, false);
                 self.think(true);
@@ -229,10 +228,9 @@ impl Client {
         let mut connections: BTreeMap<usize, Http> = BTreeMap::new();
         while !stop.load(Ordering::Relaxed) {
             let target = self.target;
-            let connection = connections.remove(&target).map_or_else(
-                || Http::connect_within(self.places.http[target], self.patience()),
-                Ok,
-            );
+            let connection = connections
+                .remove(&target)
+                .map_or_else(|| Http::connect_within(self.places.http[target], self.timeout()), Ok);
             let Ok(mut connection) = connection else {
                 self.choose(None, false);
                 self.think(true);
@@ -285,7 +283,8 @@ pub(crate) fn read_all(
         if Instant::now() > deadline {
             return Err(format!("only {} of {} keys could be read", found.len(), keys.len()));
         }
-        let read = Resp::connect_within(places.resp[target % places.resp.len()], PATIENCE_READING);
+        let read =
+            Resp::connect_within(places.resp[target % places.resp.len()], FINAL_READ_TIMEOUT);
         let read = read.map_err(|_| ()).and_then(|mut connection| {
             while let Some(at) = (found.len() < keys.len()).then_some(found.len()) {
                 let some = &keys[at..keys.len().min(at + READ_AT_ONCE)];

@@ -14,7 +14,7 @@ use raftkv_test_support::process::{Cluster, End, Host, Port};
 
 /// What is wrong with one direction of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Weather {
+pub(crate) struct Impairment {
     /// Nothing arrives.
     pub(crate) is_cut: bool,
     /// Connections are reset, old ones and new ones.
@@ -25,7 +25,7 @@ pub(crate) struct Weather {
     pub(crate) delay: Duration,
 }
 
-impl Weather {
+impl Impairment {
     /// Returns what both together are.
     pub(crate) fn and(self, other: Self) -> Self {
         Self {
@@ -38,7 +38,7 @@ impl Weather {
 }
 
 /// The weather of the whole network, by direction; what is not in it is fair.
-pub(crate) type Map = BTreeMap<(End, End), Weather>;
+pub(crate) type Map = BTreeMap<(End, End), Impairment>;
 
 /// A network whose weather can be made.
 pub(crate) trait Links {
@@ -49,7 +49,7 @@ pub(crate) trait Links {
     fn route(&self, from: End, to: usize, port: Port) -> SocketAddr;
 
     /// Makes the weather, and ends whatever was before.
-    fn set(&mut self, weather: &Map);
+    fn set(&mut self, impairment: &Map);
 }
 
 /// Which network is wanted.

@@ -18,7 +18,7 @@ use std::process::{Command, Stdio};
 use raftkv_test_support::process::{End, Host, Port};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use super::{Links, Map, Weather};
+use super::{Impairment, Links, Map};
 
 /// How the names of all namespaces begin; the process id follows.
 const PREFIX: &str = "raftkv-";
@@ -147,17 +147,17 @@ fn filter(at: End, rules: &str) -> Result<(), String> {
     run(&["ip", "netns", "exec", &name_of(at), "nft", "-f", "-"], &ruleset).map(drop)
 }
 
-fn rules(from: End, weather: &Weather) -> String {
+fn rules(from: End, impairment: &Impairment) -> String {
     let from = address_of(from);
     let mut rules = String::new();
-    if weather.is_cut {
+    if impairment.is_cut {
         rules += &format!("  ip saddr {from} drop;\n");
     }
-    if weather.is_reset {
+    if impairment.is_reset {
         rules += &format!("  ip saddr {from} meta l4proto tcp reject with tcp reset;\n");
     }
-    if weather.loss > 0 {
-        rules += &format!("  ip saddr {from} numgen random mod 100 < {} drop;\n", weather.loss);
+    if impairment.loss > 0 {
+        rules += &format!("  ip saddr {from} numgen random mod 100 < {} drop;\n", impairment.loss);
     }
     rules
 }
@@ -180,12 +180,13 @@ impl Links for Netns {
         self.addresses[to][port as usize]
     }
 
-    fn set(&mut self, weather: &Map) {
+    fn set(&mut self, impairment: &Map) {
         for (place, end) in self.ends().enumerate() {
-            let arriving = weather.iter().filter(|((_, to), _)| *to == end);
+            let arriving = impairment.iter().filter(|((_, to), _)| *to == end);
             let rules: String =
-                arriving.map(|((from, _), weather)| rules(*from, weather)).collect();
-            let is_slow = weather.iter().any(|((from, _), w)| *from == end && !w.delay.is_zero());
+                arriving.map(|((from, _), impairment)| rules(*from, impairment)).collect();
+            let is_slow =
+                impairment.iter().any(|((from, _), w)| *from == end && !w.delay.is_zero());
             let told = &mut self.told[place];
             if told.0 != rules {
                 filter(end, &rules).unwrap();

@@ -24,7 +24,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 /// All proxies, which run on a thread of their own until this is dropped.
 pub(crate) struct Proxies {
-    weather: watch::Sender<Map>,
+    impairment: watch::Sender<Map>,
     routes: BTreeMap<(End, usize, Port), SocketAddr>,
     /// Dropped, it ends the thread.
     _running: oneshot::Sender<()>,
@@ -36,13 +36,13 @@ struct Link {
     from: End,
     to: End,
     target: SocketAddr,
-    weather: watch::Receiver<Map>,
+    impairment: watch::Receiver<Map>,
 }
 
 impl Proxies {
     /// Starts a proxy between every two nodes, and two between the clients and each node.
     pub(crate) fn new(addresses: &[[SocketAddr; 3]]) -> Self {
-        let (weather, seen) = watch::channel(Map::new());
+        let (impairment, seen) = watch::channel(Map::new());
         let mut routes = BTreeMap::new();
         let mut listeners = Vec::new();
         for (to, targets) in addresses.iter().enumerate() {
@@ -58,7 +58,7 @@ impl Proxies {
                 listener.set_nonblocking(true).unwrap();
                 routes.insert((from, to, port), listener.local_addr().unwrap());
                 let target = targets[port as usize];
-                let link = Link { from, to: End::Node(to), target, weather: seen.clone() };
+                let link = Link { from, to: End::Node(to), target, impairment: seen.clone() };
                 listeners.push((listener, link));
             }
         }
@@ -73,7 +73,7 @@ impl Proxies {
                 let _: Result<(), _> = end.await;
             });
         });
-        Self { weather, routes, _running: running }
+        Self { impairment, routes, _running: running }
     }
 }
 
@@ -86,8 +86,8 @@ impl Links for Proxies {
         self.routes[&(from, to, port)]
     }
 
-    fn set(&mut self, weather: &Map) {
-        self.weather.send_replace(weather.clone());
+    fn set(&mut self, impairment: &Map) {
+        self.impairment.send_replace(impairment.clone());
     }
 }
 
@@ -101,16 +101,16 @@ async fn serve(listener: TcpListener, link: Link) {
 
 /// Carries one connection, until an end closes it or the weather resets it.
 async fn carry(near: TcpStream, link: Link) -> io::Result<()> {
-    let (mut reset, mut open) = (link.weather.clone(), link.weather.clone());
+    let (mut reset, mut open) = (link.impairment.clone(), link.impairment.clone());
     let is_reset = |map: &Map| {
         [(link.from, link.to), (link.to, link.from)]
             .iter()
-            .any(|way| map.get(way).is_some_and(|weather| weather.is_reset))
+            .any(|way| map.get(way).is_some_and(|impairment| impairment.is_reset))
     };
     let is_open = |map: &Map| {
         [(link.from, link.to), (link.to, link.from)]
             .iter()
-            .all(|way| map.get(way).is_none_or(|weather| !weather.is_cut))
+            .all(|way| map.get(way).is_none_or(|impairment| !impairment.is_cut))
     };
     let conversation = async {
         // To connect takes both directions.
@@ -120,8 +120,8 @@ async fn carry(near: TcpStream, link: Link) -> io::Result<()> {
         far.set_nodelay(true)?;
         let ((near_read, near_write), (far_read, far_write)) =
             (near.into_split(), far.into_split());
-        let there = pump(near_read, far_write, (link.from, link.to), link.weather.clone());
-        let back = pump(far_read, near_write, (link.to, link.from), link.weather.clone());
+        let there = pump(near_read, far_write, (link.from, link.to), link.impairment.clone());
+        let back = pump(far_read, near_write, (link.to, link.from), link.impairment.clone());
         tokio::select! {
             ended = there => ended,
             ended = back => ended,
@@ -137,7 +137,7 @@ async fn pump(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
     way: (End, End),
-    mut weather: watch::Receiver<Map>,
+    mut impairment: watch::Receiver<Map>,
 ) -> io::Result<()> {
     let mut chunk = vec![0; CHUNK_BYTES];
     let mut random = Random::for_part(u64::from(from.peer_addr()?.port()), "loss");
@@ -147,15 +147,15 @@ async fn pump(
             return Ok(());
         }
         let of = |map: &Map| map.get(&way).copied().unwrap_or_default();
-        let mut now = of(&weather.borrow_and_update());
+        let mut now = of(&impairment.borrow_and_update());
         if now.is_cut {
-            let Ok(map) = weather.wait_for(|map| !of(map).is_cut).await else { return Ok(()) };
+            let Ok(map) = impairment.wait_for(|map| !of(map).is_cut).await else { return Ok(()) };
             now = of(&map);
         }
         tokio::time::sleep(now.delay).await;
         while random.below_u64(100) < u64::from(now.loss) {
             tokio::time::sleep(RETRANSMISSION).await;
-            now = of(&weather.borrow());
+            now = of(&impairment.borrow());
         }
         to.write_all(&chunk[..read]).await?;
     }

@@ -16,11 +16,11 @@ use super::disk::Disk;
 const INSIDE: &str = "RAFTKV_DISKS_INSIDE";
 
 /// The tmpfs on which the disks are.
-pub(crate) struct Lab {
+pub(crate) struct Namespace {
     dir: tempfile::TempDir,
 }
 
-impl Lab {
+impl Namespace {
     /// Enters the namespace: starts this program anew in one, and returns there. An error is why
     /// that cannot be.
     pub(crate) fn enter() -> Result<Self, String> {
@@ -36,20 +36,20 @@ impl Lab {
             let error = command.args(std::env::args_os().skip(1)).env(INSIDE, "1").exec();
             return Err(error.to_string());
         }
-        let lab = Self { dir: tempfile::tempdir().map_err(|error| error.to_string())? };
-        finish(Command::new("mount").args(["-t", "tmpfs", "none"]).arg(lab.dir.path()))?;
+        let namespace = Self { dir: tempfile::tempdir().map_err(|error| error.to_string())? };
+        finish(Command::new("mount").args(["-t", "tmpfs", "none"]).arg(namespace.dir.path()))?;
         // Whatever else is needed shows here.
-        Disk::try_create(lab.dir.path(), "probe", 16 << 20).map(drop)?;
-        Ok(lab)
+        Disk::try_create(namespace.dir.path(), "probe", 16 << 20).map(drop)?;
+        Ok(namespace)
     }
 
     /// Returns a new directory for the disks of one case, which is removed when it is dropped.
-    pub(crate) fn room(&self) -> tempfile::TempDir {
+    pub(crate) fn case_dir(&self) -> tempfile::TempDir {
         tempfile::tempdir_in(self.dir.path()).unwrap()
     }
 }
 
-impl Drop for Lab {
+impl Drop for Namespace {
     fn drop(&mut self) {
         let _ = finish(Command::new("umount").arg("--lazy").arg(self.dir.path()));
     }
@@ -82,19 +82,20 @@ pub(crate) struct Machines {
     /// Dropped first: a disk cannot be unmounted under a process that uses it.
     pub(crate) cluster: Cluster,
     pub(crate) disks: Vec<Disk>,
-    _room: tempfile::TempDir,
+    _case_dir: tempfile::TempDir,
 }
 
 impl Machines {
     /// Starts three nodes that take snapshots often, on disks of this size.
-    pub(crate) fn start(lab: &Lab, disk_bytes: u64) -> Self {
-        let room = lab.room();
-        let disks = (0..3).map(|at| Disk::create(room.path(), &format!("disk{at}"), disk_bytes));
-        Self::on(disks.collect(), room)
+    pub(crate) fn start(namespace: &Namespace, disk_bytes: u64) -> Self {
+        let case_dir = namespace.case_dir();
+        let disks =
+            (0..3).map(|at| Disk::create(case_dir.path(), &format!("disk{at}"), disk_bytes));
+        Self::on(disks.collect(), case_dir)
     }
 
-    /// Starts a node on each of these disks, which are in this room.
-    pub(crate) fn on(disks: Vec<Disk>, room: tempfile::TempDir) -> Self {
+    /// Starts a node on each of these disks, which are in `case_dir`.
+    pub(crate) fn on(disks: Vec<Disk>, case_dir: tempfile::TempDir) -> Self {
         let data_dirs: Vec<PathBuf> = disks.iter().map(Disk::data_dir).collect();
         let flags = ["--snapshot-log-bytes", "262144", ONE_LEADER];
         let mut cluster = Cluster::in_data_dirs(&data_dirs, &flags);
@@ -103,7 +104,7 @@ impl Machines {
         }
         cluster.start_all();
         cluster.leader();
-        Self { cluster, disks, _room: room }
+        Self { cluster, disks, _case_dir: case_dir }
     }
 
     /// Unmounts the disk of a node that has ended and mounts it again: what was only in memory is

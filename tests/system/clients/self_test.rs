@@ -5,13 +5,13 @@ use super::ledger::Outcome;
 
 /// Takes something of each sort away, looks again, and returns what was not missed.
 pub(crate) fn unnoticed(check: &Check<'_>) -> Vec<&'static str> {
-    let spoiled = spoil(check);
+    let spoiled = delete_data(check);
     let findings = check.run().findings;
     let is_found = |about: &&'static str| findings.iter().any(|found| found.about == *about);
     spoiled.into_iter().filter(|about| !is_found(about)).collect()
 }
 
-fn spoil(check: &Check<'_>) -> Vec<&'static str> {
+fn delete_data(check: &Check<'_>) -> Vec<&'static str> {
     let ledger = check.ledger;
     let is_done = |(_, outcome): &(&String, &Outcome)| **outcome == Outcome::Done;
     let (key, _) = ledger.sets.iter().find(is_done).expect("a key");

@@ -145,14 +145,14 @@ impl Reached {
 }
 
 /// A process on its way through a script.
-pub(crate) struct Life<'a> {
+pub(crate) struct Runner<'a> {
     disk: &'a SimDisk,
     script: &'a Script,
     pub(crate) opened: Option<Opened>,
     pub(crate) reached: Reached,
 }
 
-impl<'a> Life<'a> {
+impl<'a> Runner<'a> {
     pub(crate) fn new(disk: &'a SimDisk, script: &'a Script) -> Self {
         Self { disk, script, opened: None, reached: Reached::default() }
     }

@@ -9,7 +9,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use raftkv::raft::Options;
-use raftkv_test_support::disk::{Rot, SECTOR, Survival};
+use raftkv_test_support::disk::{Corruption, SECTOR, Survival};
 
 use crate::leases::Leases;
 use crate::plan::{MS, Plan, SECOND, Workload};
@@ -17,7 +17,7 @@ use crate::world::{Event, World};
 
 /// What has decayed, and how.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Decay {
+pub(crate) struct Damage {
     node: usize,
     path: PathBuf,
     harm: Harm,
@@ -26,22 +26,24 @@ pub(crate) struct Decay {
 /// What a file has come to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Harm {
-    Sector(usize, Rot),
+    Sector(usize, Corruption),
     Gone,
 }
 
-impl fmt::Display for Decay {
+impl fmt::Display for Damage {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { node, path, harm } = self;
         let file = format!("{} of n{}", path.display(), node + 1);
         match harm {
-            Harm::Sector(sector, rot) => write!(formatter, "{rot:?} in sector {sector} of {file}"),
+            Harm::Sector(sector, corruption) => {
+                write!(formatter, "{corruption:?} in sector {sector} of {file}")
+            }
             Harm::Gone => write!(formatter, "the loss of {file}"),
         }
     }
 }
 
-impl Decay {
+impl Damage {
     /// Returns the kind of file: the first name in the data directory.
     pub(crate) fn kind(&self) -> String {
         let mut names = self.path.strip_prefix("/data").unwrap_or(&self.path).iter();
@@ -98,7 +100,7 @@ pub(crate) fn plan(seed: u64) -> Plan {
         keys: 3,
         workload: Workload::Mixed,
         think: 100..4 * MS,
-        patience: SECOND,
+        timeout: SECOND,
         chaos: SECOND,
         faults: Vec::new(),
         latency: 50..200,
@@ -113,22 +115,22 @@ pub(crate) fn plan(seed: u64) -> Plan {
 }
 
 /// Returns every file of every node, and every sector of it, with everything that may happen to it.
-pub(crate) fn decays(plan: &Plan) -> Vec<Decay> {
+pub(crate) fn damages(plan: &Plan) -> Vec<Damage> {
     let mut world = World::new(plan.clone(), false);
     world.come_to_rest();
-    let mut decays = Vec::new();
+    let mut damages = Vec::new();
     for node in 0..plan.nodes {
         for (path, length) in world.servers[node].disk.files() {
             let sectors = usize::try_from(length).expect("a short file").div_ceil(SECTOR);
-            let decay = |harm| Decay { node, path: path.clone(), harm };
+            let damage = |harm| Damage { node, path: path.clone(), harm };
             for sector in 0..sectors {
-                let rots = [Rot::FlipBit, Rot::Zero, Rot::Garbage];
-                decays.extend(rots.map(|rot| decay(Harm::Sector(sector, rot))));
+                let rots = [Corruption::FlipBit, Corruption::Zero, Corruption::Garbage];
+                damages.extend(rots.map(|corruption| damage(Harm::Sector(sector, corruption))));
             }
-            decays.push(decay(Harm::Gone));
+            damages.push(damage(Harm::Gone));
         }
     }
-    decays
+    damages
 }
 
 /// So many sectors of a full segment have batches, of 32: the next one did not fit into the rest.
@@ -136,34 +138,35 @@ const FULL_SECTORS: usize = 24;
 
 /// Returns the outcomes that should have been others: what a node needs has to be missed, and what
 /// it does not need has not.
-pub(crate) fn wrong(outcomes: &[(Decay, Found)]) -> Vec<&(Decay, Found)> {
-    let is_wrong = |outcome: &&(Decay, Found)| {
-        let (decay, found) = *outcome;
-        let like =
-            |other: &&(Decay, Found)| other.0.node == decay.node && other.0.kind() == decay.kind();
+pub(crate) fn wrong(outcomes: &[(Damage, Found)]) -> Vec<&(Damage, Found)> {
+    let is_wrong = |outcome: &&(Damage, Found)| {
+        let (damage, found) = *outcome;
+        let like = |other: &&(Damage, Found)| {
+            other.0.node == damage.node && other.0.kind() == damage.kind()
+        };
         let is_spare = |path: &Path| path.extension().is_some_and(|extension| extension == "tmp");
         let paths = || {
             let paths = outcomes.iter().filter(like).map(|other| &other.0.path);
             paths.filter(|path| !is_spare(path))
         };
-        let is_newest = paths().max() == Some(&decay.path);
-        let needs = match (decay.kind().as_str(), decay.harm) {
+        let is_newest = paths().max() == Some(&damage.path);
+        let needs = match (damage.kind().as_str(), damage.harm) {
             ("IDENTITY", _) | ("VOTE", Harm::Gone) => true,
             // Each of two places has all of it.
             ("VOTE", _) | ("LOCK", _) => false,
             ("snapshots", _) => is_newest,
             // The log has done with it.
-            _ if is_spare(&decay.path) => false,
+            _ if is_spare(&damage.path) => false,
             // Nobody needs the oldest one if the newest snapshot goes as far as that does.
-            (_, Harm::Gone) if !is_newest && paths().min() == Some(&decay.path) => return false,
+            (_, Harm::Gone) if !is_newest && paths().min() == Some(&damage.path) => return false,
             (_, Harm::Gone) => true,
-            (_, Harm::Sector(sector, rot)) => {
+            (_, Harm::Sector(sector, corruption)) => {
                 let missed = outcomes.iter().filter(|(other, found)| {
-                    (other.node, &other.path) == (decay.node, &decay.path)
+                    (other.node, &other.path) == (damage.node, &damage.path)
                         && *found == Found::Damage
                 });
                 let last = missed.filter_map(|(other, _)| other.sector()).max();
-                if rot == Rot::FlipBit && last == Some(sector) {
+                if corruption == Corruption::FlipBit && last == Some(sector) {
                     // The bit may stand behind the last batch, where nothing is missed.
                     return false;
                 }
@@ -179,18 +182,18 @@ pub(crate) fn wrong(outcomes: &[(Decay, Found)]) -> Vec<&(Decay, Found)> {
 impl World {
     /// Lets something decay on a node of a cluster that is at rest, starts the node again under
     /// load, and returns what it found; panics when something is wrong.
-    pub(crate) fn run_with(mut self, decay: &Decay) -> Found {
+    pub(crate) fn run_with(mut self, damage: &Damage) -> Found {
         self.come_to_rest();
-        let node = decay.node;
+        let node = damage.node;
         let disk = &self.servers[node].disk;
-        match decay.harm {
-            Harm::Sector(sector, rot) if !disk.corrupt(&decay.path, sector, rot) => {
+        match damage.harm {
+            Harm::Sector(sector, corruption) if !disk.corrupt(&damage.path, sector, corruption) => {
                 return Found::Nothing;
             }
             Harm::Sector(..) => {}
-            Harm::Gone => disk.lose(&decay.path),
+            Harm::Gone => disk.lose(&damage.path),
         }
-        self.trace.note(self.now, &[8, node as u64], || decay.to_string());
+        self.trace.note(self.now, &[8, node as u64], || damage.to_string());
         self.servers[node].is_rotten = true;
         self.crash(node, Survival::KeepAll);
         self.start(node);

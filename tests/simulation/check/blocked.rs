@@ -10,9 +10,9 @@ use super::violation;
 /// way, once for the attempt; an attempt at another key may have come between.
 const ROUNDS_MAX: u32 = 8;
 
-/// What is seen of one who waits.
+/// Tracks how long a client has stayed blocked while data was available.
 #[derive(Debug, Default)]
-pub(crate) struct Patience {
+pub(crate) struct Liveness {
     /// What has been there, unchanged, at keys that are waited on.
     there: Vec<Reply>,
     /// How often the log has been applied since.
@@ -21,7 +21,7 @@ pub(crate) struct Patience {
     last: Index,
 }
 
-impl Patience {
+impl Liveness {
     /// The leader has taken a turn, and has not served this client. What is there tells what has
     /// not changed since the last look.
     pub(crate) fn sees(&mut self, client: usize, there: Vec<Reply>, applied: Index, last: Index) {

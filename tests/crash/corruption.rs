@@ -13,9 +13,9 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use raftkv_storage::{Error, snapshot, wal};
-use raftkv_test_support::disk::{DiskState, Rot, SECTOR, SimDisk, Survival};
+use raftkv_test_support::disk::{Corruption, DiskState, SECTOR, SimDisk, Survival};
 
-use crate::life::{Life, Seen, recover, repair};
+use crate::runner::{Runner, Seen, recover, repair};
 use crate::script::Script;
 
 const WAL: &str = "/data/A/wal";
@@ -25,16 +25,16 @@ const VOTE: &str = "/data/A/VOTE";
 
 /// What has decayed, and how.
 #[derive(Debug)]
-struct Decay {
+struct Damage {
     path: PathBuf,
     sectors: Range<usize>,
-    rot: Rot,
+    corruption: Corruption,
 }
 
-impl fmt::Display for Decay {
+impl fmt::Display for Damage {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { path, sectors, rot } = self;
-        write!(formatter, "{rot:?} in sectors {sectors:?} of {}", path.display())
+        let Self { path, sectors, corruption } = self;
+        write!(formatter, "{corruption:?} in sectors {sectors:?} of {}", path.display())
     }
 }
 
@@ -52,9 +52,9 @@ impl Closed {
         let script = Script::new(seed, 30);
         let disk = SimDisk::new(seed);
         disk.start_trace();
-        let mut life = Life::new(&disk, &script);
-        life.run().unwrap();
-        let mut opened = life.opened.take().unwrap();
+        let mut runner = Runner::new(&disk, &script);
+        runner.run().unwrap();
+        let mut opened = runner.opened.take().unwrap();
         if marked {
             opened.wal.mark().unwrap();
         }
@@ -67,21 +67,21 @@ impl Closed {
     }
 
     /// Puts the disk back, but for what has decayed; false if that changes nothing.
-    fn damage(&self, decay: &Decay) -> bool {
+    fn damage(&self, damage: &Damage) -> bool {
         self.disk.restore(&self.state);
-        let corrupt = |sector| self.disk.corrupt(&decay.path, sector, decay.rot);
-        decay.sectors.clone().map(corrupt).fold(false, |any, changed| any | changed)
+        let corrupt = |sector| self.disk.corrupt(&damage.path, sector, damage.corruption);
+        damage.sectors.clone().map(corrupt).fold(false, |any, changed| any | changed)
     }
 
-    /// Lets sectors decay, and returns whether that lost anything without a word.
-    fn decay(&self, decay: &Decay) -> Outcome {
-        if !self.damage(decay) {
+    /// Corrupts sectors, and returns whether data was lost silently.
+    fn recover_after(&self, damage: &Damage) -> Outcome {
+        if !self.damage(damage) {
             return Outcome::Untouched;
         }
         let opened = match recover(&self.disk) {
             Ok(opened) => opened,
             Err(error) => {
-                self.repair(decay);
+                self.repair(damage);
                 return Outcome::Refused(error);
             }
         };
@@ -101,16 +101,16 @@ impl Closed {
     }
 
     /// Returns damage that is refused: to a file of each kind, if there is one.
-    fn refused(&self) -> Vec<(&'static str, Decay)> {
+    fn refused(&self) -> Vec<(&'static str, Damage)> {
         let files = self.files();
         let refused = |kind: &'static str| {
             let files = files.iter().filter(|(path, _)| path.starts_with(kind));
-            let mut decays = files.map(|(path, bytes)| {
+            let mut damages = files.map(|(path, bytes)| {
                 // A vote is lost only with both of its slots.
                 let sectors = if kind == VOTE { *bytes as usize / SECTOR } else { 1 };
-                Decay { path: path.clone(), sectors: 0..sectors, rot: Rot::Garbage }
+                Damage { path: path.clone(), sectors: 0..sectors, corruption: Corruption::Garbage }
             });
-            decays.find(|decay| matches!(self.decay(decay), Outcome::Refused(_)))
+            damages.find(|damage| matches!(self.recover_after(damage), Outcome::Refused(_)))
         };
         let kinds = [WAL, SNAPSHOTS, IDENTITY, VOTE].into_iter();
         kinds.filter_map(|kind| Some((kind, refused(kind)?))).collect()
@@ -138,9 +138,9 @@ impl Closed {
     }
 
     /// Repairs what was refused.
-    fn repair(&self, decay: &Decay) {
-        let (what, path) = (decay, &decay.path);
-        self.damage(decay);
+    fn repair(&self, damage: &Damage) {
+        let (what, path) = (damage, &damage.path);
+        self.damage(damage);
         let repaired = repair(&self.disk).unwrap_or_else(|error| panic!("{what}: {error}"));
         let seen = Seen::new(&repaired);
         let is_recovering = repaired.recovered.is_recovering;
@@ -178,30 +178,30 @@ fn last_flush(trace: &[String]) -> (usize, usize) {
 
 /// Returns whether the error says where the damage is: in the part of the file in which it is, or
 /// in one that the sector reaches into, too.
-fn is_told(decay: &Decay, parts: &[u64], error: &Error) -> bool {
+fn is_told(damage: &Damage, parts: &[u64], error: &Error) -> bool {
     let Error::Corrupt { path, offset, .. } = error else { return false };
     let behind = parts.partition_point(|start| start <= offset);
     let (start, Some(end)) = (parts[behind - 1], parts.get(behind)) else { return false };
     let byte = |sector: usize| (sector * SECTOR) as u64;
-    *path == decay.path && start < byte(decay.sectors.end) && byte(decay.sectors.start) < *end
+    *path == damage.path && start < byte(damage.sectors.end) && byte(damage.sectors.start) < *end
 }
 
 /// Lets every sector of every file decay; returns those whose loss nobody noticed.
-fn losses(closed: &Closed) -> Vec<Decay> {
+fn losses(closed: &Closed) -> Vec<Damage> {
     let (mut refused, mut harmless, mut lost) = (0, 0, Vec::new());
     for (path, bytes) in closed.files() {
         let parts = closed.parts(&path, bytes);
         for sector in 0..(bytes as usize).div_ceil(SECTOR) {
-            for rot in [Rot::FlipBit, Rot::Zero, Rot::Garbage] {
-                let decay = Decay { path: path.clone(), sectors: sector..sector + 1, rot };
-                match closed.decay(&decay) {
+            for corruption in [Corruption::FlipBit, Corruption::Zero, Corruption::Garbage] {
+                let damage = Damage { path: path.clone(), sectors: sector..sector + 1, corruption };
+                match closed.recover_after(&damage) {
                     Outcome::Untouched => {}
                     Outcome::Harmless => harmless += 1,
-                    Outcome::Lost => lost.push(decay),
+                    Outcome::Lost => lost.push(damage),
                     Outcome::Refused(error) => {
                         refused += 1;
-                        let is_told = is_told(&decay, &parts, &error);
-                        assert!(is_told, "{decay}, with parts at {parts:?}, is told as: {error}");
+                        let is_told = is_told(&damage, &parts, &error);
+                        assert!(is_told, "{damage}, with parts at {parts:?}, is told as: {error}");
                     }
                 }
             }
@@ -232,11 +232,11 @@ fn without_a_mark_only_damage_to_the_last_batch_is_taken_for_a_torn_write() {
         let (start, end) = closed.last_batch;
         let files = closed.files().into_iter().map(|(path, _)| path);
         let last = files.filter(|path| path.extension().is_some_and(|name| name == "wal")).max();
-        for decay in losses(&closed) {
+        for damage in losses(&closed) {
             assert!(
-                Some(&decay.path) == last.as_ref()
-                    && (start / SECTOR..=(end - 1) / SECTOR).contains(&decay.sectors.start),
-                "seed {seed}: {decay} was not noticed; the last batch is {start}..{end} of {last:?}",
+                Some(&damage.path) == last.as_ref()
+                    && (start / SECTOR..=(end - 1) / SECTOR).contains(&damage.sectors.start),
+                "seed {seed}: {damage} was not noticed; the last batch is {start}..{end} of {last:?}",
             );
             exceptions += 1;
         }
@@ -250,9 +250,9 @@ fn a_crash_at_any_call_of_a_repair_loses_no_vote() {
     let mut repairs = BTreeMap::new();
     for seed in seeds() {
         let closed = Closed::new(seed, true);
-        for (kind, decay) in closed.refused() {
+        for (kind, damage) in closed.refused() {
             let damaged = || {
-                closed.damage(&decay);
+                closed.damage(&damage);
                 closed.disk.calls()
             };
             let start = damaged();
@@ -264,7 +264,7 @@ fn a_crash_at_any_call_of_a_repair_loses_no_vote() {
                     closed.disk.stop_within(call);
                     drop(repair(&closed.disk));
                     closed.disk.crash(survival);
-                    let what = format!("seed {seed}, {decay}, call {call}, {survival:?}");
+                    let what = format!("seed {seed}, {damage}, call {call}, {survival:?}");
                     let opened = repair(&closed.disk);
                     let opened = opened.unwrap_or_else(|error| panic!("{what}: {error}"));
                     assert_eq!(opened.recovered.hard_state, closed.truth.hard_state, "{what}");

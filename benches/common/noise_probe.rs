@@ -41,7 +41,7 @@ impl Span {
 }
 
 /// A thread that syncs.
-pub(crate) struct Bystander {
+pub(crate) struct NoiseProbe {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<io::Result<Seen>>,
 }
@@ -63,7 +63,7 @@ impl Seen {
     }
 }
 
-impl Bystander {
+impl NoiseProbe {
     /// Begins to sync a file where the data directories of the nodes are, too.
     pub(crate) fn start() -> io::Result<Self> {
         let file = tempfile::tempfile()?;

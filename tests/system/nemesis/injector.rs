@@ -8,13 +8,13 @@ use raftkv_test_support::process::{Cluster, End, Node, Port};
 use raftkv_test_support::random::Random;
 use rustix::process::Signal;
 
-use super::links::{Links, Map, Weather};
+use super::links::{Impairment, Links, Map};
 use super::plan::{Fault, Step};
 
 const LOSS: u8 = 30;
 const DELAY: Duration = Duration::from_millis(60);
-/// How long a node is asked whether it leads.
-const PATIENCE: Duration = Duration::from_millis(300);
+/// Timeout for asking a node whether it is the leader.
+const TIMEOUT: Duration = Duration::from_millis(300);
 /// The longest jump of a clock.
 const JUMP_MS: u64 = 3_600_000;
 
@@ -33,7 +33,7 @@ pub(crate) struct Nemesis {
 /// What has to be put right again.
 #[derive(Debug, Default)]
 struct Damage {
-    weather: Map,
+    impairment: Map,
     killed: Vec<usize>,
     paused: Vec<usize>,
     slow: Vec<usize>,
@@ -110,11 +110,11 @@ impl Nemesis {
             Fault::HungDiskOfLeader => self.slow_disk(&[leader], 60_000, damage),
             Fault::Flapping => self.flap(&isolated(order[0], size)),
             _ => {
-                for (way, weather) in weather_of(fault, leader, &order) {
-                    let known = damage.weather.entry(way).or_default();
-                    *known = known.and(weather);
+                for (way, impairment) in impairments_of(fault, leader, &order) {
+                    let known = damage.impairment.entry(way).or_default();
+                    *known = known.and(impairment);
                 }
-                self.links.set(&damage.weather);
+                self.links.set(&damage.impairment);
             }
         }
     }
@@ -126,7 +126,7 @@ impl Nemesis {
         for at in damage.slow {
             self.shim.as_ref().unwrap().set_sync(at, Duration::ZERO);
         }
-        if !damage.weather.is_empty() {
+        if !damage.impairment.is_empty() {
             self.links.set(&Map::new());
         }
         for at in damage.killed {
@@ -194,9 +194,9 @@ impl Nemesis {
         }
     }
 
-    fn flap(&mut self, weather: &Map) {
+    fn flap(&mut self, impairment: &Map) {
         for _ in 0..4 {
-            self.links.set(weather);
+            self.links.set(impairment);
             std::thread::sleep(Duration::from_millis(120));
             self.links.set(&Map::new());
             std::thread::sleep(Duration::from_millis(120));
@@ -206,7 +206,7 @@ impl Nemesis {
 
 /// Returns `/status`, if the node answers promptly.
 fn status(node: &Node) -> Option<serde_json::Value> {
-    let mut http = Http::connect_within(node.address(Port::Http), PATIENCE).ok()?;
+    let mut http = Http::connect_within(node.address(Port::Http), TIMEOUT).ok()?;
     let (200, body) = http.call("GET", "/status", &[], b"").ok()? else { return None };
     serde_json::from_slice(&body).ok()
 }
@@ -231,27 +231,27 @@ fn shuffled(size: usize, random: &mut Random) -> Vec<usize> {
 }
 
 fn isolated(node: usize, size: usize) -> Map {
-    let cut = Weather { is_cut: true, ..Weather::default() };
+    let cut = Impairment { is_cut: true, ..Impairment::default() };
     both_ways((0..size).filter(|other| *other != node).map(|other| (node, other)), cut)
 }
 
-fn both_ways(pairs: impl Iterator<Item = (usize, usize)>, weather: Weather) -> Map {
+fn both_ways(pairs: impl Iterator<Item = (usize, usize)>, impairment: Impairment) -> Map {
     let ways = pairs.flat_map(|(a, b)| [(a, b), (b, a)]);
-    ways.map(|(a, b)| ((End::Node(a), End::Node(b)), weather)).collect()
+    ways.map(|(a, b)| ((End::Node(a), End::Node(b)), impairment)).collect()
 }
 
-fn clients(nodes: impl Iterator<Item = usize>, weather: Weather) -> Map {
+fn clients(nodes: impl Iterator<Item = usize>, impairment: Impairment) -> Map {
     let ends = |at| [(End::Clients, End::Node(at)), (End::Node(at), End::Clients)];
-    nodes.flat_map(ends).map(|way| (way, weather)).collect()
+    nodes.flat_map(ends).map(|way| (way, impairment)).collect()
 }
 
-/// Returns the weather of a fault of the network; `order` says whom chance hits.
-fn weather_of(fault: Fault, leader: usize, order: &[usize]) -> Map {
+/// Returns the link impairments of a network fault. `order` is a random order of the nodes.
+fn impairments_of(fault: Fault, leader: usize, order: &[usize]) -> Map {
     let size = order.len();
-    let fair = Weather::default();
-    let cut = Weather { is_cut: true, ..fair };
-    let (lossy, slow) = (Weather { loss: LOSS, ..fair }, Weather { delay: DELAY, ..fair });
-    let reset = Weather { is_reset: true, ..fair };
+    let fair = Impairment::default();
+    let cut = Impairment { is_cut: true, ..fair };
+    let (lossy, slow) = (Impairment { loss: LOSS, ..fair }, Impairment { delay: DELAY, ..fair });
+    let reset = Impairment { is_reset: true, ..fair };
     let pairs = || (0..size).flat_map(|a| (0..a).map(move |b| (a, b)));
     let others = || (0..size).filter(|at| *at != leader).map(End::Node);
     match fault {
