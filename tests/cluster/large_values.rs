@@ -4,15 +4,10 @@ use std::collections::BTreeMap;
 
 use raftkv_test_support::process::client::{Http, Value};
 use raftkv_test_support::process::{Cluster, Permit, Port, TIMEOUT, wait_for};
+use raftkv_test_support::random::Random;
 
 /// As `--max-value-bytes`.
 const VALUE_BYTES_MAX: usize = 100 << 20;
-
-/// A value in which every part differs from all others.
-fn value(length: usize, salt: u32) -> Vec<u8> {
-    let words = (0u32..).flat_map(|at| (at ^ salt).wrapping_mul(0x9e37_79b1).to_le_bytes());
-    words.take(length).collect()
-}
 
 fn terms(cluster: &Cluster) -> Option<Vec<u64>> {
     cluster.nodes.iter().map(|node| node.status()?["term"].as_u64()).collect()
@@ -41,7 +36,7 @@ fn a_value_of_100_mb_is_a_value_like_any_other() {
     let mut known = BTreeMap::new();
     for at in 0..2u32 {
         let key = format!("large:{at}");
-        let value = value(VALUE_BYTES_MAX - at as usize, at);
+        let value = Random(at.into()).bytes(VALUE_BYTES_MAX - at as usize);
         // A disk that is too slow for others, too, costs a leader, but not each time.
         wait_for("a large value that costs no election", || {
             is_steady(&cluster, &key, &value).then_some(())

@@ -11,3 +11,7 @@ mod model;
 mod recovery;
 mod runner;
 mod script;
+
+/// The simulated disk allocates heavily, so use the server's allocator.
+#[global_allocator]
+static ALLOCATOR: raftkv::allocator::Allocator = raftkv::allocator::Allocator;

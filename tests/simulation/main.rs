@@ -33,6 +33,10 @@ mod trace;
 mod workers;
 mod world;
 
+/// The simulator spends a tenth of its time in the system allocator otherwise.
+#[global_allocator]
+static ALLOCATOR: raftkv::allocator::Allocator = raftkv::allocator::Allocator;
+
 fn main() -> std::process::ExitCode {
     runner::main()
 }

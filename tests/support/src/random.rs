@@ -63,6 +63,14 @@ impl Random {
         rate != 0 && self.below_u64(1_000_000) < u64::from(rate)
     }
 
+    /// Returns `length` random bytes.
+    pub fn bytes(&mut self, length: usize) -> Vec<u8> {
+        let words: Vec<_> = (0..length.div_ceil(8)).map(|_| self.next().to_le_bytes()).collect();
+        let mut bytes = words.into_flattened();
+        bytes.truncate(length);
+        bytes
+    }
+
     /// Returns an element of a non-empty slice.
     pub fn pick<T: Copy>(&mut self, from: &[T]) -> T {
         from[self.below(from.len())]
