@@ -201,7 +201,10 @@ fn losses(closed: &Closed) -> Vec<Damage> {
                     Outcome::Refused(error) => {
                         refused += 1;
                         let is_told = is_told(&damage, &parts, &error);
-                        assert!(is_told, "{damage}, with parts at {parts:?}, is told as: {error}");
+                        assert!(
+                            is_told,
+                            "{damage}, with parts at {parts:?}, is reported as: {error}"
+                        );
                     }
                 }
             }
@@ -236,7 +239,7 @@ fn without_a_mark_only_damage_to_the_last_batch_is_taken_for_a_torn_write() {
             assert!(
                 Some(&damage.path) == last.as_ref()
                     && (start / SECTOR..=(end - 1) / SECTOR).contains(&damage.sectors.start),
-                "seed {seed}: {damage} was not noticed; the last batch is {start}..{end} of {last:?}",
+                "seed {seed}: {damage} went undetected; last batch: {start}..{end} of {last:?}",
             );
             exceptions += 1;
         }

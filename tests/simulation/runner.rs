@@ -333,11 +333,11 @@ fn play_many(arguments: &Arguments) -> ExitCode {
         return ExitCode::FAILURE;
     }
     if total.runs >= ALL_KINDS_AFTER && !total.leases.is_complete() {
-        println!("FAILED: leases proved nothing: {}", total.leases);
+        println!("FAILED: lease coverage is incomplete: {}", total.leases);
         return ExitCode::FAILURE;
     }
     if total.runs >= ALL_KINDS_AFTER && !total.work.is_complete() {
-        println!("FAILED: work proved nothing: {}", total.work);
+        println!("FAILED: workload coverage is incomplete: {}", total.work);
         return ExitCode::FAILURE;
     }
     if is_doubtful { ExitCode::FAILURE } else { ExitCode::SUCCESS }
@@ -390,7 +390,7 @@ fn run_corruption_sweep(seed: u64, case: Option<usize>) -> ExitCode {
         *counts.entry((damage.kind(), *found)).or_default() += 1;
     }
     println!(
-        "rot in a sector, or the loss of a file, of one node of three, after {:.0} s:",
+        "corrupt sector or lost file on one node of three, after {:.0} s:",
         started.elapsed().as_secs_f64()
     );
     for ((kind, found), count) in &counts {

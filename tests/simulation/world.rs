@@ -245,7 +245,7 @@ impl World {
 
     /// Ends all trouble: from here on everything that is not lost for good works.
     fn mend(&mut self) {
-        self.trace.note(self.now, &[0xed], || "everything is mended".into());
+        self.trace.note(self.now, &[0xed], || "all faults are healed".into());
         self.chaos = false;
         self.network.mend();
         for at in 0..self.servers.len() {
@@ -279,7 +279,7 @@ impl World {
             client.owed_writes = 2;
         }
         let limit = self.now + 60 * self.plan.election() + 30 * SECOND;
-        self.run_while(limit, "no progress after everything was mended", |world| {
+        self.run_while(limit, "no progress after all faults were healed", |world| {
             world.clients.iter().any(|client| client.owed_writes > 0)
         });
     }
@@ -301,7 +301,7 @@ impl World {
             client.retired = true;
         }
         let limit = self.now + 60 * self.plan.election() + 30 * SECOND;
-        self.run_while(limit, "the servers do not come to agree", |world| !world.agree());
+        self.run_while(limit, "the servers did not converge", |world| !world.agree());
         let clients = self.clients.len();
         self.clients.push(Client::reader(&self.plan, clients, self.now));
         self.at(self.now, Event::Think(clients));
@@ -316,7 +316,7 @@ impl World {
         });
         // Meanwhile a key may have died, which is an entry like any other.
         let limit = limit + 30 * SECOND;
-        self.run_while(limit, "the servers do not agree any more", |world| !world.agree());
+        self.run_while(limit, "the servers have diverged", |world| !world.agree());
         for at in 0..self.servers.len() {
             self.compare(at);
         }
@@ -334,7 +334,7 @@ impl World {
     /// A key dies in its time though nobody asks for anything.
     fn must_expire(&mut self) {
         let limit = self.now + 60 * self.plan.election() + TTL_MAX;
-        self.run_while(limit, "a key outlives its time", |world| {
+        self.run_while(limit, "a key outlived its TTL", |world| {
             let views = world.servers.iter().filter_map(|server| server.process.as_ref());
             views.map(|process| process.replica.view()).any(|view| view.expiring() > 0)
         });

@@ -26,7 +26,7 @@ impl Replies {
     pub(crate) fn answers(&mut self, request: RequestKey) -> u32 {
         match self.open.remove(&request) {
             Some(client) => client,
-            None => violation!("replies", "{request:?} is answered, and nobody waits for it"),
+            None => violation!("replies", "{request:?} was answered but is not pending"),
         }
     }
 

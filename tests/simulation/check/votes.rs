@@ -63,7 +63,10 @@ impl Votes {
         let promised = self.promised.get(&node).copied().unwrap_or_default();
         if hard_state.term < promised {
             let term = hard_state.term;
-            violation!("vote durability", "{node} comes back in {term}, promised in {promised}");
+            violation!(
+                "vote durability",
+                "{node} restarted in term {term} after sending {promised}"
+            );
         }
         let vote = self.votes.get(&(node, hard_state.term));
         if let Some(vote) = vote

@@ -169,7 +169,7 @@ impl World {
             let told_too = types::told(other);
             let differs = told.iter().zip(&told_too).find(|(first, other)| first != other);
             if differs.is_some() || told.len() != told_too.len() {
-                violation!("equal states", "what is told differs: {differs:?}");
+                violation!("equal states", "replies differ: {differs:?}");
             }
         }
     }

@@ -188,7 +188,7 @@ impl Types {
             (Asked::Watch(keys), [Reply::Array(seen)]) => {
                 let likeness = |reply: &Reply| match reply {
                     Reply::Bulk(likeness) => likeness.to_vec(),
-                    reply => panic!("replies: {reply:?} is no likeness"),
+                    reply => panic!("replies: {reply:?} is not a WATCH version"),
                 };
                 let pairs = keys.iter().zip(seen);
                 self.seen =
@@ -207,7 +207,7 @@ pub(super) fn told(view: &View) -> Vec<(Vec<u8>, Vec<Reply>)> {
     let Some(Reply::Array(keys)) = keys else { panic!("replies: {keys:?} to KEYS") };
     let key = |key: Reply| match key {
         Reply::Bulk(key) => key.to_vec(),
-        reply => panic!("replies: {reply:?} is no key"),
+        reply => panic!("replies: {reply:?} is not a key"),
     };
     let keys = keys.into_iter().map(key);
     keys.map(|key| {

@@ -221,7 +221,7 @@ impl World {
             client.retired = true;
         }
         let limit = self.now + 30 * SECOND;
-        self.run_while(limit, "the servers do not come to agree", |world| !world.agree());
+        self.run_while(limit, "the servers did not converge", |world| !world.agree());
         // The log's end is marked: then all of it is vouched for.
         self.run_until(self.now + 5 * self.plan.quiet);
     }

@@ -203,7 +203,7 @@ pub(crate) fn main() -> ExitCode {
                     command.args(client.mode);
                     let run = || run(client, command, &arguments);
                     let result = catch_unwind(AssertUnwindSafe(run));
-                    let stopped = || Err(vec!["the run did not come to its end".to_owned()]);
+                    let stopped = || Err(vec!["the run did not finish".to_owned()]);
                     let wrong = result.unwrap_or_else(|_| stopped()).err().into_iter().flatten();
                     failures.extend(wrong.map(|what| format!("{}: {what}", client.name)));
                 }
@@ -245,7 +245,7 @@ fn run(client: &Client, command: Command, arguments: &Arguments) -> Result<(), V
     let mut wrong: Vec<String> =
         checked.findings.iter().map(|found| format!("{}: {}", found.about, found.what)).collect();
     let unnoticed = self_test::unnoticed(&check);
-    wrong.extend(unnoticed.iter().map(|about| format!("what was spoiled is not seen: {about}")));
+    wrong.extend(unnoticed.iter().map(|about| format!("the check missed deleted data: {about}")));
     cluster.assert_converged();
     if wrong.is_empty() { Ok(()) } else { Err(wrong) }
 }

@@ -36,12 +36,12 @@ pub(crate) fn leader(namespace: &Namespace) {
     assert_eq!(http_get(node.http, "/kv/leader%3F").unwrap().0, 200);
     let log = node.log();
     let lines = log.lines().filter(|line| line.contains("no space for the log"));
-    assert_eq!(lines.count(), 1, "it is said once: {log}");
+    assert_eq!(lines.count(), 1, "expected one message: {log}");
 
     machines.disks[full].empty();
     load.wait_for_progress();
     let node = &machines.cluster.nodes[full];
-    assert_eq!(node.status().unwrap()["term"], term, "nobody had to take over");
+    assert_eq!(node.status().unwrap()["term"], term, "unexpected failover");
     assert!(node.log().contains("there is space for the log again"));
 
     // It also starts on a full disk, and is as well again as one that was not stopped.

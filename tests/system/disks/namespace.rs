@@ -129,6 +129,6 @@ impl Machines {
 pub(crate) fn one_line(log: &str) -> String {
     assert!(!log.contains("panicked"), "{log}");
     let lines: Vec<&str> = log.lines().filter(|line| line.starts_with("raftkv: ")).collect();
-    assert_eq!(lines.len(), 1, "one line says why: {log}");
+    assert_eq!(lines.len(), 1, "expected one error line: {log}");
     lines[0].to_owned()
 }

@@ -74,7 +74,7 @@ impl Attack {
         self.sent.load(Ordering::Relaxed) + self.held.len() as u64
     }
 
-    /// Returns how many requests were refused because too much is held.
+    /// Returns how many requests were rejected at the client buffer limit.
     pub(crate) fn refused(&self) -> u64 {
         self.refused.load(Ordering::Relaxed)
     }

@@ -142,7 +142,7 @@ fn idle(cluster: &Cluster, leader: usize, scale: Scale) -> Result<Attack, String
                 Ok(Value::Error(error)) if error == "ERR max number of clients reached"));
         }
         if told == 0 {
-            return Err("more connections than allowed were not told so".into());
+            return Err("excess connections were not rejected".into());
         }
     }
     Ok(attack)

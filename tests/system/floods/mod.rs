@@ -127,7 +127,7 @@ fn run(flood: &Flood, arguments: &Arguments) -> Result<(), String> {
     attack.hurry();
     let least = if is_full { flood.least } else { 1 };
     let is_held = is_full && flood.held_mib > 0;
-    wait_for("the flood to be one", || {
+    wait_for("the flood to reach its minimum volume", || {
         (attack.sent() >= least && (!is_held || attack.refused() > 0)).then_some(())
     });
     let memory = (0..3).map(|at| memory_mib(&cluster, at)).max().unwrap_or(0);
@@ -148,9 +148,9 @@ fn run(flood: &Flood, arguments: &Arguments) -> Result<(), String> {
         report(flood, sent, &before, during, memory);
     }
     if is_held {
-        println!("{}: {refused} refused because too much is held", flood.name);
+        println!("{}: {refused} rejected at the client buffer limit", flood.name);
         if memory < flood.held_mib * 3 / 4 {
-            return Err(format!("refused when a node held {memory} MiB, far from what it may"));
+            return Err(format!("refused when a node held {memory} MiB, far below the limit"));
         }
     }
     let memory_max = MEMORY_MIB + flood.held_mib;

@@ -78,7 +78,7 @@ impl Shared {
 
 impl Record {
     fn now(&self) -> u64 {
-        u64::try_from(self.start.elapsed().as_micros()).expect("a run of less than an age")
+        u64::try_from(self.start.elapsed().as_micros()).expect("run time overflows")
     }
 
     /// Begins a round: what was found in order need not be kept.

@@ -51,7 +51,7 @@ pub(crate) fn main() -> ExitCode {
 fn run(arguments: &mut Arguments) -> Result<(), String> {
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     let shim = Shim::new(dir.path(), arguments.nodes)
-        .inspect_err(|reason| println!("no jumping clocks and no slow disks: {reason}"))
+        .inspect_err(|reason| println!("clock and disk faults are disabled: {reason}"))
         .ok();
     if shim.is_none() {
         arguments.faults.retain(|fault| fault.family() != Family::Shim);
@@ -106,7 +106,7 @@ impl Run {
         let figures = self.record.lock().figures();
         self.report(&figures, nemesis.leader().0 - term_before);
         if figures.undecided * 100 > figures.keys {
-            return Err("too many searches gave up to say that all is well".into());
+            return Err("too many linearizability checks were undecided".into());
         }
         if figures.ok < self.arguments.operations {
             return Err(format!(

@@ -175,7 +175,7 @@ fn run(source: Source, arguments: &Arguments) -> ExitCode {
     });
     if arguments.all {
         let unseen = known.names().filter(|name| !seen.contains(*name));
-        failures.extend(unseen.map(|name| format!("{name}\n    is on the list, and no test")));
+        failures.extend(unseen.map(|name| format!("{name}\n    is listed, but does not exist")));
     }
     listed.iter().for_each(|what| println!("listed {what}"));
     failures.iter().for_each(|what| println!("FAILED {what}"));

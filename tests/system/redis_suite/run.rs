@@ -84,11 +84,11 @@ fn run(runner: &Runner, file: &str, skipped: &[&str]) -> Report {
     if report.end == End::Aborted {
         let tail: Vec<&str> = output.lines().rev().take(20).collect();
         let tail: String = tail.into_iter().rev().map(|line| format!("{line}\n")).collect();
-        report.push("the last words of the suite", Verdict::Failed(tail));
+        report.push("the suite's final output", Verdict::Failed(tail));
     }
     let log = node.log();
     if log.contains("panicked") || node.status().is_none() {
-        report.push("the node does not live", Verdict::Failed(log));
+        report.push("the node is not running", Verdict::Failed(log));
     }
     report
 }

@@ -96,7 +96,7 @@ fn fetch() -> Result<(), String> {
     URLS.iter().find(get).ok_or("the source of Redis cannot be fetched")?;
     let sum = Command::new("sha256sum").arg(&archive).output().unwrap();
     if !sum.stdout.starts_with(SHA256.as_bytes()) {
-        return Err("what was fetched is not the source of Redis".to_owned());
+        return Err("the download is not the Redis source".to_owned());
     }
     let mut tar = Command::new("tar");
     if !is_success(tar.arg("--extract").arg("--file").arg(&archive).arg("-C").arg(dir.path())) {

@@ -47,7 +47,7 @@ impl Logs {
             log.terms.push(entry.id.term);
             // Of the first one, what stood before may not be known any more.
             if before.index > 0 && !self.entries.contains_key(&entry.id) {
-                violation!("recovery", "{node} recovers {}, which nobody wrote", entry.id);
+                violation!("recovery", "{node} recovers {}, which was never written", entry.id);
             }
             matching::matches(&mut self.entries, node, entry, before.term);
         }

@@ -116,7 +116,7 @@ impl Ledger {
 
     /// Checks on the leader that all of it is true.
     pub fn check(&self, cluster: &Cluster) {
-        assert!(self.acknowledged > 50, "too few writes to say anything: {}", self.acknowledged);
+        assert!(self.acknowledged > 50, "too few writes for a valid test: {}", self.acknowledged);
         self.check_after(cluster, &vec![0; self.writes.len()]);
     }
 

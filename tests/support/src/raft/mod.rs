@@ -22,7 +22,7 @@ use safety::Safety;
 
 /// Returns a server's id.
 pub fn id(name: &str) -> NodeId {
-    name.parse().expect("a test gives its servers proper names")
+    name.parse().expect("invalid node id")
 }
 
 /// One server with its disk. Crashed if there is no `raft`.
@@ -335,7 +335,7 @@ impl Cluster {
             }
             self.deliver(0);
         }
-        panic!("the servers never stop talking:\n{}", self.trace.join("\n"));
+        panic!("the network never became idle:\n{}", self.trace.join("\n"));
     }
 
     pub fn tick(&mut self, id: NodeId) {

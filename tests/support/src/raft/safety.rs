@@ -61,14 +61,14 @@ impl Safety {
     /// are the same, too.
     pub fn applied(&mut self, id: NodeId, entry: &Entry) {
         let first = self.committed.entry(entry.id.index).or_insert_with(|| entry.clone());
-        assert_eq!(first, entry, "State Machine Safety: {id} applies something else");
+        assert_eq!(first, entry, "State Machine Safety: {id} applied a different entry");
     }
 
     /// Returns the state that a snapshot contains.
     pub fn state_at(&self, last: EntryId) -> Vec<String> {
         let applied = self.committed.range(..=last.index).map(|(_, entry)| entry);
         if let Some(entry) = applied.clone().last().filter(|entry| entry.id.index == last.index) {
-            assert_eq!(entry.id, last, "State Machine Safety: a snapshot of something else");
+            assert_eq!(entry.id, last, "State Machine Safety: snapshot contents differ");
         }
         let commands = applied.filter_map(|entry| match &entry.payload {
             Payload::Command(command) => Some(String::from_utf8_lossy(command).into_owned()),

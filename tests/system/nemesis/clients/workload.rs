@@ -40,7 +40,7 @@ impl Round {
 
     fn epoch(self) -> u64 {
         let passed = self.start.elapsed().as_millis() / EPOCH.as_millis();
-        self.first_epoch + u64::try_from(passed).expect("a round of less than an age")
+        self.first_epoch + u64::try_from(passed).expect("round time overflows")
     }
 }
 
