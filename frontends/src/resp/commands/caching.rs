@@ -22,7 +22,7 @@ pub(super) fn stop(session: &mut Session, shared: &Shared, client: &Client) {
     shared.tracking.stop(client.id);
 }
 
-/// CLIENT TRACKING ON|OFF [REDIRECT id] [BCAST] [PREFIX p ...] [OPTIN] [OPTOUT] [NOLOOP].
+/// `CLIENT TRACKING ON|OFF [REDIRECT id] [BCAST] [PREFIX p ...] [OPTIN] [OPTOUT] [NOLOOP]`.
 pub(super) fn tracking(
     session: &mut Session,
     shared: &Shared,

@@ -82,8 +82,8 @@ fn greeting(shared: &Shared, client: &Client, protocol: Protocol) -> Reply {
     ])
 }
 
-/// AUTH [user] password: there are no passwords. As in Redis without any, the default user comes in
-/// with whatever it says.
+/// `AUTH [user] password`. No password is configured, so, as in Redis, the default user is accepted
+/// with any.
 pub(super) fn auth(args: &[&[u8]]) -> Reply {
     match args {
         [_password] => Reply::error(
