@@ -43,3 +43,20 @@ impl Write for Digester {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Replicas of different releases compare their digests.
+    #[test]
+    fn digests_never_change() {
+        for (text, digest) in [
+            ("", 0xffb3_85b9_9ba0_d439_7971_dafe_c5dd_9ba6),
+            ("key", 0x39eb_a8da_ced1_105b_7bf5_9172_d09b_17de),
+            ("a key of more than two words", 0xf4cc_d8be_33c7_e97f_37f2_2d7a_87a8_6cb5),
+        ] {
+            assert_eq!(digest_of(text.as_bytes()), digest, "{text}");
+        }
+    }
+}

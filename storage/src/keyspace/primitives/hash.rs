@@ -40,5 +40,7 @@ mod tests {
             assert_eq!(position(&key), hasher.finish() >> 4, "SipHash-1-3 of {length} bytes");
         }
         assert_eq!(position(b""), 0x0d1f_ba76_2150_c532);
+        assert_eq!(position(b"key"), 0x0df6_1b30_b684_217c);
+        assert_eq!(position(b"a key of more than two words"), 0x0092_b9b9_9dec_a802);
     }
 }

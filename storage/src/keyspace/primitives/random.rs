@@ -100,6 +100,12 @@ pub(crate) fn draw_options(args: &[&[u8]], option: &[u8]) -> Result<(Count, bool
 mod tests {
     use super::*;
 
+    /// Replaying SPOP from an old log must remove the same members.
+    #[test]
+    fn samples_never_change() {
+        assert_eq!(Random::new(7).sample(5, 1000), [16, 388, 452, 582, 898]);
+    }
+
     #[test]
     fn samples_are_fair() {
         let mut random = Random::new(7);

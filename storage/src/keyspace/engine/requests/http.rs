@@ -53,8 +53,8 @@ pub fn delete(key: &[u8], condition: Condition) -> Batch {
     batch("http.delete", &[key, &condition.to_arg()])
 }
 
-/// Builds the batch that lists keys with a prefix, in the order of their bytes, from behind `after`
-/// on or from the first: at most `limit`, and never more than [`PAGE_ITEMS_MAX`].
+/// Builds the batch that lists the keys with a prefix in byte order, starting after `after`.
+/// `limit` is capped at [`PAGE_ITEMS_MAX`](crate::keyspace::http::PAGE_ITEMS_MAX).
 #[must_use]
 pub fn list(prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Batch {
     // There may be a key without a byte, and then a page begins behind it: a byte in front tells

@@ -286,3 +286,30 @@ impl std::fmt::Display for Extended {
 pub(crate) fn extended(text: &[u8]) -> Result<Extended, Reply> {
     Extended::parse(text).ok_or(NOT_A_FLOAT)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// INCRBYFLOAT stores its result, so every release must round alike. The last four cases are
+    /// exact ties, and values just above them.
+    #[test]
+    fn rounding_never_changes() {
+        for (text, significand, exponent) in [
+            ("0.1", 0xcccc_cccc_cccc_cccd, -67),
+            ("1000.1", 0xfa06_6666_6666_6666, -54),
+            ("1e30", 0xc9f2_c9cd_0467_4edf, 36),
+            ("1e4932", 0xd72c_b2a9_5c7e_f6cd, 16320),
+            ("1e-4950", 0xc000_0000_0000_0000, -16507),
+            ("18446744073709551617", 0x8000_0000_0000_0000, 1),
+            ("18446744073709551617.000001", 0x8000_0000_0000_0001, 1),
+            ("0x10000000000000001000000000000", 0x8000_0000_0000_0000, 49),
+            ("0x10000000000000001000000000001", 0x8000_0000_0000_0001, 49),
+        ] {
+            let expected = Extended::Finite { is_negative: false, significand, exponent };
+            assert_eq!(Extended::parse(text.as_bytes()), Some(expected), "{text}");
+        }
+        let large = Extended::parse(b"1e30").expect("a valid number");
+        assert_eq!(large.to_string(), "1000000000000000000024696061952");
+    }
+}
