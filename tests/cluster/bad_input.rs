@@ -252,6 +252,15 @@ fn inspect_shows_what_is_on_disk_and_names_the_first_bad_byte() {
 /// nothing may be acknowledged any more.
 #[test]
 fn a_segment_that_breaks_under_its_node_ends_it_with_a_line() {
+    // The periodic file check can notice the truncation before the next write does.
+    let log = wait_for("a write to the truncated segment", || {
+        Some(truncate_segment()).filter(|log| !log.contains("truncated while the node was running"))
+    });
+    assert_eq!(log.lines().filter(|line| line.contains("(SIGBUS)")).count(), 1, "{log}");
+}
+
+/// Truncates the open segment of a new node, which must exit. Returns the node's log.
+fn truncate_segment() -> String {
     let mut cluster = Cluster::start(1, &[]);
     cluster.leader();
     let node = &mut cluster.nodes[0];
@@ -263,6 +272,5 @@ fn a_segment_that_breaks_under_its_node_ends_it_with_a_line() {
     std::fs::OpenOptions::new().write(true).open(segment).unwrap().set_len(0).unwrap();
     assert!(client.call(&["SET", "k", "w"]).is_err(), "nothing is acknowledged");
     assert_eq!(node.end().code(), Some(1));
-    let log = node.log();
-    assert_eq!(log.lines().filter(|line| line.contains("(SIGBUS)")).count(), 1, "{log}");
+    node.log()
 }
