@@ -218,6 +218,7 @@ impl History {
     }
 
     /// Returns how many operations there are.
+    #[allow(clippy::len_without_is_empty, reason = "only used for statistics")]
     pub fn len(&self) -> usize {
         self.operations.len()
     }

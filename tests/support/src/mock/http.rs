@@ -47,6 +47,12 @@ fn member(name: &str, resp_host: &str, port: u16) -> Member {
     Member { id: node(name), resp_host, resp_port, http_url, live: true }
 }
 
+impl Default for Memory {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Memory {
     pub fn new() -> Self {
         let cluster = Cluster {

@@ -51,6 +51,12 @@ enum Mode {
     Scripted,
 }
 
+impl Default for Memory {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Memory {
     /// A leader with a keyspace.
     pub fn new() -> Self {
