@@ -1,8 +1,16 @@
-//! The global allocator (mimalloc), and process-wide memory tuning.
+//! The global allocator: mimalloc, called through its C API.
+//!
+//! The `mimalloc` crate always uses the aligned entry points. When no block of the exact size is
+//! free, those take a slower path and may use the next size class. Every mimalloc block is aligned
+//! to eight bytes, which suits nearly all allocations, so those use the plain entry points here.
+//! With the crate, a node with a million 16-byte keys and 64-byte values used 8% more memory.
 
 use std::alloc::{GlobalAlloc, Layout};
 
-use mimalloc::MiMalloc;
+use libmimalloc_sys::{
+    mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc,
+    mi_zalloc_aligned,
+};
 
 #[allow(unsafe_code)]
 unsafe extern "C" {
@@ -10,32 +18,54 @@ unsafe extern "C" {
     fn mi_collect(force: bool);
 }
 
+/// The alignment of every mimalloc block, in bytes.
+const ALIGNED: usize = 8;
+
 /// The mimalloc allocator. Allocations are small and short-lived, and the system allocator took 15%
 /// of a leader's event loop.
 #[derive(Clone, Copy, Debug)]
 pub struct Allocator;
 
-// SAFETY: Every method forwards its arguments to `MiMalloc`, which has the same contract.
+// SAFETY: Each method calls a mimalloc function that provides the layout's alignment. `mi_free` and
+// `mi_realloc` accept blocks from all of them.
 #[allow(unsafe_code)]
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: The caller upholds the contract of `alloc`.
-        unsafe { MiMalloc.alloc(layout) }
+        // SAFETY: Any size will do, and an alignment of a layout is a power of two.
+        let block = unsafe {
+            match layout.align() {
+                ..=ALIGNED => mi_malloc(layout.size()),
+                align => mi_malloc_aligned(layout.size(), align),
+            }
+        };
+        block.cast()
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: The caller upholds the contract of `alloc_zeroed`.
-        unsafe { MiMalloc.alloc_zeroed(layout) }
+        // SAFETY: As above.
+        let block = unsafe {
+            match layout.align() {
+                ..=ALIGNED => mi_zalloc(layout.size()),
+                align => mi_zalloc_aligned(layout.size(), align),
+            }
+        };
+        block.cast()
     }
 
-    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        // SAFETY: The caller upholds the contract of `dealloc`.
-        unsafe { MiMalloc.dealloc(block, layout) }
+    unsafe fn dealloc(&self, block: *mut u8, _: Layout) {
+        // SAFETY: The caller vouches for it that the block is of this allocator.
+        unsafe { mi_free(block.cast()) }
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // SAFETY: The caller upholds the contract of `realloc`.
-        unsafe { MiMalloc.realloc(block, layout, size) }
+        // SAFETY: As above.
+        let block = unsafe {
+            match layout.align() {
+                ..=ALIGNED => mi_realloc(block.cast(), size),
+                align => mi_realloc_aligned(block.cast(), size, align),
+            }
+        };
+        block.cast()
     }
 }
 
