@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use raftkv_storage::keyspace::command::{Batch, Reads, Stamp};
 use raftkv_storage::keyspace::waits::Call;
-use raftkv_storage::keyspace::{Foretold, Keyspace, Reply, View};
+use raftkv_storage::keyspace::{Cost, Foretold, Keyspace, Reply, View};
 use raftkv_storage::types::{Index, NodeId, Term};
 
 use super::blocked::{BlockedClients, batch_of};
@@ -165,7 +165,7 @@ impl PendingReads {
         blocked: &BlockedClients,
         limits: Limits,
     ) -> bool {
-        let Some(cost) = keyspace.length(reads, limits.entries_on_loop()) else {
+        let Cost::Light(cost) = keyspace.estimate_cost(reads, limits.entries_on_loop()) else {
             // A client that tails a long stream gets few entries each time.
             return blocked.call(request).is_some_and(|call| !has_large_reply(call, keyspace));
         };

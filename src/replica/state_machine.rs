@@ -175,8 +175,12 @@ impl StateMachine {
         cost_max: usize,
     ) -> Option<usize> {
         let Payload::Command(payload) = &entry.payload else { return Some(0) };
-        let reads = write.map(|write| self.keyspace.length(write.leading_reads(), cost_max));
-        Some(reads.unwrap_or(Some(0))? + self.keyspace.length_of_entry(payload, cost_max)?)
+        let reads = write
+            .map(|write| self.keyspace.estimate_cost(write.leading_reads(), cost_max).elements());
+        Some(
+            reads.unwrap_or(Some(0))?
+                + self.keyspace.estimate_entry_cost(payload, cost_max).elements()?,
+        )
     }
 
     pub(super) fn apply(

@@ -3,7 +3,6 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::fs;
 use crate::types::EntryId;
 
 /// An error of the log, the snapshots, or the data directory.
@@ -112,7 +111,7 @@ impl Error {
         match self {
             Self::Corrupt { .. } | Self::Missing { .. } => true,
             Self::Io { operation: "read", source, .. } => {
-                fs::errno(source) == Some(rustix::io::Errno::IO.raw_os_error())
+                os_error(source) == Some(rustix::io::Errno::IO.raw_os_error())
             }
             Self::Io { .. } | Self::TooLarge { .. } | Self::Refused { .. } => false,
         }
@@ -138,6 +137,20 @@ impl Error {
 
         let Self::Io { source, .. } = self else { return false };
         let exhausted = [Errno::NOSPC, Errno::DQUOT, Errno::MFILE, Errno::NFILE, Errno::AGAIN];
-        exhausted.iter().any(|errno| fs::errno(source) == Some(errno.raw_os_error()))
+        exhausted.iter().any(|errno| os_error(source) == Some(errno.raw_os_error()))
     }
+}
+
+/// A read error with its file offset, which an operator needs to find the bad block.
+#[derive(Debug, thiserror::Error)]
+#[error("at offset {offset}: {source}")]
+pub(crate) struct Unreadable {
+    pub(crate) offset: u64,
+    pub(crate) source: io::Error,
+}
+
+/// Returns the errno of an error, also if it is wrapped in [`Unreadable`].
+fn os_error(error: &io::Error) -> Option<i32> {
+    let wrapped = || error.get_ref()?.downcast_ref::<Unreadable>()?.source.raw_os_error();
+    error.raw_os_error().or_else(wrapped)
 }

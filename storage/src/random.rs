@@ -21,7 +21,13 @@ impl SplitMix64 {
     #[inline]
     pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(Self::INCREMENT);
-        let mut mixed = self.0;
+        Self::mix(self.0)
+    }
+
+    /// The output function: a bijection in which every input bit affects every output bit.
+    #[inline]
+    #[must_use]
+    pub const fn mix(mut mixed: u64) -> u64 {
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^ (mixed >> 31)

@@ -9,6 +9,7 @@ use std::io;
 use memmap2::MmapMut;
 
 use super::{File, PAGE};
+use crate::error::Unreadable;
 
 /// The bytes read, or written and synced, at once. The log's fsync waits behind this I/O: up to 50
 /// ms with 64 MiB chunks, 30 ms with 1 MiB, and 5 ms with this size.
@@ -42,20 +43,6 @@ impl io::Read for FileReader {
 fn read_at(file: &dyn File, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
     file.read_at(bytes, offset)
         .map_err(|source| io::Error::new(source.kind(), Unreadable { offset, source }))
-}
-
-/// Who has to look for the bad block wants to know where.
-#[derive(Debug, thiserror::Error)]
-#[error("at offset {offset}: {source}")]
-struct Unreadable {
-    offset: u64,
-    source: io::Error,
-}
-
-/// Returns the operating system's number of an error, whoever has added what to it.
-pub(crate) fn errno(error: &io::Error) -> Option<i32> {
-    let added = || error.get_ref()?.downcast_ref::<Unreadable>()?.source.raw_os_error();
-    error.raw_os_error().or_else(added)
 }
 
 /// A file and a buffer for one chunk of it. Uses direct I/O if possible.

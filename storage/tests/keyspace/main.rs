@@ -5,6 +5,7 @@
 mod bitmaps;
 mod changes;
 mod differential;
+mod dry_run;
 mod dump;
 mod expire;
 mod float;
@@ -13,7 +14,6 @@ mod geo;
 mod hashes;
 mod http;
 mod hyperloglog;
-mod idle;
 mod limits;
 mod lists;
 mod memory;

@@ -9,6 +9,7 @@ use std::fmt::Write;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::{Reply, slots};
 use raftkv_storage::outcome::{Error, Unavailable};
+use raftkv_storage::random::SplitMix64;
 use raftkv_storage::types::NodeId;
 
 use super::help::help;
@@ -97,8 +98,7 @@ pub(super) fn shard_id(cluster: &Cluster) -> String {
     digits("shard", &identity.to_be_bytes())
 }
 
-/// Spreads a name over 160 bits: FNV-1a from different beginnings, each finished by a mix in which
-/// every bit counts.
+/// Hashes a name to 40 hexadecimal digits, with three differently prefixed FNV-1a hashes.
 fn digits(domain: &str, name: &[u8]) -> String {
     let mut text = String::with_capacity(48);
     for part in 0..3_u8 {
@@ -106,10 +106,7 @@ fn digits(domain: &str, name: &[u8]) -> String {
         for byte in domain.bytes().chain([part]).chain(name.iter().copied()) {
             hash = (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
         }
-        hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        hash ^= hash >> 31;
-        let _ = write!(text, "{hash:016x}");
+        let _ = write!(text, "{:016x}", SplitMix64::mix(hash));
     }
     text.truncate(40);
     text

@@ -1,5 +1,7 @@
 //! Command flags and ACL categories.
 
+use bitflags::Flag;
+
 /// Facts about a command that do not depend on its arguments; the names are Redis' (`COMMAND
 /// INFO`).
 ///
@@ -8,99 +10,109 @@
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flags(pub u32);
 
-bitflags::bitflags! {
-    impl Flags: u32 {
-        /// Changes the keyspace.
-        const WRITE = 1 << 0;
-        /// Reads the keyspace and changes nothing.
-        const READONLY = 1 << 1;
-        /// May need more memory.
-        const DENYOOM = 1 << 2;
-        /// For administrators.
-        const ADMIN = 1 << 3;
-        /// Publishes or subscribes.
-        const PUBSUB = 1 << 4;
-        /// Not from a script.
-        const NOSCRIPT = 1 << 5;
-        /// May wait.
-        const BLOCKING = 1 << 6;
-        /// Works while the node loads.
-        const LOADING = 1 << 7;
-        /// Works on a replica that lost its master.
-        const STALE = 1 << 8;
-        /// Not shown to monitors.
-        const SKIP_MONITOR = 1 << 9;
-        /// Not in the log of slow commands.
-        const SKIP_SLOWLOG = 1 << 10;
-        /// Takes constant or logarithmic time.
-        const FAST = 1 << 11;
-        /// Needs no authentication.
-        const NO_AUTH = 1 << 12;
-        /// Works while a script is busy.
-        const ALLOW_BUSY = 1 << 13;
-        /// The keys cannot be found by first, last and step alone.
-        const MOVABLEKEYS = 1 << 14;
+// The `bitflags!` macro would change the public signature of `contains`.
+impl bitflags::Flags for Flags {
+    type Bits = u32;
 
-        /// ACL category `@admin`, for commands without `ADMIN`.
-        const CAT_ADMIN = 1 << 15;
-        /// ACL category `@keyspace`.
-        const CAT_KEYSPACE = 1 << 16;
-        /// ACL category `@string`.
-        const CAT_STRING = 1 << 17;
-        /// ACL category `@dangerous`, for commands without `ADMIN`.
-        const CAT_DANGEROUS = 1 << 18;
-        /// ACL category `@connection`.
-        const CAT_CONNECTION = 1 << 19;
-        /// ACL category `@scripting`.
-        const CAT_SCRIPTING = 1 << 20;
-        /// ACL category `@set`.
-        const CAT_SET = 1 << 21;
-        /// ACL category `@sortedset`.
-        const CAT_SORTEDSET = 1 << 22;
-        /// ACL category `@list`.
-        const CAT_LIST = 1 << 23;
-        /// ACL category `@hash`.
-        const CAT_HASH = 1 << 24;
-        /// ACL category `@bitmap`.
-        const CAT_BITMAP = 1 << 25;
-        /// ACL category `@hyperloglog`.
-        const CAT_HYPERLOGLOG = 1 << 26;
-        /// ACL category `@geo`.
-        const CAT_GEO = 1 << 27;
-        /// ACL category `@stream`.
-        const CAT_STREAM = 1 << 28;
-        /// ACL category `@transaction`.
-        const CAT_TRANSACTION = 1 << 29;
+    /// Only the flags that clients see have names. They are in Redis' order.
+    const FLAGS: &'static [Flag<Self>] = &[
+        Flag::new("write", Self::WRITE),
+        Flag::new("readonly", Self::READONLY),
+        Flag::new("denyoom", Self::DENYOOM),
+        Flag::new("admin", Self::ADMIN),
+        Flag::new("pubsub", Self::PUBSUB),
+        Flag::new("noscript", Self::NOSCRIPT),
+        Flag::new("blocking", Self::BLOCKING),
+        Flag::new("loading", Self::LOADING),
+        Flag::new("stale", Self::STALE),
+        Flag::new("skip_monitor", Self::SKIP_MONITOR),
+        Flag::new("skip_slowlog", Self::SKIP_SLOWLOG),
+        Flag::new("fast", Self::FAST),
+        Flag::new("no_auth", Self::NO_AUTH),
+        Flag::new("allow_busy", Self::ALLOW_BUSY),
+        Flag::new("movablekeys", Self::MOVABLEKEYS),
+        Flag::new("", Self(u32::MAX)),
+    ];
 
-        /// Called by a frontend, never by its name.
-        const INTERNAL = 1 << 30;
-        /// May take long; see [`Spec::is_heavy`](super::command::Spec::is_heavy).
-        const HEAVY = 1 << 31;
+    fn bits(&self) -> u32 {
+        self.0
+    }
+
+    fn from_bits_retain(bits: u32) -> Self {
+        Self(bits)
     }
 }
 
 impl Flags {
     /// No flag.
-    pub const NONE: Self = Self::empty();
+    pub const NONE: Self = Self(0);
 
-    /// The flags that clients are shown, in Redis' order.
-    const NAMES: [(Self, &'static str); 15] = [
-        (Self::WRITE, "write"),
-        (Self::READONLY, "readonly"),
-        (Self::DENYOOM, "denyoom"),
-        (Self::ADMIN, "admin"),
-        (Self::PUBSUB, "pubsub"),
-        (Self::NOSCRIPT, "noscript"),
-        (Self::BLOCKING, "blocking"),
-        (Self::LOADING, "loading"),
-        (Self::STALE, "stale"),
-        (Self::SKIP_MONITOR, "skip_monitor"),
-        (Self::SKIP_SLOWLOG, "skip_slowlog"),
-        (Self::FAST, "fast"),
-        (Self::NO_AUTH, "no_auth"),
-        (Self::ALLOW_BUSY, "allow_busy"),
-        (Self::MOVABLEKEYS, "movablekeys"),
-    ];
+    /// Changes the keyspace.
+    pub const WRITE: Self = Self(1 << 0);
+    /// Reads the keyspace and changes nothing.
+    pub const READONLY: Self = Self(1 << 1);
+    /// May need more memory.
+    pub const DENYOOM: Self = Self(1 << 2);
+    /// For administrators.
+    pub const ADMIN: Self = Self(1 << 3);
+    /// Publishes or subscribes.
+    pub const PUBSUB: Self = Self(1 << 4);
+    /// Not from a script.
+    pub const NOSCRIPT: Self = Self(1 << 5);
+    /// May wait.
+    pub const BLOCKING: Self = Self(1 << 6);
+    /// Works while the node loads.
+    pub const LOADING: Self = Self(1 << 7);
+    /// Works on a replica that lost its master.
+    pub const STALE: Self = Self(1 << 8);
+    /// Not shown to monitors.
+    pub const SKIP_MONITOR: Self = Self(1 << 9);
+    /// Not in the log of slow commands.
+    pub const SKIP_SLOWLOG: Self = Self(1 << 10);
+    /// Takes constant or logarithmic time.
+    pub const FAST: Self = Self(1 << 11);
+    /// Needs no authentication.
+    pub const NO_AUTH: Self = Self(1 << 12);
+    /// Works while a script is busy.
+    pub const ALLOW_BUSY: Self = Self(1 << 13);
+    /// The keys cannot be found by first, last and step alone.
+    pub const MOVABLEKEYS: Self = Self(1 << 14);
+
+    /// ACL category `@admin`, for commands without `ADMIN`.
+    pub const CAT_ADMIN: Self = Self(1 << 15);
+    /// ACL category `@keyspace`.
+    pub const CAT_KEYSPACE: Self = Self(1 << 16);
+    /// ACL category `@string`.
+    pub const CAT_STRING: Self = Self(1 << 17);
+    /// ACL category `@dangerous`, for commands without `ADMIN`.
+    pub const CAT_DANGEROUS: Self = Self(1 << 18);
+    /// ACL category `@connection`.
+    pub const CAT_CONNECTION: Self = Self(1 << 19);
+    /// ACL category `@scripting`.
+    pub const CAT_SCRIPTING: Self = Self(1 << 20);
+    /// ACL category `@set`.
+    pub const CAT_SET: Self = Self(1 << 21);
+    /// ACL category `@sortedset`.
+    pub const CAT_SORTEDSET: Self = Self(1 << 22);
+    /// ACL category `@list`.
+    pub const CAT_LIST: Self = Self(1 << 23);
+    /// ACL category `@hash`.
+    pub const CAT_HASH: Self = Self(1 << 24);
+    /// ACL category `@bitmap`.
+    pub const CAT_BITMAP: Self = Self(1 << 25);
+    /// ACL category `@hyperloglog`.
+    pub const CAT_HYPERLOGLOG: Self = Self(1 << 26);
+    /// ACL category `@geo`.
+    pub const CAT_GEO: Self = Self(1 << 27);
+    /// ACL category `@stream`.
+    pub const CAT_STREAM: Self = Self(1 << 28);
+    /// ACL category `@transaction`.
+    pub const CAT_TRANSACTION: Self = Self(1 << 29);
+
+    /// Called by a frontend, never by its name.
+    pub const INTERNAL: Self = Self(1 << 30);
+    /// May take long; see [`Spec::is_heavy`](super::command::Spec::is_heavy).
+    pub const HEAVY: Self = Self(1 << 31);
 
     /// The ACL categories that are one flag each, in Redis' order; those that follow from flags in
     /// another way stand behind the first [`Self::BEFORE_SPEED`].
@@ -127,12 +139,18 @@ impl Flags {
     /// Returns both sets of flags together.
     #[must_use]
     pub const fn or(self, other: Self) -> Self {
-        self.union(other)
+        Self(self.0 | other.0)
+    }
+
+    /// Returns whether all flags of `other` are set.
+    #[must_use]
+    pub const fn contains(self, other: Self) -> bool {
+        self.0 & other.0 == other.0
     }
 
     /// Returns the flags' names as `COMMAND INFO` shows them.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
-        Self::NAMES.iter().filter(move |(flag, _)| self.contains(*flag)).map(|(_, name)| *name)
+        bitflags::Flags::iter_names(&self).map(|(name, _)| name)
     }
 
     /// Returns the ACL categories, with their `@`, in Redis' order. Some follow from flags.
