@@ -1,0 +1,8 @@
+//! Source checks that rustfmt and clippy do not cover: layering, determinism and conventions.
+
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
+mod conventions;
+mod imports;
+mod layers;
+mod sources;
