@@ -1,0 +1,114 @@
+//! Mutation testing of the simulator: checks that it catches each bug in `tests/simulation/bugs`.
+
+mod bug;
+mod mutate;
+mod simulator;
+mod tokens;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context, Result, bail, ensure};
+use clap::Parser;
+
+use crate::bug::Bug;
+use crate::simulator::{Simulator, Violation};
+
+/// `--quick` selects the bugs whose recorded seed is at most this.
+const QUICK_SEED_MAX: u64 = 3;
+
+/// Plant bugs in a copy of the sources and check that the simulator catches each one.
+#[derive(Parser)]
+#[command(bin_name = ".ci/planted-bugs")]
+struct Args {
+    /// Bug numbers or parts of bug names [default: all bugs]
+    names: Vec<String>,
+    /// List the bugs and exit
+    #[arg(long)]
+    list: bool,
+    /// Check that every bug applies to the sources, without building
+    #[arg(long)]
+    check: bool,
+    /// Build all bugs without optimisation, and run those that the first few seeds catch
+    #[arg(long)]
+    quick: bool,
+    /// Number of seeds to search when the recorded seed no longer catches a bug
+    #[arg(long, default_value_t = 5000)]
+    seeds: u64,
+    /// Store the seed that a search finds in the bug's file
+    #[arg(long)]
+    record: bool,
+}
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+}
+
+fn main() -> ExitCode {
+    if let Err(error) = run(&Args::parse()) {
+        eprintln!("error: {error:#}");
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
+}
+
+fn run(args: &Args) -> Result<()> {
+    let root = root().canonicalize()?;
+    let all = bug::load_all(&root)?;
+    let selected = select(&all, args)?;
+    if args.list {
+        selected.iter().for_each(|bug| println!("{}: {}", bug.name, bug.description));
+        return Ok(());
+    }
+    let files = mutate::all_files(&root, &all)?;
+    if args.check {
+        println!("all {} bugs apply", all.len());
+        return Ok(());
+    }
+    if let [bug] = selected[..] {
+        println!("{}", bug.text);
+    }
+    eprintln!("building the simulator; the first build takes a few minutes");
+    let simulator = Simulator::build(&root, files, !args.quick)?;
+    let mut caught = 0;
+    for bug in &selected {
+        match catch(&simulator, bug, args.seeds) {
+            Ok(Violation { seed, message }) => {
+                println!("{}: caught at seed {seed}: {message:.200}", bug.name);
+                caught += 1;
+                if args.record && seed != bug.seed {
+                    bug.record_seed(&root, seed)?;
+                }
+            }
+            Err(error) => println!("{}: NOT CAUGHT: {error:#}", bug.name),
+        }
+    }
+    println!("{caught} of {} bugs were caught", selected.len());
+    ensure!(caught == selected.len(), "the simulator missed a planted bug");
+    Ok(())
+}
+
+fn select<'a>(all: &'a [Bug], args: &Args) -> Result<Vec<&'a Bug>> {
+    for name in &args.names {
+        ensure!(all.iter().any(|bug| bug.matches(name)), "no bug matches '{name}'; see --list");
+    }
+    let is_selected = |bug: &&Bug| match &args.names[..] {
+        [] => !args.quick || bug.seed <= QUICK_SEED_MAX,
+        names => names.iter().any(|name| bug.matches(name)),
+    };
+    Ok(all.iter().filter(is_selected).collect())
+}
+
+/// Finds a seed that fails with the bug and passes without it.
+fn catch(simulator: &Simulator, bug: &Bug, seeds: u64) -> Result<Violation> {
+    let mut violation = simulator.run(Some(&bug.name), bug.seed, 1)?;
+    if violation.is_none() {
+        eprintln!("{}: seed {} no longer fails; searching", bug.name, bug.seed);
+        violation = simulator.run(Some(&bug.name), 1, seeds)?;
+    }
+    let violation = violation.with_context(|| format!("{seeds} seeds passed"))?;
+    if let Some(Violation { seed, message }) = simulator.run(None, violation.seed, 1)? {
+        bail!("seed {seed} also fails without the bug: {message}");
+    }
+    Ok(violation)
+}

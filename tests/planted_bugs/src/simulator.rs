@@ -1,0 +1,128 @@
+//! Builds the simulator from a mutated copy of the sources, and runs it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, bail, ensure};
+
+use crate::mutate::SWITCH;
+
+/// A simulator that contains every planted bug.
+pub(crate) struct Simulator {
+    program: PathBuf,
+    /// Keeps other runs from rebuilding the program.
+    _lock: File,
+}
+
+/// A violation that the simulator reported.
+pub(crate) struct Violation {
+    pub(crate) seed: u64,
+    pub(crate) message: String,
+}
+
+impl Simulator {
+    /// Builds in the workspace's target directory, to reuse its compiled dependencies.
+    pub(crate) fn build(
+        root: &Path,
+        mut files: BTreeMap<String, String>,
+        optimise: bool,
+    ) -> Result<Self> {
+        let target = root.join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or("target".into()));
+        let copy = target.join("planted-bugs");
+        fs::create_dir_all(&copy)?;
+        let lock = File::create(target.join("planted-bugs.lock"))?;
+        lock.try_lock().context("another run of planted-bugs is in progress")?;
+        // With equal versions, cargo would mistake the mutated crates for the real ones.
+        let version = concat!("\nversion = \"", env!("CARGO_PKG_VERSION"));
+        let manifest = fs::read_to_string(root.join("Cargo.toml"))?;
+        files
+            .insert("Cargo.toml".into(), manifest.replacen(version, &format!("{version}+bugs"), 1));
+        mirror(root, &copy, Path::new(""), &files)?;
+
+        let mut cargo = Command::new("cargo");
+        cargo.args(["test", "--workspace", "--test", "simulation", "--no-run", "--color=never"]);
+        if !optimise {
+            for package in ["raftkv", "raftkv-frontends", "raftkv-storage", "raftkv-test-support"] {
+                cargo.arg(format!("--config=profile.dev.package.{package}.opt-level=0"));
+            }
+        }
+        let output = cargo.current_dir(&copy).env("CARGO_TARGET_DIR", &target).output()?;
+        let log = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "{log}\nthe copy in {} does not build", copy.display());
+        let program = log.lines().find_map(|line| {
+            line.trim().strip_prefix("Executable ")?.split_once(" (")?.1.strip_suffix(')')
+        });
+        Ok(Self { program: copy.join(program.context("cargo named no executable")?), _lock: lock })
+    }
+
+    /// Runs `count` seeds from `first` with one bug or none, and returns the first violation.
+    pub(crate) fn run(
+        &self,
+        bug: Option<&str>,
+        first: u64,
+        count: u64,
+    ) -> Result<Option<Violation>> {
+        // A bug can cause an endless loop.
+        let timeout_seconds = count.saturating_mul(5).saturating_add(300);
+        let output = Command::new("timeout")
+            .args(["--foreground", &timeout_seconds.to_string()])
+            .arg(&self.program)
+            .args(["--no-shrink", "--first", &first.to_string(), "--seeds", &count.to_string()])
+            .env(SWITCH, bug.unwrap_or_default())
+            .stderr(Stdio::inherit())
+            .output()?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        match text.lines().find_map(|line| line.strip_prefix("FAILED seed=")?.split_once(' ')) {
+            Some((seed, message)) => {
+                Ok(Some(Violation { seed: seed.parse()?, message: message.into() }))
+            }
+            None if output.status.success() => Ok(None),
+            None => bail!("the simulator reported no violation and ended with {}", output.status),
+        }
+    }
+}
+
+/// Makes `copy/dir` equal to `root/dir` except for `changed` files. Files that are already equal
+/// keep their modification time, so that a second run builds nothing.
+fn mirror(root: &Path, copy: &Path, dir: &Path, changed: &BTreeMap<String, String>) -> Result<()> {
+    fs::create_dir_all(copy.join(dir))?;
+    let mut kept = BTreeSet::new();
+    for entry in fs::read_dir(root.join(dir))? {
+        let path = dir.join(entry?.file_name());
+        let (from, to) = (root.join(&path), copy.join(&path));
+        if !is_needed(&path) {
+            continue;
+        }
+        if from.is_dir() {
+            mirror(root, copy, &path, changed)?;
+        } else {
+            let bytes = match changed.get(&*path.to_string_lossy()) {
+                Some(text) => text.clone().into_bytes(),
+                None => fs::read(&from)?,
+            };
+            if !fs::read(&to).is_ok_and(|old| old == bytes) {
+                fs::write(&to, bytes)?;
+                fs::set_permissions(&to, from.metadata()?.permissions())?;
+            }
+        }
+        kept.insert(to);
+    }
+    for entry in fs::read_dir(copy.join(dir))? {
+        match entry?.path() {
+            path if kept.contains(&path) => {}
+            path if path.is_dir() => fs::remove_dir_all(path)?,
+            path => fs::remove_file(path)?,
+        }
+    }
+    Ok(())
+}
+
+/// `src/main.rs` is left out so that no server with planted bugs is ever built.
+fn is_needed(path: &Path) -> bool {
+    let sources = ".cargo Cargo.toml Cargo.lock benches frontends proto src storage tests";
+    sources.split(' ').any(|top| path.starts_with(top))
+        && path != Path::new("src/main.rs")
+        && !path.ends_with("target")
+}
