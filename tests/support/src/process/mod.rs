@@ -219,11 +219,15 @@ impl Cluster {
         (self.leader() + 1) % self.nodes.len()
     }
 
-    /// Waits until all running nodes have applied the same index, and checks that their digests
-    /// agree there.
+    /// Waits until all running nodes can vote and have applied the same index, and checks that
+    /// their digests agree there.
     pub fn assert_converged(&self) {
         wait_for("equal digests at an equal index", || {
             let running = self.nodes.iter().filter(|node| node.child.is_some());
+            // A node that started late has all data a heartbeat before it may vote.
+            if running.clone().filter_map(Node::status).any(|status| status["recovering"] == true) {
+                return None;
+            }
             let states: Option<Vec<(u64, String)>> = running.map(Node::digest).collect();
             let states = states?;
             let indexes: BTreeSet<u64> = states.iter().map(|state| state.0).collect();
