@@ -6,7 +6,7 @@ use raftkv::raft::{Envelope, Role};
 use raftkv::replica::{Replica, Settings};
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::types::{Configuration, Index};
-use raftkv_storage::wal::WalOptions;
+use raftkv_storage::wal::{Wal, WalOptions};
 use raftkv_test_support::disk::{SimDisk, Survival};
 
 use crate::disk_loss::Backup;
@@ -214,15 +214,11 @@ impl World {
         }
         let name = self.names[at];
         let behaviour = self.options_of_next();
+        let options = self.wal_options(at);
         let server = &mut self.servers[at];
         if let Some(calls) = server.fail_recovery_at.take() {
             server.fail_within(Fault::PowerLossInRecovery, 1 + calls);
         }
-        let options = WalOptions {
-            segment_bytes: self.plan.segment_bytes,
-            uses_threads: false,
-            ..WalOptions::new(name)
-        };
         let place = server.disk.place("/data");
         let opened = if server.needs_repair {
             DataDir::open_for_repair(place, name)
@@ -273,6 +269,28 @@ impl World {
         }
         self.compare(at);
         self.begin(at);
+    }
+
+    fn wal_options(&self, at: usize) -> WalOptions {
+        WalOptions {
+            segment_bytes: self.plan.segment_bytes,
+            uses_threads: false,
+            ..WalOptions::new(self.names[at])
+        }
+    }
+
+    /// Checks on a copy of the disk that the WAL alone restores the term and vote. In a normal
+    /// restart, the VOTE file would hide their loss.
+    pub(crate) fn check_logged_vote(&self, at: usize) {
+        if !self.servers[at].is_sound() {
+            return;
+        }
+        let disk = SimDisk::new(0);
+        disk.restore(&self.servers[at].disk.clone_state());
+        disk.crash(Survival::KeepAll);
+        let (_, log) = Wal::open(disk.place("/data/wal"), self.wal_options(at))
+            .expect("recovery: the WAL of a healthy node must open");
+        self.checks.votes.recovers(self.names[at], &log.hard_state);
     }
 
     /// Decides what to make of a node that does not start.

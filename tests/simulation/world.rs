@@ -323,6 +323,7 @@ impl World {
         for (at, name) in self.names.iter().enumerate() {
             if let Some(process) = &self.servers[at].process {
                 self.checks.logs.ends(*name, process.replica.applied());
+                self.check_logged_vote(at);
             }
         }
         for (key, value) in self.clients[clients].counters() {

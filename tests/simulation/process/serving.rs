@@ -3,9 +3,11 @@
 use raftkv::raft::Role;
 use raftkv::replica::{Outcome, RequestId};
 use raftkv_frontends::{Error, Unavailable};
+use raftkv_storage::types::Index;
 
 use super::Process;
 use crate::check::blocked::Liveness;
+use crate::check::logs::reads::check_read_index;
 use crate::plan::{MS, SECOND};
 use crate::requests::Request;
 use crate::workers::queues;
@@ -22,6 +24,8 @@ pub(super) struct Waiting {
     id: u64,
     late: Error,
     since: u64,
+    /// The cluster's highest commit index when the request arrived.
+    committed: Index,
 }
 
 /// A request that may wait for something to come.
@@ -71,7 +75,8 @@ impl World {
         let key = process.next_request();
         self.checks.replies.takes((at, life, key.0), u32::try_from(client).expect("few clients"));
         let late = if batch.has_writes() { Error::Unknown } else { Error::NoLeader };
-        let waiting = Waiting { client, id, late, since: self.now };
+        let committed = self.checks.logs.committed();
+        let waiting = Waiting { client, id, late, since: self.now, committed };
         let leads = process.replica.raft().role() == Role::Leader;
         if batch.has_writes() && process.is_full && leads {
             let refused = Err(Error::Unavailable(Unavailable::NoSpace));
@@ -116,10 +121,14 @@ impl World {
     fn answered(&mut self, at: usize, request: RequestId, waiting: &Waiting, outcome: Outcome) {
         let client = self.checks.replies.answers((at, self.servers[at].life, request.0));
         assert!(client as usize == waiting.client, "replies: to the wrong client");
-        if outcome.is_ok() && waiting.late == Error::Unknown {
-            let applied =
-                self.servers[at].process.as_ref().map(|process| process.replica.applied());
-            self.checks.logs.acknowledges(self.names[at], applied.unwrap_or_default());
+        if outcome.is_ok() {
+            let process = self.servers[at].process.as_ref();
+            let applied = process.map_or(0, |process| process.replica.applied());
+            if waiting.late == Error::Unknown {
+                self.checks.logs.acknowledges(self.names[at], applied);
+            } else {
+                check_read_index(self.names[at], waiting.committed, applied);
+            }
         }
         self.reply(at, waiting.client, waiting.id, Some(outcome));
     }

@@ -6,6 +6,7 @@ mod append_only;
 mod commitment;
 mod completeness;
 mod matching;
+pub(crate) mod reads;
 mod recovery;
 mod safety;
 
