@@ -18,6 +18,7 @@ const ACYCLIC: &[&str] = &[
     "src/cli",
     "src/node",
     "src/node/driver",
+    "src/node/group_commit",
     "src/replica",
     "src/transport",
     "storage/src",
