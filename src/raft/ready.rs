@@ -1,4 +1,4 @@
-//! `Ready`: the effects of one turn, which the caller must carry out.
+//! `Ready`: the effects of one event-loop iteration, which the caller must carry out.
 //!
 //! | Field | Action |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Outbox: collects request outcomes and garbage from all parts of the replica until the turn ends.
+//! Outbox: collects the replica's request outcomes and garbage during one event-loop iteration.
 
 use raftkv_storage::keyspace::{Garbage, Reply};
 use raftkv_storage::outcome::Error;

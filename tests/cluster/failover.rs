@@ -105,7 +105,7 @@ fn hands_over() -> bool {
     let before = term(&cluster, leader).as_u64().unwrap();
     assert!(cluster.nodes[leader].stop().success());
     let log = cluster.nodes[leader].log();
-    assert!(log.contains("handing leadership over"), "{log}");
+    assert!(log.contains("transferring leadership before shutdown"), "{log}");
     let next = cluster.leader();
     let elected = term(&cluster, next).as_u64().unwrap();
     load.wait_for_progress();

@@ -52,7 +52,7 @@ impl LeadershipTransfer {
         {
             match replica.transfer_leadership() {
                 Some(to) => {
-                    tracing::info!(%to, "leadership transfer for shutdown: handing leadership over")
+                    tracing::info!(%to, "transferring leadership before shutdown")
                 }
                 None => self.attempt = None,
             }

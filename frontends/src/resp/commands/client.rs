@@ -185,7 +185,7 @@ struct Filter<'a> {
     id: Option<u64>,
     peer: Option<&'a [u8]>,
     local: Option<&'a [u8]>,
-    nobody: bool,
+    matches_none: bool,
     with_me: bool,
 }
 
@@ -208,7 +208,7 @@ fn kill(shared: &Shared, me: &Client, args: &[&[u8]]) -> Outcome {
     };
     let (mut killed, mut also_me) = (0, false);
     for client in shared.clients.all() {
-        let fits = !filter.nobody
+        let fits = !filter.matches_none
             && filter.id.is_none_or(|id| client.id == id)
             && filter.peer.is_none_or(|peer| client.peer.as_bytes() == peer)
             && filter.local.is_none_or(|local| client.local.as_bytes() == local)
@@ -241,7 +241,7 @@ fn kill_filter<'a>(args: &[&'a [u8]]) -> Result<Filter<'a>, Reply> {
             },
             b"addr" => filter.peer = Some(value),
             b"laddr" => filter.local = Some(value),
-            b"type" => filter.nobody |= !is_normal(value)?,
+            b"type" => filter.matches_none |= !is_normal(value)?,
             b"user" if value == b"default" => {}
             b"user" => {
                 return Err(Reply::error_quoting("ERR No such user '", value, "'"));

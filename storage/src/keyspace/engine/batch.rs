@@ -310,18 +310,18 @@ impl Iterator for Pieces<'_> {
     type Item = ();
 
     fn next(&mut self) -> Option<()> {
-        let mut room = Self::BYTES;
+        let mut budget = Self::BYTES;
         while let Some((arg, others)) = self.args.split_first() {
-            if room == 0 {
+            if budget == 0 {
                 return Some(());
             }
             if self.copied == 0 {
                 varint::put(self.buffer, arg.len());
             }
             let piece = &arg[self.copied..];
-            let piece = &piece[..piece.len().min(room)];
+            let piece = &piece[..piece.len().min(budget)];
             self.buffer.extend_from_slice(piece);
-            room -= piece.len();
+            budget -= piece.len();
             self.copied += piece.len();
             if self.copied == arg.len() {
                 (self.args, self.copied) = (others, 0);

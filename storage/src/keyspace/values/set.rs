@@ -93,9 +93,9 @@ impl Set {
 
     /// Adds a member, and returns whether it is new.
     pub(crate) fn add(&mut self, name: &[u8]) -> bool {
-        let has_room = self.is_table || self.entries.len() < INTEGERS_MAX;
+        let has_capacity = self.is_table || self.entries.len() < INTEGERS_MAX;
         let mut place = self.find(name);
-        if place.is_none() || (!has_room && place.is_some_and(|place| place.is_err())) {
+        if place.is_none() || (!has_capacity && place.is_some_and(|place| place.is_err())) {
             self.become_table();
             place = self.find(name);
         }

@@ -275,8 +275,8 @@ impl Node {
             Self::Inner(_) => return true,
             Self::Empty => *self = Self::Leaf(Arc::default()),
             Self::Leaf(items) => {
-                let has_room = items.len() < LEAF_ITEMS_MAX || level == LEVELS;
-                if !has_room && find(items, position, key, level).is_err() {
+                let has_capacity = items.len() < LEAF_ITEMS_MAX || level == LEVELS;
+                if !has_capacity && find(items, position, key, level).is_err() {
                     let items = std::mem::take(Arc::make_mut(items));
                     *self = split(items, level);
                     return true;

@@ -90,7 +90,7 @@ impl Leaf {
     }
 
     /// Returns whether an entry can come in without the leaf growing too large.
-    pub(super) fn has_room(&self, entry: &[u8]) -> bool {
+    pub(super) fn has_capacity(&self, entry: &[u8]) -> bool {
         self.count == 0 || self.size() + size(entry) <= BYTES_MAX
     }
 

@@ -224,18 +224,18 @@ impl Node {
     fn absorb(&mut self, next: &Self) -> bool {
         match (self, next) {
             (Self::Leaf(leaf), Self::Leaf(next)) => {
-                let has_room = leaf.size() + next.size() <= leaf::BYTES_MAX / 2;
-                if has_room {
+                let has_capacity = leaf.size() + next.size() <= leaf::BYTES_MAX / 2;
+                if has_capacity {
                     leaf.append(next);
                 }
-                has_room
+                has_capacity
             }
             (Self::Inner(children), Self::Inner(next)) => {
-                let has_room = children.len() + next.len() <= CHILDREN_MAX / 2;
-                if has_room {
+                let has_capacity = children.len() + next.len() <= CHILDREN_MAX / 2;
+                if has_capacity {
                     Arc::make_mut(children).extend(next.iter().cloned());
                 }
-                has_room
+                has_capacity
             }
             _ => unreachable!("all leaves are at one depth"),
         }
@@ -260,7 +260,7 @@ fn join(children: &mut Vec<Child>, at: usize) {
 /// Inserts an entry into a leaf, which may have to be split in two, or, around a large entry, in
 /// three.
 fn insert_into_leaf(leaf: &mut Leaf, index: usize, entry: &[u8]) -> Vec<Node> {
-    if leaf.has_room(entry) {
+    if leaf.has_capacity(entry) {
         leaf.insert(index, entry);
         return Vec::new();
     }
@@ -275,7 +275,7 @@ fn insert_into_leaf(leaf: &mut Leaf, index: usize, entry: &[u8]) -> Vec<Node> {
     let mut right = leaf.split_off(middle);
     let (half, within) =
         if index <= middle { (&mut *leaf, index) } else { (&mut right, index - middle) };
-    if half.has_room(entry) {
+    if half.has_capacity(entry) {
         half.insert(within, entry);
         return vec![Node::Leaf(right)];
     }
