@@ -15,7 +15,7 @@ use crate::bug::Bug;
 use crate::simulator::{Simulator, Violation};
 
 /// `--quick` selects the bugs whose recorded seed is at most this.
-const QUICK_SEED_MAX: u64 = 3;
+const QUICK_SEED_MAX: u64 = 2;
 
 /// Plant bugs in a copy of the sources and check that the simulator catches each one.
 #[derive(Parser)]
