@@ -8,7 +8,7 @@ pub enum ConfigError {
     Invalid {
         /// The flag.
         flag: &'static str,
-        /// What is wrong.
+        /// The reason why its value is invalid.
         reason: String,
     },
     /// The address could be reached by others, and nothing protects it.

@@ -34,7 +34,7 @@ impl Server {
     ///
     /// # Errors
     ///
-    /// Those of the stream, and [`io::ErrorKind::TimedOut`] if the client does not read.
+    /// I/O errors of the stream, and [`io::ErrorKind::TimedOut`] if the client does not read.
     pub fn converse(
         self: Arc<Self>,
         reader: impl AsyncRead + Unpin + Send + 'static,

@@ -41,9 +41,9 @@ const SLOTS: usize = 1024;
 static TABLE: LazyLock<Table> = LazyLock::new(Table::new);
 
 struct Table {
-    /// What clients may call, ordered by name.
+    /// Commands that clients may call, ordered by name.
     public: Vec<Spec>,
-    /// What only frontends call.
+    /// Commands that only frontends call.
     internal: Vec<Spec>,
     /// Open addressing by a hash of the name: the position in `public` plus one; zero is free.
     by_name: [u16; SLOTS],

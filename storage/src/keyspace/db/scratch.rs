@@ -34,7 +34,7 @@ pub(crate) fn check(cost: usize, budget: usize) -> Result<(), Reply> {
     if cost > budget { Err(NO_WORKING_MEMORY) } else { Ok(()) }
 }
 
-/// What the writes of one entry have used. Reads do not count, because followers skip them.
+/// Working memory used by the writes of one entry. Reads do not count: followers skip them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Usage {
     pub(crate) data_before: u64,

@@ -17,7 +17,7 @@ pub(crate) fn digest_of(bytes: &[u8]) -> u128 {
 /// Returns 128 bits of hash of all that is written to it.
 #[derive(Default)]
 pub(crate) struct Digester {
-    /// What has been written since the last block, behind the digest of all before it.
+    /// The digest of all earlier blocks, followed by the bytes written since.
     block: Vec<u8>,
 }
 

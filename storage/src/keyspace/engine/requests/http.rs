@@ -8,7 +8,7 @@ use crate::keyspace::engine::batch::Batch;
 use crate::keyspace::primitives::reply::Reply;
 use crate::types::Index;
 
-/// What became of a conditional write or delete.
+/// The result of a conditional write or delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// Done. The version written, or the one deleted; `None` if there was nothing to delete.

@@ -12,9 +12,9 @@ pub(crate) const NODE_ENTRIES: usize = 100;
 /// The entries to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Retain {
-    /// So many of the last ones.
+    /// This many of the newest entries.
     Newest(u64),
-    /// Those from an ID on.
+    /// Entries with this ID or a higher one.
     From(Id),
 }
 
