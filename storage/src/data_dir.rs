@@ -22,8 +22,8 @@ use crate::vote::{FIRST_SEGMENT, UNKNOWN_LEASE_GRANT, VoteFile};
 /// The format of a directory at feature level 1. It is recorded in IDENTITY, which is read first,
 /// so a version that does not know the format refuses the directory.
 const FORMAT: u8 = 3;
-/// The format of a directory that may contain entries or snapshots of feature level 2.
-const FORMAT_LEVEL_2: u8 = 4;
+/// The format for the highest feature level. Each level raises the format by one.
+const FORMAT_MAX: u8 = 5;
 /// The oldest format that is read. [`DataDir::record_identity`] raises it to [`FORMAT`].
 const FORMAT_MIN: u8 = 2;
 const FORMAT_LINE: &str = "raftkv data directory, format ";
@@ -60,7 +60,7 @@ impl Identity {
         let line = body.lines().next().ok_or_else(damaged)?;
         let format = line.strip_prefix(FORMAT_LINE).and_then(|format| format.parse().ok());
         match format {
-            Some(format @ FORMAT_MIN..=FORMAT_LEVEL_2) => {
+            Some(format @ FORMAT_MIN..=FORMAT_MAX) => {
                 Self::from_text(text, format).ok_or_else(damaged)
             }
             _ => Err(Error::refused(path, format!("written by another version: \"{line}\""))),
@@ -246,14 +246,14 @@ impl DataDir {
     /// Returns the highest cluster feature level whose entries and snapshots may be written here.
     #[must_use]
     pub fn feature_level(&self) -> u32 {
-        if self.format() >= FORMAT_LEVEL_2 { 2 } else { 1 }
+        u32::from(self.format().saturating_sub(FORMAT)) + 1
     }
 
     /// Durably raises the format so that the directory may hold data of this feature level, which
     /// makes older versions refuse it. The format is never lowered. If IDENTITY is damaged, the
     /// next [`DataDir::record_identity`] writes it. A no-space error can be retried.
     pub fn record_feature_level(&mut self, level: u32) -> Result<(), Error> {
-        let format = if level >= 2 { FORMAT_LEVEL_2 } else { FORMAT };
+        let format = FORMAT + level.saturating_sub(1).min((FORMAT_MAX - FORMAT).into()) as u8;
         if format > self.format() {
             match self.identity {
                 Some(identity) => self.write(Identity { format, ..identity })?,

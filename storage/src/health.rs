@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::types::NodeId;
+use crate::types::{DatabaseSize, NodeId};
 
 /// A node's health. The fields appear under these names in `/status` and INFO.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -33,6 +33,11 @@ pub struct Health {
     pub used_memory_dataset: u64,
     /// The memory limit in bytes; zero for none.
     pub maxmemory: u64,
+    /// The non-empty databases.
+    pub databases: Vec<DatabaseSize>,
+    /// The replicated setting of this name, as this node has applied it.
+    #[serde(skip)]
+    pub notify_keyspace_events: String,
     /// The conditions that need an operator.
     pub alarms: Vec<Alarm>,
     /// The peers that have answered since this node started.

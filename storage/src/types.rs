@@ -206,3 +206,14 @@ pub struct SnapshotMeta {
     /// The configuration in force at that entry; it carries the cluster id.
     pub configuration: Configuration,
 }
+
+/// The key counts of one database, as in `INFO keyspace`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+pub struct DatabaseSize {
+    /// The number of the database.
+    pub db: u8,
+    /// The number of keys.
+    pub keys: usize,
+    /// The number of keys with a TTL.
+    pub expiring: usize,
+}

@@ -44,8 +44,10 @@ pub use engine::cost::Cost;
 pub use engine::dry_run::Foretold;
 pub use engine::keyspace::Keyspace;
 pub use engine::view::View;
+pub use primitives::db_index::DbIndex;
 pub use primitives::reply::Reply;
-pub use primitives::{glob, reply};
+pub use primitives::scalar::Scalar;
+pub use primitives::{glob, reply, reply_codec};
 
 /// Log entries that administer the cluster.
 pub mod admin {
@@ -64,6 +66,11 @@ pub mod command {
     pub use super::spec::keys::{Begin, Find, KeySpec};
 }
 
+/// Exactly-once execution of retried requests.
+pub mod dedup {
+    pub use super::db::dedup::{DedupId, REPLIES_UNAVAILABLE};
+}
+
 /// Requests of the HTTP API, and decoders for their replies.
 pub mod http {
     pub use super::commands::internal::http::{Condition, PAGE_BYTES, PAGE_ITEMS_MAX};
@@ -78,6 +85,19 @@ pub mod memory {
     pub use super::engine::memory::{OUT_OF_MEMORY, TRANSACTION_OUT_OF_MEMORY, parse_size};
 }
 
+/// Pub/sub messages and keyspace notifications.
+pub mod pubsub {
+    pub use super::db::messages::{Audience, ChannelKind, Message, MessageLog, Messages};
+    pub use super::primitives::event_classes::EventClasses;
+}
+
+/// Script execution with effects replication, and the store of script sources.
+pub mod script {
+    pub use super::db::scripts::{Libraries, ScriptChange, ScriptStore, Sha};
+    pub use super::engine::script::host::{Aborted, Host};
+    pub use super::engine::script::speculation::{Evaluated, Interpreter, Speculation};
+}
+
 /// Redis Cluster hash slots.
 pub mod slots {
     pub use super::commands::internal::slots::slot_of;
@@ -86,7 +106,7 @@ pub mod slots {
 
 /// Blocked clients and their wait queues.
 pub mod waits {
-    pub use super::engine::blocking::waits::{Call, Lane, is_nothing};
+    pub use super::engine::blocking::waits::{BlockedCall, Call, Lane, WaitQueue, is_nothing};
 }
 
 /// Optimistic locking for WATCH and EXEC.

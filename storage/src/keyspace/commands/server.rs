@@ -18,7 +18,7 @@ pub(super) const SPECS: &[Spec] = &[
         .doc("server", "1.0.0")
         .validated_by(validate_flush)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
-    Spec::write(114, "flushdb", -1, flushall)
+    Spec::write(114, "flushdb", -1, flushdb)
         .with(&[F::CAT_KEYSPACE, F::CAT_DANGEROUS])
         .doc("server", "1.0.0")
         .validated_by(validate_flush)
@@ -37,6 +37,12 @@ fn flushall(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     if let Some(database) = writer.database.change() {
         database.clear();
     }
+    Ok(Reply::Ok)
+}
+
+fn flushdb(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    validate_flush(args.from(0))?;
+    writer.database.change().ok_or(Reply::Null)?.clear_one(writer.db);
     Ok(Reply::Ok)
 }
 

@@ -34,7 +34,6 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::session("exec", 1)
         .with(&[F::NOSCRIPT, F::LOADING, F::STALE, F::SKIP_SLOWLOG, F::CAT_TRANSACTION])
         .doc("transactions", "1.2.0"),
-    Spec::session("function", -2).doc("scripting", "7.0.0").contains(FUNCTION),
     Spec::session("hello", -1)
         .with(&[
             F::NOSCRIPT,
@@ -247,41 +246,4 @@ const CONFIG: &[Spec] = &[
         .with(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE])
         .doc("server", "2.0.0")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
-];
-
-const FUNCTION: &[Spec] = &[
-    Spec::session("function|delete", 3)
-        .with(&[F::WRITE, F::NOSCRIPT, F::CAT_SCRIPTING])
-        .doc("scripting", "7.0.0")
-        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
-    Spec::session("function|dump", 2)
-        .with(&[F::NOSCRIPT, F::CAT_SCRIPTING])
-        .doc("scripting", "7.0.0"),
-    Spec::session("function|flush", -2)
-        .with(&[F::WRITE, F::NOSCRIPT, F::CAT_SCRIPTING])
-        .doc("scripting", "7.0.0")
-        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
-    Spec::session("function|help", 2)
-        .with(&[F::LOADING, F::STALE, F::CAT_SCRIPTING])
-        .doc("scripting", "7.0.0"),
-    Spec::session("function|kill", 2)
-        .with(&[F::NOSCRIPT, F::ALLOW_BUSY, F::CAT_SCRIPTING])
-        .doc("scripting", "7.0.0")
-        .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
-    Spec::session("function|list", -2)
-        .with(&[F::NOSCRIPT, F::CAT_SCRIPTING])
-        .doc("scripting", "7.0.0")
-        .tips(&["nondeterministic_output_order"]),
-    Spec::session("function|load", -3)
-        .with(&[F::WRITE, F::DENYOOM, F::NOSCRIPT, F::CAT_SCRIPTING])
-        .doc("scripting", "7.0.0")
-        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
-    Spec::session("function|restore", -3)
-        .with(&[F::WRITE, F::DENYOOM, F::NOSCRIPT, F::CAT_SCRIPTING])
-        .doc("scripting", "7.0.0")
-        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
-    Spec::session("function|stats", 2)
-        .with(&[F::NOSCRIPT, F::ALLOW_BUSY, F::CAT_SCRIPTING])
-        .doc("scripting", "7.0.0")
-        .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
 ];

@@ -4,14 +4,14 @@ use std::sync::LazyLock;
 
 use super::internal::{admin, http, locks, serve, slots, watch};
 use super::{
-    bitmaps, dump, expire, generic, geo, hashes, hyperloglog, lists, server, session, sets, sort,
-    streams, strings, zsets,
+    bitmaps, dump, expire, generic, geo, hashes, hyperloglog, lists, pubsub, scripting, server,
+    session, sets, sort, streams, strings, zsets,
 };
 use crate::keyspace::spec::command::{Handler, Spec};
 use crate::keyspace::spec::flags::Flags;
 
 /// The specs of all families. A new family is added here.
-const SPECS: [&[Spec]; 21] = [
+const SPECS: [&[Spec]; 23] = [
     strings::SPECS,
     generic::SPECS,
     sort::SPECS,
@@ -33,6 +33,8 @@ const SPECS: [&[Spec]; 21] = [
     hyperloglog::SPECS,
     geo::SPECS,
     admin::SPECS,
+    pubsub::SPECS,
+    scripting::SPECS,
 ];
 
 /// Slots of the index by name: a power of two, several times the number of commands.

@@ -5,22 +5,36 @@
 //! tag 1    = feature level u32
 //! tag 2    = default maxmemory u64                       absent if zero
 //! tag 3    = configured maxmemory u64                    absent if not set
+//! tag 4    = notify-keyspace-events u16                  absent if empty, as are all below
+//! tag 5    = index of the last SWAPDB u64, for each database
+//! tag 6, 7 = scripts, function libraries                 see `scripts`
+//! tag 8    = deduplication table                         see `dedup`
 //! ```
 //!
 //! An unknown tag is an error: a replica that skipped a section would diverge.
 
 use std::io::{self, Read, Write};
 
+use super::dedup::DedupTable;
 use super::level::FeatureLevel;
 use super::scratch::budget;
+use super::scripts::ScriptStore;
+use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::encoding::{
     corrupt, invalid, read_array, read_bytes, read_u64, write_bytes,
 };
+use crate::keyspace::primitives::event_classes::EventClasses;
+use crate::types::Index;
 
 const END: u8 = 0;
 const LEVEL: u8 = 1;
 const DEFAULT_MAXMEMORY: u8 = 2;
 const CONFIGURED_MAXMEMORY: u8 = 3;
+const NOTIFIED_EVENTS: u8 = 4;
+const SWAPPED_AT: u8 = 5;
+const SCRIPTS: u8 = 6;
+const LIBRARIES: u8 = 7;
+const DEDUP: u8 = 8;
 
 /// Cluster-wide state that only log entries change. FLUSHALL leaves it alone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,6 +46,13 @@ pub struct ClusterState {
     pub default_maxmemory: u64,
     /// The value of `CONFIG SET maxmemory`, which overrides the default.
     pub configured_maxmemory: Option<u64>,
+    /// The value of `notify-keyspace-events`.
+    pub notified_events: EventClasses,
+    /// Cached scripts and function libraries.
+    pub scripts: ScriptStore,
+    /// The index of each database's last SWAPDB, or zero. It is part of WATCH versions.
+    pub(crate) swapped_at: [Index; DbIndex::COUNT as usize],
+    pub(crate) dedup: DedupTable,
 }
 
 impl ClusterState {
@@ -56,7 +77,8 @@ impl ClusterState {
         self.level > FeatureLevel::V1
     }
 
-    pub(crate) fn write_to(&self, output: &mut impl Write) -> io::Result<()> {
+    /// Writes the sections. The digest omits the replies in the deduplication table.
+    pub(crate) fn write_to(&self, output: &mut impl Write, with_replies: bool) -> io::Result<()> {
         write_section(LEVEL, &self.level.0.to_le_bytes(), output)?;
         if self.default_maxmemory > 0 {
             write_section(DEFAULT_MAXMEMORY, &self.default_maxmemory.to_le_bytes(), output)?;
@@ -64,6 +86,15 @@ impl ClusterState {
         if let Some(bytes) = self.configured_maxmemory {
             write_section(CONFIGURED_MAXMEMORY, &bytes.to_le_bytes(), output)?;
         }
+        if !self.notified_events.is_empty() {
+            write_section(NOTIFIED_EVENTS, &self.notified_events.bits().to_le_bytes(), output)?;
+        }
+        if self.swapped_at.iter().any(|index| *index > 0) {
+            write_section(SWAPPED_AT, &self.swapped_at.map(u64::to_le_bytes).concat(), output)?;
+        }
+        write_section(SCRIPTS, &self.scripts.encode_scripts()?, output)?;
+        write_section(LIBRARIES, &self.scripts.encode_libraries()?, output)?;
+        write_section(DEDUP, &self.dedup.encode(with_replies)?, output)?;
         output.write_all(&[END])
     }
 
@@ -82,6 +113,19 @@ impl ClusterState {
                 LEVEL => state.level = read_level(section)?,
                 DEFAULT_MAXMEMORY => state.default_maxmemory = read_u64(section)?,
                 CONFIGURED_MAXMEMORY => state.configured_maxmemory = Some(read_u64(section)?),
+                NOTIFIED_EVENTS => {
+                    let classes = EventClasses::from_bits(u16::from_le_bytes(read_array(section)?));
+                    state.notified_events =
+                        classes.ok_or_else(|| corrupt("unknown event class"))?;
+                }
+                SWAPPED_AT => {
+                    for index in &mut state.swapped_at {
+                        *index = read_u64(section)?;
+                    }
+                }
+                SCRIPTS => state.scripts.decode_scripts(section)?,
+                LIBRARIES => state.scripts.decode_libraries(section)?,
+                DEDUP => state.dedup = DedupTable::decode(section)?,
                 _ => return Err(invalid(format!("unknown cluster state section {tag}"))),
             }
             if !section.is_empty() {
@@ -104,6 +148,9 @@ impl ClusterState {
 }
 
 fn write_section(tag: u8, bytes: &[u8], output: &mut impl Write) -> io::Result<()> {
+    if bytes.is_empty() {
+        return Ok(());
+    }
     output.write_all(&[tag])?;
     write_bytes(bytes, output)
 }

@@ -10,9 +10,11 @@ use bytes::BytesMut;
 
 use super::changes::Changes;
 use super::cluster_state::ClusterState;
-use super::deadlines::Deadlines;
 use super::item::{Item, Written};
-use super::trie::Store;
+use super::messages::MessageLog;
+use super::tables::{Table, Tables};
+use crate::keyspace::primitives::db_index::DbIndex;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::values::collection::Kind;
 use crate::types::Index;
 
@@ -22,15 +24,13 @@ pub(crate) const REMOVED_MAX: usize = 1024;
 /// The keys, their expiry index and the cluster state.
 #[derive(Debug, Default)]
 pub(crate) struct Database {
-    store: Store,
-    deadlines: Deadlines,
-    /// The length and first deadline of the expiry index, while a worker thread has it.
-    offloaded_deadlines: (usize, Option<u64>),
-    /// What is gone for every reader, but not from memory.
+    tables: Tables,
+    /// Large deleted values, to be freed off the event loop.
     garbage: Vec<Garbage>,
     /// Whether the current entry runs on a worker thread, which can free large values itself.
     is_offloaded: bool,
     changes: Changes,
+    messages: MessageLog,
     cluster: ClusterState,
 }
 
@@ -40,14 +40,15 @@ pub type Garbage = Box<dyn Any + Send>;
 /// The state that [`Database::roll_back`] restores.
 #[derive(Debug)]
 pub(crate) struct Savepoint {
-    store: Store,
+    tables: Tables,
+    cluster: ClusterState,
     changed: u64,
+    messages: usize,
 }
 
 impl Database {
-    /// Returns the keys.
-    pub(crate) fn store(&self) -> &Store {
-        &self.store
+    pub(crate) fn tables(&self) -> &Tables {
+        &self.tables
     }
 
     pub(crate) fn cluster(&self) -> &ClusterState {
@@ -68,19 +69,32 @@ impl Database {
         &mut self.changes
     }
 
-    /// Returns how many keys have a deadline.
-    pub(crate) fn expiring(&self) -> usize {
-        self.deadlines.len() + self.offloaded_deadlines.0
+    pub(crate) fn messages(&mut self) -> &mut MessageLog {
+        &mut self.messages
     }
 
-    /// Returns a writable copy for a worker thread. It takes the expiry index along.
-    pub(crate) fn offload(&mut self) -> Self {
-        let next = self.next_deadline();
-        let deadlines = std::mem::take(&mut self.deadlines);
-        self.offloaded_deadlines = (deadlines.len(), next);
-        let (store, changes) = (self.store.clone(), self.changes.offload());
-        let cluster = self.cluster.clone();
-        Self { store, deadlines, changes, cluster, is_offloaded: true, ..Self::default() }
+    /// Publishes a keyspace notification, if its class is enabled.
+    pub(crate) fn notify(&mut self, class: EventClasses, db: DbIndex, event: &str, key: &[u8]) {
+        if self.cluster.notified_events.publishes(class) {
+            self.messages.notify(self.cluster.notified_events, db, event, key);
+        }
+    }
+
+    /// Returns a writable copy for a worker thread, which records no changes or messages.
+    pub(crate) fn fork(&self) -> Self {
+        Self {
+            tables: self.tables.clone(),
+            garbage: Vec::new(),
+            is_offloaded: true,
+            changes: Changes::default(),
+            messages: self.messages.fork(true),
+            cluster: self.cluster.clone(),
+        }
+    }
+
+    /// Returns a fork that will replace this database.
+    pub(crate) fn offload(&self) -> Self {
+        Self { changes: self.changes.offload(), messages: self.messages.fork(false), ..self.fork() }
     }
 
     pub(crate) fn end_entry(&mut self) {
@@ -95,58 +109,61 @@ impl Database {
         }
     }
 
-    /// Starts changes that end in a commit or a rollback. Savepoints do not nest.
-    pub(crate) fn savepoint(&mut self) -> Savepoint {
-        self.deadlines.begin();
-        Savepoint { store: self.store.clone(), changed: self.changes.count() }
+    /// Starts changes that end in a commit or a rollback.
+    pub(crate) fn savepoint(&self) -> Savepoint {
+        let (tables, cluster) = (self.tables.clone(), self.cluster.clone());
+        Savepoint { tables, cluster, changed: self.changes.count(), messages: self.messages.len() }
     }
 
     pub(crate) fn commit(&mut self, savepoint: Savepoint) {
-        let undo = self.deadlines.commit();
         // After FLUSHALL the savepoint holds the only reference to the old keys.
         if self.changes.count() - savepoint.changed > REMOVED_MAX as u64 {
-            self.discard((savepoint, undo));
+            self.discard(savepoint);
         }
     }
 
     pub(crate) fn roll_back(&mut self, savepoint: Savepoint) {
-        self.deadlines.roll_back();
         self.changes.rewind(savepoint.changed);
+        self.messages.truncate(savepoint.messages);
+        self.cluster = savepoint.cluster;
         // Freed here, so that a pipeline of refused commands holds one result at a time.
-        self.store = savepoint.store;
+        self.tables = savepoint.tables;
     }
 
-    /// Returns the first deadline.
+    /// Returns the earliest deadline.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
-        self.deadlines.first().or(self.offloaded_deadlines.1)
+        self.tables.next_deadline().map(|(deadline, _)| deadline)
     }
 
-    /// Writes a key, whatever there was before.
-    pub(crate) fn put(&mut self, key: &[u8], written: Written<'_>) {
-        let replaced = self.store.put(key, written);
+    /// Creates or overwrites a key.
+    pub(crate) fn put(&mut self, db: DbIndex, key: &[u8], written: Written<'_>) {
+        let table = self.tables.get_mut(db);
+        let replaced = table.store.put(key, written);
+        table.deadlines.change(key, replaced.deadline, written.deadline);
         if let Some(large) = replaced.large {
             self.discard(large);
         }
         self.changes.note(key);
-        self.deadlines.change(key, replaced.deadline, written.deadline);
     }
 
-    /// Changes the bytes of a string, if the key is there.
+    /// Edits a string, if the key exists.
     pub(crate) fn edit_str(
         &mut self,
+        db: DbIndex,
         key: &[u8],
         version: Index,
         change: impl FnOnce(&mut BytesMut),
     ) {
-        if self.store.edit_str(key, version, change) {
+        if self.tables.get_mut(db).store.edit_str(key, version, change) {
             self.changes.note(key);
         }
     }
 
-    /// Changes the entries of a key's value, if the key is there. It must be of that type. `change`
-    /// says whether it has changed anything; a value that has no entries left goes.
+    /// Edits a collection of type `T`, if the key exists. `change` returns its result and whether
+    /// it modified the value. An emptied value is deleted.
     pub(crate) fn edit_kind<T: Kind, R>(
         &mut self,
+        db: DbIndex,
         key: &[u8],
         version: Index,
         change: impl FnOnce(&mut T) -> (R, bool),
@@ -155,41 +172,47 @@ impl Database {
             let (result, has_changed) = change(value);
             ((result, has_changed, value.should_delete()), has_changed)
         };
-        let (result, has_changed, should_delete) = self.store.edit_kind(key, version, change)?;
+        let store = &mut self.tables.get_mut(db).store;
+        let (result, has_changed, should_delete) = store.edit_kind(key, version, change)?;
         if should_delete {
-            self.remove(key);
+            self.remove(db, key);
         } else if has_changed {
             self.changes.note(key);
         }
         Some(result)
     }
 
-    /// Sets or clears a key's deadline, if the key is there.
-    pub(crate) fn set_deadline(&mut self, key: &[u8], deadline: Option<u64>) {
-        if let Some(replaced) = self.store.set_deadline(key, deadline) {
+    /// Sets or clears a key's deadline, if the key exists.
+    pub(crate) fn set_deadline(&mut self, db: DbIndex, key: &[u8], deadline: Option<u64>) {
+        let table = self.tables.get_mut(db);
+        if let Some(replaced) = table.store.set_deadline(key, deadline) {
             self.changes.note(key);
-            self.deadlines.change(key, replaced, deadline);
+            table.deadlines.change(key, replaced, deadline);
         }
     }
 
-    /// Removes a key, and returns what there was.
-    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Item> {
-        let item = self.store.remove(key)?;
+    /// Removes a key and returns it.
+    pub(crate) fn remove(&mut self, db: DbIndex, key: &[u8]) -> Option<Item> {
+        let table = self.tables.get_mut(db);
+        let item = table.store.remove(key)?;
+        table.deadlines.change(key, item.deadline(), None);
         if let Some(large) = item.large() {
             self.discard(large);
         }
         self.changes.note(key);
-        self.deadlines.change(key, item.deadline(), None);
         Some(item)
     }
 
     /// Removes up to [`REMOVED_MAX`] expired keys, earliest first.
     pub(crate) fn remove_expired(&mut self, now: u64) {
         for _ in 0..REMOVED_MAX {
-            let Some(key) = self.deadlines.pop_expired(now) else { return };
-            self.changes.note_expiry(&key);
-            let removed = self.store.remove(&key);
+            let due = self.tables.next_deadline().filter(|(deadline, _)| *deadline <= now);
+            let Some((_, db)) = due else { return };
+            let table = self.tables.get_mut(db);
+            let removed = table.deadlines.pop_first().and_then(|(_, key)| table.store.remove(&key));
             let removed = removed.expect("every deadline belongs to a key of the store");
+            self.changes.note_expiry(removed.key());
+            self.notify(EventClasses::EXPIRED, db, "expired", removed.key());
             if let Some(large) = removed.large() {
                 self.discard(large);
             }
@@ -199,24 +222,49 @@ impl Database {
     /// Removes every key that has expired at `now`, and moves the other deadlines back by
     /// `back_ms`, which is at most `now`.
     pub(crate) fn shift_deadlines(&mut self, now: u64, back_ms: u64) {
-        while self.deadlines.first().is_some_and(|deadline| deadline <= now) {
+        while self.next_deadline().is_some_and(|deadline| deadline <= now) {
             self.remove_expired(now);
         }
-        for (deadline, key) in self.deadlines.clear() {
-            self.store.set_deadline(&key, Some(deadline - back_ms));
-            self.deadlines.change(&key, None, Some(deadline - back_ms));
+        for db in DbIndex::all().take(self.tables.iter().count()) {
+            let Table { store, deadlines } = self.tables.get_mut(db);
+            let mut old = std::mem::take(deadlines);
+            while let Some((deadline, key)) = old.pop_first() {
+                store.set_deadline(&key, Some(deadline - back_ms));
+                deadlines.change(&key, None, Some(deadline - back_ms));
+            }
         }
         self.changes.note_all();
     }
 
-    /// Removes all keys at once. They wait in the garbage to be dropped where it hurts nobody.
+    /// Empties all databases in O(1).
     pub(crate) fn clear(&mut self) {
-        self.changes.note_flush(self.store.len());
-        let store = std::mem::take(&mut self.store);
-        let deadlines = self.deadlines.clear();
-        if store.len() > 0 {
-            self.discard((store, deadlines));
+        let tables = std::mem::take(&mut self.tables);
+        self.discard_flushed(tables.keys(), tables);
+    }
+
+    /// Empties one database in O(1).
+    pub(crate) fn clear_one(&mut self, db: DbIndex) {
+        let table = std::mem::take(self.tables.get_mut(db));
+        self.discard_flushed(table.store.len(), table);
+    }
+
+    fn discard_flushed(&mut self, keys: usize, flushed: impl Any + Send) {
+        self.changes.note_flush(keys);
+        if keys > 0 {
+            self.discard(flushed);
         }
+    }
+
+    /// Exchanges the contents of two databases, in the entry at `index`.
+    pub(crate) fn swap(&mut self, one: DbIndex, other: DbIndex, index: Index) {
+        if one == other {
+            return;
+        }
+        self.tables.swap(one, other);
+        for db in [one, other] {
+            self.cluster.swapped_at[usize::from(db.get())] = index;
+        }
+        self.changes.note_all();
     }
 
     /// Takes something to be dropped.

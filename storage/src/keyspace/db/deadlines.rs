@@ -1,21 +1,19 @@
-//! Expiry index: keys ordered by deadline, with an optional undo log.
+//! Expiry index: keys ordered by deadline. It is copy-on-write, so a clone is O(1).
 
-use std::collections::BTreeSet;
-
-type Ordered = BTreeSet<(u64, Box<[u8]>)>;
+use crate::keyspace::values::sequence::Sequence;
 
 /// Exactly the (deadline, key) pairs of a store.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Deadlines {
-    ordered: Ordered,
-    /// Present between [`Deadlines::begin`] and the commit or rollback.
-    undo: Option<Vec<Undo>>,
+    /// Each entry is a big-endian deadline followed by the key.
+    ordered: Sequence,
+    /// The earliest deadline, cached because every log entry checks it.
+    first: Option<u64>,
 }
 
-#[derive(Debug)]
-pub(crate) enum Undo {
-    Changed { key: Box<[u8]>, old: Option<u64>, new: Option<u64> },
-    Cleared(Ordered),
+fn split(entry: &[u8]) -> (u64, &[u8]) {
+    let (deadline, key) = entry.split_first_chunk().expect("an entry starts with its deadline");
+    (u64::from_be_bytes(*deadline), key)
 }
 
 impl Deadlines {
@@ -24,55 +22,43 @@ impl Deadlines {
     }
 
     pub(crate) fn first(&self) -> Option<u64> {
-        self.ordered.first().map(|(deadline, _)| *deadline)
+        self.first
     }
 
-    /// Removes the first key if it has expired at `now`. This cannot be undone.
-    pub(crate) fn pop_expired(&mut self, now: u64) -> Option<Box<[u8]>> {
-        self.first().filter(|deadline| *deadline <= now)?;
-        self.ordered.pop_first().map(|(_, key)| key)
+    /// Removes the pair with the earliest deadline.
+    pub(crate) fn pop_first(&mut self) -> Option<(u64, Vec<u8>)> {
+        let (deadline, key) = split(self.ordered.get(0)?.as_bytes());
+        let key = key.to_vec();
+        self.remove(0);
+        Some((deadline, key))
     }
 
     pub(crate) fn change(&mut self, key: &[u8], old: Option<u64>, new: Option<u64>) {
         if old == new {
             return;
         }
-        let mut key: Box<[u8]> = key.into();
-        if let Some(undo) = &mut self.undo {
-            undo.push(Undo::Changed { key: key.clone(), old, new });
-        }
         if let Some(old) = old {
-            let pair = self.ordered.take(&(old, key));
-            key = pair.expect("every deadline of the store is in the expiry index").1;
+            let position = self.search(old, key);
+            self.remove(position.expect("every deadline of the store is in the expiry index"));
         }
-        if let Some(new) = new {
-            self.ordered.insert((new, key));
-        }
-    }
-
-    /// Empties the index. Returns the pairs, unless the undo log keeps them.
-    pub(crate) fn clear(&mut self) -> Ordered {
-        let all = std::mem::take(&mut self.ordered);
-        let Some(undo) = &mut self.undo else { return all };
-        undo.push(Undo::Cleared(all));
-        Ordered::new()
-    }
-
-    pub(crate) fn begin(&mut self) {
-        self.undo = Some(Vec::new());
-    }
-
-    /// Keeps the changes. Returns the undo log, which may be slow to drop.
-    pub(crate) fn commit(&mut self) -> Vec<Undo> {
-        self.undo.take().unwrap_or_default()
-    }
-
-    pub(crate) fn roll_back(&mut self) {
-        for undo in self.undo.take().into_iter().flatten().rev() {
-            match undo {
-                Undo::Changed { key, old, new } => self.change(&key, new, old),
-                Undo::Cleared(all) => self.ordered = all,
+        if let Some(new) = new
+            && let Err(position) = self.search(new, key)
+        {
+            self.ordered.insert(position, &[&new.to_be_bytes(), key].concat());
+            if position == 0 {
+                self.first = Some(new);
             }
+        }
+    }
+
+    fn search(&self, deadline: u64, key: &[u8]) -> Result<usize, usize> {
+        self.ordered.search(|entry| split(entry).cmp(&(deadline, key)))
+    }
+
+    fn remove(&mut self, position: usize) {
+        self.ordered.remove(position);
+        if position == 0 {
+            self.first = self.ordered.get(0).map(|entry| split(entry.as_bytes()).0);
         }
     }
 }

@@ -17,8 +17,10 @@ impl FeatureLevel {
     pub const V1: Self = Self(1);
     /// Adds replicated cluster state, the memory limit and the clock reset.
     pub const V2: Self = Self(2);
+    /// Adds databases 1 to 15, pub/sub, stored scripts and request deduplication.
+    pub const V3: Self = Self(3);
     /// The highest level that this build can apply.
-    pub const LATEST: Self = Self::V2;
+    pub const LATEST: Self = Self::V3;
 
     /// Checks that a cluster at this level may use a feature.
     ///

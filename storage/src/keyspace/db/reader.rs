@@ -3,7 +3,9 @@
 use super::cluster_state::ClusterState;
 use super::item::Item;
 use super::scratch::{self, SORTED};
+use super::tables::Tables;
 use super::trie::Store;
+use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::values::collection::Kind;
 use crate::keyspace::values::value::{Str, Value};
@@ -11,6 +13,9 @@ use crate::keyspace::values::value::{Str, Value};
 /// The context of a read handler.
 #[derive(Clone, Copy, Debug)]
 pub struct Reader<'a> {
+    pub(crate) tables: &'a Tables,
+    /// The selected database, and its keys.
+    pub(crate) db: DbIndex,
     pub(crate) store: &'a Store,
     pub(crate) cluster: &'a ClusterState,
     /// Log time in Unix milliseconds, which decides expiry.
@@ -22,6 +27,20 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
+    pub(crate) fn new(
+        tables: &'a Tables,
+        cluster: &'a ClusterState,
+        db: DbIndex,
+        now: u64,
+    ) -> Self {
+        Self { tables, db, store: &tables.get(db).store, cluster, now, clock: now, seed: 0 }
+    }
+
+    /// Returns a reader of another database.
+    pub(crate) fn select(self, db: DbIndex) -> Self {
+        Self { db, store: &self.tables.get(db).store, ..self }
+    }
+
     /// Returns a key, unless it is missing or expired.
     pub(crate) fn get(&self, key: &[u8]) -> Option<&'a Item> {
         self.store.get(key).filter(|item| item.is_live(self.now))

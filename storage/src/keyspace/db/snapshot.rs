@@ -1,7 +1,8 @@
 //! Snapshot encoding of the keyspace, and its digest.
 //!
 //! ```text
-//! snapshot = version u8 | log time u64 | applied u64 | [sections] | item* | 0 u8 | count u64
+//! snapshot = version u8 | log time u64 | applied u64 | [sections] | keys | 0 u8 | count u64
+//! keys     = item* | (255 u8 | database u8 | item+)*          database 0 first, then ascending
 //! item     = type u8 | deadline? u8 | version u64 | [deadline u64] | length u32 | key | value
 //! string   = length u32 | bytes                  a value by its type; integers little-endian
 //! sequence = count u64 | string*                 the basis of all collections
@@ -19,7 +20,8 @@ use std::io::{self, BufWriter, Read, Write};
 use super::cluster_state::ClusterState;
 use super::database::Database;
 use super::item::{Item, Written};
-use super::trie::Store;
+use super::tables::Tables;
+use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::digest::digest_of;
 use crate::keyspace::primitives::encoding::{
     corrupt, invalid, read_array, read_bytes, read_u64, write_bytes,
@@ -31,12 +33,13 @@ use crate::types::{INDEX_LIMIT, Index};
 const VERSION: u8 = 1;
 const VERSION_WITH_SECTIONS: u8 = VERSION | 0x80;
 const END: u8 = 0;
+const SELECT: u8 = 255;
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// An immutable copy of all replicated state at one log index.
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshot {
-    pub(crate) store: Store,
+    pub(crate) tables: Tables,
     pub(crate) cluster: ClusterState,
     /// Log time, in Unix milliseconds.
     pub(crate) now: u64,
@@ -50,18 +53,26 @@ pub(crate) fn write_to(snapshot: Snapshot, output: &mut impl Write) -> io::Resul
     output.write_all(&snapshot.now.to_le_bytes())?;
     output.write_all(&snapshot.applied.to_le_bytes())?;
     if has_sections {
-        snapshot.cluster.write_to(&mut output)?;
+        snapshot.cluster.write_to(&mut output, true)?;
     }
-    let count = snapshot.store.len() as u64;
-    for items in snapshot.store {
-        for item in &*items {
-            write_head(item, &mut output)?;
-            item.value().write_to(&mut output)?;
+    let count = snapshot.tables.keys() as u64;
+    for (db, store) in snapshot.tables.into_stores() {
+        output.write_all(&selector(db))?;
+        for items in store {
+            for item in &*items {
+                write_head(item, &mut output)?;
+                item.value().write_to(&mut output)?;
+            }
         }
     }
     output.write_all(&[END])?;
     output.write_all(&count.to_le_bytes())?;
     output.flush()
+}
+
+/// Returns the bytes that precede the items of a database.
+fn selector(db: DbIndex) -> Vec<u8> {
+    if db == DbIndex::ZERO { Vec::new() } else { vec![SELECT, db.get()] }
 }
 
 /// Writes all of an item but its value.
@@ -86,10 +97,17 @@ pub(crate) fn read_from(input: &mut impl Read) -> io::Result<(Database, u64, Ind
         *database.cluster_mut() = ClusterState::read_from(input)?;
     }
     let mut last: Option<(u64, Vec<u8>)> = None;
+    let mut db = DbIndex::ZERO;
     loop {
-        let [tag] = read_array(input)?;
+        let [mut tag] = read_array(input)?;
         if tag == END {
             break;
+        }
+        if tag == SELECT {
+            let [number, first_tag] = read_array(input)?;
+            let next = DbIndex::new(number).filter(|next| *next > db);
+            db = next.ok_or_else(|| corrupt(format!("unexpected database number {number}")))?;
+            (tag, last) = (first_tag, None);
         }
         let [has_deadline] = read_array(input)?;
         let version = read_u64(input)?;
@@ -112,9 +130,9 @@ pub(crate) fn read_from(input: &mut impl Read) -> io::Result<(Database, u64, Ind
         }
         last = place;
         let (_, key) = last.as_ref().ok_or_else(|| corrupt("no key"))?;
-        database.put(key, Written { value: value.as_value(), version, deadline });
+        database.put(db, key, Written { value: value.as_value(), version, deadline });
     }
-    let (count, announced) = (database.store().len() as u64, read_u64(input)?);
+    let (count, announced) = (database.tables().keys() as u64, read_u64(input)?);
     if count != announced {
         return Err(corrupt(format!("found {count} keys, expected {announced}")));
     }
@@ -129,15 +147,18 @@ pub(crate) fn digest(snapshot: Snapshot) -> u128 {
     let mut sum = 0u128;
     let mut bytes = Vec::new();
     if snapshot.cluster.is_stored() {
-        snapshot.cluster.write_to(&mut bytes).expect("writing to a Vec cannot fail");
+        snapshot.cluster.write_to(&mut bytes, false).expect("writing to a Vec cannot fail");
         sum = digest_of(&bytes);
     }
-    for items in snapshot.store {
-        for item in items.iter().filter(|item| item.is_live(snapshot.now)) {
-            bytes.clear();
-            write_head(item, &mut bytes).expect("writing to a Vec cannot fail");
-            bytes.extend_from_slice(&item.value().digest().to_le_bytes());
-            sum = sum.wrapping_add(digest_of(&bytes));
+    for (db, store) in snapshot.tables.into_stores() {
+        let selector = selector(db);
+        for items in store {
+            for item in items.iter().filter(|item| item.is_live(snapshot.now)) {
+                bytes.clone_from(&selector);
+                write_head(item, &mut bytes).expect("writing to a Vec cannot fail");
+                bytes.extend_from_slice(&item.value().digest().to_le_bytes());
+                sum = sum.wrapping_add(digest_of(&bytes));
+            }
         }
     }
     sum

@@ -10,7 +10,10 @@ use super::database::Database;
 use super::item::{Item, Written};
 use super::reader::Reader;
 use super::scratch::Usage;
+use super::tables::Tables;
 use super::trie::Store;
+use crate::keyspace::primitives::db_index::DbIndex;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::values::collection::Kind;
 use crate::keyspace::values::value::{Str, Value};
@@ -24,13 +27,15 @@ pub const SHARED_BYTES_MIN: usize = 1 << 20;
 #[derive(Debug)]
 pub struct Writer<'a> {
     pub(crate) database: Access<'a>,
+    /// The selected database.
+    pub(crate) db: DbIndex,
     /// Log time in Unix milliseconds.
     pub(crate) now: u64,
     /// The random seed of this command.
     pub(crate) seed: u64,
     /// How long a string may become.
     pub(crate) value_bytes_max: usize,
-    /// The entry, of which all arguments are parts.
+    /// The log entry that contains all arguments. Empty in a dry run or a script.
     pub(crate) payload: &'a Bytes,
     /// The index of the entry.
     pub(crate) index: Index,
@@ -40,13 +45,41 @@ pub struct Writer<'a> {
 impl Writer<'_> {
     /// Returns what a command sees that reads at this point of the entry.
     pub(crate) fn reader(&self) -> Reader<'_> {
-        let (store, cluster) = (self.database.store(), self.database.cluster());
-        Reader { store, cluster, now: self.now, clock: self.now, seed: self.seed }
+        let (tables, cluster) = (self.database.tables(), self.database.cluster());
+        Reader { seed: self.seed, ..Reader::new(tables, cluster, self.db, self.now) }
+    }
+
+    /// Returns the keys of the selected database.
+    pub(crate) fn store(&self) -> &Store {
+        &self.database.tables().get(self.db).store
+    }
+
+    /// Runs `action` with another database selected.
+    pub(crate) fn in_db<R>(&mut self, db: DbIndex, action: impl FnOnce(&mut Self) -> R) -> R {
+        let selected = std::mem::replace(&mut self.db, db);
+        let result = action(self);
+        self.db = selected;
+        result
+    }
+
+    /// Returns whether keyspace notifications of one of these classes are enabled.
+    pub(crate) fn notifies(&self, classes: EventClasses) -> bool {
+        self.database.cluster().notified_events.publishes(classes)
+    }
+
+    /// Publishes a keyspace notification, if its class is enabled. That counts as a change in a dry
+    /// run. The events `new` and `expired` need no call.
+    pub(crate) fn notify(&mut self, class: EventClasses, event: &str, key: &[u8]) {
+        if self.notifies(class)
+            && let Some(database) = self.database.change()
+        {
+            database.notify(class, self.db, event, key);
+        }
     }
 
     /// Returns a key, unless it is missing or expired.
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Item> {
-        self.database.store().get(key).filter(|item| item.is_live(self.now))
+        self.store().get(key).filter(|item| item.is_live(self.now))
     }
 
     /// Returns the string at a key, or WRONGTYPE.
@@ -70,7 +103,7 @@ impl Writer<'_> {
         let exists = self.kind::<T>(key)?.is_some();
         let database = self.database.change().ok_or(Reply::Null)?;
         if exists {
-            let result = database.edit_kind(key, self.index, change);
+            let result = database.edit_kind(self.db, key, self.index, change);
             return Ok(result.expect("the key was just found"));
         }
         let mut value = T::default();
@@ -86,17 +119,24 @@ impl Writer<'_> {
     pub(crate) fn put(&mut self, key: &[u8], value: Value<'_>, deadline: Option<u64>) {
         if deadline.is_some_and(|deadline| deadline <= self.now) {
             self.remove(key);
-        } else if let Some(database) = self.database.change() {
-            database.put(key, Written { value, version: self.index, deadline });
+            return;
+        }
+        if self.notifies(EventClasses::NEW | EventClasses::EXPIRED) && self.get(key).is_none() {
+            if self.store().get(key).is_some() {
+                self.notify(EventClasses::EXPIRED, "expired", key);
+            }
+            self.notify(EventClasses::NEW, "new", key);
+        }
+        if let Some(database) = self.database.change() {
+            database.put(self.db, key, Written { value, version: self.index, deadline });
         }
     }
 
     /// Writes an argument at a key, as [`Writer::put`] does. A large one is not copied, if it is so
     /// much of the entry that nothing else is kept with it.
     pub(crate) fn put_argument(&mut self, key: &[u8], value: &[u8], deadline: Option<u64>) {
-        // A dry run has no log entry to share.
         let is_small = value.len() < SHARED_BYTES_MIN || value.len() < self.payload.len() / 2;
-        if is_small || self.database.change().is_none() {
+        if is_small || self.payload.is_empty() {
             self.put(key, value.into(), deadline);
         } else {
             let shared = self.payload.slice_ref(value);
@@ -115,7 +155,7 @@ impl Writer<'_> {
     pub(crate) fn edit_str(&mut self, key: &[u8], change: impl FnOnce(&mut BytesMut)) {
         if self.get(key).is_some() {
             let Some(database) = self.database.change() else { return };
-            database.edit_str(key, self.index, change);
+            database.edit_str(self.db, key, self.index, change);
         } else {
             let mut bytes = BytesMut::new();
             change(&mut bytes);
@@ -130,13 +170,18 @@ impl Writer<'_> {
         } else if self.get(key).is_some()
             && let Some(database) = self.database.change()
         {
-            database.set_deadline(key, deadline);
+            database.set_deadline(self.db, key, deadline);
         }
     }
 
     /// Removes a key, and returns it if it was alive.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Item> {
-        self.database.remove(key).filter(|item| item.is_live(self.now))
+        let item = self.database.remove(self.db, key)?;
+        if !item.is_live(self.now) {
+            self.notify(EventClasses::EXPIRED, "expired", key);
+            return None;
+        }
+        Some(item)
     }
 
     /// As [`Writer::edit`], but a dry run continues if `is_no_op` holds for the current value. Only
@@ -156,7 +201,7 @@ impl Writer<'_> {
     }
 
     pub(crate) fn used_memory(&self) -> u64 {
-        self.database.store().used_memory()
+        self.database.tables().used_memory()
     }
 
     /// Returns the rest of the budget. A value that has moved from a key into a reply is free.
@@ -177,10 +222,10 @@ pub(crate) enum Access<'a> {
 }
 
 impl Access<'_> {
-    pub(crate) fn store(&self) -> &Store {
+    pub(crate) fn tables(&self) -> &Tables {
         match self {
-            Self::Apply(database) => database.store(),
-            Self::DryRun(database, _) => database.store(),
+            Self::Apply(database) => database.tables(),
+            Self::DryRun(database, _) => database.tables(),
         }
     }
 
@@ -202,12 +247,12 @@ impl Access<'_> {
         }
     }
 
-    /// Removes a key, and returns what there was. That there is none changes nothing.
-    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Item> {
+    /// Removes a key and returns it. A missing key does not abandon a dry run.
+    fn remove(&mut self, db: DbIndex, key: &[u8]) -> Option<Item> {
         if let Self::DryRun(database, _) = self {
-            database.store().get(key)?;
+            database.tables().get(db).store.get(key)?;
         }
-        self.change()?.remove(key)
+        self.change()?.remove(db, key)
     }
 
     /// Returns whether this is an abandoned dry run.

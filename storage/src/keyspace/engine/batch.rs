@@ -5,11 +5,13 @@
 
 use bytes::{Buf, Bytes};
 
-use super::blocking::waits::Call;
-use super::entry::{Commands, Stamp, VERSION, VERSION_WITH_LIMIT};
+use super::blocking::waits::{BlockedCall, Call};
+use super::entry::{Commands, Prelude, Stamp, VERSION, VERSION_WITH_LIMIT, select_marker};
 use crate::keyspace::commands::internal::serve;
 use crate::keyspace::commands::table::internal;
+use crate::keyspace::db::dedup::DedupId;
 use crate::keyspace::db::level::FeatureLevel;
+use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::varint;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
@@ -45,6 +47,21 @@ pub struct Batch {
     /// How many commands may copy a large value, and how many of them precede a returned string.
     copies: u8,
     held_copies: u8,
+    /// The database of the next command, and of the last one in the current buffer.
+    db: DbIndex,
+    encoded_db: DbIndex,
+    has_scripts: bool,
+    is_forwardable: bool,
+    /// Boxed, because most batches have none and batches are moved often.
+    markers: Option<Box<Markers>>,
+}
+
+/// The owned form of a [`Prelude`].
+#[derive(Clone, Debug, Default)]
+struct Markers {
+    dedup_id: Option<DedupId>,
+    is_blocking: bool,
+    effects: Option<Bytes>,
 }
 
 impl Batch {
@@ -87,7 +104,7 @@ impl Batch {
             // Most batches are one command. Without room to spare it becomes the entry's payload as
             // it is.
             self.entry.reserve_exact(HEADER_BYTES + bytes);
-            self.entry.resize(HEADER_BYTES, 0);
+            self.begin_entry();
             self.may_be_no_op = spec.may_be_no_op(args);
         }
         let buffer = if self.entry.is_empty() {
@@ -97,6 +114,11 @@ impl Batch {
         } else {
             &mut self.entry
         };
+        if self.db != self.encoded_db {
+            buffer.extend(select_marker(self.db));
+            self.encoded_db = self.db;
+            self.required_level = self.required_level.max(FeatureLevel::V3);
+        }
         buffer.reserve(bytes);
         buffer.extend_from_slice(&spec.id.to_le_bytes());
         varint::put(buffer, args.len());
@@ -110,7 +132,112 @@ impl Batch {
             self.held_copies = self.copies;
         }
         self.has_reads |= !spec.is_write();
+        self.has_scripts |= spec.is_scripting();
         Pieces { buffer, args, copied: 0 }
+    }
+
+    /// Sends all further commands to the log entry, reads too.
+    pub(super) fn begin_entry(&mut self) {
+        self.entry.resize(HEADER_BYTES, 0);
+        self.encoded_db = DbIndex::ZERO;
+    }
+
+    /// Selects the database of the commands that are pushed next. This adds no reply.
+    pub fn select(&mut self, db: DbIndex) {
+        self.db = db;
+    }
+
+    /// Moves a batch that uses only database 0 to another database.
+    #[must_use]
+    pub fn in_database(mut self, db: DbIndex) -> Self {
+        if db != DbIndex::ZERO && !self.is_empty() {
+            for (buffer, start) in [(&mut self.reads, 0), (&mut self.entry, HEADER_BYTES)] {
+                if !buffer.is_empty() {
+                    buffer.splice(start..start, select_marker(db));
+                }
+            }
+            self.encoded_db = db;
+            self.required_level = self.required_level.max(FeatureLevel::V3);
+        }
+        self.db = db;
+        self
+    }
+
+    /// Moves the leading reads into the log entry, so that every replica sees them.
+    pub(super) fn log_reads(&mut self) {
+        self.required_level = self.required_level.max(FeatureLevel::V3);
+        let mut reads = std::mem::take(&mut self.reads);
+        if reads.is_empty() {
+            return;
+        }
+        if self.has_writes() {
+            reads.extend(select_marker(DbIndex::ZERO));
+        } else {
+            self.entry.resize(HEADER_BYTES, 0);
+        }
+        self.entry.splice(HEADER_BYTES..HEADER_BYTES, reads);
+        (self.is_heavy, self.may_walk) = (false, false);
+    }
+
+    /// Makes a complete batch safe to retry, from feature level 3 on: a duplicate gets the replies
+    /// of the first execution. A batch without writes is left as it is.
+    pub fn set_dedup_id(&mut self, id: DedupId) {
+        if self.has_writes() {
+            self.log_reads();
+            self.markers.get_or_insert_default().dedup_id = Some(id);
+        }
+    }
+
+    /// Returns the ID by which the batch is deduplicated.
+    #[must_use]
+    pub fn dedup_id(&self) -> Option<DedupId> {
+        self.prelude().dedup_id
+    }
+
+    /// Returns whether an earlier attempt may be in the log. Only a log entry can answer a retry.
+    pub(super) fn is_retry(&self) -> bool {
+        self.dedup_id().is_some_and(|id| id.attempt > 0)
+    }
+
+    /// Returns a batch that makes one attempt at a blocking command.
+    #[must_use]
+    pub fn attempt(blocked: &BlockedCall) -> Self {
+        let mut batch = Self { db: blocked.db, ..Self::default() };
+        batch.push(blocked.call.spec, &blocked.call.args());
+        if let Some(id) = blocked.dedup_id {
+            batch.set_dedup_id(id);
+            batch.markers.get_or_insert_default().is_blocking = true;
+        }
+        batch
+    }
+
+    /// Sets [`Prelude::effects`].
+    pub(super) fn set_effects(&mut self, replies: Bytes) {
+        self.markers.get_or_insert_default().effects = Some(replies);
+    }
+
+    fn prelude(&self) -> Prelude<'_> {
+        let Some(markers) = &self.markers else { return Prelude::default() };
+        let Markers { dedup_id, is_blocking, ref effects } = **markers;
+        Prelude { dedup_id, is_blocking, effects: effects.as_deref() }
+    }
+
+    /// Returns whether a command needs the script interpreter. Only the effects of such a batch
+    /// are logged.
+    #[must_use]
+    pub fn has_scripts(&self) -> bool {
+        self.has_scripts
+    }
+
+    /// Asks a follower to forward the batch to the leader, also in redirect mode. It is not logged.
+    pub fn set_forwardable(&mut self) {
+        self.is_forwardable = true;
+    }
+
+    /// Returns whether [`Batch::set_forwardable`] was called.
+    #[must_use]
+    pub fn is_forwardable(&self) -> bool {
+        self.is_forwardable
     }
 
     /// Reserves capacity for more commands after the first write, so that a large entry is not
@@ -174,12 +301,28 @@ impl Batch {
     /// follow those of the commands, with null for a call that stays blocked. The batch may be
     /// otherwise empty.
     pub fn serve(&mut self, calls: &[Call]) {
+        self.serve_blocked(&calls.iter().cloned().map(BlockedCall::from).collect::<Vec<_>>());
+    }
+
+    /// As [`Batch::serve`], for calls in any database.
+    pub fn serve_blocked(&mut self, calls: &[BlockedCall]) {
         let commands = std::mem::take(&mut self.entry);
+        let selection = (std::mem::take(&mut self.db), self.encoded_db);
         announce_blocked_calls(self, calls.len(), self.is_atomic);
-        for call in calls {
+        for BlockedCall { call, db, dedup_id } in calls {
+            let prelude = Prelude { dedup_id: *dedup_id, is_blocking: true, effects: None };
+            prelude.encode(&mut self.entry);
+            self.select(*db);
             self.push(call.spec, &call.args());
         }
-        self.entry.extend_from_slice(commands.get(HEADER_BYTES..).unwrap_or_default());
+        if !commands.is_empty() {
+            if self.encoded_db != DbIndex::ZERO {
+                self.entry.extend(select_marker(DbIndex::ZERO));
+            }
+            self.entry.extend_from_slice(&commands[HEADER_BYTES..]);
+            self.encoded_db = selection.1;
+        }
+        self.db = selection.0;
     }
 
     /// Sets the client ID, so that tracking can omit a client's own changes. It is not logged.
@@ -221,13 +364,14 @@ impl Batch {
 
     /// Leaves out so many reads, from the first on.
     pub fn skip(&mut self, count: usize) {
-        let mut commands = Commands { rest: &self.reads };
+        let mut commands = Commands::new(&self.reads);
         let mut args = Args::default();
         for _ in 0..count {
             commands.next(&mut args).expect("a batch decodes its own encoding");
         }
         let skipped = self.reads.len() - commands.rest.len();
-        self.reads.drain(..skipped);
+        let marker = (commands.db() != DbIndex::ZERO).then(|| select_marker(commands.db()));
+        self.reads.splice(..skipped, marker.into_iter().flatten());
         self.len -= count;
     }
 
@@ -246,7 +390,10 @@ impl Batch {
     /// Returns how many bytes the commands take.
     #[must_use]
     pub fn size(&self) -> usize {
-        self.reads.len() + self.entry.len() + self.transaction_marker().len()
+        self.reads.len()
+            + self.entry.len()
+            + self.transaction_marker().len()
+            + self.prelude().size()
     }
 
     /// Returns whether a command changes the keyspace.
@@ -268,16 +415,19 @@ impl Batch {
     /// Returns the reads before the first write, and all from the first write on.
     pub(super) fn parts(&self) -> (Commands<'_>, Commands<'_>) {
         let entry = self.entry.get(HEADER_BYTES..).unwrap_or_default();
-        (Commands { rest: &self.reads }, Commands { rest: entry })
+        (Commands::new(&self.reads), Commands::new(entry))
     }
 
     /// Returns the reads before the first write, and the payload of a log entry with all from the
     /// first write on.
     #[must_use]
     pub fn into_parts(mut self, stamp: Stamp) -> (Reads, Option<Bytes>) {
-        if let marker @ [_, ..] = self.transaction_marker() {
-            self.entry.reserve_exact(marker.len());
-            self.entry.splice(HEADER_BYTES..HEADER_BYTES, marker.iter().copied());
+        let mut markers = Vec::with_capacity(self.prelude().size());
+        self.prelude().encode(&mut markers);
+        markers.extend_from_slice(self.transaction_marker());
+        if !markers.is_empty() {
+            self.entry.reserve_exact(markers.len());
+            self.entry.splice(HEADER_BYTES..HEADER_BYTES, markers);
         }
         let (is_heavy, may_walk) = (self.is_heavy, self.may_walk);
         let is_atomic = self.is_atomic || self.has_writes();
@@ -373,7 +523,7 @@ impl Reads {
 
     /// Returns the commands.
     pub(super) fn commands(&self) -> Commands<'_> {
-        Commands { rest: &self.bytes }
+        Commands::new(&self.bytes)
     }
 }
 

@@ -62,7 +62,13 @@ pub(super) fn of_commands(
         }
         if let Some(work) = spec.work {
             let _ = here.next(&mut args);
-            total = total.saturating_add(of_call(reader, spec, work, &args, elements_max));
+            total = total.saturating_add(of_call(
+                &reader.select(here.db()),
+                spec,
+                work,
+                &args,
+                elements_max,
+            ));
         }
         if total > elements_max {
             return Cost::Heavy;

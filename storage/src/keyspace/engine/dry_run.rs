@@ -15,6 +15,7 @@ use super::execute;
 use super::keyspace::Keyspace;
 use crate::keyspace::db::scratch::Usage;
 use crate::keyspace::db::writer::{Access, Writer};
+use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::reply::Reply;
 use crate::types::Index;
 
@@ -66,7 +67,11 @@ impl Keyspace {
         // Only a log entry can expire a key.
         let is_due = || self.next_deadline().is_some_and(|deadline| deadline <= now);
         // Writes that the memory limit refuses change nothing either.
-        if !(batch.may_be_no_op() || self.is_full()) || is_due() {
+        if !(batch.may_be_no_op() || self.is_full())
+            || is_due()
+            || batch.is_retry()
+            || batch.has_scripts()
+        {
             return None;
         }
         let (reads, entry) = batch.parts();
@@ -78,6 +83,7 @@ impl Keyspace {
         }
         let mut writer = Writer {
             database: Access::DryRun(&self.database, false),
+            db: DbIndex::ZERO,
             now,
             seed: stamp.seed,
             value_bytes_max: stamp.value_bytes_max as usize,

@@ -1,16 +1,26 @@
 //! Log entry format, and its decoder.
 //!
 //! ```text
-//! entry   = version u8 | time_ms u64 | seed u64 | value_bytes_max u32 | command*
+//! entry   = version u8 | time_ms u64 | seed u64 | value_bytes_max u32 | (marker | command)*
 //! command = id u16 | argc varint | (length varint | bytes)*
 //! integers are little-endian, varints LEB128
 //! version 1 has no value_bytes_max: it uses the default of 8 MiB
 //! ```
 //!
+//! Feature level 3 adds markers, which have no reply:
+//!
+//! | ID, u16 | Body | Meaning |
+//! |---|---|---|
+//! | 410 | database u8 | Selects the database of the following commands, which is 0 at first |
+//! | 411 | [`DedupId`], is_blocking u8 | Identifies the entry's request, or the next blocked call |
+//! | 412 | length varint, replies | The commands are a script's effects; see [`Prelude::effects`] |
+//!
 //! The decoder accepts any bytes, and allocates nothing for a length that the input does not
 //! contain.
 
 use crate::keyspace::commands::table;
+use crate::keyspace::db::dedup::DedupId;
+use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::varint;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
@@ -18,6 +28,46 @@ use crate::keyspace::spec::command::Spec;
 /// The formats of an entry, without and with a limit of its own. A reader refuses any other.
 pub(super) const VERSION: u8 = 1;
 pub(super) const VERSION_WITH_LIMIT: u8 = 2;
+
+const SELECT: u16 = 410;
+const DEDUP_ID: u16 = 411;
+const EFFECTS: u16 = 412;
+
+/// Returns the marker that selects a database.
+pub(super) fn select_marker(db: DbIndex) -> [u8; 3] {
+    let [low, high] = SELECT.to_le_bytes();
+    [low, high, db.get()]
+}
+
+/// The markers at the start of an entry, or before a blocked call.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Prelude<'a> {
+    pub(super) dedup_id: Option<DedupId>,
+    /// Whether the request is a blocking command, which is not done while it finds nothing.
+    pub(super) is_blocking: bool,
+    /// Present if the leader has already run the commands and checked the memory limit. It holds
+    /// the request's encoded replies if the deduplication table is to keep them.
+    pub(super) effects: Option<&'a [u8]>,
+}
+
+impl Prelude<'_> {
+    pub(super) fn size(self) -> usize {
+        self.dedup_id.map_or(0, |_| 2 + DedupId::BYTES + 1)
+            + self.effects.map_or(0, |replies| 2 + varint::len(replies.len()) + replies.len())
+    }
+
+    pub(super) fn encode(self, output: &mut Vec<u8>) {
+        if let Some(id) = self.dedup_id {
+            output.extend(DEDUP_ID.to_le_bytes());
+            id.encode(output);
+            output.push(self.is_blocking.into());
+        }
+        if let Some(replies) = self.effects {
+            output.extend(EFFECTS.to_le_bytes());
+            varint::put_bytes(output, replies);
+        }
+    }
+}
 
 /// The leader-assigned timestamp, random seed and size limit of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,7 +116,7 @@ pub enum DecodeError {
 /// If the header is cut short or of another version. What follows is checked as the commands are
 /// taken.
 pub fn decode(payload: &[u8]) -> Result<(Stamp, Commands<'_>), DecodeError> {
-    let mut input = Commands { rest: payload };
+    let mut input = Commands::new(payload);
     let [version] = input.array()?;
     let time_ms = u64::from_le_bytes(input.array()?);
     let seed = u64::from_le_bytes(input.array()?);
@@ -82,9 +132,46 @@ pub fn decode(payload: &[u8]) -> Result<(Stamp, Commands<'_>), DecodeError> {
 #[derive(Clone, Debug)]
 pub struct Commands<'a> {
     pub(super) rest: &'a [u8],
+    db: DbIndex,
 }
 
 impl<'a> Commands<'a> {
+    pub(super) fn new(encoded: &'a [u8]) -> Self {
+        Self { rest: encoded, db: DbIndex::ZERO }
+    }
+
+    /// Returns the database of the command that was taken last.
+    #[must_use]
+    pub fn db(&self) -> DbIndex {
+        self.db
+    }
+
+    /// Returns the ID of the request, if no command of its entry has been taken yet.
+    #[must_use]
+    pub fn dedup_id(&self) -> Option<DedupId> {
+        self.clone().prelude().ok()?.dedup_id
+    }
+
+    /// Takes the markers before the next command.
+    pub(super) fn prelude(&mut self) -> Result<Prelude<'a>, DecodeError> {
+        let mut prelude = Prelude::default();
+        while let Some(marker @ SELECT..=EFFECTS) = self.peek_id() {
+            self.array::<2>()?;
+            match marker {
+                SELECT => {
+                    let [number] = self.array()?;
+                    self.db = DbIndex::new(number).ok_or(DecodeError::Command(marker))?;
+                }
+                DEDUP_ID => {
+                    let id = DedupId::decode(&mut self.rest).map_err(|_| DecodeError::Short)?;
+                    (prelude.dedup_id, prelude.is_blocking) = (Some(id), self.array()? != [0]);
+                }
+                _ => prelude.effects = Some(self.arg()?),
+            }
+        }
+        Ok(prelude)
+    }
+
     /// Takes the next command: its arguments replace those in `args`. `None` at the end.
     ///
     /// # Errors
@@ -113,8 +200,11 @@ impl<'a> Commands<'a> {
         Ok(Some((spec, count)))
     }
 
-    /// Takes what stands before the arguments.
+    /// Takes the markers, the ID and the argument count of a command.
     fn head(&mut self) -> Result<Option<(&'static Spec, usize)>, DecodeError> {
+        if let Some(SELECT..=EFFECTS) = self.peek_id() {
+            self.prelude()?;
+        }
         if self.rest.is_empty() {
             return Ok(None);
         }

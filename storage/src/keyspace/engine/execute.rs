@@ -6,14 +6,14 @@
 
 use super::batch::Reads;
 use super::blocking::serve::BlockedCalls;
+use super::blocking::waits::is_nothing;
 use super::entry::{Commands, DecodeError};
 use super::memory::{Admission, OUT_OF_MEMORY, Quota, TRANSACTION_OUT_OF_MEMORY};
 use super::prefetch::Prefetcher;
+use super::{dedup, key_miss};
 use crate::keyspace::commands::internal::serve;
-use crate::keyspace::db::cluster_state::ClusterState;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::{self, NO_WORKING_MEMORY, Usage};
-use crate::keyspace::db::trie::Store;
 use crate::keyspace::db::writer::{Access, Writer};
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
@@ -24,12 +24,12 @@ use crate::random::SplitMix64;
 /// The replies of a pipeline that are made at once, in bytes; the last of them may be larger.
 const PART_BYTES: usize = 16 << 20;
 /// The replies of an entry or a transaction, in bytes; the last of them may be larger.
-const WHOLE_BYTES: usize = 256 << 20;
+pub(super) const WHOLE_BYTES: usize = 256 << 20;
 /// A reply up to this size is returned even beyond that budget.
 const SMALL_BYTES: usize = 1 << 10;
 
 /// Runs the commands of a log entry. Returns their replies, then those of the blocked calls.
-/// Without `wants_replies` it skips reads and returns nothing. A dry run stops at the first change.
+/// Without `wants_replies` it may skip reads and omit replies. A dry run stops at the first change.
 pub(super) fn entry(
     writer: &mut Writer<'_>,
     mut commands: Commands<'_>,
@@ -38,7 +38,14 @@ pub(super) fn entry(
 ) -> Result<Vec<Reply>, DecodeError> {
     let replies = Replies::new(writer.database.cluster().scratch_bytes(WHOLE_BYTES));
     writer.usage = Usage { data_before: writer.used_memory(), replies: 0 };
-    let mut run = Run { replies, blocked: None, quota: Quota::of(writer), wants_replies };
+    let prelude = commands.prelude()?;
+    let records_replies = prelude.dedup_id.is_some() && prelude.effects.is_none();
+    let mut run = Run {
+        replies,
+        blocked: None,
+        quota: Quota::of(writer),
+        wants_replies: wants_replies || records_replies,
+    };
     if commands.peek_id() == Some(serve::SERVE) {
         let mut args = Args::default();
         commands.next(&mut args)?;
@@ -46,11 +53,23 @@ pub(super) fn entry(
         is_transaction = blocked.is_transaction();
         run.blocked = Some(blocked);
     }
-    let end = if is_transaction {
+    let replayed = dedup::replay(writer, prelude.dedup_id);
+    let executed_id = prelude.dedup_id.filter(|_| replayed.is_none());
+    let end = if let Some(replies) = replayed {
+        run.replies.all = replies;
+        End::Done
+    } else if prelude.effects.is_some() {
+        run.commands(writer, commands, Check::Nothing)?
+    } else if is_transaction {
         run.transaction(writer, commands)?
     } else {
         run.commands(writer, commands, Check::EachCommand)?
     };
+    dedup::record(writer, executed_id, || match (prelude.effects, &run.replies.all[..]) {
+        (Some(replies), _) => Some(replies.to_vec().into()),
+        (None, [reply]) if prelude.is_blocking && is_nothing(reply) => None,
+        (None, replies) => Some(dedup::encode(replies)),
+    });
     if let Some(mut blocked) = run.blocked {
         if end == End::Done {
             blocked.serve_all(writer);
@@ -78,7 +97,7 @@ enum Check {
     EachCommand,
     /// A transaction with a savepoint: it ends at the ceiling.
     Ceiling,
-    /// A transaction that cannot reach the ceiling.
+    /// A transaction that cannot reach the ceiling, or effects that the leader has checked.
     Nothing,
 }
 
@@ -124,7 +143,8 @@ impl Run {
         let (quota, is_pipeline) = (self.quota, check == Check::EachCommand);
         let mut args = Args::default();
         let mut prefetcher = Prefetcher::default();
-        while let Some(spec) = prefetcher.next(&mut commands, &mut args, writer.database.store())? {
+        while let Some(spec) = prefetcher.next(&mut commands, &mut args, writer.store())? {
+            writer.db = commands.db();
             let growth = spec.growth(args.from(0));
             let reply = if is_pipeline && quota.refuses(growth, writer.used_memory()) {
                 OUT_OF_MEMORY
@@ -170,21 +190,29 @@ impl Run {
     }
 
     fn command(&self, writer: &mut Writer<'_>, spec: &Spec, args: &Args<'_>) -> Reply {
+        key_miss::notify(writer, spec, args.from(0));
         match spec.handler {
-            Handler::Write(handler) => checked(spec, args, |args| {
-                writer.database.cluster().level.require(spec.required_level(args.from(0)))?;
-                handler(writer, args)
-            }),
             Handler::Read(_) if !self.wants_replies => Reply::Null,
             Handler::Read(_) if self.replies.refuses(spec) => replies_too_large(),
-            Handler::Read(handler) => checked(spec, args, |args| {
-                let reader = writer.reader();
-                reader.check_read(spec.working_memory(&reader, args.from(0)))?;
-                handler(&reader, args)
-            }),
-            Handler::Session => unreachable!("session commands have no number in the log"),
+            _ => call(writer, spec, args),
         }
     }
+}
+
+/// Runs the handler of a data command.
+pub(super) fn call(writer: &mut Writer<'_>, spec: &Spec, args: &Args<'_>) -> Reply {
+    checked(spec, args, |args| match spec.handler {
+        Handler::Write(handler) => {
+            writer.database.cluster().level.require(spec.required_level(args.from(0)))?;
+            handler(writer, args)
+        }
+        Handler::Read(handler) => {
+            let reader = writer.reader();
+            reader.check_read(spec.working_memory(&reader, args.from(0)))?;
+            handler(&reader, args)
+        }
+        Handler::Session => unreachable!("session commands have no number in the log"),
+    })
 }
 
 /// Runs `change`, and rolls it back if it returns `None`.
@@ -203,22 +231,20 @@ fn tentatively<R>(
     result
 }
 
-/// Carries out reads.
-pub(super) fn reads(
-    store: &Store,
-    cluster: &ClusterState,
-    now: u64,
-    reads: &Reads,
-    clock_ms: u64,
-) -> Vec<Reply> {
-    let mut reader = Reader { store, cluster, now, clock: clock_ms.max(now), seed: reads.seed() };
+/// Runs reads outside the log.
+pub(super) fn reads(reader: Reader<'_>, reads: &Reads, clock_ms: u64) -> Vec<Reply> {
+    let Reader { cluster, now, .. } = reader;
+    let mut reader = Reader { clock: clock_ms.max(now), seed: reads.seed(), ..reader };
     let budget = if reads.is_atomic() { cluster.scratch_bytes(WHOLE_BYTES) } else { PART_BYTES };
     let mut replies = Replies::new(budget);
     let mut commands = reads.commands();
     let mut args = Args::default();
     let mut prefetcher = Prefetcher::default();
-    let mut next = |args: &mut _| prefetcher.next(&mut commands, args, store);
-    while let Some(spec) = next(&mut args).expect("a batch decodes its own encoding") {
+    while let Some(spec) = prefetcher
+        .next(&mut commands, &mut args, reader.store)
+        .expect("a batch decodes its own encoding")
+    {
+        reader = reader.select(commands.db());
         let Handler::Read(handler) = spec.handler else {
             unreachable!("the reads of a batch contain no writes")
         };
@@ -240,11 +266,11 @@ pub(super) fn reads(
 }
 
 /// Returns the seed for the next command: different per command, and equal on all replicas.
-fn next_seed(seed: u64) -> u64 {
+pub(super) fn next_seed(seed: u64) -> u64 {
     seed.wrapping_add(SplitMix64::INCREMENT)
 }
 
-fn replies_too_large() -> Reply {
+pub(super) fn replies_too_large() -> Reply {
     Reply::error("ERR transaction replies exceed the memory limit; read less data per transaction")
 }
 

@@ -5,21 +5,23 @@ use std::io;
 use bytes::Bytes;
 
 use super::batch::{Batch, Reads};
-use super::blocking::waits::{Call, Lane};
+use super::blocking::waits::{BlockedCall, Call, Lane, WaitQueue};
 use super::cost::{self, Cost};
-use super::entry::{DecodeError, decode};
+use super::entry::{DecodeError, Stamp, decode};
 use super::requests::admin::AdminEntry;
 use super::view::View;
-use super::{execute, memory};
+use super::{execute, key_miss, memory};
 use crate::keyspace::commands::streams::read;
 use crate::keyspace::db::changes::Changes;
 use crate::keyspace::db::cluster_state::ClusterState;
 use crate::keyspace::db::database::{Database, Garbage};
 use crate::keyspace::db::level::FeatureLevel;
+use crate::keyspace::db::messages::MessageLog;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::Usage;
 use crate::keyspace::db::snapshot::{self, Snapshot};
 use crate::keyspace::db::writer::{Access, Writer};
+use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::BlocksOn;
@@ -44,46 +46,69 @@ impl Keyspace {
     /// entries, so this is a bug of its program: every server stops here rather than go on with
     /// another keyspace.
     pub fn apply(&mut self, index: Index, payload: &Bytes) -> Vec<Reply> {
-        self.run(index, payload, true)
+        let replies = self.run(index, payload, true);
+        self.database.end_entry();
+        replies
     }
 
     /// As [`Keyspace::apply`], but skips reads and discards replies. Followers use this.
     pub fn apply_unheard(&mut self, index: Index, payload: &Bytes) {
         self.run(index, payload, false);
+        self.database.end_entry();
     }
 
-    fn run(&mut self, index: Index, payload: &Bytes, wants_replies: bool) -> Vec<Reply> {
+    pub(super) fn run(&mut self, index: Index, payload: &Bytes, wants_replies: bool) -> Vec<Reply> {
         assert!(index > self.applied, "entry {index} applied after entry {}", self.applied);
         let (stamp, commands) =
             decode(payload).unwrap_or_else(|error| panic_undecodable(index, error));
+        let mut writer = self.begin_entry(index, stamp, payload);
+        let replies = execute::entry(&mut writer, commands, wants_replies, false)
+            .unwrap_or_else(|error| panic_undecodable(index, error));
+        (self.now, self.applied) = (writer.now, index);
+        replies
+    }
+
+    /// Advances log time to an entry, and returns the writer for its commands.
+    pub(super) fn begin_entry<'a>(
+        &'a mut self,
+        index: Index,
+        stamp: Stamp,
+        payload: &'a Bytes,
+    ) -> Writer<'a> {
         self.now = self.now.max(stamp.time_ms);
         self.database.remove_expired(self.now);
-
-        let database = &mut self.database;
-        let mut writer = Writer {
-            database: Access::Apply(database),
+        Writer {
+            database: Access::Apply(&mut self.database),
+            db: DbIndex::ZERO,
             now: self.now,
             seed: stamp.seed,
             value_bytes_max: stamp.value_bytes_max as usize,
             payload,
             usage: Usage::default(),
             index,
-        };
-        let replies = execute::entry(&mut writer, commands, wants_replies, false)
-            .unwrap_or_else(|error| panic_undecodable(index, error));
-        (self.now, self.applied) = (writer.now, index);
-        self.database.end_entry();
-        replies
+        }
     }
 
-    /// Returns a consistent view, for the cost of a pointer clone.
+    /// Returns a consistent view, which shares all data with the keyspace.
     #[must_use]
     pub fn view(&self) -> View {
-        let (store, cluster) = (self.database.store().clone(), self.cluster().clone());
+        let (tables, cluster) = (self.database.tables().clone(), self.cluster().clone());
         View {
-            state: Snapshot { store, cluster, now: self.now, applied: self.applied },
-            expiring: self.database.expiring(),
+            state: Snapshot { tables, cluster, now: self.now, applied: self.applied },
             changed: self.database.changed(),
+        }
+    }
+
+    /// Returns an independent copy that records no changes or messages.
+    pub(super) fn fork(&self) -> Self {
+        Self { database: self.database.fork(), ..*self }
+    }
+
+    /// If `keymiss` notifications are enabled and a leading read would cause one, moves the reads
+    /// into the log entry. The batch then [has writes](Batch::has_writes).
+    pub fn log_key_misses(&self, batch: &mut Batch) {
+        if key_miss::occurs_in(self.reader(), batch.parts().0) {
+            batch.log_reads();
         }
     }
 
@@ -91,7 +116,7 @@ impl Keyspace {
     /// the replies exceed their budget, the last ones are missing: see [`Batch::divisible`].
     #[must_use]
     pub fn read(&self, reads: &Reads, clock_ms: u64) -> Vec<Reply> {
-        execute::reads(self.database.store(), self.cluster(), self.now, reads, clock_ms)
+        execute::reads(self.reader(), reads, clock_ms)
     }
 
     /// Returns how many elements are available to the blocked clients of a wait queue.
@@ -103,9 +128,17 @@ impl Keyspace {
         lane.available(&self.reader())
     }
 
+    /// As [`Keyspace::there_is`], in any database.
+    ///
+    /// # Errors
+    ///
+    /// The reply for the queue's clients, if their stream or consumer group is gone.
+    pub fn available(&self, queue: &WaitQueue) -> Result<usize, Reply> {
+        queue.available(self.reader())
+    }
+
     pub(super) fn reader(&self) -> Reader<'_> {
-        let (store, cluster) = (self.database.store(), self.cluster());
-        Reader { store, cluster, now: self.now, clock: self.now, seed: 0 }
+        Reader::new(self.database.tables(), self.cluster(), DbIndex::ZERO, self.now)
     }
 
     /// Offloads the keyspace: returns a writable copy, to apply an entry on a worker thread. `self`
@@ -118,10 +151,21 @@ impl Keyspace {
     /// Returns a blocked call in a form that can be retried: XREAD's `$` becomes the last ID.
     #[must_use]
     pub fn pinned(&self, call: &Call) -> Call {
-        if call.spec.blocks_on != Some(BlocksOn::Streams) {
-            return call.clone();
+        let mut blocked = BlockedCall::from(call.clone());
+        self.pin(&mut blocked);
+        blocked.call
+    }
+
+    /// As [`Keyspace::pinned`], in any database.
+    pub fn pin(&self, BlockedCall { call, db, .. }: &mut BlockedCall) {
+        if call.spec.blocks_on == Some(BlocksOn::Streams) {
+            call.args = read::pinned(&self.reader().select(*db), &call.args());
         }
-        Call { spec: call.spec, args: read::pinned(&self.reader(), &call.args()) }
+    }
+
+    /// Returns the record of pub/sub messages.
+    pub fn messages(&mut self) -> &mut MessageLog {
+        self.database.messages()
     }
 
     /// Returns the change tracker.
@@ -175,7 +219,7 @@ impl Keyspace {
     /// Returns the bytes that count toward `maxmemory`, in O(1). All replicas agree on it.
     #[must_use]
     pub fn used_memory(&self) -> u64 {
-        self.database.store().used_memory()
+        self.database.tables().used_memory()
     }
 
     /// Returns whether the data exceeds the replicated limit.
@@ -255,7 +299,6 @@ mod tests {
     use super::*;
     use crate::keyspace::commands::streams::read::{block_ms, pinned};
     use crate::keyspace::commands::table::lookup;
-    use crate::keyspace::engine::entry::Stamp;
 
     fn words(line: &str) -> Vec<&[u8]> {
         line.split(' ').map(str::as_bytes).collect()

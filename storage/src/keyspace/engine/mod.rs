@@ -8,11 +8,15 @@
 pub(super) mod batch;
 pub(super) mod blocking;
 pub(super) mod cost;
+mod dedup;
 pub(super) mod dry_run;
 pub(super) mod entry;
 mod execute;
+mod key_miss;
 pub(super) mod keyspace;
 pub(super) mod memory;
 mod prefetch;
 pub(super) mod requests;
+pub(super) mod script;
 pub(super) mod view;
+mod wire;

@@ -4,15 +4,17 @@ use std::io;
 
 use super::batch::Reads;
 use super::execute;
+use crate::keyspace::db::cluster_state::ClusterState;
+use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::snapshot::{self, Snapshot};
+use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::reply::Reply;
-use crate::types::Index;
+use crate::types::{DatabaseSize, Index};
 
 /// The keyspace as it was at one index. Clones and drops without touching the keys; never changes.
 #[derive(Clone, Debug)]
 pub struct View {
     pub(super) state: Snapshot,
-    pub(super) expiring: usize,
     pub(super) changed: u64,
 }
 
@@ -20,7 +22,24 @@ impl View {
     /// As [`Keyspace::read`](super::keyspace::Keyspace::read).
     #[must_use]
     pub fn read(&self, reads: &Reads, clock_ms: u64) -> Vec<Reply> {
-        execute::reads(&self.state.store, &self.state.cluster, self.state.now, reads, clock_ms)
+        let Snapshot { tables, cluster, now, .. } = &self.state;
+        execute::reads(Reader::new(tables, cluster, DbIndex::ZERO, *now), reads, clock_ms)
+    }
+
+    /// Returns the replicated state beside the keys.
+    #[must_use]
+    pub fn cluster(&self) -> &ClusterState {
+        &self.state.cluster
+    }
+
+    /// Returns the size of each non-empty database.
+    pub fn databases(&self) -> impl Iterator<Item = DatabaseSize> {
+        let sizes = self.state.tables.iter().map(|(db, table)| DatabaseSize {
+            db: db.get(),
+            keys: table.store.len(),
+            expiring: table.deadlines.len(),
+        });
+        sizes.filter(|size| size.keys > 0)
     }
 
     /// Returns the index of the last entry applied.
@@ -32,13 +51,13 @@ impl View {
     /// Returns how many keys there are.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.state.store.len()
+        self.state.tables.keys()
     }
 
     /// Returns the bytes that count toward `maxmemory`.
     #[must_use]
     pub fn used_memory(&self) -> u64 {
-        self.state.store.used_memory()
+        self.state.tables.used_memory()
     }
 
     /// Returns whether there are none.
@@ -50,7 +69,7 @@ impl View {
     /// Returns how many keys have a deadline.
     #[must_use]
     pub fn expiring(&self) -> usize {
-        self.expiring
+        self.databases().map(|size| size.expiring).sum()
     }
 
     /// Returns how often commands have changed keys since the keyspace began, or was read from a

@@ -1,12 +1,16 @@
 //! Primitives: replies, number parsing, hashing and byte encodings. They know no stored data.
 
+pub(super) mod db_index;
 pub(super) mod digest;
 pub(super) mod encoding;
+pub(super) mod event_classes;
 pub(super) mod float;
 pub mod glob;
 pub(super) mod hash;
 pub(super) mod number;
 pub(super) mod random;
 pub mod reply;
+pub mod reply_codec;
+pub(super) mod scalar;
 pub(super) mod timeout;
 pub(super) mod varint;

@@ -28,6 +28,12 @@ pub(crate) fn put(buffer: &mut Vec<u8>, value: usize) {
     write(value, &mut buffer[start..]);
 }
 
+/// Appends bytes after their length.
+pub(crate) fn put_bytes(buffer: &mut Vec<u8>, bytes: &[u8]) {
+    put(buffer, bytes.len());
+    buffer.extend_from_slice(bytes);
+}
+
 /// Writes a length over the bytes that it takes ([`len`]).
 ///
 /// # Panics

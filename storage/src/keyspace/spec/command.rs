@@ -63,6 +63,7 @@ pub struct Spec {
     pub(crate) appends_to_stream: bool,
     always_adds_if: Option<Condition>,
     pub(crate) guards_entry: bool,
+    is_scripting: bool,
     /// The implementation.
     pub handler: Handler,
 }
@@ -128,6 +129,7 @@ impl Spec {
             appends_to_stream: false,
             always_adds_if: None,
             guards_entry: false,
+            is_scripting: false,
             handler,
         }
     }
@@ -154,6 +156,13 @@ impl Spec {
         Self::new(id, name, arity, Handler::Write(handler))
             .with(&[Flags::WRITE])
             .key_flags(&["RW update"])
+    }
+
+    /// A command that the leader's script interpreter runs. It is routed like a write, but only its
+    /// effects are logged.
+    pub(crate) const fn scripting(id: u16, name: &'static str, arity: i16) -> Self {
+        let handler = Handler::Write(|_, _| Err(Reply::error("ERR this store cannot run scripts")));
+        Self { is_scripting: true, ..Self::new(id, name, arity, handler) }
     }
 
     /// A session command, or a subcommand.
@@ -363,6 +372,12 @@ impl Spec {
     #[must_use]
     pub fn is_write(&self) -> bool {
         matches!(self.handler, Handler::Write(_))
+    }
+
+    /// Returns whether the script interpreter runs it: EVAL, FCALL, SCRIPT and their relatives.
+    #[must_use]
+    pub fn is_scripting(&self) -> bool {
+        self.is_scripting
     }
 
     /// Returns whether a call is worth a dry run.

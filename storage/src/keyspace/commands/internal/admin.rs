@@ -2,6 +2,7 @@
 
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
@@ -11,6 +12,7 @@ pub(crate) const UPGRADE: u16 = 400;
 pub(crate) const RESET_CLOCK: u16 = 401;
 pub(crate) const DEFAULT_MAXMEMORY: u16 = 402;
 pub(crate) const SET_MAXMEMORY: u16 = 403;
+pub(crate) const SET_NOTIFIED_EVENTS: u16 = 404;
 
 pub(crate) const SPECS: &[Spec] = &[
     Spec::write(UPGRADE, "cluster.upgrade", 2, upgrade).with(&[F::INTERNAL]),
@@ -25,6 +27,9 @@ pub(crate) const SPECS: &[Spec] = &[
     Spec::write(SET_MAXMEMORY, "cluster.set-maxmemory", 2, set_maxmemory)
         .with(&[F::INTERNAL])
         .gated(|_| FeatureLevel::V2),
+    Spec::write(SET_NOTIFIED_EVENTS, "cluster.set-notified-events", 2, set_notified_events)
+        .with(&[F::INTERNAL])
+        .gated(|_| FeatureLevel::V3),
 ];
 
 pub(crate) fn argument<T: std::str::FromStr>(args: &Args<'_>) -> Option<T> {
@@ -57,5 +62,11 @@ fn default_maxmemory(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, 
 fn set_maxmemory(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let state = writer.database.change().ok_or(Reply::Null)?.cluster_mut();
     state.configured_maxmemory = argument(args);
+    Ok(Reply::Ok)
+}
+
+fn set_notified_events(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    let state = writer.database.change().ok_or(Reply::Null)?.cluster_mut();
+    state.notified_events = argument(args).and_then(EventClasses::from_bits).ok_or(SYNTAX)?;
     Ok(Reply::Ok)
 }

@@ -4,7 +4,6 @@
 //! missing. `watch.see` reads versions, and `watch.guard` skips the rest of its log entry if one
 //! differs.
 
-use crate::keyspace::db::item::Item;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::reply::Reply;
@@ -21,19 +20,21 @@ pub(crate) const SPECS: &[Spec] = &[
         .guards_entry(),
 ];
 
-fn watch_version(item: Option<&Item>) -> Vec<u8> {
-    let Some(item) = item else { return Vec::new() };
+fn watch_version(reader: &Reader<'_>, key: &[u8]) -> Vec<u8> {
+    let Some(item) = reader.get(key) else { return Vec::new() };
     let deadline = item.deadline().unwrap_or(0);
-    [item.version().to_le_bytes(), deadline.to_le_bytes()].concat()
+    // Keys in two databases can have the same version, so SWAPDB counts as a write to all.
+    let version = item.version().max(reader.cluster.swapped_at[usize::from(reader.db.get())]);
+    [version.to_le_bytes(), deadline.to_le_bytes()].concat()
 }
 
 fn see_command(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let keys = args.from(0).iter();
-    Ok(Reply::Array(keys.map(|key| Reply::bulk(watch_version(reader.get(key)))).collect()))
+    Ok(Reply::Array(keys.map(|key| Reply::bulk(watch_version(reader, key))).collect()))
 }
 
 fn guard_command(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let (pairs, _) = args.from(0).as_chunks::<2>();
-    let is_same = pairs.iter().all(|[key, seen]| watch_version(writer.get(key)) == *seen);
+    let is_same = pairs.iter().all(|[key, seen]| watch_version(&writer.reader(), key) == *seen);
     Ok(if is_same { Reply::Ok } else { Reply::Null })
 }

@@ -19,10 +19,11 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use super::waits::{Call, Lane, is_nothing};
+use super::waits::{BlockedCall, Call, WaitQueue, is_nothing};
 use crate::keyspace::db::changes::NOBODY;
 use crate::keyspace::db::scratch::{self, NO_WORKING_MEMORY};
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::engine::dedup;
 use crate::keyspace::engine::entry::{Commands, DecodeError};
 use crate::keyspace::primitives::number::parse_u64;
 use crate::keyspace::primitives::reply::Reply;
@@ -32,11 +33,11 @@ use crate::keyspace::spec::command::{Handler, checked};
 /// The blocked calls of one log entry.
 #[derive(Debug)]
 pub(crate) struct BlockedCalls {
-    calls: Vec<Call>,
+    calls: Vec<BlockedCall>,
     /// The reply of each call that has been served.
     replies: Vec<Option<Reply>>,
     /// Indexes of calls, by wait queue. A call served through another queue may still be listed.
-    lanes: BTreeMap<Lane, VecDeque<usize>>,
+    lanes: BTreeMap<WaitQueue, VecDeque<usize>>,
     at_end: bool,
 }
 
@@ -52,9 +53,11 @@ impl BlockedCalls {
             Self { calls: Vec::new(), replies: Vec::new(), lanes: BTreeMap::new(), at_end };
         let mut args = Args::default();
         for _ in 0..count {
+            let dedup_id = commands.prelude()?.dedup_id;
             let Some(spec) = commands.next(&mut args)? else { break };
-            let call = Call::new(spec, args.from(0));
-            for lane in call.lanes() {
+            let call =
+                BlockedCall { call: Call::new(spec, args.from(0)), db: commands.db(), dedup_id };
+            for lane in call.queues() {
                 blocked.lanes.entry(lane).or_default().push_back(blocked.calls.len());
             }
             blocked.calls.push(call);
@@ -94,8 +97,8 @@ impl BlockedCalls {
     /// Goes over the keys that have changed, in that order; what is served may change others.
     fn serve_changed(&mut self, writer: &mut Writer<'_>) {
         while let Some(key) = writer.next_followed() {
-            let lanes = self.lanes.range(Lane::first(&key, "")..).map(|(lane, _)| lane);
-            let lanes = lanes.take_while(|lane| lane.key == key).cloned();
+            let lanes = self.lanes.range(WaitQueue::first(&key, "")..).map(|(lane, _)| lane);
+            let lanes = lanes.take_while(|queue| queue.lane.key == key).cloned();
             for lane in lanes.collect::<Vec<_>>() {
                 self.serve_lane(&lane, writer);
             }
@@ -103,11 +106,11 @@ impl BlockedCalls {
     }
 
     /// Serves a wait queue while its key has data.
-    fn serve_lane(&mut self, lane: &Lane, writer: &mut Writer<'_>) {
-        while let Some(first) = self.first_in(lane) {
-            let reply = match lane.available(&writer.reader()) {
+    fn serve_lane(&mut self, queue: &WaitQueue, writer: &mut Writer<'_>) {
+        while let Some(first) = self.first_in(queue) {
+            let reply = match queue.available(writer.reader()) {
                 Ok(0) => return,
-                Ok(_) => writer.serve(&self.calls[first].on(|key| key == lane.key)),
+                Ok(_) => writer.serve(&self.calls[first], &queue.lane.key),
                 Err(error) => error,
             };
             if is_nothing(&reply) {
@@ -118,7 +121,7 @@ impl BlockedCalls {
     }
 
     /// Returns the oldest unserved call of a wait queue.
-    fn first_in(&mut self, lane: &Lane) -> Option<usize> {
+    fn first_in(&mut self, lane: &WaitQueue) -> Option<usize> {
         let blocked = self.lanes.get_mut(lane)?;
         while blocked.pop_front_if(|first| self.replies[*first].is_some()).is_some() {}
         let first = blocked.front().copied();
@@ -137,12 +140,21 @@ impl Writer<'_> {
         }
     }
 
-    /// Runs a blocked call. Its changes are not attributed to the client that sent the entry.
-    fn serve(&mut self, call: &Call) -> Reply {
+    /// Runs a blocked call on one key. Its changes are not attributed to the entry's client.
+    fn serve(&mut self, blocked: &BlockedCall, key: &[u8]) -> Reply {
+        if let Some(mut replies) = dedup::replay(self, blocked.dedup_id) {
+            return replies.pop().unwrap_or(Reply::NullArray);
+        }
+        let call = blocked.call.on(|waited| waited == key);
         let attribute =
             |writer: &mut Self, to| writer.database.change().map(|all| all.changes().attribute(to));
         let origin = attribute(self, NOBODY);
-        let reply = run_blocked_call(call, self);
+        let reply = self.in_db(blocked.db, |writer| run_blocked_call(&call, writer));
+        if !is_nothing(&reply) {
+            dedup::record(self, blocked.dedup_id, || {
+                Some(dedup::encode(std::slice::from_ref(&reply)))
+            });
+        }
         origin.and_then(|origin| attribute(self, origin));
         reply
     }

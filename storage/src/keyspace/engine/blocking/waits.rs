@@ -5,7 +5,9 @@
 //! clients, and adds their calls to the log entries that can [`serve`](super::serve) them.
 
 use crate::keyspace::commands::streams::read;
+use crate::keyspace::db::dedup::DedupId;
 use crate::keyspace::db::reader::Reader;
+use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::number::count;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::primitives::timeout::timeout_ms;
@@ -165,6 +167,65 @@ impl Call {
             args.splice(at..at, [b"COUNT".to_vec(), count.to_string().into_bytes()]);
         }
         Self { spec: self.spec, args }
+    }
+}
+
+/// A blocking call with the context in which it runs.
+#[derive(Clone, Debug)]
+pub struct BlockedCall {
+    /// The command.
+    pub call: Call,
+    /// The selected database.
+    pub db: DbIndex,
+    /// Makes the call safe to retry: it takes data at most once.
+    pub dedup_id: Option<DedupId>,
+}
+
+impl From<Call> for BlockedCall {
+    fn from(call: Call) -> Self {
+        Self { call, db: DbIndex::ZERO, dedup_id: None }
+    }
+}
+
+impl BlockedCall {
+    /// Returns another call in the same context.
+    #[must_use]
+    pub fn with_call(&self, call: Call) -> Self {
+        Self { call, ..*self }
+    }
+
+    /// Returns its wait queues.
+    #[must_use]
+    pub fn queues(&self) -> Vec<WaitQueue> {
+        self.call.lanes().into_iter().map(|lane| WaitQueue { lane, db: self.db }).collect()
+    }
+
+    /// Returns an upper bound on its size in a log entry, markers included.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        self.call.size() + DedupId::BYTES + 6
+    }
+}
+
+/// A [`Lane`] in one database. The queues of a key name are adjacent in order, because a change
+/// names no database.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WaitQueue {
+    /// The key, type and consumer group.
+    pub lane: Lane,
+    /// The database.
+    pub db: DbIndex,
+}
+
+impl WaitQueue {
+    /// Returns the lower bound of the queues of a key name and type.
+    #[must_use]
+    pub fn first(key: &[u8], type_name: &'static str) -> Self {
+        Self { lane: Lane::first(key, type_name), db: DbIndex::ZERO }
+    }
+
+    pub(crate) fn available(&self, reader: Reader<'_>) -> Result<usize, Reply> {
+        self.lane.available(&reader.select(self.db))
     }
 }
 

@@ -1,12 +1,13 @@
 //! Cluster administration entries: encoding and recognition.
 
 use crate::keyspace::commands::internal::admin::{
-    DEFAULT_MAXMEMORY, RESET_CLOCK, SET_MAXMEMORY, UPGRADE, argument,
+    DEFAULT_MAXMEMORY, RESET_CLOCK, SET_MAXMEMORY, SET_NOTIFIED_EVENTS, UPGRADE, argument,
 };
 use crate::keyspace::commands::table::by_id;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::engine::batch::Batch;
 use crate::keyspace::engine::entry::{Commands, decode};
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::spec::args::Args;
 
 /// A log entry that administers the cluster.
@@ -22,6 +23,8 @@ pub enum AdminEntry {
     DefaultMaxmemory(u64),
     /// `CONFIG SET maxmemory`; `None` returns to the default. The reply is OK.
     SetMaxmemory(Option<u64>),
+    /// `CONFIG SET notify-keyspace-events`. The reply is OK.
+    SetNotifiedEvents(EventClasses),
 }
 
 impl AdminEntry {
@@ -33,6 +36,7 @@ impl AdminEntry {
             Self::ResetClock(time_ms) => (RESET_CLOCK, Some(time_ms)),
             Self::DefaultMaxmemory(bytes) => (DEFAULT_MAXMEMORY, Some(bytes)),
             Self::SetMaxmemory(bytes) => (SET_MAXMEMORY, bytes),
+            Self::SetNotifiedEvents(classes) => (SET_NOTIFIED_EVENTS, Some(classes.bits().into())),
         };
         let argument = argument.map(|number| number.to_string()).unwrap_or_default();
         let mut batch = Batch::new();
@@ -54,14 +58,15 @@ impl AdminEntry {
     }
 
     fn first_of(mut commands: Commands<'_>) -> Option<Self> {
-        let id = commands.peek_id().filter(|id| (UPGRADE..=SET_MAXMEMORY).contains(id))?;
+        let id = commands.peek_id().filter(|id| (UPGRADE..=SET_NOTIFIED_EVENTS).contains(id))?;
         let mut args = Args::default();
         commands.next(&mut args).ok()?;
         match id {
             UPGRADE => argument(&args).map(FeatureLevel).map(Self::Upgrade),
             RESET_CLOCK => argument(&args).map(Self::ResetClock),
             DEFAULT_MAXMEMORY => argument(&args).map(Self::DefaultMaxmemory),
-            _ => Some(Self::SetMaxmemory(argument(&args))),
+            SET_MAXMEMORY => Some(Self::SetMaxmemory(argument(&args))),
+            _ => argument(&args).and_then(EventClasses::from_bits).map(Self::SetNotifiedEvents),
         }
     }
 }

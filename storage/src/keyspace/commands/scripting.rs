@@ -1,0 +1,104 @@
+//! Specs of the scripting commands, and the internal command that changes the script store.
+
+use crate::keyspace::db::level::FeatureLevel;
+use crate::keyspace::db::scripts::ScriptChange;
+use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::reply::{Reply, SYNTAX};
+use crate::keyspace::spec::args::Args;
+use crate::keyspace::spec::command::Spec;
+use crate::keyspace::spec::flags::Flags as F;
+use crate::keyspace::spec::keys::KeySpec;
+
+pub(crate) const CHANGE_STORE: u16 = 428;
+
+pub(super) const SPECS: &[Spec] = &[
+    invocation(420, "eval", "2.6.0").more_keys(WRITTEN),
+    invocation(421, "evalsha", "2.6.0").more_keys(WRITTEN),
+    invocation(422, "eval_ro", "7.0.0").with(&[F::READONLY]).more_keys(READ),
+    invocation(423, "evalsha_ro", "7.0.0").with(&[F::READONLY]).more_keys(READ),
+    invocation(424, "fcall", "7.0.0").more_keys(WRITTEN),
+    invocation(425, "fcall_ro", "7.0.0").with(&[F::READONLY]).more_keys(READ),
+    // KILL needs a batch of its own to overtake the running script.
+    Spec::scripting(426, "script", -2).runs_alone().doc("scripting", "2.6.0").contains(SCRIPT),
+    Spec::scripting(427, "function", -2).runs_alone().doc("scripting", "7.0.0").contains(FUNCTION),
+    Spec::write(CHANGE_STORE, "script.change", -2, change_store)
+        .with(&[F::INTERNAL])
+        .gated(|_| FeatureLevel::V3),
+];
+
+const WRITTEN: &[KeySpec] = &[KeySpec::counted(2, "RW access update")];
+const READ: &[KeySpec] = &[KeySpec::counted(2, "RO access")];
+
+const fn invocation(id: u16, name: &'static str, since: &'static str) -> Spec {
+    Spec::scripting(id, name, -3)
+        .with(&[F::NOSCRIPT, F::STALE, F::SKIP_MONITOR, F::MOVABLEKEYS, F::CAT_SCRIPTING])
+        .doc("scripting", since)
+}
+
+fn change_store(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    let change = ScriptChange::parse(args.from(0)).ok_or(SYNTAX)?;
+    writer.database.change().ok_or(Reply::Null)?.cluster_mut().scripts.apply(change)?;
+    Ok(Reply::Ok)
+}
+
+const SCRIPT: &[Spec] = &[
+    Spec::session("script|debug", 3)
+        .with(&[F::NOSCRIPT, F::CAT_SCRIPTING])
+        .doc("scripting", "3.2.0"),
+    Spec::session("script|exists", -3)
+        .with(&[F::NOSCRIPT, F::CAT_SCRIPTING])
+        .doc("scripting", "2.6.0")
+        .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"]),
+    Spec::session("script|flush", -2)
+        .with(&[F::NOSCRIPT, F::CAT_SCRIPTING])
+        .doc("scripting", "2.6.0")
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+    Spec::session("script|help", 2)
+        .with(&[F::LOADING, F::STALE, F::CAT_SCRIPTING])
+        .doc("scripting", "5.0.0"),
+    Spec::session("script|kill", 2)
+        .with(&[F::NOSCRIPT, F::ALLOW_BUSY, F::CAT_SCRIPTING])
+        .doc("scripting", "2.6.0")
+        .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
+    Spec::session("script|load", 3)
+        .with(&[F::NOSCRIPT, F::STALE, F::CAT_SCRIPTING])
+        .doc("scripting", "2.6.0")
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+];
+
+const FUNCTION: &[Spec] = &[
+    Spec::session("function|delete", 3)
+        .with(&[F::WRITE, F::NOSCRIPT, F::CAT_SCRIPTING])
+        .doc("scripting", "7.0.0")
+        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
+    Spec::session("function|dump", 2)
+        .with(&[F::NOSCRIPT, F::CAT_SCRIPTING])
+        .doc("scripting", "7.0.0"),
+    Spec::session("function|flush", -2)
+        .with(&[F::WRITE, F::NOSCRIPT, F::CAT_SCRIPTING])
+        .doc("scripting", "7.0.0")
+        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
+    Spec::session("function|help", 2)
+        .with(&[F::LOADING, F::STALE, F::CAT_SCRIPTING])
+        .doc("scripting", "7.0.0"),
+    Spec::session("function|kill", 2)
+        .with(&[F::NOSCRIPT, F::ALLOW_BUSY, F::CAT_SCRIPTING])
+        .doc("scripting", "7.0.0")
+        .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
+    Spec::session("function|list", -2)
+        .with(&[F::NOSCRIPT, F::CAT_SCRIPTING])
+        .doc("scripting", "7.0.0")
+        .tips(&["nondeterministic_output_order"]),
+    Spec::session("function|load", -3)
+        .with(&[F::WRITE, F::DENYOOM, F::NOSCRIPT, F::CAT_SCRIPTING])
+        .doc("scripting", "7.0.0")
+        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
+    Spec::session("function|restore", -3)
+        .with(&[F::WRITE, F::DENYOOM, F::NOSCRIPT, F::CAT_SCRIPTING])
+        .doc("scripting", "7.0.0")
+        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
+    Spec::session("function|stats", 2)
+        .with(&[F::NOSCRIPT, F::ALLOW_BUSY, F::CAT_SCRIPTING])
+        .doc("scripting", "7.0.0")
+        .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
+];

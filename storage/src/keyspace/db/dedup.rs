@@ -1,0 +1,201 @@
+//! Deduplication table: makes retried requests execute exactly once (thesis §6.3).
+//!
+//! Each run of a node is a *session*. It has numbered *slots*, each of which carries one request at
+//! a time, as in NFSv4.1. The table keeps the last request of each slot, so its size follows the
+//! number of concurrent requests, and a long `BLPOP` holds back no other record.
+//!
+//! ```text
+//! table = (session u64 | slot u16 | sequence u64 | attempt u32 | is_done u8 | index u64 |
+//!          length u32 | replies)*                   ordered; length 0 if no replies are kept
+//! ```
+//!
+//! Replies are a bounded cache outside the digest: the reply to PUBLISH may differ between nodes.
+//! A duplicate whose replies were dropped is still not executed.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::keyspace::primitives::encoding::{
+    corrupt, read_array, read_bytes, read_u64, write_bytes,
+};
+use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::primitives::reply_codec;
+use crate::types::Index;
+
+/// Beyond this number, the least recently used session is dropped.
+const SESSIONS_MAX: usize = 32;
+/// Beyond this many bytes, the oldest replies are dropped.
+pub(crate) const REPLY_BYTES_MAX: usize = 32 << 20;
+/// The slots that are copied together when a snapshot shares the table.
+const PAGE_SLOTS: u16 = 32;
+
+/// The only reply to a duplicate whose replies are not in the table.
+pub const REPLIES_UNAVAILABLE: Reply =
+    Reply::Error(Cow::Borrowed(b"ERR the replies to this duplicate request are not available"));
+
+/// Identifies one transmission of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DedupId {
+    /// A random number, chosen when the sending node starts.
+    pub session: u64,
+    /// A slot is reused only after its request has ended.
+    pub slot: u16,
+    /// Increases with each request in the slot.
+    pub sequence: u64,
+    /// Zero at first, and increases with each retry. A retry is always logged, which fences the
+    /// earlier attempts. So the sender must ignore their responses once it has sent a retry.
+    pub attempt: u32,
+}
+
+impl DedupId {
+    /// The size of the encoding.
+    pub const BYTES: usize = 22;
+
+    /// Appends the fields in order, little-endian.
+    pub fn encode(self, output: &mut Vec<u8>) {
+        output.extend(self.session.to_le_bytes());
+        output.extend(self.slot.to_le_bytes());
+        output.extend(self.sequence.to_le_bytes());
+        output.extend(self.attempt.to_le_bytes());
+    }
+
+    /// Takes an ID from the start of the input.
+    ///
+    /// # Errors
+    ///
+    /// If the input is too short.
+    pub fn decode(input: &mut &[u8]) -> io::Result<Self> {
+        Ok(Self {
+            session: read_u64(input)?,
+            slot: u16::from_le_bytes(read_array(input)?),
+            sequence: read_u64(input)?,
+            attempt: u32::from_le_bytes(read_array(input)?),
+        })
+    }
+}
+
+/// The last request of a slot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Record {
+    id: DedupId,
+    /// False for a blocking command that has found nothing yet.
+    is_done: bool,
+    index: Index,
+    /// Empty if they are not kept.
+    replies: Bytes,
+}
+
+type Page = [Option<Record>; PAGE_SLOTS as usize];
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Session {
+    last_used: Index,
+    pages: BTreeMap<u16, Arc<Page>>,
+}
+
+impl Session {
+    fn records(&self) -> impl Iterator<Item = &Record> {
+        self.pages.values().flat_map(|page| page.iter().flatten())
+    }
+}
+
+/// The table. A clone is O(1).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DedupTable {
+    sessions: Arc<BTreeMap<u64, Arc<Session>>>,
+    reply_bytes: usize,
+}
+
+impl DedupTable {
+    /// Returns the replies if a request must not be executed: it is a duplicate, or a later attempt
+    /// has fenced it.
+    pub(crate) fn replay(&self, id: DedupId) -> Option<Vec<Reply>> {
+        let page = self.sessions.get(&id.session)?.pages.get(&(id.slot / PAGE_SLOTS))?;
+        let record = page[usize::from(id.slot % PAGE_SLOTS)].as_ref()?;
+        let unavailable = || vec![REPLIES_UNAVAILABLE];
+        if record.is_done && record.id.sequence == id.sequence {
+            return Some(reply_codec::decode(&record.replies).unwrap_or_else(unavailable));
+        }
+        (id < record.id).then(unavailable)
+    }
+
+    /// Records an executed request with its encoded replies, or with `None` if it stays blocked.
+    pub(crate) fn record(&mut self, id: DedupId, index: Index, replies: Option<Bytes>) {
+        let is_done = replies.is_some();
+        let replies = replies.filter(|bytes| bytes.len() <= REPLY_BYTES_MAX).unwrap_or_default();
+        self.insert(Record { id, is_done, index, replies });
+        if self.sessions.len() > SESSIONS_MAX {
+            self.drop_oldest_session();
+        }
+        if self.reply_bytes > REPLY_BYTES_MAX {
+            self.drop_oldest_replies();
+        }
+    }
+
+    fn insert(&mut self, record: Record) {
+        let DedupId { session, slot, .. } = record.id;
+        let session = Arc::make_mut(Arc::make_mut(&mut self.sessions).entry(session).or_default());
+        session.last_used = session.last_used.max(record.index);
+        let page = Arc::make_mut(session.pages.entry(slot / PAGE_SLOTS).or_default());
+        self.reply_bytes += record.replies.len();
+        let old = page[usize::from(slot % PAGE_SLOTS)].replace(record);
+        self.reply_bytes -= old.map_or(0, |old| old.replies.len());
+    }
+
+    fn records(&self) -> impl Iterator<Item = &Record> {
+        self.sessions.values().flat_map(|session| session.records())
+    }
+
+    fn drop_oldest_session(&mut self) {
+        let oldest = self.sessions.iter().map(|(id, session)| (session.last_used, *id)).min();
+        if let Some(old) = oldest.and_then(|(_, id)| Arc::make_mut(&mut self.sessions).remove(&id))
+        {
+            self.reply_bytes -= old.records().map(|record| record.replies.len()).sum::<usize>();
+        }
+    }
+
+    /// Frees a quarter of the budget, so that this scan is rare. Large replies go first: one large
+    /// response must not displace the small ones of all other clients.
+    fn drop_oldest_replies(&mut self) {
+        const SMALL_BYTES: usize = 1 << 10;
+        let kept = self.records().filter(|record| !record.replies.is_empty());
+        let mut kept: Vec<Record> = kept.cloned().collect();
+        kept.sort_by_key(|record| (record.replies.len() <= SMALL_BYTES, record.index));
+        for record in kept {
+            if self.reply_bytes <= REPLY_BYTES_MAX / 4 * 3 {
+                break;
+            }
+            self.insert(Record { replies: Bytes::new(), ..record });
+        }
+    }
+
+    pub(crate) fn encode(&self, with_replies: bool) -> io::Result<Vec<u8>> {
+        let mut output = Vec::new();
+        for record in self.records() {
+            record.id.encode(&mut output);
+            output.push(record.is_done.into());
+            output.extend(record.index.to_le_bytes());
+            write_bytes(if with_replies { &record.replies } else { &[] }, &mut output)?;
+        }
+        Ok(output)
+    }
+
+    pub(crate) fn decode(input: &mut &[u8]) -> io::Result<Self> {
+        let (mut table, mut previous) = (Self::default(), None);
+        while !input.is_empty() {
+            let (id, [is_done]) = (DedupId::decode(input)?, read_array(input)?);
+            let (index, replies) = (read_u64(input)?, read_bytes(input, REPLY_BYTES_MAX)?.into());
+            table.insert(Record { id, is_done: is_done == 1, index, replies });
+            let key = (id.session, id.slot);
+            let is_ordered = previous.replace(key) < Some(key);
+            if is_done > 1 || !is_ordered || table.sessions.len() > SESSIONS_MAX {
+                return Err(corrupt("invalid deduplication record"));
+            }
+        }
+        Ok(table)
+    }
+}

@@ -1,0 +1,132 @@
+//! Pub/sub messages and keyspace notifications, as applying the log produces them.
+//!
+//! Every replica produces the same messages in the same order, and delivers them to its own
+//! subscribers. They are output, not state: a replica without subscribers records none.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::keyspace::primitives::db_index::DbIndex;
+use crate::keyspace::primitives::event_classes::EventClasses;
+
+/// The most bytes that are recorded until they are taken, and the overhead of one message.
+const BYTES_MAX: usize = 128 << 20;
+const MESSAGE_BYTES: usize = 96;
+
+/// The namespace of a channel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum ChannelKind {
+    /// PUBLISH and keyspace notifications. Patterns match these channels.
+    Plain,
+    /// SPUBLISH.
+    Shard,
+}
+
+/// A committed message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Message {
+    /// The namespace of the channel.
+    pub kind: ChannelKind,
+    /// The name of the channel.
+    pub channel: Bytes,
+    /// The published bytes.
+    pub payload: Bytes,
+}
+
+/// The messages of consecutive log entries.
+#[derive(Debug, Default)]
+pub struct Messages {
+    /// In log order.
+    pub list: Vec<Message>,
+    /// Whether messages may be missing, because of a snapshot or an overflow. Subscribers must then
+    /// be disconnected, which is how Redis signals a loss.
+    pub has_gap: bool,
+}
+
+/// The subscribers, as one node knows them. They affect replies, never the replicated state.
+pub trait Audience: fmt::Debug + Send + Sync {
+    /// Returns whether this node has subscribers.
+    fn is_listening(&self) -> bool;
+
+    /// Returns the reply to PUBLISH or SPUBLISH on a channel. It must not block.
+    fn receivers(&self, kind: ChannelKind, channel: &[u8]) -> usize;
+}
+
+/// The messages that have not been taken yet.
+#[derive(Debug, Default)]
+pub struct MessageLog {
+    audience: Option<Arc<dyn Audience>>,
+    /// Set on a speculative fork, whose messages are produced again after the commit.
+    is_muted: bool,
+    messages: Messages,
+    bytes: usize,
+}
+
+impl MessageLog {
+    /// Starts recording for an audience.
+    pub fn set_audience(&mut self, audience: Arc<dyn Audience>) {
+        self.audience = Some(audience);
+    }
+
+    /// Appends the recorded messages to `output`.
+    pub fn drain_into(&mut self, output: &mut Messages) {
+        let Messages { list, has_gap } = std::mem::take(&mut self.messages);
+        output.list.extend(list);
+        output.has_gap |= has_gap;
+        self.bytes = 0;
+    }
+
+    /// Records that entries were skipped.
+    pub fn note_gap(&mut self) {
+        self.messages.has_gap = true;
+    }
+
+    pub(crate) fn fork(&self, is_muted: bool) -> Self {
+        Self { audience: self.audience.clone(), is_muted, ..Self::default() }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.messages.list.len()
+    }
+
+    /// Drops the messages of commands that were rolled back.
+    pub(crate) fn truncate(&mut self, len: usize) {
+        self.messages.list.truncate(len);
+    }
+
+    /// Records a message, and returns the number of its receivers.
+    pub(crate) fn publish(&mut self, kind: ChannelKind, channel: &[u8], payload: &[u8]) -> usize {
+        if self.is_recording() {
+            self.add(kind, channel.to_vec(), payload);
+        }
+        self.audience.as_ref().map_or(0, |audience| audience.receivers(kind, channel))
+    }
+
+    /// Records a keyspace notification on the channels that `enabled` selects.
+    pub(crate) fn notify(&mut self, enabled: EventClasses, db: DbIndex, event: &str, key: &[u8]) {
+        for (class, prefix, suffix, payload) in [
+            (EventClasses::KEYSPACE, "keyspace", key, event.as_bytes()),
+            (EventClasses::KEYEVENT, "keyevent", event.as_bytes(), key),
+        ] {
+            if enabled.contains(class) && self.is_recording() {
+                let channel = [format!("__{prefix}@{db}__:").as_bytes(), suffix].concat();
+                self.add(ChannelKind::Plain, channel, payload);
+            }
+        }
+    }
+
+    fn is_recording(&self) -> bool {
+        !self.is_muted && self.audience.as_ref().is_some_and(|audience| audience.is_listening())
+    }
+
+    fn add(&mut self, kind: ChannelKind, channel: Vec<u8>, payload: &[u8]) {
+        if self.bytes > BYTES_MAX {
+            return self.note_gap();
+        }
+        self.bytes += MESSAGE_BYTES + channel.len() + payload.len();
+        let (channel, payload) = (channel.into(), Bytes::copy_from_slice(payload));
+        self.messages.list.push(Message { kind, channel, payload });
+    }
+}

@@ -1,0 +1,183 @@
+//! Script host: runs a script's commands on a fork, and records its writes for the log.
+//!
+//! Applying the recorded entry must reproduce the fork exactly. So the random seed and the working
+//! memory count advance only with recorded commands, as they will at apply.
+
+use crate::keyspace::commands::scripting::CHANGE_STORE;
+use crate::keyspace::commands::table::by_id;
+use crate::keyspace::db::level::FeatureLevel;
+use crate::keyspace::db::scratch::{self, NO_WORKING_MEMORY};
+use crate::keyspace::db::scripts::{ScriptChange, ScriptStore};
+use crate::keyspace::db::writer::Writer;
+use crate::keyspace::engine::batch::Batch;
+use crate::keyspace::engine::execute::{self, next_seed};
+use crate::keyspace::engine::key_miss;
+use crate::keyspace::engine::memory::{OUT_OF_MEMORY, Quota};
+use crate::keyspace::primitives::db_index::DbIndex;
+use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::spec::args::Args;
+use crate::keyspace::spec::command::Spec;
+use crate::keyspace::spec::memory::Growth;
+
+/// The longest key, as in the frontends.
+const KEY_BYTES_MAX: usize = 64 << 10;
+
+/// Ends a script with this error reply, and discards all its writes. Lua code must not catch it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Aborted(pub Reply);
+
+/// A script's access to the keyspace.
+#[derive(Debug)]
+pub struct Host<'a> {
+    pub(super) writer: Writer<'a>,
+    pub(super) quota: Quota,
+    pub(super) effects: Batch,
+    effects_bytes_max: usize,
+    /// The seed of commands that are not recorded.
+    read_seed: u64,
+}
+
+impl<'a> Host<'a> {
+    pub(super) fn new(mut writer: Writer<'a>, effects_bytes_max: usize) -> Self {
+        writer.usage.data_before = writer.used_memory();
+        let mut effects = Batch::new();
+        effects.set_atomic();
+        effects.begin_entry();
+        let (quota, read_seed) = (Quota::of(&writer), !writer.seed);
+        Self { writer, quota, effects, effects_bytes_max, read_seed }
+    }
+
+    /// Returns the cluster feature level.
+    #[must_use]
+    pub fn level(&self) -> FeatureLevel {
+        self.writer.database.cluster().level
+    }
+
+    /// Returns log time in Unix milliseconds. It stands still during a request, so no key expires.
+    #[must_use]
+    pub fn time_ms(&self) -> u64 {
+        self.writer.now
+    }
+
+    /// Returns whether the data exceeds `maxmemory`. The interpreter decides what that forbids.
+    #[must_use]
+    pub fn is_out_of_memory(&self) -> bool {
+        self.quota.refuses(Growth::Arguments, self.writer.used_memory())
+    }
+
+    /// Returns the replicated scripts and libraries.
+    #[must_use]
+    pub fn scripts(&self) -> &ScriptStore {
+        &self.writer.database.cluster().scripts
+    }
+
+    /// Changes the replicated scripts or libraries.
+    ///
+    /// # Errors
+    ///
+    /// Below feature level 3, or if the store is full.
+    pub fn change_scripts(&mut self, change: ScriptChange<'_>) -> Result<(), Aborted> {
+        let spec = by_id(CHANGE_STORE).expect("internal commands are in the table");
+        match self.call(spec, &change.args())? {
+            Reply::Ok => Ok(()),
+            error => Err(Aborted(error)),
+        }
+    }
+
+    /// Selects a database until the script ends.
+    ///
+    /// # Errors
+    ///
+    /// The reply, if the feature level has only database 0.
+    pub fn select(&mut self, db: DbIndex) -> Result<(), Reply> {
+        if db != DbIndex::ZERO {
+            self.level().require(FeatureLevel::V3)?;
+        }
+        self.writer.db = db;
+        Ok(())
+    }
+
+    /// Runs a data command, and returns its reply or error reply. A blocking command does not wait.
+    ///
+    /// # Errors
+    ///
+    /// If the writes exceed the size of a log entry or the memory of the nodes.
+    pub fn call(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Result<Reply, Aborted> {
+        if let Err(error) = self.check(spec, args) {
+            return Ok(error);
+        }
+        let spec = spec.in_effect(args);
+        let mut call = Args::default();
+        args.iter().for_each(|arg| call.push(arg));
+        let is_write = spec.is_write() && !spec.guards_entry;
+        if !is_write && !key_miss::notify(&mut self.writer, spec, args) {
+            self.read_seed = next_seed(self.read_seed);
+            let seed = std::mem::replace(&mut self.writer.seed, self.read_seed);
+            let reply = execute::call(&mut self.writer, spec, &call);
+            self.writer.seed = seed;
+            return Ok(reply);
+        }
+        // An ID, a database marker, and a length of up to five bytes per argument.
+        let bytes = 10 + args.iter().map(|arg| 5 + arg.len()).sum::<usize>();
+        if self.effects.size() + bytes > self.effects_bytes_max {
+            return Err(Aborted(Reply::error(format!(
+                "ERR the script's writes exceed the log entry limit of {} bytes (grows with \
+                 --max-value-bytes); none were applied",
+                self.effects_bytes_max
+            ))));
+        }
+        if spec.lacks_working_memory(&self.writer, args) {
+            return Err(Aborted(NO_WORKING_MEMORY));
+        }
+        let reply = self.record(spec, &call);
+        if reply == NO_WORKING_MEMORY {
+            return Err(Aborted(reply));
+        }
+        if self.exceeds_memory(spec.growth(args)) { Err(Aborted(OUT_OF_MEMORY)) } else { Ok(reply) }
+    }
+
+    /// Makes the checks that a frontend makes for a client's command.
+    fn check(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
+        if spec.is_session() || spec.is_scripting() {
+            return Err(Reply::error("ERR This Redis command is not allowed from script"));
+        }
+        if !spec.accepts(args.len()) {
+            return Err(spec.wrong_arity());
+        }
+        let longest = args.iter().map(|arg| arg.len()).max().unwrap_or(0);
+        let is_long = |at| args.get(at).is_some_and(|key: &&[u8]| key.len() > KEY_BYTES_MAX);
+        if longest > KEY_BYTES_MAX && spec.keys(args).any(is_long) {
+            return Err(Reply::error(format!("ERR key is longer than {KEY_BYTES_MAX} bytes")));
+        }
+        self.level().require(spec.required_level(args))
+    }
+
+    /// Returns the size limit of an argument, which the interpreter must enforce.
+    #[must_use]
+    pub fn value_bytes_max(&self) -> usize {
+        self.writer.value_bytes_max
+    }
+
+    /// Runs a command and adds it to the effects.
+    pub(super) fn record(&mut self, spec: &'static Spec, args: &Args<'_>) -> Reply {
+        self.effects.select(self.writer.db);
+        self.effects.push(spec, args.from(0));
+        let reply = execute::call(&mut self.writer, spec, args);
+        if spec.is_write() {
+            self.writer.usage.replies += scratch::weight(&reply);
+        }
+        self.writer.seed = next_seed(self.writer.seed);
+        reply
+    }
+
+    /// As in Redis, a script that has begun to write may pass `maxmemory`, here up to the capacity
+    /// of the nodes. Below level 3 its effects are an ordinary transaction, which apply must accept.
+    fn exceeds_memory(&self, growth: Growth) -> bool {
+        let used = self.writer.used_memory();
+        if self.level() >= FeatureLevel::V3 {
+            return self.quota.is_overrun(growth.min(Growth::Bookkeeping), used);
+        }
+        self.quota.refuses(growth, self.writer.usage.data_before)
+            || self.quota.is_overrun(growth, used)
+    }
+}

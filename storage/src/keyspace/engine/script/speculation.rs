@@ -1,0 +1,228 @@
+//! Speculative execution: evaluates batches that contain scripts, ahead of the commit index.
+//!
+//! One batch becomes at most one log entry. An aborted script is rolled back by forking again and
+//! replaying the writes before it. A savepoint per script would copy every value that it touches.
+
+use bytes::Bytes;
+
+use super::host::{Aborted, Host};
+use crate::keyspace::db::level::FeatureLevel;
+use crate::keyspace::engine::batch::Batch;
+use crate::keyspace::engine::dedup;
+use crate::keyspace::engine::entry::{Commands, Stamp};
+use crate::keyspace::engine::execute::{WHOLE_BYTES, replies_too_large};
+use crate::keyspace::engine::keyspace::Keyspace;
+use crate::keyspace::engine::memory::{Admission, OUT_OF_MEMORY, TRANSACTION_OUT_OF_MEMORY};
+use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::spec::args::Args;
+use crate::keyspace::spec::command::Spec;
+use crate::types::Index;
+
+/// The part of a log entry that is reserved for its markers.
+const MARKER_BYTES: usize = 64;
+
+/// Runs the [scripting commands](Spec::is_scripting). It need not be deterministic.
+pub trait Interpreter {
+    /// Announces the next request, which may hold many scripts, for limits on their total time.
+    fn begin_request(&mut self) {}
+
+    /// Runs one command. Its arity is checked, but not that of its subcommand. As in Redis, a
+    /// script that ends with an error reply keeps its earlier writes.
+    ///
+    /// # Errors
+    ///
+    /// If the command's writes must be discarded. An error of the host must be passed on.
+    fn execute(
+        &mut self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        host: &mut Host<'_>,
+    ) -> Result<Reply, Aborted>;
+}
+
+/// The result of a batch. It is valid only once the entries before it are committed.
+#[derive(Debug)]
+pub struct Evaluated {
+    /// The entry to append, with the index and stamp of the evaluation. `None` if it only read.
+    pub effects: Option<Batch>,
+    /// The replies for the client, in place of those of the entry.
+    pub replies: Vec<Reply>,
+}
+
+/// A fork of the keyspace to which uncommitted entries are applied.
+#[derive(Debug)]
+pub struct Speculation {
+    base: Keyspace,
+    /// The entries that lead from `base` to `tip`.
+    entries: Vec<(Index, Bytes)>,
+    tip: Keyspace,
+}
+
+impl Speculation {
+    /// Forks a keyspace in O(1).
+    #[must_use]
+    pub fn new(keyspace: &Keyspace) -> Self {
+        Self { base: keyspace.fork(), entries: Vec::new(), tip: keyspace.fork() }
+    }
+
+    /// Returns the state after all entries so far.
+    #[must_use]
+    pub fn tip(&self) -> &Keyspace {
+        &self.tip
+    }
+
+    /// Applies the next entry of the leader's log.
+    pub fn apply(&mut self, index: Index, payload: Bytes) {
+        self.tip.run(index, &payload, false);
+        self.entries.push((index, payload));
+    }
+
+    /// Evaluates a batch as the entry at `index`. Later batches see its effects.
+    pub fn evaluate(
+        &mut self,
+        batch: &Batch,
+        index: Index,
+        stamp: Stamp,
+        entry_bytes_max: usize,
+        interpreter: &mut dyn Interpreter,
+    ) -> Evaluated {
+        if let Some(replies) = batch.dedup_id().and_then(|id| self.tip.cluster().dedup.replay(id)) {
+            return Evaluated { effects: None, replies };
+        }
+        let time_before = self.tip.now;
+        // A script that has seen a key expire must log that, or a later read could see the key.
+        let now = time_before.max(stamp.time_ms);
+        let expires_keys = self.tip.next_deadline().is_some_and(|deadline| deadline <= now);
+        let bytes_max = entry_bytes_max.saturating_sub(MARKER_BYTES);
+        let (mut effects, replies) = self.run(batch, index, stamp, bytes_max, interpreter);
+        if effects.is_empty() && !expires_keys && !batch.is_retry() {
+            self.tip.now = time_before;
+            return Evaluated { effects: None, replies };
+        }
+        let mut recorded = Bytes::new();
+        if let Some(id) = batch.dedup_id() {
+            let fits = |replies: &Bytes| effects.size() + replies.len() <= bytes_max;
+            recorded = Some(dedup::encode(&replies)).filter(fits).unwrap_or_default();
+            self.tip.database.cluster_mut().dedup.record(id, index, Some(recorded.clone()));
+            effects.set_dedup_id(id);
+        }
+        if self.tip.cluster().level >= FeatureLevel::V3 {
+            effects.set_effects(recorded);
+        }
+        effects.set_origin(batch.origin());
+        self.tip.applied = index;
+        self.entries.extend(effects.clone().into_parts(stamp).1.map(|payload| (index, payload)));
+        Evaluated { effects: Some(effects), replies }
+    }
+
+    /// Runs all commands of a batch on the tip. Returns their effects and replies.
+    fn run(
+        &mut self,
+        batch: &Batch,
+        index: Index,
+        stamp: Stamp,
+        bytes_max: usize,
+        interpreter: &mut dyn Interpreter,
+    ) -> (Batch, Vec<Reply>) {
+        interpreter.begin_request();
+        let no_payload = Bytes::new();
+        let mut cursor = Cursor::new(batch, self.tip.cluster().scratch_bytes(WHOLE_BYTES));
+        let mut host = Host::new(self.tip.begin_entry(index, stamp, &no_payload), bytes_max);
+        if batch.is_atomic()
+            && let Admission::Refused = host.quota.admit_transaction(batch.written(), &host.writer)
+        {
+            cursor.refuse_transaction();
+        }
+        while let Err(kept) = cursor.run(&mut host, interpreter) {
+            let effects = host.effects;
+            self.tip = self.base.fork();
+            for (index, payload) in &self.entries {
+                self.tip.run(*index, payload, false);
+            }
+            host = Host::new(self.tip.begin_entry(index, stamp, &no_payload), bytes_max);
+            let (mut commands, mut args) = (effects.written(), Args::default());
+            while host.effects.len() < kept
+                && let Ok(Some(spec)) = commands.next(&mut args)
+            {
+                host.writer.db = commands.db();
+                host.record(spec, &args);
+            }
+        }
+        (host.effects, cursor.replies)
+    }
+}
+
+/// The progress through a batch, which survives a rollback.
+struct Cursor<'a> {
+    batch: &'a Batch,
+    /// The leading reads, then the other commands.
+    remaining: [Commands<'a>; 2],
+    replies: Vec<Reply>,
+    reply_bytes_left: usize,
+}
+
+impl<'a> Cursor<'a> {
+    fn new(batch: &'a Batch, reply_bytes_left: usize) -> Self {
+        Self { batch, remaining: batch.parts().into(), replies: Vec::new(), reply_bytes_left }
+    }
+
+    /// Runs the remaining commands. If one is aborted, returns how many effects are to be kept.
+    fn run(&mut self, host: &mut Host<'_>, interpreter: &mut dyn Interpreter) -> Result<(), usize> {
+        let mut args = Args::default();
+        while let Some((spec, db)) = self.remaining.iter_mut().find_map(|commands| {
+            let spec = commands.next(&mut args).expect("a batch decodes its own encoding")?;
+            Some((spec, commands.db()))
+        }) {
+            host.writer.db = db;
+            let kept = host.effects.len();
+            match self.command(spec, args.from(0), host, interpreter) {
+                Ok(reply) => {
+                    let is_last = spec.guards_entry && reply != Reply::Ok;
+                    self.reply_bytes_left = self.reply_bytes_left.saturating_sub(reply.bytes());
+                    self.replies.push(reply);
+                    if is_last {
+                        break;
+                    }
+                }
+                Err(_) if self.batch.is_atomic() && !spec.is_scripting() => {
+                    self.refuse_transaction();
+                    return Err(0);
+                }
+                Err(Aborted(reply)) => {
+                    self.replies.push(reply);
+                    if host.effects.len() > kept {
+                        return Err(kept);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn command(
+        &self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        host: &mut Host<'_>,
+        interpreter: &mut dyn Interpreter,
+    ) -> Result<Reply, Aborted> {
+        if !spec.accepts(args.len()) {
+            Ok(spec.wrong_arity())
+        } else if self.reply_bytes_left == 0 && (spec.is_scripting() || !spec.is_write()) {
+            Ok(replies_too_large())
+        } else if spec.is_scripting() {
+            interpreter.execute(spec, args, host)
+        } else if !self.batch.is_atomic()
+            && host.quota.refuses(spec.growth(args), host.writer.used_memory())
+        {
+            Ok(OUT_OF_MEMORY)
+        } else {
+            host.call(spec, args)
+        }
+    }
+
+    fn refuse_transaction(&mut self) {
+        self.replies = vec![TRANSACTION_OUT_OF_MEMORY; self.batch.len()];
+        self.remaining = [Commands::new(&[]), Commands::new(&[])];
+    }
+}

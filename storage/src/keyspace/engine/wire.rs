@@ -1,0 +1,58 @@
+//! Wire encoding of a batch that a follower forwards to the leader.
+//!
+//! ```text
+//! batch = is_atomic u8 | length varint | leading reads | commands from the first write on
+//! ```
+//!
+//! Commands are encoded as in a log entry. The deduplication ID travels beside the batch.
+
+use super::batch::Batch;
+use super::entry::Commands;
+use crate::keyspace::commands::internal::{admin, serve};
+use crate::keyspace::commands::scripting;
+use crate::keyspace::primitives::varint;
+use crate::keyspace::spec::args::Args;
+
+/// Internal commands that only the leader itself may propose.
+const LEADER_ONLY: [u16; 5] = [
+    serve::SERVE,
+    scripting::CHANGE_STORE,
+    admin::UPGRADE,
+    admin::RESET_CLOCK,
+    admin::DEFAULT_MAXMEMORY,
+];
+
+impl Batch {
+    /// Encodes the commands, their databases, and whether they are a transaction.
+    #[must_use]
+    pub fn to_wire(&self) -> Vec<u8> {
+        let (reads, written) = self.parts();
+        let mut output = Vec::with_capacity(6 + reads.rest.len() + written.rest.len());
+        output.push(self.is_atomic().into());
+        varint::put_bytes(&mut output, reads.rest);
+        output.extend_from_slice(written.rest);
+        output
+    }
+
+    /// Decodes [`Batch::to_wire`]. Any bytes are safe; malformed ones give `None`.
+    #[must_use]
+    pub fn from_wire(input: &[u8]) -> Option<Self> {
+        let (is_atomic, input) = input.split_first()?;
+        let (length, input) = varint::take(input).ok()?;
+        let (reads, written) = input.split_at_checked(length)?;
+        let (mut batch, mut args) = (Self::new(), Args::default());
+        if *is_atomic != 0 {
+            batch.set_atomic();
+        }
+        for mut commands in [reads, written].map(Commands::new) {
+            while let Some(spec) = commands.next(&mut args).ok()? {
+                if LEADER_ONLY.contains(&spec.id) {
+                    return None;
+                }
+                batch.select(commands.db());
+                batch.push(spec, args.from(0));
+            }
+        }
+        Some(batch)
+    }
+}
