@@ -1,8 +1,8 @@
 //! Blocked clients: `BLPOP`, `XREAD BLOCK` and the other blocking commands.
 //!
 //! A blocking command is a series of non-blocking *attempts*. The first runs like any other
-//! command. If it finds nothing, the leader queues the client in a [`Lane`] (a FIFO wait queue) for
-//! each key, and retries in one of two ways:
+//! command. If it finds nothing, the leader queues the client in a FIFO [`WaitQueue`] (a *lane*)
+//! per key, and retries in one of two ways:
 //!
 //! 1. A batch that may push to such a key carries the attempts of the longest-waiting clients
 //!    ([`Batch::serve`]). Push and pop then share one entry, so no other command comes between
@@ -24,8 +24,8 @@ use std::ops::Bound;
 
 use raftkv_storage::keyspace::changes::Change;
 use raftkv_storage::keyspace::command::{Args, Batch, Spec};
-use raftkv_storage::keyspace::waits::{Call, Lane, is_nothing};
-use raftkv_storage::keyspace::{Keyspace, Reply};
+use raftkv_storage::keyspace::waits::{BlockedCall, WaitQueue, is_nothing};
+use raftkv_storage::keyspace::{DbIndex, Keyspace, Reply};
 use raftkv_storage::types::NodeId;
 
 use super::outbox::{Outbox, Outcome, RequestId};
@@ -39,7 +39,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 64;
 /// A client in a blocking command.
 #[derive(Debug)]
 struct Client {
-    call: Call,
+    call: BlockedCall,
     /// Whether an attempt is in flight.
     is_in_flight: bool,
     /// Whether that attempt is attached to a batch that may push nothing.
@@ -56,11 +56,11 @@ pub(super) struct BlockedClients {
     /// In order of arrival.
     clients: BTreeMap<RequestId, Client>,
     /// The clients without an attempt in flight.
-    lanes: BTreeMap<Lane, BTreeSet<RequestId>>,
+    lanes: BTreeMap<WaitQueue, BTreeSet<RequestId>>,
     /// The number of speculative attempts per lane. Their clients may return to its head.
-    speculative: BTreeMap<Lane, usize>,
+    speculative: BTreeMap<WaitQueue, usize>,
     /// The lanes whose key may have data.
-    ready: BTreeSet<Lane>,
+    ready: BTreeSet<WaitQueue>,
     /// The clients whose first attempt found nothing in this turn.
     newly_blocked: Vec<RequestId>,
 }
@@ -70,7 +70,7 @@ pub(super) struct BlockedClients {
 pub(super) struct Selection {
     requests: BTreeSet<RequestId>,
     /// The last selected client of each lane. All before it are selected too.
-    last: BTreeMap<Lane, RequestId>,
+    last: BTreeMap<WaitQueue, RequestId>,
     /// Selected clients not yet checked for pushes of their own, as in `BLMOVE`.
     unvisited: Vec<RequestId>,
     /// Whether some of the attempts may find nothing.
@@ -93,7 +93,7 @@ impl BlockedClients {
     }
 
     /// Returns the command of a blocking request.
-    pub(super) fn call(&self, request: RequestId) -> Option<&Call> {
+    pub(super) fn call(&self, request: RequestId) -> Option<&BlockedCall> {
         self.clients.get(&request).map(|client| &client.call)
     }
 
@@ -106,16 +106,16 @@ impl BlockedClients {
         !self.ready.is_empty()
     }
 
-    pub(super) fn take_ready(&mut self) -> BTreeSet<Lane> {
+    pub(super) fn take_ready(&mut self) -> BTreeSet<WaitQueue> {
         std::mem::take(&mut self.ready)
     }
 
-    pub(super) fn queued_in(&self, lane: &Lane) -> Vec<RequestId> {
+    pub(super) fn queued_in(&self, lane: &WaitQueue) -> Vec<RequestId> {
         self.lanes.get(lane).into_iter().flatten().copied().collect()
     }
 
     /// Registers a client whose first attempt is about to be submitted.
-    pub(super) fn insert(&mut self, request: RequestId, call: Call) {
+    pub(super) fn insert(&mut self, request: RequestId, call: BlockedCall) {
         let client = Client {
             call,
             is_in_flight: true,
@@ -138,7 +138,7 @@ impl BlockedClients {
     }
 
     /// Unblocks a lane's clients with an error reply, even if they also wait on other keys.
-    pub(super) fn fail_lane(&mut self, lane: &Lane, error: &Reply, outbox: &mut Outbox) {
+    pub(super) fn fail_lane(&mut self, lane: &WaitQueue, error: &Reply, outbox: &mut Outbox) {
         for request in self.queued_in(lane) {
             self.remove(request);
             outbox.respond(request, Ok(vec![error.clone()]));
@@ -164,7 +164,7 @@ impl BlockedClients {
     pub(super) fn begin_attempt(&mut self, request: RequestId, is_speculative: bool) {
         let Some(client) = self.clients.get_mut(&request) else { return };
         (client.is_in_flight, client.is_speculative) = (true, is_speculative);
-        for lane in client.call.lanes() {
+        for lane in client.call.queues() {
             if is_speculative {
                 *self.speculative.entry(lane.clone()).or_default() += 1;
             }
@@ -187,18 +187,31 @@ impl BlockedClients {
         while !self.lanes.is_empty()
             && let Ok(Some(spec)) = commands.next(&mut args)
         {
-            self.select_unblocked_by(spec, args.from(0), &mut selection);
+            self.select_unblocked_by(spec, args.from(0), commands.db(), &mut selection);
         }
         self.serve(selection, batch, entry_bytes_max)
     }
 
     /// Selects the clients blocked on the keys to which a command may push.
-    fn select_unblocked_by(&self, spec: &Spec, args: &[&[u8]], selection: &mut Selection) {
+    fn select_unblocked_by(
+        &self,
+        spec: &Spec,
+        args: &[&[u8]],
+        db: DbIndex,
+        selection: &mut Selection,
+    ) {
         let (firsts, count) = spec.brings(args);
         for first in firsts {
-            let lanes = self.lanes.range(&first..).map(|(lane, _)| lane);
-            let matches = |lane: &&Lane| lane.key == first.key && lane.type_name == first.type_name;
-            let lanes = lanes.take_while(matches).filter(|lane| !lane.only_reads());
+            let lanes = self
+                .lanes
+                .range(WaitQueue::first(&first.key, first.type_name)..)
+                .map(|(lane, _)| lane);
+            let matches = |queue: &&WaitQueue| {
+                queue.lane.key == first.key && queue.lane.type_name == first.type_name
+            };
+            let lanes = lanes
+                .take_while(matches)
+                .filter(|queue| queue.db == db && !queue.lane.only_reads());
             for lane in lanes.take(GROUPS_MAX) {
                 self.select(lane, count, selection);
                 selection.is_speculative |= !spec.surely_brings(args);
@@ -208,7 +221,7 @@ impl BlockedClients {
 
     /// Selects a lane's next clients for `count` elements. A client that is already selected may be
     /// served from another key, so it does not count.
-    pub(super) fn select(&self, lane: &Lane, mut count: usize, selection: &mut Selection) {
+    pub(super) fn select(&self, lane: &WaitQueue, mut count: usize, selection: &mut Selection) {
         if self.speculative.contains_key(lane) {
             return;
         }
@@ -223,7 +236,8 @@ impl BlockedClients {
             last = Some(*request);
             if selection.requests.insert(*request) {
                 selection.unvisited.push(*request);
-                count = count.saturating_sub(self.call(*request).map_or(1, Call::takes));
+                count = count
+                    .saturating_sub(self.call(*request).map_or(1, |blocked| blocked.call.takes()));
             }
         }
         selection.last.extend(last.map(|last| (lane.clone(), last)));
@@ -238,8 +252,8 @@ impl BlockedClients {
         entry_bytes_max: usize,
     ) -> Vec<RequestId> {
         while let Some(request) = selection.unvisited.pop() {
-            if let Some(call) = self.call(request) {
-                self.select_unblocked_by(call.spec, &call.args(), &mut selection);
+            if let Some(BlockedCall { call, db, .. }) = self.call(request) {
+                self.select_unblocked_by(call.spec, &call.args(), *db, &mut selection);
             }
         }
         let mut free_bytes = entry_bytes_max.saturating_sub(batch.size() + ENTRY_OVERHEAD_BYTES);
@@ -247,15 +261,16 @@ impl BlockedClients {
         for request in selection.requests {
             let Some(client) = self.clients.get(&request) else { continue };
             // Keep FIFO order: try only the keys on which all earlier clients are selected too.
-            let lanes = client.call.lanes();
+            let lanes = client.call.queues();
             let is_next =
-                |lane: &&Lane| selection.last.get(lane).is_some_and(|last| request <= *last);
-            let lanes: Vec<&Lane> = lanes.iter().filter(is_next).collect();
-            let call = client.call.on(|key| lanes.iter().any(|lane| lane.key == key));
+                |lane: &&WaitQueue| selection.last.get(lane).is_some_and(|last| request <= *last);
+            let lanes: Vec<&WaitQueue> = lanes.iter().filter(is_next).collect();
+            let is_tried = |key: &[u8]| lanes.iter().any(|queue| queue.lane.key == key);
+            let call = client.call.with_call(client.call.call.on(is_tried));
             // Once one attempt does not fit, no later one may overtake it.
             free_bytes = free_bytes.saturating_sub(call.size());
             if free_bytes == 0 {
-                self.ready.extend(client.call.lanes());
+                self.ready.extend(client.call.queues());
                 continue;
             }
             self.begin_attempt(request, selection.is_speculative);
@@ -263,7 +278,7 @@ impl BlockedClients {
             calls.push(call);
         }
         if !calls.is_empty() {
-            batch.serve(&calls);
+            batch.serve_blocked(&calls);
         }
         served
     }
@@ -277,8 +292,8 @@ impl BlockedClients {
         let keys: Option<BTreeSet<_>> = changes.iter().map(|change| change.key.as_ref()).collect();
         let Some(keys) = keys else { return self.ready.extend(self.lanes.keys().cloned()) };
         for key in keys {
-            let lanes = self.lanes.range(Lane::first(key, "")..).map(|(lane, _)| lane);
-            self.ready.extend(lanes.take_while(|lane| lane.key == *key).cloned());
+            let lanes = self.lanes.range(WaitQueue::first(key, "")..).map(|(lane, _)| lane);
+            self.ready.extend(lanes.take_while(|queue| queue.lane.key == *key).cloned());
         }
     }
 
@@ -299,7 +314,7 @@ impl BlockedClients {
         keyspace: &Keyspace,
     ) -> bool {
         let Some(client) = self.clients.get_mut(&request) else { return true };
-        let lanes = client.call.lanes();
+        let lanes = client.call.queues();
         let found_nothing = matches!(outcome.as_deref(), Ok([reply]) if is_nothing(reply));
         let has_ended = client.is_cancelled || !found_nothing;
         if std::mem::take(&mut client.is_speculative) {
@@ -317,7 +332,7 @@ impl BlockedClients {
         } else {
             client.is_in_flight = false;
             if !std::mem::replace(&mut client.has_blocked, true) {
-                client.call = keyspace.pinned(&client.call);
+                keyspace.pin(&mut client.call);
                 self.newly_blocked.push(request);
             }
             for lane in &lanes {
@@ -326,15 +341,8 @@ impl BlockedClients {
         }
         // A client that blocks again may have missed a push, and one that leaves may have left
         // elements. Neither applies to a client that only reads.
-        let lanes = lanes.into_iter().filter(|lane| !lane.only_reads());
+        let lanes = lanes.into_iter().filter(|queue| !queue.lane.only_reads());
         self.ready.extend(lanes.filter(|lane| self.lanes.contains_key(lane)));
         has_ended
     }
-}
-
-/// Returns a batch that makes one attempt at a blocking command.
-pub(super) fn batch_of(call: &Call) -> Batch {
-    let mut batch = Batch::new();
-    batch.push(call.spec, &call.args());
-    batch
 }

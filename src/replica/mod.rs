@@ -20,6 +20,7 @@
 //! | `writes` | requests that wait for their log entry |
 //! | `reads`, `lease` | requests that wait for ReadIndex or the lease check |
 //! | `blocked` | clients blocked in `BLPOP` and similar commands |
+//! | `scripts` | requests that wait for the script thread, and the writes held meanwhile |
 //! | `clock` | the timestamps and random seeds of new entries |
 //! | `monitor` | peer reports, divergence detection and leader priority |
 //! | `admin`, `memory` | administrative requests and the memory limit |
@@ -33,13 +34,18 @@ mod memory;
 mod monitor;
 mod outbox;
 mod reads;
+mod scripts;
 mod state_machine;
 mod turn;
 mod writes;
 
+use std::sync::Arc;
+
 use raftkv_storage::health::{AdminAction, Health};
 use raftkv_storage::keyspace::command::{self, Batch};
-use raftkv_storage::keyspace::waits::{Call, Lane, is_nothing};
+use raftkv_storage::keyspace::dedup::DedupId;
+use raftkv_storage::keyspace::pubsub::{Audience, Messages};
+use raftkv_storage::keyspace::waits::{BlockedCall, Call, WaitQueue, is_nothing};
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply, View};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{
@@ -50,13 +56,14 @@ use crate::limits::Limits;
 use crate::raft::{Envelope, Message, Options, Raft, ReadId, Ready, Recovered, Role, Status};
 
 use admin::Admin;
-use blocked::{BlockedClients, Selection, batch_of};
+use blocked::{BlockedClients, Selection};
 use clock::Clock;
 use lease::LeaseCheck;
 use memory::MemoryLimit;
 use monitor::Monitor;
 use outbox::{Outbox, not_done};
 use reads::{PendingRead, PendingReads};
+use scripts::{ScriptResult, Scripts};
 use state_machine::{ApplyBudget, StateMachine};
 use writes::{Applied, PendingWrites};
 
@@ -64,6 +71,7 @@ pub use lease::LeaseReads;
 pub use monitor::report::{Checkpoint, Polled, Report, Settings};
 pub use outbox::{Outcome, RequestId};
 pub use reads::HeavyReads;
+pub use scripts::{ScriptControl, ScriptWork, ScriptsDone};
 pub use state_machine::{Done, Work};
 pub use turn::Turn;
 
@@ -76,6 +84,7 @@ pub struct Replica {
     reads: PendingReads,
     lease: LeaseCheck,
     blocked: BlockedClients,
+    scripts: Scripts,
     clock: Clock,
     monitor: Monitor,
     admin: Admin,
@@ -108,6 +117,7 @@ impl Replica {
             reads: PendingReads::default(),
             lease: LeaseCheck::default(),
             blocked: BlockedClients::default(),
+            scripts: Scripts::default(),
             clock,
             monitor: Monitor::default(),
             admin: Admin::default(),
@@ -151,6 +161,12 @@ impl Replica {
     #[must_use]
     pub fn raft(&self) -> &Raft {
         &self.raft
+    }
+
+    /// Returns the keyspace as applied. Reading it directly is not linearizable.
+    #[must_use]
+    pub fn keyspace(&self) -> &Keyspace {
+        self.machine.keyspace()
     }
 
     /// Returns a view of the keyspace as applied.
@@ -208,6 +224,7 @@ impl Replica {
         } else {
             self.raft.tick();
         }
+        self.scripts.expire(&self.clock, &mut self.outbox);
         let cut = self.raft.trim(self.applied());
         if !cut.is_empty() {
             self.outbox.discard(Box::new(cut));
@@ -255,14 +272,15 @@ impl Replica {
 /// Client requests.
 impl Replica {
     /// Submits a batch, whose outcome is returned by a later turn. Returns whether the batch was
-    /// appended to the log.
-    pub fn submit(&mut self, request: RequestId, batch: Batch) -> bool {
+    /// appended to the log or queued for it. Scripts need [`Replica::take_script_work`].
+    pub fn submit(&mut self, request: RequestId, mut batch: Batch) -> bool {
         // Leadership may be won and lost within one turn, and a request in between must still end.
         self.sync_leadership();
         // Blocked clients get available elements before a new request does.
         self.retry_blocked();
         let stamp = self.clock.stamp(self.limits);
         let level = self.proposal_level();
+        self.machine.keyspace().log_key_misses(&mut batch);
         if self.diverged_at().is_some() {
             self.outbox.redirect(request, self.raft.leader());
         } else if let Err(gated) = level.require(batch.required_level()) {
@@ -276,6 +294,9 @@ impl Replica {
             self.reads.submit(request, read, confirm, &mut self.raft, &mut self.outbox);
         } else if batch.size() > self.entry_bytes_max() {
             self.outbox.respond(request, Err(Error::Unavailable(Unavailable::TooLarge)));
+        } else if batch.has_scripts() && self.leader_term.is_some() {
+            self.scripts.submit(request, batch, &self.clock, &mut self.outbox);
+            return true;
         } else if let Some(dry_run) =
             self.machine.keyspace().foretell(&batch, stamp, self.limits.entries_on_loop())
         {
@@ -288,19 +309,26 @@ impl Replica {
     }
 
     /// Checks a write against the memory limit, adds the blocked clients that it may unblock, and
-    /// appends it. Returns whether it was appended.
+    /// appends it. While scripts run, holds it instead. Returns false if it was refused.
     fn propose(&mut self, request: RequestId, mut batch: Batch) -> bool {
-        let peers = self.monitor.peers();
-        if self.proposal_level() < FeatureLevel::V2
-            && self.leader_term.is_some()
-            && let Err(replies) =
-                self.memory.reserve(&batch, &self.raft, &self.machine, peers, self.limits)
-        {
+        if self.scripts.holds_writes() {
+            self.scripts.hold(request, batch);
+            return true;
+        }
+        if let Err(replies) = self.reserve_memory(&batch) {
             self.outbox.respond(request, Ok(replies));
             return false;
         }
         let served = self.blocked.attach(&mut batch, self.entry_bytes_max());
         self.append(request, batch, served)
+    }
+
+    /// Enforces the memory limit at feature level 1. At later levels, apply does.
+    fn reserve_memory(&mut self, batch: &Batch) -> Result<(), Vec<Reply>> {
+        if self.proposal_level() >= FeatureLevel::V2 || self.leader_term.is_none() {
+            return Ok(());
+        }
+        self.memory.reserve(batch, &self.raft, &self.machine, self.monitor.peers(), self.limits)
     }
 
     fn append(&mut self, request: RequestId, batch: Batch, served: Vec<RequestId>) -> bool {
@@ -319,10 +347,26 @@ impl Replica {
     /// Submits a blocking command. If it finds nothing, the client stays blocked until data
     /// arrives or [`Replica::stop_waiting`] is called.
     pub fn wait(&mut self, request: RequestId, call: Call, origin: u64) {
-        let mut batch = batch_of(&call);
+        self.block(request, call.into(), origin);
+    }
+
+    /// As [`Replica::wait`], with a database and a deduplication ID.
+    pub fn block(&mut self, request: RequestId, call: BlockedCall, origin: u64) {
+        let mut batch = Batch::attempt(&call);
         batch.set_origin(origin);
         self.blocked.insert(request, call);
         self.submit(request, batch);
+    }
+
+    /// Returns the call of a blocked client, with XREAD's `$` resolved, for a retry elsewhere.
+    #[must_use]
+    pub fn blocked_call(&self, request: RequestId) -> Option<&BlockedCall> {
+        self.blocked.call(request)
+    }
+
+    /// Names the local client of a forwarded request, as [`Batch::set_origin`] does on the leader.
+    pub fn set_forwarded_origin(&mut self, id: DedupId, origin: u64) {
+        self.machine.set_forwarded_origin(id, origin);
     }
 
     /// Unblocks a client. It gets the result of its attempt if one is in flight, or else nil.
@@ -340,16 +384,20 @@ impl Replica {
     fn retry_blocked(&mut self) {
         // A deposed leader redirects its blocked clients at the end of this turn.
         let leads = self.leader_term.is_some() && self.raft.role() == Role::Leader;
-        if !self.blocked.has_ready() || !leads || self.machine.is_offloaded() {
+        if !self.blocked.has_ready()
+            || !leads
+            || self.machine.is_offloaded()
+            || self.scripts.is_running()
+        {
             return;
         }
         let mut selection = Selection::default();
-        for lane in self.blocked.take_ready() {
-            match self.machine.keyspace().there_is(&lane) {
+        for queue in self.blocked.take_ready() {
+            match self.machine.keyspace().available(&queue) {
                 Ok(0) => {}
-                Ok(_) if lane.only_reads() => self.retry_stream_readers(&lane),
-                Ok(count) => self.blocked.select(&lane, count, &mut selection),
-                Err(error) => self.blocked.fail_lane(&lane, &error, &mut self.outbox),
+                Ok(_) if queue.lane.only_reads() => self.retry_stream_readers(&queue),
+                Ok(count) => self.blocked.select(&queue, count, &mut selection),
+                Err(error) => self.blocked.fail_lane(&queue, &error, &mut self.outbox),
             }
         }
         let mut batch = Batch::new();
@@ -362,12 +410,13 @@ impl Replica {
 
     /// Serves blocked `XREAD` clients from a stream that has changed. This needs no ReadIndex
     /// round: the change was committed in this leader's term, after the requests arrived.
-    fn retry_stream_readers(&mut self, lane: &Lane) {
+    fn retry_stream_readers(&mut self, queue: &WaitQueue) {
         let keyspace = self.machine.keyspace();
-        for request in self.blocked.queued_in(lane) {
-            let Some(call) = self.blocked.call(request) else { continue };
-            let [all_keys, this_key] = [call, &call.on(|key| key == lane.key)]
-                .map(|call| batch_of(call).into_parts(self.clock.stamp(self.limits)).0);
+        for request in self.blocked.queued_in(queue) {
+            let Some(blocked) = self.blocked.call(request) else { continue };
+            let narrowed = blocked.with_call(blocked.call.on(|key| key == queue.lane.key));
+            let [all_keys, this_key] = [blocked, &narrowed]
+                .map(|call| Batch::attempt(call).into_parts(self.clock.stamp(self.limits)).0);
             if !self.reads.admit_inline(request, &all_keys, keyspace, &self.blocked, self.limits) {
                 self.blocked.remove(request);
                 self.reads.offload(request, all_keys, keyspace, &self.clock);
@@ -382,11 +431,94 @@ impl Replica {
     }
 }
 
+/// Scripts.
+impl Replica {
+    /// Lets commands such as SCRIPT KILL reach the running script.
+    pub fn set_script_control(&mut self, control: Arc<dyn ScriptControl>) {
+        self.scripts.set_control(control);
+    }
+
+    /// Returns whether a job is on the script thread. Writes are held until it ends.
+    #[must_use]
+    pub fn is_running_scripts(&self) -> bool {
+        self.scripts.is_running()
+    }
+
+    /// Returns the next job for the script thread. Call it after every turn, and pass the job's
+    /// result to [`Replica::finish_scripts`].
+    pub fn take_script_work(&mut self) -> Option<ScriptWork> {
+        if !self.scripts.wants_to_start() || self.raft.is_transferring() {
+            return None;
+        }
+        let entry_bytes_max = self.entry_bytes_max();
+        self.scripts.start(&self.raft, &self.machine, &mut self.clock, self.limits, entry_bytes_max)
+    }
+
+    /// Appends the effects of a job. A turn must follow.
+    pub fn finish_scripts(&mut self, done: ScriptsDone) {
+        self.sync_leadership();
+        let mut results = self.scripts.finish(done).into_iter().peekable();
+        while let Some(result) = results.next_if(|result| result.after == self.raft.last()) {
+            self.propose_effects(result, results.peek().is_none());
+        }
+        // These saw effects that were refused, so they run again.
+        self.scripts.requeue(results.map(|result| result.queued));
+        self.confirm_script_reads();
+        self.release_held_writes();
+    }
+
+    fn propose_effects(&mut self, result: ScriptResult, is_last: bool) {
+        let ScriptResult { queued, after, stamp, evaluated } = result;
+        let (request, replies) = (queued.request, evaluated.replies);
+        let Some(mut effects) = evaluated.effects else {
+            return self.scripts.await_commit(after.index, request, replies);
+        };
+        if self.reserve_memory(&effects).is_err() {
+            return self.outbox.respond(request, Ok(queued.out_of_memory()));
+        }
+        // Later scripts of the job have not seen any pops, so only the last entry may add some.
+        let bytes_max = self.entry_bytes_max();
+        let served =
+            if is_last { self.blocked.attach(&mut effects, bytes_max) } else { Vec::new() };
+        if self.writes.propose(request, effects, served, stamp, &mut self.raft, &mut self.outbox) {
+            self.writes.set_replies_of_last(replies);
+        }
+    }
+
+    /// Confirms leadership for the scripts without effects whose input is now committed.
+    fn confirm_script_reads(&mut self) {
+        while let Some((request, replies)) = self.scripts.next_committed(self.applied()) {
+            let read = PendingRead::Evaluated(replies);
+            self.reads.submit(request, read, Raft::read, &mut self.raft, &mut self.outbox);
+            self.outbox.request_turn();
+        }
+    }
+
+    fn release_held_writes(&mut self) {
+        for (request, batch) in self.scripts.release_writes() {
+            // Blocked clients get available elements first, as in `submit`.
+            self.retry_blocked();
+            self.propose(request, batch);
+        }
+    }
+}
+
 /// Turns: applying entries and serving reads.
 impl Replica {
     /// Sets whether this turn records [`Turn::changes`].
     pub fn want_changes(&mut self, is_wanted: bool) {
         self.machine.set_observed(is_wanted);
+    }
+
+    /// Sets the subscribers for which pub/sub messages are recorded.
+    pub fn set_audience(&mut self, audience: Arc<dyn Audience>) {
+        self.machine.set_audience(audience);
+    }
+
+    /// Takes the messages of the entries applied so far. With an audience, call it after every turn
+    /// and deliver them before [`Turn::outcomes`].
+    pub fn take_messages(&mut self) -> Messages {
+        self.machine.take_messages()
     }
 
     /// Returns the wall-clock time at which a turn is due even without an event: zero if work is
@@ -397,7 +529,7 @@ impl Replica {
         if self.outbox.is_turn_requested() {
             return Some(0);
         }
-        self.leader_term?;
+        self.leader_term.filter(|_| !self.scripts.is_running())?;
         if self.blocked.has_ready() && !self.machine.is_offloaded() {
             return Some(0);
         }
@@ -422,8 +554,9 @@ impl Replica {
         if self.raft.role() == Role::Leader {
             self.sync_leadership();
         }
+        self.release_held_writes();
         self.decide_admin_requests();
-        if self.leader_term.is_some() {
+        if self.leader_term.is_some() && !self.scripts.is_running() {
             let Self { admin, raft, machine, monitor, clock, limits, .. } = self;
             admin.replicate_maxmemory(raft, machine.keyspace(), monitor.peers(), clock, *limits);
             self.expire_keys();
@@ -449,6 +582,7 @@ impl Replica {
         self.reads.redirect(&ready.refused, &self.raft, &mut self.outbox);
         self.serve_lease_reads(&ready.leased, now_us);
         self.sync_leadership();
+        self.confirm_script_reads();
         let changes = self.machine.take_changes();
         self.blocked.mark_ready(&changes);
         self.blocked.finish_attempts(self.machine.keyspace(), &mut self.outbox);
@@ -481,6 +615,7 @@ impl Replica {
             // All pending writes are of the old term, because `submit` calls this function first.
             self.writes.abandon_uncommitted(&self.raft, &mut self.outbox);
             self.blocked.redirect_queued(self.raft.leader(), &mut self.outbox);
+            self.scripts.redirect_all(self.raft.leader(), &mut self.outbox);
             // A follower learns of changes too late to keep client caches current.
             self.machine.mark_all_changed();
         }
@@ -591,7 +726,9 @@ impl Replica {
     /// no-op.
     fn finish_read(&mut self, request: RequestId, read: PendingRead, replies: Option<Vec<Reply>>) {
         match (replies, read) {
-            (Some(replies), _) => self.outbox.respond(request, Ok(replies)),
+            (Some(replies), _) | (None, PendingRead::Evaluated(replies)) => {
+                self.outbox.respond(request, Ok(replies))
+            }
             (None, PendingRead::ReadOnly(reads)) => {
                 self.blocked.remove(request);
                 self.reads.offload(request, reads, self.machine.keyspace(), &self.clock);
@@ -659,6 +796,8 @@ impl Replica {
         let keyspace = self.machine.keyspace();
         let mut health = self.monitor.health(&self.raft, keyspace, &self.clock, self.limits);
         self.memory.check(keyspace, self.monitor.peers(), &mut health);
+        health.databases = keyspace.view().databases().collect();
+        health.notify_keyspace_events = keyspace.cluster().notified_events.to_string();
         health
     }
 
@@ -705,6 +844,9 @@ impl Replica {
 
     /// Decides the operator requests whose reports have arrived or timed out.
     fn decide_admin_requests(&mut self) {
+        if self.scripts.is_running() {
+            return;
+        }
         for pending in self.admin.take_pending() {
             let request = pending.request();
             if self.leader_term.is_none() {

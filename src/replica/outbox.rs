@@ -1,5 +1,6 @@
 //! Outbox: collects the replica's request outcomes and garbage during one event-loop iteration.
 
+use raftkv_storage::keyspace::dedup::REPLIES_UNAVAILABLE;
 use raftkv_storage::keyspace::{Garbage, Reply};
 use raftkv_storage::outcome::Error;
 use raftkv_storage::types::NodeId;
@@ -26,6 +27,10 @@ pub(super) struct Outbox {
 
 impl Outbox {
     pub(super) fn respond(&mut self, request: RequestId, outcome: Outcome) {
+        // A duplicate without recorded replies must not look like a failure.
+        let is_unavailable =
+            matches!(outcome.as_deref(), Ok([reply]) if *reply == REPLIES_UNAVAILABLE);
+        let outcome = if is_unavailable { Err(Error::Unknown) } else { outcome };
         self.outcomes.push((request, outcome));
     }
 

@@ -11,11 +11,11 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use raftkv_storage::keyspace::command::{Batch, Reads, Stamp};
-use raftkv_storage::keyspace::waits::Call;
+use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::keyspace::{Cost, Foretold, Keyspace, Reply, View};
 use raftkv_storage::types::{Index, NodeId, Term};
 
-use super::blocked::{BlockedClients, batch_of};
+use super::blocked::BlockedClients;
 use super::clock::Clock;
 use super::outbox::{Outbox, RequestId};
 use crate::limits::Limits;
@@ -30,6 +30,8 @@ pub(super) enum PendingRead {
     ReadOnly(Reads),
     /// A batch whose writes had no effect in a dry run, with the result of that run.
     NoopWrite(Batch, Foretold),
+    /// The replies of scripts without effects.
+    Evaluated(Vec<Reply>),
 }
 
 /// Confirmed, expensive reads and the view to run them on, for a worker thread.
@@ -136,7 +138,8 @@ impl PendingReads {
         self.cost = 0;
     }
 
-    /// Runs a read. Returns `None` if it must be offloaded, or is no longer a no-op write.
+    /// Runs a read. Returns `None` if it must be offloaded, is no longer a no-op write, or already
+    /// has its replies.
     pub(super) fn execute(
         &mut self,
         request: RequestId,
@@ -153,6 +156,7 @@ impl PendingReads {
             PendingRead::NoopWrite(batch, dry_run) => dry_run.take(keyspace).or_else(|| {
                 keyspace.read_idle(batch, clock.stamp(limits), limits.entries_on_loop())
             }),
+            PendingRead::Evaluated(_) => None,
         }
     }
 
@@ -191,9 +195,11 @@ impl PendingReads {
 }
 
 /// Probes whether a blocking stream read would return too many entries for the event loop.
-fn has_large_reply(call: &Call, keyspace: &Keyspace) -> bool {
+fn has_large_reply(blocked: &BlockedCall, keyspace: &Keyspace) -> bool {
+    let call = &blocked.call;
     let count = (INLINE_STREAM_ENTRIES_MAX / call.waited_keys().len().max(1)).max(1);
-    let (probe, _) = batch_of(&call.counted(count)).into_parts(Stamp::new(0, 0));
+    let (probe, _) =
+        Batch::attempt(&blocked.with_call(call.counted(count))).into_parts(Stamp::new(0, 0));
     match &keyspace.read(&probe, 0)[..] {
         [Reply::ByKey(found)] => found.iter().any(|(_, entries)| match entries {
             Reply::Array(entries) => entries.len() >= count,

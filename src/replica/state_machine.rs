@@ -14,10 +14,14 @@
 //! Until `finish`, reads and snapshots see the state before entry 6. A snapshot from the leader is
 //! installed at once, and the keyspace that the worker returns is then discarded.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use raftkv_storage::keyspace::Keyspace;
 use raftkv_storage::keyspace::changes::{Change, NOBODY};
+use raftkv_storage::keyspace::command::decode;
+use raftkv_storage::keyspace::dedup::DedupId;
+use raftkv_storage::keyspace::pubsub::{Audience, Messages};
 use raftkv_storage::types::{Entry, EntryId, Index, Payload, SnapshotMeta};
 
 use super::outbox::Outbox;
@@ -59,7 +63,6 @@ fn apply(
 ) -> Applied {
     let reads = write.as_ref().map(PendingWrite::leading_reads).filter(|reads| !reads.is_empty());
     let read_replies = reads.map(|reads| keyspace.read(reads, clock_ms)).unwrap_or_default();
-    keyspace.changes().attribute(write.as_ref().map_or(NOBODY, PendingWrite::origin));
     let replies = match &entry.payload {
         Payload::Command(payload) if write.is_some() => keyspace.apply(entry.id.index, payload),
         Payload::Command(payload) => {
@@ -101,8 +104,11 @@ pub(super) struct StateMachine {
     staged: Option<(SnapshotMeta, Keyspace)>,
     /// Whether the replica's caller wants the changed keys.
     is_observed: bool,
-    /// Changes collected when the worker finished, for the next turn.
+    /// Changes and messages collected when the worker finished, for the next turn.
     changes: Vec<Change>,
+    messages: Messages,
+    /// The sequence number and client of this node's last forwarded request, by session and slot.
+    forwarded_origins: BTreeMap<(u64, u16), (u64, u64)>,
 }
 
 impl StateMachine {
@@ -114,6 +120,8 @@ impl StateMachine {
             staged: None,
             is_observed: false,
             changes: Vec::new(),
+            messages: Messages::default(),
+            forwarded_origins: BTreeMap::new(),
         }
     }
 
@@ -189,7 +197,26 @@ impl StateMachine {
         write: Option<PendingWrite>,
         clock_ms: u64,
     ) -> Applied {
+        let origin = self.origin(entry, write.as_ref()).unwrap_or(NOBODY);
+        self.keyspace.changes().attribute(origin);
         apply(&mut self.keyspace, entry, write, clock_ms)
+    }
+
+    pub(super) fn set_forwarded_origin(&mut self, id: DedupId, origin: u64) {
+        self.forwarded_origins.insert((id.session, id.slot), (id.sequence, origin));
+    }
+
+    /// Returns the client of this node that sent an entry's request.
+    fn origin(&self, entry: &Entry, write: Option<&PendingWrite>) -> Option<u64> {
+        match (write, &entry.payload) {
+            (Some(write), _) => Some(write.origin()),
+            (None, Payload::Command(payload)) if self.is_observed => {
+                let id = decode(payload).ok()?.1.dedup_id()?;
+                let (sequence, origin) = *self.forwarded_origins.get(&(id.session, id.slot))?;
+                (sequence == id.sequence).then_some(origin)
+            }
+            _ => None,
+        }
     }
 
     /// Packs an entry and the keyspace for a worker thread. A read-only copy stays here.
@@ -200,7 +227,9 @@ impl StateMachine {
         clock_ms: u64,
     ) -> Work {
         self.offloaded = Some(entry.id);
-        Work { entry, write, clock_ms, keyspace: self.keyspace.lend() }
+        let mut keyspace = self.keyspace.lend();
+        keyspace.changes().attribute(self.origin(&entry, write.as_ref()).unwrap_or(NOBODY));
+        Work { entry, write, clock_ms, keyspace }
     }
 
     /// Takes the keyspace back from the worker, unless a snapshot has replaced it.
@@ -209,6 +238,7 @@ impl StateMachine {
         if self.offloaded == Some(applied.entry) {
             self.offloaded = None;
             std::mem::swap(&mut self.keyspace, &mut keyspace);
+            keyspace.messages().drain_into(&mut self.messages);
             self.changes.append(&mut keyspace.changes().take());
             self.changes.append(&mut self.keyspace.changes().take());
         } else {
@@ -239,6 +269,8 @@ impl StateMachine {
         let mut old = std::mem::replace(&mut self.keyspace, keyspace);
         std::mem::swap(self.keyspace.changes(), old.changes());
         self.keyspace.changes().begin_anew();
+        std::mem::swap(self.keyspace.messages(), old.messages());
+        self.keyspace.messages().note_gap();
         outbox.discard(Box::new(old));
     }
 
@@ -264,6 +296,15 @@ impl StateMachine {
     pub(super) fn take_changes(&mut self) -> Vec<Change> {
         self.changes.append(&mut self.keyspace.changes().take());
         std::mem::take(&mut self.changes)
+    }
+
+    pub(super) fn set_audience(&mut self, audience: Arc<dyn Audience>) {
+        self.keyspace.messages().set_audience(audience);
+    }
+
+    pub(super) fn take_messages(&mut self) -> Messages {
+        self.keyspace.messages().drain_into(&mut self.messages);
+        std::mem::take(&mut self.messages)
     }
 
     /// Moves large deleted values to the outbox.

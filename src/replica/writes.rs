@@ -23,6 +23,8 @@ pub(super) struct PendingWrite {
     reads: Reads,
     /// The blocked clients that the entry serves. Its last replies are theirs.
     served: Vec<RequestId>,
+    /// The replies of a request with scripts, whose entry holds only its effects.
+    evaluated: Option<Vec<Reply>>,
 }
 
 impl PendingWrite {
@@ -79,7 +81,14 @@ impl PendingWrites {
         let payload = payload.expect("a batch with writes has a payload");
         match raft.propose(payload) {
             Ok(entry) => {
-                self.queue.push_back(PendingWrite { entry, request, origin, reads, served });
+                self.queue.push_back(PendingWrite {
+                    entry,
+                    request,
+                    origin,
+                    reads,
+                    served,
+                    evaluated: None,
+                });
                 true
             }
             Err(error) => {
@@ -89,6 +98,11 @@ impl PendingWrites {
                 false
             }
         }
+    }
+
+    /// Sets the replies of the write that was just proposed, in place of those of its entry.
+    pub(super) fn set_replies_of_last(&mut self, replies: Vec<Reply>) {
+        self.queue.back_mut().expect("a write was just proposed").evaluated = Some(replies);
     }
 
     /// Appends an entry that only advances log time.
@@ -135,7 +149,7 @@ impl PendingWrites {
             read_replies.extend(replies);
             replies = read_replies;
         }
-        outbox.respond(write.request, Ok(replies));
+        outbox.respond(write.request, Ok(write.evaluated.unwrap_or(replies)));
     }
 
     /// Ends the uncommitted writes as unknown, after a loss of leadership. Committed writes still
