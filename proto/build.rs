@@ -3,7 +3,12 @@
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(
-        ["proto/raft.proto", "proto/report.proto", "proto/settings.proto"],
+        [
+            "proto/raft.proto",
+            "proto/report.proto",
+            "proto/settings.proto",
+            "proto/subscriptions.proto",
+        ],
         ["proto"],
     )?;
     tonic_prost_build::configure().bytes(".").compile_fds(descriptors)?;

@@ -11,7 +11,9 @@ mod kv;
 mod large;
 pub mod pace;
 pub mod resp;
+pub mod script_monitor;
 mod status;
+pub mod subscriptions;
 
 pub use raftkv_storage::health::{AdminAction, Alarm, Health, PeerHealth};
 pub use raftkv_storage::outcome::{Error, Unavailable};

@@ -22,6 +22,7 @@ mod reports;
 mod request;
 mod settings;
 mod snapshots;
+mod subscriptions;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -15,5 +15,8 @@ mod large_values;
 mod long_commands;
 mod memory;
 mod operator;
+mod pubsub;
 mod repair;
+mod scripts;
+mod sentinel;
 mod tracking;

@@ -8,18 +8,23 @@ use crate::sources::{assert_none, production};
 /// The layers of a folder, from top to bottom. A module imports only modules that are listed
 /// after it. The folder's `mod.rs` is above all of them.
 const LAYERS: &[(&str, &str)] = &[
-    ("src", "cli node transport config persist replica limits raft vital allocator"),
+    ("src", "cli node transport config persist lua router replica limits raft vital allocator"),
     ("storage/src/keyspace", "engine commands spec rdb db values primitives"),
-    ("frontends/src/resp", "server connection commands session shared errors options codec"),
+    (
+        "frontends/src/resp",
+        "sentinel server connection commands session shared errors options codec",
+    ),
 ];
 
 /// Folders whose modules have no fixed order, but must not import each other in a cycle.
 const ACYCLIC: &[&str] = &[
     "src/cli",
+    "src/lua",
     "src/node",
     "src/node/driver",
     "src/node/group_commit",
     "src/replica",
+    "src/router",
     "src/transport",
     "storage/src",
     "storage/src/keyspace/commands",
@@ -32,7 +37,7 @@ const ACYCLIC: &[&str] = &[
 ];
 
 /// The code that the simulator relies on to be a pure function of its inputs.
-const DETERMINISTIC: &[&str] = &["src/raft", "src/replica", "storage/src/keyspace"];
+const DETERMINISTIC: &[&str] = &["src/raft", "src/replica", "src/router", "storage/src/keyspace"];
 
 #[test]
 fn imports_point_down() {
@@ -95,7 +100,10 @@ fn deterministic_layers_use_no_io_clock_or_randomness() {
 
 #[test]
 fn replica_and_raft_do_not_use_the_frontends() {
-    assert_none(uses(&production(&["src/raft", "src/replica", "src/persist"]), "raftkv_frontends"));
+    assert_none(uses(
+        &production(&["src/raft", "src/replica", "src/router", "src/persist"]),
+        "raftkv_frontends",
+    ));
 }
 
 #[test]

@@ -22,6 +22,7 @@ mod commands;
 mod connection;
 pub mod errors;
 mod options;
+pub mod sentinel;
 mod server;
 mod session;
 mod shared;

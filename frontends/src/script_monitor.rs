@@ -1,0 +1,1 @@
+//! Script settings and statistics, shared with the script thread.

@@ -1,0 +1,1 @@
+//! Subscriber counts of this node and its peers.

@@ -1,0 +1,1 @@
+//! Time and memory budget of library functions.

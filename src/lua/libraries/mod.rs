@@ -1,0 +1,1 @@
+//! Lua libraries that are implemented in Rust.

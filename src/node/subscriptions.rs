@@ -1,0 +1,1 @@
+//! Exchange of subscriber counts between nodes.

@@ -1,0 +1,1 @@
+//! Request routing: forwarding to the leader, with retries.

@@ -1,0 +1,1 @@
+//! Pub/sub across nodes.
