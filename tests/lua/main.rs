@@ -1,0 +1,3 @@
+//! Lua scripting, tested in process.
+
+mod libraries;
