@@ -30,6 +30,9 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// the others choose another.
 pub const ONE_LEADER: &str = "--election-timeout-ms=2000";
 
+/// The flag with which any node serves any request.
+pub const FORWARD: &str = "--routing=forward";
+
 /// Waits until `probe` returns something, and fails with `what` when it takes too long.
 pub fn wait_for<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + TIMEOUT;
@@ -113,9 +116,15 @@ pub struct Cluster {
 impl Cluster {
     /// Starts `size` nodes with small log segments and `extra` flags.
     pub fn start(size: usize, extra: &[&str]) -> Self {
+        let mut cluster = Self::stopped(size, extra);
+        cluster.start_all();
+        cluster
+    }
+
+    /// As [`Cluster::start`], but no node runs yet, so that each can be given flags of its own.
+    pub fn stopped(size: usize, extra: &[&str]) -> Self {
         let mut cluster = Self::on(vec![Host::default(); size], tempfile::tempdir().unwrap());
         cluster.connect_directly(extra);
-        cluster.start_all();
         cluster
     }
 
@@ -210,6 +219,7 @@ impl Cluster {
                 let node = &self.nodes[*at];
                 let Some(mut resp) = node.try_resp() else { return false };
                 resp.call(&["SET", "leader?", "yes"]) == Ok(Value::Simple("OK".into()))
+                    && (!node.forwards() || node.leads())
             })
         })
     }
@@ -259,6 +269,23 @@ impl Node {
     /// Starts the node with this flag from now on.
     pub fn add_flag(&mut self, flag: &str) {
         self.flags.push(flag.to_owned());
+    }
+
+    /// Starts the node with a Sentinel listener from now on, and returns its port.
+    pub fn add_sentinel(&mut self) -> u16 {
+        let port = free_port();
+        self.add_flag(&format!("--sentinel-port={port}"));
+        port
+    }
+
+    /// Returns whether the node accepts writes as a follower.
+    fn forwards(&self) -> bool {
+        self.flags.iter().any(|flag| flag == FORWARD || flag == "forward")
+    }
+
+    /// Returns whether the node reports that it is the leader.
+    pub fn leads(&self) -> bool {
+        self.status().is_some_and(|status| status["role"] == "leader")
     }
 
     /// Starts the node without this flag from now on.
