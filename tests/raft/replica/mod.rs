@@ -3,8 +3,12 @@
 mod blocking;
 mod blocking_streams;
 mod clocks;
+mod databases;
+mod dedup;
 mod long_entries;
 mod memory;
+mod messages;
 mod noop_writes;
 mod reports;
 mod requests;
+mod scripts;

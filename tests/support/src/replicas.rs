@@ -7,8 +7,9 @@ use raftkv::replica::{Checkpoint, Outcome, Polled, Replica, RequestId, Settings,
 use raftkv_frontends::AdminAction;
 use raftkv_storage::keyspace::changes::Change;
 use raftkv_storage::keyspace::command::{self, Batch};
-use raftkv_storage::keyspace::waits::Call;
-use raftkv_storage::keyspace::{Keyspace, Reply};
+use raftkv_storage::keyspace::dedup::DedupId;
+use raftkv_storage::keyspace::waits::{BlockedCall, Call};
+use raftkv_storage::keyspace::{DbIndex, Keyspace, Reply};
 use raftkv_storage::types::{Configuration, Entry, NodeId};
 
 /// The correct time at the start of a cluster that exchanges reports.
@@ -18,12 +19,15 @@ pub fn node(name: &str) -> NodeId {
     name.parse().unwrap()
 }
 
-/// Parses `SET k v; GET k` into a batch.
+/// Parses `SET k v; GET k` into a batch. SELECT adds no reply.
 pub fn batch(commands: &str) -> Batch {
     let mut batch = Batch::default();
     for command in commands.split(';') {
         let words: Vec<&[u8]> = command.split_whitespace().map(str::as_bytes).collect();
-        batch.push(command::lookup(words[0]).unwrap(), &words[1..]);
+        match words[..] {
+            [b"SELECT", db] => batch.select(DbIndex::parse(db).unwrap()),
+            _ => batch.push(command::lookup(words[0]).unwrap(), &words[1..]),
+        }
     }
     batch
 }
@@ -41,6 +45,15 @@ pub fn pair(key: &str, value: &str) -> Outcome {
 pub fn led() -> (Cluster, NodeId) {
     let mut cluster = Cluster::with(&["A", "B", "C"], &Options::default());
     let leader = cluster.elect();
+    (cluster, leader)
+}
+
+/// Returns a cluster of three at the latest feature level, and its leader.
+pub fn upgraded() -> (Cluster, NodeId) {
+    let mut cluster = Cluster::reporting(&[0; 3]);
+    let leader = cluster.elect();
+    cluster.administer(leader, AdminAction::Upgrade).unwrap();
+    cluster.tick(20);
     (cluster, leader)
 }
 
@@ -265,9 +278,17 @@ impl Cluster {
     }
 
     pub fn submit(&mut self, to: NodeId, commands: &str) -> RequestId {
+        self.submit_batch(to, batch(commands))
+    }
+
+    pub fn replica(&mut self, id: NodeId) -> &mut Replica {
+        self.replicas.get_mut(&id).unwrap()
+    }
+
+    pub fn submit_batch(&mut self, to: NodeId, batch: Batch) -> RequestId {
         self.next += 1;
         let request = RequestId(self.next);
-        self.replicas.get_mut(&to).unwrap().submit(request, batch(commands));
+        self.replicas.get_mut(&to).unwrap().submit(request, batch);
         request
     }
 
@@ -278,13 +299,25 @@ impl Cluster {
         request
     }
 
-    /// Asks for a command that waits.
+    /// Submits a blocking command.
     pub fn begin_wait(&mut self, at: NodeId, command: &str) -> RequestId {
+        self.block(at, command, 0, None)
+    }
+
+    /// Submits a blocking command with a database and a deduplication ID.
+    pub fn block(
+        &mut self,
+        at: NodeId,
+        command: &str,
+        db: u8,
+        dedup_id: Option<DedupId>,
+    ) -> RequestId {
         self.next += 1;
         let request = RequestId(self.next);
         let words: Vec<&[u8]> = command.split_whitespace().map(str::as_bytes).collect();
         let call = Call::new(command::lookup(words[0]).unwrap(), &words[1..]);
-        self.replicas.get_mut(&at).unwrap().wait(request, call, 0);
+        let db = DbIndex::new(db).unwrap();
+        self.replica(at).block(request, BlockedCall { call, db, dedup_id }, 0);
         request
     }
 
@@ -296,9 +329,28 @@ impl Cluster {
     }
 
     pub fn run(&mut self, to: NodeId, commands: &str) -> Outcome {
-        let request = self.submit(to, commands);
+        self.run_batch(to, batch(commands))
+    }
+
+    pub fn run_batch(&mut self, to: NodeId, batch: Batch) -> Outcome {
+        let request = self.submit_batch(to, batch);
         self.settle();
         self.outcome(request).expect("it ended").clone()
+    }
+
+    /// Checks that all replicas reach the same state, and that it survives a snapshot.
+    pub fn assert_converges(&mut self) {
+        self.cut_off.clear();
+        self.tick(50);
+        let mut digests = BTreeSet::new();
+        for replica in self.replicas.values() {
+            let mut bytes = Vec::new();
+            replica.view().write_to(&mut bytes).unwrap();
+            let restored = Keyspace::read_from(&mut &bytes[..]).unwrap();
+            assert_eq!(restored.cluster(), replica.keyspace().cluster());
+            digests.extend([replica.view().digest(), restored.view().digest()]);
+        }
+        assert_eq!(digests.len(), 1);
     }
 
     pub fn set_wall(&mut self, id: NodeId, wall_ms: u64) {

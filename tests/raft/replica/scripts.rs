@@ -1,0 +1,181 @@
+//! Script scheduling and effects replication, with a minimal interpreter in place of Lua.
+
+use raftkv_storage::keyspace::Reply::{self, Integer, Null};
+use raftkv_storage::keyspace::admin::AdminEntry;
+use raftkv_storage::keyspace::command::{Batch, Spec, Stamp, lookup};
+use raftkv_storage::keyspace::script::{Aborted, Host, Interpreter, Speculation};
+use raftkv_storage::keyspace::{DbIndex, FeatureLevel};
+use raftkv_storage::outcome::{Error, Unavailable};
+use raftkv_storage::types::NodeId;
+use raftkv_test_support::generators::{self, Generator};
+use raftkv_test_support::keyspace::{Db, Random, push, seed};
+use raftkv_test_support::replicas::{Cluster, bulk, led, pair, upgraded};
+
+use super::dedup::{id, tagged};
+
+/// Runs `EVAL s 0 command | command …`, and returns the last reply.
+struct Steps;
+
+impl Interpreter for Steps {
+    fn execute(
+        &mut self,
+        _: &'static Spec,
+        args: &[&[u8]],
+        host: &mut Host<'_>,
+    ) -> Result<Reply, Aborted> {
+        args[2..].split(|arg| arg == b"|").try_fold(Null, |last, words| {
+            match words.first().and_then(|name| lookup(name)) {
+                Some(spec) => host.call(spec, &words[1..]),
+                None if words == [b"ABORT"] => Err(Aborted(Reply::error("ERR aborted"))),
+                None => Ok(last),
+            }
+        })
+    }
+}
+
+/// Runs the queued scripts as one job.
+pub(super) fn evaluate(cluster: &mut Cluster, leader: NodeId) {
+    let work = cluster.replica(leader).take_script_work().unwrap();
+    cluster.replica(leader).finish_scripts(work.run(&mut Steps, || false));
+    cluster.settle();
+}
+
+#[test]
+fn script_sees_uncommitted_writes_and_holds_later_ones() {
+    for (mut cluster, leader) in [led(), upgraded()] {
+        let before = cluster.submit(leader, "INCR n");
+        let script = cluster.submit(leader, "EVAL s 0 INCR n");
+        let work = cluster.replica(leader).take_script_work().unwrap();
+        let after = cluster.submit(leader, "INCR n");
+        let term = cluster.replica(leader).raft().term();
+        cluster.tick(200);
+        assert_eq!(cluster.run(leader, "GET n"), Ok(vec![bulk("1")]));
+        cluster.replica(leader).finish_scripts(work.run(&mut Steps, || false));
+        cluster.assert_converges();
+        for (count, request) in (1..).zip([before, script, after]) {
+            assert_eq!(cluster.outcome(request), Some(&Ok(vec![Integer(count)])));
+        }
+        assert_eq!(cluster.replica(leader).raft().term(), term);
+    }
+}
+
+#[test]
+fn aborted_script_loses_only_its_own_writes() {
+    let (mut cluster, leader) = upgraded();
+    cluster.submit(leader, "EVAL s 0 INCR n");
+    let request = cluster.submit(leader, "GET n; INCR n; EVAL s 0 FLUSHALL | ABORT; INCR n");
+    evaluate(&mut cluster, leader);
+    let replies = vec![bulk("1"), Integer(2), Reply::error("ERR aborted"), Integer(3)];
+    assert_eq!(cluster.outcome(request), Some(&Ok(replies)));
+    assert_eq!(cluster.run(leader, "GET n"), Ok(vec![bulk("3")]));
+}
+
+#[test]
+fn script_without_writes_needs_no_entry_but_a_majority() {
+    let (mut cluster, leader) = upgraded();
+    let last = cluster.replica(leader).raft().last();
+    let confirmed = cluster.submit(leader, "EVAL s 0 GET k");
+    evaluate(&mut cluster, leader);
+    assert_eq!(cluster.outcome(confirmed), Some(&Ok(vec![Null])));
+    assert_eq!(cluster.replica(leader).raft().last(), last);
+
+    cluster.cut_off.insert(leader);
+    let [stale, _, dirty] = ["GET k", "SET k v", "GET k"]
+        .map(|command| cluster.submit(leader, &format!("EVAL s 0 {command}")));
+    evaluate(&mut cluster, leader);
+    cluster.tick(200);
+    assert_eq!([stale, dirty].map(|read| cluster.outcome(read)), [Some(&Err(Error::NoLeader)); 2]);
+}
+
+#[test]
+fn job_of_a_deposed_leader_is_not_done() {
+    let (mut cluster, old) = upgraded();
+    let script = cluster.submit(old, "EVAL s 0 INCR n");
+    let work = cluster.replica(old).take_script_work().unwrap();
+    let held = cluster.submit(old, "INCR n");
+    cluster.cut_off.insert(old);
+    cluster.tick(200);
+    cluster.replica(old).finish_scripts(work.run(&mut Steps, || false));
+    cluster.assert_converges();
+    assert_eq!(
+        [script, held].map(|write| cluster.outcome(write)),
+        [Some(&Err(Error::NoLeader)); 2]
+    );
+    assert!(cluster.replica(old).view().is_empty());
+}
+
+#[test]
+fn script_that_waits_too_long_is_refused() {
+    let (mut cluster, leader) = upgraded();
+    cluster.submit(leader, "EVAL s 0 INCR n");
+    let _running = cluster.replica(leader).take_script_work().unwrap();
+    let queued = cluster.submit(leader, "EVAL s 0 INCR n");
+    cluster.tick(900);
+    assert_eq!(cluster.outcome(queued), Some(&Err(Error::Unavailable(Unavailable::Busy))));
+}
+
+#[test]
+fn retried_script_runs_once() {
+    let (mut cluster, old) = upgraded();
+    let script = |attempt| tagged("EVAL s 0 INCR n | GET n", id(1, attempt));
+    cluster.submit_batch(old, script(0));
+    let in_same_job = cluster.submit_batch(old, script(1));
+    evaluate(&mut cluster, old);
+    cluster.cut_off.insert(old);
+    let new = cluster.elect();
+    let after_failover = cluster.submit_batch(new, script(2));
+    evaluate(&mut cluster, new);
+    for request in [in_same_job, after_failover] {
+        assert_eq!(cluster.outcome(request), Some(&Ok(vec![bulk("1")])));
+    }
+    assert_eq!(cluster.run(new, "GET n"), Ok(vec![bulk("1")]));
+}
+
+#[test]
+fn blocked_client_is_served_after_the_whole_script() {
+    let (mut cluster, leader) = upgraded();
+    let blocked = cluster.wait(leader, "BLPOP q 0");
+    let script = cluster.submit(leader, "EVAL s 0 LPUSH q a | LPUSH q b");
+    evaluate(&mut cluster, leader);
+    assert_eq!(cluster.outcome(script), Some(&Ok(vec![Integer(2)])));
+    assert_eq!(cluster.outcome(blocked), Some(&pair("q", "b")));
+}
+
+fn random_batch(generator: &mut Generator, random: &mut Random, databases: usize) -> Batch {
+    let mut batch = Batch::new();
+    for _ in 0..3 {
+        let mut words = ["EVAL", "s", "0"].map(Vec::from).to_vec();
+        for _ in 0..random.below(5) {
+            words.extend(generator.draw(random).into_iter().chain(["|".into()]));
+        }
+        words.extend(random.one_in(4).then(|| "ABORT".into()));
+        batch.select(DbIndex::new(random.below(databases)).unwrap());
+        push(&mut batch, &words.iter().map(Vec::as_slice).collect::<Vec<_>>());
+    }
+    batch
+}
+
+#[test]
+fn applying_effects_reproduces_the_speculative_state() {
+    let mut random = Random::for_part(seed(), "effects");
+    for (level, databases, maxmemory) in [(1, 1, 0), (2, 1, 600), (3, 2, 0), (3, 2, 600)] {
+        for mut generator in generators::all() {
+            let mut db = Db::new();
+            db.execute(AdminEntry::Upgrade(FeatureLevel(level)).batch());
+            db.execute(AdminEntry::SetMaxmemory(Some(maxmemory)).batch());
+            let mut speculation = Speculation::new(&db.keyspace);
+            for step in 0..30 {
+                let batch = random_batch(&mut generator, &mut random, databases);
+                let (index, stamp) = (db.index + 1, Stamp::new(db.now + 700 * step, random.next()));
+                let evaluated = speculation.evaluate(&batch, index, stamp, 1 << 20, &mut Steps);
+                if let Some(effects) = evaluated.effects {
+                    db.keyspace.apply_unheard(index, &effects.into_parts(stamp).1.unwrap());
+                    db.index = index;
+                }
+                let [tip, applied] = [speculation.tip(), &db.keyspace]
+                    .map(|keyspace| (keyspace.view().digest(), keyspace.used_memory()));
+                assert_eq!(tip, applied, "{} at level {level}, step {step}", generator.name);
+            }
+        }
+    }
+}
