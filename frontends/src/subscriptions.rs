@@ -1,1 +1,0 @@
-//! Subscriber counts of this node and its peers.
