@@ -5,19 +5,34 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use raftkv_storage::health::{AdminAction, Health};
-use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::changes::Change;
-use raftkv_storage::keyspace::command::Batch;
-use raftkv_storage::keyspace::waits::Call;
+use raftkv_storage::keyspace::command::{Batch, Spec};
+use raftkv_storage::keyspace::pubsub::Messages;
+use raftkv_storage::keyspace::waits::{BlockedCall, Call};
+use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
 use raftkv_storage::outcome::Error;
 use tokio::sync::{oneshot, watch};
 
 use crate::client_id::ClientId;
 use crate::cluster::Cluster;
+use crate::script_monitor::ScriptMonitor;
 use crate::status::{Followers, Status};
+use crate::subscriptions::Directory;
 
 /// The future of a call to the store.
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;
+
+/// How a node that is not the leader handles requests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Routing {
+    /// It refers the client to the leader, with MOVED or HTTP status 409. The store forwards only
+    /// batches marked with [`Batch::set_forwardable`].
+    #[default]
+    Redirect,
+    /// It serves every request like a standalone primary. The store forwards writes to the leader
+    /// and retries them through an election.
+    Forward,
+}
 
 /// The store, as a frontend sees it.
 ///
@@ -63,6 +78,49 @@ pub trait Kv: Send + Sync + 'static {
         self.wait(call, origin, begun, stop)
     }
 
+    /// Like [`Kv::wait_for`], in any database. The frontends call this method; a store with one
+    /// database can keep the default.
+    fn block(
+        &self,
+        client: ClientId,
+        call: BlockedCall,
+        origin: u64,
+        begun: oneshot::Sender<()>,
+        stop: oneshot::Receiver<()>,
+    ) -> Pending<'_, Reply> {
+        if call.db != DbIndex::ZERO {
+            return Box::pin(async {
+                Ok(Reply::error("ERR this store blocks only in database 0"))
+            });
+        }
+        self.wait_for(client, call.call, origin, begun, stop)
+    }
+
+    /// Returns the routing mode, which never changes.
+    fn routing(&self) -> Routing {
+        Routing::Redirect
+    }
+
+    /// Returns the feature level that this node has applied, without waiting. After a linearizable
+    /// read it is at least the level that the read saw.
+    fn feature_level(&self) -> FeatureLevel {
+        FeatureLevel::V1
+    }
+
+    /// Returns the directory of subscribers. A store that supports pub/sub returns the same one
+    /// every time.
+    fn subscriptions(&self) -> Arc<Directory> {
+        Arc::default()
+    }
+
+    /// Returns the state and settings of the script thread, if the store runs scripts.
+    fn script_monitor(&self) -> Option<Arc<ScriptMonitor>> {
+        None
+    }
+
+    /// Registers the handler of the session commands that scripts call.
+    fn serve_script_calls(&self, _calls: Arc<dyn SessionCalls>) {}
+
     /// Returns the cluster as this node sees it, and a way to wait for changes of role, leader, or
     /// liveness.
     fn cluster(&self) -> watch::Receiver<Arc<Cluster>>;
@@ -74,7 +132,7 @@ pub trait Kv: Send + Sync + 'static {
     /// Returns the commit index, and a subscription to the followers' progress.
     fn followers(&self) -> Pending<'_, Followers>;
 
-    /// Registers the observer of key changes. Call it at most once per store.
+    /// Registers the observer of key changes and messages. Call it at most once per store.
     fn observe(&self, observer: Arc<dyn Observer>);
 
     /// Returns the node's health, if the store tracks it.
@@ -89,7 +147,20 @@ pub trait Kv: Send + Sync + 'static {
     }
 }
 
-/// A subscriber to key changes, used to invalidate client-side caches.
+/// Executes the commands of a script that the frontend implements, such as INFO and PUBSUB.
+pub trait SessionCalls: Send + Sync {
+    /// Executes a session command. `args` excludes the command's name and includes a subcommand's.
+    ///
+    /// It may call [`Kv::status`], [`Kv::health`] and [`Kv::followers`], which must therefore not
+    /// wait for the script.
+    fn call(
+        &self,
+        spec: &'static Spec,
+        args: Vec<Vec<u8>>,
+    ) -> Pin<Box<dyn Future<Output = Reply> + Send + '_>>;
+}
+
+/// A receiver of key changes, for client-side caches, and of pub/sub messages.
 pub trait Observer: fmt::Debug + Send + Sync {
     /// Returns whether changes must be recorded. The store checks this before executing submitted
     /// batches, so an observer that is watching before a read sees every change after it.
@@ -98,4 +169,9 @@ pub trait Observer: fmt::Debug + Send + Sync {
     /// Receives changes before their writers get a reply. Runs on the store's thread and must not
     /// block.
     fn changed(&self, changes: &[Change]);
+
+    /// Receives the messages of applied entries in log order, whatever [`Observer::is_watching`]
+    /// returns, and before the reply to any read that sees those entries. Runs on the store's
+    /// thread and must not block.
+    fn published(&self, _messages: Messages) {}
 }

@@ -20,5 +20,5 @@ pub use raftkv_storage::outcome::{Error, Unavailable};
 
 pub use client_id::ClientId;
 pub use cluster::{Cluster, Member, Role};
-pub use kv::{Kv, Observer, Pending};
+pub use kv::{Kv, Observer, Pending, Routing, SessionCalls};
 pub use status::{Follower, Followers, Lease, PeerStatus, Status};
