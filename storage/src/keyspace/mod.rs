@@ -96,6 +96,7 @@ pub mod script {
     pub use super::db::scripts::{Libraries, ScriptChange, ScriptStore, Sha};
     pub use super::engine::script::host::{Aborted, Host};
     pub use super::engine::script::speculation::{Evaluated, Interpreter, Speculation};
+    pub use super::rdb::functions::{dump_libraries, parse_libraries};
 }
 
 /// Redis Cluster hash slots.

@@ -1,4 +1,4 @@
-//! Redis' RDB serialisation of single values, version 10, for DUMP and RESTORE.
+//! Redis' RDB serialisation of values and function libraries, version 10, for DUMP and RESTORE.
 //!
 //! Payloads are interchangeable with Redis 7.0. Each type is written in a simple encoding that
 //! Redis accepts; older encodings are also read. Input is untrusted: every value is decoded element
@@ -6,6 +6,7 @@
 
 mod crc64;
 pub(super) mod encoding;
+pub(super) mod functions;
 pub(super) mod listpack;
 mod lzf;
 pub(super) mod payload;

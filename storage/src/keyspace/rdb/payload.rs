@@ -23,9 +23,14 @@ pub(crate) fn serialize(value: Value<'_>) -> Result<Vec<u8>, Reply> {
     }
     let mut payload = Vec::new();
     value::put(&mut payload, value);
+    Ok(seal(payload))
+}
+
+/// Appends the version and checksum.
+pub(super) fn seal(mut payload: Vec<u8>) -> Vec<u8> {
     payload.extend(VERSION.to_le_bytes());
     payload.extend(crc64(&payload).to_le_bytes());
-    Ok(payload)
+    payload
 }
 
 /// Checks the version and checksum, and returns the payload without them.
