@@ -24,9 +24,9 @@ impl Known {
         for line in texts.iter().flat_map(|text| text.lines()).filter(is_content) {
             let (name, reason) = line
                 .split_once(" # ")
-                .ok_or_else(|| format!("skip.txt gives no reason: {line}"))?;
+                .ok_or_else(|| format!("an expected failure has no reason: {line}"))?;
             if all.insert(name.trim().to_owned(), reason.trim().to_owned()).is_some() {
-                return Err(format!("skip.txt has it twice: {name}"));
+                return Err(format!("an expected failure is listed twice: {name}"));
             }
         }
         Ok(Self(all))

@@ -1,7 +1,8 @@
-//! Redis compatibility tests: the Tcl test suite of Redis 7.0.15, run against one node.
+//! Redis compatibility tests: the Tcl test suite of Redis 7.0.15, run against a single node or
+//! through a forwarding follower.
 //!
 //! ```text
-//! cargo test --test system -- redis_suite --all [--resp3] [--jobs 2]
+//! cargo test --test system -- redis_suite --all [--resp3] [--forward] [--jobs 2]
 //! cargo test --test system -- redis_suite --file unit/type/hash
 //! ```
 //!
@@ -9,9 +10,8 @@
 //! RESP2 unless a test sends HELLO 3. This version has no `--force-resp3`, so `resp3.tcl` patches
 //! its client.
 //!
-//! `skip.txt` lists the tests that fail by design, with reasons; `skip_resp3.txt` adds those that
-//! depend on RESP2. Listed tests still run, and an unexpected pass is a failure, which keeps the
-//! lists accurate.
+//! The `skip*.txt` files list the tests that fail by design, with reasons. Listed tests still run,
+//! and an unexpected pass is a failure, which keeps the lists accurate.
 //!
 //! A plain `cargo test` runs a few short files, if tclsh and the source are already present.
 
@@ -35,12 +35,14 @@ use source::{Protocol, Source};
 
 /// The files of the suite that are about what raftkv has, and whether a plain `cargo test` runs
 /// them. Those that take longest come first: several may run at once.
-const FILES: [(&str, bool); 24] = [
+const FILES: [(&str, bool); 28] = [
     ("unit/hyperloglog", false),
     ("unit/type/zset", false),
     ("unit/type/list-3", false),
     ("unit/type/list-2", false),
     ("unit/type/set", false),
+    ("unit/scripting", false),
+    ("unit/functions", false),
     ("unit/scan", false),
     ("unit/geo", false),
     ("unit/sort", false),
@@ -57,6 +59,8 @@ const FILES: [(&str, bool); 24] = [
     ("unit/expire", false),
     ("unit/keyspace", true),
     ("unit/multi", false),
+    ("unit/pubsub", false),
+    ("unit/pubsubshard", true),
     ("unit/protocol", true),
     ("unit/bitops", false),
     ("unit/bitfield", false),
@@ -69,7 +73,8 @@ struct Arguments {
     source: Option<PathBuf>,
     /// Whether all connections are to speak RESP3.
     in_resp3: bool,
-    /// How many files are run at once, each against a node of its own.
+    is_forwarded: bool,
+    /// The number of files that run in parallel, each against its own cluster.
     jobs: usize,
     /// Whether the output of the suite is shown.
     is_verbose: bool,
@@ -92,6 +97,7 @@ usage: cargo test --test system -- redis_suite [OPTIONS]
   --all                 run every test file
   --file NAME           run this file (repeatable)
   --resp3               use RESP3 on all connections
+  --forward             connect to a follower of three nodes with --routing forward
   --jobs N              run N files in parallel (default 1; at most 8 are active)
   --source DIR          use this Redis source tree instead of downloading one
   --verbose             print the suite's output
@@ -112,6 +118,7 @@ fn arguments() -> Result<Option<Arguments>, String> {
             }
             "--source" => arguments.source = Some(words.value(&word)?.into()),
             "--resp3" => arguments.in_resp3 = true,
+            "--forward" => arguments.is_forwarded = true,
             "--jobs" => arguments.jobs = words.number(&word)?.clamp(1, 100) as usize,
             "--verbose" => arguments.is_verbose = true,
             word if !words.libtest_argument(word)? => return Ok(None),
@@ -138,13 +145,13 @@ pub(crate) fn main() -> ExitCode {
 }
 
 fn run(source: Source, arguments: &Arguments) -> ExitCode {
-    let (always, in_resp3) = (include_str!("skip.txt"), include_str!("skip_resp3.txt"));
-    let (protocol, lists) = match arguments.in_resp3 {
-        false => (Protocol::Resp2, vec![always]),
-        true => (Protocol::Resp3, vec![always, in_resp3]),
-    };
+    let Arguments { in_resp3, is_forwarded, is_verbose, .. } = *arguments;
+    let mut lists = vec![include_str!("skip.txt"), include_str!("skip_scripting.txt")];
+    lists.extend(in_resp3.then_some(include_str!("skip_resp3.txt")));
+    lists.extend(is_forwarded.then_some(include_str!("skip_forward.txt")));
     let known = Known::read(&lists).unwrap();
-    let runner = Runner { source, protocol, is_verbose: arguments.is_verbose };
+    let protocol = if in_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
+    let runner = Runner { source, protocol, is_forwarded, is_verbose };
     let mut failures = Vec::new();
     let mut listed = Vec::new();
     let mut seen = BTreeSet::new();

@@ -1,4 +1,4 @@
-//! Runs one file of the suite against a fresh node.
+//! Runs one file of the suite against a fresh cluster.
 
 use std::fs::File;
 use std::os::unix::process::CommandExt as _;
@@ -7,7 +7,8 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
-use raftkv_test_support::process::{Cluster, free_port};
+use raftkv_storage::keyspace::FeatureLevel;
+use raftkv_test_support::process::{Cluster, Node, ONE_LEADER, free_port, wait_for};
 use rustix::io::retry_on_intr;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 
@@ -26,14 +27,15 @@ const HUNG_MAX: usize = 5;
 /// Tests of what is not there by design: DEBUG, replication and persistence as Redis has them,
 /// eviction.
 const TAGS: &str = "-needs:debug -needs:repl -needs:save -needs:config-maxmemory";
-const OPTIONS: [&str; 5] =
-    ["--singledb", "--ignore-encoding", "--ignore-digest", "--durable", "--dont-clean"];
+const OPTIONS: [&str; 4] = ["--ignore-encoding", "--ignore-digest", "--durable", "--dont-clean"];
 
 /// How files are run.
 #[derive(Debug)]
 pub(crate) struct Runner {
     pub(crate) source: Source,
     pub(crate) protocol: Protocol,
+    /// Whether the suite connects to a forwarding follower of three nodes, not to a single node.
+    pub(crate) is_forwarded: bool,
     /// Whether the output of the suite is shown.
     pub(crate) is_verbose: bool,
 }
@@ -65,9 +67,11 @@ fn run(runner: &Runner, file: &str, skipped: &[&str]) -> Report {
     runner.source.link_into(dir.path(), runner.protocol);
     let skip_file = dir.path().join("skip.txt");
     std::fs::write(&skip_file, skipped.join("\n")).unwrap();
-    let mut cluster = Cluster::start(1, &[]);
-    let leader = cluster.leader();
-    let node = &mut cluster.nodes[leader];
+    let (cluster, role) = match runner.is_forwarded {
+        true => (Cluster::start(3, &["--routing", "forward", ONE_LEADER]), "follower"),
+        false => (Cluster::start(1, &[]), "leader"),
+    };
+    let node = wait_for(role, || cluster.nodes.iter().find(|node| is_ready_as(node, role)));
     let mut command = Command::new("tclsh");
     command.arg("tests/test_helper.tcl").args(["--host", "127.0.0.1"]).args(OPTIONS);
     command.args(["--port", &node.resp.to_string()]).args(["--tags", TAGS]);
@@ -86,11 +90,19 @@ fn run(runner: &Runner, file: &str, skipped: &[&str]) -> Report {
         let tail: String = tail.into_iter().rev().map(|line| format!("{line}\n")).collect();
         report.push("the suite's final output", Verdict::Failed(tail));
     }
-    let log = node.log();
-    if log.contains("panicked") || node.status().is_none() {
-        report.push("the node is not running", Verdict::Failed(log));
+    for node in &cluster.nodes {
+        let log = node.log();
+        if log.contains("panicked") || node.status().is_none() {
+            report.push(&format!("node {} is not running", node.id), Verdict::Failed(log));
+        }
     }
     report
+}
+
+/// Returns whether a node has this role and has applied the latest feature level.
+fn is_ready_as(node: &Node, role: &str) -> bool {
+    let Some(status) = node.status() else { return false };
+    status["role"] == role && status["feature_level"] == FeatureLevel::LATEST.0
 }
 
 /// Returns what a command has said when it has ended, or its time.

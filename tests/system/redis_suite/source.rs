@@ -53,33 +53,42 @@ impl Source {
         Ok(Self { dir: dir.canonicalize().unwrap() })
     }
 
-    /// Makes a directory in which the suite can be run: it writes below `tests/tmp` of where it is,
-    /// and all else there is only read.
+    /// Prepares a working directory for the suite, which writes only below `tests/tmp`.
     pub(crate) fn link_into(&self, dir: &Path, protocol: Protocol) {
-        let (theirs, ours) = (self.dir.join("tests"), dir.join("tests"));
-        std::fs::create_dir_all(ours.join("tmp")).unwrap();
-        if protocol == Protocol::Resp2 {
-            return link_all(&theirs, &ours, "tmp");
+        let tests = dir.join("tests");
+        std::fs::create_dir_all(tests.join("tmp")).unwrap();
+        link_tree(&self.dir.join("tests"), &tests);
+        // The file is tagged as unfit for an external server, but only its second block is.
+        patch(&tests.join("unit/pubsubshard.tcl"), |text| text.replacen(" external:skip", "", 1));
+        if protocol == Protocol::Resp3 {
+            let client = tests.join("support/redis.tcl");
+            patch(&client, |text| [text, include_str!("resp3.tcl")].join("\n"));
         }
-        link_all(&theirs, &ours, "support");
-        let (theirs, ours) = (theirs.join("support"), ours.join("support"));
-        std::fs::create_dir(&ours).unwrap();
-        link_all(&theirs, &ours, "redis.tcl");
-        let client = std::fs::read_to_string(theirs.join("redis.tcl")).unwrap();
-        let both = [&client, include_str!("resp3.tcl")].join("\n");
-        std::fs::write(ours.join("redis.tcl"), both).unwrap();
     }
 }
 
-/// Links all that is in one directory into another, but for what has a name, or is there.
-fn link_all(from: &Path, to: &Path, but: &str) {
+/// Mirrors a directory tree with symbolic links to its files. Existing entries are skipped.
+fn link_tree(from: &Path, to: &Path) {
     for entry in std::fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
-        let link = to.join(entry.file_name());
-        if entry.file_name() != but && !link.exists() {
-            std::os::unix::fs::symlink(entry.path(), link).unwrap();
+        let (original, link) = (entry.path(), to.join(entry.file_name()));
+        if link.exists() {
+            continue;
+        }
+        if original.is_dir() {
+            std::fs::create_dir(&link).unwrap();
+            link_tree(&original, &link);
+        } else {
+            std::os::unix::fs::symlink(original, link).unwrap();
         }
     }
+}
+
+/// Replaces a link by an edited copy of its file.
+fn patch(link: &Path, edit: impl FnOnce(&str) -> String) {
+    let text = std::fs::read_to_string(link).unwrap();
+    std::fs::remove_file(link).unwrap();
+    std::fs::write(link, edit(&text)).unwrap();
 }
 
 fn cache() -> PathBuf {
