@@ -21,8 +21,8 @@ use tokio::sync::mpsc;
 
 use super::cluster::{UPGRADE_PATH, post_to_leader};
 use crate::config::addresses::port_variable;
-use crate::config::{ReadMode, value_bytes};
-use crate::limits::{Limits, MemoryArgs};
+use crate::config::{CommonArgs, ReadMode, value_bytes};
+use crate::limits::Limits;
 
 /// How long the nodes may take to stop before they are killed.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
@@ -62,7 +62,7 @@ pub struct DevArgs {
     #[arg(default_value_t = Limits::default().value_bytes(), value_parser = value_bytes())]
     max_value_bytes: u32,
     #[command(flatten)]
-    memory: MemoryArgs,
+    common: CommonArgs,
 }
 
 /// Signals that come closer together are one wish to stop: some programs send it to a process and
@@ -91,6 +91,7 @@ enum Event {
 struct Node {
     flags: Vec<String>,
     addresses: [String; 3],
+    sentinel_port: Option<u16>,
     pid: Option<u32>,
     role: String,
     /// A node whose standard input ends stops: when this is closed, or this process is gone.
@@ -168,8 +169,12 @@ fn check_ports(args: &DevArgs) -> anyhow::Result<()> {
         ("--http-port", args.http_port),
         ("--resp-port", args.resp_port),
     ];
-    for (flag, first) in firsts {
-        for port in first..first + u16::from(args.nodes) {
+    let sentinel = args.common.sentinel_port().map(|port| ("--sentinel-port", port));
+    for (flag, first) in firsts.into_iter().chain(sentinel) {
+        let Some(last) = first.checked_add(u16::from(args.nodes) - 1) else {
+            bail!("{flag} {first} leaves too few ports for {} nodes", args.nodes);
+        };
+        for port in first..=last {
             if let Some(other) = taken.insert(port, flag) {
                 bail!(
                     "{other} and {flag} overlap at port {port}; set them at least {} apart",
@@ -227,12 +232,13 @@ impl Cluster {
                 ("--read-mode", args.read_mode.to_string()),
                 ("--max-value-bytes", args.max_value_bytes.to_string()),
             ];
-            let flags = flags.into_iter().chain(args.memory.flags_for(args.nodes));
+            let flags = flags.into_iter().chain(args.common.flags_for(at, args.nodes));
             let flags = flags.flat_map(|(flag, value)| [flag.to_owned(), value]);
             let role = "starting".to_owned();
             let node = Node {
                 flags: flags.collect(),
                 addresses: own.clone(),
+                sentinel_port: args.common.sentinel_port().map(|first| first + at),
                 pid: None,
                 role,
                 stdin: None,
@@ -380,7 +386,9 @@ impl fmt::Display for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let line = ["node", "role", "redis-cli -p", "curl", "peers", "pid"];
         let [node, role, resp, http, grpc, pid] = line;
-        write!(f, "{node:<5} {role:<10} {resp:<16} {http:<22} {grpc:<16} {pid}")?;
+        let has_sentinel = self.nodes.values().any(|node| node.sentinel_port.is_some());
+        let sentinel = if has_sentinel { "sentinel         " } else { "" };
+        write!(f, "{node:<5} {role:<10} {resp:<16} {sentinel}{http:<22} {grpc:<16} {pid}")?;
         for (id, node) in &self.nodes {
             let is_external = node.is_external();
             let is_running = node.pid.is_some() || is_external;
@@ -392,7 +400,9 @@ impl fmt::Display for Cluster {
             let [resp, http, grpc] = &node.addresses;
             let absent = if is_external { "elsewhere" } else { "-" };
             let pid = node.pid.map_or_else(|| absent.to_owned(), |pid| pid.to_string());
-            write!(f, "\n{id:<5} {role:<10} {resp:<16} {http:<22} {grpc:<16} {pid}")?;
+            let sentinel = node.sentinel_port.map(|port| format!("127.0.0.1:{port:<7}"));
+            let sentinel = sentinel.unwrap_or_default();
+            write!(f, "\n{id:<5} {role:<10} {resp:<16} {sentinel}{http:<22} {grpc:<16} {pid}")?;
         }
         Ok(())
     }

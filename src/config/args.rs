@@ -14,9 +14,10 @@ use super::addresses::{
     HostPorts, check_distinct, check_list, is_wildcard, parse_host_port, parse_peers, parse_url,
     port_variable, url_host,
 };
+use super::common::CommonArgs;
 use super::error::{ConfigError, invalid};
 use super::validated::{Config, ReadMode};
-use crate::limits::{Limits, MemoryArgs};
+use crate::limits::Limits;
 
 /// The arguments of `raftkv serve`. Each flag has an environment variable: `RAFTKV_NODE_ID` for
 /// `--node-id`, and so on.
@@ -28,7 +29,7 @@ pub struct ServeArgs {
     /// Node id, unique in the cluster: 1 to 32 characters from A-Z a-z 0-9 _ . -
     #[arg(long, env = "RAFTKV_NODE_ID", value_name = "ID")]
     pub node_id: NodeId,
-    /// IP address or host name to listen on, for all three ports. Anything but loopback also needs
+    /// IP address or host name to listen on, for all ports. Anything but loopback also needs
     /// --insecure-listen
     #[arg(long, env = "RAFTKV_HOST", default_value = "127.0.0.1", value_name = "HOST")]
     pub host: String,
@@ -71,9 +72,9 @@ pub struct ServeArgs {
     #[arg(long, env = "RAFTKV_MAX_VALUE_BYTES", value_name = "BYTES")]
     #[arg(default_value_t = Limits::default().value_bytes(), value_parser = value_bytes())]
     pub max_value_bytes: u32,
-    /// The memory flags.
+    /// The flags that `raftkv dev` also has.
     #[command(flatten)]
-    pub memory: MemoryArgs,
+    pub common: CommonArgs,
     /// Size of a write-ahead log segment, in bytes (48 MiB to 1 GiB). Also limits a request to 4
     /// MiB less than this [default: 64 MiB, or more if --max-value-bytes requires it]
     #[arg(long, env = "RAFTKV_WAL_SEGMENT_BYTES", value_name = "BYTES")]
@@ -162,11 +163,7 @@ impl ServeArgs {
         let resp = parse_peers("--resp-peers", &self.resp_peers, parse_host_port)?;
         let resp_port_is_automatic;
         (self.resp_port, resp_port_is_automatic) = self.choose_resp_port(&grpc, &resp);
-        let ports = [self.grpc_port, self.http_port, self.resp_port];
-        if ports[0] == ports[1] || ports[0] == ports[2] || ports[1] == ports[2] {
-            let reason = "the three ports --grpc-port, --http-port and --resp-port must differ";
-            return Err(invalid("--resp-port", reason));
-        }
+        self.check_ports()?;
         let mut peers = grpc.clone();
         if let Some((_, port)) = peers.remove(&self.node_id)
             && port != self.grpc_port
@@ -190,7 +187,7 @@ impl ServeArgs {
         let limits = Limits::of_values(self.max_value_bytes);
         let wal_segment_bytes = segment_bytes(self.wal_segment_bytes, limits)?;
         let limits =
-            limits.within_segment(wal_segment_bytes).with_memory(self.memory, wal_segment_bytes);
+            self.common.apply_to(limits.within_segment(wal_segment_bytes), wal_segment_bytes);
         let snapshot_log_bytes = match self.snapshot_log_bytes {
             SNAPSHOT_LOG_BYTES => SNAPSHOT_LOG_BYTES.min(limits.log_bytes() as u64),
             given => given,
@@ -203,7 +200,7 @@ impl ServeArgs {
             resp_port: self.resp_port,
             data_dir: self.data_dir,
             members,
-            resp_port_is_automatic,
+            clients: self.common.into_client_config(resp_port_is_automatic),
             priority: self.priority,
             peers: peers
                 .into_iter()
@@ -216,6 +213,19 @@ impl ServeArgs {
             read_mode: self.read_mode,
             repair: self.repair,
         })
+    }
+
+    fn check_ports(&self) -> Result<(), ConfigError> {
+        let ports = [self.grpc_port, self.http_port, self.resp_port];
+        if ports[0] == ports[1] || ports[0] == ports[2] || ports[1] == ports[2] {
+            let reason = "the three ports --grpc-port, --http-port and --resp-port must differ";
+            return Err(invalid("--resp-port", reason));
+        }
+        if self.common.sentinel_port().is_some_and(|port| ports.contains(&port)) {
+            let reason = "must differ from --grpc-port, --http-port and --resp-port";
+            return Err(invalid("--sentinel-port", reason));
+        }
+        Ok(())
     }
 
     /// Returns the RESP port to listen on, and whether another may be used if that one is taken.
@@ -234,8 +244,10 @@ impl ServeArgs {
                 let before = peers.range(..self.node_id).filter(|(id, (host, _))| {
                     !resp.contains_key(id) && self.shares_host_with(host)
                 });
-                let taken = [self.grpc_port, self.http_port];
-                let mut ports = (self.resp_port..u16::MAX).filter(|port| !taken.contains(port));
+                let taken =
+                    [Some(self.grpc_port), Some(self.http_port), self.common.sentinel_port()];
+                let mut ports =
+                    (self.resp_port..u16::MAX).filter(|port| !taken.contains(&Some(*port)));
                 (ports.nth(before.count()).unwrap_or(self.resp_port), true)
             }
         }
@@ -355,6 +367,7 @@ mod tests {
             ("", 7001, true),
             ("--resp-port 7001", 7001, false),
             ("--http-port 7001", 7002, true),
+            ("--sentinel-port 7001", 7002, true),
             ("--grpc-peers 1=localhost:1,2=127.0.0.1:2,B=127.0.0.1:3", 7003, true),
             ("--grpc-peers 1=other:1", 7001, true),
             ("--resp-peers A=127.0.0.1:6379", 7001, false),
@@ -362,7 +375,7 @@ mod tests {
         ];
         for (flags, port, is_automatic) in cases {
             let config = check(flags).unwrap();
-            let chosen = (config.resp_port, config.resp_port_is_automatic);
+            let chosen = (config.resp_port, config.clients.resp_port_is_automatic);
             assert_eq!(chosen, (port, is_automatic), "{flags}");
         }
     }
@@ -397,6 +410,11 @@ mod tests {
             ("--http-peers A=ftp://x", "is not an http:// URL"),
             ("--http-peers A=http://[bad", "is not an http:// URL"),
             ("--http-peers A=http://", "is not an http:// URL"),
+            ("--sentinel-port 8001", "--sentinel-port: must differ"),
+            ("--sentinel-master-name=", "--sentinel-master-name"),
+            ("--routing proxy", "--routing"),
+            ("--script-time-limit-ms 0", "--script-time-limit-ms"),
+            ("--script-memory-limit 1kb", "--script-memory-limit"),
             ("--grpc-port 0", "--grpc-port"),
             ("--resp-peers a/b=x:1", "invalid node id"),
             ("--max-value-bytes 1048575", "--max-value-bytes"),

@@ -4,10 +4,12 @@
 
 pub(crate) mod addresses;
 mod args;
+mod common;
 mod error;
 mod validated;
 
 pub(crate) use args::value_bytes;
 pub use args::{Defaulted, LogFormat, ServeArgs};
+pub use common::CommonArgs;
 pub use error::ConfigError;
-pub use validated::{Config, ReadMode};
+pub use validated::{ClientConfig, Config, ReadMode};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
-use raftkv_frontends::Member;
+use raftkv_frontends::{Member, Routing};
 use raftkv_storage::types::NodeId;
 
 use crate::limits::Limits;
@@ -28,12 +28,22 @@ impl fmt::Display for ReadMode {
     }
 }
 
+/// The settings for client routing and discovery.
+#[derive(Clone, Debug)]
+pub struct ClientConfig {
+    /// Whether the next free port is used if [`Config::resp_port`] is taken.
+    pub(crate) resp_port_is_automatic: bool,
+    pub(crate) routing: Routing,
+    pub(crate) sentinel_port: Option<u16>,
+    pub(crate) sentinel_master_name: String,
+}
+
 /// A node's configuration: complete, and free of contradictions.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// This node.
     pub node: NodeId,
-    /// The address of all three listeners.
+    /// The address of all listeners.
     pub host: String,
     /// Port for peers.
     pub grpc_port: u16,
@@ -41,8 +51,8 @@ pub struct Config {
     pub http_port: u16,
     /// Port for RESP.
     pub resp_port: u16,
-    /// Whether the next free port is used if `resp_port` is taken.
-    pub resp_port_is_automatic: bool,
+    /// How clients find this node and the leader.
+    pub clients: ClientConfig,
     /// This node's leader priority.
     pub priority: u32,
     /// The data directory.
@@ -69,7 +79,7 @@ impl Config {
     /// Records the port that the RESP listener has got.
     pub(crate) fn set_resp_port(&mut self, port: u16) {
         let own = self.members.iter_mut().find(|member| member.id == self.node);
-        if let Some(own) = own.filter(|_| self.resp_port_is_automatic) {
+        if let Some(own) = own.filter(|_| self.clients.resp_port_is_automatic) {
             (self.resp_port, own.resp_port) = (port, port);
         }
     }

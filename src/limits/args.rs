@@ -1,5 +1,6 @@
-//! The memory flags of `raftkv serve` and `raftkv dev`.
+//! The memory and script flags of `raftkv serve` and `raftkv dev`.
 
+use raftkv_frontends::script_monitor::DEFAULT_TIME_LIMIT_MS;
 use raftkv_storage::keyspace::memory::parse_size;
 
 use super::system;
@@ -40,6 +41,36 @@ impl MemoryArgs {
     }
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::Args)]
+pub(crate) struct ScriptArgs {
+    /// Time after which a Lua script is stopped with none of its writes applied, in milliseconds
+    /// (1 to 3600000). Other writes wait while a script runs
+    #[arg(long, env = "RAFTKV_SCRIPT_TIME_LIMIT_MS", value_name = "MS")]
+    #[arg(default_value_t = DEFAULT_TIME_LIMIT_MS)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=3_600_000))]
+    pub(super) script_time_limit_ms: u64,
+    /// Memory above which a Lua script is stopped with none of its writes applied, in bytes or with
+    /// a unit (at least 1mb) [default: 256mb, or an eighth of --node-memory if that is less]
+    #[arg(long, env = "RAFTKV_SCRIPT_MEMORY_LIMIT", value_name = "SIZE")]
+    #[arg(value_parser = script_size)]
+    pub(super) script_memory_limit: Option<u64>,
+}
+
+impl Default for ScriptArgs {
+    fn default() -> Self {
+        Self { script_time_limit_ms: DEFAULT_TIME_LIMIT_MS, script_memory_limit: None }
+    }
+}
+
+impl ScriptArgs {
+    /// Returns the flags that give another process the same limits.
+    pub(crate) fn flags(self) -> impl Iterator<Item = (&'static str, String)> {
+        let time = ("--script-time-limit-ms", self.script_time_limit_ms);
+        let memory = self.script_memory_limit.map(|bytes| ("--script-memory-limit", bytes));
+        [time].into_iter().chain(memory).map(|(flag, value)| (flag, value.to_string()))
+    }
+}
+
 const NODE_MEMORY_MIN: u64 = 64 << 20;
 
 /// Reads Redis' units, and also the binary ones as Kubernetes (`Mi`) and IEC (`MiB`) write them.
@@ -55,6 +86,10 @@ fn size(text: &str) -> Result<u64, &'static str> {
 
 fn node_size(text: &str) -> Result<u64, &'static str> {
     Some(size(text)?).filter(|bytes| *bytes >= NODE_MEMORY_MIN).ok_or("must be at least 64mb")
+}
+
+fn script_size(text: &str) -> Result<u64, &'static str> {
+    Some(size(text)?).filter(|bytes| *bytes >= 1 << 20).ok_or("must be at least 1mb")
 }
 
 #[cfg(test)]

@@ -7,10 +7,12 @@ mod system;
 
 use std::time::Duration;
 
+use raftkv_frontends::script_monitor::DEFAULT_MEMORY_LIMIT_BYTES;
 use raftkv_storage::fs::PAGE;
 use raftkv_storage::keyspace::command::Stamp;
 
 pub use args::MemoryArgs;
+pub(crate) use args::ScriptArgs;
 
 /// How much larger than a request a segment must be: the slack of an entry, and the log's own.
 const SEGMENT_SLACK_BYTES: usize = 4 << 20;
@@ -25,6 +27,7 @@ pub struct Limits {
     node_memory: Option<u64>,
     /// The value of `--maxmemory`, if given.
     maxmemory: Option<u64>,
+    scripts: ScriptArgs,
 }
 
 impl Default for Limits {
@@ -49,6 +52,7 @@ impl Limits {
             entries_on_loop: 16 << 10,
             node_memory: None,
             maxmemory: None,
+            scripts: ScriptArgs::default(),
         }
     }
 
@@ -62,6 +66,10 @@ impl Limits {
     /// Scales the limits to the memory of this process.
     pub(crate) fn with_memory(self, args: MemoryArgs, segment_bytes: usize) -> Self {
         Self { node_memory: args.node_memory(segment_bytes), maxmemory: args.maxmemory(), ..self }
+    }
+
+    pub(crate) fn with_scripts(self, scripts: ScriptArgs) -> Self {
+        Self { scripts, ..self }
     }
 
     /// Returns the same limits but for [`Limits::entries_on_loop`].
@@ -181,6 +189,19 @@ impl Limits {
         let default =
             |memory: u64| (memory.saturating_sub(192 << 20) / 5 * 2).max(memory / 6).max(1 << 20);
         self.maxmemory.or(self.node_memory.map(default)).unwrap_or(0)
+    }
+
+    /// Returns how long a script may run, in milliseconds.
+    pub(crate) fn script_time_ms(self) -> u64 {
+        self.scripts.script_time_limit_ms
+    }
+
+    /// Returns the bytes that a script may allocate.
+    pub(crate) fn script_memory_bytes(self) -> usize {
+        match self.scripts.script_memory_limit {
+            Some(bytes) => usize::try_from(bytes).unwrap_or(usize::MAX),
+            None => self.share(8, DEFAULT_MEMORY_LIMIT_BYTES),
+        }
     }
 
     /// Returns the bytes of an entry with one longest value and the small commands around it.

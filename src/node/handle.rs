@@ -4,24 +4,25 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use raftkv_frontends::script_monitor::ScriptMonitor;
+use raftkv_frontends::subscriptions::Directory;
 use raftkv_frontends::{
-    AdminAction, ClientId, Cluster, Error, Followers, Health, Kv, Observer, Pending, Role, Status,
-    Unavailable,
+    AdminAction, ClientId, Cluster, Error, Followers, Health, Kv, Observer, Pending, Role, Routing,
+    SessionCalls, Status, Unavailable,
 };
-use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::Batch;
-use raftkv_storage::keyspace::waits::Call;
+use raftkv_storage::keyspace::waits::{BlockedCall, Call};
+use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::types::NodeId;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::transport::Endpoint;
 
-use super::observer::ObserverSlot;
-use super::request::{REQUEST_TIMEOUT, Request, Ticket, timeout_error};
+use super::request::{Request, Ticket, timeout_error};
 use super::settings::forward_maxmemory;
-use crate::limits::Limits;
+use super::shared::Shared;
 
 /// The capacity of the request queue. A connection has one request in flight at a time, and waits
 /// when the queue is full.
@@ -63,8 +64,7 @@ pub(super) struct Handle {
     writes: Arc<Semaphore>,
     /// The same limit for reads, separate so that a slow disk does not block them.
     reads: Arc<Semaphore>,
-    limits: Limits,
-    observer: ObserverSlot,
+    shared: Arc<Shared>,
     /// The peers to which a change of settings may be forwarded.
     peers: Arc<BTreeMap<NodeId, Endpoint>>,
 }
@@ -73,17 +73,16 @@ impl Handle {
     /// Creates a handle, and the end of its queue that the loop reads.
     pub(super) fn new(
         cluster: watch::Receiver<Arc<Cluster>>,
-        limits: Limits,
+        shared: Arc<Shared>,
     ) -> (Self, mpsc::Receiver<Request>) {
         let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
         let handle = Self {
             requests,
             last_ticket: Arc::default(),
             cluster,
-            writes: Arc::new(Semaphore::new(limits.waiting_bytes())),
-            reads: Arc::new(Semaphore::new(limits.waiting_bytes())),
-            limits,
-            observer: ObserverSlot::default(),
+            writes: Arc::new(Semaphore::new(shared.limits.waiting_bytes())),
+            reads: Arc::new(Semaphore::new(shared.limits.waiting_bytes())),
+            shared,
             peers: Arc::default(),
         };
         (handle, receiver)
@@ -92,11 +91,6 @@ impl Handle {
     /// Returns a handle that forwards changes of settings to the leader.
     pub(super) fn forwarding_to(&self, peers: BTreeMap<NodeId, Endpoint>) -> Self {
         Self { peers: Arc::new(peers), ..self.clone() }
-    }
-
-    /// Returns the slot in which the event loop finds the observer of key changes.
-    pub(super) fn observer(&self) -> ObserverSlot {
-        self.observer.clone()
     }
 
     fn check_loaded(&self) -> Result<(), Error> {
@@ -142,7 +136,7 @@ impl Handle {
 
     /// Waits until the batch fits within the limit on in-flight bytes.
     async fn reserve_bytes(&self, batch: &Batch) -> Result<OwnedSemaphorePermit, Error> {
-        let size = batch.size().clamp(1, self.limits.waiting_bytes());
+        let size = batch.size().clamp(1, self.shared.limits.waiting_bytes());
         let size = u32::try_from(size).expect("the limit on in-flight bytes fits in u32");
         let all = if batch.has_writes() { &self.writes } else { &self.reads };
         let permit = Arc::clone(all).acquire_many_owned(size).await;
@@ -152,14 +146,14 @@ impl Handle {
     async fn submit_blocking(
         &self,
         client_id: ClientId,
-        call: Call,
+        call: BlockedCall,
         origin: u64,
         blocked: oneshot::Sender<()>,
         mut stop: oneshot::Receiver<()>,
     ) -> Result<Reply, Error> {
         self.check_loaded()?;
         let stopping = Error::Unavailable(Unavailable::Stopping);
-        let is_write = call.spec.is_write();
+        let is_write = call.call.spec.is_write();
         let lost = if is_write { Error::Unknown } else { stopping.clone() };
         let timeout_error = timeout_error(is_write, self.cluster.borrow().role == Role::Leader);
         let ticket = Ticket(self.last_ticket.fetch_add(1, Ordering::Relaxed));
@@ -171,7 +165,7 @@ impl Handle {
         let mut guard = UnblockGuard { waiting: Some(ticket), requests: &self.requests };
         let mut blocked = Some(blocked);
         // The timeout covers the first attempt and the cancellation, but not the time blocked.
-        let mut deadline = Some(Instant::now() + REQUEST_TIMEOUT);
+        let mut deadline = Some(Instant::now() + self.shared.request_timeout());
         let outcome = loop {
             tokio::select! {
                 biased;
@@ -187,7 +181,7 @@ impl Handle {
                 }
                 _ = &mut stop, if guard.waiting.is_some() => {
                     guard.unblock();
-                    deadline = Some(Instant::now() + REQUEST_TIMEOUT);
+                    deadline = Some(Instant::now() + self.shared.request_timeout());
                 }
                 () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
                     return Err(timeout_error);
@@ -236,7 +230,38 @@ impl Kv for Handle {
         blocked: oneshot::Sender<()>,
         stop: oneshot::Receiver<()>,
     ) -> Pending<'_, Reply> {
+        self.block(client_id, call.into(), origin, blocked, stop)
+    }
+
+    fn block(
+        &self,
+        client_id: ClientId,
+        call: BlockedCall,
+        origin: u64,
+        blocked: oneshot::Sender<()>,
+        stop: oneshot::Receiver<()>,
+    ) -> Pending<'_, Reply> {
         Box::pin(self.submit_blocking(client_id, call, origin, blocked, stop))
+    }
+
+    fn routing(&self) -> Routing {
+        self.shared.routing
+    }
+
+    fn feature_level(&self) -> FeatureLevel {
+        self.shared.feature_level()
+    }
+
+    fn subscriptions(&self) -> Arc<Directory> {
+        Arc::clone(&self.shared.subscriptions)
+    }
+
+    fn script_monitor(&self) -> Option<Arc<ScriptMonitor>> {
+        Some(Arc::clone(&self.shared.script_monitor))
+    }
+
+    fn serve_script_calls(&self, calls: Arc<dyn SessionCalls>) {
+        self.shared.session_calls.get_or_init(|| calls);
     }
 
     fn cluster(&self) -> watch::Receiver<Arc<Cluster>> {
@@ -259,7 +284,7 @@ impl Kv for Handle {
         Box::pin(async move {
             self.check_loaded()?;
             let asked = self.query(|reply| Request::Administer { action, reply });
-            let Ok(Ok(outcome)) = timeout(REQUEST_TIMEOUT, asked).await else {
+            let Ok(Ok(outcome)) = timeout(self.shared.request_timeout(), asked).await else {
                 return Err(Error::Unknown);
             };
             Ok(outcome?.pop().unwrap_or(Reply::Null))
@@ -267,6 +292,7 @@ impl Kv for Handle {
     }
 
     fn observe(&self, observer: Arc<dyn Observer>) {
-        self.observer.register(observer);
+        let is_first = self.shared.observer.set(observer).is_ok();
+        assert!(is_first, "only one observer can be registered");
     }
 }

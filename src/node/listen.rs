@@ -1,4 +1,4 @@
-//! Binds the RESP, HTTP and gRPC listeners.
+//! Binds the RESP, HTTP, gRPC and Sentinel listeners.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -16,21 +16,34 @@ const PORT_RETRY: Duration = Duration::from_secs(1);
 /// How many ports above a default RESP port are tried when it is in use.
 const RESP_FALLBACK_PORTS: u16 = 100;
 
-/// Listens for Redis clients, HTTP clients, and the other nodes.
-pub(super) async fn listen_to_all(config: &Config) -> anyhow::Result<[TcpListener; 3]> {
+/// The listening sockets of a node.
+pub(super) struct Listeners {
+    pub(super) resp: TcpListener,
+    pub(super) http: TcpListener,
+    pub(super) grpc: TcpListener,
+    pub(super) sentinel: Option<TcpListener>,
+}
+
+/// Listens for clients and for the other nodes.
+pub(super) async fn listen_to_all(config: &Config) -> anyhow::Result<Listeners> {
+    // First, so that the search for a free RESP port cannot take this one.
+    let sentinel = match config.clients.sentinel_port {
+        Some(port) => Some(listen(config, port, "--sentinel-port").await?),
+        None => None,
+    };
     let (resp, http, grpc) = tokio::try_join!(
         listen_for_resp(config),
         listen(config, config.http_port, "--http-port"),
         listen(config, config.grpc_port, "--grpc-port"),
     )?;
-    Ok([resp, http, grpc])
+    Ok(Listeners { resp, http, grpc, sentinel })
 }
 
 /// Listens on the RESP port, or on the next free one if no flag has chosen it.
 async fn listen_for_resp(config: &Config) -> anyhow::Result<TcpListener> {
     let first = config.resp_port;
     let error = match listen(config, first, "--resp-port").await {
-        Err(error) if config.resp_port_is_automatic => error,
+        Err(error) if config.clients.resp_port_is_automatic => error,
         result => return result,
     };
     let ports = (first..=first.saturating_add(RESP_FALLBACK_PORTS)).skip(1);

@@ -17,10 +17,10 @@ mod driver;
 mod group_commit;
 mod handle;
 mod listen;
-mod observer;
 mod reports;
 mod request;
 mod settings;
+mod shared;
 mod snapshots;
 mod subscriptions;
 
@@ -46,7 +46,7 @@ use crate::vital::vital;
 use disk::Disk;
 use driver::{ClusterView, Driver, Monitor, Sources, TICK};
 use handle::Handle;
-use observer::ObserverSlot;
+use shared::Shared;
 use snapshots::Snapshots;
 
 /// Messages from peers that wait for the loop; when it is full, the peers' streams wait.
@@ -75,37 +75,37 @@ pub async fn run(
     config.limits = config.limits.within_segment(config.wal_segment_bytes);
     let data_dir = open_data_dir(&config)?;
     let mut stop = Box::pin(stop);
-    let [resp_listener, http_listener, grpc_listener] = tokio::select! {
+    let listeners = tokio::select! {
         listening = listen::listen_to_all(&config) => listening?,
         _ = &mut stop => return Ok(()),
     };
-    config.set_resp_port(resp_listener.local_addr()?.port());
+    config.set_resp_port(listeners.resp.local_addr()?.port());
 
     let (stop_frontends, frontends_stop) = watch::channel(false);
     let (stop_driver, driver_stop) = oneshot::channel();
     let (cluster, known) = watch::channel(Arc::new(loading(&config)));
-    let (handle, requests) = Handle::new(known, config.limits);
-    let observer = handle.observer();
+    let shared = Arc::new(Shared::new(config.clients.routing, config.limits));
+    let (handle, requests) = Handle::new(known, Arc::clone(&shared));
     // Clients that come while the log is replayed are told so, rather than left waiting.
     let connections = connections::limits()?;
     let resp = resp::serve(
-        resp_listener,
+        listeners.resp,
         handle.forwarding_to(endpoints(&config)?),
         resp_options(&config, &connections),
         stopped(frontends_stop.clone()),
     );
     let resp = tokio::spawn(vital("resp-server", resp));
     let options = http_options(&config, &connections);
-    let http = http::serve(http_listener, handle.clone(), options, stopped(frontends_stop));
+    let http = http::serve(listeners.http, handle.clone(), options, stopped(frontends_stop));
     let http = tokio::spawn(vital("http-server", http));
 
     let (mut driver, sources, services) = tokio::select! {
-        opened = open(&config, data_dir, cluster, observer, requests) => opened?,
+        opened = open(&config, data_dir, cluster, shared, requests) => opened?,
         _ = &mut stop => return Ok(()),
     };
     let services = services.add_service(settings::service(handle.clone()));
     let timeouts = Timeouts::from_election_ms(config.election_timeout_ms);
-    let grpc = tokio::spawn(listener::serve_grpc(grpc_listener, services, timeouts));
+    let grpc = tokio::spawn(listener::serve_grpc(listeners.grpc, services, timeouts));
     driver.set_loaded();
     tracing::info!(
         node = %config.node, grpc = config.grpc_port, http = config.http_port,
@@ -211,7 +211,7 @@ async fn open(
     config: &Config,
     data_dir: DataDir,
     cluster: watch::Sender<Arc<Cluster>>,
-    observer: ObserverSlot,
+    shared: Arc<Shared>,
     requests: mpsc::Receiver<request::Request>,
 ) -> anyhow::Result<(Driver, Sources, Routes)> {
     let snapshot_dir = data_dir.snapshot_dir();
@@ -276,7 +276,7 @@ async fn open(
     let services = Routes::new(transport.service()).add_service(report_service);
     let cluster = ClusterView::new(cluster, config.clone(), transport.clone());
     let monitor = Monitor::new(diverged_at);
-    let driver = Driver::new(replica, disk, transport, snapshots, cluster, observer, monitor);
+    let driver = Driver::new(replica, disk, transport, snapshots, cluster, shared, monitor);
     Ok((driver, Sources { requests, inbound, reports, done, taken }, services))
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use raftkv_frontends::{AdminAction, ClientId, Error, Followers, Health, Status, Unavailable};
 use raftkv_storage::keyspace::command::Batch;
-use raftkv_storage::keyspace::waits::Call;
+use raftkv_storage::keyspace::waits::BlockedCall;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::replica::Outcome;
@@ -36,7 +36,7 @@ pub(super) enum Request {
     /// Execute a blocking command, such as BLPOP.
     Block {
         ticket: Ticket,
-        call: Call,
+        call: BlockedCall,
         client_id: ClientId,
         origin: u64,
         /// Signalled when the first attempt finds nothing and the client blocks.

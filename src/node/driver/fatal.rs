@@ -8,6 +8,8 @@ pub(crate) enum Fatal {
     Disk(#[from] raftkv_storage::Error),
     #[error("the disk thread panicked (see the message above); the node stops")]
     DiskThread,
+    #[error("cannot start the script thread: {0}")]
+    ScriptThread(std::io::Error),
     #[error(
         "the data directory belongs to cluster {ours}, but the peers belong to cluster {theirs}: \
          is --data-dir right?"

@@ -17,6 +17,7 @@ mod fatal;
 mod followers;
 mod monitor;
 mod pending;
+mod scripts;
 mod status;
 mod timer;
 mod transfer;
@@ -24,6 +25,7 @@ mod workers;
 
 use std::mem::ManuallyDrop;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::time::Duration;
 
 use raftkv_frontends::{Error, Status};
@@ -35,9 +37,9 @@ use tokio::time::{Instant, MissedTickBehavior};
 use super::clock;
 use super::disk::{Disk, Done};
 use super::group_commit::{Client, GroupCommit};
-use super::observer::ObserverSlot;
 use super::reports::ReportEvent;
 use super::request::Request;
+use super::shared::Shared;
 use super::snapshots::{Snapshots, Taken};
 use crate::raft;
 use crate::replica::{self, Replica};
@@ -49,6 +51,7 @@ use fatal::Fatal;
 use followers::FollowerProgress;
 pub(super) use monitor::Monitor;
 use pending::{PendingRequests, Submission};
+use scripts::ScriptThread;
 use timer::Timer;
 use transfer::LeadershipTransfer;
 use workers::Workers;
@@ -82,6 +85,7 @@ pub(super) struct Driver {
     transport: Transport,
     snapshots: Snapshots,
     workers: Workers,
+    scripts: ScriptThread,
 
     // A client request passes through these three in order.
     group_commit: GroupCommit,
@@ -90,7 +94,7 @@ pub(super) struct Driver {
 
     cluster: ClusterView,
     followers: FollowerProgress,
-    observer: ObserverSlot,
+    shared: Arc<Shared>,
     transfer: LeadershipTransfer,
     monitor: Monitor,
     /// The start of the current iteration.
@@ -106,21 +110,25 @@ enum Event {
     Taken(Taken),
     Report(ReportEvent),
     Applied(Result<replica::Done, JoinError>),
+    ScriptsDone(replica::ScriptsDone),
     Wake,
 }
 
 impl Driver {
     pub(super) fn new(
-        replica: Replica,
+        mut replica: Replica,
         disk: Disk,
         transport: Transport,
         snapshots: Snapshots,
         cluster: ClusterView,
-        observer: ObserverSlot,
+        shared: Arc<Shared>,
         monitor: Monitor,
     ) -> Self {
         let now = Instant::now();
+        replica.set_audience(shared.subscriptions.clone());
+        shared.set_feature_level(replica.keyspace().cluster().level);
         Self {
+            scripts: ScriptThread::new(Arc::clone(&shared), &mut replica),
             replica: ManuallyDrop::new(replica),
             disk,
             transport,
@@ -131,7 +139,7 @@ impl Driver {
             pending: PendingRequests::default(),
             cluster,
             followers: FollowerProgress::new(),
-            observer,
+            shared,
             transfer: LeadershipTransfer::default(),
             monitor,
             now,
@@ -172,6 +180,7 @@ impl Driver {
                 Some(applied) = self.workers.next_applied() => Event::Applied(applied),
                 _ = ticks.tick() => Event::Tick,
                 Some(report) = sources.reports.recv() => Event::Report(report),
+                Some(done) = self.scripts.next_done() => Event::ScriptsDone(done),
                 done = sources.done.recv() => Event::Done(done.ok_or(Fatal::DiskThread)?),
                 _ = sources.inbound.recv_many(&mut inbound, EVENTS_MAX) => Event::Inbound,
                 _ = sources.requests.recv_many(&mut requests, EVENTS_MAX),
@@ -199,6 +208,7 @@ impl Driver {
                 Event::Applied(Ok(done)) => self.replica.finish(done),
                 // A panic while applying is as fatal on a worker as it is here.
                 Event::Applied(Err(error)) => std::panic::resume_unwind(error.into_panic()),
+                Event::ScriptsDone(done) => self.replica.finish_scripts(done),
                 Event::Tick | Event::Inbound | Event::Requests | Event::Wake => {}
             }
             // Events that arrived during the yield join this iteration.
@@ -218,6 +228,7 @@ impl Driver {
             }
             self.transfer.start_if_requested(&mut self.replica);
             self.advance(None);
+            self.scripts.start_job(&mut self.replica).map_err(Fatal::ScriptThread)?;
             if self.transfer.has_ended(self.replica.raft()) {
                 // The shutdown task reads the new leader from the published view.
                 self.cluster.publish(self.replica.raft());
@@ -273,7 +284,8 @@ impl Driver {
         self.transfer.start_if_outranked(&mut self.replica, self.now);
         let raft = self.replica.raft();
         self.cluster.publish(raft);
-        self.pending.expire(self.now);
+        self.pending.expire(self.now, self.shared.request_timeout());
+        self.scripts.kill_abandoned(&self.replica);
         self.monitor.log_lost_peers(raft, &self.cluster.current().members);
         self.workers.purge_if_due(self.now);
         self.transport.set_log_bytes(raft.log_bytes_ever());
@@ -292,9 +304,10 @@ impl Driver {
         self.replica.raft().role() == raft::Role::Leader
     }
 
-    /// Returns whether this node is the leader and has entries that are not yet applied.
+    /// Returns whether this node is the leader and has unapplied entries or a running script.
     fn is_writing(&self) -> bool {
-        self.is_leader() && self.replica.applied() < self.replica.raft().last().index
+        let has_unapplied = self.replica.applied() < self.replica.raft().last().index;
+        self.is_leader() && has_unapplied || self.replica.is_running_scripts()
     }
 
     fn capacity(&self) -> Capacity {
@@ -401,7 +414,7 @@ impl Driver {
             }
             Request::Block { ticket, call, origin, blocked, reply, .. } => {
                 let raft = self.replica.raft();
-                if call.spec.is_write()
+                if call.call.spec.is_write()
                     && let Err(reason) = check_blocking_write(raft, &self.disk, &self.snapshots)
                 {
                     let _ = reply.send(Err(Error::Unavailable(reason)));
@@ -451,8 +464,9 @@ impl Driver {
     fn advance(&mut self, received: Option<Received>) {
         // Checked before any read runs, so that a client that enabled tracking and then read a key
         // misses no change to it.
-        let observer = self.observer.active();
-        self.replica.want_changes(observer.is_some());
+        let observer = self.shared.observer.get();
+        let is_watching = observer.is_some_and(|observer| observer.is_watching());
+        self.replica.want_changes(is_watching);
 
         // Start replication and the disk write first, so that they overlap with applying entries.
         let mut ready = self.replica.begin_turn();
@@ -465,9 +479,14 @@ impl Driver {
         let sendable = self.disk.write(write, received, std::mem::take(&mut ready.promises));
 
         let output = self.replica.end_turn(ready, clock::now_us);
-        if let Some(observer) = observer.filter(|_| !output.changes.is_empty()) {
+        if let Some(observer) = observer.filter(|_| is_watching && !output.changes.is_empty()) {
             observer.changed(&output.changes);
         }
+        let messages = self.replica.take_messages();
+        if let Some(observer) = observer.filter(|_| !messages.list.is_empty() || messages.has_gap) {
+            observer.published(messages);
+        }
+        self.shared.set_feature_level(self.replica.keyspace().cluster().level);
         self.send_after_sync(sendable);
         for request in output.begun {
             self.pending.notify_blocked(request);

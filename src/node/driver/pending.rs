@@ -5,7 +5,7 @@
 
 use raftkv_frontends::{AdminAction, Error, Unavailable};
 use raftkv_storage::keyspace::command::Batch;
-use raftkv_storage::keyspace::waits::Call;
+use raftkv_storage::keyspace::waits::BlockedCall;
 use rustc_hash::FxHashMap;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use tokio::time::{Duration, Instant};
 use super::blocked::{BlockedClient, BlockedClients};
 use super::workers::Workers;
 use crate::node::group_commit::{Client, GroupCommit};
-use crate::node::request::{REQUEST_TIMEOUT, Ticket, timeout_error};
+use crate::node::request::{Ticket, timeout_error};
 use crate::raft::Role;
 use crate::replica::{HeavyReads, Outcome, Replica, RequestId};
 
@@ -44,8 +44,8 @@ struct InFlight {
 
 impl InFlight {
     /// Allows two more seconds per MiB of the request: a million members take seconds to apply.
-    fn timeout(&self) -> Duration {
-        REQUEST_TIMEOUT + Duration::from_secs(2 * (self.permit.num_permits() >> 20) as u64)
+    fn timeout(&self, base: Duration) -> Duration {
+        base + Duration::from_secs(2 * (self.permit.num_permits() >> 20) as u64)
     }
 }
 
@@ -72,13 +72,13 @@ impl PendingRequests {
     pub(super) fn submit_blocking(
         &mut self,
         replica: &mut Replica,
-        call: Call,
+        call: BlockedCall,
         origin: u64,
         client: BlockedClient,
     ) {
         let id = self.next_id();
         self.blocked.insert(id, client);
-        replica.wait(id, call, origin);
+        replica.block(id, call, origin);
     }
 
     pub(super) fn submit_admin(
@@ -135,8 +135,10 @@ impl PendingRequests {
     }
 
     /// Fails the batches that have timed out. Their entries may still commit.
-    pub(super) fn expire(&mut self, now: Instant) {
-        for (_, batch) in self.batches.extract_if(|_, batch| now - batch.since > batch.timeout()) {
+    pub(super) fn expire(&mut self, now: Instant, timeout: Duration) {
+        for (_, batch) in
+            self.batches.extract_if(|_, batch| now - batch.since > batch.timeout(timeout))
+        {
             let _ = batch.reply.send(Err(batch.timeout_error));
         }
     }

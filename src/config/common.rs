@@ -1,0 +1,84 @@
+//! The flags that `raftkv serve` and `raftkv dev` have in common: routing, Sentinel and limits.
+
+use raftkv_frontends::Routing;
+
+use super::addresses::port_variable;
+use super::validated::ClientConfig;
+use crate::limits::{Limits, MemoryArgs, ScriptArgs};
+
+// Not a doc comment: clap would show it as the description of the subcommand.
+#[allow(missing_docs)]
+#[derive(Clone, Debug, clap::Args)]
+pub struct CommonArgs {
+    #[command(flatten)]
+    memory: MemoryArgs,
+    #[command(flatten)]
+    scripts: ScriptArgs,
+    /// How a node that is not the leader handles requests
+    #[arg(long, env = "RAFTKV_ROUTING", value_enum, default_value_t, value_name = "MODE")]
+    routing: RoutingFlag,
+    /// Port for Redis Sentinel clients; with `raftkv dev`, that of the first node [default: none]
+    #[arg(long, env = port_variable("RAFTKV_SENTINEL_PORT"), value_name = "PORT")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
+    sentinel_port: Option<u16>,
+    /// Name under which Sentinel clients look up the cluster
+    #[arg(long, env = "RAFTKV_SENTINEL_MASTER_NAME", value_name = "NAME")]
+    #[arg(default_value = "mymaster", value_parser = master_name)]
+    sentinel_master_name: String,
+}
+
+#[derive(Clone, Copy, Debug, Default, clap::ValueEnum)]
+enum RoutingFlag {
+    /// Refer clients to the leader, with MOVED or HTTP status 409.
+    #[default]
+    Redirect,
+    /// Serve every request like a standalone Redis, forwarding writes to the leader.
+    Forward,
+}
+
+impl CommonArgs {
+    pub(crate) fn sentinel_port(&self) -> Option<u16> {
+        self.sentinel_port
+    }
+
+    /// Applies the memory and script flags to the limits.
+    pub(super) fn apply_to(&self, limits: Limits, segment_bytes: usize) -> Limits {
+        limits.with_memory(self.memory, segment_bytes).with_scripts(self.scripts)
+    }
+
+    pub(super) fn into_client_config(self, resp_port_is_automatic: bool) -> ClientConfig {
+        ClientConfig {
+            resp_port_is_automatic,
+            routing: match self.routing {
+                RoutingFlag::Redirect => Routing::Redirect,
+                RoutingFlag::Forward => Routing::Forward,
+            },
+            sentinel_port: self.sentinel_port,
+            sentinel_master_name: self.sentinel_master_name,
+        }
+    }
+
+    /// Returns the flags for node number `at` of a local cluster.
+    pub(crate) fn flags_for(&self, at: u16, nodes: u8) -> Vec<(&'static str, String)> {
+        let routing = match self.routing {
+            RoutingFlag::Redirect => "redirect",
+            RoutingFlag::Forward => "forward",
+        };
+        let mut flags = vec![("--routing", routing.to_owned())];
+        if let Some(first) = self.sentinel_port {
+            flags.push(("--sentinel-port", (first + at).to_string()));
+            flags.push(("--sentinel-master-name", self.sentinel_master_name.clone()));
+        }
+        flags.extend(self.memory.flags_for(nodes).chain(self.scripts.flags()));
+        flags
+    }
+}
+
+/// Sentinel events are split at spaces, and `raftkv dev` passes the name as an argument.
+fn master_name(name: &str) -> Result<String, &'static str> {
+    let is_valid = (1..=256).contains(&name.len())
+        && !name.starts_with('-')
+        && name.bytes().all(|byte| byte.is_ascii_graphic());
+    let rule = "expected 1 to 256 printable ASCII characters, without spaces or a leading '-'";
+    is_valid.then(|| name.to_owned()).ok_or(rule)
+}

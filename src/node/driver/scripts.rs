@@ -1,0 +1,173 @@
+//! The script thread: runs the replica's script jobs, so that Lua never blocks the event loop.
+//!
+//! The thread starts with the first job. It is never joined: a job has no effect until the event
+//! loop logs its result, so the process may exit while one runs.
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::command::Spec;
+use raftkv_storage::keyspace::script::{Aborted, Host, Interpreter};
+use tokio::runtime;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::lua;
+use crate::node::shared::Shared;
+use crate::replica::{Replica, ScriptWork, ScriptsDone};
+use crate::vital::Vital;
+
+/// A job starts no further script after this long, because other writes wait for it.
+const JOB_TIME_SLICE: Duration = Duration::from_millis(5);
+/// How long a script waits for a session command, such as INFO.
+const SESSION_CALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The event loop's end of the script thread.
+#[derive(Debug)]
+pub(super) struct ScriptThread {
+    shared: Arc<Shared>,
+    channels: Option<Channels>,
+    /// The jobs without a result. All but the newest belong to earlier terms.
+    unfinished: usize,
+}
+
+/// Unbounded, because the replica has at most one unfinished job per term.
+#[derive(Debug)]
+struct Channels {
+    jobs: mpsc::UnboundedSender<ScriptWork>,
+    results: mpsc::UnboundedReceiver<ScriptsDone>,
+}
+
+impl ScriptThread {
+    pub(super) fn new(shared: Arc<Shared>, replica: &mut Replica) -> Self {
+        replica.set_script_control(Arc::new(lua::Control::new(Arc::clone(&shared.script_monitor))));
+        Self { shared, channels: None, unfinished: 0 }
+    }
+
+    /// Starts the replica's next job, if any. Fails if the thread cannot be created.
+    pub(super) fn start_job(&mut self, replica: &mut Replica) -> io::Result<()> {
+        let Some(job) = replica.take_script_work() else { return Ok(()) };
+        let channels = match &self.channels {
+            Some(channels) => channels,
+            None => self.channels.insert(spawn(Arc::clone(&self.shared))?),
+        };
+        // The thread ends early only together with the process.
+        let _ = channels.jobs.send(job);
+        self.unfinished += 1;
+        Ok(())
+    }
+
+    /// Waits for a job to end. Returns `None` if there is none. Cancel-safe.
+    pub(super) async fn next_done(&mut self) -> Option<ScriptsDone> {
+        let done = self.channels.as_mut().filter(|_| self.unfinished > 0)?.results.recv().await?;
+        self.unfinished -= 1;
+        Some(done)
+    }
+
+    /// Stops a script whose result will be discarded because leadership was lost.
+    pub(super) fn kill_abandoned(&self, replica: &Replica) {
+        let monitor = &self.shared.script_monitor;
+        if self.unfinished > 0
+            && !replica.is_running_scripts()
+            && let Some(script) = monitor.running()
+        {
+            monitor.kill(script.kind);
+        }
+    }
+}
+
+impl Drop for ScriptThread {
+    fn drop(&mut self) {
+        if let Some(script) = self.shared.script_monitor.running() {
+            self.shared.script_monitor.kill(script.kind);
+        }
+    }
+}
+
+fn spawn(shared: Arc<Shared>) -> io::Result<Channels> {
+    let (jobs, mut queued) = mpsc::unbounded_channel::<ScriptWork>();
+    let (finished, results) = mpsc::unbounded_channel();
+    let runtime = runtime::Handle::current();
+    std::thread::Builder::new().name("scripts".into()).stack_size(lua::STACK_BYTES).spawn(
+        move || {
+            let _vital = Vital("scripts");
+            let mut engine = GuardedEngine::new(shared, runtime);
+            while let Some(job) = queued.blocking_recv() {
+                let start = Instant::now();
+                let done = job.run(&mut engine, || start.elapsed() >= JOB_TIME_SLICE);
+                if finished.send(done).is_err() {
+                    return;
+                }
+            }
+        },
+    )?;
+    Ok(Channels { jobs, results })
+}
+
+/// A Lua engine in which a panic aborts only the script. If it ended the process, a forwarding
+/// node's retries would end each new leader too.
+struct GuardedEngine {
+    engine: lua::Engine,
+    shared: Arc<Shared>,
+    runtime: runtime::Handle,
+}
+
+impl GuardedEngine {
+    fn new(shared: Arc<Shared>, runtime: runtime::Handle) -> Self {
+        let session_call: lua::SessionCall = {
+            let (shared, runtime) = (Arc::clone(&shared), runtime.clone());
+            Box::new(move |spec, args| {
+                call_session(&shared, &runtime, spec, args).unwrap_or_else(|| {
+                    Reply::error("ERR the node did not answer this command in time")
+                })
+            })
+        };
+        let engine = lua::Engine::new(Arc::clone(&shared.script_monitor), session_call);
+        Self { engine, shared, runtime }
+    }
+}
+
+impl Interpreter for GuardedEngine {
+    fn begin_request(&mut self) {
+        self.engine.begin_request();
+    }
+
+    fn execute(
+        &mut self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        host: &mut Host<'_>,
+    ) -> Result<Reply, Aborted> {
+        // After a panic, the engine is replaced and the host's fork is discarded.
+        catch_unwind(AssertUnwindSafe(|| self.engine.execute(spec, args, host))).unwrap_or_else(
+            |_| {
+                tracing::error!("the script engine panicked; aborting the script");
+                self.shared.script_monitor.end();
+                *self = Self::new(Arc::clone(&self.shared), self.runtime.clone());
+                self.engine.begin_request();
+                Err(Aborted(Reply::error(
+                    "ERR internal error in the script engine; none of the script's writes were \
+                     applied",
+                )))
+            },
+        )
+    }
+}
+
+/// Runs a session command on the runtime and blocks until it ends, times out or the node stops.
+fn call_session(
+    shared: &Shared,
+    runtime: &runtime::Handle,
+    spec: &'static Spec,
+    args: &[&[u8]],
+) -> Option<Reply> {
+    let calls = Arc::clone(shared.session_calls.get()?);
+    let args = args.iter().map(|arg| arg.to_vec()).collect();
+    let (sender, reply) = oneshot::channel();
+    runtime.spawn(async move {
+        sender.send(tokio::time::timeout(SESSION_CALL_TIMEOUT, calls.call(spec, args)).await)
+    });
+    reply.blocking_recv().ok()?.ok()
+}

@@ -1,0 +1,65 @@
+//! State that the node handle, the event loop and the script thread share without a queue.
+
+use std::fmt;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use raftkv_frontends::script_monitor::{DEFAULT_TIME_LIMIT_MS, ScriptMonitor};
+use raftkv_frontends::subscriptions::Directory;
+use raftkv_frontends::{Observer, Routing, SessionCalls};
+use raftkv_storage::keyspace::FeatureLevel;
+
+use super::request::REQUEST_TIMEOUT;
+use crate::limits::Limits;
+
+pub(super) struct Shared {
+    pub(super) routing: Routing,
+    pub(super) limits: Limits,
+    pub(super) subscriptions: Arc<Directory>,
+    pub(super) script_monitor: Arc<ScriptMonitor>,
+    /// The RESP frontend registers these two when it starts.
+    pub(super) observer: OnceLock<Arc<dyn Observer>>,
+    pub(super) session_calls: OnceLock<Arc<dyn SessionCalls>>,
+    feature_level: AtomicU32,
+}
+
+impl Shared {
+    pub(super) fn new(routing: Routing, limits: Limits) -> Self {
+        let script_monitor = ScriptMonitor::default();
+        script_monitor.set_time_limit_ms(limits.script_time_ms());
+        script_monitor.set_memory_limit_bytes(limits.script_memory_bytes());
+        Self {
+            routing,
+            limits,
+            subscriptions: Arc::default(),
+            script_monitor: Arc::new(script_monitor),
+            observer: OnceLock::new(),
+            session_calls: OnceLock::new(),
+            feature_level: FeatureLevel::V1.0.into(),
+        }
+    }
+
+    /// Returns the applied feature level.
+    pub(super) fn feature_level(&self) -> FeatureLevel {
+        FeatureLevel(self.feature_level.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn set_feature_level(&self, level: FeatureLevel) {
+        self.feature_level.store(level.0, Ordering::Relaxed);
+    }
+
+    /// Returns how long a request may wait for its outcome. Any write may have to wait for a
+    /// script, so the timeout grows with the script time limit.
+    pub(super) fn request_timeout(&self) -> Duration {
+        let extra_ms = self.script_monitor.time_limit_ms().saturating_sub(DEFAULT_TIME_LIMIT_MS);
+        // The cap keeps deadlines representable, whatever CONFIG SET was given.
+        REQUEST_TIMEOUT + Duration::from_millis(extra_ms.min(u32::MAX.into()))
+    }
+}
+
+impl fmt::Debug for Shared {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Shared").field("routing", &self.routing).finish_non_exhaustive()
+    }
+}
