@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::eager::EagerFollowers;
 use super::lease::Lease;
 use super::preferred_quorum::PreferredQuorum;
 use super::read::Reads;
@@ -15,6 +16,7 @@ pub(super) struct Leader {
     /// See [`Raft::take_lost_peer`](super::Raft::take_lost_peer).
     pub(super) lost_peers: BTreeSet<NodeId>,
     pub(super) preferred: PreferredQuorum,
+    pub(super) eager: EagerFollowers,
     pub(super) heartbeat_elapsed: u32,
     pub(super) heartbeat_due: bool,
     pub(super) reads: Reads,
@@ -29,6 +31,7 @@ impl Leader {
             peers,
             lost_peers: BTreeSet::new(),
             preferred: PreferredQuorum::default(),
+            eager: EagerFollowers::default(),
             heartbeat_elapsed: 0,
             heartbeat_due: false,
             reads: Reads::default(),

@@ -128,6 +128,14 @@ impl Raft {
         leader.reads.round
     }
 
+    /// Returns the round for an extra heartbeat to one follower. It repeats the last round, whose
+    /// earlier send time only shortens the grant.
+    pub(super) fn round_to_repeat(&mut self) -> Round {
+        let RoleState::Leader(leader) = &self.role else { return 0 };
+        let last = leader.lease.sent.back().map(|(round, _)| *round);
+        last.unwrap_or_else(|| self.round_of_heartbeat())
+    }
+
     /// Records the lease grant in a heartbeat response.
     pub(super) fn handle_lease_grant(&mut self, from: NodeId, round: Round, grant_us: u64) {
         let RoleState::Leader(leader) = &mut self.role else { return };

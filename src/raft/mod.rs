@@ -30,6 +30,7 @@
 //! | `replication.rs` | §5.3, §5.4.2 | log replication and the commit rule |
 //! | `leader.rs`, `progress.rs` | Figure 2 | leader state, flow control per follower |
 //! | `preferred_quorum.rs` | | sending to a minimal quorum first |
+//! | `eager.rs` | | followers that learn of commits without delay |
 //! | `log.rs`, `entries.rs` | §5.3 | the in-memory log |
 //! | `read.rs`, `follower_read.rs` | §8, thesis §6.4 | ReadIndex on the leader and on followers |
 //! | `lease.rs` | thesis §6.4.1 | leader leases |
@@ -96,6 +97,7 @@
 mod bootstrap;
 mod configuration;
 mod disk_loss;
+mod eager;
 mod election;
 mod entries;
 mod follower_read;

@@ -12,7 +12,7 @@
 //!    entries. Followers learn the commit index from the next AppendEntries or heartbeat.
 
 use super::log::size_of_entries;
-use super::message::Message;
+use super::message::{Message, Round};
 use super::quorum::quorum_reached;
 use super::{
     Bytes, Configuration, Entry, EntryId, INDEX_LIMIT, Index, NodeId, NotLeader, Payload, Raft,
@@ -60,7 +60,8 @@ impl Raft {
         let heartbeat = std::mem::take(&mut leader.heartbeat_due);
         let wanting = |(id, progress): (&NodeId, &super::Progress)| {
             let is_due = leader.preferred.is_sent_entries(*id, progress)
-                || leader.reads.follower_requests.awaits(*id);
+                || leader.reads.follower_requests.awaits(*id)
+                || leader.eager.contains(*id);
             (is_due && progress.wants_append(last, &self.options)).then_some(*id)
         };
         let wanting: Vec<NodeId> = leader.peers.iter().filter_map(wanting).collect();
@@ -71,6 +72,7 @@ impl Raft {
         if heartbeat {
             self.send_heartbeats();
         }
+        self.send_commit_to_eager();
         if let RoleState::Leader(leader) = &mut self.role {
             leader.preferred.end_turn(last);
         }
@@ -90,7 +92,9 @@ impl Raft {
             return false;
         };
         let entries = self.log.entries_from(index + 1, self.options.append_bytes_max);
-        progress.sent_append(index + entries.len() as Index, size_of_entries(&entries));
+        let end = index + entries.len() as Index;
+        progress.sent_append(end, size_of_entries(&entries));
+        leader.eager.note_sent(to, self.commit_index.min(end));
         let (prev, commit) = (EntryId { term, index }, self.commit_index);
         self.send(to, Message::AppendEntries { prev, entries, commit });
         true
@@ -104,11 +108,18 @@ impl Raft {
             .map(|(id, progress)| (*id, self.commit_index.min(progress.match_index)))
             .collect();
         for (to, index) in commits {
-            // Without its term a compacted entry commits nothing, but still exposes a rollback.
-            let term = self.log.term_at(index).or(self.detects_disk_loss.then_some(0));
-            let commit = term.map_or(EntryId::default(), |term| EntryId { term, index });
-            self.send(to, Message::Heartbeat { commit, round });
+            self.send_heartbeat(to, index, round);
         }
+    }
+
+    /// Sends a heartbeat that commits up to `index`, which the follower must have acknowledged.
+    pub(super) fn send_heartbeat(&mut self, to: NodeId, index: Index, round: Round) {
+        let RoleState::Leader(leader) = &mut self.role else { return };
+        leader.eager.note_sent(to, index);
+        // Without its term a compacted entry commits nothing, but still exposes a rollback.
+        let term = self.log.term_at(index).or(self.detects_disk_loss.then_some(0));
+        let commit = term.map_or(EntryId::default(), |term| EntryId { term, index });
+        self.send(to, Message::Heartbeat { commit, round });
     }
 
     /// Appends what the leader sends, if the log has the entry right before it.
