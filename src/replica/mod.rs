@@ -248,6 +248,11 @@ impl Replica {
         self.raft.ask_everybody();
     }
 
+    /// See [`Raft::set_eager`].
+    pub fn set_eager(&mut self, follower: NodeId, is_eager: bool) {
+        self.raft.set_eager(follower, is_eager);
+    }
+
     /// Reports that the log is durable up to this entry.
     pub fn persisted(&mut self, last: EntryId) {
         self.raft.persisted(last);
@@ -336,7 +341,8 @@ impl Replica {
         self.writes.propose(request, batch, served, stamp, &mut self.raft, &mut self.outbox)
     }
 
-    fn proposal_level(&self) -> FeatureLevel {
+    /// Returns the feature level at which an entry that is proposed now will be applied.
+    pub(crate) fn proposal_level(&self) -> FeatureLevel {
         self.admin.proposal_level(self.machine.keyspace())
     }
 
