@@ -1,1 +1,272 @@
-//! Request routing: forwarding to the leader, with retries.
+//! Request routing: lets any node serve any client, through a failover (thesis §6.2, §6.3).
+//!
+//! Like the [`Replica`], a [`Router`] is deterministic: events go in, and [`Output`] comes out. It
+//! runs each request as a series of *attempts*. An attempt becomes a *job* for the replica of this
+//! node or of the leader. The caller submits the job, so group commit and admission control apply.
+//!
+//! ```text
+//!   client ──► Router ── frames ──► Router ── job ──► Replica of the leader
+//!                └────── job ──► local Replica (follower reads; everything on the leader)
+//! ```
+//!
+//! A request is retried when the leader changes, its link breaks, or it is refused. A write carries
+//! a [`DedupId`](raftkv_storage::keyspace::dedup::DedupId), so it takes effect at most once.
+//!
+//! # Invariants
+//!
+//! - Only the response to the latest attempt counts. A retried write is logged, which fences the
+//!   earlier attempts.
+//! - A write is *in doubt* once an attempt has ended without a definite answer. It then ends with
+//!   its replies or as unknown, never as not done.
+//! - Below feature level 3 there are no IDs, and a write in doubt is not retried.
+//!
+//! | Module | Subject |
+//! |---|---|
+//! | `sender`, `request` | the requests of this node's clients, and the retry rules |
+//! | `receiver` | the requests of a follower, on the leader |
+//! | `upstream`, `link` | the route to the leader, and loss detection |
+//! | `slots` | deduplication IDs |
+//! | `held`, `watch` | replies that wait for the local apply; progress for WAIT |
+//! | `message`, `output` | the protocol and the effects |
+
+mod held;
+mod link;
+mod message;
+mod output;
+mod receiver;
+mod request;
+mod sender;
+mod slots;
+mod upstream;
+mod watch;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::keyspace::waits::BlockedCall;
+use raftkv_storage::types::NodeId;
+
+use crate::limits::Limits;
+use crate::replica::{Outcome, Replica, RequestId};
+use receiver::Receiver;
+use request::{Command, Request, Target};
+use sender::Sender;
+use upstream::Route;
+use watch::ProgressWatch;
+
+pub use message::{FollowerProgress, Frame, Progress, Tag, ToFollower, ToLeader};
+pub use output::{JobId, Output};
+
+/// Both sides of request forwarding on one node.
+#[derive(Debug)]
+pub struct Router {
+    sender: Sender,
+    receivers: BTreeMap<NodeId, Receiver>,
+    watch: ProgressWatch,
+    /// The output of all parts but the sender.
+    output: VecDeque<Output>,
+    limits: Limits,
+    tick_us: u64,
+    ticks: u64,
+}
+
+/// The event loop.
+impl Router {
+    /// Creates a router. `session` must be random, and new for each run of the process.
+    #[must_use]
+    pub fn new(session: u64, replica: &Replica, limits: Limits) -> Self {
+        Self {
+            sender: Sender::new(session),
+            receivers: BTreeMap::new(),
+            watch: ProgressWatch::default(),
+            output: VecDeque::new(),
+            limits,
+            tick_us: replica.raft().options().tick_us,
+            ticks: 0,
+        }
+    }
+
+    /// Advances time by one Raft tick.
+    pub fn tick(&mut self, replica: &mut Replica) {
+        self.ticks += 1;
+        let now_ms = self.now_ms();
+        self.sender.tick(now_ms);
+        self.output.extend(self.watch.expire(now_ms));
+        for receiver in self.receivers.values_mut() {
+            receiver.tick(replica, &mut self.output);
+        }
+    }
+
+    /// Reacts to the replica's new state. Call it after every turn, once the turn's outcomes,
+    /// changes and pub/sub messages are delivered.
+    pub fn advance(&mut self, replica: &mut Replica) {
+        let Self { sender, watch, output, .. } = self;
+        sender.advance(replica);
+        let (is_eager, wants_progress) = (sender.is_listening, watch.is_active());
+        if is_eager || wants_progress || sender.has_requests() {
+            let ping = ToLeader::Ping { is_eager, wants_progress };
+            let interval_ticks = replica.raft().options().heartbeat_ticks;
+            sender.upstream.ping_if_due(ping, interval_ticks, &mut sender.output);
+        }
+        if wants_progress && sender.upstream.leader() == Some(Target::Local) {
+            output.extend(watch.update(Progress::of(replica.raft())));
+        }
+        for receiver in self.receivers.values_mut() {
+            receiver.advance(replica, output);
+        }
+    }
+
+    /// Takes the next effect.
+    pub fn next_output(&mut self) -> Option<Output> {
+        self.output.pop_front().or_else(|| self.sender.output.pop_front())
+    }
+
+    /// Returns whether an effect is waiting.
+    #[must_use]
+    pub fn has_output(&self) -> bool {
+        !self.output.is_empty() || !self.sender.output.is_empty()
+    }
+
+    /// Ends all requests of this node's clients, at shutdown.
+    pub fn stop(&mut self) {
+        self.sender.stop();
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.ticks * self.tick_us / 1_000
+    }
+}
+
+/// The clients of this node. Request IDs must increase in order of arrival.
+impl Router {
+    /// Routes a batch. It has 10 seconds to complete, and 2 more per MiB. The caller limits the
+    /// bytes of unanswered requests.
+    pub fn submit(&mut self, id: RequestId, client: u64, batch: Batch, replica: &mut Replica) {
+        let origin = batch.origin();
+        let request = Request::new(Command::Batch(Arc::new(batch)), client, origin);
+        self.sender.submit(id, request, replica);
+    }
+
+    /// Routes a blocking command. No deadline runs while it is blocked on a leader.
+    pub fn block(
+        &mut self,
+        id: RequestId,
+        client: u64,
+        call: BlockedCall,
+        origin: u64,
+        replica: &mut Replica,
+    ) {
+        self.sender.submit(id, Request::new(Command::Blocking(call), client, origin), replica);
+    }
+
+    /// Cancels a blocking command. Its reply is nil, or the element that it has taken.
+    pub fn cancel(&mut self, id: RequestId) {
+        self.sender.cancel(id);
+    }
+
+    /// Cancels a request whose client has disconnected, and makes no further attempt.
+    pub fn abandon(&mut self, id: RequestId) {
+        self.sender.abandon(id);
+    }
+
+    /// Sets whether this node has subscribers or tracking clients. If so, it asks for eager
+    /// replication, and holds the leader's replies until it has applied their entries.
+    pub fn set_listening(&mut self, is_listening: bool) {
+        if std::mem::replace(&mut self.sender.is_listening, is_listening) != is_listening {
+            self.sender.upstream.ping_now();
+        }
+    }
+
+    /// Asks for one [`Output::Progress`], and another after each change. The first is empty if no
+    /// leader answers within 2 seconds.
+    pub fn watch_progress(&mut self, replica: &mut Replica) {
+        self.watch.start(self.now_ms());
+        self.sender.upstream.ping_now();
+        replica.ask_everybody();
+    }
+
+    /// Ends [`Router::watch_progress`].
+    pub fn unwatch_progress(&mut self) {
+        self.watch.stop();
+    }
+}
+
+/// Jobs.
+impl Router {
+    /// Takes the outcome of a job. Every job must get exactly one.
+    pub fn complete(&mut self, job: JobId, outcome: Outcome, replica: &Replica) {
+        let applied = replica.applied();
+        if let Some(receiver) = job.peer().and_then(|peer| self.receivers.get_mut(&peer)) {
+            receiver.complete(job, applied, outcome, &mut self.output);
+        } else {
+            self.watch.note_answered(applied);
+            self.sender.handle_response(Target::Local, job.tag, applied, outcome);
+        }
+    }
+
+    /// Reports that a job has blocked, with its [`Replica::blocked_call`].
+    pub fn blocked(&mut self, job: JobId, BlockedCall { call, .. }: &BlockedCall) {
+        let pinned = (!call.spec.is_write()).then(|| call.clone());
+        if let Some(receiver) = job.peer().and_then(|peer| self.receivers.get_mut(&peer)) {
+            receiver.respond(job, ToFollower::Blocked { tag: job.tag, pinned }, &mut self.output);
+        } else {
+            self.sender.handle_blocked(Target::Local, job.tag, pinned);
+        }
+    }
+}
+
+/// Network events. The caller ensures that each peer is a member of the cluster.
+impl Router {
+    /// Handles a frame from a peer's stream.
+    pub fn handle_from_follower(
+        &mut self,
+        from: NodeId,
+        frame: Frame<ToLeader>,
+        replica: &mut Replica,
+    ) {
+        let receiver =
+            self.receivers.entry(from).or_insert_with(|| Receiver::new(from, self.limits));
+        receiver.handle_frame(frame, replica, &mut self.output);
+    }
+
+    /// Handles a frame from this node's stream to a peer.
+    pub fn handle_from_leader(&mut self, from: NodeId, frame: Frame<ToFollower>) {
+        let (sender, peer) = (&mut self.sender, Target::Peer(from));
+        let Some(link) = sender.upstream.link(from, frame.link) else { return };
+        if !link.receive(frame.sequence) {
+            return sender.handle_broken_link(from);
+        }
+        match frame.message {
+            ToFollower::Status { level, progress } => {
+                if sender.upstream.set_route(from, Route::Ready(peer, level)) {
+                    self.output.extend(progress.and_then(|progress| self.watch.update(progress)));
+                }
+            }
+            ToFollower::Blocked { tag, pinned } => sender.handle_blocked(peer, tag, pinned),
+            ToFollower::Response { tag, applied, outcome } => {
+                self.watch.note_answered(applied);
+                sender.handle_response(peer, tag, applied, outcome);
+            }
+            ToFollower::Reset => sender.handle_broken_link(from),
+        }
+    }
+
+    /// Reports that this node's stream to a peer broke, or could not be opened.
+    pub fn report_unreachable(&mut self, peer: NodeId) {
+        self.sender.handle_broken_link(peer);
+    }
+
+    /// Reports that a peer's version has no forwarding. While it leads, clients are redirected.
+    pub fn report_unsupported(&mut self, peer: NodeId) {
+        self.sender.handle_broken_link(peer);
+        self.sender.upstream.set_route(peer, Route::Unsupported(peer));
+    }
+
+    /// Reports that a peer's stream to this node has ended.
+    pub fn report_stream_ended(&mut self, peer: NodeId, replica: &mut Replica) {
+        if let Some(receiver) = self.receivers.get_mut(&peer) {
+            receiver.close(replica, &mut self.output);
+        }
+    }
+}

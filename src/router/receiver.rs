@@ -1,0 +1,187 @@
+//! The leader's side: turns the frames of one follower into jobs, and returns their outcomes.
+//!
+//! A forwarded request is never forwarded again: a node that does not lead refuses it. The
+//! follower's blocked clients are cancelled when its link ends or it falls silent for an election
+//! timeout, so that they take no elements that nobody would receive.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use raftkv_storage::keyspace::changes::NOBODY;
+use raftkv_storage::outcome::{Error, Unavailable};
+use raftkv_storage::types::{Index, NodeId};
+
+use super::link::Link;
+use super::message::{Frame, Progress, ToFollower, ToLeader};
+use super::output::{JobId, Output};
+use super::upstream::leader_level;
+use crate::limits::Limits;
+use crate::replica::{Outcome, Replica};
+
+/// Added to the size of each job, so that the limit on bytes also bounds their number.
+const JOB_OVERHEAD_BYTES: usize = 512;
+
+/// The state for one follower.
+#[derive(Debug)]
+pub(super) struct Receiver {
+    peer: NodeId,
+    link: Option<Link>,
+    silent_ticks: u32,
+    owes_status: bool,
+    /// The progress that was last sent, while the follower wants it.
+    progress: Option<Progress>,
+    /// The sizes of the unfinished jobs, those of earlier links included.
+    jobs: BTreeMap<JobId, usize>,
+    free_bytes: usize,
+    /// The blocking jobs that are not cancelled.
+    waiters: BTreeSet<JobId>,
+}
+
+impl Receiver {
+    pub(super) fn new(peer: NodeId, limits: Limits) -> Self {
+        Self {
+            peer,
+            link: None,
+            silent_ticks: 0,
+            owes_status: false,
+            progress: None,
+            jobs: BTreeMap::new(),
+            // The follower's limits for reads and for writes, and one retry of each.
+            free_bytes: 4 * limits.waiting_bytes(),
+            waiters: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn handle_frame(
+        &mut self,
+        Frame { link: id, sequence, message }: Frame<ToLeader>,
+        replica: &mut Replica,
+        output: &mut VecDeque<Output>,
+    ) {
+        if sequence == 0 {
+            self.close(replica, output);
+            self.link = Some(Link::new(id));
+        }
+        if let Some(link) = self.link.as_mut().filter(|link| link.id() == id) {
+            if link.receive(sequence) {
+                self.silent_ticks = 0;
+                return self.handle_message(id, message, replica, output);
+            }
+            self.close(replica, output);
+        }
+        output.push_back(Output::ToFollower(self.peer, Link::new(id).frame(ToFollower::Reset)));
+    }
+
+    fn handle_message(
+        &mut self,
+        link: u64,
+        message: ToLeader,
+        replica: &mut Replica,
+        output: &mut VecDeque<Output>,
+    ) {
+        let source = Some((self.peer, link));
+        match message {
+            ToLeader::Ping { is_eager, wants_progress } => {
+                self.owes_status = true;
+                self.progress = wants_progress.then(Progress::default);
+                replica.set_eager(self.peer, is_eager);
+                if wants_progress {
+                    replica.ask_everybody();
+                }
+            }
+            ToLeader::Execute { tag, client, dedup_id, batch } => {
+                let job = JobId { source, tag };
+                if self.admit(job, batch.size(), output) {
+                    let mut batch = Arc::unwrap_or_clone(batch);
+                    batch.set_origin(NOBODY);
+                    if let Some(dedup_id) = dedup_id {
+                        batch.set_dedup_id(dedup_id);
+                    }
+                    output.push_back(Output::Execute { job, client, batch });
+                }
+            }
+            ToLeader::Block { tag, client, call } => {
+                let job = JobId { source, tag };
+                if self.admit(job, call.size(), output) {
+                    self.waiters.insert(job);
+                    output.push_back(Output::Block { job, client, call, origin: NOBODY });
+                }
+            }
+            ToLeader::Cancel(tag) => {
+                output.extend(self.waiters.take(&JobId { source, tag }).map(Output::Unblock));
+            }
+        }
+    }
+
+    /// Registers a job. Returns false if it is running already, or was refused for lack of memory.
+    fn admit(&mut self, job: JobId, bytes: usize, output: &mut VecDeque<Output>) -> bool {
+        let bytes = bytes + JOB_OVERHEAD_BYTES;
+        if self.jobs.contains_key(&job) {
+            return false;
+        }
+        if bytes > self.free_bytes {
+            self.complete(job, 0, Err(Error::Unavailable(Unavailable::Overloaded)), output);
+            return false;
+        }
+        self.free_bytes -= bytes;
+        self.jobs.insert(job, bytes);
+        true
+    }
+
+    pub(super) fn complete(
+        &mut self,
+        job: JobId,
+        applied: Index,
+        outcome: Outcome,
+        output: &mut VecDeque<Output>,
+    ) {
+        self.free_bytes += self.jobs.remove(&job).unwrap_or(0);
+        self.waiters.remove(&job);
+        self.respond(job, ToFollower::Response { tag: job.tag, applied, outcome }, output);
+    }
+
+    /// Sends a message about a job, unless the job's link has ended.
+    pub(super) fn respond(
+        &mut self,
+        job: JobId,
+        message: ToFollower,
+        output: &mut VecDeque<Output>,
+    ) {
+        if let Some(link) = &mut self.link
+            && job.source == Some((self.peer, link.id()))
+        {
+            output.push_back(Output::ToFollower(self.peer, link.frame(message)));
+        }
+    }
+
+    /// Answers the last ping, and reports changes of progress.
+    pub(super) fn advance(&mut self, replica: &Replica, output: &mut VecDeque<Output>) {
+        let (Some(link), Some(level)) = (&mut self.link, leader_level(replica)) else { return };
+        let progress = self.progress.as_ref().map(|_| Progress::of(replica.raft()));
+        if std::mem::take(&mut self.owes_status) || progress != self.progress {
+            self.progress.clone_from(&progress);
+            let status = link.frame(ToFollower::Status { level, progress });
+            output.push_back(Output::ToFollower(self.peer, status));
+        }
+    }
+
+    pub(super) fn tick(&mut self, replica: &mut Replica, output: &mut VecDeque<Output>) {
+        self.silent_ticks = self.silent_ticks.saturating_add(1);
+        // The link stays open: the follower may be idle, or sending a large request.
+        if self.silent_ticks == replica.raft().options().election_ticks.start {
+            self.release(replica, output);
+        }
+    }
+
+    pub(super) fn close(&mut self, replica: &mut Replica, output: &mut VecDeque<Output>) {
+        self.link = None;
+        self.release(replica, output);
+    }
+
+    /// Ends everything that lasts only while the follower is alive.
+    fn release(&mut self, replica: &mut Replica, output: &mut VecDeque<Output>) {
+        output.extend(std::mem::take(&mut self.waiters).into_iter().map(Output::Unblock));
+        self.progress = None;
+        replica.set_eager(self.peer, false);
+    }
+}
