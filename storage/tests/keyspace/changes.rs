@@ -69,14 +69,17 @@ const PICKY: &[(&str, &str)] = &[
     ("GEOADD a 1 1 x", "GEOSEARCHSTORE b a FROMMEMBER x BYRADIUS 1 km"),
     ("XADD a 1-1 f v", "XDEL a 1-1"),
     ("XADD a 1-1 f v", "XTRIM a MAXLEN 0"),
+    ("SET a 1", "MOVE a 1"),
+    ("SET a 1", "SWAPDB 0 1"),
     ("DEL a", "XGROUP CREATE a g $ MKSTREAM"),
 ];
 
 /// What changes nothing that counts as a change: what a key lives beside, or asks of others.
 const QUIET: &[&str] = &[
     "getex",
-    "move",
-    "swapdb",
+    "publish",
+    "spublish",
+    "script.change",
     "http.put",
     "http.delete",
     "lock.expire",
@@ -134,8 +137,9 @@ fn assert_told(before: &mut [Vec<Reply>], db: &mut Db, what: &str) -> usize {
 fn no_change_is_left_out() {
     let mut random = Random(seed());
     let rows = (0..=u16::MAX).filter_map(by_id);
-    let rows: Vec<_> = rows.filter(|spec| !spec.name.starts_with("cluster.")).collect();
-    let mut db = Db::new();
+    let rows: Vec<_> =
+        rows.filter(|spec| !spec.name.starts_with("cluster.") && !spec.is_scripting()).collect();
+    let mut db = Db::upgraded();
     db.keyspace.changes().want(true);
     let mut changing = BTreeSet::new();
     let mut before: Vec<_> = WORDS.iter().map(|word| seen(&db, word)).collect();

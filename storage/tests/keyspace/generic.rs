@@ -1,6 +1,7 @@
 //! Generic key commands: exact replies.
 
-use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::admin::AdminEntry;
+use raftkv_storage::keyspace::{FeatureLevel, Reply};
 
 use crate::keyspace_support::Db;
 
@@ -64,7 +65,6 @@ fn copying() {
         COPY a b -> 0
         COPY a b REPLACE DB 0 -> 1
         GET b -> "12"
-        COPY a b DB 1 -> ERR Copying to another database is not allowed in cluster mode
         COPY a b DB 16 -> ERR DB index is out of range
         COPY a b DB -1 -> ERR DB index is out of range
         COPY a b DB x -> ERR value is not an integer or out of range
@@ -75,16 +75,42 @@ fn copying() {
 }
 
 #[test]
-fn there_is_one_database() {
-    script(
+fn other_databases_are_refused_below_feature_level_3() {
+    for level in [FeatureLevel::V1, FeatureLevel::V2] {
+        let mut db = Db::new();
+        db.execute(AdminEntry::Upgrade(level).batch());
+        db.run("SET a 1");
+        let before = db.keyspace.view().digest();
+        for line in ["MOVE a 1", "COPY a b DB 1", "COPY a a DB 1", "SWAPDB 0 1"] {
+            assert!(db.run(line).contains("raftkv cluster upgrade"), "{line}");
+            assert_eq!(db.keyspace.view().digest(), before, "{line}");
+        }
+    }
+}
+
+#[test]
+fn keys_keep_their_ttl_across_databases() {
+    Db::upgraded().script(
         r#"
-        SET a 1 -> OK
-        MOVE a 1 -> ERR MOVE is not allowed in cluster mode
-        MOVE none x -> ERR MOVE is not allowed in cluster mode
-        MOVE a -> ERR wrong number of arguments for 'move' command
-        SWAPDB 0 1 -> ERR SWAPDB is not allowed in cluster mode
-        SWAPDB x 0 -> ERR SWAPDB is not allowed in cluster mode
+        SET a 1 PX 100 -> OK
+        MOVE a 0 -> ERR source and destination objects are the same
+        COPY a a DB 0 -> ERR source and destination objects are the same
+        COPY a a DB 1 -> 1
+        MOVE a 1 -> 0
+        MOVE a 2 -> 1
+        MOVE a 3 -> 0
+        SWAPDB 16 x -> ERR invalid second DB index
+        SWAPDB 0 16 -> ERR DB index is out of range
+        SWAPDB 2 15 -> OK
+        SWAPDB 0 15 -> OK
+        APPEND a 2 -> 2
+        PTTL a -> 100
+        SWAPDB 0 1 -> OK
         GET a -> "1"
+        +100
+        DBSIZE -> 0
+        SWAPDB 0 1 -> OK
+        DBSIZE -> 0
         "#,
     );
 }

@@ -167,6 +167,8 @@ const WRONG: &[(&str, &str)] = &[
     ("COPY k b DB", SYNTAX),
     ("COPY k b DB abc", INTEGER),
     ("COPY k b DB 16", "ERR DB index is out of range"),
+    ("COPY k b DB 1 nonsense", SYNTAX),
+    ("COPY k b DB 1 DB 99", "ERR DB index is out of range"),
     ("COPY k k", "ERR source and destination objects are the same"),
     ("EXPIRE k abc", INTEGER),
     ("EXPIRE k 1 nonsense", "ERR Unsupported option nonsense"),
@@ -300,17 +302,6 @@ fn wrong_options_are_refused_as_applying_them_would() {
     for line in LATE.iter().chain(TIMELY) {
         let (spec, args) = parse(line);
         assert_eq!(spec.validate(&slices(&args)), Ok(()), "{line}");
-    }
-    // The cluster's word for another database, after all that is wrong with the syntax.
-    let text = "ERR Copying to another database is not allowed in cluster mode";
-    for (line, error) in [
-        ("COPY k k DB 1", text),
-        ("COPY k b DB 1", text),
-        ("COPY k b DB 1 nonsense", SYNTAX),
-        ("COPY k b DB 1 DB 99", "ERR DB index is out of range"),
-    ] {
-        let (spec, args) = parse(line);
-        assert_eq!(spec.validate(&slices(&args)), Err(Reply::error(error)), "{line}");
     }
 }
 

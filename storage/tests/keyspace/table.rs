@@ -97,7 +97,10 @@ fn numbers_in_the_log_never_change() {
             "376=geoadd 377=geodist 378=geohash 379=geopos 380=georadius 381=georadius_ro",
             "382=georadiusbymember 383=georadiusbymember_ro 384=geosearch 385=geosearchstore",
             "400=cluster.upgrade 401=cluster.reset-clock 402=cluster.default-maxmemory",
-            "403=cluster.set-maxmemory",
+            "403=cluster.set-maxmemory 404=cluster.set-notified-events",
+            "416=publish 417=spublish",
+            "420=eval 421=evalsha 422=eval_ro 423=evalsha_ro 424=fcall 425=fcall_ro 426=script",
+            "427=function 428=script.change",
         ]
         .join(" ")
     );
@@ -112,7 +115,8 @@ fn flags_agree_with_the_handler() {
     assert_eq!(container.subcommands.iter().filter(|spec| !are_writes(spec)).count(), 1);
     let specs = all().iter().filter(|spec| spec.name != container.name);
     for spec in specs.chain((128..=138).filter_map(by_id)) {
-        let write = are_writes(spec);
+        // Scripts and messages go through the log, but Redis does not flag them as writes.
+        let write = are_writes(spec) || spec.is_scripting() || spec.name.ends_with("publish");
         assert_eq!(write, matches!(spec.handler, Handler::Write(_)), "{}", spec.name);
     }
     assert!(

@@ -1,7 +1,9 @@
 //! DUMP and RESTORE. The payload format is in [`rdb`](crate::keyspace::rdb).
 
+use super::events;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number::integer;
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::rdb::encoding::Input;
@@ -53,7 +55,12 @@ fn restore(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
         _ => Some(ttl.wrapping_add(writer.now.cast_signed())),
     };
     let deadline = deadline.map(|deadline| u64::try_from(deadline).unwrap_or(0));
-    writer.put(key, value.as_value(), deadline);
+    if deadline.is_some_and(|deadline| deadline <= writer.now) {
+        events::delete(writer, key);
+    } else {
+        events::recreate(writer, key, value.as_value(), deadline);
+        writer.notify(EventClasses::GENERIC, "restore", key);
+    }
     Ok(Reply::Ok)
 }
 

@@ -3,9 +3,11 @@
 //! A relative TTL counts from log time, so every replica computes the same deadline. A deadline
 //! that has already passed deletes the key at once.
 
+use super::events;
 use crate::keyspace::db::item::Item;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number::{self, integer};
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::{Args, at, from, upper};
@@ -141,7 +143,7 @@ impl Expire {
             return Ok(Reply::Integer(0));
         }
         // Before 1970 is as much in the past as 1970.
-        writer.set_deadline(args.at(0), Some(u64::try_from(deadline).unwrap_or(0)));
+        events::expire(writer, args.at(0), u64::try_from(deadline).unwrap_or(0));
         Ok(Reply::Integer(1))
     }
 }
@@ -193,6 +195,7 @@ fn persist(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let has_deadline = writer.get(args.at(0)).is_some_and(|item| item.deadline().is_some());
     if has_deadline {
         writer.set_deadline(args.at(0), None);
+        writer.notify(EventClasses::GENERIC, "persist", args.at(0));
     }
     Ok(Reply::Integer(i64::from(has_deadline)))
 }

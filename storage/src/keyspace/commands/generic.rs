@@ -1,10 +1,14 @@
-//! Generic commands, for keys of any type: DEL, EXISTS, RENAME, COPY, OBJECT, MEMORY and others.
+//! Generic commands, for keys of any type: DEL, EXISTS, RENAME, COPY, MOVE, OBJECT and others.
 //!
 //! The handlers of KEYS, SCAN and RANDOMKEY are in [`scan`](super::scan).
 
+use super::events;
 use super::scan::{keys, randomkey, scan};
+use super::server::require_databases;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::db_index::DbIndex;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number::{self, integer, parse_i64};
 use crate::keyspace::primitives::reply::{NO_SUCH_KEY, Reply, SYNTAX};
 use crate::keyspace::spec::args::{Args, at, from, upper};
@@ -78,19 +82,22 @@ pub(super) const SPECS: &[Spec] = &[
         .keys_at(1, 2, 1)
         .key_flags(&["RO access", "OW update"])
         .doc("generic", "6.2.0")
-        .validated_by(|args| may_replace(args).map(drop)),
-    Spec::write(81, "move", 3, |_, _| one_database("MOVE"))
+        .validated_by(|args| CopyOptions::parse(args).map(drop)),
+    Spec::write(81, "move", 3, move_key)
         .with(&[F::FAST, F::CAT_KEYSPACE])
         .keys_at(1, 1, 1)
         .key_flags(&["RW access update"])
+        .dry_run_if(ANY)
         .doc("generic", "1.0.0"),
-    Spec::write(82, "swapdb", 3, |_, _| one_database("SWAPDB"))
-        .with(&[F::FAST, F::CAT_KEYSPACE, F::CAT_DANGEROUS])
-        .doc("server", "4.0.0"),
-    Spec::read(75, "object", -2, object).flags_only(&[]).doc("generic", "2.2.3").contains(OBJECT),
+    Spec::read(75, "object", -2, object)
+        .flags_only(&[])
+        .reports_misses_if(|_| false)
+        .doc("generic", "2.2.3")
+        .contains(OBJECT),
     Spec::read(115, "memory", -2, memory)
         .flags_only(&[])
         .work(WHOLE)
+        .reports_misses_if(|_| false)
         .doc("server", "4.0.0")
         .contains(MEMORY),
 ];
@@ -135,11 +142,9 @@ const EMBEDDED_BYTES_MAX: usize = 44;
 /// Redis shares the objects of the numbers below, and says of them that they have so many owners.
 const SHARED_INTEGERS: i64 = 10_000;
 const SHARED_OWNERS: i64 = i32::MAX as i64;
-/// How many databases Redis has unless told otherwise; here only the first can be used.
-const DATABASES: i64 = 16;
 
 fn del(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    let removed = args.from(0).iter().filter(|key| writer.remove(key).is_some()).count();
+    let removed = args.from(0).iter().filter(|key| events::delete(writer, key).is_some()).count();
     Ok(number::reply(removed))
 }
 
@@ -154,7 +159,7 @@ fn type_of(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 }
 
 fn rename(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    move_key(writer, args.at(0), args.at(1))?;
+    rename_key(writer, args.at(0), args.at(1))?;
     Ok(Reply::Ok)
 }
 
@@ -162,73 +167,87 @@ fn renamenx(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     if writer.get(args.at(0)).is_some() && writer.get(args.at(1)).is_some() {
         return Ok(Reply::Integer(0));
     }
-    move_key(writer, args.at(0), args.at(1))?;
+    rename_key(writer, args.at(0), args.at(1))?;
     Ok(Reply::Integer(1))
 }
 
 /// Gives a key another name. The value counts as written, unless the name is the same.
-fn move_key(writer: &mut Writer<'_>, from: &[u8], to: &[u8]) -> Result<(), Reply> {
+fn rename_key(writer: &mut Writer<'_>, from: &[u8], to: &[u8]) -> Result<(), Reply> {
     if writer.get(from).is_none() {
         return Err(NO_SUCH_KEY);
     }
     if from != to
         && let Some(item) = writer.remove(from)
     {
-        writer.put(to, item.value(), item.deadline());
+        events::recreate(writer, to, item.value(), item.deadline());
+        writer.notify(EventClasses::GENERIC, "rename_from", from);
+        writer.notify(EventClasses::GENERIC, "rename_to", to);
     }
     Ok(())
 }
 
-fn copy(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    let replace = may_replace(args.from(0))?;
-    let (from, to) = (args.at(0), args.at(1));
-    let Some(item) = writer.get(from) else { return Ok(Reply::Integer(0)) };
-    if !replace && writer.get(to).is_some() {
+fn move_key(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    require_databases(writer)?;
+    let (key, db) = (args.at(0), DbIndex::parse(args.at(1))?);
+    if db == writer.db {
+        return Err(same_object());
+    }
+    if writer.reader().select(db).get(key).is_some() {
         return Ok(Reply::Integer(0));
     }
-    // What the copy is made of must not be what the writer changes.
-    let item = item.clone();
-    writer.put(to, item.value(), item.deadline());
+    let Some(item) = writer.remove(key) else { return Ok(Reply::Integer(0)) };
+    writer.in_db(db, |writer| writer.put(key, item.value(), item.deadline()));
+    writer.notify(EventClasses::GENERIC, "move_from", key);
+    writer.in_db(db, |writer| writer.notify(EventClasses::GENERIC, "move_to", key));
     Ok(Reply::Integer(1))
 }
 
-/// There is one database, as in any Redis cluster; that is said whatever the arguments.
-fn one_database(command: &str) -> Result<Reply, Reply> {
-    Err(Reply::error(format!("ERR {command} is not allowed in cluster mode")))
-}
-
-/// Reads the arguments of COPY: whether it may write over a key.
-fn may_replace(args: &[&[u8]]) -> Result<bool, Reply> {
-    let mut replace = false;
-    let mut database = 0;
-    let mut options = from(args, 2).iter();
-    while let Some(option) = options.next() {
-        match upper(option, &mut [0; 16]) {
-            b"REPLACE" => replace = true,
-            b"DB" => database = parse_database(options.next().ok_or(SYNTAX)?)?,
-            _ => return Err(SYNTAX),
+fn copy(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    let options = CopyOptions::parse(args.from(0))?;
+    let (from, to, db) = (args.at(0), args.at(1), options.db.unwrap_or(writer.db));
+    if db != writer.db {
+        require_databases(writer)?;
+    } else if from == to {
+        return Err(same_object());
+    }
+    let Some(item) = writer.get(from).cloned() else { return Ok(Reply::Integer(0)) };
+    writer.in_db(db, |writer| {
+        if !options.replace && writer.get(to).is_some() {
+            return Ok(Reply::Integer(0));
         }
-    }
-    // There is one database, as in any Redis cluster.
-    if database != 0 {
-        let text = "ERR Copying to another database is not allowed in cluster mode";
-        return Err(Reply::error(text));
-    }
-    if at(args, 0) == at(args, 1) {
-        return Err(Reply::error("ERR source and destination objects are the same"));
-    }
-    Ok(replace)
+        events::recreate(writer, to, item.value(), item.deadline());
+        writer.notify(EventClasses::GENERIC, "copy_to", to);
+        Ok(Reply::Integer(1))
+    })
 }
 
-fn parse_database(number: &[u8]) -> Result<i64, Reply> {
-    let number = integer(number)?;
-    if i32::try_from(number).is_err() {
-        return Err(Reply::beyond_32_bits());
+#[derive(Default)]
+struct CopyOptions {
+    replace: bool,
+    /// The destination database, by default the selected one.
+    db: Option<DbIndex>,
+}
+
+impl CopyOptions {
+    fn parse(args: &[&[u8]]) -> Result<Self, Reply> {
+        let mut options = Self::default();
+        let mut words = from(args, 2).iter();
+        while let Some(word) = words.next() {
+            match upper(word, &mut [0; 16]) {
+                b"REPLACE" => options.replace = true,
+                b"DB" => options.db = Some(DbIndex::parse(words.next().ok_or(SYNTAX)?)?),
+                _ => return Err(SYNTAX),
+            }
+        }
+        if options.db.is_none() && at(args, 0) == at(args, 1) {
+            return Err(same_object());
+        }
+        Ok(options)
     }
-    if !(0..DATABASES).contains(&number) {
-        return Err(Reply::error("ERR DB index is out of range"));
-    }
-    Ok(number)
+}
+
+fn same_object() -> Reply {
+    Reply::error("ERR source and destination objects are the same")
 }
 
 /// The subcommands that look at a key. OBJECT HELP does not, so the session answers it.

@@ -1,8 +1,9 @@
 //! Hash commands.
 
-use super::scan;
+use super::{events, scan};
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::float::{Extended, extended};
 use crate::keyspace::primitives::number::{self, integer, parse_i64};
 use crate::keyspace::primitives::random::{self, Random};
@@ -136,7 +137,7 @@ fn hmset(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 /// Sets fields, and returns how many of them are new.
 fn set_pairs(writer: &mut Writer<'_>, args: &Args<'_>, command: &str) -> Result<usize, Reply> {
     let pairs = pairs(args.from(0), command)?;
-    writer.edit(args.at(0), |hash: &mut Hash| {
+    let added = writer.edit(args.at(0), |hash: &mut Hash| {
         // A small hash keeps its fields in insertion order.
         let (mut rest, mut added) = (pairs, 0);
         while hash.ordered().is_none()
@@ -146,7 +147,9 @@ fn set_pairs(writer: &mut Writer<'_>, args: &Args<'_>, command: &str) -> Result<
         }
         let rest = members::in_storage_order(rest, |[name, _]| name);
         (added + rest.iter().filter(|[name, value]| hash.set(name, value)).count(), true)
-    })
+    })?;
+    writer.notify(EventClasses::HASH, "hset", args.at(0));
+    Ok(added)
 }
 
 /// Returns the arguments behind the key as fields and values.
@@ -162,6 +165,7 @@ fn hsetnx(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let is_new = writer.kind::<Hash>(key)?.is_none_or(|hash| hash.get(name).is_none());
     if is_new {
         writer.edit(key, |hash: &mut Hash| (hash.set(name, args.at(2)), true))?;
+        writer.notify(EventClasses::HASH, "hset", key);
     }
     Ok(Reply::Integer(is_new.into()))
 }
@@ -192,6 +196,9 @@ fn hdel(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
         let removed = names.iter().filter(|name| hash.remove(name)).count();
         (removed, removed > 0)
     })?;
+    if removed > 0 {
+        events::notify_removal(writer, EventClasses::HASH, "hdel", args.at(0));
+    }
     Ok(number::reply(removed))
 }
 
@@ -246,6 +253,7 @@ fn hincrby(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let overflow = Reply::error("ERR increment or decrement would overflow");
     let new = old.checked_add(amount).ok_or(overflow)?;
     writer.edit(key, |hash: &mut Hash| (hash.set(name, new.to_string().as_bytes()), true))?;
+    writer.notify(EventClasses::HASH, "hincrby", key);
     Ok(Reply::Integer(new))
 }
 
@@ -269,6 +277,7 @@ fn hincrbyfloat(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply
     let infinite = Reply::error("ERR increment would produce NaN or Infinity");
     let new = old.add(&amount).ok_or(infinite)?.to_string();
     writer.edit(key, |hash: &mut Hash| (hash.set(name, new.as_bytes()), true))?;
+    writer.notify(EventClasses::HASH, "hincrbyfloat", key);
     Ok(Reply::bulk(new))
 }
 

@@ -6,6 +6,7 @@
 
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
@@ -40,6 +41,7 @@ pub(super) const SPECS: &[Spec] = &[
         .keys_at(1, -1, 1)
         .key_flags(&["RW access insert", "RO access"])
         .work(WHOLE)
+        .reports_misses_if(ANY)
         .doc("hyperloglog", "2.8.9"),
     Spec::read(372, "pfselftest", 1, pfselftest)
         .flags_only(&[F::ADMIN, F::CAT_HYPERLOGLOG, F::HEAVY])
@@ -66,6 +68,7 @@ fn pfadd(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     // What stands before the first that is new changes nothing.
     let Some(first) = first else { return Ok(Reply::Integer(0)) };
     writer.edit_str(key, |bytes| hyperloglog::raise(bytes, places[first..].iter().copied()));
+    writer.notify(EventClasses::STRING, "pfadd", key);
     Ok(Reply::Integer(1))
 }
 
@@ -101,6 +104,7 @@ fn pfmerge(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
         }
         hyperloglog::raise(bytes, registers.places());
     });
+    writer.notify(EventClasses::STRING, "pfadd", args.at(0));
     Ok(Reply::Ok)
 }
 

@@ -2,10 +2,11 @@
 //!
 //! To add a command, add one spec and one handler to its family; see `docs/contributing.md`. A
 //! write handler must be deterministic, and must finish its checks before its first change, because
-//! an error reply rolls nothing back.
+//! an error reply rolls nothing back. It also publishes its keyspace notifications; see [`events`].
 
 mod bitmaps;
 mod dump;
+mod events;
 mod expire;
 mod generic;
 mod geo;

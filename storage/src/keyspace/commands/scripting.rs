@@ -12,12 +12,12 @@ use crate::keyspace::spec::keys::KeySpec;
 pub(crate) const CHANGE_STORE: u16 = 428;
 
 pub(super) const SPECS: &[Spec] = &[
-    invocation(420, "eval", "2.6.0").more_keys(WRITTEN),
-    invocation(421, "evalsha", "2.6.0").more_keys(WRITTEN),
-    invocation(422, "eval_ro", "7.0.0").with(&[F::READONLY]).more_keys(READ),
-    invocation(423, "evalsha_ro", "7.0.0").with(&[F::READONLY]).more_keys(READ),
-    invocation(424, "fcall", "7.0.0").more_keys(WRITTEN),
-    invocation(425, "fcall_ro", "7.0.0").with(&[F::READONLY]).more_keys(READ),
+    invocation(420, "eval", "2.6.0").more_keys(&[noted(WRITTEN)]),
+    invocation(421, "evalsha", "2.6.0").more_keys(&[WRITTEN]),
+    invocation(422, "eval_ro", "7.0.0").with(&[F::READONLY]).more_keys(&[noted(READ)]),
+    invocation(423, "evalsha_ro", "7.0.0").with(&[F::READONLY]).more_keys(&[READ]),
+    invocation(424, "fcall", "7.0.0").more_keys(&[noted(WRITTEN)]),
+    invocation(425, "fcall_ro", "7.0.0").with(&[F::READONLY]).more_keys(&[noted(READ)]),
     // KILL needs a batch of its own to overtake the running script.
     Spec::scripting(426, "script", -2).runs_alone().doc("scripting", "2.6.0").contains(SCRIPT),
     Spec::scripting(427, "function", -2).runs_alone().doc("scripting", "7.0.0").contains(FUNCTION),
@@ -26,8 +26,12 @@ pub(super) const SPECS: &[Spec] = &[
         .gated(|_| FeatureLevel::V3),
 ];
 
-const WRITTEN: &[KeySpec] = &[KeySpec::counted(2, "RW access update")];
-const READ: &[KeySpec] = &[KeySpec::counted(2, "RO access")];
+const WRITTEN: KeySpec = KeySpec::counted(2, "RW access update");
+const READ: KeySpec = KeySpec::counted(2, "RO access");
+
+const fn noted(keys: KeySpec) -> KeySpec {
+    KeySpec { notes: "The flags cover everything that the Lua code may do to a key", ..keys }
+}
 
 const fn invocation(id: u16, name: &'static str, since: &'static str) -> Spec {
     Spec::scripting(id, name, -3)
@@ -64,6 +68,9 @@ const SCRIPT: &[Spec] = &[
         .with(&[F::NOSCRIPT, F::STALE, F::CAT_SCRIPTING])
         .doc("scripting", "2.6.0")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+    Spec::session("script|show", 3)
+        .with(&[F::NOSCRIPT, F::CAT_SCRIPTING])
+        .doc("scripting", "8.0.0"),
 ];
 
 const FUNCTION: &[Spec] = &[

@@ -1,14 +1,19 @@
-//! Server commands on the whole keyspace: DBSIZE, FLUSHALL and FLUSHDB.
+//! Server commands on whole databases: DBSIZE, FLUSHALL, FLUSHDB and SWAPDB.
 
+use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
-use crate::keyspace::primitives::number;
+use crate::keyspace::primitives::db_index::DbIndex;
+use crate::keyspace::primitives::number::{self, parse_i64};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags as F;
 
 pub(super) const SPECS: &[Spec] = &[
+    Spec::write(82, "swapdb", 3, swapdb)
+        .with(&[F::FAST, F::CAT_KEYSPACE, F::CAT_DANGEROUS])
+        .doc("server", "4.0.0"),
     Spec::read(112, "dbsize", 1, dbsize)
         .with(&[F::FAST, F::CAT_KEYSPACE])
         .doc("server", "1.0.0")
@@ -24,6 +29,24 @@ pub(super) const SPECS: &[Spec] = &[
         .validated_by(validate_flush)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
 ];
+
+/// Refuses MOVE, SWAPDB and COPY to another database below feature level 3. Older releases refuse
+/// them at apply too, so they need no gate in their specs, which would fail the whole batch.
+pub(super) fn require_databases(writer: &Writer<'_>) -> Result<(), Reply> {
+    writer.database.cluster().level.require(FeatureLevel::V3)
+}
+
+fn swapdb(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    require_databases(writer)?;
+    for (text, ordinal) in args.from(0).iter().zip(["first", "second"]) {
+        if parse_i64(text).is_none_or(|number| i32::try_from(number).is_err()) {
+            return Err(Reply::error(format!("ERR invalid {ordinal} DB index")));
+        }
+    }
+    let (one, other) = (DbIndex::parse(args.at(0))?, DbIndex::parse(args.at(1))?);
+    writer.database.change().ok_or(Reply::Null)?.swap(one, other, writer.index);
+    Ok(Reply::Ok)
+}
 
 /// As in Redis, expired keys count until they are removed.
 fn dbsize(reader: &Reader<'_>, _: &Args<'_>) -> Result<Reply, Reply> {

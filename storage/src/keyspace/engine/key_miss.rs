@@ -1,4 +1,4 @@
-//! `keymiss` notifications: a read-only command names a key that does not exist.
+//! `keymiss` notifications: a command reads a key that does not exist.
 //!
 //! Reads normally bypass the log. While this class is enabled, those that miss are logged, so that
 //! the subscribers of every node are notified.
@@ -11,11 +11,10 @@ use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
 
 fn missing_keys<'a>(reader: Reader<'_>, spec: &Spec, args: &[&'a [u8]]) -> Vec<&'a [u8]> {
-    if spec.is_write() {
+    if !spec.accepts(args.len()) || spec.validate(args).is_err() {
         return Vec::new();
     }
-    let keys = spec.keys(args).filter_map(|position| args.get(position).copied());
-    keys.filter(|key| reader.get(key).is_none()).collect()
+    spec.keys_reporting_misses(args).filter(|key| reader.get(key).is_none()).collect()
 }
 
 /// Returns whether one of the reads would cause a notification.

@@ -52,6 +52,7 @@ pub struct Spec {
     pub(crate) counted_by: Option<u16>,
     pub(crate) reads_as: Option<(u16, Condition)>,
     dry_run_if: Option<Condition>,
+    reports_misses_if: Option<Condition>,
     gate: Option<Gate>,
     pub(crate) grows: Growth,
     pub(crate) scratch: Option<Estimate>,
@@ -118,6 +119,7 @@ impl Spec {
             counted_by: None,
             reads_as: None,
             dry_run_if: None,
+            reports_misses_if: None,
             gate: None,
             grows: Growth::None,
             scratch: None,
@@ -252,6 +254,13 @@ impl Spec {
     /// Selects calls that are often no-op writes, so that the leader tries a dry run first.
     pub(crate) const fn dry_run_if(mut self, condition: Condition) -> Self {
         self.dry_run_if = Some(condition);
+        self
+    }
+
+    /// Selects the calls that publish `keymiss` for each missing key. By default a read does so for
+    /// all its keys, and a write for those flagged `RO`.
+    pub(crate) const fn reports_misses_if(mut self, condition: Condition) -> Self {
+        self.reports_misses_if = Some(condition);
         self
     }
 
@@ -457,6 +466,31 @@ impl Spec {
         let more = spec.more_keys.iter();
         let more = more.flat_map(|keys| keys.find(args).map(|place| (place, keys.flags)));
         spec.keys_in_range(args.len()).zip(flags).chain(more)
+    }
+
+    /// Returns the keys of a call that cause a `keymiss` notification if they are missing.
+    pub(crate) fn keys_reporting_misses<'a>(
+        &self,
+        args: &[&'a [u8]],
+    ) -> impl Iterator<Item = &'a [u8]> {
+        let selected = self.reports_misses_if.map(|condition| condition(args));
+        self.flagged_keys(args)
+            .filter(move |(_, flags)| {
+                selected.unwrap_or(!self.is_write() || flags.starts_with("RO"))
+            })
+            .filter_map(|(position, _)| args.get(position).copied())
+    }
+
+    /// Returns whether the command takes keys. A shard channel has a key's position, but is none.
+    #[must_use]
+    pub fn takes_keys(&self) -> bool {
+        (self.first_key > 0 && self.key_flags != ["not_key"]) || !self.more_keys.is_empty()
+    }
+
+    /// Returns whether the command takes keys but may be called without any, like EVAL.
+    #[must_use]
+    pub fn has_optional_keys(&self) -> bool {
+        self.is_scripting && self.takes_keys()
     }
 
     /// Returns the indexes of the keys at fixed positions, for a call with `args` arguments.

@@ -38,6 +38,16 @@ impl End {
             _ => Err(SYNTAX),
         }
     }
+
+    /// Returns the keyspace event of a push at this end.
+    pub(crate) fn push_event(self) -> &'static str {
+        if self == Self::Left { "lpush" } else { "rpush" }
+    }
+
+    /// Returns the keyspace event of a pop at this end.
+    pub(crate) fn pop_event(self) -> &'static str {
+        if self == Self::Left { "lpop" } else { "rpop" }
+    }
 }
 
 impl List {

@@ -2,6 +2,7 @@
 //! their arguments.
 
 pub mod bitmaps;
+pub mod databases;
 pub mod geo;
 pub mod hashes;
 pub mod hyperloglog;

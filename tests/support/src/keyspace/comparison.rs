@@ -40,10 +40,6 @@ fn is_known_difference(args: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
     if is_object(b"refcount") || is_object(b"idletime") {
         return is(|reply| reply.parse::<i64>().is_ok());
     }
-    // Here COPY is that of a cluster, where there is one database.
-    if name == b"copy" && args.iter().any(|arg| arg.eq_ignore_ascii_case(b"db")) {
-        return true;
-    }
     // The order of keys is another, and so is what is next in it; chance is another.
     let is_order = matches!(
         &name[..],

@@ -4,8 +4,9 @@ pub mod comparison;
 pub mod conversation;
 pub mod redis;
 
+use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::{Batch, Stamp, lookup, time_entry};
-use raftkv_storage::keyspace::{Keyspace, Reply};
+use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Keyspace, Reply};
 
 pub use crate::random::{Random, seed};
 
@@ -19,11 +20,19 @@ pub struct Db {
 
 impl Db {
     pub fn new() -> Self {
-        Self { keyspace: Keyspace::default(), index: 0, now: 1_000_000 }
+        Self { now: 1_000_000, ..Self::default() }
+    }
+
+    /// Returns an empty keyspace at the latest feature level.
+    pub fn upgraded() -> Self {
+        let mut db = Self::new();
+        db.execute(AdminEntry::Upgrade(FeatureLevel::LATEST).batch());
+        db
     }
 
     /// Carries out a batch as a replica does, and returns its replies.
-    pub fn execute(&mut self, batch: Batch) -> Vec<Reply> {
+    pub fn execute(&mut self, mut batch: Batch) -> Vec<Reply> {
+        self.keyspace.log_key_misses(&mut batch);
         let stamp = Stamp::new(self.now, self.index.wrapping_add(self.now));
         let (reads, payload) = batch.into_parts(stamp);
         let mut replies = self.keyspace.read(&reads, self.now);
@@ -36,7 +45,13 @@ impl Db {
 
     /// Carries out one command.
     pub fn call(&mut self, args: &[&[u8]]) -> Reply {
+        self.call_in(DbIndex::ZERO, args)
+    }
+
+    /// Runs one command in a database.
+    pub fn call_in(&mut self, db: DbIndex, args: &[&[u8]]) -> Reply {
         let mut batch = Batch::new();
+        batch.select(db);
         push(&mut batch, args);
         self.execute(batch).pop().expect("a command has a reply")
     }

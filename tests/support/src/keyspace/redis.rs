@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Flags, lookup};
+use raftkv_storage::keyspace::{DbIndex, Reply};
 use tempfile::TempDir;
 
 use super::comparison::{await_another_millisecond, clock_ms, flat, is_same};
@@ -104,15 +104,27 @@ pub struct Pair {
     pub known: usize,
     /// When Redis last answered.
     answered_ms: u64,
+    selected: DbIndex,
 }
 
 impl Pair {
     pub fn start() -> Option<Self> {
-        Some(Self { redis: Redis::start()?, db: Db::new(), known: 0, answered_ms: 0 })
+        Some(Self {
+            redis: Redis::start()?,
+            db: Db::new(),
+            known: 0,
+            answered_ms: 0,
+            selected: DbIndex::ZERO,
+        })
     }
 
     /// Gives both the same command and compares.
     pub fn check(&mut self, args: &[Vec<u8>]) {
+        self.compare(args);
+    }
+
+    /// As [`Pair::check`], and returns our reply.
+    pub fn compare(&mut self, args: &[Vec<u8>]) -> Reply {
         await_another_millisecond(args, self.answered_ms);
         // Time is that of the real clock on both sides.
         self.db.now = clock_ms();
@@ -123,8 +135,14 @@ impl Pair {
         };
         self.answered_ms = clock_ms();
         let slices: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-        let ours = flat(self.db.call(&slices));
+        let ours = match slices[..] {
+            [b"SELECT", number] => {
+                DbIndex::parse(number).map(|db| self.selected = db).err().unwrap_or(Reply::Ok)
+            }
+            _ => flat(self.db.call_in(self.selected, &slices)),
+        };
         self.known += usize::from(!is_same(args, &ours, &theirs));
+        ours
     }
 
     pub fn check_line(&mut self, line: &str) {
@@ -133,7 +151,9 @@ impl Pair {
 
     /// Compares all keys with their values and deadlines.
     pub fn check_content(&mut self, all: &[&str]) {
-        let Reply::Array(keys) = self.db.call(&[b"KEYS", b"*"]) else { panic!("KEYS is an array") };
+        let Reply::Array(keys) = self.db.call_in(self.selected, &[b"KEYS", b"*"]) else {
+            panic!("KEYS is an array")
+        };
         // Redis counts dead keys until someone looks at them.
         let mut exists: Vec<Vec<u8>> = vec!["EXISTS".into()];
         exists.extend(all.iter().map(|key| key.as_bytes().to_vec()));
@@ -145,7 +165,7 @@ impl Pair {
                 let command = command.iter().map(|word| word.as_bytes().to_vec());
                 self.check(&command.chain([key.to_vec()]).collect::<Vec<_>>());
             }
-            let type_name = show(&self.db.call(&[b"TYPE", &key]));
+            let type_name = show(&self.db.call_in(self.selected, &[b"TYPE", &key]));
             let read: &[&str] = match type_name.as_str() {
                 "string" => &["GET", "KEY"],
                 "hash" => &["HGETALL", "KEY"],

@@ -2,7 +2,9 @@
 //!
 //! Shorter strings and missing keys are padded with zeros to the longest length.
 
+use crate::keyspace::commands::events;
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number;
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::{Args, at, from};
@@ -69,9 +71,10 @@ pub(super) fn bitop(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, R
     let result = operator.combine(&strings.collect::<Result<Vec<_>, Reply>>()?);
     let length = result.len();
     if length == 0 {
-        writer.remove(args.at(1));
+        events::delete(writer, args.at(1));
     } else {
         writer.put(args.at(1), Value::Str(Str::Long(&result.into())), None);
+        writer.notify(EventClasses::STRING, "set", args.at(1));
     }
     Ok(number::reply(length))
 }

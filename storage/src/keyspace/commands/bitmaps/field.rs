@@ -6,6 +6,7 @@
 use super::offset::{check_length, checked_place};
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number::{integer, parse_i64};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX, until_nul};
 use crate::keyspace::spec::args::{Args, from, upper};
@@ -245,6 +246,11 @@ pub(super) fn bitfield(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply
         bytes.resize(bytes.len().max(length), 0);
         answers = operations.iter().map(|one| one.apply(bytes)).collect();
     });
+    // If every write overflowed, the string has only grown, which Redis does not report.
+    if operations.iter().zip(&answers).any(|(one, answer)| !one.is_get() && *answer != Reply::Null)
+    {
+        writer.notify(EventClasses::STRING, "setbit", key);
+    }
     Ok(Reply::Array(answers))
 }
 

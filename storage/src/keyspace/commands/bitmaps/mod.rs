@@ -10,6 +10,7 @@ mod range;
 
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number::parse_i64;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::{Args, at};
@@ -37,6 +38,7 @@ pub(super) const SPECS: &[Spec] = &[
         .work(|args, elements| {
             edit(elements, field::operations(args).map_or(0, |all| field::reach(&all)))
         })
+        .reports_misses_if(field::only_gets)
         .doc("bitmap", "3.2.0")
         .validated_by(|args| field::operations(args).map(drop))
         .reads_as(354, field::only_gets),
@@ -99,6 +101,7 @@ fn setbit(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
             let byte = &mut bytes[place / 8];
             *byte = if is_wanted { *byte | mask(place) } else { *byte & !mask(place) };
         });
+        writer.notify(EventClasses::STRING, "setbit", args.at(0));
     }
     Ok(Reply::Integer(was_set.into()))
 }

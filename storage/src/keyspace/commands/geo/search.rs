@@ -5,10 +5,11 @@ use bytes::Bytes;
 use super::area::{Area, Shape};
 use super::cell::Point;
 use super::format::{coordinates, distance_text, point, unit};
+use crate::keyspace::commands::events;
 use crate::keyspace::commands::zsets::combine::in_order;
-use crate::keyspace::commands::zsets::output::store;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::float::double;
 use crate::keyspace::primitives::number::integer;
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
@@ -334,7 +335,8 @@ fn query_or_store(writer: &mut Writer<'_>, args: &Args<'_>, form: Form) -> Resul
     let scored =
         |found: Found| (if by_distance { found.distance } else { found.score }, found.name);
     let zset = Zset::from_ordered(in_order(found.map(scored).collect()));
-    Ok(store(writer, destination, zset))
+    let event = if form == Form::SearchStore { "geosearchstore" } else { "georadiusstore" };
+    Ok(events::store(writer, EventClasses::ZSET, event, destination, zset))
 }
 
 pub(super) fn georadius(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {

@@ -6,6 +6,7 @@
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
+use crate::keyspace::commands::events;
 use crate::keyspace::db::item::Item;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
@@ -97,13 +98,13 @@ fn put_command(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply>
                 .ok_or(Reply::error("INVALIDTTL the deadline is out of range"))?,
         ),
     };
-    writer.put_argument(key, value, deadline);
+    events::set(writer, key, value, deadline);
     Ok(map([("version", number::reply(writer.index))]))
 }
 
 fn delete_command(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     check(writer, args.at(0), args.at(1))?;
-    let version = writer.remove(args.at(0)).map(|item| item.version());
+    let version = events::delete(writer, args.at(0)).map(|item| item.version());
     Ok(map([
         ("deleted", Reply::Integer(i64::from(version.is_some()))),
         ("version", number::reply(version.unwrap_or(0))),

@@ -1,4 +1,5 @@
-//! Lock renewal: internal commands that replace the Lua scripts of common lock libraries.
+//! Lock renewal: internal commands that releases without Lua log for common lock scripts. They
+//! remain so that those log entries replay.
 //!
 //! The arguments are `key token milliseconds [replace]`. The TTL changes only if the key still
 //! holds the token. `replace` is `0` to add to the remaining TTL, or `1` to overwrite it; with

@@ -6,8 +6,10 @@ mod search;
 
 use std::ops::Range;
 
+use super::events;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number::{self, integer};
 use crate::keyspace::primitives::reply::{NO_SUCH_KEY, Reply};
 use crate::keyspace::primitives::timeout::timeout_ms;
@@ -207,6 +209,7 @@ fn push(writer: &mut Writer<'_>, args: &Args<'_>, end: End) -> Result<Reply, Rep
         args.from(1).iter().for_each(|element| list.push(end, element));
         (list.len(), true)
     })?;
+    writer.notify(EventClasses::LIST, end.push_event(), args.at(0));
     Ok(number::reply(length))
 }
 
@@ -225,6 +228,7 @@ fn lset(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let out_of_range = Reply::error("ERR index out of range");
     let place = place(integer(args.at(1))?, list.len()).ok_or(out_of_range)?;
     writer.edit(args.at(0), |list: &mut List| (list.set(place, args.at(2)), true))?;
+    writer.notify(EventClasses::LIST, "lset", args.at(0));
     Ok(Reply::Ok)
 }
 
@@ -245,6 +249,7 @@ fn ltrim(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
             let has_changed = list.trim(places(range, list.len()));
             ((), has_changed)
         })?;
+        events::notify_removal(writer, EventClasses::LIST, "ltrim", args.at(0));
     }
     Ok(Reply::Ok)
 }

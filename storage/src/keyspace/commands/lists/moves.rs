@@ -1,6 +1,8 @@
 //! List moves: LMOVE, RPOPLPUSH, and one non-blocking attempt of BLMOVE and BRPOPLPUSH.
 
+use crate::keyspace::commands::events;
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::primitives::timeout::timeout_ms;
 use crate::keyspace::spec::args::{Args, at};
@@ -63,5 +65,7 @@ fn move_element(
     if source != destination {
         writer.edit(destination, |list: &mut List| (list.push(to, &element), true))?;
     }
+    writer.notify(EventClasses::LIST, to.push_event(), destination);
+    events::notify_removal(writer, EventClasses::LIST, from.pop_event(), source);
     Ok(Reply::Bulk(element))
 }

@@ -3,7 +3,9 @@
 //! An attempt that finds nothing replies as Redis does inside MULTI. The engine repeats it for a
 //! blocked client when data arrives.
 
+use crate::keyspace::commands::events;
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number::{NOT_A_COUNT, natural};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX, wrong_arity};
 use crate::keyspace::primitives::timeout::timeout_ms;
@@ -48,6 +50,7 @@ fn take(writer: &mut Writer<'_>, key: &[u8], end: End, count: usize) -> Result<V
         let has_changed = !taken.is_empty();
         (taken, has_changed)
     })?;
+    events::notify_removal(writer, EventClasses::LIST, end.pop_event(), key);
     Ok(taken.into_iter().map(Reply::Bulk).collect())
 }
 

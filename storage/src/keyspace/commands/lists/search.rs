@@ -1,7 +1,9 @@
 //! List commands that search by value: LPOS, LINSERT and LREM.
 
+use crate::keyspace::commands::events;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number::{self, integer, natural};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::{Args, at, upper};
@@ -93,6 +95,7 @@ pub(super) fn linsert(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply,
         list.insert(place + usize::from(is_behind), element);
         (list.len(), true)
     })?;
+    writer.notify(EventClasses::LIST, "linsert", key);
     Ok(number::reply(length))
 }
 
@@ -120,5 +123,8 @@ pub(super) fn lrem(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Re
         let removed = list.remove_equal(args.at(2), end, most);
         (removed, removed > 0)
     })?;
+    if removed > 0 {
+        events::notify_removal(writer, EventClasses::LIST, "lrem", args.at(0));
+    }
     Ok(number::reply(removed))
 }

@@ -2,9 +2,10 @@
 
 mod algebra;
 
-use super::scan;
+use super::{events, scan};
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number::{self, NOT_A_COUNT, key_count, natural};
 use crate::keyspace::primitives::random::{self, Random};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
@@ -14,12 +15,10 @@ use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::keys::KeySpec;
 use crate::keyspace::spec::memory::{self, Growth, POPPED};
 use crate::keyspace::spec::work::WHOLE;
-use crate::keyspace::values::collection::Kind;
 use crate::keyspace::values::content::Content;
 use crate::keyspace::values::members;
 use crate::keyspace::values::sequence::Sharer;
 use crate::keyspace::values::set::{Member, Set};
-use crate::keyspace::values::value::Value;
 use algebra::{difference, intersection, sets, union};
 
 pub(super) const SPECS: &[Spec] = &[
@@ -141,6 +140,9 @@ fn sadd(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
         let added = names.iter().filter(|name| set.add(name)).count();
         (added, added > 0)
     })?;
+    if added > 0 {
+        writer.notify(EventClasses::SET, "sadd", args.at(0));
+    }
     Ok(number::reply(added))
 }
 
@@ -155,6 +157,9 @@ fn srem(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
         let removed = names.iter().filter(|name| set.remove(name)).count();
         (removed, removed > 0)
     })?;
+    if removed > 0 {
+        events::notify_removal(writer, EventClasses::SET, "srem", args.at(0));
+    }
     Ok(number::reply(removed))
 }
 
@@ -193,7 +198,14 @@ fn smove(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     writer.kind::<Set>(destination)?;
     if exists && source != destination {
         writer.edit(source, |set: &mut Set| ((), set.remove(name)))?;
-        writer.edit(destination, |set: &mut Set| ((), set.add(name)))?;
+        events::notify_removal(writer, EventClasses::SET, "srem", source);
+        let is_added = writer.edit(destination, |set: &mut Set| {
+            let is_added = set.add(name);
+            (is_added, is_added)
+        })?;
+        if is_added {
+            writer.notify(EventClasses::SET, "sadd", destination);
+        }
     }
     Ok(Reply::Integer(exists.into()))
 }
@@ -223,6 +235,9 @@ fn spop(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
         }
         (popped, !places.is_empty())
     })?;
+    if !popped.is_empty() {
+        events::notify_removal(writer, EventClasses::SET, "spop", key);
+    }
     Ok(match count {
         Some(_) => Reply::Set(popped),
         None => popped.pop().unwrap_or(Reply::Null),
@@ -285,29 +300,18 @@ fn sintercard(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 }
 
 fn sinterstore(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    let result = intersection(sets(&writer.reader(), args.from(1))?).collect();
-    Ok(store(writer, args.at(0), result))
+    let result: Set = intersection(sets(&writer.reader(), args.from(1))?).collect();
+    Ok(events::store(writer, EventClasses::SET, "sinterstore", args.at(0), result))
 }
 
 fn sunionstore(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let result = union(sets(&writer.reader(), args.from(1))?);
-    Ok(store(writer, args.at(0), result))
+    Ok(events::store(writer, EventClasses::SET, "sunionstore", args.at(0), result))
 }
 
 fn sdiffstore(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let result = difference(&sets(&writer.reader(), args.from(1))?);
-    Ok(store(writer, args.at(0), result))
-}
-
-/// Puts a set in the place of whatever is at a key, and tells how large it is.
-fn store(writer: &mut Writer<'_>, key: &[u8], set: Set) -> Reply {
-    let size = number::reply(set.len());
-    if set.should_delete() {
-        writer.remove(key);
-    } else {
-        writer.put(key, Value::Collection(&set.into_collection()), None);
-    }
-    size
+    Ok(events::store(writer, EventClasses::SET, "sdiffstore", args.at(0), result))
 }
 
 fn sscan(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {

@@ -13,11 +13,12 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 
+use super::events;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::SORTED;
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::float::double;
-use crate::keyspace::primitives::number;
 use crate::keyspace::primitives::reply::{Reply, until_nul};
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
@@ -25,10 +26,8 @@ use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::keys::{Find, KeySpec};
 use crate::keyspace::spec::memory::Growth;
 use crate::keyspace::spec::work::WHOLE;
-use crate::keyspace::values::collection::Kind;
 use crate::keyspace::values::list::List;
 use crate::keyspace::values::sequence::Sharer;
-use crate::keyspace::values::value::Value;
 use element::{Element, Source};
 use options::Options;
 use pattern::{Finder, Found, Pattern};
@@ -106,14 +105,8 @@ fn sort(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let options = Options::parse(args.from(0))?;
     let Some(destination) = options.store else { return sort_ro(&writer.reader(), args) };
     let found = sorted(&writer.reader(), args.at(0), &options)?;
-    let count = number::reply(found.len());
-    if found.is_empty() {
-        writer.remove(destination);
-        return Ok(count);
-    }
     let list: List = found.into_iter().map(Option::unwrap_or_default).collect();
-    writer.put(destination, Value::Collection(&list.into_collection()), None);
-    Ok(count)
+    Ok(events::store(writer, EventClasses::LIST, "sortstore", destination, list))
 }
 
 /// Returns what is to be answered or stored, in order; `None` is a pattern that has found nothing.

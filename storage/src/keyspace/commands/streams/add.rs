@@ -1,6 +1,7 @@
 //! XADD and XTRIM.
 
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number::{self, integer};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX, wrong_arity};
 use crate::keyspace::spec::args::{Args, at, from, upper};
@@ -146,13 +147,14 @@ pub(super) fn xadd(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Re
                 "ERR The ID specified in XADD is equal or smaller than the target stream top item",
             )
         })?;
-    writer.edit(key, |stream: &mut Stream| {
+    let trimmed = writer.edit(key, |stream: &mut Stream| {
         stream.append(id, added.fields);
-        if let Some(trim) = &added.trim {
-            stream.trim(trim);
-        }
-        ((), true)
+        (added.trim.as_ref().map_or(0, |trim| stream.trim(trim)), true)
     })?;
+    writer.notify(EventClasses::STREAM, "xadd", key);
+    if trimmed > 0 {
+        writer.notify(EventClasses::STREAM, "xtrim", key);
+    }
     Ok(id.reply())
 }
 
@@ -182,5 +184,8 @@ pub(super) fn xtrim(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, R
         let removed = stream.trim(&trim);
         (removed, removed > 0)
     })?;
+    if removed > 0 {
+        writer.notify(EventClasses::STREAM, "xtrim", key);
+    }
     Ok(number::reply(removed))
 }

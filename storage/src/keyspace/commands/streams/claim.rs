@@ -1,6 +1,6 @@
 //! XCLAIM and XAUTOCLAIM: transfer pending entries to another consumer.
 
-use super::common::{self, edit_metadata, entry_reply, no_group};
+use super::common::{self, edit_group, entry_reply, no_group};
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::PART;
 use crate::keyspace::db::writer::Writer;
@@ -94,7 +94,7 @@ pub(super) fn xclaim(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, 
     let ids: Vec<Id> = args.from(4).iter().map_while(|text| id::parse(text, 0).ok()).collect();
     let now = writer.now;
     let options = Options::parse(args.from(4 + ids.len()), now)?;
-    edit_metadata(writer, key, |stream| {
+    edit_group(writer, key, name, |stream| {
         let (mut claimed, mut sharer) = (Vec::new(), Sharer::default());
         let Some((mut group, entries)) = stream.group_mut(name) else {
             return Reply::Array(claimed);
@@ -170,7 +170,7 @@ pub(super) fn xautoclaim(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Rep
     let sweep = Sweep::parse(args.from(0))?;
     check_group(writer, key, name)?;
     let (now, budget, mut spent) = (writer.now, writer.working_memory_left() / 2, 0);
-    edit_metadata(writer, key, |stream| {
+    edit_group(writer, key, name, |stream| {
         let (mut claimed, mut deleted, mut sharer) = (Vec::new(), Vec::new(), Sharer::default());
         let Some((mut group, entries)) = stream.group_mut(name) else {
             return Reply::Array(claimed);

@@ -2,6 +2,7 @@
 
 use crate::keyspace::db::scratch::PART;
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::reply::{Reply, until_nul};
 use crate::keyspace::values::sequence::{Piece, Ranges, Sharer};
 use crate::keyspace::values::stream::Stream;
@@ -32,6 +33,23 @@ pub(super) fn edit_metadata<R>(
     change: impl FnOnce(&mut Stream) -> R,
 ) -> Result<R, Reply> {
     writer.edit(key, |stream: &mut Stream| (change(stream), false))
+}
+
+/// As [`edit_metadata`], and publishes `xgroup-createconsumer` if the group gains a consumer.
+pub(super) fn edit_group<R>(
+    writer: &mut Writer<'_>,
+    key: &[u8],
+    group: &[u8],
+    change: impl FnOnce(&mut Stream) -> R,
+) -> Result<R, Reply> {
+    let consumers =
+        |writer: &Writer<'_>| Some(writer.kind::<Stream>(key).ok()??.group(group)?.consumers_len());
+    let before = writer.notifies(EventClasses::STREAM).then(|| consumers(writer));
+    let result = edit_metadata(writer, key, change)?;
+    if before.is_some_and(|before| consumers(writer) > before) {
+        writer.notify(EventClasses::STREAM, "xgroup-createconsumer", key);
+    }
+    Ok(result)
 }
 
 /// Reads IDs of entries, all or none.

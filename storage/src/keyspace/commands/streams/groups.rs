@@ -1,7 +1,8 @@
 //! XGROUP: manages consumer groups and their consumers.
 
-use super::common::{edit_metadata, no_such_group};
+use super::common::{edit_group, edit_metadata, no_such_group};
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number::{self, integer};
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::{Args, at, from, upper};
@@ -114,6 +115,9 @@ pub(super) fn xgroup(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, 
             let removed = edit_metadata(writer, key, |stream| {
                 stream.group_mut(name).and_then(|(mut group, _)| group.remove_consumer(args.at(3)))
             })?;
+            if removed.is_some() {
+                writer.notify(EventClasses::STREAM, "xgroup-delconsumer", key);
+            }
             Ok(number::reply(removed.unwrap_or(0)))
         }
         _ => Err(wrong_arguments(args.from(0))),
@@ -135,15 +139,17 @@ fn create(writer: &mut Writer<'_>, args: &Args<'_>, call: &Call) -> Result<Reply
         stream.add_group(name, Group::new(last_id, call.entries_read));
         ((), is_new)
     })?;
+    writer.notify(EventClasses::STREAM, "xgroup-create", key);
     Ok(Reply::Ok)
 }
 
-/// Who waits for the group is to find out: the key counts as changed for those who look at changes.
+/// Records the key as changed, so that clients blocked on the group are woken.
 fn destroy(writer: &mut Writer<'_>, key: &[u8], name: &[u8]) -> Result<Reply, Reply> {
     edit_metadata(writer, key, |stream| stream.remove_group(name))?;
     if let Some(database) = writer.database.change() {
         database.changes().note(key);
     }
+    writer.notify(EventClasses::STREAM, "xgroup-destroy", key);
     Ok(Reply::Integer(1))
 }
 
@@ -158,12 +164,13 @@ fn set_id(writer: &mut Writer<'_>, args: &Args<'_>, call: &Call) -> Result<Reply
             (group.last_id, group.entries_read) = (last_id, call.entries_read);
         }
     })?;
+    writer.notify(EventClasses::STREAM, "xgroup-setid", args.at(1));
     Ok(Reply::Ok)
 }
 
 fn create_consumer(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let (now, consumer) = (writer.now, args.at(3));
-    let is_new = edit_metadata(writer, args.at(1), |stream| {
+    let is_new = edit_group(writer, args.at(1), args.at(2), |stream| {
         let Some((mut group, _)) = stream.group_mut(args.at(2)) else { return false };
         let is_new = group.consumer(consumer).is_none();
         if is_new {

@@ -13,6 +13,7 @@ pub(crate) mod read;
 
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number::{self, integer};
 use crate::keyspace::primitives::reply::{NO_SUCH_KEY, Reply, SYNTAX};
 use crate::keyspace::spec::args::{Args, at, from};
@@ -37,6 +38,7 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::write(304, "xack", -4, xack)
         .with(&[F::FAST, F::CAT_STREAM])
         .keys_at(1, 1, 1)
+        .reports_misses_if(ANY)
         .doc("stream", "5.0.0")
         .dry_run_if(ANY),
     Spec::write(305, "xadd", -5, xadd)
@@ -58,6 +60,7 @@ pub(super) const SPECS: &[Spec] = &[
         .work(claim::sweep_work)
         .runs_alone()
         .delivery_scratch(claim::sweep_cost)
+        .reports_misses_if(ANY)
         .doc("stream", "6.2.0")
         .tips(&["nondeterministic_output"])
         .validated_by(|args| claim::Sweep::parse(args).map(drop)),
@@ -66,6 +69,7 @@ pub(super) const SPECS: &[Spec] = &[
         .grows(Growth::Bookkeeping)
         .keys_at(1, 1, 1)
         .runs_alone()
+        .reports_misses_if(ANY)
         .doc("stream", "5.0.0")
         .tips(&["nondeterministic_output"]),
     Spec::write(308, "xdel", -3, xdel)
@@ -202,6 +206,9 @@ fn xdel(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
         let removed = ids.iter().filter(|id| stream.remove(**id)).count();
         (removed, removed > 0)
     })?;
+    if removed > 0 {
+        writer.notify(EventClasses::STREAM, "xdel", key);
+    }
     Ok(number::reply(removed))
 }
 
@@ -266,5 +273,6 @@ fn xsetid(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
             stream.max_deleted_id = reset.max_deleted;
         }
     })?;
+    writer.notify(EventClasses::STREAM, "xsetid", key);
     Ok(Reply::Ok)
 }

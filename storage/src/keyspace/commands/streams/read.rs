@@ -3,7 +3,7 @@
 //! Each handler makes one attempt, and replies with a null array if there are no entries. A blocked
 //! client ([`block_ms`]) retries when a stream changes, with `$` fixed to an ID ([`pinned`]).
 
-use super::common::{cost, cost_from, edit_metadata, entry_reply, no_group};
+use super::common::{cost, cost_from, edit_group, entry_reply, no_group};
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::PART;
 use crate::keyspace::db::writer::Writer;
@@ -204,7 +204,7 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Rep
     // Half, so that other consumers that this log entry serves get a share.
     let budget = writer.working_memory_left() / 2 / wanted.len();
     for (key, wanted) in wanted {
-        let entries = edit_metadata(writer, key, |stream| {
+        let entries = edit_group(writer, key, name, |stream| {
             let history = stream.history();
             let (mut group, entries) = stream.group_mut(name)?;
             let group = &mut *group;

@@ -3,6 +3,7 @@
 //! DELIFEQ comes from Valkey 9.0. DELEX comes from Redis 8.4; its digest conditions are not
 //! supported. Redis 7.0 has neither.
 
+use crate::keyspace::commands::events;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::reply::{Reply, wrong_arity};
 use crate::keyspace::spec::args::{Args, from, upper};
@@ -18,7 +19,7 @@ pub(super) fn delex(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, R
         Some(condition) => remove_if(writer, key, |value| condition.holds(value)).map_err(|_| {
             Reply::error("ERR Key should be of string type if conditions are specified")
         }),
-        None => Ok(Reply::Integer(writer.remove(key).is_some().into())),
+        None => Ok(Reply::Integer(events::delete(writer, key).is_some().into())),
     }
 }
 
@@ -56,7 +57,7 @@ fn remove_if(
 ) -> Result<Reply, Reply> {
     let is_removed = writer.string(key)?.is_some_and(|string| is_wanted(string.as_bytes()));
     if is_removed {
-        writer.remove(key);
+        events::delete(writer, key);
     }
     Ok(Reply::Integer(is_removed.into()))
 }

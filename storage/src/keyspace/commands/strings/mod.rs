@@ -6,6 +6,7 @@ mod number;
 pub(super) mod range;
 mod set;
 
+use super::events;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::reply::{Reply, bulk_or_null, wrong_arity};
@@ -28,6 +29,7 @@ pub(super) const SPECS: &[Spec] = &[
         .key_flags(&["RW access update variable_flags"])
         .key_notes("With `GET` the old string is read")
         .returns_string_if(set::has_get_option)
+        .reports_misses_if(set::has_get_option)
         .doc("string", "1.0.0")
         .validated_by(validate_set)
         .dry_run_if(set::has_condition),
@@ -41,6 +43,7 @@ pub(super) const SPECS: &[Spec] = &[
         .keys_at(1, 1, 1)
         .key_flags(&["RW access delete"])
         .returns_string_if(ANY)
+        .reports_misses_if(ANY)
         .doc("string", "6.2.0")
         .dry_run_if(ANY),
     Spec::write(4, "getex", -2, getex)
@@ -49,6 +52,7 @@ pub(super) const SPECS: &[Spec] = &[
         .key_flags(&["RW access update"])
         .key_notes("Changes the TTL but not the value")
         .returns_string_if(ANY)
+        .reports_misses_if(ANY)
         .doc("string", "6.2.0")
         .validated_by(validate_getex)
         .reads_as(2, |args| args.len() == 1)
@@ -58,6 +62,7 @@ pub(super) const SPECS: &[Spec] = &[
         .keys_at(1, 1, 1)
         .key_flags(&["RW access update"])
         .returns_string_if(ANY)
+        .reports_misses_if(ANY)
         .doc("string", "1.0.0"),
     Spec::write(6, "setnx", 3, setnx)
         .with(&[F::DENYOOM, F::FAST, F::CAT_STRING])
@@ -191,14 +196,14 @@ fn mget(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 fn getdel(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let value = writer.string(args.at(0))?.map(Str::to_bytes);
     if value.is_some() {
-        writer.remove(args.at(0));
+        events::delete(writer, args.at(0));
     }
     Ok(bulk_or_null(value))
 }
 
 fn getset(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let old = writer.string(args.at(0))?.map(Str::to_bytes);
-    writer.put_argument(args.at(0), args.at(1), None);
+    events::set(writer, args.at(0), args.at(1), None);
     Ok(bulk_or_null(old))
 }
 
@@ -206,7 +211,7 @@ fn setnx(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     if writer.get(args.at(0)).is_some() {
         return Ok(Reply::Integer(0));
     }
-    writer.put_argument(args.at(0), args.at(1), None);
+    events::set(writer, args.at(0), args.at(1), None);
     Ok(Reply::Integer(1))
 }
 
@@ -234,6 +239,6 @@ fn pairs<'s, 'a>(args: &'s [&'a [u8]], command: &str) -> Result<&'s [[&'a [u8]; 
 
 fn put_pairs(writer: &mut Writer<'_>, pairs: &[[&[u8]; 2]]) {
     for [key, value] in pairs {
-        writer.put_argument(key, value, None);
+        events::set(writer, key, value, None);
     }
 }

@@ -1,6 +1,7 @@
 //! Counters: INCR, DECR, INCRBY, DECRBY and INCRBYFLOAT.
 
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::float::{Extended, extended};
 use crate::keyspace::primitives::number::integer;
 use crate::keyspace::primitives::reply::Reply;
@@ -40,6 +41,7 @@ fn add(writer: &mut Writer<'_>, key: &[u8], amount: i64) -> Result<Reply, Reply>
     let overflow = Reply::error("ERR increment or decrement would overflow");
     let new = old.checked_add(amount).ok_or(overflow)?;
     writer.put(key, new.to_string().as_bytes().into(), deadline);
+    writer.notify(EventClasses::STRING, "incrby", key);
     Ok(Reply::Integer(new))
 }
 
@@ -50,5 +52,6 @@ pub(super) fn incrbyfloat(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Re
     let infinite = Reply::error("ERR increment would produce NaN or Infinity");
     let new = old.add(&amount).ok_or(infinite)?.to_string();
     writer.put_keeping_deadline(args.at(0), new.as_bytes().into());
+    writer.notify(EventClasses::STRING, "incrbyfloat", args.at(0));
     Ok(Reply::bulk(new))
 }

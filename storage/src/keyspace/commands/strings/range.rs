@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number::{self, integer};
 use crate::keyspace::primitives::reply::{Reply, TOO_LONG};
 use crate::keyspace::spec::args::{Args, at};
@@ -17,6 +18,7 @@ pub(super) fn append(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, 
     let length = writer.string(key)?.map_or(0, |string| string.as_bytes().len());
     let total = checked_length(writer, length, tail.len())?;
     writer.edit_str(key, |bytes| bytes.extend_from_slice(tail));
+    writer.notify(EventClasses::STRING, "append", key);
     Ok(number::reply(total))
 }
 
@@ -32,6 +34,7 @@ pub(super) fn setrange(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply
         bytes.resize(bytes.len().max(end), 0);
         bytes[offset..end].copy_from_slice(patch);
     });
+    writer.notify(EventClasses::STRING, "setrange", key);
     Ok(number::reply(length.max(end)))
 }
 

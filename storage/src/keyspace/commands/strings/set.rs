@@ -2,8 +2,10 @@
 //!
 //! IFEQ comes from Valkey 8.1: SET writes only if the key holds the given string.
 
+use crate::keyspace::commands::events;
 use crate::keyspace::commands::expire::{ANY_TIME, Ttl, Unit, deadline};
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::reply::{Reply, SYNTAX, bulk_or_null};
 use crate::keyspace::spec::args::{Args, at, from, upper};
 use crate::keyspace::values::value::Str;
@@ -117,8 +119,9 @@ pub(super) fn set(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Rep
     if is_wanted {
         if options.keep_ttl {
             writer.put_keeping_deadline(key, args.at(1).into());
+            writer.notify(EventClasses::STRING, "set", key);
         } else {
-            writer.put_argument(key, args.at(1), deadline);
+            events::set(writer, key, args.at(1), deadline);
         }
     }
     Ok(match (options.get, is_wanted) {
@@ -149,7 +152,7 @@ impl SetFor {
 
     pub(super) fn apply(&self, writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
         let deadline = self.deadline(args.from(0), writer.now)?;
-        writer.put_argument(args.at(0), args.at(2), Some(deadline));
+        events::set(writer, args.at(0), args.at(2), Some(deadline));
         Ok(Reply::Ok)
     }
 }
@@ -170,8 +173,11 @@ pub(super) fn getex(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, R
     let Some(value) = writer.string(key)?.map(Str::to_bytes) else { return Ok(Reply::Null) };
     if let Some(ttl) = options.ttl {
         let deadline = deadline(ttl, writer.now, "getex")?;
-        writer.set_deadline(key, Some(deadline));
+        events::expire(writer, key, deadline);
     } else if options.persist {
+        if writer.get(key).is_some_and(|item| item.deadline().is_some()) {
+            writer.notify(EventClasses::GENERIC, "persist", key);
+        }
         writer.set_deadline(key, None);
     }
     Ok(Reply::Bulk(value))

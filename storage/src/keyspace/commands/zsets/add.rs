@@ -1,6 +1,7 @@
 //! ZADD and ZINCRBY, with the NX, XX, GT and LT conditions.
 
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::float::double;
 use crate::keyspace::primitives::number;
 use crate::keyspace::primitives::reply::{NOT_A_FLOAT, Reply, SYNTAX};
@@ -71,7 +72,7 @@ impl<'a> Request<'a> {
         if writer.kind::<Zset>(key)?.is_none() && self.conditions.is_old {
             return Ok(if self.adds { Reply::Null } else { Reply::Integer(0) });
         }
-        let (reply, _) = writer.edit_unless(
+        let (reply, has_changed) = writer.edit_unless(
             key,
             |zset: &Zset| self.is_no_op(zset),
             |zset| {
@@ -80,6 +81,9 @@ impl<'a> Request<'a> {
                 (result, has_changed)
             },
         )??;
+        if has_changed {
+            writer.notify(EventClasses::ZSET, if self.adds { "zincr" } else { "zadd" }, key);
+        }
         Ok(reply)
     }
 

@@ -6,10 +6,11 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 
-use super::output::store;
 use super::source::{Source, source_members};
+use crate::keyspace::commands::events;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::float::double;
 use crate::keyspace::primitives::number::{self, integer, natural};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
@@ -244,7 +245,7 @@ fn combine_and_store(
     let reader = writer.reader();
     let mut request = Request::parse(&reader, args.from(1), (operation, Use::Store), command)?;
     let zset = Zset::from_ordered(in_order(request.members(operation)));
-    Ok(store(writer, args.at(0), zset))
+    Ok(events::store(writer, EventClasses::ZSET, command, args.at(0), zset))
 }
 
 pub(super) fn zunion(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {

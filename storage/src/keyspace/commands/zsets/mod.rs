@@ -2,15 +2,15 @@
 
 pub(super) mod add;
 pub(super) mod combine;
-pub(super) mod output;
 mod pop;
 mod query;
 mod range;
 mod source;
 
-use super::scan;
+use super::{events, scan};
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number;
 use crate::keyspace::primitives::random::{self, Count, Random};
 use crate::keyspace::primitives::reply::{Reply, double_text};
@@ -311,6 +311,9 @@ fn zrem(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
         let removed = names.iter().filter(|name| zset.remove(name)).count();
         (removed, removed > 0)
     })?;
+    if removed > 0 {
+        events::notify_removal(writer, EventClasses::ZSET, "zrem", args.at(0));
+    }
     Ok(number::reply(removed))
 }
 
@@ -338,6 +341,14 @@ fn remove_range(writer: &mut Writer<'_>, args: &Args<'_>, by: By) -> Result<Repl
         zset.remove_range(places);
         (removed, removed > 0)
     })?;
+    if removed > 0 {
+        let event = match by {
+            By::Rank => "zremrangebyrank",
+            By::Score => "zremrangebyscore",
+            By::Name => "zremrangebylex",
+        };
+        events::notify_removal(writer, EventClasses::ZSET, event, args.at(0));
+    }
     Ok(number::reply(removed))
 }
 

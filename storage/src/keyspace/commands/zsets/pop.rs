@@ -1,7 +1,9 @@
 //! Sorted set pops: ZPOPMIN, ZPOPMAX, ZMPOP, and one attempt of their blocking variants.
 
-use super::output::pair;
+use super::query::pair;
+use crate::keyspace::commands::events;
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number::{NOT_A_COUNT, natural};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::primitives::timeout::timeout_ms;
@@ -44,7 +46,7 @@ fn pop(
     if writer.kind::<Zset>(key)?.is_none() {
         return Ok(Vec::new());
     }
-    writer.edit(key, |zset: &mut Zset| {
+    let popped = writer.edit(key, |zset: &mut Zset| {
         let (len, mut sharer) = (zset.len(), Sharer::default());
         let count = count.min(len);
         let (places, popped): (_, Vec<_>) = match end {
@@ -59,7 +61,15 @@ fn pop(
         };
         zset.remove_range(places);
         (popped, count > 0)
-    })
+    })?;
+    if !popped.is_empty() {
+        let event = match end {
+            End::Min => "zpopmin",
+            End::Max => "zpopmax",
+        };
+        events::notify_removal(writer, EventClasses::ZSET, event, key);
+    }
+    Ok(popped)
 }
 
 /// Returns how many members ZPOPMIN or ZPOPMAX is to take, if it is told.

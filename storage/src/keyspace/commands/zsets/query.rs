@@ -2,11 +2,12 @@
 
 use std::ops::Range as Places;
 
-use super::output::{pair, store};
 use super::range::{By, Range};
+use crate::keyspace::commands::events;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::PART;
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number::{self, integer};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::{Args, at, from, upper};
@@ -141,6 +142,11 @@ pub(super) fn reply<'a>(members: impl Iterator<Item = Member<'a>>, with_scores: 
     }
 }
 
+/// Returns a member and its score as replies.
+pub(super) fn pair(member: &Member<'_>, sharer: &mut Sharer) -> (Reply, Reply) {
+    (Reply::Bulk(member.share_name(sharer)), Reply::Double(member.score()))
+}
+
 /// Reads the arguments of ZRANGESTORE.
 fn to_be_stored<'a>(args: &[&'a [u8]]) -> Result<Request<'a>, Reply> {
     Request::parse(from(args, 1), Form { is_store: true, ..Form::default() })
@@ -163,7 +169,7 @@ pub(super) fn zrangestore(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Re
             Zset::from_distinct(zset.iter(places))
         };
     }
-    Ok(store(writer, args.at(0), found))
+    Ok(events::store(writer, EventClasses::ZSET, "zrangestore", args.at(0), found))
 }
 
 /// Counts the members that a range of a form has.
