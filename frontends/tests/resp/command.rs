@@ -372,7 +372,7 @@ const CALLS: &str = "INFO nosuch|INFO get nosuch|DOCS nosuch|DOCS GET get|GETKEY
     GETKEYSANDFLAGS bitfield a get u8 0|GETKEYSANDFLAGS bitfield a overflow sat get u8 0|\
     GETKEYSANDFLAGS bitfield a get u8 0 set u8 0 1|GETKEYSANDFLAGS bitfield a get u8|\
     GETKEYSANDFLAGS bitfield a overflow|GETKEYSANDFLAGS bitfield a set u8 0|\
-    GETKEYSANDFLAGS mget a b c|\
+    GETKEYSANDFLAGS mget a b c|INFO evalsha spublish|\
     GETKEYSANDFLAGS xread COUNT 1 STREAMS a b 0 0|GETKEYSANDFLAGS xgroup create a b 0|\
     GETKEYSANDFLAGS xreadgroup GROUP g streams STREAMS a b > >|GETKEYS xread COUNT 1 a b|\
     COUNT x|nosuch|HELP|LIST nosuch|\
@@ -389,7 +389,10 @@ const KEYED: &str = "zunionstore d 2 a b|zunion 2 a b|zinterstore d 2 a b|zdiffs
     georadius k 1 1 1 km storedist d store e|geosearchstore d s frommember m byradius 1 km|\
     sort k|sort k store d|sort k store d store e|sort k by w* get x|sort_ro k get x|\
     xgroup create s g 0|xinfo stream s|xautoclaim s g c 0 0|memory usage k|restore k 0 x|\
-    msetnx a 1 b 2|getset a b|getdel a|pfadd a b|watch a b|touch a b|del a b";
+    msetnx a 1 b 2|getset a b|getdel a|pfadd a b|watch a b|touch a b|del a b|\
+    eval s 0|eval s 0 a|eval s 2 a b c|eval s 3 a|eval s x a|eval s -1 a|evalsha s 1 a|\
+    eval_ro s 1 a|evalsha_ro s 0|fcall f 1 a b|fcall_ro f 1 a|script load s|publish c m|\
+    spublish c m|ssubscribe c d|sunsubscribe c|move k 1";
 
 #[tokio::test]
 async fn command_answers_as_redis_does() {

@@ -85,7 +85,7 @@ fn every_command_of_redis_is_accounted_for() {
 }
 
 /// Redis' command groups and their titles, in the order of the page.
-const GROUPS: [(&str, &str); 15] = [
+const GROUPS: [(&str, &str); 16] = [
     ("string", "Strings"),
     ("bitmap", "Bitmaps"),
     ("hyperloglog", "HyperLogLog"),
@@ -99,7 +99,8 @@ const GROUPS: [(&str, &str); 15] = [
     ("transactions", "Transactions"),
     ("connection", "Connection"),
     ("server", "Server"),
-    ("scripting", "Functions"),
+    ("scripting", "Scripts and functions"),
+    ("pubsub", "Pub/sub"),
     ("cluster", "Cluster"),
 ];
 

@@ -8,7 +8,7 @@ pub(super) fn entry(spec: &Spec) -> Reply {
     Reply::Array(vec![
         Reply::bulk(spec.name),
         Reply::Integer(spec.arity.into()),
-        simple_set(spec.flags.names()),
+        flags(spec),
         Reply::Integer(spec.first_key.into()),
         Reply::Integer(spec.last_key.into()),
         Reply::Integer(spec.key_step.into()),
@@ -21,6 +21,15 @@ pub(super) fn entry(spec: &Spec) -> Reply {
             specs => Reply::Array(specs.iter().map(entry).collect()),
         },
     ])
+}
+
+fn flags(spec: &Spec) -> Reply {
+    let mut names: Vec<_> = spec.flags.names().collect();
+    if spec.has_optional_keys() {
+        // Redis lists it before `movablekeys`, the last flag of these commands.
+        names.insert(names.len().saturating_sub(1), "no_mandatory_keys");
+    }
+    simple_set(names.into_iter())
 }
 
 /// Returns the key specifications: one for the key range, or one per key if their flags differ,

@@ -84,7 +84,7 @@ fn list(options: &[&[u8]]) -> Reply {
     }
 }
 
-/// Shows the keys of a call, with what becomes of each.
+/// Lists the keys of a call. `show` formats a key and its flags.
 fn with_keys(call: &[&[u8]], show: impl Fn(&[u8], &'static str) -> Reply) -> Reply {
     let Some((resolved, args)) = call.split_first().and_then(|(name, args)| {
         let spec = table::lookup(name)?;
@@ -96,7 +96,7 @@ fn with_keys(call: &[&[u8]], show: impl Fn(&[u8], &'static str) -> Reply) -> Rep
     }) else {
         return Reply::error("ERR Invalid command specified");
     };
-    if resolved.first_key == 0 && resolved.more_keys.is_empty() {
+    if !resolved.takes_keys() {
         return Reply::error("ERR The command has no key arguments");
     }
     if !resolved.accepts(args.len()) {
@@ -116,6 +116,9 @@ fn with_keys(call: &[&[u8]], show: impl Fn(&[u8], &'static str) -> Reply) -> Rep
         })
         .collect();
     if shown.is_empty() || !resolved.has_its_keys(args) {
+        if resolved.has_optional_keys() {
+            return Reply::Array(Vec::new());
+        }
         return Reply::error("ERR Invalid arguments specified for command");
     }
     Reply::Array(shown)
