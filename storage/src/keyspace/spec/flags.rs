@@ -155,8 +155,10 @@ impl Flags {
 
     /// Returns the ACL categories, with their `@`, in Redis' order. Some follow from flags.
     pub fn categories(self) -> impl Iterator<Item = &'static str> {
+        // Read-only scripts are not in `@read`.
+        let hidden = if self.contains(Self::CAT_SCRIPTING) { Self::READONLY } else { Self::NONE };
         let names = |categories: &'static [(Self, &'static str)]| {
-            let is_in = move |(flag, _): &&(Self, &str)| self.contains(*flag);
+            let is_in = move |(flag, _): &&(Self, &str)| self.contains(*flag) && *flag != hidden;
             categories.iter().filter(is_in).map(|(_, name)| *name)
         };
         let has = |flag| self.contains(flag);
