@@ -15,10 +15,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Args, Batch, Spec, Stamp};
 use raftkv_storage::keyspace::memory::{OUT_OF_MEMORY, TRANSACTION_OUT_OF_MEMORY};
 use raftkv_storage::keyspace::script::{Evaluated, Interpreter, Speculation};
+use raftkv_storage::keyspace::{Keyspace, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{EntryId, Index, NodeId, Payload};
 
@@ -95,6 +95,17 @@ impl ScriptWork {
         interpreter: &mut dyn Interpreter,
         mut should_yield: impl FnMut() -> bool,
     ) -> ScriptsDone {
+        self.run_inspecting(interpreter, |_, _| should_yield())
+    }
+
+    /// As [`ScriptWork::run`], but `should_yield` also gets the last speculative entry and the
+    /// state after it, which applying the log must reproduce.
+    #[must_use]
+    pub fn run_inspecting(
+        self,
+        interpreter: &mut dyn Interpreter,
+        mut should_yield: impl FnMut(EntryId, &Keyspace) -> bool,
+    ) -> ScriptsDone {
         let Self { mut speculation, unapplied, last, requests, entry_bytes_max } = self;
         for (index, payload) in unapplied {
             speculation.apply(index, payload);
@@ -111,7 +122,7 @@ impl ScriptWork {
             }
             bytes += evaluated.replies.iter().map(Reply::bytes).sum::<usize>();
             results.push(ScriptResult { queued, after, stamp, evaluated });
-            if bytes > JOB_BYTES_MAX || should_yield() {
+            if bytes > JOB_BYTES_MAX || should_yield(tip, speculation.tip()) {
                 break;
             }
         }
