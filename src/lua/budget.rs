@@ -30,7 +30,9 @@ struct State {
     should_stop: Box<dyn Fn() -> bool>,
     steps_until_poll: Cell<usize>,
     max_output_bytes: Cell<usize>,
+    reserved_bytes: Cell<usize>,
     is_memory_exceeded: Cell<bool>,
+    generation: Cell<u64>,
 }
 
 impl Budget {
@@ -40,11 +42,13 @@ impl Budget {
             should_stop: Box::new(should_stop),
             steps_until_poll: Cell::new(POLL_INTERVAL_STEPS),
             max_output_bytes: Cell::new(DEFAULT_MAX_OUTPUT_BYTES),
+            reserved_bytes: Cell::new(0),
             is_memory_exceeded: Cell::new(false),
+            generation: Cell::new(0),
         }))
     }
 
-    /// Caps the size of the strings that library functions build.
+    /// Caps the total size of the buffers that library functions hold at one time.
     pub fn set_max_output_bytes(&self, bytes: usize) {
         self.0.max_output_bytes.set(bytes);
     }
@@ -54,9 +58,25 @@ impl Budget {
         self.0.is_memory_exceeded.get()
     }
 
-    /// Prepares for the next script by clearing the "memory exceeded" flag.
+    /// Prepares for the next script: clears the "memory exceeded" flag, and discards the settings
+    /// of the global `cjson`.
     pub fn reset(&self) {
         self.0.is_memory_exceeded.set(false);
+        self.0.generation.set(self.generation() + 1);
+    }
+
+    /// Counts the calls of [`Self::reset`], and so identifies the running script.
+    pub(super) fn generation(&self) -> u64 {
+        self.0.generation.get()
+    }
+
+    pub(super) fn set_memory_exceeded(&self) {
+        self.0.is_memory_exceeded.set(true);
+    }
+
+    /// Starts an empty reservation.
+    pub(super) fn reservation(&self) -> Reservation<'_> {
+        Reservation { budget: self, bytes: 0 }
     }
 
     /// Accounts for work, and polls the stop condition at intervals. One step is about the cost of
@@ -74,8 +94,8 @@ impl Budget {
     /// Checks that a result of this size is within the cap, and sets the flag if it is not.
     #[inline]
     pub fn check_output(&self, bytes: usize) -> Result<(), Exhausted> {
-        if bytes > self.0.max_output_bytes.get() {
-            self.0.is_memory_exceeded.set(true);
+        if bytes.saturating_add(self.0.reserved_bytes.get()) > self.0.max_output_bytes.get() {
+            self.set_memory_exceeded();
             return Err(Exhausted::Memory);
         }
         Ok(())
@@ -85,5 +105,29 @@ impl Budget {
 impl fmt::Debug for Budget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Budget").finish_non_exhaustive()
+    }
+}
+
+/// Bytes that count against the cap until this is dropped. Calls nest through the callback of
+/// `string.gsub`, so a cap on each buffer alone would not bound their sum.
+pub(super) struct Reservation<'a> {
+    budget: &'a Budget,
+    bytes: usize,
+}
+
+impl Reservation<'_> {
+    /// Reserves more bytes, and accounts for the time that it takes to fill them.
+    #[inline]
+    pub(super) fn grow(&mut self, bytes: usize) -> Result<(), Exhausted> {
+        self.budget.check_output(bytes)?;
+        self.bytes += bytes;
+        self.budget.0.reserved_bytes.update(|reserved| reserved + bytes);
+        self.budget.spend(bytes)
+    }
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        self.budget.0.reserved_bytes.update(|reserved| reserved - self.bytes);
     }
 }

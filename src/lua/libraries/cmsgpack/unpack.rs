@@ -1,0 +1,142 @@
+//! `cmsgpack.unpack` and its variants: reads MessagePack into Lua values.
+
+use mlua::{MultiValue, Table, Value};
+use rmp::Marker;
+
+use crate::lua::libraries::native::{Call, Error, MAX_DEPTH, MAX_VALUES, Result, STEPS_PER_VALUE};
+
+const TOO_MANY_VALUES: &str =
+    "stack overflow (too many return values at once; use unpack_one or unpack_limit instead.)";
+
+/// Reads up to `limit` values at `offset` of the first argument. They follow the next offset, or
+/// -1 at the end of the input. If `limit` and `offset` are both 0, returns only the values: all.
+pub(super) fn unpack(call: &Call<'_>, limit: i64, offset: i64) -> Result<MultiValue> {
+    let input = call.bytes(1)?;
+    let (length, shown_offset) = (input.len(), offset as i32);
+    let (Ok(limit), Ok(offset)) = (usize::try_from(limit), usize::try_from(offset)) else {
+        // Redis prints the input's length as the limit.
+        return Err(Error::message(format!(
+            "Invalid request to unpack with offset of {shown_offset} and limit of {length}."
+        )));
+    };
+    let rest = input.get(offset..).ok_or_else(|| {
+        Error::message(format!("Start offset {shown_offset} greater than input length {length}."))
+    })?;
+    let is_partial = limit > 0 || offset > 0;
+    let mut reader = Reader { call, rest };
+    let mut values = MultiValue::new();
+    while !reader.rest.is_empty() && (!is_partial || values.len() < limit) {
+        if values.len() == MAX_VALUES {
+            return Err(Error::message(TOO_MANY_VALUES));
+        }
+        values.push_back(reader.value(0)?);
+    }
+    if is_partial {
+        let next = if reader.rest.is_empty() { -1.0 } else { (length - reader.rest.len()) as f64 };
+        values.push_front(Value::Number(next));
+    }
+    Ok(values)
+}
+
+struct Reader<'a> {
+    call: &'a Call<'a>,
+    rest: &'a [u8],
+}
+
+/// A scalar, or the type and length of the value that follows.
+enum Header {
+    Nil,
+    Boolean(bool),
+    Number(f64),
+    String(u32),
+    Array(u32),
+    Map(u32),
+}
+
+impl Reader<'_> {
+    fn value(&mut self, depth: usize) -> Result<Value> {
+        self.call.budget.spend(STEPS_PER_VALUE)?;
+        match self.header()? {
+            Header::Nil => Ok(Value::Nil),
+            Header::Boolean(boolean) => Ok(Value::Boolean(boolean)),
+            Header::Number(number) => Ok(Value::Number(number)),
+            Header::String(length) => {
+                self.call.new_string(self.rest.split_off(..length as usize).ok_or_else(truncated)?)
+            }
+            Header::Array(length) => self.array(length, depth + 1).map(Value::Table),
+            Header::Map(length) => self.map(length, depth + 1).map(Value::Table),
+        }
+    }
+
+    fn header(&mut self) -> Result<Header> {
+        let [marker] = self.take()?;
+        Ok(match Marker::from_u8(marker) {
+            Marker::Null => Header::Nil,
+            Marker::True => Header::Boolean(true),
+            Marker::False => Header::Boolean(false),
+            Marker::FixPos(number) => Header::Number(number.into()),
+            Marker::FixNeg(number) => Header::Number(number.into()),
+            Marker::U8 => Header::Number(u8::from_be_bytes(self.take()?).into()),
+            Marker::U16 => Header::Number(u16::from_be_bytes(self.take()?).into()),
+            Marker::U32 => Header::Number(u32::from_be_bytes(self.take()?).into()),
+            Marker::I8 => Header::Number(i8::from_be_bytes(self.take()?).into()),
+            Marker::I16 => Header::Number(i16::from_be_bytes(self.take()?).into()),
+            Marker::I32 => Header::Number(i32::from_be_bytes(self.take()?).into()),
+            // Redis reads both as signed.
+            Marker::U64 | Marker::I64 => Header::Number(i64::from_be_bytes(self.take()?) as f64),
+            Marker::F32 => Header::Number(f32::from_be_bytes(self.take()?).into()),
+            Marker::F64 => Header::Number(f64::from_be_bytes(self.take()?)),
+            Marker::FixStr(length) => Header::String(length.into()),
+            Marker::Str8 => Header::String(u8::from_be_bytes(self.take()?).into()),
+            Marker::Str16 => Header::String(u16::from_be_bytes(self.take()?).into()),
+            Marker::Str32 => Header::String(u32::from_be_bytes(self.take()?)),
+            Marker::FixArray(length) => Header::Array(length.into()),
+            Marker::Array16 => Header::Array(u16::from_be_bytes(self.take()?).into()),
+            Marker::Array32 => Header::Array(u32::from_be_bytes(self.take()?)),
+            Marker::FixMap(length) => Header::Map(length.into()),
+            Marker::Map16 => Header::Map(u16::from_be_bytes(self.take()?).into()),
+            Marker::Map32 => Header::Map(u32::from_be_bytes(self.take()?)),
+            _ => return Err(Error::message("Bad data format in input.")),
+        })
+    }
+
+    fn array(&mut self, length: u32, depth: usize) -> Result<Table> {
+        let table = self.new_table(depth)?;
+        for index in 1..=length {
+            table.raw_seti(index as usize, self.value(depth)?)?;
+        }
+        Ok(table)
+    }
+
+    fn map(&mut self, length: u32, depth: usize) -> Result<Table> {
+        let table = self.new_table(depth)?;
+        for _ in 0..length {
+            let (key, value) = (self.value(depth)?, self.value(depth)?);
+            if key.is_nil() || key.as_number().is_some_and(f64::is_nan) {
+                let text = if key.is_nil() { b"table index is nil" } else { b"table index is NaN" };
+                return Err(Error::Value(self.call.new_string(text)?));
+            }
+            table.raw_set(key, value)?;
+        }
+        Ok(table)
+    }
+
+    /// Tables start without capacity, as in Redis. Their growth decides the order of `pairs`, and
+    /// the length of an array that contains nil.
+    fn new_table(&self, depth: usize) -> Result<Table> {
+        if depth > MAX_DEPTH {
+            return Err(Error::message(format!("Input is nested deeper than {MAX_DEPTH} levels.")));
+        }
+        Ok(self.call.lua.create_table()?)
+    }
+
+    fn take<const N: usize>(&mut self) -> Result<[u8; N]> {
+        let (bytes, rest) = self.rest.split_first_chunk().ok_or_else(truncated)?;
+        self.rest = rest;
+        Ok(*bytes)
+    }
+}
+
+fn truncated() -> Error {
+    Error::message("Missing bytes in input.")
+}
