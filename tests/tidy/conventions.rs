@@ -51,6 +51,7 @@ fn unsafe_code_is_confined_to_listed_files() {
     });
     let allowed = [
         "src/allocator.rs",
+        "src/lua/libraries/native/trampoline.rs",
         "storage/src/fs/map.rs",
         "storage/src/fs/reclaim.rs",
         "storage/src/fs/sigbus.rs",
