@@ -4,9 +4,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(
         [
+            "proto/forward.proto",
             "proto/raft.proto",
             "proto/report.proto",
-            "proto/settings.proto",
             "proto/subscriptions.proto",
         ],
         ["proto"],

@@ -19,7 +19,6 @@ mod handle;
 mod listen;
 mod reports;
 mod request;
-mod settings;
 mod shared;
 mod snapshots;
 mod subscriptions;
@@ -41,10 +40,11 @@ use crate::config::{Config, ReadMode};
 use crate::persist::{self, Writer};
 use crate::raft::{Options, Recovered};
 use crate::replica::{Replica, Settings};
+use crate::router::Router;
 use crate::transport::{Timeouts, Transport, listener};
 use crate::vital::vital;
 use disk::Disk;
-use driver::{ClusterView, Driver, Monitor, Sources, TICK};
+use driver::{ClusterView, Driver, Forwarding, Monitor, Parts, Sources, TICK};
 use handle::Handle;
 use shared::Shared;
 use snapshots::Snapshots;
@@ -90,7 +90,7 @@ pub async fn run(
     let connections = connections::limits()?;
     let resp = resp::serve(
         listeners.resp,
-        handle.forwarding_to(endpoints(&config)?),
+        handle.clone(),
         resp_options(&config, &connections),
         stopped(frontends_stop.clone()),
     );
@@ -103,7 +103,6 @@ pub async fn run(
         opened = open(&config, data_dir, cluster, shared, requests) => opened?,
         _ = &mut stop => return Ok(()),
     };
-    let services = services.add_service(settings::service(handle.clone()));
     let timeouts = Timeouts::from_election_ms(config.election_timeout_ms);
     let grpc = tokio::spawn(listener::serve_grpc(listeners.grpc, services, timeouts));
     driver.set_loaded();
@@ -258,7 +257,7 @@ async fn open(
     let transport = Transport::with_timeouts(
         config.node,
         identity,
-        endpoints,
+        endpoints.clone(),
         snapshot_dir,
         limits.message_bytes(),
         inbound_sender,
@@ -273,11 +272,19 @@ async fn open(
     if let Some(cluster) = identity {
         disk.set_cluster(cluster);
     }
-    let services = Routes::new(transport.service()).add_service(report_service);
+    let (streams, forwarded) = transport.forwarding(endpoints);
+    let services =
+        Routes::new(transport.service()).add_service(report_service).add_service(streams.service());
+    let router = Router::new(seed(), &replica, limits);
+    let forwarding = Forwarding::new(router, streams, shared.routing, limits);
     let cluster = ClusterView::new(cluster, config.clone(), transport.clone());
     let monitor = Monitor::new(diverged_at);
-    let driver = Driver::new(replica, disk, transport, snapshots, cluster, shared, monitor);
-    Ok((driver, Sources { requests, inbound, reports, done, taken }, services))
+    let parts = Parts { replica, disk, transport, forwarding, snapshots, cluster, shared, monitor };
+    Ok((
+        Driver::new(parts),
+        Sources { requests, inbound, forwarded, reports, done, taken },
+        services,
+    ))
 }
 
 /// Adds recovery advice to a corruption error.
@@ -348,8 +355,7 @@ fn options(config: &Config) -> Options {
     }
 }
 
-/// Draws the seed of this run: different on each node and in each run, which is all that elections
-/// need.
+/// Returns a random number that differs between calls, nodes and runs.
 fn seed() -> u64 {
     use std::hash::{BuildHasher, RandomState};
     RandomState::new().hash_one(SystemTime::now())

@@ -1,13 +1,16 @@
-//! Requests from the frontends to the event loop, and their timeout.
+//! Requests to the event loop, from the frontends and from the router, and their timeout.
 
+use std::hash::BuildHasher;
 use std::time::Duration;
 
 use raftkv_frontends::{AdminAction, ClientId, Error, Followers, Health, Status, Unavailable};
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::waits::BlockedCall;
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use rustc_hash::FxBuildHasher;
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use crate::replica::Outcome;
+use crate::router::JobId;
 
 /// How long an admitted request may wait for its outcome. A leader without a quorum steps down much
 /// sooner, so reaching this timeout points to a hung or full disk.
@@ -28,35 +31,110 @@ pub(super) enum Request {
     /// Execute a batch of commands.
     Execute {
         batch: Batch,
-        client_id: ClientId,
-        reply: oneshot::Sender<Outcome>,
-        /// Counts the batch against the limit on in-flight bytes until it is answered.
-        permit: OwnedSemaphorePermit,
+        client_id: ClientKey,
+        reply: Responder,
+        /// Counts a local batch against the limit on in-flight bytes until it is answered.
+        permit: Option<OwnedSemaphorePermit>,
     },
     /// Execute a blocking command, such as BLPOP.
-    Block {
-        ticket: Ticket,
-        call: BlockedCall,
-        client_id: ClientId,
-        origin: u64,
-        /// Signalled when the first attempt finds nothing and the client blocks.
-        blocked: oneshot::Sender<()>,
+    Block(Box<BlockingRequest>),
+    /// Cancel a blocking command. An attempt that is already in flight still completes.
+    Unblock(Ticket),
+    /// Execute an administrative action.
+    Administer {
+        action: AdminAction,
         reply: oneshot::Sender<Outcome>,
     },
-    /// Cancel a blocking command. An attempt that is already in flight still completes.
-    Unblock { ticket: Ticket },
+    /// Subscribe to the followers' replication progress.
+    WatchFollowers {
+        reply: oneshot::Sender<Followers>,
+    },
+    Control(Control),
+}
+
+/// A request about the node itself.
+#[derive(Debug)]
+pub(super) enum Control {
     /// Return the node's status, optionally with the keyspace digest.
     Status { digest: bool, reply: oneshot::Sender<Status> },
     /// Return the node's health.
     Health { reply: oneshot::Sender<Option<Health>> },
-    /// Execute an administrative action.
-    Administer { action: AdminAction, reply: oneshot::Sender<Outcome> },
     /// Transfer leadership before shutdown. `done` is dropped when the attempt ends.
     TransferLeadership { done: oneshot::Sender<()> },
-    /// Subscribe to the followers' replication progress.
-    WatchFollowers { reply: oneshot::Sender<Followers> },
+}
+
+#[derive(Debug)]
+pub(super) struct BlockingRequest {
+    pub(super) call: BlockedCall,
+    pub(super) client_id: ClientKey,
+    pub(super) origin: u64,
+    pub(super) client: BlockedClient,
+}
+
+/// The sender of a blocking command.
+#[derive(Debug)]
+pub(super) struct BlockedClient {
+    pub(super) ticket: Ticket,
+    /// Signalled when the first attempt finds nothing. A job has none.
+    pub(super) blocked: Option<oneshot::Sender<()>>,
+    pub(super) reply: Responder,
 }
 
 /// Identifies a blocking command so that it can be cancelled. Never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Ticket(pub(super) u64);
+pub(super) enum Ticket {
+    Client(u64),
+    Job(JobId),
+}
+
+/// Identifies a connection to any node, for group commit. A collision only affects batching.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct ClientKey(pub(super) u64);
+
+impl ClientKey {
+    pub(super) fn of_job(job: JobId, client: u64) -> Self {
+        Self(FxBuildHasher.hash_one((job.peer(), client)))
+    }
+}
+
+impl From<ClientId> for ClientKey {
+    fn from(id: ClientId) -> Self {
+        Self(id.get())
+    }
+}
+
+/// The destination of a result.
+#[derive(Debug)]
+pub(super) enum Responder<T = Outcome> {
+    /// A connection to this node.
+    Client(oneshot::Sender<T>),
+    /// The router. The ID is boxed to keep all other requests small.
+    Job(Box<JobId>, mpsc::UnboundedSender<(JobId, T)>),
+}
+
+impl<T> Responder<T> {
+    /// Sends the result. It is discarded if the client has disconnected or the node is stopping.
+    pub(super) fn send(self, result: T) {
+        match self {
+            Self::Client(client) => drop(client.send(result)),
+            Self::Job(job, router) => drop(router.send((*job, result))),
+        }
+    }
+
+    pub(super) fn is_job(&self) -> bool {
+        matches!(self, Self::Job(..))
+    }
+
+    /// Returns whether the client has disconnected. A job always needs its result.
+    pub(super) fn is_closed(&self) -> bool {
+        matches!(self, Self::Client(client) if client.is_closed())
+    }
+
+    /// Waits until the result is no longer needed.
+    pub(super) async fn closed(&mut self) {
+        match self {
+            Self::Client(client) => client.closed().await,
+            Self::Job(_, router) => router.closed().await,
+        }
+    }
+}

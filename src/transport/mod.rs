@@ -11,6 +11,7 @@
 //! | InstallSnapshot and its response | One `InstallSnapshot` call on a separate connection |
 
 mod events;
+pub(crate) mod forward;
 mod incoming;
 pub(crate) mod listener;
 mod parts;
@@ -19,7 +20,7 @@ mod responses;
 mod sent;
 pub mod service;
 mod shared;
-mod socket;
+pub(crate) mod socket;
 mod timeouts;
 pub mod wire;
 
@@ -109,6 +110,14 @@ impl Transport {
     #[must_use]
     pub fn service(&self) -> service::Server {
         service::server(Arc::clone(&self.shared))
+    }
+
+    /// Returns the forwarding streams, which share this transport's identity, and their events.
+    pub(crate) fn forwarding(
+        &self,
+        peers: BTreeMap<NodeId, Endpoint>,
+    ) -> (forward::Streams, mpsc::Receiver<(NodeId, forward::Event)>) {
+        forward::Streams::new(Arc::clone(&self.shared), peers)
     }
 
     /// Sets the identity of the cluster, once it is known.

@@ -53,7 +53,7 @@ impl Header {
         })
     }
 
-    fn encode(self) -> Option<proto::Header> {
+    pub(super) fn encode(self) -> Option<proto::Header> {
         Some(proto::Header {
             cluster: encode_cluster(self.cluster),
             from: self.from.to_string(),

@@ -4,19 +4,16 @@
 //!
 //! 1. Wait for an event, then yield once so that other tasks can queue theirs.
 //! 2. Handle finished background work and disk writes, the tick, and messages from peers.
-//! 3. Pass client requests through [`GroupCommit`] and [`Admission`] to the replica.
+//! 3. Pass client requests through the [`Pipeline`] to the replica, or to the leader.
 //! 4. Advance the replica: send messages, queue the log write, apply committed entries and reply.
 //!
 //! Everything in an iteration shares one log write, one fsync, one message per peer and one
 //! ReadIndex round. All decisions about consistency are the replica's.
 
-mod admission;
-mod blocked;
 mod cluster;
 mod fatal;
-mod followers;
 mod monitor;
-mod pending;
+mod pipeline;
 mod scripts;
 mod status;
 mod timer;
@@ -28,29 +25,28 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftkv_frontends::{Error, Status};
+use raftkv_frontends::Status;
+use raftkv_storage::keyspace::pubsub::Audience;
 use raftkv_storage::snapshot::Received;
+use raftkv_storage::types::NodeId;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinError;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::clock;
 use super::disk::{Disk, Done};
-use super::group_commit::{Client, GroupCommit};
 use super::reports::ReportEvent;
-use super::request::Request;
+use super::request::{Control, Request, Responder};
 use super::shared::Shared;
 use super::snapshots::{Snapshots, Taken};
 use crate::raft;
 use crate::replica::{self, Replica};
-use crate::transport::{Inbound, Transport};
-use admission::{Admission, Capacity, check_blocking_write};
-use blocked::BlockedClient;
+use crate::transport::{Inbound, Transport, forward};
 pub(super) use cluster::ClusterView;
 use fatal::Fatal;
-use followers::FollowerProgress;
 pub(super) use monitor::Monitor;
-use pending::{PendingRequests, Submission};
+pub(super) use pipeline::Forwarding;
+use pipeline::{Context, Pipeline};
 use scripts::ScriptThread;
 use timer::Timer;
 use transfer::LeadershipTransfer;
@@ -61,18 +57,28 @@ pub(super) const TICK: Duration = Duration::from_millis(10);
 /// The maximum of events taken from one channel at once. It keeps an iteration short enough for
 /// heartbeats under any load.
 const EVENTS_MAX: usize = 1024;
-/// The maximum of postponed writes retried per iteration: more than can arrive in one, so that the
-/// queue drains.
-const RETRIES_MAX: usize = 4 * EVENTS_MAX;
 
 /// Where the loop's events come from.
 #[derive(Debug)]
 pub(super) struct Sources {
     pub(super) requests: mpsc::Receiver<Request>,
     pub(super) inbound: mpsc::Receiver<Inbound>,
+    pub(super) forwarded: mpsc::Receiver<(NodeId, forward::Event)>,
     pub(super) reports: mpsc::Receiver<ReportEvent>,
     pub(super) done: mpsc::UnboundedReceiver<Done>,
     pub(super) taken: mpsc::UnboundedReceiver<Taken>,
+}
+
+/// The components that start-up creates for the event loop.
+pub(super) struct Parts {
+    pub(super) replica: Replica,
+    pub(super) disk: Disk,
+    pub(super) transport: Transport,
+    pub(super) forwarding: Forwarding,
+    pub(super) snapshots: Snapshots,
+    pub(super) cluster: ClusterView,
+    pub(super) shared: Arc<Shared>,
+    pub(super) monitor: Monitor,
 }
 
 /// The event loop and the components that it coordinates.
@@ -86,14 +92,8 @@ pub(super) struct Driver {
     snapshots: Snapshots,
     workers: Workers,
     scripts: ScriptThread,
-
-    // A client request passes through these three in order.
-    group_commit: GroupCommit,
-    admission: Admission,
-    pending: PendingRequests,
-
+    pipeline: Pipeline,
     cluster: ClusterView,
-    followers: FollowerProgress,
     shared: Arc<Shared>,
     transfer: LeadershipTransfer,
     monitor: Monitor,
@@ -107,6 +107,7 @@ enum Event {
     Tick,
     Inbound,
     Requests,
+    Forwarded((NodeId, forward::Event)),
     Taken(Taken),
     Report(ReportEvent),
     Applied(Result<replica::Done, JoinError>),
@@ -115,15 +116,9 @@ enum Event {
 }
 
 impl Driver {
-    pub(super) fn new(
-        mut replica: Replica,
-        disk: Disk,
-        transport: Transport,
-        snapshots: Snapshots,
-        cluster: ClusterView,
-        shared: Arc<Shared>,
-        monitor: Monitor,
-    ) -> Self {
+    pub(super) fn new(parts: Parts) -> Self {
+        let Parts { mut replica, disk, transport, forwarding, snapshots, cluster, shared, monitor } =
+            parts;
         let now = Instant::now();
         replica.set_audience(shared.subscriptions.clone());
         shared.set_feature_level(replica.keyspace().cluster().level);
@@ -134,11 +129,8 @@ impl Driver {
             transport,
             snapshots,
             workers: Workers::new(),
-            group_commit: GroupCommit::new(now),
-            admission: Admission::new(now),
-            pending: PendingRequests::default(),
+            pipeline: Pipeline::new(forwarding, now),
             cluster,
-            followers: FollowerProgress::new(),
             shared,
             transfer: LeadershipTransfer::default(),
             monitor,
@@ -168,7 +160,6 @@ impl Driver {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut inbound = Vec::with_capacity(EVENTS_MAX);
         let mut requests = Vec::with_capacity(EVENTS_MAX);
-        let mut batch = Vec::new();
         let mut timer = Timer::new();
         loop {
             let wake = self.wake_at();
@@ -185,56 +176,83 @@ impl Driver {
                 _ = sources.inbound.recv_many(&mut inbound, EVENTS_MAX) => Event::Inbound,
                 _ = sources.requests.recv_many(&mut requests, EVENTS_MAX),
                     if !self.transfer.is_active() => Event::Requests,
+                // Every iteration drains these two, so they need no priority.
+                Some(event) = sources.forwarded.recv() => Event::Forwarded(event),
+                () = self.pipeline.job_finished(&self.replica) => Event::Wake,
                 () = timer.wait_until(wake) => Event::Wake,
             };
             if matches!(event, Event::Requests) {
                 self.now = Instant::now();
-                if !self.enqueue(requests.drain(..)) {
+                if !self.pipeline.enqueue(requests.drain(..), &self.replica, self.now) {
                     continue;
                 }
             }
             // Let ready tasks queue their events first, to share this iteration's fixed cost.
             tokio::task::yield_now().await;
             self.read_clocks();
-            let is_tick = matches!(event, Event::Tick);
-            match event {
-                Event::Stop => {
-                    self.admission.reject_all();
-                    return Ok(());
-                }
-                Event::Done(done) => self.handle_done(done)?,
-                Event::Taken(taken) => self.handle_taken(taken),
-                Event::Report(report) => self.handle_report(report),
-                Event::Applied(Ok(done)) => self.replica.finish(done),
-                // A panic while applying is as fatal on a worker as it is here.
-                Event::Applied(Err(error)) => std::panic::resume_unwind(error.into_panic()),
-                Event::ScriptsDone(done) => self.replica.finish_scripts(done),
-                Event::Tick | Event::Inbound | Event::Requests | Event::Wake => {}
-            }
-            // Events that arrived during the yield join this iteration.
-            while let Ok(done) = sources.done.try_recv() {
-                self.handle_done(done)?;
-            }
-            if is_tick {
-                // After the disk's reports, or a paused process would see a hung disk.
-                self.handle_tick();
-            }
-            inbound.extend(drain(&mut sources.inbound, EVENTS_MAX - inbound.len()));
-            for inbound in inbound.drain(..) {
-                self.handle_inbound(inbound)?;
-            }
-            if !self.transfer.is_active() {
-                self.submit_requests(&mut sources.requests, &mut batch);
-            }
-            self.transfer.start_if_requested(&mut self.replica);
-            self.advance(None);
-            self.scripts.start_job(&mut self.replica).map_err(Fatal::ScriptThread)?;
-            if self.transfer.has_ended(self.replica.raft()) {
-                // The shutdown task reads the new leader from the published view.
-                self.cluster.publish(self.replica.raft());
-                self.transfer.finish();
+            if self.iterate(event, &mut sources, &mut inbound)?.is_break() {
+                return Ok(());
             }
         }
+    }
+
+    /// Handles an event and all others that are queued. Breaks if the node is to stop.
+    fn iterate(
+        &mut self,
+        event: Event,
+        sources: &mut Sources,
+        inbound: &mut Vec<Inbound>,
+    ) -> Result<ControlFlow<()>, Fatal> {
+        let is_tick = matches!(event, Event::Tick);
+        match event {
+            Event::Stop => {
+                self.pipeline.stop(self.now);
+                return Ok(ControlFlow::Break(()));
+            }
+            Event::Done(done) => self.handle_done(done)?,
+            Event::Taken(taken) => self.handle_taken(taken),
+            Event::Report(report) => self.handle_report(report),
+            Event::Applied(Ok(done)) => self.replica.finish(done),
+            // A panic while applying is as fatal on a worker as it is here.
+            Event::Applied(Err(error)) => std::panic::resume_unwind(error.into_panic()),
+            Event::ScriptsDone(done) => self.replica.finish_scripts(done),
+            Event::Forwarded(event) => self.pipeline.handle_forwarded(event, &mut self.replica),
+            Event::Tick | Event::Inbound | Event::Requests | Event::Wake => {}
+        }
+        while let Ok(done) = sources.done.try_recv() {
+            self.handle_done(done)?;
+        }
+        if is_tick {
+            // After the disk's reports, or a paused process would see a hung disk.
+            self.handle_tick();
+        }
+        inbound.extend(drain(&mut sources.inbound, EVENTS_MAX - inbound.len()));
+        for inbound in inbound.drain(..) {
+            self.handle_inbound(inbound)?;
+        }
+        for event in drain(&mut sources.forwarded, EVENTS_MAX) {
+            self.pipeline.handle_forwarded(event, &mut self.replica);
+        }
+        if !self.transfer.is_active() {
+            let (pipeline, mut context) = self.pipeline();
+            for control in pipeline.submit(drain(&mut sources.requests, EVENTS_MAX), &mut context) {
+                self.handle_control(control);
+            }
+        }
+        self.transfer.start_if_requested(&mut self.replica);
+        self.advance(None);
+        self.scripts.start_job(&mut self.replica).map_err(Fatal::ScriptThread)?;
+        if self.transfer.has_ended(self.replica.raft()) {
+            // The shutdown task reads the new leader from the published view.
+            self.cluster.publish(self.replica.raft());
+            self.transfer.finish();
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    fn pipeline(&mut self) -> (&mut Pipeline, Context<'_>) {
+        let Self { pipeline, replica, disk, snapshots, workers, now, .. } = self;
+        (pipeline, Context { replica, disk, snapshots, workers, now: *now })
     }
 
     fn read_clocks(&mut self) {
@@ -248,7 +266,7 @@ impl Driver {
             let wait = at.saturating_sub(clock::wall_ms());
             if wait == 0 { self.now } else { Instant::now() + Duration::from_millis(wait) }
         });
-        let held = self.group_commit.wait_until(self.is_writing());
+        let held = self.pipeline.wake_at(&self.replica, self.now);
         let held = held.filter(|_| !self.transfer.is_active());
         wake.into_iter().chain(held).min()
     }
@@ -258,7 +276,7 @@ impl Driver {
             Done::Written(written) => written,
             Done::Failed(error) => return Err(error.into()),
         };
-        self.group_commit.record_sync(self.disk.written(&written));
+        self.pipeline.record_sync(self.disk.written(&written));
         if let Some(last) = written.persisted {
             self.replica.persisted(last);
         }
@@ -273,8 +291,9 @@ impl Driver {
     }
 
     fn handle_tick(&mut self) {
-        self.admission.observe(self.capacity(), self.now);
-        self.group_commit.tick(self.now);
+        let request_timeout = self.shared.request_timeout();
+        let (pipeline, mut context) = self.pipeline();
+        pipeline.tick(request_timeout, &mut context);
         let (was_leader, is_hung) = (self.is_leader(), self.disk.is_hung());
         self.replica.tick(is_hung);
         if was_leader && is_hung && !self.is_leader() {
@@ -284,7 +303,6 @@ impl Driver {
         self.transfer.start_if_outranked(&mut self.replica, self.now);
         let raft = self.replica.raft();
         self.cluster.publish(raft);
-        self.pending.expire(self.now, self.shared.request_timeout());
         self.scripts.kill_abandoned(&self.replica);
         self.monitor.log_lost_peers(raft, &self.cluster.current().members);
         self.workers.purge_if_due(self.now);
@@ -302,16 +320,6 @@ impl Driver {
 
     fn is_leader(&self) -> bool {
         self.replica.raft().role() == raft::Role::Leader
-    }
-
-    /// Returns whether this node is the leader and has unapplied entries or a running script.
-    fn is_writing(&self) -> bool {
-        let has_unapplied = self.replica.applied() < self.replica.raft().last().index;
-        self.is_leader() && has_unapplied || self.replica.is_running_scripts()
-    }
-
-    fn capacity(&self) -> Capacity {
-        Capacity::of(self.replica.raft(), &self.disk, &self.snapshots)
     }
 
     fn handle_taken(&mut self, taken: Taken) {
@@ -377,82 +385,18 @@ impl Driver {
         }
     }
 
-    /// Passes requests to group commit. Returns whether a batch is due.
-    fn enqueue(&mut self, requests: impl Iterator<Item = Request>) -> bool {
-        for request in requests {
-            self.group_commit.push(request, self.now);
+    fn handle_control(&mut self, control: Control) {
+        match control {
+            Control::TransferLeadership { done } => self.transfer.request_for_shutdown(done),
+            Control::Health { reply } => drop(reply.send(Some(self.replica.health()))),
+            Control::Status { digest, reply } => self.handle_status(digest, reply),
         }
-        self.group_commit.is_due(self.now, self.is_writing())
-    }
-
-    /// Submits postponed writes, then the batch that is due, if any. `batch` is a scratch buffer.
-    fn submit_requests(
-        &mut self,
-        source: &mut mpsc::Receiver<Request>,
-        batch: &mut Vec<(Request, Client)>,
-    ) {
-        self.admission.observe(self.capacity(), self.now);
-        for _ in 0..RETRIES_MAX {
-            match self.admission.retry(self.capacity(), self.now) {
-                ControlFlow::Continue(Some(write)) => self.submit(write),
-                ControlFlow::Continue(None) => {}
-                ControlFlow::Break(()) => break,
-            }
-        }
-        if self.enqueue(drain(source, EVENTS_MAX)) {
-            self.group_commit.take_due(batch);
-            for (request, client) in batch.drain(..) {
-                self.handle_request(request, client);
-            }
-        }
-    }
-
-    fn handle_request(&mut self, request: Request, client: Client) {
-        match request {
-            Request::Execute { batch, reply, permit, .. } => {
-                self.handle_execute(Submission { batch, reply, permit, client });
-            }
-            Request::Block { ticket, call, origin, blocked, reply, .. } => {
-                let raft = self.replica.raft();
-                if call.call.spec.is_write()
-                    && let Err(reason) = check_blocking_write(raft, &self.disk, &self.snapshots)
-                {
-                    let _ = reply.send(Err(Error::Unavailable(reason)));
-                    return;
-                }
-                let client = BlockedClient { ticket, blocked: Some(blocked), reply };
-                self.pending.submit_blocking(&mut self.replica, call, origin, client);
-            }
-            Request::Unblock { ticket } => self.pending.unblock(&mut self.replica, ticket),
-            Request::TransferLeadership { done } => self.transfer.request_for_shutdown(done),
-            Request::Health { reply } => drop(reply.send(Some(self.replica.health()))),
-            Request::Administer { action, reply } => {
-                self.pending.submit_admin(&mut self.replica, action, reply);
-            }
-            Request::WatchFollowers { reply } => {
-                self.replica.ask_everybody();
-                let _ = reply.send(self.followers.subscribe(self.replica.raft()));
-            }
-            Request::Status { digest, reply } => self.handle_status(digest, reply),
-        }
-    }
-
-    fn handle_execute(&mut self, submission: Submission) {
-        if !submission.batch.has_writes() {
-            self.submit(submission);
-        } else if let Some(write) = self.admission.admit(submission, self.capacity(), self.now) {
-            self.submit(write);
-        }
-    }
-
-    fn submit(&mut self, submission: Submission) {
-        self.pending.submit(&mut self.replica, submission, self.now);
     }
 
     fn handle_status(&self, with_digest: bool, reply: oneshot::Sender<Status>) {
         let status = status::collect(&self.replica, &self.cluster, &self.snapshots);
         if with_digest {
-            let view = self.replica.view();
+            let (view, reply) = (self.replica.view(), Responder::Client(reply));
             self.workers.read(reply, move || Status { digest: Some(view.digest()), ..status });
         } else {
             let _ = reply.send(status);
@@ -478,7 +422,7 @@ impl Driver {
         let received = received.filter(|_| write.snapshot.is_some());
         let sendable = self.disk.write(write, received, std::mem::take(&mut ready.promises));
 
-        let output = self.replica.end_turn(ready, clock::now_us);
+        let mut output = self.replica.end_turn(ready, clock::now_us);
         if let Some(observer) = observer.filter(|_| is_watching && !output.changes.is_empty()) {
             observer.changed(&output.changes);
         }
@@ -488,15 +432,9 @@ impl Driver {
         }
         self.shared.set_feature_level(self.replica.keyspace().cluster().level);
         self.send_after_sync(sendable);
-        for request in output.begun {
-            self.pending.notify_blocked(request);
-        }
-        for (request, outcome) in output.outcomes {
-            self.pending.complete(request, outcome, &mut self.group_commit, self.now);
-        }
-        for heavy in output.heavy {
-            self.pending.offload(heavy, &self.workers);
-        }
+        let is_listening = is_watching || self.shared.subscriptions.is_listening();
+        let (pipeline, mut context) = self.pipeline();
+        pipeline.complete(&mut output, is_listening, &mut context);
         if let Some(work) = output.work {
             self.workers.apply(work);
         }
@@ -504,7 +442,6 @@ impl Driver {
             self.workers.free(output.garbage, self.now);
         }
         self.cluster.publish_if_changed(self.replica.raft(), &self.disk);
-        self.followers.publish(self.replica.raft());
     }
 
     /// Sends messages whose writes are now durable. One addressed to this node is its own vote.

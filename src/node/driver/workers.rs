@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::Semaphore;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 
 use crate::allocator;
+use crate::node::request::Responder;
 use crate::replica::{Done, Work};
 
 /// The maximum of concurrent offloaded reads. Each may use a thread and tens of megabytes.
@@ -39,7 +40,7 @@ impl Workers {
     /// Runs `read` once a slot is free and sends its result, unless the client disconnects first.
     pub(super) fn read<T: Send + 'static>(
         &self,
-        mut reply: oneshot::Sender<T>,
+        mut reply: Responder<T>,
         read: impl FnOnce() -> T + Send + 'static,
     ) {
         let slots = Arc::clone(&self.read_slots);

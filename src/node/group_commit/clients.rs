@@ -4,9 +4,10 @@
 
 use std::time::Duration;
 
-use raftkv_frontends::ClientId;
 use rustc_hash::FxHashMap;
 use tokio::time::Instant;
+
+use crate::node::request::ClientKey;
 
 /// A client returns promptly if it does so within twice the latency of its last request, which
 /// scales with the machine, or within these minimums. Waiting for slower clients would cost more
@@ -21,9 +22,9 @@ const CLOSED_LOOP_RETURNS: u32 = 8;
 /// Tracks clients between a reply and their next request.
 #[derive(Debug, Default)]
 pub(super) struct ClientTracker {
-    /// Recently answered clients with no new request. Ids are assigned by this process, so the hash
+    /// Recently answered clients with no new request. Ids are assigned by the nodes, so the hash
     /// need not resist collisions.
-    idle: FxHashMap<ClientId, IdleClient>,
+    idle: FxHashMap<ClientKey, IdleClient>,
     /// The number of idle closed-loop clients whose last request was a write, or a read.
     writers: usize,
     readers: usize,
@@ -45,7 +46,7 @@ struct IdleClient {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Client {
     /// `None` for control requests, such as a status query.
-    id: Option<ClientId>,
+    id: Option<ClientKey>,
     /// Whether the current request appended a log entry.
     writes: bool,
     /// Consecutive prompt returns.
@@ -86,7 +87,7 @@ impl ClientTracker {
     }
 
     /// Records a request, and returns the client's updated history.
-    pub(super) fn record_request(&mut self, client_id: ClientId, now: Instant) -> Client {
+    pub(super) fn record_request(&mut self, client_id: ClientKey, now: Instant) -> Client {
         let idle = self.idle.remove(&client_id);
         if let Some(idle) = &idle {
             *self.expected_like(idle.client) -= usize::from(idle.client.is_closed_loop());
@@ -142,17 +143,9 @@ impl ClientTracker {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use std::cell::RefCell;
-
     use super::*;
 
     const MS: Duration = Duration::from_millis(1);
-
-    /// Returns the same id for the same number.
-    pub(crate) fn id(number: u64) -> ClientId {
-        thread_local!(static IDS: RefCell<FxHashMap<u64, ClientId>> = RefCell::default());
-        IDS.with_borrow_mut(|ids| *ids.entry(number).or_insert_with(ClientId::unique))
-    }
 
     /// Records a write and its reply after `latency`.
     pub(crate) fn serve(
@@ -161,7 +154,7 @@ pub(super) mod tests {
         now: Instant,
         latency: Duration,
     ) {
-        let client = clients.record_request(id(client_id), now);
+        let client = clients.record_request(ClientKey(client_id), now);
         clients.record_reply(Client { writes: true, ..client }, now, now + latency);
     }
 
@@ -187,7 +180,8 @@ pub(super) mod tests {
             latency: Duration,
         ) {
             for _ in 0..=CLOSED_LOOP_RETURNS {
-                let client = Client { writes, ..self.record_request(id(client_id), now - latency) };
+                let client =
+                    Client { writes, ..self.record_request(ClientKey(client_id), now - latency) };
                 self.record_reply(client, now - latency, now);
             }
         }
@@ -212,7 +206,7 @@ pub(super) mod tests {
             let mut now = Instant::now();
             let mut clients = ClientTracker::default();
             for _ in 0..=CLOSED_LOOP_RETURNS {
-                let client = Client { writes, ..clients.record_request(id(1), now) };
+                let client = Client { writes, ..clients.record_request(ClientKey(1), now) };
                 clients.record_reply(client, now, now + READER_WINDOW_MIN / 10);
                 now += READER_WINDOW_MIN * 2;
             }

@@ -169,8 +169,8 @@ impl GroupCommit {
         let (client_id, is_write) = match &request {
             Request::Execute { batch, client_id, .. } => (*client_id, batch.has_writes()),
             // Blocking commands are rare and usually write, so they release the whole batch.
-            Request::Block { client_id, .. } => {
-                let client = self.clients.record_request(*client_id, now);
+            Request::Block(blocking) => {
+                let client = self.clients.record_request(blocking.client_id, now);
                 return self.push_due(request, client, true);
             }
             _ => return self.push_due(request, Client::default(), true),

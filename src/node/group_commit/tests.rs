@@ -1,20 +1,19 @@
 //! Tests of which requests group commit holds, and for how long.
 
-use std::sync::Arc;
-
 use raftkv_storage::keyspace::command::{Batch, lookup};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 
-use super::clients::tests::{clients, id, serve};
+use super::clients::tests::{clients, serve};
 use super::*;
+use crate::node::request::{ClientKey, Control, Responder};
 
 const MS: Duration = Duration::from_millis(1);
 
 fn request(client_id: u64, args: &[&[u8]]) -> Request {
     let mut batch = Batch::new();
     batch.push(lookup(args[0]).expect("a command"), args);
-    let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().expect("a permit");
-    Request::Execute { batch, client_id: id(client_id), reply: oneshot::channel().0, permit }
+    let reply = Responder::Client(oneshot::channel().0);
+    Request::Execute { batch, client_id: ClientKey(client_id), reply, permit: None }
 }
 
 fn write(client_id: u64) -> Request {
@@ -116,9 +115,11 @@ fn open_loop_and_control_requests_release_held_requests() {
     let soon = now + MS / 10;
     let (reply, _) = oneshot::channel();
     // With a read go all reads that are held, and with anything else the writes, too.
-    for (other, released) in
-        [(read(9), 2), (write(9), 3), (Request::Status { digest: false, reply }, 3)]
-    {
+    for (other, released) in [
+        (read(9), 2),
+        (write(9), 3),
+        (Request::Control(Control::Status { digest: false, reply }), 3),
+    ] {
         let mut group = with_writers(3, now, MS);
         for reader in [4, 5] {
             group.clients.add(reader, false, now, MS);

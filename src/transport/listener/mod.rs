@@ -27,7 +27,7 @@ use super::socket::Socket;
 use super::timeouts::Timeouts;
 use frames::Frames;
 
-/// The most connections from peers; a peer needs three, and one more while a broken one is found
+/// The most connections from peers; a peer needs five, and one more while a broken one is found
 /// dead.
 pub(crate) const CONNECTIONS_MAX: usize = 256;
 /// An empty frame of an unassigned type, which HTTP/2 ignores (RFC 9113, section 5.5). It shows a

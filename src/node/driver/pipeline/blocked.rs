@@ -2,18 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use tokio::sync::oneshot;
-
-use crate::node::request::Ticket;
-use crate::replica::{Outcome, RequestId};
-
-#[derive(Debug)]
-pub(super) struct BlockedClient {
-    pub(super) ticket: Ticket,
-    /// Signalled when the first attempt finds nothing.
-    pub(super) blocked: Option<oneshot::Sender<()>>,
-    pub(super) reply: oneshot::Sender<Outcome>,
-}
+use crate::node::request::{BlockedClient, Responder, Ticket};
+use crate::replica::RequestId;
+use crate::router::JobId;
 
 #[derive(Debug, Default)]
 pub(super) struct BlockedClients {
@@ -32,6 +23,18 @@ impl BlockedClients {
         self.requests.get(&ticket).copied()
     }
 
+    /// Returns the router's job that a request belongs to, if any.
+    pub(super) fn job(&self, request: RequestId) -> Option<JobId> {
+        match self.clients.get(&request)?.ticket {
+            Ticket::Job(job) => Some(job),
+            Ticket::Client(_) => None,
+        }
+    }
+
+    pub(super) fn has_disconnected(&self, request: RequestId) -> bool {
+        self.clients.get(&request).is_none_or(|client| client.reply.is_closed())
+    }
+
     pub(super) fn notify_blocked(&mut self, request: RequestId) {
         let client = self.clients.get_mut(&request);
         if let Some(blocked) = client.and_then(|client| client.blocked.take()) {
@@ -40,7 +43,7 @@ impl BlockedClients {
     }
 
     /// Removes a client and returns its reply channel.
-    pub(super) fn remove(&mut self, request: RequestId) -> Option<oneshot::Sender<Outcome>> {
+    pub(super) fn remove(&mut self, request: RequestId) -> Option<Responder> {
         let client = self.clients.remove(&request)?;
         self.requests.remove(&client.ticket);
         Some(client.reply)

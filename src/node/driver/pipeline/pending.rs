@@ -1,7 +1,6 @@
 //! Pending requests: assigns request ids, submits to the replica and routes each outcome back.
 //!
-//! Sending a reply fails only if the client has disconnected, so those errors are ignored. Clients
-//! cannot choose request ids, so the maps need no collision-resistant hash.
+//! Clients cannot choose request ids, so the maps need no collision-resistant hash.
 
 use raftkv_frontends::{AdminAction, Error, Unavailable};
 use raftkv_storage::keyspace::command::Batch;
@@ -10,42 +9,44 @@ use rustc_hash::FxHashMap;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Duration, Instant};
 
-use super::blocked::{BlockedClient, BlockedClients};
-use super::workers::Workers;
+use super::blocked::BlockedClients;
+use crate::node::driver::workers::Workers;
 use crate::node::group_commit::{Client, GroupCommit};
-use crate::node::request::{Ticket, timeout_error};
+use crate::node::request::{BlockedClient, Responder, Ticket, timeout_error};
 use crate::raft::Role;
 use crate::replica::{HeavyReads, Outcome, Replica, RequestId};
+use crate::router::JobId;
 
 /// A batch that has not reached the replica yet.
 #[derive(Debug)]
 pub(super) struct Submission {
     pub(super) batch: Batch,
-    pub(super) reply: oneshot::Sender<Outcome>,
-    pub(super) permit: OwnedSemaphorePermit,
+    pub(super) reply: Responder,
+    pub(super) permit: Option<OwnedSemaphorePermit>,
     pub(super) client: Client,
 }
 
 impl Submission {
     pub(super) fn reject(self, reason: Unavailable) {
-        let _ = self.reply.send(Err(Error::Unavailable(reason)));
+        self.reply.send(Err(Error::Unavailable(reason)));
     }
 }
 
 /// A submitted batch.
 #[derive(Debug)]
 struct InFlight {
-    reply: oneshot::Sender<Outcome>,
+    reply: Responder,
     timeout_error: Error,
+    bytes: usize,
     since: Instant,
     client: Client,
-    permit: OwnedSemaphorePermit,
+    permit: Option<OwnedSemaphorePermit>,
 }
 
 impl InFlight {
     /// Allows two more seconds per MiB of the request: a million members take seconds to apply.
     fn timeout(&self, base: Duration) -> Duration {
-        base + Duration::from_secs(2 * (self.permit.num_permits() >> 20) as u64)
+        base + Duration::from_secs(2 * (self.bytes >> 20) as u64)
     }
 }
 
@@ -55,7 +56,7 @@ pub(super) struct PendingRequests {
     last_id: u64,
     batches: FxHashMap<RequestId, InFlight>,
     blocked: BlockedClients,
-    admin: FxHashMap<RequestId, oneshot::Sender<Outcome>>,
+    admin: FxHashMap<RequestId, Responder>,
 }
 
 impl PendingRequests {
@@ -64,9 +65,11 @@ impl PendingRequests {
         let id = self.next_id();
         let is_leader = replica.raft().role() == Role::Leader;
         let timeout_error = timeout_error(batch.has_writes(), is_leader);
+        let bytes = batch.size();
         let appended = replica.submit(id, batch);
         let client = client.with_writes(appended);
-        self.batches.insert(id, InFlight { reply, timeout_error, since: now, client, permit });
+        self.batches
+            .insert(id, InFlight { reply, timeout_error, bytes, since: now, client, permit });
     }
 
     pub(super) fn submit_blocking(
@@ -88,13 +91,15 @@ impl PendingRequests {
         reply: oneshot::Sender<Outcome>,
     ) {
         let id = self.next_id();
-        self.admin.insert(id, reply);
+        self.admin.insert(id, Responder::Client(reply));
         replica.administer(id, action);
     }
 
-    /// Tells a client that the first attempt of its blocking command found nothing.
-    pub(super) fn notify_blocked(&mut self, id: RequestId) {
+    /// Tells a client that the first attempt of its blocking command found nothing. If the command
+    /// is a job, returns it so that the caller can tell the router.
+    pub(super) fn notify_blocked(&mut self, id: RequestId) -> Option<JobId> {
         self.blocked.notify_blocked(id);
+        self.blocked.job(id)
     }
 
     /// Cancels a blocking command. It stays pending until the replica reports its outcome.
@@ -118,14 +123,14 @@ impl PendingRequests {
         });
         let reply = reply.or_else(|| self.blocked.remove(id));
         if let Some(reply) = reply.or_else(|| self.admin.remove(&id)) {
-            let _ = reply.send(outcome);
+            reply.send(outcome);
         }
     }
 
     /// Completes a request by running its expensive reads on a worker thread.
     pub(super) fn offload(&mut self, heavy: HeavyReads, workers: &Workers) {
         let batch = self.batches.remove(&heavy.request);
-        let batch = batch.map(|batch| (batch.reply, Some(batch.permit)));
+        let batch = batch.map(|batch| (batch.reply, batch.permit));
         let blocked = || self.blocked.remove(heavy.request).map(|reply| (reply, None));
         let Some((reply, permit)) = batch.or_else(blocked) else { return };
         workers.read(reply, move || {
@@ -139,7 +144,7 @@ impl PendingRequests {
         for (_, batch) in
             self.batches.extract_if(|_, batch| now - batch.since > batch.timeout(timeout))
         {
-            let _ = batch.reply.send(Err(batch.timeout_error));
+            batch.reply.send(Err(batch.timeout_error));
         }
     }
 

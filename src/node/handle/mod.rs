@@ -1,6 +1,7 @@
 //! The node handle: implements [`Kv`] for the frontends by queueing requests to the event loop.
 
-use std::collections::BTreeMap;
+mod blocking;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,48 +11,21 @@ use raftkv_frontends::{
     AdminAction, ClientId, Cluster, Error, Followers, Health, Kv, Observer, Pending, Role, Routing,
     SessionCalls, Status, Unavailable,
 };
-use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::waits::{BlockedCall, Call};
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
-use raftkv_storage::types::NodeId;
-use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep_until, timeout};
-use tonic::transport::Endpoint;
+use tokio::time::timeout;
 
-use super::request::{Request, Ticket, timeout_error};
-use super::settings::forward_maxmemory;
+use super::request::{
+    BlockedClient, BlockingRequest, Control, Request, Responder, Ticket, timeout_error,
+};
 use super::shared::Shared;
+use blocking::QueuedCommand;
 
 /// The capacity of the request queue. A connection has one request in flight at a time, and waits
 /// when the queue is full.
 const REQUESTS_MAX: usize = 16 << 10;
-
-/// Cancels a blocking command when dropped, unless the command has completed.
-struct UnblockGuard<'a> {
-    waiting: Option<Ticket>,
-    requests: &'a mpsc::Sender<Request>,
-}
-
-impl UnblockGuard<'_> {
-    fn unblock(&mut self) {
-        let Some(ticket) = self.waiting.take() else { return };
-        // Queued after the command itself. If the event loop has ended, there is nothing to cancel.
-        if let Err(TrySendError::Full(unblock)) =
-            self.requests.try_send(Request::Unblock { ticket })
-        {
-            let requests = self.requests.clone();
-            tokio::spawn(async move { requests.send(unblock).await });
-        }
-    }
-}
-
-impl Drop for UnblockGuard<'_> {
-    fn drop(&mut self) {
-        self.unblock();
-    }
-}
 
 /// A node, as the frontends see it.
 #[derive(Clone, Debug)]
@@ -65,8 +39,6 @@ pub(super) struct Handle {
     /// The same limit for reads, separate so that a slow disk does not block them.
     reads: Arc<Semaphore>,
     shared: Arc<Shared>,
-    /// The peers to which a change of settings may be forwarded.
-    peers: Arc<BTreeMap<NodeId, Endpoint>>,
 }
 
 impl Handle {
@@ -83,14 +55,8 @@ impl Handle {
             writes: Arc::new(Semaphore::new(shared.limits.waiting_bytes())),
             reads: Arc::new(Semaphore::new(shared.limits.waiting_bytes())),
             shared,
-            peers: Arc::default(),
         };
         (handle, receiver)
-    }
-
-    /// Returns a handle that forwards changes of settings to the leader.
-    pub(super) fn forwarding_to(&self, peers: BTreeMap<NodeId, Endpoint>) -> Self {
-        Self { peers: Arc::new(peers), ..self.clone() }
     }
 
     fn check_loaded(&self) -> Result<(), Error> {
@@ -104,7 +70,7 @@ impl Handle {
     pub(super) async fn transfer_leadership(&self) -> bool {
         let was_leader = self.cluster.borrow().role == Role::Leader;
         // The end of the attempt is signalled by dropping the sender, so an error is expected.
-        let _ = self.query(|done| Request::TransferLeadership { done }).await;
+        let _ = self.query(|done| Request::Control(Control::TransferLeadership { done })).await;
         let cluster = self.cluster.borrow();
         was_leader && cluster.leader.is_some_and(|leader| leader != cluster.node)
     }
@@ -129,7 +95,8 @@ impl Handle {
         // outcome open.
         let lost = if batch.has_writes() { Error::Unknown } else { stopping.clone() };
         let (reply, outcome) = oneshot::channel();
-        let request = Request::Execute { batch, client_id, reply, permit };
+        let (client_id, reply) = (client_id.into(), Responder::Client(reply));
+        let request = Request::Execute { batch, client_id, reply, permit: Some(permit) };
         self.requests.send(request).await.map_err(|_| stopping)?;
         outcome.await.unwrap_or(Err(lost))
     }
@@ -149,45 +116,25 @@ impl Handle {
         call: BlockedCall,
         origin: u64,
         blocked: oneshot::Sender<()>,
-        mut stop: oneshot::Receiver<()>,
+        stop: oneshot::Receiver<()>,
     ) -> Result<Reply, Error> {
         self.check_loaded()?;
         let stopping = Error::Unavailable(Unavailable::Stopping);
         let is_write = call.call.spec.is_write();
         let lost = if is_write { Error::Unknown } else { stopping.clone() };
         let timeout_error = timeout_error(is_write, self.cluster.borrow().role == Role::Leader);
-        let ticket = Ticket(self.last_ticket.fetch_add(1, Ordering::Relaxed));
-        let (reply, mut outcome) = oneshot::channel();
-        let (on_blocked, mut has_blocked) = oneshot::channel();
-        let request =
-            Request::Block { ticket, call, client_id, origin, blocked: on_blocked, reply };
-        self.requests.send(request).await.map_err(|_| stopping)?;
-        let mut guard = UnblockGuard { waiting: Some(ticket), requests: &self.requests };
-        let mut blocked = Some(blocked);
-        // The timeout covers the first attempt and the cancellation, but not the time blocked.
-        let mut deadline = Some(Instant::now() + self.shared.request_timeout());
-        let outcome = loop {
-            tokio::select! {
-                biased;
-                outcome = &mut outcome => {
-                    guard.waiting = None;
-                    break outcome;
-                }
-                signal = &mut has_blocked, if blocked.is_some() => {
-                    let blocked = blocked.take().filter(|_| signal.is_ok());
-                    // Fails only if the client has disconnected.
-                    let _ = blocked.map(|blocked| blocked.send(()));
-                    deadline = deadline.filter(|_| guard.waiting.is_none());
-                }
-                _ = &mut stop, if guard.waiting.is_some() => {
-                    guard.unblock();
-                    deadline = Some(Instant::now() + self.shared.request_timeout());
-                }
-                () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
-                    return Err(timeout_error);
-                }
-            }
-        };
+        let ticket = Ticket::Client(self.last_ticket.fetch_add(1, Ordering::Relaxed));
+        let (reply, outcome) = oneshot::channel();
+        let (on_blocked, has_blocked) = oneshot::channel();
+        let client =
+            BlockedClient { ticket, blocked: Some(on_blocked), reply: Responder::Client(reply) };
+        let request = BlockingRequest { call, client_id: client_id.into(), origin, client };
+        self.requests.send(Request::Block(Box::new(request))).await.map_err(|_| stopping)?;
+        // In forward mode, the router enforces the deadline.
+        let timeout = (self.routing() == Routing::Redirect).then(|| self.shared.request_timeout());
+        let command =
+            QueuedCommand { ticket: Some(ticket), requests: &self.requests, has_blocked, outcome };
+        let outcome = command.wait(blocked, stop, timeout).await.ok_or(timeout_error)?;
         let mut replies = outcome.unwrap_or(Err(lost))?.into_iter();
         Ok(replies.next().unwrap_or(Reply::Null))
     }
@@ -199,17 +146,7 @@ impl Kv for Handle {
     }
 
     fn execute_for(&self, client_id: ClientId, batch: Batch) -> Pending<'_, Vec<Reply>> {
-        let Some(AdminEntry::SetMaxmemory(bytes)) = AdminEntry::of_batch(&batch) else {
-            return Box::pin(self.submit(client_id, batch));
-        };
-        Box::pin(async move {
-            match self.submit(client_id, batch).await {
-                Err(Error::NotLeader { leader }) => {
-                    forward_maxmemory(self, client_id, &self.peers, leader, bytes).await
-                }
-                outcome => outcome,
-            }
-        })
+        Box::pin(self.submit(client_id, batch))
     }
 
     fn wait(
@@ -269,7 +206,7 @@ impl Kv for Handle {
     }
 
     fn status(&self, digest: bool) -> Pending<'_, Status> {
-        Box::pin(self.query(move |reply| Request::Status { digest, reply }))
+        Box::pin(self.query(move |reply| Request::Control(Control::Status { digest, reply })))
     }
 
     fn followers(&self) -> Pending<'_, Followers> {
@@ -277,7 +214,7 @@ impl Kv for Handle {
     }
 
     fn health(&self) -> Pending<'_, Option<Health>> {
-        Box::pin(self.query(|reply| Request::Health { reply }))
+        Box::pin(self.query(|reply| Request::Control(Control::Health { reply })))
     }
 
     fn administer(&self, action: AdminAction) -> Pending<'_, Reply> {

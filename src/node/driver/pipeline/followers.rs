@@ -2,9 +2,10 @@
 //! subscribed.
 
 use raftkv_frontends::{Follower, Followers};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use crate::raft::Raft;
+use crate::router::Progress;
 
 /// Publishes each follower's match index and liveness.
 #[derive(Debug)]
@@ -38,5 +39,34 @@ impl FollowerProgress {
             *known = now;
             has_changed
         });
+    }
+}
+
+/// The same in forward mode, where the router fetches the progress from the leader.
+#[derive(Debug, Default)]
+pub(super) struct RelayedProgress {
+    published: watch::Sender<Vec<Follower>>,
+    /// The subscribers that wait for their first report.
+    waiting: Vec<oneshot::Sender<Followers>>,
+}
+
+impl RelayedProgress {
+    pub(super) fn subscribe(&mut self, reply: oneshot::Sender<Followers>) {
+        self.waiting.push(reply);
+    }
+
+    pub(super) fn has_subscribers(&self) -> bool {
+        !self.waiting.is_empty() || self.published.receiver_count() > 0
+    }
+
+    pub(super) fn publish(&mut self, progress: &Progress) {
+        let peers = progress.followers.iter();
+        let peers =
+            peers.map(|peer| Follower { live: peer.is_live, match_index: peer.match_index });
+        self.published.send_replace(peers.collect());
+        for reply in self.waiting.drain(..) {
+            let followers = self.published.subscribe();
+            let _ = reply.send(Followers { commit_index: progress.commit, followers });
+        }
     }
 }

@@ -1,0 +1,265 @@
+//! The router's I/O: its clients' reply channels, its jobs, and the streams to its peers.
+
+use std::time::Duration;
+
+use raftkv_frontends::{Followers, Routing};
+use raftkv_storage::keyspace::FeatureLevel;
+use raftkv_storage::keyspace::admin::AdminEntry;
+use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::types::NodeId;
+use rustc_hash::FxHashMap;
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::time::Instant;
+
+use super::blocked::BlockedClients;
+use super::followers::RelayedProgress;
+use super::pending::Submission;
+use crate::limits::Limits;
+use crate::node::group_commit::{Client, GroupCommit};
+use crate::node::request::{BlockedClient, BlockingRequest, ClientKey, Request, Responder, Ticket};
+use crate::replica::{Outcome, Replica, RequestId};
+use crate::router::{JobId, Output, Router};
+use crate::transport::forward::{Event, Streams};
+
+/// A batch of a local client, while the router has it.
+#[derive(Debug)]
+struct RoutedBatch {
+    reply: Responder,
+    client: Client,
+    since: Instant,
+    is_write: bool,
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+/// The router, and everything that waits for its output.
+#[derive(Debug)]
+pub(crate) struct Forwarding {
+    router: Router,
+    streams: Streams,
+    routing: Routing,
+    limits: Limits,
+    last_id: u64,
+    batches: FxHashMap<RequestId, RoutedBatch>,
+    /// The number of `batches` that have writes.
+    writes: usize,
+    blocked: BlockedClients,
+    progress: RelayedProgress,
+    /// A channel, because jobs also end on worker threads. The router bounds the number of jobs.
+    finished: mpsc::UnboundedSender<(JobId, Outcome)>,
+    outcomes: mpsc::UnboundedReceiver<(JobId, Outcome)>,
+}
+
+/// Requests of local clients.
+impl Forwarding {
+    pub(crate) fn new(router: Router, streams: Streams, routing: Routing, limits: Limits) -> Self {
+        let (finished, outcomes) = mpsc::unbounded_channel();
+        Self {
+            router,
+            streams,
+            routing,
+            limits,
+            last_id: 0,
+            batches: FxHashMap::default(),
+            writes: 0,
+            blocked: BlockedClients::default(),
+            progress: RelayedProgress::default(),
+            finished,
+            outcomes,
+        }
+    }
+
+    /// Returns whether the node is in forward mode.
+    pub(super) fn routes_all(&self) -> bool {
+        self.routing == Routing::Forward
+    }
+
+    /// Returns whether a client's batch goes through the router.
+    pub(super) fn routes(&self, batch: &Batch, replica: &Replica) -> bool {
+        if !self.routes_all() && !batch.is_forwardable() {
+            return false;
+        }
+        // Any replica answers these two by itself. At level 1, `maxmemory 0` is a local setting.
+        let is_too_large = batch.has_writes() && batch.size() > self.limits.entry_bytes();
+        let is_local_setting = replica.keyspace().cluster().level == FeatureLevel::V1
+            && AdminEntry::of_batch(batch) == Some(AdminEntry::SetMaxmemory(Some(0)));
+        !is_too_large && !is_local_setting
+    }
+
+    pub(super) fn has_writes_in_flight(&self) -> bool {
+        self.writes > 0
+    }
+
+    pub(super) fn submit(
+        &mut self,
+        Submission { batch, reply, permit, client }: Submission,
+        client_id: ClientKey,
+        replica: &mut Replica,
+        now: Instant,
+    ) {
+        let (id, is_write) = (self.next_id(), batch.has_writes());
+        self.writes += usize::from(is_write);
+        let routed = RoutedBatch { reply, client, since: now, is_write, _permit: permit };
+        self.batches.insert(id, routed);
+        self.router.submit(id, client_id.0, batch, replica);
+    }
+
+    pub(super) fn block(&mut self, request: BlockingRequest, replica: &mut Replica) {
+        let BlockingRequest { call, client_id, origin, client } = request;
+        let id = self.next_id();
+        self.blocked.insert(id, client);
+        self.router.block(id, client_id.0, call, origin, replica);
+    }
+
+    /// Cancels a blocking command, if the router has it.
+    pub(super) fn unblock(&mut self, ticket: Ticket) {
+        match self.blocked.request(ticket) {
+            Some(id) if self.blocked.has_disconnected(id) => self.router.abandon(id),
+            Some(id) => self.router.cancel(id),
+            None => {}
+        }
+    }
+
+    pub(super) fn watch_followers(
+        &mut self,
+        reply: oneshot::Sender<Followers>,
+        replica: &mut Replica,
+    ) {
+        self.progress.subscribe(reply);
+        self.router.watch_progress(replica);
+    }
+
+    fn next_id(&mut self) -> RequestId {
+        self.last_id += 1;
+        RequestId(self.last_id)
+    }
+}
+
+/// Events for the router.
+impl Forwarding {
+    pub(super) fn handle_event(&mut self, peer: NodeId, event: Event, replica: &mut Replica) {
+        if !self.streams.observe(peer, &event) {
+            return;
+        }
+        match event {
+            Event::Requests(frames) => {
+                for frame in frames {
+                    self.router.handle_from_follower(peer, frame, replica);
+                }
+            }
+            Event::Responses(frames) => {
+                for frame in frames {
+                    self.router.handle_from_leader(peer, frame);
+                }
+            }
+            Event::Opened(_) | Event::Ended => self.router.report_stream_ended(peer, replica),
+            Event::Unreachable => self.router.report_unreachable(peer),
+            Event::Unsupported => self.router.report_unsupported(peer),
+        }
+    }
+
+    pub(super) fn tick(&mut self, replica: &mut Replica, request_timeout: Duration) {
+        if !self.progress.has_subscribers() {
+            self.router.unwatch_progress();
+        }
+        self.router.tick(replica);
+    }
+
+    /// Reports that a job has blocked. `request` is its ID on the replica.
+    pub(super) fn notify_blocked(&mut self, job: JobId, request: RequestId, replica: &Replica) {
+        if let Some(call) = replica.blocked_call(request) {
+            self.router.blocked(job, call);
+        }
+    }
+
+    /// Waits for a job to end on a worker thread, and reports its outcome. Cancel-safe.
+    pub(super) async fn job_finished(&mut self, replica: &Replica) {
+        if let Some((job, outcome)) = self.outcomes.recv().await {
+            self.router.complete(job, outcome, replica);
+        }
+    }
+
+    /// Reports the outcomes of jobs and the replica's new state, after a turn.
+    pub(super) fn advance(&mut self, replica: &mut Replica, is_listening: bool) {
+        self.router.set_listening(is_listening);
+        while let Ok((job, outcome)) = self.outcomes.try_recv() {
+            self.router.complete(job, outcome, replica);
+        }
+        self.router.advance(replica);
+    }
+
+    /// Answers all local clients, at shutdown.
+    pub(super) fn stop(&mut self, group_commit: &mut GroupCommit, now: Instant) {
+        self.router.stop();
+        while self.next_local_job(group_commit, now).is_some() {}
+    }
+}
+
+/// The router's output.
+impl Forwarding {
+    /// Performs output up to the next job of a local client, and returns that job. Its request has
+    /// already passed group commit, which the jobs of peers enter here.
+    pub(super) fn next_local_job(
+        &mut self,
+        group_commit: &mut GroupCommit,
+        now: Instant,
+    ) -> Option<Request> {
+        while let Some(output) = self.router.next_output() {
+            match self.perform(output, group_commit, now) {
+                Some((job, request)) if job.peer().is_none() => return Some(request),
+                Some((_, request)) => group_commit.push(request, now),
+                None => {}
+            }
+        }
+        None
+    }
+
+    /// Sends the frames of this iteration.
+    pub(super) fn flush(&mut self) {
+        self.streams.flush();
+    }
+
+    /// Performs an effect, or converts a job to a request.
+    fn perform(
+        &mut self,
+        output: Output,
+        group_commit: &mut GroupCommit,
+        now: Instant,
+    ) -> Option<(JobId, Request)> {
+        let responder = |job| Responder::Job(Box::new(job), self.finished.clone());
+        match output {
+            Output::Reply(id, outcome) => self.reply(id, outcome, group_commit, now),
+            Output::Blocked(id) => self.blocked.notify_blocked(id),
+            Output::Progress(progress) => self.progress.publish(&progress),
+            Output::ToLeader(peer, frame) => self.streams.queue_request(peer, frame),
+            Output::ToFollower(peer, frame) => self.streams.queue_response(peer, frame),
+            Output::Execute { job, client, batch } => {
+                let (client_id, reply) = (ClientKey::of_job(job, client), responder(job));
+                return Some((job, Request::Execute { batch, client_id, reply, permit: None }));
+            }
+            Output::Block { job, client, call, origin } => {
+                let (client_id, reply) = (ClientKey::of_job(job, client), responder(job));
+                let client = BlockedClient { ticket: Ticket::Job(job), blocked: None, reply };
+                let request = BlockingRequest { call, client_id, origin, client };
+                return Some((job, Request::Block(Box::new(request))));
+            }
+            Output::Unblock(job) => return Some((job, Request::Unblock(Ticket::Job(job)))),
+        }
+        None
+    }
+
+    fn reply(
+        &mut self,
+        id: RequestId,
+        outcome: Outcome,
+        group_commit: &mut GroupCommit,
+        now: Instant,
+    ) {
+        if let Some(batch) = self.batches.remove(&id) {
+            self.writes -= usize::from(batch.is_write);
+            group_commit.record_reply(batch.client.with_writes(batch.is_write), batch.since, now);
+            batch.reply.send(outcome);
+        } else if let Some(reply) = self.blocked.remove(id) {
+            reply.send(outcome);
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! The request pipeline: the stages between the node handle and the replica.
+//!
+//! ```text
+//! local clients ──► group commit ──┬─────────────┬──► admission ──► pending ──► replica
+//!                        ▲         └──► router ──┤
+//! followers ──► router ──┘                       └──► leader
+//! ```
+//!
+//! A local request takes the router's branch if it may need forwarding. It passes group commit
+//! first, so a follower sends one packet per batch. On the leader, forwarded requests share batches
+//! with all others.
+
+mod admission;
+mod blocked;
+mod followers;
+mod forwarding;
+mod pending;
+
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use raftkv_frontends::Error;
+use raftkv_storage::types::NodeId;
+use tokio::time::Instant;
+
+use super::workers::Workers;
+use crate::node::disk::Disk;
+use crate::node::group_commit::{Client, GroupCommit};
+use crate::node::request::{BlockingRequest, Control, Request};
+use crate::node::snapshots::Snapshots;
+use crate::raft::Role;
+use crate::replica::{Replica, Turn};
+use crate::transport::forward;
+use admission::{Admission, Capacity, check_blocking_write};
+use followers::FollowerProgress;
+pub(crate) use forwarding::Forwarding;
+use pending::{PendingRequests, Submission};
+
+/// The maximum of postponed writes retried per iteration: more than usually arrive in one, so that
+/// the queue drains.
+const RETRIES_MAX: usize = 4096;
+
+/// The parts of the node that the pipeline uses during one iteration.
+pub(super) struct Context<'a> {
+    pub(super) replica: &'a mut Replica,
+    pub(super) disk: &'a Disk,
+    pub(super) snapshots: &'a Snapshots,
+    pub(super) workers: &'a Workers,
+    pub(super) now: Instant,
+}
+
+impl Context<'_> {
+    fn capacity(&self) -> Capacity {
+        Capacity::of(self.replica.raft(), self.disk, self.snapshots)
+    }
+}
+
+/// All requests that have been received and not yet answered.
+#[derive(Debug)]
+pub(super) struct Pipeline {
+    group_commit: GroupCommit,
+    forwarding: Forwarding,
+    admission: Admission,
+    pending: PendingRequests,
+    followers: FollowerProgress,
+    /// A reused buffer for the batch that is due.
+    batch: Vec<(Request, Client)>,
+    controls: Vec<Control>,
+    /// Whether a job was submitted after the replica's last turn.
+    needs_turn: bool,
+}
+
+impl Pipeline {
+    pub(super) fn new(forwarding: Forwarding, now: Instant) -> Self {
+        Self {
+            group_commit: GroupCommit::new(now),
+            forwarding,
+            admission: Admission::new(now),
+            pending: PendingRequests::default(),
+            followers: FollowerProgress::new(),
+            batch: Vec::new(),
+            controls: Vec::new(),
+            needs_turn: false,
+        }
+    }
+
+    /// Passes requests to group commit. Returns whether a batch is due.
+    pub(super) fn enqueue(
+        &mut self,
+        requests: impl Iterator<Item = Request>,
+        replica: &Replica,
+        now: Instant,
+    ) -> bool {
+        for request in requests {
+            self.group_commit.push(request, now);
+        }
+        self.group_commit.is_due(now, self.is_writing(replica))
+    }
+
+    /// Returns when the pipeline needs the next iteration, if no event arrives.
+    pub(super) fn wake_at(&self, replica: &Replica, now: Instant) -> Option<Instant> {
+        if self.needs_turn {
+            Some(now)
+        } else {
+            self.group_commit.wait_until(self.is_writing(replica))
+        }
+    }
+
+    /// Waits for a job of the router to end on a worker thread. Cancel-safe.
+    pub(super) async fn job_finished(&mut self, replica: &Replica) {
+        self.forwarding.job_finished(replica).await;
+    }
+
+    pub(super) fn handle_forwarded(
+        &mut self,
+        (peer, event): (NodeId, forward::Event),
+        replica: &mut Replica,
+    ) {
+        self.forwarding.handle_event(peer, event, replica);
+    }
+
+    /// Records the duration of the latest fsync.
+    pub(super) fn record_sync(&mut self, duration: Duration) {
+        self.group_commit.record_sync(duration);
+    }
+
+    pub(super) fn tick(&mut self, request_timeout: Duration, context: &mut Context<'_>) {
+        self.admission.observe(context.capacity(), context.now);
+        self.group_commit.tick(context.now);
+        self.pending.expire(context.now, request_timeout);
+        self.forwarding.tick(context.replica, request_timeout);
+    }
+
+    /// Submits postponed writes, then the batch that is due, if any. Returns the control requests
+    /// of that batch.
+    pub(super) fn submit(
+        &mut self,
+        arrivals: impl Iterator<Item = Request>,
+        context: &mut Context<'_>,
+    ) -> Vec<Control> {
+        self.admission.observe(context.capacity(), context.now);
+        for _ in 0..RETRIES_MAX {
+            match self.admission.retry(context.capacity(), context.now) {
+                ControlFlow::Continue(Some(write)) => {
+                    self.pending.submit(context.replica, write, context.now);
+                }
+                ControlFlow::Continue(None) => {}
+                ControlFlow::Break(()) => break,
+            }
+        }
+        self.drain_router(context);
+        if self.enqueue(arrivals, context.replica, context.now) {
+            let mut batch = std::mem::take(&mut self.batch);
+            self.group_commit.take_due(&mut batch);
+            for (request, client) in batch.drain(..) {
+                self.dispatch(request, client, context);
+            }
+            self.batch = batch;
+            self.drain_router(context);
+        }
+        std::mem::take(&mut self.controls)
+    }
+
+    /// Takes the outcomes out of a turn and delivers them. `is_listening` means that this node has
+    /// subscribers or tracking clients.
+    pub(super) fn complete(
+        &mut self,
+        turn: &mut Turn,
+        is_listening: bool,
+        context: &mut Context<'_>,
+    ) {
+        for request in turn.begun.drain(..) {
+            if let Some(job) = self.pending.notify_blocked(request) {
+                self.forwarding.notify_blocked(job, request, context.replica);
+            }
+        }
+        for (request, outcome) in turn.outcomes.drain(..) {
+            self.pending.complete(request, outcome, &mut self.group_commit, context.now);
+        }
+        for heavy in turn.heavy.drain(..) {
+            self.pending.offload(heavy, context.workers);
+        }
+        self.followers.publish(context.replica.raft());
+        self.needs_turn = false;
+        self.forwarding.advance(context.replica, is_listening);
+        self.drain_router(context);
+        self.forwarding.flush();
+    }
+
+    /// Answers the postponed and the routed requests, at shutdown.
+    pub(super) fn stop(&mut self, now: Instant) {
+        self.admission.reject_all();
+        self.forwarding.stop(&mut self.group_commit, now);
+    }
+
+    /// Returns whether a write is in flight: in the log, in a script, or forwarded.
+    fn is_writing(&self, replica: &Replica) -> bool {
+        if replica.raft().role() == Role::Leader {
+            replica.applied() < replica.raft().last().index || replica.is_running_scripts()
+        } else {
+            self.forwarding.has_writes_in_flight()
+        }
+    }
+
+    fn drain_router(&mut self, context: &mut Context<'_>) {
+        while let Some(job) = self.forwarding.next_local_job(&mut self.group_commit, context.now) {
+            self.dispatch(job, Client::default(), context);
+            self.needs_turn = true;
+        }
+    }
+
+    /// Passes a request to the stage after group commit. A job is never routed again.
+    fn dispatch(&mut self, request: Request, client: Client, context: &mut Context<'_>) {
+        let (replica, routes_all) = (&mut *context.replica, self.forwarding.routes_all());
+        match request {
+            Request::Execute { batch, client_id, reply, permit } => {
+                let is_routed = !reply.is_job() && self.forwarding.routes(&batch, replica);
+                let submission = Submission { batch, reply, permit, client };
+                if is_routed {
+                    self.forwarding.submit(submission, client_id, replica, context.now);
+                } else {
+                    self.admit(submission, context);
+                }
+            }
+            Request::Block(request) if routes_all && !request.client.reply.is_job() => {
+                self.forwarding.block(*request, replica);
+            }
+            Request::Block(request) => self.admit_blocking(*request, context),
+            Request::Unblock(ticket) => {
+                self.forwarding.unblock(ticket);
+                self.pending.unblock(replica, ticket);
+            }
+            Request::Administer { action, reply } => {
+                self.pending.submit_admin(replica, action, reply)
+            }
+            Request::WatchFollowers { reply } if routes_all => {
+                self.forwarding.watch_followers(reply, replica);
+            }
+            Request::WatchFollowers { reply } => {
+                replica.ask_everybody();
+                let _ = reply.send(self.followers.subscribe(replica.raft()));
+            }
+            Request::Control(control) => self.controls.push(control),
+        }
+    }
+
+    fn admit(&mut self, submission: Submission, context: &mut Context<'_>) {
+        let now = context.now;
+        if !submission.batch.has_writes() {
+            self.pending.submit(context.replica, submission, now);
+        } else if let Some(write) = self.admission.admit(submission, context.capacity(), now) {
+            self.pending.submit(context.replica, write, now);
+        }
+    }
+
+    fn admit_blocking(&mut self, request: BlockingRequest, context: &mut Context<'_>) {
+        let BlockingRequest { call, origin, client, .. } = request;
+        let Context { replica, disk, snapshots, .. } = context;
+        if call.call.spec.is_write()
+            && let Err(reason) = check_blocking_write(replica.raft(), disk, snapshots)
+        {
+            return client.reply.send(Err(Error::Unavailable(reason)));
+        }
+        self.pending.submit_blocking(replica, call, origin, client);
+    }
+}

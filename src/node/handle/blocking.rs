@@ -1,0 +1,71 @@
+//! A connection's wait for a blocking command: its timeout and its cancellation.
+
+use std::time::Duration;
+
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::oneshot::error::RecvError;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep_until};
+
+use crate::node::request::{Request, Ticket};
+use crate::replica::Outcome;
+
+/// A blocking command that was sent to the event loop. Dropping it cancels the command.
+pub(super) struct QueuedCommand<'a> {
+    /// `None` once the command is cancelled or complete.
+    pub(super) ticket: Option<Ticket>,
+    pub(super) requests: &'a mpsc::Sender<Request>,
+    pub(super) has_blocked: oneshot::Receiver<()>,
+    pub(super) outcome: oneshot::Receiver<Outcome>,
+}
+
+impl QueuedCommand<'_> {
+    /// Waits for the outcome, and cancels the command on `stop`. Returns `None` if the first
+    /// attempt or the cancellation exceeds `timeout`; the time blocked does not count.
+    pub(super) async fn wait(
+        mut self,
+        blocked: oneshot::Sender<()>,
+        mut stop: oneshot::Receiver<()>,
+        timeout: Option<Duration>,
+    ) -> Option<Result<Outcome, RecvError>> {
+        let new_deadline = || timeout.map(|timeout| Instant::now() + timeout);
+        let (mut blocked, mut deadline) = (Some(blocked), new_deadline());
+        loop {
+            tokio::select! {
+                biased;
+                outcome = &mut self.outcome => {
+                    self.ticket = None;
+                    return Some(outcome);
+                }
+                signal = &mut self.has_blocked, if blocked.is_some() => {
+                    let blocked = blocked.take().filter(|_| signal.is_ok());
+                    // Fails only if the client has disconnected.
+                    let _ = blocked.map(|blocked| blocked.send(()));
+                    deadline = deadline.filter(|_| self.ticket.is_none());
+                }
+                _ = &mut stop, if self.ticket.is_some() => {
+                    self.cancel();
+                    deadline = new_deadline();
+                }
+                () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
+                    return None;
+                }
+            }
+        }
+    }
+
+    fn cancel(&mut self) {
+        let Some(ticket) = self.ticket.take() else { return };
+        // Queued after the command itself. If the event loop has ended, there is nothing to cancel.
+        if let Err(TrySendError::Full(unblock)) = self.requests.try_send(Request::Unblock(ticket)) {
+            let requests = self.requests.clone();
+            tokio::spawn(async move { requests.send(unblock).await });
+        }
+    }
+}
+
+impl Drop for QueuedCommand<'_> {
+    fn drop(&mut self) {
+        self.cancel();
+    }
+}

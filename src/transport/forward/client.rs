@@ -1,0 +1,98 @@
+//! The follower's end of a forwarding stream.
+
+use std::sync::Arc;
+
+use raftkv_storage::types::NodeId;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Status};
+
+use super::codec::proto::Packet;
+use super::codec::proto::forwarding_client::ForwardingClient;
+use super::codec::request_bytes;
+use super::events::{Event, Events};
+use super::packets::{self, PACKET_BYTES_MAX, PACKETS_QUEUED, Reader};
+use crate::router::{Frame, ToLeader};
+use crate::transport::shared::{Shared, stopping};
+use crate::transport::socket;
+use crate::transport::wire::Header;
+use crate::vital::vital;
+
+/// The size limit of the replies to one request.
+const RESPONSE_BYTES_MAX: usize = u32::MAX as usize;
+/// The queue holds as many bytes as this number of the largest requests. The limits on requests in
+/// flight are lower, so it fills only with requests that have timed out.
+const QUEUED_REQUESTS: usize = 6;
+
+type Queued = (Vec<Frame<ToLeader>>, OwnedSemaphorePermit);
+
+/// A stream to a leader. Its task ends with [`Event::Unreachable`] or [`Event::Unsupported`].
+#[derive(Debug)]
+pub(super) struct Client {
+    queue: mpsc::UnboundedSender<Queued>,
+    free_bytes: Arc<Semaphore>,
+}
+
+impl Client {
+    pub(super) fn open(peer: NodeId, endpoint: Endpoint, shared: &Shared, events: Events) -> Self {
+        let (queue, queued) = mpsc::unbounded_channel();
+        let channel = socket::channel(endpoint, shared.timeouts);
+        let header = Header { cluster: shared.cluster(), from: shared.node, to: peer, term: 0 };
+        tokio::spawn(vital("forwarding-client", async move {
+            let event = match run(channel, header, queued, &events).await {
+                Ok(()) => Event::Unreachable,
+                Err(status) if status.code() == Code::Unimplemented => Event::Unsupported,
+                Err(status) => {
+                    tracing::debug!(%peer, reason = status.message(), "forwarding stream ended");
+                    Event::Unreachable
+                }
+            };
+            let _ = events.send((peer, event)).await;
+        }));
+        let free_bytes = Arc::new(Semaphore::new(QUEUED_REQUESTS * shared.message_bytes_max));
+        Self { queue, free_bytes }
+    }
+
+    /// Queues frames, or drops them if the stream is full or broken. The router detects the loss.
+    pub(super) fn send(&self, frames: Vec<Frame<ToLeader>>) {
+        let bytes: usize = frames.iter().map(|frame| request_bytes(&frame.message)).sum();
+        if let Ok(bytes) = u32::try_from(bytes)
+            && let Ok(permit) = Arc::clone(&self.free_bytes).try_acquire_many_owned(bytes)
+        {
+            let _ = self.queue.send((frames, permit));
+        }
+    }
+}
+
+async fn run(
+    channel: Channel,
+    header: Header,
+    mut queued: mpsc::UnboundedReceiver<Queued>,
+    events: &Events,
+) -> Result<(), Status> {
+    let (outgoing, body) = mpsc::channel(PACKETS_QUEUED);
+    packets::send(Packet { header: header.encode(), ..Packet::default() }, &outgoing).await?;
+    let mut client = ForwardingClient::new(channel).max_decoding_message_size(PACKET_BYTES_MAX);
+    let mut incoming = client.forward(ReceiverStream::new(body)).await?.into_inner();
+    let write = async {
+        while let Some((frames, _permit)) = queued.recv().await {
+            packets::write(frames, &outgoing).await?;
+        }
+        Ok(())
+    };
+    let read = async {
+        let mut reader = Reader::new(RESPONSE_BYTES_MAX);
+        while let Some(packet) = incoming.message().await? {
+            let responses = Event::Responses(reader.read(packet).await?);
+            events.send((header.to, responses)).await.map_err(|_| stopping())?;
+        }
+        Ok(())
+    };
+    // Reading must continue while writing waits, because the leader does only one at a time.
+    tokio::select! {
+        biased;
+        ended = read => ended,
+        ended = write => ended,
+    }
+}

@@ -1,0 +1,226 @@
+//! Converts between the router's frames and the protobuf types of `proto/forward.proto`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raftkv_storage::keyspace::command::{self, Batch};
+use raftkv_storage::keyspace::dedup::DedupId;
+use raftkv_storage::keyspace::waits::{BlockedCall, Call};
+use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply, reply_codec};
+use raftkv_storage::outcome::{Error, Unavailable};
+
+use crate::replica::{Outcome, RequestId};
+use crate::router::{FollowerProgress, Frame, Progress, Tag, ToFollower, ToLeader};
+pub(super) use generated::forward::v1 as proto;
+use proto::frame::Message as Wire;
+use proto::{Failure, response};
+
+/// Generated code finds imported messages by their package path.
+#[allow(unreachable_pub, reason = "generated")]
+mod generated {
+    pub mod raft {
+        pub use crate::transport::wire::proto as v1;
+    }
+
+    pub mod forward {
+        pub mod v1 {
+            tonic::include_proto!("raftkv.forward.v1");
+        }
+    }
+}
+
+/// Larger messages take about a millisecond or more to encode. A part is an element or a KiB.
+const CHEAP_REQUEST_BYTES: usize = 1 << 20;
+const CHEAP_REPLY_PARTS: usize = 4 << 10;
+/// The tag of messages that concern no request.
+const NO_TAG: Tag = Tag { request: RequestId(0), attempt: 0 };
+
+/// The messages of one direction.
+pub(super) trait Message: Sized + Send + 'static {
+    /// Returns whether it must be encoded on a worker thread.
+    fn is_costly(&self) -> bool;
+
+    fn encode(self) -> (Tag, Wire);
+
+    /// Returns `None` for a malformed message, or one of the other direction.
+    fn decode(tag: Tag, wire: Wire) -> Option<Self>;
+}
+
+pub(super) fn encode(Frame { link, sequence, message }: Frame<impl Message>) -> proto::Frame {
+    let (Tag { request, attempt }, message) = message.encode();
+    proto::Frame { link, sequence, request: request.0, attempt, message: Some(message) }
+}
+
+pub(super) fn decode<M: Message>(frame: proto::Frame) -> Option<Frame<M>> {
+    let proto::Frame { link, sequence, request, attempt, message } = frame;
+    let message = M::decode(Tag { request: RequestId(request), attempt }, message?)?;
+    Some(Frame { link, sequence, message })
+}
+
+/// Returns the approximate memory that a queued message holds.
+pub(super) fn request_bytes(message: &ToLeader) -> usize {
+    size_of::<Frame<ToLeader>>()
+        + match message {
+            ToLeader::Execute { batch, .. } => batch.size(),
+            ToLeader::Block { call, .. } => call.size(),
+            ToLeader::Ping { .. } | ToLeader::Cancel(_) => 0,
+        }
+}
+
+impl Message for ToLeader {
+    fn is_costly(&self) -> bool {
+        request_bytes(self) > CHEAP_REQUEST_BYTES
+    }
+
+    fn encode(self) -> (Tag, Wire) {
+        match self {
+            Self::Ping { is_eager, wants_progress } => {
+                (NO_TAG, Wire::Ping(proto::Ping { is_eager, wants_progress }))
+            }
+            Self::Execute { tag, client, dedup_id, batch } => {
+                let (dedup_id, batch) = (dedup_id.map(encode_id), batch.to_wire().into());
+                (tag, Wire::Execute(proto::Execute { client, dedup_id, batch }))
+            }
+            Self::Block { tag, client, call: BlockedCall { call, db, dedup_id } } => {
+                let (dedup_id, call) = (dedup_id.map(encode_id), Some(encode_call(call)));
+                (tag, Wire::Block(proto::Block { client, dedup_id, db: db.get().into(), call }))
+            }
+            Self::Cancel(tag) => (tag, Wire::Cancel(proto::Empty {})),
+        }
+    }
+
+    fn decode(tag: Tag, wire: Wire) -> Option<Self> {
+        Some(match wire {
+            Wire::Ping(proto::Ping { is_eager, wants_progress }) => {
+                Self::Ping { is_eager, wants_progress }
+            }
+            Wire::Execute(proto::Execute { client, dedup_id, batch }) => {
+                let batch = Arc::new(Batch::from_wire(&batch)?);
+                Self::Execute { tag, client, dedup_id: optional(dedup_id, decode_id)?, batch }
+            }
+            Wire::Block(proto::Block { client, dedup_id, db, call }) => {
+                let (call, db) = (decode_call(call?)?, DbIndex::new(db)?);
+                let dedup_id = optional(dedup_id, decode_id)?.filter(|_| call.spec.is_write());
+                Self::Block { tag, client, call: BlockedCall { call, db, dedup_id } }
+            }
+            Wire::Cancel(_) => Self::Cancel(tag),
+            _ => return None,
+        })
+    }
+}
+
+impl Message for ToFollower {
+    fn is_costly(&self) -> bool {
+        let Self::Response { outcome: Ok(replies), .. } = self else { return false };
+        Reply::are_beyond(replies, CHEAP_REPLY_PARTS)
+    }
+
+    fn encode(self) -> (Tag, Wire) {
+        match self {
+            Self::Status { level, progress } => {
+                let progress = progress.map(encode_progress);
+                (NO_TAG, Wire::Status(proto::Status { feature_level: level.0, progress }))
+            }
+            Self::Blocked { tag, pinned } => {
+                (tag, Wire::Blocked(proto::Blocked { pinned: pinned.map(encode_call) }))
+            }
+            Self::Response { tag, applied, outcome } => {
+                let outcome = Some(encode_outcome(outcome));
+                (tag, Wire::Response(proto::Response { applied, outcome }))
+            }
+            Self::Reset => (NO_TAG, Wire::Reset(proto::Empty {})),
+        }
+    }
+
+    fn decode(tag: Tag, wire: Wire) -> Option<Self> {
+        Some(match wire {
+            Wire::Status(proto::Status { feature_level, progress }) => Self::Status {
+                level: FeatureLevel(feature_level),
+                progress: progress.map(decode_progress),
+            },
+            Wire::Blocked(proto::Blocked { pinned }) => {
+                Self::Blocked { tag, pinned: optional(pinned, decode_call)? }
+            }
+            Wire::Response(proto::Response { applied, outcome }) => {
+                // An unreadable outcome concerns one request, and need not end the stream.
+                let outcome = outcome.and_then(decode_outcome).unwrap_or(Err(Error::Unknown));
+                Self::Response { tag, applied, outcome }
+            }
+            Wire::Reset(_) => Self::Reset,
+            _ => return None,
+        })
+    }
+}
+
+/// Decodes an optional field. Returns `None` if it is present but malformed.
+fn optional<W, T>(field: Option<W>, decode: fn(W) -> Option<T>) -> Option<Option<T>> {
+    field.map_or(Some(None), |field| decode(field).map(Some))
+}
+
+fn encode_id(DedupId { session, slot, sequence, attempt }: DedupId) -> proto::DedupId {
+    proto::DedupId { session, slot: slot.into(), sequence, attempt }
+}
+
+fn decode_id(id: proto::DedupId) -> Option<DedupId> {
+    let proto::DedupId { session, slot, sequence, attempt } = id;
+    Some(DedupId { session, slot: slot.try_into().ok()?, sequence, attempt })
+}
+
+fn encode_call(Call { spec, args }: Call) -> proto::Call {
+    proto::Call { command: spec.id.into(), args: args.into_iter().map(Bytes::from).collect() }
+}
+
+/// Repeats the frontend's checks, on which the replica's wait queues rely.
+fn decode_call(call: proto::Call) -> Option<Call> {
+    let spec = command::by_id(call.command.try_into().ok()?)?;
+    let args: Vec<&[u8]> = call.args.iter().map(Bytes::as_ref).collect();
+    let is_valid = spec.accepts(args.len())
+        && spec.validate(&args).is_ok()
+        && spec.patience_ms(&args).is_some();
+    is_valid.then(|| Call::new(spec, &args))
+}
+
+fn encode_progress(Progress { commit, followers }: Progress) -> proto::Progress {
+    let encode =
+        |FollowerProgress { is_live, match_index }| proto::Follower { is_live, match_index };
+    proto::Progress { commit, followers: followers.into_iter().map(encode).collect() }
+}
+
+fn decode_progress(proto::Progress { commit, followers }: proto::Progress) -> Progress {
+    let decode =
+        |proto::Follower { is_live, match_index }| FollowerProgress { is_live, match_index };
+    Progress { commit, followers: followers.into_iter().map(decode).collect() }
+}
+
+fn encode_outcome(outcome: Outcome) -> response::Outcome {
+    let failure = match outcome {
+        Ok(replies) => return response::Outcome::Replies(reply_codec::encode(&replies).into()),
+        Err(Error::NotLeader { leader }) => return response::Outcome::Leader(leader.to_string()),
+        Err(Error::Unknown) => Failure::Unknown,
+        Err(Error::NoLeader) => Failure::NoLeader,
+        Err(Error::Unavailable(Unavailable::Loading)) => Failure::Loading,
+        Err(Error::Unavailable(Unavailable::Stopping)) => Failure::Stopping,
+        Err(Error::Unavailable(Unavailable::Busy)) => Failure::Busy,
+        Err(Error::Unavailable(Unavailable::Overloaded)) => Failure::Overloaded,
+        Err(Error::Unavailable(Unavailable::NoSpace)) => Failure::NoSpace,
+        Err(Error::Unavailable(Unavailable::TooLarge)) => Failure::TooLarge,
+    };
+    response::Outcome::Failure(failure.into())
+}
+
+fn decode_outcome(outcome: response::Outcome) -> Option<Outcome> {
+    Some(match outcome {
+        response::Outcome::Replies(replies) => Ok(reply_codec::decode(&replies)?),
+        response::Outcome::Leader(id) => Err(Error::NotLeader { leader: id.parse().ok()? }),
+        response::Outcome::Failure(failure) => Err(match Failure::try_from(failure).ok()? {
+            Failure::Unknown => Error::Unknown,
+            Failure::NoLeader => Error::NoLeader,
+            Failure::Loading => Error::Unavailable(Unavailable::Loading),
+            Failure::Stopping => Error::Unavailable(Unavailable::Stopping),
+            Failure::Busy => Error::Unavailable(Unavailable::Busy),
+            Failure::Overloaded => Error::Unavailable(Unavailable::Overloaded),
+            Failure::NoSpace => Error::Unavailable(Unavailable::NoSpace),
+            Failure::TooLarge => Error::Unavailable(Unavailable::TooLarge),
+        }),
+    })
+}

@@ -1,0 +1,95 @@
+//! The leader's end of the forwarding streams. Every node serves it, in either routing mode.
+
+use std::sync::Arc;
+
+use raftkv_storage::types::NodeId;
+use tokio::sync::mpsc;
+use tokio_stream::StreamExt;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::codegen::BoxStream;
+use tonic::{Code, Request, Response, Status, Streaming};
+
+use super::codec::proto::Packet;
+use super::codec::proto::forwarding_server::{Forwarding, ForwardingServer};
+use super::events::{Event, Events};
+use super::packets::{self, PACKET_BYTES_MAX, PACKETS_QUEUED, Reader};
+use crate::transport::shared::{Shared, stopping};
+use crate::transport::wire::Header;
+
+pub(crate) type Server = ForwardingServer<Service>;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Service {
+    shared: Arc<Shared>,
+    events: Events,
+}
+
+pub(super) fn server(shared: Arc<Shared>, events: Events) -> Server {
+    ForwardingServer::new(Service { shared, events }).max_decoding_message_size(PACKET_BYTES_MAX)
+}
+
+#[tonic::async_trait]
+impl Forwarding for Service {
+    type ForwardStream = BoxStream<Packet>;
+
+    async fn forward(
+        &self,
+        request: Request<Streaming<Packet>>,
+    ) -> Result<Response<Self::ForwardStream>, Status> {
+        let mut incoming = request.into_inner();
+        let peer = self.identify(&mut incoming).await?;
+        let (outgoing, body) = mpsc::channel(PACKETS_QUEUED);
+        let service = self.clone();
+        tokio::spawn(async move {
+            if let Err(status) = service.serve(peer, incoming, outgoing).await
+                && status.code() == Code::InvalidArgument
+            {
+                tracing::warn!(%peer, reason = status.message(), "closed a forwarding stream");
+            }
+            let _ = service.deliver(peer, Event::Ended).await;
+        });
+        Ok(Response::new(Box::pin(ReceiverStream::new(body).map(Ok))))
+    }
+}
+
+impl Service {
+    /// Reads the header, and returns the sender if it is a member of this cluster.
+    async fn identify(&self, incoming: &mut Streaming<Packet>) -> Result<NodeId, Status> {
+        let first = tokio::time::timeout(self.shared.timeouts.stall(), incoming.message()).await;
+        let first = first.map_err(|_| Status::deadline_exceeded("no header arrived"))??;
+        let header = Header::decode(first.and_then(|packet| packet.header))
+            .map_err(|malformed| Status::invalid_argument(malformed.to_string()))?;
+        self.shared.check(header)?;
+        Ok(header.from)
+    }
+
+    /// Runs until the stream ends or is replaced. Responses go first, so that a follower that does
+    /// not read them cannot cause more.
+    async fn serve(
+        &self,
+        peer: NodeId,
+        mut incoming: Streaming<Packet>,
+        outgoing: mpsc::Sender<Packet>,
+    ) -> Result<(), Status> {
+        let (queue, mut responses) = mpsc::unbounded_channel();
+        self.deliver(peer, Event::Opened(queue)).await?;
+        let mut reader = Reader::new(self.shared.message_bytes_max);
+        loop {
+            tokio::select! {
+                biased;
+                frames = responses.recv() => {
+                    let Some(frames) = frames else { return Ok(()) };
+                    packets::write(frames, &outgoing).await?;
+                }
+                packet = incoming.message() => {
+                    let Some(packet) = packet? else { return Ok(()) };
+                    self.deliver(peer, Event::Requests(reader.read(packet).await?)).await?;
+                }
+            }
+        }
+    }
+
+    async fn deliver(&self, peer: NodeId, event: Event) -> Result<(), Status> {
+        self.events.send((peer, event)).await.map_err(|_| stopping())
+    }
+}
