@@ -1,1 +1,0 @@
-//! The libraries that scripts can use.
