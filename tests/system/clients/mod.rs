@@ -1,130 +1,35 @@
-//! Client library tests: redis-py, redis-rs and ioredis under mixed traffic during failovers.
+//! Client tests: real Redis [`libraries`] and [`applications`] while the leader is killed.
 //!
 //! ```text
 //! cargo test --test system -- clients --all
-//! cargo test --test system -- clients --only redis-py-cluster
+//! cargo test --test system -- clients --only celery
 //! ```
 //!
-//! Each library gets its own three-node cluster. A workload program creates its clients once, then
-//! concurrently runs writes, counters, queues, blocking pops, streams, pipelines and transactions,
-//! and logs every outcome. The leader is killed three times. All traffic must resume unaided, and
-//! the final leader must hold every acknowledged write. Each run also tests the check itself, by
-//! deleting data that it must then report as missing.
-//!
-//! Libraries are downloaded once. A plain `cargo test` runs one client with one kill, if it is
+//! Packages are downloaded once. A plain `cargo test` runs one client with one kill, if it is
 //! already installed.
 
-mod check;
-mod install;
-mod ledger;
+mod applications;
+mod failover;
+mod language;
+mod libraries;
 mod program;
-mod self_test;
 
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 
 use raftkv_test_support::command_line::{self, Parser};
-use raftkv_test_support::process::client::Value;
-use raftkv_test_support::process::{Cluster, wait_for};
 
-use check::Check;
-use install::Language::{self, JavaScript, Python, Rust};
-use ledger::Ledger;
-use program::{Program, now};
+use language::Language;
 
-const REDIS_PY: Language = Python("redis", "8.2.1");
-const IOREDIS: Language = JavaScript("ioredis", "6.0.0");
-const REDIS_RS: Language = Rust("1.8.1");
-
-/// What programs do.
-const KINDS: [&str; 10] =
-    ["set", "incr", "pipeline", "transaction", "watch", "stream", "group", "push", "pop", "move"];
-
-/// A client, and what it is known to do when its server dies.
-struct Client {
-    name: &'static str,
-    language: Language,
-    /// What it is called in its language, and how it was set up.
-    told: &'static str,
-    mode: Option<&'static str>,
-    /// Whether it sends again what it has got no answer to.
-    sends_again: bool,
-    /// What it cannot do.
-    without: &'static [&'static str],
-    /// Whether it goes on asking the node that has died until that is back.
-    waits_for_restart: bool,
-}
-
-const CLIENTS: [Client; 7] = [
-    Client {
-        name: "redis-py",
-        language: REDIS_PY,
-        told: "Redis",
-        mode: Some("plain"),
-        sends_again: false,
-        without: &[],
-        waits_for_restart: false,
-    },
-    Client {
-        name: "redis-py-cluster",
-        language: REDIS_PY,
-        told: "RedisCluster",
-        mode: Some("cluster"),
-        sends_again: true,
-        without: &[],
-        waits_for_restart: false,
-    },
-    Client {
-        name: "ioredis",
-        language: IOREDIS,
-        told: "Cluster",
-        mode: None,
-        sends_again: true,
-        without: &[],
-        waits_for_restart: false,
-    },
-    Client {
-        name: "redis-rs",
-        language: REDIS_RS,
-        told: "Connection",
-        mode: Some("plain"),
-        sends_again: false,
-        without: &[],
-        waits_for_restart: false,
-    },
-    Client {
-        name: "redis-rs-manager",
-        language: REDIS_RS,
-        told: "ConnectionManager",
-        mode: Some("manager"),
-        sends_again: false,
-        without: &[],
-        waits_for_restart: false,
-    },
-    Client {
-        name: "redis-rs-cluster",
-        language: REDIS_RS,
-        told: "cluster::ClusterConnection",
-        mode: Some("cluster"),
-        sends_again: true,
-        without: &["transaction", "watch"],
-        waits_for_restart: true,
-    },
-    Client {
-        name: "redis-rs-cluster-async",
-        language: REDIS_RS,
-        told: "cluster_async::ClusterConnection",
-        mode: Some("cluster-async"),
-        sends_again: true,
-        without: &["watch"],
-        waits_for_restart: false,
-    },
-];
-
-/// The one that a plain `cargo test` plays.
+/// The client that a plain `cargo test` runs.
 const SHORT: &str = "redis-py-cluster";
-/// So many operations of each kind must be done before a kill, and after it.
-const OPERATIONS: usize = 50;
+
+/// Returns the name and language of every library client and application.
+fn clients() -> impl Iterator<Item = (&'static str, Language)> {
+    let libraries = libraries::ALL.iter().map(|client| (client.name, client.library.language));
+    libraries.chain(applications::ALL.iter().map(|client| (client.name, client.language)))
+}
 
 struct Arguments {
     all: bool,
@@ -136,7 +41,7 @@ struct Arguments {
 }
 
 impl Arguments {
-    /// Returns whether somebody relies on what they asked for, which a plain `cargo test` does not.
+    /// Returns whether clients were selected. A plain `cargo test` selects none.
     fn is_explicit(&self) -> bool {
         self.all || !self.only.is_empty()
     }
@@ -150,7 +55,7 @@ impl Arguments {
 const USAGE: &str = "\
 usage: cargo test --test system -- clients [OPTIONS]
 
-  --all                 test every client library
+  --all                 test every library and application
   --only NAME           test this client (repeatable)
   --kills N             kill the leader N times (default 3; 1 in the short form)
   --install             only download and build the selected clients
@@ -158,7 +63,7 @@ usage: cargo test --test system -- clients [OPTIONS]
 ";
 
 fn arguments() -> Result<Option<Arguments>, String> {
-    let names = CLIENTS.each_ref().map(|client| client.name).join(", ");
+    let names = clients().map(|(name, _)| name).collect::<Vec<_>>().join(", ");
     let mut words = Parser::new("clients", format!("{USAGE}\nclients: {names}"));
     let mut arguments =
         Arguments { all: false, only: Vec::new(), kills: 0, installs: false, is_verbose: false };
@@ -167,7 +72,7 @@ fn arguments() -> Result<Option<Arguments>, String> {
             "--all" => arguments.all = true,
             "--only" => {
                 let name = words.value(&word)?;
-                if !CLIENTS.iter().any(|client| client.name == name) {
+                if !clients().any(|(known, _)| known == name) {
                     return Err(words.error(&format!("unknown client {name}")));
                 }
                 arguments.only.push(name);
@@ -190,98 +95,55 @@ fn arguments() -> Result<Option<Arguments>, String> {
 
 pub(crate) fn main() -> ExitCode {
     command_line::run(arguments(), |arguments| {
+        let wanted = clients().filter(|(name, _)| arguments.wants(name));
+        let languages: BTreeSet<Language> = wanted.map(|(_, language)| language).collect();
         let mut failures = Vec::new();
-        if !arguments.installs {
-            println!("{HEAD}");
+        if arguments.is_explicit() {
+            failures.extend(languages.iter().filter_map(|language| language.install().err()));
+        } else if !languages.iter().all(|language| language.has_packages()) {
+            println!("skipped: {SHORT} is not installed");
+            return ExitCode::SUCCESS;
         }
-        for client in CLIENTS.iter().filter(|client| arguments.wants(client.name)) {
-            match client.language.command(arguments.is_explicit()) {
-                Err(missing) if !arguments.is_explicit() => println!("skipped: {missing}"),
-                Err(missing) => failures.push(missing),
-                Ok(_) if arguments.installs => println!("installed: {}", client.name),
-                Ok(mut command) => {
-                    command.args(client.mode);
-                    let run = || run(client, command, &arguments);
-                    let result = catch_unwind(AssertUnwindSafe(run));
-                    let stopped = || Err(vec!["the run did not finish".to_owned()]);
-                    let wrong = result.unwrap_or_else(|_| stopped()).err().into_iter().flatten();
-                    failures.extend(wrong.map(|what| format!("{}: {what}", client.name)));
-                }
-            }
+        if failures.is_empty() && !arguments.installs {
+            failures.extend(test_libraries(&arguments));
+            failures.extend(test_applications(&arguments));
         }
-        failures.iter().for_each(|what| println!("FAILED {what}"));
+        failures.iter().for_each(|failure| println!("FAILED {failure}"));
         if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     })
 }
 
-const HEAD: &str = "\
-| client | acknowledged | refused | unknown | kills | longest pause | twice | unheard | missing |
-|---|---|---|---|---|---|---|---|---|";
+fn test_libraries(arguments: &Arguments) -> Vec<String> {
+    let wanted: Vec<_> = libraries::ALL.iter().filter(|one| arguments.wants(one.name)).collect();
+    if !wanted.is_empty() {
+        println!("{}", libraries::TABLE_HEAD);
+    }
+    let test = |client: &libraries::Client| {
+        failure_of(client.name, || libraries::run(client, arguments.kills, arguments.is_verbose))
+    };
+    wanted.into_iter().filter_map(test).collect()
+}
 
-/// Has a program use its client through some kills, and checks what it was told.
-fn run(client: &Client, command: Command, arguments: &Arguments) -> Result<(), Vec<String>> {
-    let mut cluster = Cluster::start(3, &[]);
-    let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.resp).collect();
-    make_group(&cluster);
-    let mut program = Program::start(command, &ports, cluster.dir());
-    let kinds: Vec<&str> =
-        KINDS.into_iter().filter(|kind| !client.without.contains(kind)).collect();
-    program.wait_for(&kinds, OPERATIONS, 0);
-    for _ in 0..arguments.kills {
-        let leader = cluster.leader();
-        cluster.nodes[leader].kill();
-        let killed = now();
-        if !client.waits_for_restart {
-            program.wait_for(&kinds, OPERATIONS, killed);
+fn test_applications(arguments: &Arguments) -> Vec<String> {
+    let wanted: Vec<_> = applications::ALL.iter().filter(|one| arguments.wants(one.name)).collect();
+    if !wanted.is_empty() {
+        println!("\n{}", applications::TABLE_HEAD);
+    }
+    let mut failures = Vec::new();
+    for routing in applications::ROUTINGS {
+        let mut group = wanted.clone();
+        group.retain(|application| application.routings.contains(routing));
+        if !group.is_empty() {
+            let test = || applications::run(&group, routing, arguments.kills);
+            let failure = failure_of("applications", test);
+            failures.extend(failure.map(|failure| format!("in {routing} mode: {failure}")));
         }
-        restart(&mut cluster, leader);
-        program.wait_for(&kinds, OPERATIONS, killed);
     }
-    let ledger = program.stop().map_err(|wrong| vec![wrong])?;
-    let resent_max = if client.sends_again { arguments.kills } else { 0 };
-    let check = Check { cluster: &cluster, ledger: &ledger, resent_max };
-    let checked = check.run();
-    report(client, &ledger, arguments, &checked);
-    let mut wrong: Vec<String> =
-        checked.findings.iter().map(|found| format!("{}: {}", found.about, found.what)).collect();
-    let unnoticed = self_test::unnoticed(&check);
-    wrong.extend(unnoticed.iter().map(|about| format!("the check missed deleted data: {about}")));
-    cluster.assert_converged();
-    if wrong.is_empty() { Ok(()) } else { Err(wrong) }
+    failures
 }
 
-fn make_group(cluster: &Cluster) {
-    let make = ["XGROUP", "CREATE", "stream", "g", "0", "MKSTREAM"];
-    wait_for("a group", || {
-        let mut leader = cluster.nodes[cluster.leader()].try_resp()?;
-        (leader.call(&make) == Ok(Value::Simple("OK".into()))).then_some(())
-    });
-}
-
-/// Brings a node back, and waits until it has caught up: another one is about to go.
-fn restart(cluster: &mut Cluster, at: usize) {
-    let last = |cluster: &Cluster, at: usize| cluster.nodes[at].status()?["applied_index"].as_u64();
-    let reached = wait_for("the new leader", || last(cluster, cluster.leader()));
-    cluster.nodes[at].start();
-    wait_for("the node that was killed", || last(cluster, at).filter(|last| *last >= reached));
-}
-
-fn report(client: &Client, ledger: &Ledger, arguments: &Arguments, checked: &check::Checked) {
-    let (pause, kind) = ledger.longest_pause();
-    println!(
-        "| {} {} | {} | {} | {} | {} | {:.2} s ({kind}) | {} | {} | {} |",
-        client.language.package(),
-        client.told,
-        ledger.acknowledged(),
-        ledger.refused,
-        ledger.unknown,
-        arguments.kills,
-        pause.as_secs_f64(),
-        checked.twice,
-        checked.unheard,
-        checked.missing(),
-    );
-    if arguments.is_verbose {
-        ledger.reasons.iter().for_each(|(why, times)| println!("    {times} times {why}"));
-    }
+/// Runs a test and returns its failure. A panic does not stop the remaining tests.
+fn failure_of(name: &str, test: impl FnOnce() -> Result<(), String>) -> Option<String> {
+    let result = catch_unwind(AssertUnwindSafe(test));
+    result.unwrap_or_else(|_| Err(format!("{name}: the test panicked"))).err()
 }

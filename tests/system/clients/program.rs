@@ -2,88 +2,106 @@
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread::JoinHandle;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::time::Instant;
 
-use raftkv_test_support::process::wait_for;
+use raftkv_test_support::process::{TIMEOUT, wait_for};
+use rustix::process::{Pid, Signal, kill_process_group};
 use rustix::time::{ClockId, clock_gettime};
 
-use super::ledger::Ledger;
+/// A parser for a program's standard output.
+pub(crate) trait Log: Default {
+    fn record(&mut self, line: &str);
+}
 
-/// A program at work. It ends when its standard input does, so also with this process.
-pub(crate) struct Program {
+/// A running program. It exits when its standard input closes, and so also with this process.
+pub(crate) struct Program<L> {
+    pub(crate) name: &'static str,
+    /// The output that has been read so far.
+    pub(crate) log: L,
     child: Child,
-    /// What it says beside its lines.
-    errors: PathBuf,
-    ledger: Arc<Mutex<Ledger>>,
-    reader: Option<JoinHandle<()>>,
+    lines: Receiver<String>,
+    stderr: PathBuf,
+    has_exited: bool,
 }
 
-impl Program {
-    pub(crate) fn start(mut command: Command, ports: &[u16], dir: &Path) -> Self {
-        let errors = dir.join("program.log");
-        command.args(ports.iter().map(u16::to_string));
+impl<L: Log> Program<L> {
+    /// Starts a program, with its standard error in a file in `dir`.
+    pub(crate) fn start(name: &'static str, mut command: Command, dir: &Path) -> Self {
+        let stderr = dir.join(name).with_extension("log");
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        command.stderr(File::create(&errors).unwrap());
-        let mut child = command.spawn().unwrap();
-        let ledger = Arc::new(Mutex::new(Ledger::default()));
-        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let reader = std::thread::spawn({
-            let ledger = Arc::clone(&ledger);
-            move || lines.map_while(Result::ok).for_each(|line| lock(&ledger).take(&line))
+        command.stderr(File::create(&stderr).unwrap());
+        // Its workers join the process group, and are killed with it.
+        let mut child = command.process_group(0).spawn().unwrap();
+        let stdout = BufReader::new(child.stdout.take().unwrap());
+        let (sender, lines) = channel();
+        std::thread::spawn(move || {
+            stdout.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
         });
-        Self { child, errors, ledger, reader: Some(reader) }
+        Self { name, log: L::default(), child, lines, stderr, has_exited: false }
     }
 
-    /// Waits until so many operations of each kind were done after a time.
-    pub(crate) fn wait_for(&mut self, kinds: &[&str], count: usize, after: u64) {
-        let ledger = Arc::clone(&self.ledger);
-        let late = |kind: &&&str| lock(&ledger).done_after(kind, after) < count;
-        for kind in kinds {
-            let what = format!("{kind}; {:?}", lock(&self.ledger).reasons);
-            wait_for(&what, || {
-                assert!(
-                    self.child.try_wait().unwrap().is_none(),
-                    "it has ended: {}",
-                    self.errors()
-                );
-                (!late(&kind)).then_some(())
-            });
+    /// Reads output until the log meets a condition.
+    pub(crate) fn wait_until(&mut self, is_met: impl Fn(&L) -> bool) -> Result<(), String> {
+        let deadline = Instant::now() + TIMEOUT;
+        while !is_met(&self.log) {
+            if !self.read_output(deadline)? {
+                return Err(self.failure("exited early"));
+            }
         }
+        Ok(())
     }
 
-    /// Ends the program, and returns what it has told.
-    pub(crate) fn stop(mut self) -> Result<Ledger, String> {
+    /// Asks the program to finish its work and exit.
+    pub(crate) fn request_stop(&mut self) {
         drop(self.child.stdin.take());
-        let status = wait_for("the end of the program", || self.child.try_wait().unwrap());
-        if let Some(reader) = self.reader.take() {
-            reader.join().unwrap();
-        }
-        if !status.success() {
-            return Err(format!("the program ended with {status}: {}", self.errors()));
-        }
-        Ok(std::mem::take(&mut lock(&self.ledger)))
     }
 
-    fn errors(&self) -> String {
-        std::fs::read_to_string(&self.errors).unwrap_or_default()
+    /// Stops the program, which must exit successfully, and reads the rest of its output.
+    pub(crate) fn stop(&mut self) -> Result<(), String> {
+        self.request_stop();
+        let deadline = Instant::now() + TIMEOUT;
+        while self.read_output(deadline)? {}
+        let status = wait_for("the program to exit", || self.child.try_wait().unwrap());
+        self.has_exited = true;
+        if status.success() { Ok(()) } else { Err(self.failure(&status.to_string())) }
+    }
+
+    /// Waits for a line and records all available ones. Returns false at the end of the output.
+    fn read_output(&mut self, deadline: Instant) -> Result<bool, String> {
+        let timeout = deadline.checked_duration_since(Instant::now());
+        match timeout.map(|timeout| self.lines.recv_timeout(timeout)) {
+            Some(Ok(line)) => self.log.record(&line),
+            Some(Err(RecvTimeoutError::Disconnected)) => return Ok(false),
+            Some(Err(RecvTimeoutError::Timeout)) | None => return Err(self.failure("timed out")),
+        }
+        self.lines.try_iter().for_each(|line| self.log.record(&line));
+        Ok(true)
+    }
+
+    pub(crate) fn stderr(&self) -> String {
+        String::from_utf8_lossy(&std::fs::read(&self.stderr).unwrap()).into_owned()
+    }
+
+    /// Formats a failure, with the program's standard error.
+    pub(crate) fn failure(&self, reason: &str) -> String {
+        format!("{}: {reason}\n{}", self.name, self.stderr()).trim_end().to_owned()
     }
 }
 
-impl Drop for Program {
+impl<L> Drop for Program<L> {
     fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        if !self.has_exited {
+            let _ = kill_process_group(Pid::from_child(&self.child), Signal::KILL);
+            let _ = self.child.wait();
+        }
     }
 }
 
-fn lock(ledger: &Mutex<Ledger>) -> MutexGuard<'_, Ledger> {
-    ledger.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Returns the time by the clock that programs go by.
+/// Returns the nanoseconds of the monotonic clock, which the programs also use.
 pub(crate) fn now() -> u64 {
     let now = clock_gettime(ClockId::Monotonic);
     u64::try_from(now.tv_sec).unwrap() * 1_000_000_000 + u64::try_from(now.tv_nsec).unwrap()

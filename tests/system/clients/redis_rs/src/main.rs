@@ -1,7 +1,7 @@
 //! Failover workload for redis-rs: `raftkv-redis-rs MODE PORT...`.
 //!
 //! MODE selects the client: `plain`, `manager`, `cluster` or `cluster-async`. The program prints
-//! one line per operation, in the format of `tests/system/clients/ledger.rs`, and exits when its
+//! one line per operation, in the format of `clients/libraries/ledger.rs`, and exits when its
 //! standard input closes.
 
 mod clients;

@@ -1,8 +1,8 @@
 """Failover workload for redis-py: `redis_py.py MODE PORT...`.
 
 MODE is `cluster` (one RedisCluster) or `plain` (one Redis per node, following MOVED). Each client
-is created once. Prints one line per operation, in the format of ledger.rs, and exits when standard
-input closes.
+is created once. Prints one line per operation, in the format of libraries/ledger.rs, and exits when
+standard input closes.
 """
 
 import itertools
@@ -152,10 +152,11 @@ def pipelines(clients, number):
         say("pipeline", clients.outcome(error), facts, error)
         time.sleep(PAUSE)
         return
-    failed = [(fact, r) for fact, r in zip(facts, results) if isinstance(r, Exception)]
+    outcomes = list(zip(facts, results, strict=True))
+    failed = [(fact, r) for fact, r in outcomes if isinstance(r, Exception)]
     for fact, error in failed:
         say("pipeline", clients.outcome(error), [fact], error)
-    done = [fact for fact, r in zip(facts, results) if not isinstance(r, Exception)]
+    done = [fact for fact, r in outcomes if not isinstance(r, Exception)]
     if done:
         say("pipeline", "done", done)
     if failed:

@@ -1,16 +1,15 @@
-// Failover workload for ioredis: `ioredis.mjs DIRECTORY PORT...`.
+// Failover workload for ioredis: `ioredis.mjs PORT...`.
 //
-// DIRECTORY is where npm installed ioredis. Workers share one Cluster with default settings, except
-// those that block or WATCH, which need their own connection. Each is created once. Prints one line
-// per operation, in the format of ledger.rs, and exits when standard input closes.
+// Workers share one Cluster with default settings, except those that block or WATCH, which need
+// their own connection. Each is created once. Prints one line per operation, in the format of
+// libraries/ledger.rs, and exits when standard input closes.
 
 import { writeSync } from "node:fs";
-import { createRequire } from "node:module";
-import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 
-const [directory, ...ports] = process.argv.slice(2);
-const { Cluster } = createRequire(join(directory, "here.js"))("ioredis");
+import { Cluster } from "ioredis";
+
+const ports = process.argv.slice(2);
 
 // How long a program waits that was refused or cut off, before it tries again.
 const PAUSE_MS = 5;

@@ -22,6 +22,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::clients::program::Log;
+
 /// What a program knows of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
@@ -61,14 +63,15 @@ pub(crate) struct Ledger {
     pub(crate) malformed: Vec<String>,
 }
 
-impl Ledger {
-    /// Takes down a line.
-    pub(crate) fn take(&mut self, line: &str) {
+impl Log for Ledger {
+    fn record(&mut self, line: &str) {
         if self.try_take(line).is_none() {
             self.malformed.push(line.to_owned());
         }
     }
+}
 
+impl Ledger {
     fn try_take(&mut self, line: &str) -> Option<()> {
         let (line, why) = line.split_once(" # ").unwrap_or((line, ""));
         let mut words = line.split(' ');

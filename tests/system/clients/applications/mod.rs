@@ -1,0 +1,118 @@
+//! Application tests: job queues, a cache, socket.io and Sentinel clients during failovers.
+//!
+//! The applications of one routing mode share a three-node cluster and its leader kills. They use
+//! default settings, and either a `redis://` URL of one follower or the nodes' Sentinel ports.
+//!
+//! Each keeps a window of acknowledged jobs whose results it has not collected, so every kill falls
+//! within some jobs. Every job must run exactly once and return its result. No library may raise or
+//! log an error, except that Sentinel clients lose their connection to the killed node.
+
+mod journal;
+
+use raftkv_test_support::process::{Cluster, Node};
+
+use super::failover::{leader_other_than, restart};
+use super::language::Language::{self, JavaScript, Python, Ruby};
+use super::program::{Program, now};
+use journal::Journal;
+
+/// Jobs that each application must complete before each kill, and again before the restart.
+const JOBS: usize = 15;
+
+pub(super) struct Application {
+    pub(super) name: &'static str,
+    pub(super) language: Language,
+    program: &'static str,
+    /// Whether a worker executes the jobs. Otherwise a job is a write that is read back.
+    has_worker: bool,
+    /// The values of `--routing` in which it follows a failover.
+    pub(super) routings: &'static [&'static str],
+}
+
+pub(super) const ROUTINGS: &[&str] = &["forward", "redirect"];
+
+pub(super) const ALL: [Application; 8] = [
+    by_url("bullmq", JavaScript, "bullmq.mjs"),
+    by_url("celery", Python, "celery_jobs.py"),
+    by_url("rq", Python, "rq_jobs.py"),
+    by_url("sidekiq", Ruby, "sidekiq_jobs.rb"),
+    by_url("socket-io", JavaScript, "socket_io.mjs"),
+    Application { has_worker: false, ..by_url("django-cache", Python, "django_cache.py") },
+    by_sentinel("redis-py-sentinel", Python, "sentinel.py"),
+    by_sentinel("ioredis-sentinel", JavaScript, "sentinel.mjs"),
+];
+
+const fn by_url(name: &'static str, language: Language, program: &'static str) -> Application {
+    Application { name, language, program, has_worker: true, routings: &["forward"] }
+}
+
+const fn by_sentinel(name: &'static str, language: Language, program: &'static str) -> Application {
+    Application { name, language, program, has_worker: false, routings: ROUTINGS }
+}
+
+pub(super) const TABLE_HEAD: &str = "\
+| application | routing | jobs | in flight at each kill | longest pause |
+|---|---|---|---|---|";
+
+/// Runs applications through leader kills, and prints a table row for each.
+pub(super) fn run(
+    applications: &[&Application],
+    routing: &str,
+    kills: usize,
+) -> Result<(), String> {
+    let mut cluster = Cluster::stopped(3, &["--routing", routing]);
+    let sentinel_ports: Vec<String> =
+        cluster.nodes.iter_mut().map(Node::add_sentinel).map(|port| port.to_string()).collect();
+    cluster.start_all();
+    let follower = cluster.follower();
+    let start = |application: &&Application| {
+        let mut command = application.language.command(application.program);
+        command.env("REDIS_URL", format!("redis://127.0.0.1:{}", cluster.nodes[follower].resp));
+        command.env("SENTINEL_PORTS", sentinel_ports.join(","));
+        Program::start(application.name, command, cluster.dir())
+    };
+    let mut programs: Vec<Program<Journal>> = applications.iter().map(start).collect();
+
+    let mut kill_times = Vec::new();
+    for _ in 0..kills {
+        wait_for_jobs(&mut programs)?;
+        let leader = leader_other_than(&cluster, follower);
+        cluster.nodes[leader].kill();
+        kill_times.push(now());
+        wait_for_jobs(&mut programs)?;
+        restart(&mut cluster, leader);
+    }
+
+    programs.iter_mut().for_each(Program::request_stop);
+    for (application, program) in applications.iter().zip(&mut programs) {
+        program.stop()?;
+        report(program, routing, &kill_times);
+        let checked = program.log.check(application.has_worker, &kill_times);
+        checked.map_err(|reason| program.failure(&reason))?;
+        if !program.stderr().is_empty() {
+            return Err(program.failure("logged a warning or an error"));
+        }
+    }
+    cluster.assert_converged();
+    Ok(())
+}
+
+/// Waits until every application has submitted and completed [`JOBS`] new jobs.
+fn wait_for_jobs(programs: &mut [Program<Journal>]) -> Result<(), String> {
+    let start = now();
+    let is_done = |journal: &Journal| journal.completed_since(start) >= JOBS;
+    programs.iter_mut().try_for_each(|program| program.wait_until(is_done))
+}
+
+fn report(program: &Program<Journal>, routing: &str, kill_times: &[u64]) {
+    let journal = &program.log;
+    let in_flight: Vec<String> =
+        kill_times.iter().map(|time| journal.in_flight_at(*time).to_string()).collect();
+    println!(
+        "| {} | {routing} | {} | {} | {:.2} s |",
+        program.name,
+        journal.completed_since(0),
+        in_flight.join(", "),
+        journal.longest_pause().as_secs_f64(),
+    );
+}

@@ -1,0 +1,196 @@
+//! Client library tests: redis-py, redis-rs and ioredis under mixed traffic during failovers.
+//!
+//! Each library gets its own three-node cluster. A workload program creates its clients once, then
+//! concurrently runs writes, counters, queues, blocking pops, streams, pipelines and transactions,
+//! and logs every outcome. The leader is killed three times. All traffic must resume unaided, and
+//! the final leader must hold every acknowledged write. Each run also tests the check itself, by
+//! deleting data that it must then report as missing.
+
+mod check;
+mod ledger;
+mod self_test;
+
+use raftkv_test_support::process::client::Value;
+use raftkv_test_support::process::{Cluster, wait_for};
+
+use super::failover::restart;
+use super::language::Language::{self, JavaScript, Python, Rust};
+use super::program::{Program, now};
+use check::Check;
+use ledger::Ledger;
+
+/// A client library and its workload program.
+pub(super) struct Library {
+    name: &'static str,
+    pub(super) language: Language,
+    program: &'static str,
+}
+
+const REDIS_PY: Library = Library { name: "redis-py", language: Python, program: "redis_py.py" };
+const IOREDIS: Library = Library { name: "ioredis", language: JavaScript, program: "ioredis.mjs" };
+const REDIS_RS: Library = Library { name: "redis-rs", language: Rust, program: "raftkv-redis-rs" };
+
+/// The kinds of operation in a workload.
+const KINDS: [&str; 10] =
+    ["set", "incr", "pipeline", "transaction", "watch", "stream", "group", "push", "pop", "move"];
+
+/// One client type of a library, and its behaviour in a failover.
+pub(super) struct Client {
+    pub(super) name: &'static str,
+    pub(super) library: Library,
+    type_name: &'static str,
+    /// The program argument that selects this client.
+    mode: Option<&'static str>,
+    /// Whether it resends a request that got no reply.
+    sends_again: bool,
+    /// The kinds of operation that it does not support.
+    without: &'static [&'static str],
+    /// Whether it keeps trying the killed node until that restarts.
+    waits_for_restart: bool,
+}
+
+pub(super) const ALL: [Client; 7] = [
+    Client {
+        name: "redis-py",
+        library: REDIS_PY,
+        type_name: "Redis",
+        mode: Some("plain"),
+        sends_again: false,
+        without: &[],
+        waits_for_restart: false,
+    },
+    Client {
+        name: "redis-py-cluster",
+        library: REDIS_PY,
+        type_name: "RedisCluster",
+        mode: Some("cluster"),
+        sends_again: true,
+        without: &[],
+        waits_for_restart: false,
+    },
+    Client {
+        name: "ioredis",
+        library: IOREDIS,
+        type_name: "Cluster",
+        mode: None,
+        sends_again: true,
+        without: &[],
+        waits_for_restart: false,
+    },
+    Client {
+        name: "redis-rs",
+        library: REDIS_RS,
+        type_name: "Connection",
+        mode: Some("plain"),
+        sends_again: false,
+        without: &[],
+        waits_for_restart: false,
+    },
+    Client {
+        name: "redis-rs-manager",
+        library: REDIS_RS,
+        type_name: "ConnectionManager",
+        mode: Some("manager"),
+        sends_again: false,
+        without: &[],
+        waits_for_restart: false,
+    },
+    Client {
+        name: "redis-rs-cluster",
+        library: REDIS_RS,
+        type_name: "cluster::ClusterConnection",
+        mode: Some("cluster"),
+        sends_again: true,
+        without: &["transaction", "watch"],
+        waits_for_restart: true,
+    },
+    Client {
+        name: "redis-rs-cluster-async",
+        library: REDIS_RS,
+        type_name: "cluster_async::ClusterConnection",
+        mode: Some("cluster-async"),
+        sends_again: true,
+        without: &["watch"],
+        waits_for_restart: false,
+    },
+];
+
+/// Operations of each kind that must complete before and after each kill.
+const OPERATIONS: usize = 50;
+
+pub(super) const TABLE_HEAD: &str = "\
+| client | acknowledged | refused | unknown | kills | longest pause | twice | unheard | missing |
+|---|---|---|---|---|---|---|---|---|";
+
+/// Runs a client's workload through leader kills, checks it, and prints a table row.
+pub(super) fn run(client: &Client, kills: usize, is_verbose: bool) -> Result<(), String> {
+    let mut cluster = Cluster::start(3, &[]);
+    make_group(&cluster);
+    let mut command = client.library.language.command(client.library.program);
+    command.args(client.mode).args(cluster.nodes.iter().map(|node| node.resp.to_string()));
+    let mut program = Program::start(client.name, command, cluster.dir());
+    wait_for_operations(&mut program, client, 0)?;
+    for _ in 0..kills {
+        let leader = cluster.leader();
+        cluster.nodes[leader].kill();
+        let killed = now();
+        if !client.waits_for_restart {
+            wait_for_operations(&mut program, client, killed)?;
+        }
+        restart(&mut cluster, leader);
+        wait_for_operations(&mut program, client, killed)?;
+    }
+    program.stop()?;
+    let ledger = &program.log;
+    let resent_max = if client.sends_again { kills } else { 0 };
+    let check = Check { cluster: &cluster, ledger, resent_max };
+    let checked = check.run();
+    report(client, ledger, kills, &checked);
+    if is_verbose {
+        ledger.reasons.iter().for_each(|(why, times)| println!("    {times} times {why}"));
+    }
+    let mut wrong: Vec<String> =
+        checked.findings.iter().map(|found| format!("{}: {}", found.about, found.what)).collect();
+    let unnoticed = self_test::unnoticed(&check);
+    wrong.extend(unnoticed.iter().map(|about| format!("the check missed deleted data: {about}")));
+    cluster.assert_converged();
+    if wrong.is_empty() { Ok(()) } else { Err(program.failure(&wrong.join("\n"))) }
+}
+
+/// Waits until [`OPERATIONS`] of each kind have completed after a time.
+fn wait_for_operations(
+    program: &mut Program<Ledger>,
+    client: &Client,
+    after_nanos: u64,
+) -> Result<(), String> {
+    KINDS.iter().filter(|kind| !client.without.contains(kind)).try_for_each(|kind| {
+        program
+            .wait_until(|ledger| ledger.done_after(kind, after_nanos) >= OPERATIONS)
+            .map_err(|failure| format!("{failure}\nwaiting for {kind}: {:?}", program.log.reasons))
+    })
+}
+
+fn make_group(cluster: &Cluster) {
+    let make = ["XGROUP", "CREATE", "stream", "g", "0", "MKSTREAM"];
+    wait_for("a group", || {
+        let mut leader = cluster.nodes[cluster.leader()].try_resp()?;
+        (leader.call(&make) == Ok(Value::Simple("OK".into()))).then_some(())
+    });
+}
+
+fn report(client: &Client, ledger: &Ledger, kills: usize, checked: &check::Checked) {
+    let (pause, kind) = ledger.longest_pause();
+    println!(
+        "| {} {} | {} | {} | {} | {} | {:.2} s ({kind}) | {} | {} | {} |",
+        client.library.name,
+        client.type_name,
+        ledger.acknowledged(),
+        ledger.refused,
+        ledger.unknown,
+        kills,
+        pause.as_secs_f64(),
+        checked.twice,
+        checked.unheard,
+        checked.missing(),
+    );
+}

@@ -1,0 +1,29 @@
+"""RQ on REDIS_URL: a producer and a forking worker."""
+
+import os
+import time
+
+from redis import Redis
+from rq import Queue
+
+import workload
+
+
+def collect(job):
+    deadline = time.monotonic() + workload.TIMEOUT_SECONDS
+    while time.monotonic() < deadline:
+        # Each blocking read must end within redis-py's default socket timeout.
+        if result := job.latest_result(timeout=1):
+            return result.return_value
+    raise TimeoutError(f"job {job.args} is still {job.get_status()}")
+
+
+def main():
+    url = os.environ["REDIS_URL"]
+    queue = Queue(connection=Redis.from_url(url))
+    with workload.worker("rq.cli", "worker", "--quiet", "--url", url):
+        workload.run(lambda number: queue.enqueue(workload.execute, number), collect)
+
+
+if __name__ == "__main__":
+    main()
