@@ -17,6 +17,8 @@ usage: cargo test --test system -- nemesis [OPTIONS]
   --seed N              seed of the fault schedule (default: random)
   --network KIND        netns (needs root), proxy or auto
   --faults NAME,...     inject only these faults
+  --forward             start the nodes with --routing forward
+  --scripts             send a third of the RESP operations as Lua scripts
   --verbose             print every step
 ";
 
@@ -33,6 +35,10 @@ pub(crate) struct Arguments {
     pub(crate) seed: u64,
     pub(crate) network: Wanted,
     pub(crate) faults: Vec<Fault>,
+    /// Whether followers forward requests to the leader.
+    pub(crate) forwards: bool,
+    /// Whether RESP clients also use Lua scripts.
+    pub(crate) uses_scripts: bool,
     /// Whether every step is told.
     pub(crate) is_verbose: bool,
 }
@@ -50,6 +56,12 @@ impl Arguments {
         }
         if self.faults != Fault::ALL {
             words += &format!(" --faults {}", names(&self.faults, ","));
+        }
+        if self.forwards {
+            words += " --forward";
+        }
+        if self.uses_scripts {
+            words += " --scripts";
         }
         command_line::replay_command("nemesis", &words)
     }
@@ -69,6 +81,8 @@ pub(crate) fn parse() -> Result<Option<Arguments>, String> {
         seed: u64::from(now.subsec_nanos()),
         network: Wanted::Auto,
         faults: Fault::ALL.to_vec(),
+        forwards: false,
+        uses_scripts: false,
         is_verbose: false,
     };
     // Alone, it runs beside other tests, and as anybody.
@@ -99,6 +113,8 @@ pub(crate) fn parse() -> Result<Option<Arguments>, String> {
                     arguments.faults.push(fault.ok_or_else(unknown)?);
                 }
             }
+            "--forward" => arguments.forwards = true,
+            "--scripts" => arguments.uses_scripts = true,
             "--verbose" => arguments.is_verbose = true,
             word if !words.libtest_argument(word)? => return Ok(None),
             _ => continue,

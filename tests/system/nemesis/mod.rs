@@ -2,7 +2,7 @@
 //! faults.
 //!
 //! ```text
-//! cargo test --test system -- nemesis --nodes 3 --minutes 5 [--seed N]
+//! cargo test --test system -- nemesis --nodes 3 --minutes 5 [--forward] [--scripts] [--seed N]
 //! ```
 //!
 //! A run consists of rounds. In each, RESP and HTTP clients write unique values while a sequence of

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use raftkv_test_support::command_line;
 use raftkv_test_support::process::shim::Shim;
-use raftkv_test_support::process::{Cluster, End, Port};
+use raftkv_test_support::process::{Cluster, End, FORWARD, Port};
 
 use super::arguments::{self, Arguments};
 use super::clients::{Clients, Places, Round, read_all};
@@ -59,7 +59,8 @@ fn run(arguments: &mut Arguments) -> Result<(), String> {
     let none = vec![Vec::new(); arguments.nodes];
     let variables = shim.as_ref().map_or(none, Shim::variables);
     let (mut cluster, links) = links::build(arguments.network, variables)?;
-    cluster.connect(&FLAGS, |from, to, port| links.route(from, to, port));
+    let flags: Vec<&str> = FLAGS.into_iter().chain(arguments.forwards.then_some(FORWARD)).collect();
+    cluster.connect(&flags, |from, to, port| links.route(from, to, port));
     println!(
         "nemesis: seed {}, {} nodes, {} s, {}, {} kinds of faults",
         arguments.seed,
@@ -135,7 +136,7 @@ impl Run {
         let length = ROUND.min(left);
         let steps = plan::draw(seed, self.round.number, length, &self.arguments.faults);
         self.record.lock().begin_round();
-        let clients = Clients::start(seed, self.round, places, &self.record);
+        let clients = Clients::start(&self.arguments, self.round, places, &self.record);
         let mut wrong = None;
         for step in &steps {
             for fault in &step.faults {

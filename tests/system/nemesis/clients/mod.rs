@@ -1,6 +1,7 @@
 //! Nemesis clients: one thread and connection each, using pipelined RESP or HTTP.
 //!
 //! Most follow the leader. Some pick nodes at random, and so sometimes reach a deposed leader.
+//! In forward mode the others stay with any node that serves them.
 //! Every operation is recorded as done, not done or unknown; a lost connection means unknown.
 
 mod http;
@@ -18,6 +19,7 @@ use std::time::{Duration, Instant};
 use raftkv_test_support::linearizability::{Op, OpId, Reply};
 use raftkv_test_support::process::client::{Http, Resp, Value, encode};
 
+use crate::nemesis::arguments::Arguments;
 use crate::nemesis::record::{Protocol, Shared};
 use workload::Workload;
 
@@ -28,6 +30,8 @@ const RESP: u32 = 8;
 const HTTP: u32 = 4;
 /// One in so many wanders.
 const WANDERS_ONE_IN: u32 = 3;
+/// With `--scripts`, one RESP operation in this many is a script.
+const SCRIPT_ONE_IN: u64 = 3;
 /// The longest pipeline.
 const PIPELINE: u64 = 8;
 /// How long clients wait for an answer, by turns. Some are patient enough for most elections;
@@ -69,16 +73,22 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    /// Lets clients ask until they are stopped.
-    pub(crate) fn start(seed: u64, round: Round, places: &Places, record: &Shared) -> Self {
+    /// Starts the clients, which send requests until they are stopped.
+    pub(crate) fn start(
+        arguments: &Arguments,
+        round: Round,
+        places: &Places,
+        record: &Shared,
+    ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let threads = (0..RESP + HTTP).map(|number| {
-            let workload = Workload::new(seed, round, number);
+            let workload = Workload::new(arguments.seed, round, number);
             let client = Client {
                 number,
                 places: places.clone(),
                 target: number as usize % places.resp.len(),
                 wanders: number % WANDERS_ONE_IN == 0,
+                uses_scripts: arguments.uses_scripts,
                 workload,
                 record: record.clone(),
                 versions: BTreeMap::new(),
@@ -105,6 +115,7 @@ struct Client {
     places: Places,
     target: usize,
     wanders: bool,
+    uses_scripts: bool,
     workload: Workload,
     record: Shared,
     /// The newest version of a key that it was told.
@@ -183,7 +194,13 @@ impl Client {
         let ops: Vec<(u32, Op)> =
             (0..count).map(|_| self.workload.next(Protocol::Resp, |_| None)).collect();
         let mut request = Vec::new();
-        ops.iter().for_each(|(key, op)| resp::write(*key, op, &mut request));
+        for (key, op) in &ops {
+            if self.uses_scripts && self.workload.random.one_in(SCRIPT_ONE_IN) {
+                resp::write_script(*key, op, &mut request);
+            } else {
+                resp::write(*key, op, &mut request);
+            }
+        }
         // What nobody else says must come back to nobody else.
         let echo = self.workload.unique();
         encode(&[b"ECHO", echo.as_slice()], &mut request);

@@ -9,29 +9,62 @@ use super::workload::name;
 /// What an error means that promises that nothing was done.
 const NOT_DONE: [&str; 5] = ["MOVED ", "CLUSTERDOWN ", "LOADING ", "TRYAGAIN ", "MISCONF "];
 
-/// Adds an operation to what is sent.
+// Each script takes the arguments of the equivalent command, and its name as `ARGV[1]`. Most read
+// and then write, so a script that saw stale state or was interleaved breaks linearizability.
+const CALL: &str = "return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))";
+const GET_DELETE: &str = "
+    local value = redis.call('GET', KEYS[1])
+    if value then redis.call('DEL', KEYS[1]) end
+    return value";
+const INCREMENT: &str = "
+    local sum = (redis.call('GET', KEYS[1]) or 0) + ARGV[2]
+    redis.call('SET', KEYS[1], sum, 'KEEPTTL')
+    return sum";
+const APPEND: &str = "
+    local value = redis.call('GET', KEYS[1]) or ''
+    redis.call('SET', KEYS[1], 'never visible', 'KEEPTTL')
+    redis.call('SET', KEYS[1], value .. ARGV[2], 'KEEPTTL')
+    return redis.call('STRLEN', KEYS[1])";
+
+/// Appends an operation to a request, as a plain command.
 pub(super) fn write(key: u32, op: &Op, request: &mut Vec<u8>) {
-    let key = name(key);
-    let key = key.as_bytes();
+    let mut args = command_without_key(op);
+    args.insert(1, name(key).into());
+    encode(&args, request);
+}
+
+/// Appends an operation to a request, as a script with the same effect and reply.
+pub(super) fn write_script(key: u32, op: &Op, request: &mut Vec<u8>) {
+    let script = match op {
+        Op::Get | Op::Set { .. } | Op::Delete { .. } => CALL,
+        Op::GetDelete => GET_DELETE,
+        Op::Increment(_) => INCREMENT,
+        Op::Append(_) => APPEND,
+    };
+    let mut args = vec!["EVAL".into(), script.into(), "1".into(), name(key).into()];
+    args.extend(command_without_key(op));
+    encode::<Vec<u8>>(&args, request);
+}
+
+fn command_without_key(op: &Op) -> Vec<Vec<u8>> {
     match op {
-        Op::Get => encode(&[b"GET", key], request),
+        Op::Get => vec!["GET".into()],
         Op::Set { value, ttl, condition } => {
-            let ttl = ttl.map(|ttl| (ttl / 1000).to_string());
-            let mut args: Vec<&[u8]> = vec![b"SET", key, value];
-            if let Some(ttl) = &ttl {
-                args.extend([b"PX", ttl.as_bytes()]);
+            let mut args = vec!["SET".into(), value.clone()];
+            if let Some(ttl) = ttl {
+                args.extend(["PX".into(), (ttl / 1000).to_string().into()]);
             }
             match condition {
-                Condition::Absent => args.push(b"NX"),
-                Condition::Present => args.push(b"XX"),
+                Condition::Absent => args.push("NX".into()),
+                Condition::Present => args.push("XX".into()),
                 _ => {}
             }
-            encode(&args, request);
+            args
         }
-        Op::Delete { .. } => encode(&[b"DEL", key], request),
-        Op::GetDelete => encode(&[b"GETDEL", key], request),
-        Op::Increment(by) => encode(&[b"INCRBY", key, by.to_string().as_bytes()], request),
-        Op::Append(value) => encode(&[b"APPEND", key, value], request),
+        Op::Delete { .. } => vec!["DEL".into()],
+        Op::GetDelete => vec!["GETDEL".into()],
+        Op::Increment(by) => vec!["INCRBY".into(), by.to_string().into()],
+        Op::Append(value) => vec!["APPEND".into(), value.clone()],
     }
 }
 
