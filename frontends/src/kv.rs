@@ -101,6 +101,11 @@ pub trait Kv: Send + Sync + 'static {
         Routing::Redirect
     }
 
+    /// Returns whether clients may find this node through its Sentinel port.
+    fn has_sentinel(&self) -> bool {
+        false
+    }
+
     /// Returns the feature level that this node has applied, without waiting. After a linearizable
     /// read it is at least the level that the read saw.
     fn feature_level(&self) -> FeatureLevel {

@@ -1,8 +1,8 @@
 //! Redis protocol (RESP2 and RESP3) frontend.
 //!
-//! The Raft group appears as a Redis Cluster with one shard. The leader is the master of all slots,
-//! the followers are its replicas, and `MOVED` points to the leader. So cluster clients follow a
-//! failover on their own.
+//! In redirect mode the Raft group appears as a Redis Cluster with one shard. The leader is the
+//! master of all slots, the followers are its replicas, and `MOVED` points to the leader. In
+//! forward mode every node appears as a standalone primary; see [`Routing`](crate::Routing).
 //!
 //! *Data commands* go to the store through [`Kv`](crate::Kv). *Session commands*, such as PING,
 //! CLIENT and INFO, are implemented here. Each layer imports only from those below it:
@@ -13,7 +13,7 @@
 //! | `connection` | Socket I/O, dispatch and batching for one client |
 //! | `commands` | Session commands |
 //! | `session` | Per-connection state |
-//! | `shared` | Server-wide state: client registry, statistics, tracking table, pause |
+//! | `shared` | Server-wide state: client registry, statistics, tracking table, pub/sub, pause |
 //! | [`errors`], `options` | Error replies and limits |
 //! | `codec` | Wire format: [`scanner`], [`inline`], [`encode`] |
 

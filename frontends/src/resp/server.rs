@@ -3,30 +3,38 @@
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::command::Spec;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
+use super::commands;
 use super::connection::Connection;
 use super::connection::socket::input::Reader;
 use super::connection::socket::output::Writer;
 use super::options::Options;
 use super::shared::Shared;
 use super::shared::registry::Client;
-use crate::kv::Kv;
+use crate::kv::{Kv, SessionCalls};
 
 /// A RESP server for streams that the caller accepts. [`serve`] adds the TCP accept loop.
 pub struct Server {
     shared: Shared,
+    /// Started by the first connection, which is sure to be in a runtime. Aborted on drop.
+    background: OnceLock<JoinSet<()>>,
 }
 
 impl Server {
     /// Creates a server without connections. INFO and CONFIG GET report `port`.
     pub fn new(kv: impl Kv, options: Options, port: u16) -> Arc<Self> {
-        Arc::new(Self { shared: Shared::new(Box::new(kv), options, port) })
+        let shared = Shared::new(Box::new(kv), options, port);
+        let server = Arc::new(Self { shared, background: OnceLock::new() });
+        server.shared.kv.serve_script_calls(Arc::new(ScriptCalls(Arc::downgrade(&server))));
+        server
     }
 
     /// Serves one connection until the client disconnects or breaks the protocol, or the server
@@ -54,6 +62,7 @@ impl Server {
         local: String,
     ) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send>> {
         Box::pin(async move {
+            self.background.get_or_init(|| JoinSet::from_iter([self.shared.background_task()]));
             let client = self.shared.clients.register(peer, local);
             let _registration = Registration { shared: &self.shared, client: &client };
             self.shared.stats.connections_received.add(1);
@@ -69,6 +78,25 @@ impl Server {
     }
 }
 
+/// Serves the session commands of scripts. The reference is weak because the server owns the store.
+struct ScriptCalls(Weak<Server>);
+
+impl SessionCalls for ScriptCalls {
+    fn call(
+        &self,
+        spec: &'static Spec,
+        args: Vec<Vec<u8>>,
+    ) -> Pin<Box<dyn Future<Output = Reply> + Send + '_>> {
+        Box::pin(async move {
+            let Some(server) = self.0.upgrade() else {
+                return Reply::error("ERR the node is shutting down");
+            };
+            let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+            commands::run_for_script(&server.shared, spec, &args).await
+        })
+    }
+}
+
 /// Unregisters a client on drop, even if its connection panics.
 struct Registration<'a> {
     shared: &'a Shared,
@@ -79,6 +107,7 @@ impl Drop for Registration<'_> {
     fn drop(&mut self) {
         self.shared.clients.unregister(self.client.id);
         self.shared.tracking.stop(self.client.id);
+        self.shared.broker.leave(self.client);
     }
 }
 
@@ -154,7 +183,7 @@ fn accept(
 }
 
 /// Disables Nagle's algorithm, and enables TCP keepalive to detect dead peers.
-fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
+pub(super) fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let keepalive = socket2::TcpKeepalive::new()
         .with_time(Duration::from_secs(300))
@@ -164,7 +193,7 @@ fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
 }
 
 /// Sleeps after an accept error that will recur, such as running out of file descriptors.
-async fn back_off(error: &io::Error) {
+pub(super) async fn back_off(error: &io::Error) {
     let is_gone = matches!(
         error.kind(),
         io::ErrorKind::ConnectionAborted
@@ -177,7 +206,7 @@ async fn back_off(error: &io::Error) {
     }
 }
 
-fn report(ended: Result<io::Result<()>, tokio::task::JoinError>) {
+pub(super) fn report(ended: Result<io::Result<()>, tokio::task::JoinError>) {
     match ended {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%error, "RESP connection closed after an I/O error"),

@@ -1,9 +1,10 @@
-//! Session state of one connection: protocol version, reply mode, transaction and tracking mode.
+//! Session state of one connection: protocol, database, reply mode, transaction and tracking mode.
 
 pub(super) mod caching;
 pub(super) mod command_queue;
 pub(super) mod transaction;
 
+use raftkv_storage::keyspace::DbIndex;
 use raftkv_storage::keyspace::command::{self as table, Spec};
 
 use caching::Caching;
@@ -16,6 +17,8 @@ use super::shared::registry::Client;
 #[derive(Debug)]
 pub(super) struct Session {
     pub(super) protocol: Protocol,
+    pub(super) db: DbIndex,
+    pub(super) is_subscribed: bool,
     pub(super) reply_mode: ReplyMode,
     pub(super) caching: Caching,
     pub(super) transaction: Transaction,
@@ -41,6 +44,8 @@ impl Default for Session {
         let last_command = table::lookup(b"ping").expect("the table has PING");
         Self {
             protocol: Protocol::default(),
+            db: DbIndex::ZERO,
+            is_subscribed: false,
             reply_mode: ReplyMode::On,
             caching: Caching::default(),
             transaction: Transaction::default(),
@@ -52,6 +57,11 @@ impl Default for Session {
 }
 
 impl Session {
+    /// Returns whether the connection is a RESP2 subscriber, which may send only a few commands.
+    pub(super) fn is_in_subscribed_mode(&self) -> bool {
+        self.is_subscribed && self.protocol == Protocol::Resp2
+    }
+
     /// Returns whether the next command is to go unanswered.
     pub(super) fn is_silent_next(&mut self) -> bool {
         match self.reply_mode {
@@ -77,6 +87,7 @@ impl Session {
         info.last_command = self.last_command.name;
         info.last_active = std::time::Instant::now();
         info.protocol = self.protocol;
+        info.db = self.db;
         info.queued = self.transaction.queued().or(self.in_exec);
         info.watched = self.transaction.watched();
         info.is_readonly = self.is_readonly;

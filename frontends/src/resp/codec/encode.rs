@@ -3,19 +3,12 @@
 //! An `MGET` of a thousand 8 MiB values is a thousand pointers in memory but gigabytes on the wire.
 //! To bound the cost of a slow reader, aggregates are encoded in steps with socket writes in
 //! between, and large values are never copied.
-//!
-//! Most types are encoded here: the common ones for speed, doubles to match Redis' formatting, and
-//! null arrays and aggregate headers because `redis_protocol` cannot emit them on their own. That
-//! crate encodes verbatim strings. It can reserve a byte too many, so its output is truncated to
-//! the length that it reports.
 
 use std::vec;
 
 use bytes::{Bytes, BytesMut};
-use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::reply::{decimal_text, double_text};
-use redis_protocol::resp3::encode::complete::extend_encode_borrowed;
-use redis_protocol::resp3::types::{BorrowedFrame, VerbatimStringFormat};
+use raftkv_storage::keyspace::{Reply, Scalar};
 
 use crate::large;
 
@@ -29,13 +22,20 @@ pub enum Protocol {
     Resp3,
 }
 
-/// Values from this size on are sent from where they are.
+impl Protocol {
+    /// Returns the type byte of an out-of-band message. RESP2 uses a plain array.
+    pub(crate) fn push_marker(self) -> u8 {
+        if self == Self::Resp3 { b'>' } else { b'*' }
+    }
+}
+
+/// Values of at least this size are written without a copy.
 const LARGE_BYTES: usize = 32 * 1024;
 
 /// Replies on their way out. Owned by a connection; empty between two batches.
 #[derive(Debug, Default)]
 pub struct Encoder {
-    /// What is still to be encoded, innermost last. Our own replies nest a few levels deep.
+    /// What is still to be encoded, innermost last.
     pending: Vec<Pending>,
 }
 
@@ -132,6 +132,11 @@ impl Encoder {
     /// copied.
     fn encode(&mut self, reply: Reply, protocol: Protocol, out: &mut BytesMut) -> Option<Bytes> {
         let resp3 = protocol == Protocol::Resp3;
+        if matches!(reply, Reply::ByKey(_))
+            && let Some(scalar) = Scalar::of(&reply)
+        {
+            return self.scalar(scalar, resp3, out);
+        }
         match reply {
             Reply::Ok => out.extend_from_slice(b"+OK\r\n"),
             Reply::Simple(text) => line(b'+', text.as_bytes(), out),
@@ -140,7 +145,7 @@ impl Encoder {
             Reply::Null => out.extend_from_slice(b"$-1\r\n"),
             Reply::NullArray => out.extend_from_slice(b"*-1\r\n"),
             Reply::Bulk(bytes) => return self.bulk(bytes, out),
-            Reply::Verbatim(bytes) if resp3 => verbatim(&bytes, out),
+            Reply::Verbatim(bytes) if resp3 => verbatim(*b"txt", &bytes, out),
             Reply::Verbatim(bytes) => return self.bulk(bytes, out),
             Reply::Double(value) if resp3 => line(b',', double_text(value).as_bytes(), out),
             Reply::Double(value) => bulk(double_text(value).as_bytes(), out),
@@ -166,6 +171,21 @@ impl Encoder {
                 length(b'*', pairs.len() * 2, out);
                 self.pending.push(Pending::Pairs(pairs.into_iter()));
             }
+        }
+        None
+    }
+
+    fn scalar(&mut self, scalar: Scalar, resp3: bool, out: &mut BytesMut) -> Option<Bytes> {
+        match scalar {
+            Scalar::Status(text) => untrusted_line(b'+', &text, out),
+            Scalar::Boolean(value) if resp3 => line(b'#', if value { b"t" } else { b"f" }, out),
+            Scalar::Boolean(value) => number(b':', value.into(), out),
+            Scalar::BigNumber(digits) if resp3 => untrusted_line(b'(', &digits, out),
+            Scalar::BigNumber(digits) => {
+                return self.bulk(without_line_breaks(&digits).collect(), out);
+            }
+            Scalar::Verbatim(format, text) if resp3 => verbatim(format, &text, out),
+            Scalar::Verbatim(_, text) => return self.bulk(text, out),
         }
         None
     }
@@ -197,20 +217,23 @@ pub fn encode(reply: Reply, protocol: Protocol, out: &mut BytesMut) {
     assert_eq!(step, Step::Done, "encoding without a limit must complete");
 }
 
-/// Encodes an error. A line end inside would look like the end of the reply: as in Redis it becomes
-/// blanks, or nothing where the text ends anyway.
+/// Encodes an error. As in Redis, trailing line breaks are dropped and others become spaces.
 pub fn error(text: &[u8], out: &mut BytesMut) {
-    let is_line_end = |byte: &u8| matches!(*byte, b'\r' | b'\n');
-    let length = text.iter().rposition(|byte| !is_line_end(byte)).map_or(0, |last| last + 1);
-    out.extend_from_slice(b"-");
-    let start = out.len();
-    out.extend_from_slice(&text[..length]);
-    for byte in &mut out[start..] {
-        if is_line_end(byte) {
-            *byte = b' ';
-        }
-    }
-    out.extend_from_slice(b"\r\n");
+    let length = text.iter().rposition(|byte| !is_line_break(*byte)).map_or(0, |last| last + 1);
+    untrusted_line(b'-', &text[..length], out);
+}
+
+fn is_line_break(byte: u8) -> bool {
+    matches!(byte, b'\r' | b'\n')
+}
+
+fn without_line_breaks(text: &[u8]) -> impl Iterator<Item = u8> {
+    text.iter().map(|byte| if is_line_break(*byte) { b' ' } else { *byte })
+}
+
+/// Encodes a one-line type whose text may come from a client or a script.
+fn untrusted_line(kind: u8, text: &[u8], out: &mut BytesMut) {
+    line(kind, &without_line_breaks(text).collect::<Vec<_>>(), out);
 }
 
 fn line(kind: u8, text: &[u8], out: &mut BytesMut) {
@@ -235,18 +258,10 @@ pub(crate) fn bulk(bytes: &[u8], out: &mut BytesMut) {
     out.extend_from_slice(b"\r\n");
 }
 
-fn verbatim(data: &[u8], out: &mut BytesMut) {
-    let format = VerbatimStringFormat::Text;
-    foreign(&BorrowedFrame::VerbatimString { data, format, attributes: None }, out);
-}
-
-/// Has `redis_protocol` encode a frame, and keeps what it says it wrote.
-fn foreign(frame: &BorrowedFrame<'_>, out: &mut BytesMut) {
-    let start = out.len();
-    let end = extend_encode_borrowed(out, frame, false)
-        .expect("encoding into a buffer that grows cannot fail");
-    assert!(start < end && end <= out.len(), "the encoded frame must end inside the buffer");
-    out.truncate(end);
+fn verbatim(format: [u8; 3], text: &[u8], out: &mut BytesMut) {
+    length(b'=', format.len() + 1 + text.len(), out);
+    out.extend_from_slice(&format);
+    line(b':', text, out);
 }
 
 #[cfg(test)]

@@ -1,10 +1,9 @@
-//! Small session commands: RESET, PING, SELECT, TIME, LOLWUT and FUNCTION.
+//! Small session commands: RESET, PING, SELECT, TIME and LOLWUT.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::{DbIndex, Reply};
 
-use super::help::help;
 use super::outcome::Outcome;
 use super::{caching, info};
 use crate::resp::codec::encode::Protocol;
@@ -17,7 +16,15 @@ use crate::resp::shared::registry::Client;
 
 /// RESET: restores the initial session state. It replies even after CLIENT REPLY OFF, but not after
 /// CLIENT REPLY SKIP.
-pub(super) fn reset(session: &mut Session, shared: &Shared, client: &Client) -> Outcome {
+pub(super) async fn reset(session: &mut Session, shared: &Shared, client: &Client) -> Outcome {
+    while shared.broker.with_table(|table| table.remove_any(client.id)) {
+        tokio::task::coop::consume_budget().await;
+    }
+    if std::mem::take(&mut session.is_subscribed) {
+        client.mailbox.clear();
+        shared.directory.synced().await;
+    }
+    session.db = DbIndex::ZERO;
     caching::stop(session, shared, client);
     (session.transaction, session.is_readonly) = (Transaction::default(), false);
     let was_off = session.reply_mode == ReplyMode::Off;
@@ -29,23 +36,21 @@ pub(super) fn reset(session: &mut Session, shared: &Shared, client: &Client) -> 
     if was_off { Outcome::Always(reply) } else { Outcome::Reply(reply) }
 }
 
-pub(super) fn ping(args: &[&[u8]]) -> Outcome {
+pub(super) fn ping(session: &Session, args: &[&[u8]]) -> Reply {
     match args {
+        [_, _, ..] => errors::wrong_arity("ping"),
+        _ if session.is_in_subscribed_mode() => {
+            let text = args.first().copied().unwrap_or_default();
+            Reply::Array(vec![Reply::bulk("pong"), Reply::bulk(text)])
+        }
         [] => Reply::Simple("PONG"),
         [text] => Reply::bulk(text),
-        _ => errors::wrong_arity("ping"),
     }
-    .into()
 }
 
-/// A cluster has one database.
-pub(super) fn select(database: &[u8]) -> Reply {
-    match scanner::integer(database) {
-        Some(0) => Reply::Ok,
-        Some(number) if i32::try_from(number).is_err() => Reply::beyond_32_bits(),
-        Some(_) => Reply::error("ERR SELECT is not allowed in cluster mode"),
-        None => errors::not_an_integer(),
-    }
+/// SELECT. Dispatch has checked the feature level.
+pub(super) fn select(session: &mut Session, database: &[u8]) -> Reply {
+    DbIndex::parse(database).map(|db| session.db = db).err().unwrap_or(Reply::Ok)
 }
 
 /// TIME: this node's local clock.
@@ -86,38 +91,4 @@ pub(super) fn lolwut(version: &str, args: &[&[u8]]) -> Reply {
        o---o---o
 ";
     Reply::Verbatim(format!("{art}\nRedis ver. {}, raftkv {version}\n", info::REDIS_VERSION).into())
-}
-
-/// FUNCTION: behaves as if none were loaded, so that test suites can call FUNCTION FLUSH.
-pub(super) fn function(subcommand: &str, args: &[&[u8]]) -> Reply {
-    match (subcommand, args.get(1..).unwrap_or_default()) {
-        ("flush", []) => Reply::Ok,
-        ("flush", [mode])
-            if mode.eq_ignore_ascii_case(b"sync") || mode.eq_ignore_ascii_case(b"async") =>
-        {
-            Reply::Ok
-        }
-        ("flush", [_, _, ..]) => Reply::unknown_subcommand_or_arity("function", args[0]),
-        ("flush", _) => Reply::error("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"),
-        ("list", [] | [_, _, ..]) => Reply::Array(Vec::new()),
-        ("list", [word]) if word.eq_ignore_ascii_case(b"withcode") => Reply::Array(Vec::new()),
-        ("list", [word]) => Reply::error_quoting("ERR Unknown argument ", word, ""),
-        ("stats", _) => Reply::Map(vec![
-            (Reply::bulk("running_script"), Reply::Null),
-            (Reply::bulk("engines"), Reply::Map(Vec::new())),
-        ]),
-        ("help", _) => help(&[
-            "FUNCTION <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-            "FLUSH [ASYNC|SYNC]",
-            "    Does nothing: there are no functions.",
-            "LIST",
-            "    Return an empty list.",
-            "STATS",
-            "    Report that no function is running.",
-            "HELP",
-            "    Prints this help.",
-        ]),
-        ("kill", _) => Reply::error("NOTBUSY No scripts in execution right now."),
-        _ => Reply::error("ERR functions are not supported"),
-    }
 }

@@ -1,7 +1,7 @@
 //! Command classification: subcommand look-up, arity checks, and session versus data commands.
 
-use raftkv_storage::keyspace::Reply;
-use raftkv_storage::keyspace::command::Spec;
+use raftkv_storage::keyspace::command::{Args, Batch, Flags, Spec};
+use raftkv_storage::keyspace::{DbIndex, Reply};
 
 /// Refuses a wrong number of arguments, and a subcommand that does not exist.
 pub(crate) fn check_arity(spec: &'static Spec, args: &[&[u8]]) -> Result<(), Reply> {
@@ -50,4 +50,43 @@ pub(crate) fn is_independent(spec: &Spec) -> bool {
             | "xgroup"
             | "xinfo"
     )
+}
+
+/// Returns the database that a call selects, if it is a valid SELECT.
+pub(crate) fn selected_database(spec: &Spec, args: &[&[u8]]) -> Option<DbIndex> {
+    DbIndex::parse(args.first().filter(|_| spec.name == "select")?).ok()
+}
+
+/// Returns whether a follower forwards a data command in redirect mode too: PUBLISH, SPUBLISH,
+/// SCRIPT and FUNCTION. Cluster clients send these to any node.
+pub(crate) fn is_forwardable(spec: &Spec) -> bool {
+    spec.flags.contains(Flags::PUBSUB) || spec.is_scripting() && !spec.subcommands.is_empty()
+}
+
+/// Returns whether CLIENT PAUSE WRITE delays a batch. Read-only scripts and WATCH guards are routed
+/// like writes, but are not delayed.
+pub(crate) fn may_write(batch: &Batch) -> bool {
+    let (mut commands, mut args) = (batch.written(), Args::default());
+    while let Ok(Some(spec)) = commands.next(&mut args) {
+        let args = args.from(0);
+        let writes = if !spec.is_scripting() {
+            spec.is_write() && !spec.flags.contains(Flags::INTERNAL)
+        } else if spec.subcommands.is_empty() {
+            !spec.flags.contains(Flags::READONLY) && !declares_no_writes(args[0])
+        } else {
+            resolve(spec, args).is_some_and(|subcommand| subcommand.flags.contains(Flags::WRITE))
+        };
+        if writes {
+            return true;
+        }
+    }
+    false
+}
+
+/// Returns whether the shebang line of a script has the `no-writes` flag.
+fn declares_no_writes(script: &[u8]) -> bool {
+    let lines = script.strip_prefix(b"#!").unwrap_or_default().split(|byte| *byte == b'\n');
+    let options = lines.take(1).flat_map(|line| line.split(u8::is_ascii_whitespace));
+    let lists = options.filter_map(|option| option.strip_prefix(b"flags="));
+    lists.flat_map(|list| list.split(|byte| *byte == b',')).any(|flag| flag == b"no-writes")
 }

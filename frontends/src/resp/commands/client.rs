@@ -80,7 +80,7 @@ pub(super) fn run(
 }
 
 /// Refuses what would make CLIENT LIST ambiguous.
-pub(super) fn checked_name(name: &[u8]) -> Result<String, Reply> {
+pub(crate) fn checked_name(name: &[u8]) -> Result<String, Reply> {
     checked(name, "Client names")
 }
 
@@ -98,7 +98,7 @@ fn checked(text: &[u8], what: &str) -> Result<String, Reply> {
     }
 }
 
-fn set_info(client: &Client, attribute: &[u8], value: &[u8]) -> Reply {
+pub(crate) fn set_info(client: &Client, attribute: &[u8], value: &[u8]) -> Reply {
     let is_name = attribute.eq_ignore_ascii_case(b"lib-name");
     if !is_name && !attribute.eq_ignore_ascii_case(b"lib-ver") {
         let after = "', unknown to CLIENT SETINFO";
@@ -158,9 +158,8 @@ fn list(shared: &Shared, args: &[&[u8]]) -> Reply {
     let mut clients = shared.clients.all();
     match args {
         [] => {}
-        [option, kind] if option.eq_ignore_ascii_case(b"type") => match is_normal(kind) {
-            Ok(true) => {}
-            Ok(false) => clients.clear(),
+        [option, kind] if option.eq_ignore_ascii_case(b"type") => match client_type(kind) {
+            Ok(is_of_type) => clients.retain(|client| is_of_type(&client.info())),
             Err(error) => return error,
         },
         [option, ids @ ..] if option.eq_ignore_ascii_case(b"id") && !ids.is_empty() => {
@@ -179,13 +178,13 @@ fn list(shared: &Shared, args: &[&[u8]]) -> Reply {
     Reply::Verbatim(text.into())
 }
 
-/// What is to be killed: all that is said must fit.
+/// The filters of CLIENT KILL. A client must match all of them.
 #[derive(Default)]
 struct Filter<'a> {
     id: Option<u64>,
     peer: Option<&'a [u8]>,
     local: Option<&'a [u8]>,
-    matches_none: bool,
+    kind: Option<fn(&ClientInfo) -> bool>,
     with_me: bool,
 }
 
@@ -208,7 +207,7 @@ fn kill(shared: &Shared, me: &Client, args: &[&[u8]]) -> Outcome {
     };
     let (mut killed, mut also_me) = (0, false);
     for client in shared.clients.all() {
-        let fits = !filter.matches_none
+        let fits = filter.kind.is_none_or(|is_of_type| is_of_type(&client.info()))
             && filter.id.is_none_or(|id| client.id == id)
             && filter.peer.is_none_or(|peer| client.peer.as_bytes() == peer)
             && filter.local.is_none_or(|local| client.local.as_bytes() == local)
@@ -241,7 +240,7 @@ fn kill_filter<'a>(args: &[&'a [u8]]) -> Result<Filter<'a>, Reply> {
             },
             b"addr" => filter.peer = Some(value),
             b"laddr" => filter.local = Some(value),
-            b"type" => filter.matches_none |= !is_normal(value)?,
+            b"type" => filter.kind = Some(client_type(value)?),
             b"user" if value == b"default" => {}
             b"user" => {
                 return Err(Reply::error_quoting("ERR No such user '", value, "'"));
@@ -254,11 +253,12 @@ fn kill_filter<'a>(args: &[&'a [u8]]) -> Result<Filter<'a>, Reply> {
     Ok(filter)
 }
 
-/// All clients are of one type; the others exist in Redis.
-fn is_normal(kind: &[u8]) -> Result<bool, Reply> {
+/// Parses a TYPE filter. Peers do not use RESP, so no client is a master or a replica.
+fn client_type(kind: &[u8]) -> Result<fn(&ClientInfo) -> bool, Reply> {
     match kind.to_ascii_lowercase().as_slice() {
-        b"normal" => Ok(true),
-        b"master" | b"replica" | b"slave" | b"pubsub" => Ok(false),
+        b"normal" => Ok(|info| !info.is_subscribed()),
+        b"pubsub" => Ok(ClientInfo::is_subscribed),
+        b"master" | b"replica" | b"slave" => Ok(|_| false),
         _ => Err(Reply::error_quoting("ERR Unknown client type '", kind, "'")),
     }
 }
@@ -276,11 +276,13 @@ fn describe(shared: &Shared, client: &Client) -> String {
         Protocol::Resp3 => 3,
     };
     let multi = info.queued.map_or(-1, |queued| i64::try_from(queued).unwrap_or(i64::MAX));
+    let (db, [sub, psub, ssub]) = (info.db, info.subscriptions);
+    let (messages, bytes) = client.mailbox.size();
     format!(
-        "id={} addr={} laddr={} fd=0 name={} age={age} idle={idle} flags={flags} db=0 \
-        sub=0 psub=0 ssub=0 \
-         multi={multi} qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 \
-         tot-mem=0 events=r cmd={} user=default redir={redirect} resp={resp} \
+        "id={} addr={} laddr={} fd=0 name={} age={age} idle={idle} flags={flags} db={db} \
+         sub={sub} psub={psub} ssub={ssub} multi={multi} qbuf=0 qbuf-free=0 argv-mem=0 \
+         multi-mem=0 rbs=0 rbp=0 obl=0 oll={messages} omem={bytes} \
+         tot-mem={bytes} events=r cmd={} user=default redir={redirect} resp={resp} \
          lib-name={} lib-ver={}",
         client.id,
         client.peer,
@@ -345,10 +347,11 @@ const HELP: &[&str] = &[
     "    Prints this help.",
 ];
 
-/// Returns the letters that tell what a client is about.
+/// Returns the `flags` field of CLIENT LIST.
 fn flags(info: &ClientInfo, tracking: &Option<Mode>) -> String {
     let letter = |is_set: bool, letter: &'static str| if is_set { letter } else { "" };
-    let letters = letter(info.queued.is_some(), "x").to_owned()
+    let letters = letter(info.is_subscribed(), "P").to_owned()
+        + letter(info.queued.is_some(), "x")
         + letter(info.is_blocked, "b")
         + &caching::letters(tracking)
         + letter(info.is_readonly, "r");

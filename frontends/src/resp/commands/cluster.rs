@@ -88,7 +88,7 @@ async fn query_slot(shared: &Shared, client: &Client, slot: u16, mut batch: Batc
 }
 
 /// Returns the 40 hexadecimal digits that stand for a node: the same on every node, and for ever.
-pub(super) fn node_id(node: NodeId) -> String {
+pub(crate) fn node_id(node: NodeId) -> String {
     digits("node", node.as_str().as_bytes())
 }
 

@@ -1,34 +1,38 @@
 //! CONFIG subcommands, mainly for tools that check or set parameters when they connect.
 //!
 //! raftkv is configured by flags. CONFIG GET reports the equivalent Redis parameters. CONFIG SET
-//! records some common ones without effect, and rejects unknown ones. Two take effect:
-//! `tracking-table-max-keys` on this node, and `maxmemory` on the whole cluster.
+//! records some common ones without effect, and rejects unknown ones. `maxmemory` and
+//! `notify-keyspace-events` are replicated. The limits for tracking, subscribers and scripts apply
+//! to this node.
 
 use raftkv_storage::keyspace::admin::AdminEntry;
+use raftkv_storage::keyspace::pubsub::EventClasses;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::outcome::Error;
 
 use super::help::help;
-use crate::client_id::ClientId;
 use crate::resp::errors;
-use crate::resp::shared::Shared;
-use crate::resp::shared::parameters::{MAXMEMORY, TRACKING, is_pattern};
-use crate::resp::shared::tracking::KEYS_MAX;
+use crate::resp::shared::parameters::{self, EVENTS, MAXMEMORY, is_pattern};
+use crate::resp::shared::registry::Client;
+use crate::resp::shared::{Shared, barrier};
 
 pub(super) async fn run(
     shared: &Shared,
-    client: ClientId,
+    client: &Client,
     subcommand: &str,
     args: &[&[u8]],
 ) -> Reply {
-    if args.iter().any(|arg| is_pattern(arg) || arg.eq_ignore_ascii_case(MAXMEMORY.as_bytes())) {
-        refresh_maxmemory(shared).await;
+    let names = |name: &str| args.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
+    if names(EVENTS) || names(MAXMEMORY) || args.iter().any(|arg| is_pattern(arg)) {
+        refresh_replicated(shared, client, names(EVENTS)).await;
     }
     match subcommand {
         "get" => shared.parameters.get(args),
         "set" => set(shared, client, args).await.err().unwrap_or(Reply::Ok),
         "resetstat" => {
+            shared.stats.collect_script_calls(&shared.scripts);
             shared.stats.reset();
+            shared.broker.reset_stats();
             Reply::Ok
         }
         "rewrite" => Reply::error("ERR The server is running without a config file"),
@@ -37,42 +41,92 @@ pub(super) async fn run(
     }
 }
 
-/// Fetches the replicated limit. It stays fixed at zero for a store that does not report one.
-async fn refresh_maxmemory(shared: &Shared) {
+/// Fetches the replicated settings, if the store has any. Without a leader they may be stale.
+async fn refresh_replicated(shared: &Shared, client: &Client, waits_for_leader: bool) {
+    if waits_for_leader {
+        let _ = barrier::pass(&*shared.kv, client, barrier::SHORT_DEADLINE).await;
+    } else {
+        barrier::catch_up(&*shared.kv, client).await;
+    }
     let Some(health) = shared.kv.health().await.transpose() else { return };
-    shared.parameters.show_maxmemory(health.map_or(0, |health| health.maxmemory));
+    let health = health.unwrap_or_default();
+    shared.parameters.show_maxmemory(health.maxmemory);
+    shared.parameters.store(vec![(EVENTS, health.notify_keyspace_events)], |_, _| {});
+}
+
+/// Commits a setting from any node.
+async fn replicate(shared: &Shared, client: &Client, entry: AdminEntry) -> Result<Reply, Error> {
+    let mut batch = entry.batch();
+    batch.set_forwardable();
+    Ok(shared.kv.execute_for(client.global_id, batch).await?.pop().unwrap_or(Reply::Ok))
+}
+
+fn error_reply(shared: &Shared, error: &Error) -> Reply {
+    shared.error_reply(error, &shared.kv.cluster().borrow(), errors::NO_KEY_SLOT)
+}
+
+/// Replicates `notify-keyspace-events`. The current value is accepted at any feature level.
+async fn set_events(shared: &Shared, client: &Client, value: &str) -> Result<(), Reply> {
+    let failed = |error| error_reply(shared, &error);
+    barrier::pass(&*shared.kv, client, barrier::DEADLINE).await.map_err(failed)?;
+    let health = shared.kv.health().await.map_err(failed)?;
+    if health.is_none_or(|health| health.notify_keyspace_events == value) {
+        return Ok(());
+    }
+    shared.kv.feature_level().require(FeatureLevel::V3)?;
+    let classes = EventClasses::parse(value.as_bytes()).ok_or_else(errors::syntax)?;
+    match replicate(shared, client, AdminEntry::SetNotifiedEvents(classes)).await.map_err(failed)? {
+        error @ Reply::Error(_) => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// Replicates a new limit; `None` returns to the default.
-async fn set_maxmemory(shared: &Shared, client: ClientId, bytes: Option<u64>) -> Result<(), Reply> {
+async fn set_maxmemory(shared: &Shared, client: &Client, bytes: Option<u64>) -> Result<(), Reply> {
     // Like any other write, it waits briefly for an election.
     let mut cluster = shared.kv.cluster();
     let elected = cluster.wait_for(|cluster| cluster.leader.is_some());
     drop(tokio::time::timeout(shared.options.leader_patience, elected).await);
-    let outcome = shared.kv.execute_for(client, AdminEntry::SetMaxmemory(bytes).batch()).await;
+    let outcome = replicate(shared, client, AdminEntry::SetMaxmemory(bytes)).await;
     // Tools write back the value they have read, and cluster clients send it to every node.
     let health = shared.kv.health().await.unwrap_or_default();
     let in_force = health.filter(|health| Some(health.maxmemory) == bytes);
-    match (outcome.map(|mut replies| replies.pop()), in_force) {
+    match (outcome, in_force) {
         (Ok(_), Some(health)) if health.feature_level == FeatureLevel::V1.0 => Ok(()),
-        (Ok(Some(error @ Reply::Error(_))), _) => Err(error),
+        (Ok(error @ Reply::Error(_)), _) => Err(error),
         (Ok(_), _) | (Err(Error::NotLeader { .. } | Error::NoLeader), Some(_)) => Ok(()),
-        (Err(error), _) => Err(errors::reply(&error, &cluster.borrow(), errors::NO_KEY_SLOT)),
+        (Err(error), _) => Err(error_reply(shared, &error)),
     }
 }
 
-/// Sets all parameters or none. Only `maxmemory` can fail after validation, so it goes first.
-async fn set(shared: &Shared, client: ClientId, args: &[&[u8]]) -> Result<(), Reply> {
+/// CONFIG SET. Only the replicated settings can fail after validation, so they go first, starting
+/// with the one that needs the higher feature level.
+async fn set(shared: &Shared, client: &Client, args: &[&[u8]]) -> Result<(), Reply> {
     let mut changes = shared.parameters.validate(args)?;
+    if let Some((_, value)) = changes.iter().find(|(name, _)| *name == EVENTS) {
+        set_events(shared, client, value).await?;
+    }
     if let Some(at) = changes.iter().position(|(name, _)| *name == MAXMEMORY) {
         set_maxmemory(shared, client, changes.remove(at).1.parse().ok()).await?;
     }
-    shared.parameters.store(changes, |name, value| {
-        if name == TRACKING {
-            shared.tracking.set_keys_max(value.parse().unwrap_or(KEYS_MAX));
-        }
-    });
+    shared.parameters.store(changes, |name, value| apply_locally(shared, name, value));
     Ok(())
+}
+
+/// Puts a validated value into effect on this node.
+fn apply_locally(shared: &Shared, name: &str, value: &str) {
+    match (name, value.parse::<usize>()) {
+        (parameters::TRACKING, Ok(keys)) => shared.tracking.set_keys_max(keys),
+        (parameters::BUSY_THRESHOLD, Ok(ms)) => shared.scripts.set_busy_threshold_ms(ms as u64),
+        (parameters::SCRIPT_TIME, Ok(ms)) => shared.scripts.set_time_limit_ms(ms as u64),
+        (parameters::SCRIPT_MEMORY, Ok(bytes)) => shared.scripts.set_memory_limit_bytes(bytes),
+        (parameters::OUTPUT_LIMIT, _) => {
+            if let Ok([.., pubsub]) = parameters::output_limits(value) {
+                shared.broker.set_limit(pubsub);
+            }
+        }
+        _ => {}
+    }
 }
 
 const HELP: &[&str] = &[
@@ -80,7 +134,7 @@ const HELP: &[&str] = &[
     "GET <pattern>",
     "    Return parameters matching the glob-like <pattern> and their values.",
     "SET <directive> <value>",
-    "    Set maxmemory or tracking-table-max-keys. Other values are recorded without effect.",
+    "    Set a parameter. Those that tune Redis internals are recorded without effect.",
     "RESETSTAT",
     "    Reset statistics reported by the INFO command.",
     "REWRITE",

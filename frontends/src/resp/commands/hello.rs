@@ -17,15 +17,26 @@ pub(super) fn hello(
     client: &Client,
     args: &[&[u8]],
 ) -> Reply {
-    let mut protocol = session.protocol;
+    match negotiate(client, args) {
+        Ok(protocol) => {
+            session.protocol = protocol;
+            greeting(shared, client, protocol)
+        }
+        Err(error) => error,
+    }
+}
+
+/// Parses the arguments of HELLO, and records the client's protocol and name.
+pub(crate) fn negotiate(client: &Client, args: &[&[u8]]) -> Result<Protocol, Reply> {
+    let mut protocol = client.info().protocol;
     let mut options = args;
     if let Some((version, rest)) = args.split_first() {
         protocol = match scanner::integer(version) {
             Some(2) => Protocol::Resp2,
             Some(3) => Protocol::Resp3,
-            Some(_) => return Reply::error("NOPROTO unsupported protocol version"),
+            Some(_) => return Err(Reply::error("NOPROTO unsupported protocol version")),
             None => {
-                return Reply::error("ERR Protocol version is not an integer or out of range");
+                return Err(Reply::error("ERR Protocol version is not an integer or out of range"));
             }
         };
         options = rest;
@@ -35,37 +46,34 @@ pub(super) fn hello(
         options = match rest {
             [user, _password, rest @ ..] if option.eq_ignore_ascii_case(b"auth") => {
                 if let Some(refused) = refuse(user) {
-                    return refused;
+                    return Err(refused);
                 }
                 rest
             }
             [wanted, rest @ ..] if option.eq_ignore_ascii_case(b"setname") => {
-                match client::checked_name(wanted) {
-                    Ok(wanted) => name = Some(wanted),
-                    Err(error) => return error,
-                }
+                name = Some(client::checked_name(wanted)?);
                 rest
             }
             _ => {
-                return Reply::error_quoting("ERR Syntax error in HELLO option '", option, "'");
+                return Err(Reply::error_quoting(
+                    "ERR Syntax error in HELLO option '",
+                    option,
+                    "'",
+                ));
             }
         };
     }
-    session.protocol = protocol;
     let mut info = client.info();
     info.protocol = protocol;
     if let Some(name) = name {
         info.name = name;
     }
-    drop(info);
-    greeting(shared, client, protocol)
+    Ok(protocol)
 }
 
 fn greeting(shared: &Shared, client: &Client, protocol: Protocol) -> Reply {
-    let role = match info::role_name(&shared.kv.cluster().borrow()) {
-        "slave" => "replica",
-        master => master,
-    };
+    let role =
+        if info::is_primary(shared, &shared.kv.cluster().borrow()) { "master" } else { "replica" };
     let version = match protocol {
         Protocol::Resp2 => 2,
         Protocol::Resp3 => 3,
@@ -76,7 +84,7 @@ fn greeting(shared: &Shared, client: &Client, protocol: Protocol) -> Reply {
         (Reply::bulk("version"), Reply::bulk(info::REDIS_VERSION)),
         (Reply::bulk("proto"), Reply::Integer(version)),
         (Reply::bulk("id"), Reply::Integer(id)),
-        (Reply::bulk("mode"), Reply::bulk("cluster")),
+        (Reply::bulk("mode"), Reply::bulk(info::mode_name(shared))),
         (Reply::bulk("role"), Reply::bulk(role)),
         (Reply::bulk("modules"), Reply::Array(Vec::new())),
     ])
@@ -84,7 +92,7 @@ fn greeting(shared: &Shared, client: &Client, protocol: Protocol) -> Reply {
 
 /// `AUTH [user] password`. No password is configured, so, as in Redis, the default user is accepted
 /// with any.
-pub(super) fn auth(args: &[&[u8]]) -> Reply {
+pub(crate) fn auth(args: &[&[u8]]) -> Reply {
     match args {
         [_password] => Reply::error(
             "ERR AUTH <password> called without any password configured for the default user. \

@@ -4,7 +4,7 @@
 use raftkv_storage::keyspace::Reply;
 
 /// Returns a HELP text as Redis does: one line of text for each line.
-pub(super) fn help(lines: &'static [&'static str]) -> Reply {
+pub(crate) fn help(lines: &'static [&'static str]) -> Reply {
     Reply::Array(lines.iter().copied().map(Reply::Simple).collect())
 }
 

@@ -1,23 +1,25 @@
 //! Session commands: the connection and server commands that the frontend implements itself.
 //!
-//! They work on any node and without a leader. The exceptions call the store: `CONFIG SET
-//! maxmemory`, and the CLUSTER subcommands that count or list keys.
+//! They work on any node and without a leader. The exceptions call the store: CONFIG SET of a
+//! replicated setting, and the CLUSTER subcommands that count or list keys.
 
 mod basic;
 mod caching;
 pub(super) mod classify;
-mod client;
-mod cluster;
+pub(super) mod client;
+pub(super) mod cluster;
 pub(super) mod command;
 mod config;
-mod hello;
-mod help;
-mod info;
+pub(super) mod hello;
+pub(super) mod help;
+pub(super) mod info;
 pub(super) mod outcome;
+mod pubsub;
+pub(super) mod scripting;
 mod wait;
 
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::keyspace::command::Spec;
+use raftkv_storage::keyspace::command::{Flags, Spec};
 
 use help::{MEMORY_HELP, OBJECT_HELP, XGROUP_HELP, XINFO_HELP, help};
 use outcome::Outcome;
@@ -41,18 +43,21 @@ pub(super) async fn run(
     }
     let subcommand = resolved.short_name();
     match spec.name {
-        "ping" => return basic::ping(args),
+        "ping" => basic::ping(session, args),
         "echo" => Reply::bulk(args[0]),
-        "select" => basic::select(args[0]),
+        "select" => basic::select(session, args[0]),
         "auth" => hello::auth(args),
         "hello" => hello::hello(session, shared, client, args),
+        "cluster" | "readonly" | "readwrite" | "asking" if shared.is_standalone() => {
+            Reply::error("ERR This instance has cluster support disabled")
+        }
         "readonly" | "readwrite" => {
             session.is_readonly = spec.name == "readonly";
             Reply::Ok
         }
         "asking" => Reply::Ok,
         "quit" => return Outcome::Close(Reply::Ok),
-        "reset" => return basic::reset(session, shared, client),
+        "reset" => return basic::reset(session, shared, client).await,
         "multi" => session.transaction.begin(),
         "discard" => session.transaction.discard(),
         "unwatch" => session.transaction.unwatch(),
@@ -67,13 +72,27 @@ pub(super) async fn run(
             return client::run(session, shared, client, subcommand, args);
         }
         "command" => command::run(args.first().map(|_| subcommand), args),
-        "config" => config::run(shared, client.global_id, subcommand, &args[1..]).await,
-        "info" => info::run(shared, args).await,
+        "config" => config::run(shared, client, subcommand, &args[1..]).await,
+        "info" => info::run(shared, client, args).await,
         "role" => info::role(shared).await,
         "cluster" => cluster::run(shared, client, subcommand, &args[1..]).await,
         "wait" => wait::run(shared, client, args, session.in_exec.is_none()).await,
-        "function" => basic::function(subcommand, args),
+        "pubsub" => pubsub::run(shared, subcommand, args).await,
+        "script" => help(scripting::SCRIPT_HELP),
+        "function" => help(scripting::FUNCTION_HELP),
         name => Reply::error(format!("ERR '{name}' is not supported")),
     }
     .into()
+}
+
+/// Runs a session command that a script has called, in a session of its own.
+pub(super) async fn run_for_script(shared: &Shared, spec: &'static Spec, args: &[&[u8]]) -> Reply {
+    if let Err(error) = classify::check_arity(spec, args) {
+        return error;
+    }
+    if classify::resolve(spec, args).unwrap_or(spec).flags.contains(Flags::NOSCRIPT) {
+        return Reply::error("ERR This Redis command is not allowed from script");
+    }
+    let client = Client::new(0, String::new(), String::new());
+    run(&mut Session::default(), shared, &client, spec, args).await.into_element()
 }

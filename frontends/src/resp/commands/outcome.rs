@@ -20,3 +20,14 @@ impl From<Reply> for Outcome {
         Self::Reply(reply)
     }
 }
+
+impl Outcome {
+    /// Returns the reply where one is required, as in EXEC's array. Redis omits a missing element,
+    /// which breaks the framing.
+    pub(crate) fn into_element(self) -> Reply {
+        match self {
+            Self::Reply(reply) | Self::Always(reply) | Self::Close(reply) => reply,
+            Self::NoReply => Reply::Null,
+        }
+    }
+}

@@ -8,7 +8,7 @@ use std::io;
 use std::time::Duration;
 
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::keyspace::waits::{Call, is_nothing};
+use raftkv_storage::keyspace::waits::{BlockedCall, Call, is_nothing};
 use raftkv_storage::outcome::{Error, Unavailable};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -67,6 +67,7 @@ pub(super) async fn run(
     if !socket.try_reserve(call_bytes) {
         return Ok(Some(socket.buffer_limit_error("blocked clients hold too much memory")));
     }
+    executor.expire_barrier();
     session.publish(context.client);
     let wakeup = wait(context, session, socket, call, timeout_ms).await?;
     let Some(Wakeup { result, unblocked }) = wakeup else { return Ok(None) };
@@ -112,8 +113,9 @@ async fn wait(
     let mut cancel = Some(cancel).filter(|_| !client.is_stopping());
     let is_write = call.spec.is_write();
     let result = async {
-        shared.pause.wait(is_write).await;
-        shared.kv.wait_for(client.global_id, call, client.id, on_blocked, cancelled).await
+        shared.pause.wait(|| is_write).await;
+        let call = BlockedCall { call, db: session.db, dedup_id: None };
+        shared.kv.block(client.global_id, call, client.id, on_blocked, cancelled).await
     };
     tokio::pin!(result);
     let mut unblocked = None;
@@ -143,7 +145,7 @@ async fn wait(
                 if unblocked.is_some() || client.is_stopping() {
                     cancel = None;
                 }
-                if socket.append_pushes(session.protocol) {
+                if socket.send_pushes(session.protocol).await? {
                     socket.flush_all().await?;
                 }
             }

@@ -1,5 +1,7 @@
 //! Connection context: the references that every part of a connection needs.
 
+use std::sync::Arc;
+
 use crate::resp::shared::Shared;
 use crate::resp::shared::registry::Client;
 
@@ -7,5 +9,5 @@ use crate::resp::shared::registry::Client;
 #[derive(Clone, Copy)]
 pub(super) struct Context<'a> {
     pub(super) shared: &'a Shared,
-    pub(super) client: &'a Client,
+    pub(super) client: &'a Arc<Client>,
 }

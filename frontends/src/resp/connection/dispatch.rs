@@ -7,19 +7,21 @@
 use std::io;
 
 use raftkv_storage::keyspace::command::{self, Spec};
-use raftkv_storage::keyspace::{Reply, waits};
+use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply, waits};
 use raftkv_storage::outcome::Error;
 
 use super::blocking::{self, BlockingCall};
 use super::context::Context;
 use super::executor::Executor;
 use super::pipeline::{Batched, Pipeline};
-use super::request::{Call, check_limits, is_cross_protocol};
+use super::request::{self, Call, is_cross_protocol};
 use super::socket::{REQUEST_COST_BYTES, Socket};
-use super::{scripts, transaction};
+use super::subscription::Verb;
+use super::transaction;
 use crate::resp::codec::encode::Protocol;
 use crate::resp::commands::outcome::Outcome;
-use crate::resp::commands::{self, classify};
+use crate::resp::commands::{self, classify, scripting};
+use crate::resp::errors;
 use crate::resp::session::Session;
 use crate::resp::shared::stats::CallStatus;
 
@@ -68,6 +70,7 @@ impl<'a> Dispatcher<'a> {
     /// Prepares for the requests of one socket read.
     pub(super) fn begin_requests(&mut self) {
         self.executor.refresh_cluster();
+        self.executor.expire_barrier();
     }
 
     /// Updates INFO and CLIENT LIST after the `count` requests of one socket read.
@@ -108,15 +111,11 @@ impl<'a> Dispatcher<'a> {
         if let Some(spec) = spec {
             return self.route(socket, pipeline, spec, call, flags).await;
         }
-        if let Some((spec, words)) = scripts::translate(call.args) {
-            let call = Call { args: &words, ranges: None };
-            return self.route(socket, pipeline, spec, &call, flags).await;
-        }
         if is_cross_protocol(name) {
             return Ok(Flow::Close);
         }
         self.session.transaction.fail();
-        self.queue_reply(pipeline, scripts::unknown_script_or_command(name, args), is_silent);
+        self.queue_reply(pipeline, errors::unknown_command(name, args), is_silent);
         Ok(Flow::Continue)
     }
 
@@ -132,14 +131,17 @@ impl<'a> Dispatcher<'a> {
         let CallFlags { is_silent, is_tracked } = flags;
         self.session.last_command = spec;
         let options = &self.context.shared.options;
-        let checked =
-            classify::check_arity(spec, args).and_then(|()| check_limits(spec, args, options));
+        let mut checked = request::check(self.context.shared, &self.session, spec, args);
+        let is_queued = self.session.transaction.queues(spec);
+        if checked.is_ok() && (is_queued || spec.is_session()) {
+            checked = self.check_level(spec, args).await;
+        }
         let reply = if let Err(error) = checked {
             if let Some(resolved) = classify::resolve(spec, args) {
                 self.executor.count(resolved, CallStatus::Rejected);
             }
             self.session.transaction.refuse(spec, error)
-        } else if self.session.transaction.queues(spec) {
+        } else if is_queued {
             self.session.caching.note_queued(spec, args);
             self.session.transaction.queue(spec, args, is_tracked, options.max_request_bytes).await
         } else if spec.name == "exec" {
@@ -147,11 +149,16 @@ impl<'a> Dispatcher<'a> {
             return self.exec(socket, spec, is_silent).await;
         } else if spec.name == "watch" {
             self.execute(socket, pipeline).await?;
-            let state = &mut self.session.transaction;
+            let session = &mut self.session;
             let reply =
-                transaction::watch(self.context, state, &mut self.executor, socket, args).await;
+                transaction::watch(self.context, session, &mut self.executor, socket, args).await;
             self.executor.count(spec, CallStatus::of(&reply));
             reply
+        } else if let Some(verb) = Verb::of(spec) {
+            let error = self.subscription_command(socket, pipeline, verb, args).await?;
+            self.executor.count(spec, error.as_ref().map_or(CallStatus::Done, CallStatus::of));
+            let Some(error) = error else { return Ok(Flow::Continue) };
+            error
         } else if classify::is_session_call(spec, args) {
             return self.session_command(socket, pipeline, spec, args, is_silent).await;
         } else {
@@ -202,8 +209,11 @@ impl<'a> Dispatcher<'a> {
         if self.executor.will_wait_for_leader() {
             self.execute(socket, pipeline).await?;
         }
-        if let Some(error) = self.executor.leadership_error(socket).await
-            && !(matches!(error, Error::NotLeader { .. }) && self.is_follower_read(spec, args))
+        let refusal = self.executor.leadership_error(socket).await;
+        let is_follower = matches!(refusal, Some(Error::NotLeader { .. }));
+        let is_forwarded = is_follower && classify::is_forwardable(spec);
+        if let Some(error) = refusal
+            && !(is_forwarded || is_follower && self.is_follower_read(spec, args))
         {
             self.executor.count(resolved, CallStatus::Rejected);
             let reply = self.executor.error_reply(&error, key.slot(pipeline.input()));
@@ -214,6 +224,13 @@ impl<'a> Dispatcher<'a> {
         if let Err(error) = spec.validate(args) {
             self.executor.count(resolved, CallStatus::Failed);
             self.queue_reply(pipeline, error, is_silent);
+            return Ok(Flow::Continue);
+        }
+        if (spec.is_scripting() || spec.required_level(args) > FeatureLevel::V1)
+            && let Some(reply) = self.reply_by_level(spec, args).await
+        {
+            self.executor.count(resolved, CallStatus::of(&reply));
+            self.queue_reply(pipeline, reply, is_silent);
             return Ok(Flow::Continue);
         }
         if let Some(timeout_ms) = spec.patience_ms(args) {
@@ -228,13 +245,15 @@ impl<'a> Dispatcher<'a> {
         }
         let spec = spec.in_effect(args);
         let is_alone = spec.is_heavy() || spec.is_alone();
-        if pipeline.has_batch() && (is_alone || !pipeline.can_add(spec, args, &shared.options)) {
+        let is_apart = is_alone || pipeline.is_forwarded() != is_forwarded;
+        if pipeline.has_batch() && (is_apart || !pipeline.can_add(spec, args, &shared.options)) {
             self.execute(socket, pipeline).await?;
         }
         // Not earlier: the previous batch could invalidate the keys before this command reads them.
         if is_tracked {
             shared.tracking.track_keys(client.id, spec, args).await;
         }
+        pipeline.set_target(self.session.db, is_forwarded);
         pipeline.add_command(spec, args, Batched { spec: resolved, key, is_silent }).await;
         if is_alone {
             self.execute(socket, pipeline).await?;
@@ -250,55 +269,73 @@ impl<'a> Dispatcher<'a> {
             && spec.patience_ms(args).is_none()
     }
 
-    /// EXEC: commits the data commands as one batch, then replies to each queued command in order.
-    /// Session commands run when their reply is due, so a HELLO affects only the later replies.
     async fn exec(
         &mut self,
         socket: &mut Socket<'_>,
         exec: &'static Spec,
         is_silent: bool,
     ) -> io::Result<Flow> {
+        let Self { context, session, executor } = self;
+        let stays_open =
+            transaction::exec(*context, session, executor, socket, exec, is_silent).await?;
+        // No message may follow the end of the last subscription.
+        if !session.is_subscribed {
+            context.client.mailbox.clear();
+        }
+        socket.send_pushes(session.protocol).await?;
+        Ok(if stays_open { Flow::Continue } else { Flow::Close })
+    }
+
+    /// Runs a subscription command and returns its error, if any. CLIENT REPLY does not suppress
+    /// confirmations.
+    async fn subscription_command(
+        &mut self,
+        socket: &mut Socket<'_>,
+        pipeline: &mut Pipeline<'_>,
+        verb: Verb,
+        args: &[&[u8]],
+    ) -> io::Result<Option<Reply>> {
         let Context { shared, client } = self.context;
-        let state = &mut self.session.transaction;
-        let committed =
-            transaction::commit(self.context, state, &mut self.executor, socket, exec).await;
-        let (queue, mut replies) = match committed {
-            Ok(committed) => committed,
-            Err(reply) => return self.send_reply(socket, reply, is_silent).await,
-        };
-        if !is_silent {
-            socket.begin_array(queue.len());
+        if pipeline.has_batch() {
+            self.execute(socket, pipeline).await?;
         }
-        let mut flow = Flow::Continue;
-        self.session.in_exec = Some(queue.len());
-        for queued in queue.iter() {
-            socket.maybe_yield(REQUEST_COST_BYTES).await;
-            let (spec, args) = (queued.spec, queued.args);
-            let reply = if classify::is_session_call(spec, &args) {
-                let outcome = commands::run(&mut self.session, shared, client, spec, &args).await;
-                let reply = match outcome {
-                    Outcome::Reply(reply) | Outcome::Always(reply) => reply,
-                    // Redis omits the element, which breaks the framing of the array.
-                    Outcome::NoReply => Reply::Null,
-                    Outcome::Close(reply) => {
-                        flow = Flow::Close;
-                        reply
-                    }
-                };
-                socket.maybe_yield(reply.bytes()).await;
-                reply
-            } else {
-                replies.next().unwrap_or(Reply::Null)
+        if let Err(error) = verb.prepare(self.context, &mut self.executor, args).await {
+            return Ok(Some(error));
+        }
+        for name in verb.names(self.context, args) {
+            let confirmation = match verb.apply(self.context, &mut self.session, name) {
+                Ok(confirmation) => confirmation,
+                Err(error) => return Ok(Some(error)),
             };
-            let resolved = classify::resolve(spec, &args).unwrap_or(spec);
-            self.executor.count(resolved, CallStatus::of(&reply));
-            shared.stats.note_reply(&reply);
-            socket.send(reply, self.session.protocol, is_silent).await?;
+            // A subscription's messages go between its two confirmations.
+            let after = client.mailbox.end().filter(|_| !verb.subscribes);
+            pipeline.add_confirmation(&confirmation, after);
+            if pipeline.local_bytes() >= shared.options.max_output_bytes {
+                self.execute(socket, pipeline).await?;
+            }
+            socket.maybe_yield(confirmation.len() + REQUEST_COST_BYTES).await;
         }
-        self.session.in_exec = None;
-        self.session.caching.end_transaction();
-        socket.append_pushes(self.session.protocol);
-        Ok(flow)
+        Ok(None)
+    }
+
+    /// Refuses a call that needs a higher feature level. The store would refuse its whole batch.
+    async fn check_level(&mut self, spec: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
+        let required = match classify::selected_database(spec, args) {
+            Some(db) if db != DbIndex::ZERO => FeatureLevel::V3,
+            _ => spec.required_level(args),
+        };
+        if required == FeatureLevel::V1 {
+            return Ok(());
+        }
+        self.executor.level_error(required).await.map_or(Ok(()), Err)
+    }
+
+    /// Returns the reply to a data command if the feature level alone decides it.
+    async fn reply_by_level(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Option<Reply> {
+        match scripting::without_libraries(classify::resolve(spec, args)?, args) {
+            Some(reply) => self.executor.level_error(FeatureLevel::V3).await.and(Some(reply)),
+            None => self.check_level(spec, args).await.err(),
+        }
     }
 
     /// Adds a reply behind those that the pipeline is still waiting for.
@@ -318,7 +355,7 @@ impl<'a> Dispatcher<'a> {
     ) -> io::Result<Flow> {
         self.context.shared.stats.note_reply(&reply);
         socket.send(reply, self.session.protocol, is_silent).await?;
-        socket.append_pushes(self.session.protocol);
+        socket.send_pushes(self.session.protocol).await?;
         Ok(Flow::Continue)
     }
 }

@@ -3,12 +3,13 @@
 //! An election, and the start-up of most nodes, takes a fraction of a second. Only some client
 //! libraries retry after CLUSTERDOWN or LOADING, but all cluster clients follow MOVED. So a command
 //! that arrives while there is no leader waits briefly for one. If that wait times out, later
-//! commands in the same term fail immediately.
+//! commands in the same term fail immediately. In forward mode the store waits for elections
+//! itself, and only start-up is awaited here.
 
 use std::sync::Arc;
 
-use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Batch, Spec};
+use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::Term;
 use tokio::sync::watch;
@@ -17,8 +18,10 @@ use tokio::time::timeout;
 use super::context::Context;
 use super::socket::Socket;
 use crate::cluster::Cluster;
+use crate::resp::commands::classify;
 use crate::resp::errors;
 use crate::resp::shared::stats::{CallCounter, CallStatus};
+use crate::resp::shared::{Shared, barrier};
 
 /// One connection's access to the store.
 pub(super) struct Executor<'a> {
@@ -29,6 +32,8 @@ pub(super) struct Executor<'a> {
     cluster: Arc<Cluster>,
     /// The term in which a wait for a leader timed out.
     timed_out_term: Option<Term>,
+    /// The result of a read barrier that still covers the requests being dispatched.
+    barrier: Option<Result<(), Error>>,
 }
 
 impl<'a> Executor<'a> {
@@ -36,12 +41,43 @@ impl<'a> Executor<'a> {
         let cluster_updates = context.shared.kv.cluster();
         let cluster = Arc::clone(&cluster_updates.borrow());
         let calls = CallCounter::of(&context.shared.stats);
-        Self { context, calls, cluster_updates, cluster, timed_out_term: None }
+        Self { context, calls, cluster_updates, cluster, timed_out_term: None, barrier: None }
     }
 
     /// Counts a call for `INFO commandstats`.
     pub(super) fn count(&mut self, spec: &'static Spec, status: CallStatus) {
         self.calls.note(spec, status);
+    }
+
+    /// Waits until this node has applied all earlier writes and delivered their messages.
+    pub(super) async fn barrier(&mut self) -> Result<(), Error> {
+        if let Some(result) = &self.barrier {
+            return result.clone();
+        }
+        let Context { shared, client } = self.context;
+        let result = Box::pin(async {
+            barrier::pass(&*shared.kv, client, barrier::DEADLINE).await?;
+            let delivered = timeout(barrier::DEADLINE, shared.broker.caught_up()).await;
+            delivered.map_err(|_| Error::Unavailable(Unavailable::Busy))
+        });
+        self.barrier.insert(result.await).clone()
+    }
+
+    /// Makes the next [`Executor::barrier`] wait again. Needed after new input or a store call.
+    pub(super) fn expire_barrier(&mut self) {
+        self.barrier = None;
+    }
+
+    /// Returns the refusal for a feature that the cluster is known to lack. This node may not have
+    /// applied an upgrade yet, so that takes a read barrier. If that fails, the store decides.
+    pub(super) async fn level_error(&mut self, required: FeatureLevel) -> Option<Reply> {
+        let kv = &self.context.shared.kv;
+        if kv.feature_level() >= required {
+            return None;
+        }
+        self.barrier().await.ok()?;
+        self.refresh_cluster();
+        kv.feature_level().require(required).err()
     }
 
     /// Executes a non-empty batch.
@@ -55,10 +91,14 @@ impl<'a> Executor<'a> {
         self.refresh_cluster();
         self.leadership_error(socket).await;
         batch.set_origin(client.id);
+        self.expire_barrier();
+        if shared.broker.is_congested() && batch.has_writes() {
+            Box::pin(shared.broker.throttle()).await;
+        }
         shared.stats.batches.add(1);
         let result = tokio::select! {
             biased;
-            () = shared.pause.wait(batch.has_writes()) => {
+            () = shared.pause.wait(|| classify::may_write(&batch)) => {
                 shared.kv.execute_for(client.global_id, batch).await
             }
             // A paused batch has not started, so it is safe to reject.
@@ -87,7 +127,7 @@ impl<'a> Executor<'a> {
 
     /// Returns the reply for a store error. `slot` is that of the command's first key.
     pub(super) fn error_reply(&self, error: &Error, slot: u16) -> Reply {
-        errors::reply(error, &self.cluster, slot)
+        self.context.shared.error_reply(error, &self.cluster, slot)
     }
 
     pub(super) fn refresh_cluster(&mut self) {
@@ -104,7 +144,7 @@ impl<'a> Executor<'a> {
         // A start-up that has already outlasted the timeout may take much longer still.
         let is_slow_start =
             self.cluster.loading && shared.started.elapsed() > shared.options.leader_patience;
-        is_transient(errors::refusal(&self.cluster).as_ref())
+        is_transient(refusal(shared, &self.cluster).as_ref())
             && self.timed_out_term != Some(self.cluster.term)
             && !is_slow_start
     }
@@ -115,7 +155,7 @@ impl<'a> Executor<'a> {
         if self.will_wait_for_leader() {
             self.wait_for_leader(socket).await;
         }
-        let error = errors::refusal(&self.cluster);
+        let error = refusal(self.context.shared, &self.cluster);
         self.timed_out_term = is_transient(error.as_ref()).then_some(self.cluster.term);
         error
     }
@@ -145,7 +185,7 @@ impl<'a> Executor<'a> {
         // A write error recurs at the next write.
         let _ = socket.flush().await;
         let mut updates = self.cluster_updates.clone();
-        let is_known = |cluster: &Arc<Cluster>| !is_transient(errors::refusal(cluster).as_ref());
+        let is_known = |cluster: &Arc<Cluster>| !is_transient(refusal(shared, cluster).as_ref());
         let known = async { updates.wait_for(is_known).await.is_ok() };
         let elected = timeout(shared.options.leader_patience, known);
         tokio::pin!(elected);
@@ -164,6 +204,11 @@ impl<'a> Executor<'a> {
         }
         self.cluster.clone_from(&self.cluster_updates.borrow_and_update());
     }
+}
+
+/// Returns why this node would not take a write. A standalone node takes them once it has loaded.
+fn refusal(shared: &Shared, cluster: &Cluster) -> Option<Error> {
+    errors::refusal(cluster).filter(|_| cluster.loading || !shared.is_standalone())
 }
 
 /// Returns whether an error usually clears within a moment.

@@ -9,8 +9,9 @@
 //! | Module | Job |
 //! |---|---|
 //! | `dispatch` | Owns the session, and decides where each command runs |
-//! | `request`, `scripts` | Check a parsed request, and translate known lock scripts |
+//! | `request` | Checks a parsed request |
 //! | `pipeline`, `transaction`, `blocking` | The three ways to run data commands |
+//! | `subscription` | SUBSCRIBE and its relatives |
 //! | `executor` | Submits batches to the store, and waits out elections |
 //! | `socket` | Buffered I/O and its memory limit; knows no command |
 
@@ -20,12 +21,13 @@ mod dispatch;
 mod executor;
 mod pipeline;
 mod request;
-mod scripts;
 pub(super) mod socket;
+mod subscription;
 mod transaction;
 
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 
 use context::Context;
 use dispatch::{Dispatcher, Flow};
@@ -54,7 +56,7 @@ pub(super) struct Connection<'a> {
 impl<'a> Connection<'a> {
     pub(super) fn new(
         shared: &'a Shared,
-        client: &'a Client,
+        client: &'a Arc<Client>,
         reader: Reader,
         writer: Writer,
     ) -> Self {

@@ -12,8 +12,8 @@ use std::io;
 use std::ops::Range;
 
 use bytes::BytesMut;
-use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Batch, Spec};
+use raftkv_storage::keyspace::{DbIndex, Reply};
 
 use super::context::Context;
 use super::executor::Executor;
@@ -33,6 +33,8 @@ pub(super) struct Pipeline<'a> {
     batch: Batch,
     order: Vec<ReplySource>,
     local: BytesMut,
+    /// Whether a reply confirms a change of subscriptions, which the peers must learn first.
+    has_confirmations: bool,
 }
 
 #[derive(Debug)]
@@ -41,6 +43,8 @@ enum ReplySource {
     Local(usize),
     /// The next reply of the batch.
     Store(Batched),
+    /// The pub/sub messages before this position of the mailbox.
+    Messages(u64),
 }
 
 /// The details of a batched command that are needed to reply to it.
@@ -74,7 +78,13 @@ impl Key {
 
 impl<'a> Pipeline<'a> {
     pub(super) fn new(input: &'a [u8]) -> Self {
-        Self { input, batch: Batch::default(), order: Vec::new(), local: BytesMut::new() }
+        Self {
+            input,
+            batch: Batch::default(),
+            order: Vec::new(),
+            local: BytesMut::new(),
+            has_confirmations: false,
+        }
     }
 
     pub(super) fn input(&self) -> &'a [u8] {
@@ -103,6 +113,19 @@ impl<'a> Pipeline<'a> {
         !is_full && !conflicts
     }
 
+    /// Returns whether a follower in redirect mode forwards the batch.
+    pub(super) fn is_forwarded(&self) -> bool {
+        self.batch.is_forwardable()
+    }
+
+    /// Sets where the next command runs.
+    pub(super) fn set_target(&mut self, db: DbIndex, is_forwarded: bool) {
+        self.batch.select(db);
+        if is_forwarded {
+            self.batch.set_forwardable();
+        }
+    }
+
     /// Adds a data command to the batch.
     pub(super) async fn add_command(
         &mut self,
@@ -118,7 +141,19 @@ impl<'a> Pipeline<'a> {
     pub(super) fn add_reply(&mut self, reply: Reply, protocol: Protocol) {
         let start = self.local.len();
         encode::encode(reply, protocol, &mut self.local);
-        let length = self.local.len() - start;
+        self.note_local(self.local.len() - start);
+    }
+
+    /// Adds the confirmation of a change of subscriptions, preceded by the messages before the
+    /// mailbox position `after`.
+    pub(super) fn add_confirmation(&mut self, encoded: &[u8], after: Option<u64>) {
+        self.has_confirmations = true;
+        self.order.extend(after.map(ReplySource::Messages));
+        self.local.extend_from_slice(encoded);
+        self.note_local(encoded.len());
+    }
+
+    fn note_local(&mut self, length: usize) {
         match self.order.last_mut() {
             Some(ReplySource::Local(before)) => *before += length,
             _ => self.order.push(ReplySource::Local(length)),
@@ -133,12 +168,19 @@ impl<'a> Pipeline<'a> {
         executor: &mut Executor<'_>,
         socket: &mut Socket<'_>,
     ) -> io::Result<()> {
+        if std::mem::take(&mut self.has_confirmations) {
+            Box::pin(context.shared.directory.synced()).await;
+        }
         let mut remaining = Some(std::mem::take(&mut self.batch));
         let (mut replies, mut error) = (Replies::default(), None);
         let mut offset = 0;
         for source in self.order.drain(..) {
             let Batched { spec, key, is_silent } = match source {
                 ReplySource::Store(batched) => batched,
+                ReplySource::Messages(end) => {
+                    socket.send_messages(end, session.protocol).await?;
+                    continue;
+                }
                 ReplySource::Local(length) => {
                     socket.send_encoded(&self.local[offset..offset + length]).await?;
                     offset += length;
@@ -173,7 +215,7 @@ impl<'a> Pipeline<'a> {
             "every batched command must have been replied to"
         );
         self.local.clear();
-        socket.append_pushes(session.protocol);
+        socket.send_pushes(session.protocol).await?;
         Ok(())
     }
 }

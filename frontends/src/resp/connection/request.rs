@@ -1,5 +1,5 @@
-//! Parsed requests, and the checks that need only their arguments: size limits and cross-protocol
-//! attacks.
+//! Parsed requests, and the checks before dispatch: arity, size limits, connection state and
+//! cross-protocol attacks.
 
 use std::ops::Range;
 
@@ -7,9 +7,12 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Flags, Spec};
 
 use super::pipeline::Key;
+use super::subscription::Verb;
 use crate::resp::commands::classify;
 use crate::resp::errors;
 use crate::resp::options::Options;
+use crate::resp::session::Session;
+use crate::resp::shared::Shared;
 
 /// The most arguments of a blocking or connection command, including its name. Unlike those of data
 /// commands, they are processed on the event loop in one step.
@@ -40,8 +43,32 @@ impl Call<'_> {
     }
 }
 
+/// Rejects a call that is malformed, or not allowed in subscribed mode or beside a busy script.
+pub(super) fn check(
+    shared: &Shared,
+    session: &Session,
+    spec: &'static Spec,
+    args: &[&[u8]],
+) -> Result<(), Reply> {
+    classify::check_arity(spec, args)?;
+    check_limits(spec, args, &shared.options)?;
+    let resolved = || classify::resolve(spec, args).unwrap_or(spec);
+    if session.is_in_subscribed_mode()
+        && Verb::of(spec).is_none()
+        && !matches!(spec.name, "ping" | "quit" | "reset")
+    {
+        return Err(Reply::error(format!(
+            "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET \
+             are allowed in this context",
+            resolved().name
+        )));
+    }
+    let busy = shared.scripts.busy_error();
+    busy.filter(|_| !resolved().flags.contains(Flags::ALLOW_BUSY)).map_or(Ok(()), Err)
+}
+
 /// Checks the limits that depend on the command: key length and argument count.
-pub(super) fn check_limits(spec: &Spec, args: &[&[u8]], options: &Options) -> Result<(), Reply> {
+fn check_limits(spec: &Spec, args: &[&[u8]], options: &Options) -> Result<(), Reply> {
     if args.len() >= CONTROL_ARGS_MAX
         && (spec.flags.contains(Flags::BLOCKING)
             || classify::is_session_call(spec, args) && spec.keys(args).next().is_none())

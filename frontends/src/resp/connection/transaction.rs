@@ -1,23 +1,28 @@
 //! WATCH and EXEC: the two transaction commands that need the store.
 
+use std::io;
+
 use raftkv_storage::keyspace::command::{Batch, Pieces, Spec};
 use raftkv_storage::keyspace::memory::TRANSACTION_OUT_OF_MEMORY;
-use raftkv_storage::keyspace::{Reply, watch};
+use raftkv_storage::keyspace::{DbIndex, Reply, watch};
 
 use super::context::Context;
 use super::executor::Executor;
 use super::socket::{REQUEST_COST_BYTES, Socket};
+use super::subscription::{Tentative, Verb};
 use crate::large::{self, Replies};
-use crate::resp::commands::classify;
+use crate::resp::commands::outcome::Outcome;
+use crate::resp::commands::{self, classify};
 use crate::resp::errors;
+use crate::resp::session::Session;
 use crate::resp::session::command_queue::CommandQueue;
-use crate::resp::session::transaction::{Transaction, Watched};
+use crate::resp::session::transaction::Watched;
 use crate::resp::shared::stats::CallStatus;
 
 /// WATCH: records the current version of each key, with a linearizable read.
 pub(super) async fn watch(
     context: Context<'_>,
-    transaction: &mut Transaction,
+    Session { transaction, db, .. }: &mut Session,
     executor: &mut Executor<'_>,
     socket: &mut Socket<'_>,
     keys: &[&[u8]],
@@ -29,52 +34,139 @@ pub(super) async fn watch(
         return error;
     }
     let slot = keys.first().map_or(errors::NO_KEY_SLOT, |key| errors::slot(key));
-    let replies = match executor.submit(socket, watch::see(keys)).await {
+    let replies = match executor.submit(socket, watch::see(keys).in_database(*db)).await {
         Ok(replies) => replies,
         Err(error) => return executor.error_reply(&error, slot),
     };
-    let Some(Reply::Array(versions)) = replies.into_iter().next() else {
-        return Reply::error("ERR WATCH could not read the versions of the keys");
+    let versions = match replies.into_iter().next() {
+        Some(Reply::Array(versions)) => versions,
+        Some(error @ Reply::Error(_)) => return error,
+        _ => return Reply::error("ERR WATCH could not read the versions of the keys"),
     };
     for (key, version) in keys.iter().zip(versions) {
         if let Reply::Bulk(version) = version {
-            transaction.watch(key, version);
+            transaction.watch(*db, key, version);
         }
         socket.maybe_yield(key.len() + REQUEST_COST_BYTES).await;
     }
     Reply::Ok
 }
 
+/// EXEC: commits the data commands, then replies to each queued command in order. Session commands
+/// run when their reply is due, so a HELLO affects only the later replies.
+///
+/// The pipeline must be empty. Returns whether the connection stays open.
+pub(super) async fn exec(
+    context: Context<'_>,
+    session: &mut Session,
+    executor: &mut Executor<'_>,
+    socket: &mut Socket<'_>,
+    exec: &'static Spec,
+    is_silent: bool,
+) -> io::Result<bool> {
+    let Context { shared, client } = context;
+    let mut subscriptions = Tentative::default();
+    let committed = commit(context, session, executor, socket, &mut subscriptions).await;
+    let (queue, mut replies) = match committed {
+        Ok(committed) => committed,
+        Err((reply, status)) => {
+            subscriptions.cancel(context).await;
+            executor.count(exec, status);
+            shared.stats.note_reply(&reply);
+            return socket.send(reply, session.protocol, is_silent).await.map(|()| true);
+        }
+    };
+    executor.count(exec, CallStatus::Done);
+    if !is_silent {
+        socket.begin_array(queue.len());
+    }
+    let (mut stays_open, mut has_confirmations) = (true, false);
+    session.in_exec = Some(queue.len());
+    for queued in queue.iter() {
+        socket.maybe_yield(REQUEST_COST_BYTES).await;
+        let (spec, args) = (queued.spec, queued.args);
+        let reply = if let Some(verb) = Verb::of(spec) {
+            has_confirmations = true;
+            confirm(context, session, socket, verb, &args).await?
+        } else if classify::is_session_call(spec, &args) {
+            let outcome = commands::run(session, shared, client, spec, &args).await;
+            stays_open &= !matches!(outcome, Outcome::Close(_));
+            let reply = outcome.into_element();
+            socket.maybe_yield(reply.bytes()).await;
+            Some(reply)
+        } else {
+            Some(replies.next().unwrap_or(Reply::Null))
+        };
+        let resolved = classify::resolve(spec, &args).unwrap_or(spec);
+        executor.count(resolved, reply.as_ref().map_or(CallStatus::Done, CallStatus::of));
+        let Some(reply) = reply else { continue };
+        shared.stats.note_reply(&reply);
+        socket.send(reply, session.protocol, is_silent).await?;
+    }
+    session.in_exec = None;
+    session.caching.end_transaction();
+    if has_confirmations {
+        shared.directory.synced().await;
+    }
+    Ok(stays_open)
+}
+
+/// Runs a queued subscription command and returns its error, if any. As in Redis, each name is
+/// confirmed, although EXEC's array counts one element for the command.
+async fn confirm(
+    context: Context<'_>,
+    session: &mut Session,
+    socket: &mut Socket<'_>,
+    verb: Verb,
+    args: &[&[u8]],
+) -> io::Result<Option<Reply>> {
+    if let Err(error) = verb.check_queued(args) {
+        return Ok(Some(error));
+    }
+    for name in verb.names(context, args) {
+        match verb.apply(context, session, name) {
+            Ok(confirmation) => socket.send_encoded(&confirmation).await?,
+            Err(error) => return Ok(Some(error)),
+        }
+        socket.maybe_yield(REQUEST_COST_BYTES).await;
+    }
+    Ok(None)
+}
+
 /// Ends a transaction and executes its data commands as one batch, and so as one log entry.
 ///
 /// Returns the queued commands with the replies of the data commands among them. If the transaction
 /// aborts or fails, returns EXEC's whole reply as the error.
-pub(super) async fn commit(
+async fn commit(
     context: Context<'_>,
-    transaction: &mut Transaction,
+    session: &mut Session,
     executor: &mut Executor<'_>,
     socket: &mut Socket<'_>,
-    exec: &'static Spec,
-) -> Result<(CommandQueue, Replies), Reply> {
-    let ended = transaction.end();
-    socket.set_transaction_bytes(transaction.bytes());
-    let (queue, watched) = ended.inspect_err(|_| executor.count(exec, CallStatus::Failed))?;
-    let (batch, slot) = build_batch(context, &queue, &watched).await;
+    subscriptions: &mut Tentative,
+) -> Result<(CommandQueue, Replies), (Reply, CallStatus)> {
+    let ended = session.transaction.end();
+    socket.set_transaction_bytes(session.transaction.bytes());
+    let (queue, watched) = ended.map_err(|error| (error, CallStatus::Failed))?;
+    let started = subscriptions.start(context, executor, socket, &queue).await;
+    started.map_err(|error| (error, CallStatus::Rejected))?;
+    let (batch, slot) = build_batch(context, session.db, &queue, &watched).await;
     let mut replies = Vec::new();
     if !batch.is_empty() {
-        replies = executor.submit(socket, batch).await.map_err(|error| {
-            executor.count(exec, CallStatus::of_error(&error));
-            executor.error_reply(&error, slot)
-        })?;
+        let result = executor.submit(socket, batch).await;
+        replies = result
+            .map_err(|error| (executor.error_reply(&error, slot), CallStatus::of_error(&error)))?;
     }
     if replies.last() == Some(&TRANSACTION_OUT_OF_MEMORY) {
-        executor.count(exec, CallStatus::Failed);
-        return Err(TRANSACTION_OUT_OF_MEMORY);
+        return Err((TRANSACTION_OUT_OF_MEMORY, CallStatus::Failed));
     }
-    executor.count(exec, CallStatus::Done);
     let mut replies = Replies::from(replies);
-    if !watched.is_empty() && replies.next() != Some(Reply::Ok) {
-        return Err(Reply::NullArray);
+    for _ in watched.keys() {
+        match replies.next() {
+            Some(Reply::Ok) => {}
+            // A null would tell the client that nothing ran, which an error does not prove.
+            Some(error @ Reply::Error(_)) => return Err((error, CallStatus::Failed)),
+            _ => return Err((Reply::NullArray, CallStatus::Done)),
+        }
     }
     Ok((queue, replies))
 }
@@ -82,17 +174,21 @@ pub(super) async fn commit(
 /// Returns the atomic batch of a transaction, and the slot of its first key.
 async fn build_batch(
     Context { shared, client }: Context<'_>,
+    db: DbIndex,
     queue: &CommandQueue,
     watched: &Watched,
 ) -> (Batch, u16) {
     let mut batch = Batch::new();
     batch.set_atomic();
-    let mut slot = watched.first().map(|(key, _)| errors::slot(key));
-    if !watched.is_empty() {
+    let mut slot = watched.values().flatten().next().map(|(key, _)| errors::slot(key));
+    for (db, keys) in watched {
+        batch.select(*db);
         let expected: Vec<&[u8]> =
-            watched.iter().flat_map(|(key, version)| [&key[..], &version[..]]).collect();
+            keys.iter().flat_map(|(key, version)| [&key[..], &version[..]]).collect();
         watch::guard(&mut batch, &expected);
     }
+    batch.select(db);
+    let mut is_forwardable = watched.is_empty();
     let (mut copied, mut remaining) = (0, queue.bytes());
     for queued in queue.iter() {
         let args = queued.args;
@@ -105,13 +201,20 @@ async fn build_batch(
             tokio::task::yield_now().await;
         }
         if classify::is_session_call(queued.spec, &args) {
+            if let Some(db) = classify::selected_database(queued.spec, &args) {
+                batch.select(db);
+            }
             continue;
         }
+        is_forwardable &= classify::is_forwardable(queued.spec);
         slot = slot.or_else(|| first_slot(queued.spec, &args));
         if queued.is_tracked {
             shared.tracking.track_keys(client.id, queued.spec, &args).await;
         }
         large::push(batch.push_in_pieces(queued.spec.in_effect(&args), &args)).await;
+    }
+    if is_forwardable {
+        batch.set_forwardable();
     }
     (batch, slot.unwrap_or(errors::NO_KEY_SLOT))
 }

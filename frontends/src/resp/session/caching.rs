@@ -68,6 +68,8 @@ impl Caching {
             Rule::OptIn => has_override,
             Rule::OptOut => !has_override,
         };
-        is_wanted && spec.is_some_and(|spec| !spec.is_write() && !spec.is_session())
+        // A script may read any of its declared keys.
+        let may_read = |spec: &Spec| spec.is_scripting() || !spec.is_write() && !spec.is_session();
+        is_wanted && spec.is_some_and(may_read)
     }
 }

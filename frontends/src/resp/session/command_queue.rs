@@ -66,6 +66,10 @@ impl CommandQueue {
         }
     }
 
+    pub(crate) fn specs(&self) -> impl Iterator<Item = &'static Spec> {
+        self.headers.iter().map(|header| header.spec)
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = Queued<'_>> + Send {
         let (mut lengths, mut rest) = (self.lengths.iter(), &self.data[..]);
         self.headers.iter().map(move |header| {

@@ -1,22 +1,21 @@
 //! Transaction state: the commands queued since MULTI, and the watched keys.
 //!
-//! Queueing checks only a command's name, arity and size, and does not involve the cluster. So
-//! MULTI, queued commands and DISCARD work without a leader. An EXEC that is rejected for lack of
-//! one has no effect.
+//! Queueing checks only a command's name, arity, size and feature level. So MULTI, queued commands
+//! and DISCARD work without a leader. An EXEC that is rejected for lack of one has no effect.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 use bytes::Bytes;
-use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
+use raftkv_storage::keyspace::{DbIndex, Reply};
 
 use super::command_queue::CommandQueue;
 
 /// Memory per watched key, in addition to its bytes.
 const WATCH_COST_BYTES: usize = 192;
 
-/// Watched keys, each with its WATCH version.
-pub(crate) type Watched = Vec<(Bytes, Bytes)>;
+/// The watched keys of each database, each with its WATCH version.
+pub(crate) type Watched = BTreeMap<DbIndex, Vec<(Bytes, Bytes)>>;
 
 /// The state of a connection between WATCH or MULTI and EXEC.
 #[derive(Debug, Default)]
@@ -27,7 +26,7 @@ pub(crate) struct Transaction {
     has_failed: bool,
     watched: Watched,
     /// The keys of `watched`, to find duplicates.
-    watched_keys: HashSet<Bytes>,
+    watched_keys: HashSet<(DbIndex, Bytes)>,
     watched_bytes: usize,
 }
 
@@ -39,7 +38,7 @@ impl Transaction {
 
     /// Returns how many keys are watched.
     pub(crate) fn watched(&self) -> usize {
-        self.watched.len()
+        self.watched_keys.len()
     }
 
     /// Returns how many bytes all that takes.
@@ -132,16 +131,16 @@ impl Transaction {
         Err(Reply::error(format!(
             "ERR more than {} keys are watched: the limit is {max_bytes} bytes (grows with \
              --max-value-bytes)",
-            self.watched.len() + fitting
+            self.watched() + fitting
         )))
     }
 
     /// Watches a key. A key that is already watched keeps its first version.
-    pub(crate) fn watch(&mut self, key: &[u8], version: Bytes) {
+    pub(crate) fn watch(&mut self, db: DbIndex, key: &[u8], version: Bytes) {
         let key = Bytes::copy_from_slice(key);
-        if self.watched_keys.insert(key.clone()) {
+        if self.watched_keys.insert((db, key.clone())) {
             self.watched_bytes += key.len() + WATCH_COST_BYTES;
-            self.watched.push((key, version));
+            self.watched.entry(db).or_default().push((key, version));
         }
     }
 

@@ -1,9 +1,13 @@
 //! Server-wide state that all RESP connections share.
 
+pub(super) mod barrier;
 pub(super) mod buffer_usage;
 pub(super) mod linger;
+pub(super) mod mailbox;
+mod notifier;
 pub(super) mod parameters;
 pub(super) mod pause;
+mod pubsub;
 pub(super) mod push;
 pub(super) mod registry;
 pub(super) mod stats;
@@ -12,26 +16,39 @@ pub(super) mod tracking;
 use std::sync::Arc;
 use std::time::Instant;
 
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::outcome::Error;
+
 use buffer_usage::BufferUsage;
 use linger::LingerLimits;
+use notifier::Notifier;
 use parameters::Parameters;
 use pause::PauseGate;
+use pubsub::Broker;
 use registry::Registry;
 use stats::Stats;
 use tracking::Tracking;
 
+use super::errors;
 use super::options::Options;
-use crate::kv::Kv;
+use crate::cluster::Cluster;
+use crate::kv::{Kv, Routing};
+use crate::script_monitor::ScriptMonitor;
+use crate::subscriptions::Directory;
 
 /// The store and the state of one RESP server. Each part does its own synchronisation.
 pub(super) struct Shared {
     pub(super) kv: Box<dyn Kv>,
+    routing: Routing,
     pub(super) options: Options,
     pub(super) stats: Stats,
     pub(super) buffer_usage: BufferUsage,
     pub(super) linger: LingerLimits,
     pub(super) clients: Arc<Registry>,
     pub(super) tracking: Arc<Tracking>,
+    pub(super) broker: Arc<Broker>,
+    pub(super) directory: Arc<Directory>,
+    pub(super) scripts: Arc<ScriptMonitor>,
     pub(super) parameters: Parameters,
     pub(super) pause: PauseGate,
     /// The port that INFO reports.
@@ -40,14 +57,19 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// Creates the state, and subscribes the tracking table to the store's key changes.
+    /// Creates the state, and registers for the store's key changes and messages.
     pub(super) fn new(kv: Box<dyn Kv>, options: Options, port: u16) -> Self {
         let clients = Arc::<Registry>::default();
         let tracking = Arc::new(Tracking::new(Arc::clone(&clients)));
-        kv.observe(Arc::<Tracking>::clone(&tracking));
-        Self {
+        let (directory, scripts) = (kv.subscriptions(), kv.script_monitor().unwrap_or_default());
+        let routing = kv.routing();
+        let shared = Self {
             kv,
-            parameters: Parameters::new(&options, port),
+            routing,
+            parameters: Parameters::new(&options, port, routing, &scripts),
+            broker: Arc::new(Broker::new(Arc::clone(&directory), &options)),
+            directory,
+            scripts,
             pause: PauseGate::default(),
             options,
             stats: Stats::default(),
@@ -57,6 +79,28 @@ impl Shared {
             tracking,
             port,
             started: Instant::now(),
-        }
+        };
+        shared.kv.observe(Arc::new(shared.notifier()));
+        shared
+    }
+
+    /// Returns whether the node presents itself as a standalone primary, as in forward mode.
+    pub(super) fn is_standalone(&self) -> bool {
+        self.routing == Routing::Forward
+    }
+
+    /// Returns the reply for a store error. A standalone node never redirects.
+    pub(super) fn error_reply(&self, error: &Error, cluster: &Cluster, slot: u16) -> Reply {
+        let is_hidden = self.is_standalone() && matches!(error, Error::NotLeader { .. });
+        errors::reply(if is_hidden { &Error::NoLeader } else { error }, cluster, slot)
+    }
+
+    /// Returns the task that must run while there are connections.
+    pub(super) fn background_task(&self) -> impl Future<Output = ()> + use<> {
+        self.notifier().run(self.kv.cluster(), self.routing)
+    }
+
+    fn notifier(&self) -> Notifier {
+        Notifier { tracking: Arc::clone(&self.tracking), broker: Arc::clone(&self.broker) }
     }
 }

@@ -6,12 +6,16 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::glob;
 use raftkv_storage::keyspace::memory::parse_size;
+use raftkv_storage::keyspace::pubsub::EventClasses;
 use raftkv_storage::keyspace::reply::TOO_MANY_STEPS;
 
+use super::mailbox::OutputLimit;
 use super::tracking::KEYS_MAX;
+use crate::kv::Routing;
 use crate::resp::codec::scanner;
 use crate::resp::errors;
 use crate::resp::options::Options;
+use crate::script_monitor::{REQUEST_TIME_LIMIT_MS, ScriptMonitor};
 
 /// A list of SAVE points is kept for CONFIG GET, so it is short.
 const SAVE_BYTES_MAX: usize = 1024;
@@ -33,22 +37,32 @@ enum Kind {
     Events,
     /// Pairs of seconds and changes.
     SavePoints,
+    /// Groups of a client class, a hard limit, a soft limit and its seconds.
+    OutputLimits,
 }
 
 pub(crate) const MAXMEMORY: &str = "maxmemory";
 pub(crate) const TRACKING: &str = "tracking-table-max-keys";
+pub(crate) const EVENTS: &str = "notify-keyspace-events";
+pub(crate) const OUTPUT_LIMIT: &str = "client-output-buffer-limit";
+pub(crate) const BUSY_THRESHOLD: &str = "busy-reply-threshold";
+pub(crate) const SCRIPT_TIME: &str = "script-time-limit";
+pub(crate) const SCRIPT_MEMORY: &str = "script-memory-limit";
+
+/// The classes of [`OUTPUT_LIMIT`] with Redis' defaults. Only the last one has an effect.
+const CLIENT_CLASSES: [(&str, OutputLimit); 3] = [
+    ("normal", OutputLimit { hard_bytes: 0, soft_bytes: 0, soft_seconds: 0 }),
+    ("slave", OutputLimit { hard_bytes: 256 << 20, soft_bytes: 64 << 20, soft_seconds: 60 }),
+    ("pubsub", OutputLimit::PUBSUB),
+];
 
 const COUNT: Kind = Kind::Integer(0, i64::MAX);
 const COUNT_32: Kind = Kind::Integer(0, i32::MAX as i64);
 const SIZE: Kind = Kind::Memory(0);
 
-/// The classes of events that `A` stands for, and then the others, in the order they are shown in.
-const EVENTS_ALL: &str = "g$lshzxetd";
-const EVENTS_APART: &str = "KEm";
-
 impl Kind {
-    /// Returns the value as CONFIG GET shows it, or what is wrong with it, in Redis' words.
-    fn check(self, value: &[u8]) -> Result<String, String> {
+    /// Returns the new value in canonical form, or Redis' text for the error.
+    fn check(self, value: &[u8], current: &str) -> Result<String, String> {
         match self {
             Self::YesNo => one_of(&["yes", "no"], value)
                 .ok_or_else(|| "argument must be 'yes' or 'no'".to_owned()),
@@ -64,9 +78,14 @@ impl Kind {
                 Some(bytes) => between(i64::try_from(bytes).ok(), least, i64::MAX),
             },
             Self::MemoryOrDefault => {
-                one_of(&["default"], value).map_or_else(|| SIZE.check(value), Ok)
+                one_of(&["default"], value).map_or_else(|| SIZE.check(value, current), Ok)
             }
-            Self::Events => events(value)
+            Self::OutputLimits => {
+                let merged = format!("{current} {}", String::from_utf8_lossy(value));
+                Ok(show_output_limits(output_limits(&merged)?))
+            }
+            Self::Events => EventClasses::parse(value)
+                .map(|classes| classes.to_string())
                 .ok_or_else(|| "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".to_owned()),
             Self::SavePoints => {
                 save_points(value).ok_or_else(|| "Invalid save parameters".to_owned())
@@ -87,21 +106,35 @@ fn between(number: Option<i64>, least: i64, most: i64) -> Result<String, String>
         .ok_or_else(|| format!("argument must be between {least} and {most} inclusive"))
 }
 
-/// Brings classes of events into the order that Redis shows. As there, `n` is lost beside `A`.
-fn events(value: &[u8]) -> Option<String> {
-    let has = |class: char| value.contains(&(class as u8));
-    let is_known = |byte: &u8| EVENTS_ALL.as_bytes().contains(byte) || b"AnKEm".contains(byte);
-    if !value.iter().all(is_known) {
-        return None;
+/// Applies a value of `client-output-buffer-limit` to the limits of [`CLIENT_CLASSES`], starting
+/// from their defaults.
+pub(crate) fn output_limits(value: &str) -> Result<[OutputLimit; 3], &'static str> {
+    let mut limits = CLIENT_CLASSES.map(|(_, default)| default);
+    let mut words = value.split_ascii_whitespace();
+    while let Some(class) = words.next() {
+        let [Some(hard), Some(soft), Some(seconds)] = std::array::from_fn(|_| words.next()) else {
+            return Err("Wrong number of arguments in buffer limit configuration.");
+        };
+        let class = if class.eq_ignore_ascii_case("replica") { "slave" } else { class };
+        let at = CLIENT_CLASSES.iter().position(|(name, _)| name.eq_ignore_ascii_case(class));
+        let at = at.ok_or("Invalid client class specified in buffer limit configuration.")?;
+        let (Some(hard_bytes), Some(soft_bytes), Ok(soft_seconds)) =
+            (parse_size(hard.as_bytes()), parse_size(soft.as_bytes()), seconds.parse())
+        else {
+            return Err(
+                "Error in hard, soft or soft_seconds setting in buffer limit configuration.",
+            );
+        };
+        limits[at] = OutputLimit { hard_bytes, soft_bytes, soft_seconds };
     }
-    let mut shown = String::new();
-    if has('A') || EVENTS_ALL.chars().all(has) {
-        shown.push('A');
-    } else {
-        shown.extend(EVENTS_ALL.chars().chain(['n']).filter(|class| has(*class)));
-    }
-    shown.extend(EVENTS_APART.chars().filter(|class| has(*class)));
-    Some(shown)
+    Ok(limits)
+}
+
+fn show_output_limits(limits: [OutputLimit; 3]) -> String {
+    let classes = CLIENT_CLASSES.iter().zip(limits).map(|((name, _), limit)| {
+        format!("{name} {} {} {}", limit.hard_bytes, limit.soft_bytes, limit.soft_seconds)
+    });
+    classes.collect::<Vec<_>>().join(" ")
 }
 
 fn save_points(value: &[u8]) -> Option<String> {
@@ -116,9 +149,10 @@ fn save_points(value: &[u8]) -> Option<String> {
     is_valid.then(|| words.join(" "))
 }
 
-/// Settable parameters and their defaults. Except for [`TRACKING`], they are only recorded.
+/// Settable parameters and their defaults. Those without a named constant are only recorded.
 const SETTABLE: &[(&str, &str, Kind)] = &[
-    ("busy-reply-threshold", "5000", COUNT),
+    (BUSY_THRESHOLD, "", COUNT),
+    (OUTPUT_LIMIT, "", Kind::OutputLimits),
     ("client-query-buffer-limit", "16777216", Kind::Memory(1 << 20)),
     ("hash-max-listpack-entries", "512", COUNT),
     ("hash-max-listpack-value", "64", SIZE),
@@ -127,10 +161,12 @@ const SETTABLE: &[(&str, &str, Kind)] = &[
     ("latency-tracking", "no", Kind::YesNo),
     ("list-compress-depth", "0", COUNT_32),
     ("list-max-listpack-size", "-2", Kind::Integer(i32::MIN as i64, i32::MAX as i64)),
-    ("notify-keyspace-events", "", Kind::Events),
+    (EVENTS, "", Kind::Events),
     ("proto-max-bulk-len", "8388608", Kind::Memory(1 << 20)),
     ("sanitize-dump-payload", "no", Kind::OneOf(&["no", "yes", "clients"])),
     ("save", "", Kind::SavePoints),
+    (SCRIPT_MEMORY, "", Kind::Memory(1 << 20)),
+    (SCRIPT_TIME, "", Kind::Integer(1, REQUEST_TIME_LIMIT_MS as i64)),
     ("set-max-intset-entries", "512", COUNT),
     ("set-max-listpack-entries", "128", COUNT),
     ("set-max-listpack-value", "64", SIZE),
@@ -148,8 +184,8 @@ const SETTABLE: &[(&str, &str, Kind)] = &[
 const FIXED: &[(&str, &str)] = &[
     ("appendfsync", "always"),
     ("appendonly", "yes"),
-    ("cluster-enabled", "yes"),
-    ("databases", "1"),
+    ("cluster-enabled", ""),
+    ("databases", "16"),
     (MAXMEMORY, "0"),
     ("maxmemory-policy", "noeviction"),
     ("replica-read-only", "yes"),
@@ -161,7 +197,7 @@ const ALIASES: &[(&str, &str)] = &[
     ("hash-max-ziplist-entries", "hash-max-listpack-entries"),
     ("hash-max-ziplist-value", "hash-max-listpack-value"),
     ("list-max-ziplist-size", "list-max-listpack-size"),
-    ("lua-time-limit", "busy-reply-threshold"),
+    ("lua-time-limit", BUSY_THRESHOLD),
     ("slave-read-only", "replica-read-only"),
     ("zset-max-ziplist-entries", "zset-max-listpack-entries"),
     ("zset-max-ziplist-value", "zset-max-listpack-value"),
@@ -181,7 +217,12 @@ struct Parameter {
 }
 
 impl Parameters {
-    pub(crate) fn new(options: &Options, port: u16) -> Self {
+    pub(crate) fn new(
+        options: &Options,
+        port: u16,
+        routing: Routing,
+        scripts: &ScriptMonitor,
+    ) -> Self {
         let settable = |(name, value, kind): &(&'static str, &str, Kind)| {
             (*name, Parameter { value: (*value).to_owned(), kind: Some(*kind) })
         };
@@ -196,6 +237,11 @@ impl Parameters {
             ("client-query-buffer-limit", options.max_request_bytes.to_string()),
             ("proto-max-bulk-len", options.max_bulk_bytes.to_string()),
             (TRACKING, KEYS_MAX.to_string()),
+            ("cluster-enabled", if routing == Routing::Forward { "no" } else { "yes" }.to_owned()),
+            (OUTPUT_LIMIT, show_output_limits(CLIENT_CLASSES.map(|(_, default)| default))),
+            (BUSY_THRESHOLD, scripts.busy_threshold_ms().to_string()),
+            (SCRIPT_TIME, scripts.time_limit_ms().to_string()),
+            (SCRIPT_MEMORY, scripts.memory_limit_bytes().to_string()),
         ];
         for (name, value) in defaults {
             all.entry(name).and_modify(|parameter| parameter.value = value);
@@ -255,7 +301,7 @@ impl Parameters {
         }
         let mut changes = Vec::with_capacity(wanted.len());
         for (name, kind, value) in wanted {
-            match kind.map(|kind| kind.check(value)) {
+            match kind.map(|kind| kind.check(value, &all[name].value)) {
                 Some(Ok(value)) => changes.push((name, value)),
                 Some(Err(why)) => return failed(name.as_bytes(), &why),
                 None => {}
@@ -268,11 +314,15 @@ impl Parameters {
     /// that concurrent changes take effect in the order in which they are stored.
     pub(crate) fn store(&self, changes: Vec<(&'static str, String)>, apply: impl Fn(&str, &str)) {
         let mut all = self.lock();
-        for (name, value) in changes {
+        for (name, mut value) in changes {
+            let name = ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, of)| of);
             apply(name, &value);
-            let is_same = |(alias, of): &&(&str, &str)| *alias == name || *of == name;
-            let names = ALIASES.iter().filter(is_same).flat_map(|(alias, of)| [*alias, *of]);
-            for name in names.chain([name]) {
+            // Redis does not show `n` beside `A`.
+            if name == EVENTS && value.starts_with('A') {
+                value.retain(|class| class != 'n');
+            }
+            let aliases = ALIASES.iter().filter(|(_, of)| *of == name).map(|(alias, _)| *alias);
+            for name in aliases.chain([name]) {
                 if let Some(parameter) = all.get_mut(name) {
                     parameter.value.clone_from(&value);
                 }

@@ -29,11 +29,15 @@ impl Default for PauseGate {
 }
 
 impl PauseGate {
-    /// Waits until a batch may be carried out.
-    pub(crate) async fn wait(&self, writes: bool) {
-        // Nearly always there is no pause, and then this is one look.
+    /// Returns the number of clients that are held back.
+    pub(crate) fn waiting(&self) -> usize {
+        self.0.receiver_count()
+    }
+
+    /// Waits until a batch may run. `writes` is called only during a pause.
+    pub(crate) async fn wait(&self, writes: impl Fn() -> bool) {
         let is_held = |pause: &Option<Pause>| {
-            pause.filter(|pause| writes || !pause.only_writes).map(|pause| pause.until)
+            pause.filter(|pause| !pause.only_writes || writes()).map(|pause| pause.until)
         };
         if is_held(&self.0.borrow()).is_none() {
             return;

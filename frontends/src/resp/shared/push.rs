@@ -1,4 +1,4 @@
-//! RESP3 push messages: their encoding, and the queue of each connection.
+//! Tracking messages: their encoding, and the queue of each connection.
 //!
 //! Senders never wait for a slow connection, so the queue is bounded. On overflow its contents are
 //! replaced by one message that invalidates the client's whole cache.
@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 
 use bytes::BytesMut;
 
-use crate::resp::codec::encode;
+use crate::resp::codec::encode::{self, Protocol};
 
 /// The most bytes that wait for one connection.
 const WAITING_BYTES_MAX: usize = 256 << 10;
@@ -17,30 +17,47 @@ const WAITING_BYTES_MAX: usize = 256 << 10;
 #[derive(Debug, Default)]
 pub(crate) struct Pushes {
     is_any: AtomicBool,
-    waiting: Mutex<BytesMut>,
+    waiting: Mutex<(BytesMut, Protocol)>,
 }
 
 impl Pushes {
-    pub(crate) fn add(&self, message: &[u8]) {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        if waiting.len() + message.len() > WAITING_BYTES_MAX {
+    /// Queues a RESP3 push for a client that uses `protocol`.
+    pub(crate) fn add(&self, message: &[u8], protocol: Protocol) {
+        let (waiting, encoding) = &mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_switched = std::mem::replace(encoding, protocol) != protocol && !waiting.is_empty();
+        if has_switched || waiting.len() + message.len() > WAITING_BYTES_MAX {
             waiting.clear();
-            waiting.extend_from_slice(&everything());
+            translate(&everything(), protocol, waiting);
         } else {
-            waiting.extend_from_slice(message);
+            translate(message, protocol, waiting);
         }
         self.is_any.store(true, Ordering::Release);
     }
 
-    /// Takes all that wait, if there are any.
-    pub(crate) fn take(&self) -> Option<BytesMut> {
-        // Nearly always there are none, and then this is one look.
+    /// Takes the queued messages. Without any, it costs one atomic load.
+    pub(crate) fn take(&self, protocol: Protocol) -> Option<BytesMut> {
         if !self.is_any.load(Ordering::Acquire) {
             return None;
         }
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let (waiting, encoding) = &mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         self.is_any.store(false, Ordering::Release);
-        Some(std::mem::take(&mut *waiting))
+        if *encoding != protocol {
+            waiting.clear();
+            translate(&everything(), protocol, waiting);
+        }
+        Some(std::mem::take(waiting))
+    }
+}
+
+/// Appends a RESP3 push in the given protocol. RESP2 has only invalidations, as pub/sub messages.
+fn translate(message: &[u8], protocol: Protocol, out: &mut BytesMut) {
+    if protocol == Protocol::Resp3 {
+        out.extend_from_slice(message);
+    } else if let Some(keys) = message.strip_prefix(&head(b"invalidate")[..]) {
+        encode::length(b'*', 3, out);
+        encode::bulk(b"message", out);
+        encode::bulk(b"__redis__:invalidate", out);
+        out.extend_from_slice(if keys == b"_\r\n" { b"$-1\r\n" } else { keys });
     }
 }
 

@@ -11,10 +11,13 @@ use std::task::Poll;
 use std::time::Instant;
 
 use atomic_waker::AtomicWaker;
+use raftkv_storage::keyspace::DbIndex;
 
+use super::mailbox::{Frame, Mailbox, OutputLimit};
 use super::push::Pushes;
 use crate::client_id::ClientId;
 use crate::resp::codec::encode::Protocol;
+use crate::subscriptions::Topic;
 
 /// All clients, by their id.
 #[derive(Debug, Default)]
@@ -28,20 +31,7 @@ impl Registry {
     /// Registers a new connection and assigns its ids.
     pub(crate) fn register(&self, peer: String, local: String) -> Arc<Client> {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
-        let client = Arc::new(Client {
-            id,
-            global_id: ClientId::unique(),
-            peer,
-            local,
-            since: Instant::now(),
-            info: Mutex::new(ClientInfo::default()),
-            pushes: Pushes::default(),
-            task: AtomicWaker::new(),
-            is_killed: AtomicBool::new(false),
-            is_notified: AtomicBool::new(false),
-            is_stopping: AtomicBool::new(false),
-            unblock: Mutex::default(),
-        });
+        let client = Arc::new(Client::new(id, peer, local));
         self.lock().insert(id, Arc::clone(&client));
         // A client that races with stop() is either in its list or sees the flag here.
         if self.is_stopping.load(Ordering::SeqCst) {
@@ -86,6 +76,7 @@ pub(crate) struct Client {
     pub(crate) since: Instant,
     info: Mutex<ClientInfo>,
     pub(crate) pushes: Pushes,
+    pub(crate) mailbox: Mailbox,
     /// Wakes the connection's task, which then polls the three flags below. Signals are rare, and
     /// registering with a `Notify` for each would cost more than a request.
     task: AtomicWaker,
@@ -121,6 +112,15 @@ pub(crate) struct ClientInfo {
     pub(crate) is_blocked: bool,
     /// Whether READONLY is in effect.
     pub(crate) is_readonly: bool,
+    pub(crate) db: DbIndex,
+    /// The number of confirmed subscriptions by [`Topic`]. It is always current.
+    pub(crate) subscriptions: [usize; Topic::ALL.len()],
+}
+
+impl ClientInfo {
+    pub(crate) fn is_subscribed(&self) -> bool {
+        self.subscriptions.iter().any(|count| *count > 0)
+    }
 }
 
 impl Default for ClientInfo {
@@ -136,11 +136,32 @@ impl Default for ClientInfo {
             watched: 0,
             is_blocked: false,
             is_readonly: false,
+            db: DbIndex::ZERO,
+            subscriptions: Default::default(),
         }
     }
 }
 
 impl Client {
+    /// Creates a client that is in no registry.
+    pub(crate) fn new(id: u64, peer: String, local: String) -> Self {
+        Self {
+            id,
+            global_id: ClientId::unique(),
+            peer,
+            local,
+            since: Instant::now(),
+            info: Mutex::new(ClientInfo::default()),
+            pushes: Pushes::default(),
+            mailbox: Mailbox::default(),
+            task: AtomicWaker::new(),
+            is_killed: AtomicBool::new(false),
+            is_notified: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
+            unblock: Mutex::default(),
+        }
+    }
+
     pub(crate) fn info(&self) -> MutexGuard<'_, ClientInfo> {
         self.info.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -208,12 +229,39 @@ impl Client {
         poll_fn(|_| if self.is_stopping() { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 
-    /// Queues a push message, if the client uses RESP3.
+    /// Queues a tracking message, if the client can receive one.
     pub(crate) fn push(&self, message: &[u8]) {
-        if self.info().protocol == Protocol::Resp3 {
-            self.pushes.add(message);
+        if let Some(protocol) = self.push_protocol() {
+            self.pushes.add(message, protocol);
             self.signal(&self.is_notified);
         }
+    }
+
+    /// Returns the client's protocol if it can parse out-of-band messages. With RESP2, only a
+    /// subscriber can.
+    pub(crate) fn push_protocol(&self) -> Option<Protocol> {
+        let info = self.info();
+        (info.protocol == Protocol::Resp3 || info.is_subscribed()).then_some(info.protocol)
+    }
+
+    /// Queues a pub/sub message. Returns false if the client has now reached the limit.
+    pub(crate) fn deliver(&self, frame: &Arc<Frame>, limit: OutputLimit) -> bool {
+        if self.is_killed.load(Ordering::SeqCst) {
+            return true;
+        }
+        let fits = self.mailbox.push(frame, limit);
+        if !self.is_notified.load(Ordering::SeqCst) {
+            self.signal(&self.is_notified);
+        }
+        fits
+    }
+
+    /// Kills the client and frees its messages at once. Returns false if it was killed already.
+    pub(crate) fn drop_subscriber(&self) -> bool {
+        let was_killed = self.is_killed.load(Ordering::SeqCst);
+        self.kill();
+        self.mailbox.clear();
+        !was_killed
     }
 
     /// Waits for a push, an unblock request or shutdown, and may return spuriously. Works only

@@ -10,6 +10,8 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{self as table, Spec};
 use raftkv_storage::outcome::Error;
 
+use crate::script_monitor::ScriptMonitor;
+
 /// The most error prefixes counted separately. Further ones count only in the total.
 const PREFIXES_MAX: usize = 128;
 /// The longest error prefix, as in Redis.
@@ -158,6 +160,17 @@ impl Stats {
             *rate = Rate { since: now, processed, per_second };
         }
         rate.per_second
+    }
+
+    /// Adds the calls that scripts have made since the last time.
+    pub(crate) fn collect_script_calls(&self, scripts: &ScriptMonitor) {
+        for (name, counts) in scripts.take_calls() {
+            let Some(calls) = self.commands.get(name) else { continue };
+            calls.done.add(counts.done);
+            calls.failed.add(counts.failed);
+            calls.rejected.add(counts.rejected);
+            self.commands_processed.add(counts.done);
+        }
     }
 
     /// Counts a reply that is an error.

@@ -9,8 +9,8 @@
 //! after the replies to all earlier commands of its connection. So any change that a reply does not
 //! reflect is reported after that reply. Spurious invalidations are allowed; missed ones are not.
 //!
-//! Tracking clients read only from the leader. A deposed leader would learn of changes too late, so
-//! it invalidates everything.
+//! In redirect mode tracking clients read only from the leader. A node that loses its leadership
+//! or, in forward mode, its leader would learn of changes too late, so it invalidates everything.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

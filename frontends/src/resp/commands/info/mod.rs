@@ -8,20 +8,29 @@ use std::time::Instant;
 
 use raftkv_storage::health::Health;
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::types::Index;
+use raftkv_storage::types::{DatabaseSize, Index};
 
 use super::cluster;
 use crate::cluster::{Cluster, Member, Role};
-use crate::resp::shared::Shared;
-use crate::resp::shared::registry::ClientInfo;
+use crate::resp::shared::registry::{Client, ClientInfo};
+use crate::resp::shared::{Shared, barrier};
 use crate::status::Status;
+use crate::subscriptions::Topic;
 
 /// The Redis whose protocol and commands this is.
-pub(super) const REDIS_VERSION: &str = "7.0.15";
+pub(crate) const REDIS_VERSION: &str = "7.0.15";
 
-/// What a node that leads is called in Redis, and what all others are.
-pub(super) fn role_name(cluster: &Cluster) -> &'static str {
-    if cluster.role == Role::Leader { "master" } else { "slave" }
+/// Returns whether the node presents itself as a Redis master.
+pub(super) fn is_primary(shared: &Shared, cluster: &Cluster) -> bool {
+    shared.is_standalone() || cluster.role == Role::Leader
+}
+
+fn role_name(shared: &Shared, cluster: &Cluster) -> &'static str {
+    if is_primary(shared, cluster) { "master" } else { "slave" }
+}
+
+pub(super) fn mode_name(shared: &Shared) -> &'static str {
+    if shared.is_standalone() { "standalone" } else { "cluster" }
 }
 
 /// The inputs of all sections.
@@ -49,21 +58,28 @@ const SECTIONS: [Section; 13] = [
     ("Modules", |_, _| Ok(())),
     (COMMANDS, command_stats),
     ("Errorstats", error_stats),
-    ("Cluster", |_, text| write!(text, "cluster_enabled:1\r\n")),
+    ("Cluster", |sources, text| {
+        write!(text, "cluster_enabled:{}\r\n", u8::from(!sources.shared.is_standalone()))
+    }),
     ("Keyspace", keyspace),
     ("Raftkv", raftkv),
 ];
 
 /// INFO [section ...]: with `all` or `everything` all there are; without one, or with `default`,
 /// all but one. Unknown ones are empty.
-pub(super) async fn run(shared: &Shared, args: &[&[u8]]) -> Reply {
+pub(super) async fn run(shared: &Shared, client: &Client, args: &[&[u8]]) -> Reply {
+    let asks = |name: &str| args.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
+    let all = asks("all") || asks("everything");
+    let default = all || args.is_empty() || asks("default");
+    // A primary's key counts include every acknowledged write.
+    if shared.is_standalone() && (default || asks("keyspace")) {
+        barrier::catch_up(&*shared.kv, client).await;
+    }
+    shared.stats.collect_script_calls(&shared.scripts);
     let status = shared.kv.status(false).await.unwrap_or(UNKNOWN);
     let cluster = Cluster::clone(&shared.kv.cluster().borrow());
     let health = shared.kv.health().await.unwrap_or_default();
     let sources = Sources { shared, cluster, status, health };
-    let asks = |name: &str| args.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
-    let all = asks("all") || asks("everything");
-    let default = all || args.is_empty() || asks("default");
     let mut text = String::new();
     for (name, write) in SECTIONS {
         let is_shown = all || default && name != COMMANDS || asks(name);
@@ -107,7 +123,7 @@ fn server(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
          redis_git_sha1:00000000\r\n\
          redis_git_dirty:0\r\n\
          redis_build_id:0\r\n\
-         redis_mode:cluster\r\n\
+         redis_mode:{}\r\n\
          os:{} {}\r\n\
          arch_bits:{}\r\n\
          multiplexing_api:tokio\r\n\
@@ -121,6 +137,7 @@ fn server(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
          configured_hz:10\r\n\
          executable:\r\n\
          config_file:\r\n",
+        mode_name(shared),
         std::env::consts::OS,
         std::env::consts::ARCH,
         usize::BITS,
@@ -144,12 +161,14 @@ fn clients(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
          maxclients:{}\r\n\
          blocked_clients:{}\r\n\
          tracking_clients:{}\r\n\
+         pubsub_clients:{}\r\n\
          watching_clients:{}\r\n\
          clients_in_timeout_table:0\r\n",
         clients.len(),
         sources.shared.options.max_connections,
-        count(|info| info.is_blocked),
+        count(|info| info.is_blocked) + sources.shared.pause.waiting(),
         sources.shared.tracking.sizes().clients,
+        count(ClientInfo::is_subscribed),
         count(|info| info.watched > 0),
     )
 }
@@ -160,11 +179,15 @@ fn memory(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
     let guess = process::Memory { resident: log_bytes as u64, peak: log_bytes as u64 };
     let process::Memory { resident, peak } = process::memory().unwrap_or(guess);
     let health = sources.health.as_ref();
+    let scripts = sources.shared.scripts.figures();
+    let (eval_bytes, function_bytes) = (scripts.eval_heap_bytes, scripts.function_heap_bytes);
     for (name, bytes) in [
         ("used_memory", Some(resident)),
         ("used_memory_rss", Some(resident)),
         ("used_memory_peak", Some(peak)),
         ("total_system_memory", process::memory_of_machine()),
+        ("used_memory_lua", Some(eval_bytes as u64)),
+        ("used_memory_vm_total", Some((eval_bytes + function_bytes) as u64)),
         ("maxmemory", Some(health.map_or(0, |health| health.maxmemory))),
     ] {
         let Some(bytes) = bytes else { continue };
@@ -176,12 +199,17 @@ fn memory(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
     }
     write!(
         text,
-        "used_memory_lua:0\r\n\
+        "used_memory_vm_eval:{eval_bytes}\r\n\
+         used_memory_vm_functions:{function_bytes}\r\n\
+         number_of_cached_scripts:{}\r\n\
+         number_of_functions:{}\r\n\
+         number_of_libraries:{}\r\n\
          maxmemory_policy:noeviction\r\n\
          mem_fragmentation_ratio:1.00\r\n\
          mem_allocator:system\r\n\
          lazyfree_pending_objects:0\r\n\
          raft_log_bytes:{log_bytes}\r\n",
+        scripts.scripts, scripts.functions, scripts.libraries,
     )
 }
 
@@ -228,6 +256,9 @@ fn persistence(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
 
 fn stats(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
     let (stats, tracking) = (&sources.shared.stats, sources.shared.tracking.sizes());
+    let broker = &sources.shared.broker;
+    let [channels, patterns, shards] =
+        broker.with_table(|table| Topic::ALL.map(|topic| table.names(topic).len()));
     write!(
         text,
         "total_connections_received:{}\r\n\
@@ -240,8 +271,10 @@ fn stats(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
          sync_partial_ok:0\r\n\
          sync_partial_err:0\r\n\
          evicted_keys:0\r\n\
-         pubsub_channels:0\r\n\
-         pubsub_patterns:0\r\n\
+         pubsub_channels:{channels}\r\n\
+         pubsub_patterns:{patterns}\r\n\
+         pubsubshard_channels:{shards}\r\n\
+         client_output_buffer_limit_disconnections:{}\r\n\
          migrate_cached_sockets:0\r\n\
          tracking_total_keys:{}\r\n\
          tracking_total_items:{}\r\n\
@@ -254,6 +287,7 @@ fn stats(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
         stats.input_bytes.value(),
         stats.output_bytes.value(),
         stats.connections_rejected.value(),
+        broker.disconnections(),
         tracking.keys,
         tracking.items,
         tracking.prefixes,
@@ -280,18 +314,21 @@ fn command_stats(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
 
 fn error_stats(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
     for (word, count) in sources.shared.stats.errors() {
-        write!(text, "errorstat_{}:count={count}\r\n", String::from_utf8_lossy(&word))?;
+        // Scripts choose their own error prefixes, which must not forge INFO fields.
+        let word = String::from_utf8_lossy(&word);
+        let word = word.replace(|c: char| !c.is_ascii_graphic() || "#:".contains(c), "_");
+        write!(text, "errorstat_{word}:count={count}\r\n")?;
     }
     Ok(())
 }
 
-/// ROLE: of the leader, who follows and how far; of a follower, whom it follows.
+/// ROLE: a primary lists its replicas, and a replica names its primary.
 pub(super) async fn role(shared: &Shared) -> Reply {
     let status = shared.kv.status(false).await.unwrap_or(UNKNOWN);
     let cluster = Cluster::clone(&shared.kv.cluster().borrow());
     let offset = |index: Index| Reply::Integer(i64::try_from(index).unwrap_or(i64::MAX));
-    let name = Reply::bulk(role_name(&cluster));
-    if cluster.role == Role::Leader {
+    let name = Reply::bulk(role_name(shared, &cluster));
+    if is_primary(shared, &cluster) {
         let replicas = live_replicas(&cluster, &status).map(|(member, index)| {
             let parts = [member.resp_host.clone(), member.resp_port.to_string(), index.to_string()];
             Reply::Array(parts.into_iter().map(Reply::bulk).collect())
@@ -319,7 +356,8 @@ fn followed(cluster: &Cluster) -> (&str, u16) {
     master.map_or(("", 0), |member| (member.resp_host.as_str(), member.resp_port))
 }
 
-/// Returns the followers that a leader hears from, each with the last index known to be there.
+/// Returns the other live members with their match index. A follower, which does not know theirs,
+/// reports its own.
 fn live_replicas<'a>(
     cluster: &'a Cluster,
     status: &'a Status,
@@ -327,15 +365,15 @@ fn live_replicas<'a>(
     let replicas = cluster.members.iter().filter(|member| member.id != cluster.node);
     replicas.filter(|member| member.live).map(|member| {
         let peer = status.peers.iter().find(|peer| peer.id == member.id);
-        (member, peer.and_then(|peer| peer.match_index).unwrap_or(0))
+        (member, peer.and_then(|peer| peer.match_index).unwrap_or(status.applied_index))
     })
 }
 
 fn replication(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
     let (cluster, status) = (&sources.cluster, &sources.status);
-    write!(text, "role:{}\r\n", role_name(cluster))?;
+    write!(text, "role:{}\r\n", role_name(sources.shared, cluster))?;
     let offset = status.applied_index;
-    if cluster.role == Role::Leader {
+    if is_primary(sources.shared, cluster) {
         write!(text, "connected_slaves:{}\r\n", live_replicas(cluster, status).count())?;
         for (number, (member, offset)) in live_replicas(cluster, status).enumerate() {
             let (host, port) = (&member.resp_host, member.resp_port);
@@ -381,11 +419,14 @@ fn replication(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
 }
 
 fn keyspace(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
-    let (keys, expires) = (sources.status.keys, sources.status.expiring_keys);
-    if keys == 0 {
-        return Ok(());
+    let Status { keys, expiring_keys: expiring, .. } = sources.status;
+    let only = [DatabaseSize { db: 0, keys, expiring }];
+    let reported = sources.health.as_ref().map(|health| &health.databases[..]);
+    let databases = reported.filter(|databases| !databases.is_empty()).unwrap_or(&only);
+    for DatabaseSize { db, keys, expiring } in databases.iter().filter(|size| size.keys > 0) {
+        write!(text, "db{db}:keys={keys},expires={expiring},avg_ttl=0\r\n")?;
     }
-    write!(text, "db0:keys={keys},expires={expires},avg_ttl=0\r\n")
+    Ok(())
 }
 
 fn raftkv(sources: &Sources<'_>, text: &mut String) -> fmt::Result {

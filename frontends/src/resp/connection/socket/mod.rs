@@ -115,8 +115,9 @@ impl Socket<'_> {
             if self.is_at_eof || client.is_stopping() {
                 return Ok(false);
             }
-            if self.append_pushes(protocol) {
+            if self.send_pushes(protocol).await? {
                 self.flush().await?;
+                self.output.shrink();
                 // The flush may have read ahead.
                 if self.input.backlog_bytes() > 0 || self.has_overflowed {
                     continue;
@@ -129,8 +130,8 @@ impl Socket<'_> {
                 () = client.notified() => {}
             }
         };
-        // Invalidations from before these requests precede their replies.
-        self.append_pushes(protocol);
+        // Pushes from before these requests precede their replies.
+        self.send_pushes(protocol).await?;
         shared.stats.input_bytes.add(read as u64);
         self.maybe_yield(read).await;
         Ok(read > 0)
@@ -238,16 +239,50 @@ impl Socket<'_> {
         self.output.begin_array(length);
     }
 
-    /// Moves queued push messages to the output buffer, and returns whether there were any.
+    /// Moves queued invalidations and pub/sub messages to the output buffer, and returns whether
+    /// there were any.
     ///
     /// The pipeline must be empty: an invalidation has to follow the reply that it invalidates.
-    pub(super) fn append_pushes(&mut self, protocol: Protocol) -> bool {
-        let Some(pushes) = self.context.client.pushes.take() else { return false };
-        // A client that has switched back to RESP2 cannot parse them.
-        if protocol == Protocol::Resp3 {
-            self.output.append(&pushes);
+    pub(super) async fn send_pushes(&mut self, protocol: Protocol) -> io::Result<bool> {
+        let client = self.context.client;
+        let invalidations = client.pushes.take(protocol);
+        if let Some(encoded) = &invalidations
+            && client.push_protocol().is_some()
+        {
+            self.output.append(encoded);
         }
-        true
+        let Some(end) = client.mailbox.end() else { return Ok(invalidations.is_some()) };
+        self.send_messages(end, protocol).await?;
+        Ok(true)
+    }
+
+    /// Moves the messages before a position of the mailbox to the output buffer. They leave the
+    /// mailbox only as the socket accepts them, so that a slow reader reaches its limit.
+    pub(super) async fn send_messages(&mut self, end: u64, protocol: Protocol) -> io::Result<()> {
+        let Context { shared, client } = self.context;
+        let quantum_bytes = self.output.raise_quantum(shared.broker.write_quantum_bytes());
+        loop {
+            let mut large = None;
+            let has_more = client.mailbox.take(end, |frame| {
+                self.output.append(&[protocol.push_marker()]);
+                if frame.body.len() > quantum_bytes {
+                    large = Some(frame);
+                    return false;
+                }
+                self.output.append(&frame.body);
+                self.output.buffered_bytes() < quantum_bytes
+            });
+            if !has_more && large.is_none() {
+                return Ok(());
+            }
+            self.flush().await?;
+            if let Some(frame) = large {
+                shared.stats.output_bytes.add(frame.body.len() as u64);
+                self.output.queue_large(frame.body.clone());
+                self.write_unsent(false).await?;
+            }
+            tokio::task::yield_now().await;
+        }
     }
 
     /// Sends the output buffer, or queues it if there is a larger backlog to work on.

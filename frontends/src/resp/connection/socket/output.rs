@@ -12,8 +12,8 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use crate::resp::codec::encode::{self, Encoder, Protocol, Step};
 
-/// The most bytes in one write. Other tasks run between two writes, so that hundreds of clients
-/// fetching large values cannot delay heartbeats.
+/// The most bytes of replies in one write. Other tasks run between two writes, so that hundreds of
+/// clients fetching large values cannot delay heartbeats.
 const WRITE_BYTES_MAX: usize = 16 << 10;
 /// The largest buffer that an idle connection keeps. There may be ten thousand of them.
 const IDLE_CAPACITY_MAX: usize = 16 << 10;
@@ -28,6 +28,8 @@ pub(super) struct Output {
     buffer: BytesMut,
     /// The size at which `buffer` must be flushed.
     limit_bytes: usize,
+    /// The most bytes in one write.
+    quantum_bytes: usize,
     /// Replies that precede `buffer`.
     unsent: Unsent,
 }
@@ -39,8 +41,15 @@ impl Output {
             encoder: Encoder::default(),
             buffer: BytesMut::new(),
             limit_bytes,
+            quantum_bytes: WRITE_BYTES_MAX,
             unsent: Unsent::default(),
         }
+    }
+
+    /// Allows larger writes until [`Output::shrink`], and returns their size.
+    pub(super) fn raise_quantum(&mut self, bytes: usize) -> usize {
+        self.quantum_bytes = bytes.max(WRITE_BYTES_MAX);
+        self.quantum_bytes
     }
 
     pub(super) fn buffered_bytes(&self) -> usize {
@@ -90,7 +99,7 @@ impl Output {
             if written > 0 {
                 tokio::task::yield_now().await;
             }
-            let piece = &self.buffer[written..self.buffer.len().min(written + WRITE_BYTES_MAX)];
+            let piece = &self.buffer[written..self.buffer.len().min(written + self.quantum_bytes)];
             let mut writer = Pin::new(&mut self.writer);
             match poll_fn(|context| Poll::Ready(writer.as_mut().poll_write(context, piece))).await {
                 Poll::Ready(Ok(count @ 1..)) => written += count,
@@ -106,7 +115,7 @@ impl Output {
 
     /// Makes one write from the queue, which must not be empty. Cancel safe.
     pub(super) async fn write_queued(&mut self) -> io::Result<()> {
-        let written = self.writer.write(self.unsent.front(WRITE_BYTES_MAX)).await?;
+        let written = self.writer.write(self.unsent.front(self.quantum_bytes)).await?;
         if written == 0 {
             return Err(io::ErrorKind::WriteZero.into());
         }
@@ -116,6 +125,7 @@ impl Output {
 
     /// Frees the buffer, which must be empty, if a large reply has grown it.
     pub(super) fn shrink(&mut self) {
+        self.quantum_bytes = WRITE_BYTES_MAX;
         if self.buffer.capacity() > IDLE_CAPACITY_MAX {
             self.buffer = BytesMut::new();
         }

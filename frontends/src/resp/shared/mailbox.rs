@@ -1,0 +1,139 @@
+//! The queue of pub/sub messages for one connection, and its `client-output-buffer-limit`.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::{Bytes, BytesMut};
+use tokio::time::{Duration, Instant};
+
+use crate::resp::codec::encode;
+
+/// The memory of a frame without its bytes, and of each reference to it in a growing queue.
+const FRAME_COST_BYTES: usize = 96;
+const REFERENCE_COST_BYTES: usize = 16;
+/// The capacity that an empty queue keeps.
+const IDLE_FRAMES_MAX: usize = 256;
+
+/// One class of `client-output-buffer-limit`. A size of zero means no limit.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OutputLimit {
+    pub(crate) hard_bytes: u64,
+    pub(crate) soft_bytes: u64,
+    pub(crate) soft_seconds: u64,
+}
+
+impl OutputLimit {
+    /// The default for subscribers, as in Redis.
+    pub(crate) const PUBSUB: Self =
+        Self { hard_bytes: 32 << 20, soft_bytes: 8 << 20, soft_seconds: 60 };
+}
+
+/// A message, encoded once for all its receivers.
+#[derive(Debug)]
+pub(crate) struct Frame {
+    /// All but the first byte, which is the only one that differs between RESP2 and RESP3.
+    pub(crate) body: Bytes,
+    cost_bytes: usize,
+    usage: Arc<AtomicUsize>,
+}
+
+impl Frame {
+    /// Encodes a list of strings. Its memory is added to `usage` until it is dropped.
+    pub(crate) fn new(parts: &[&[u8]], receivers: usize, usage: &Arc<AtomicUsize>) -> Arc<Self> {
+        let mut encoded = BytesMut::with_capacity(parts.iter().map(|part| part.len() + 18).sum());
+        encode::length(b'*', parts.len(), &mut encoded);
+        parts.iter().for_each(|part| encode::bulk(part, &mut encoded));
+        let cost_bytes = FRAME_COST_BYTES + encoded.capacity() + receivers * REFERENCE_COST_BYTES;
+        usage.fetch_add(cost_bytes, Ordering::Relaxed);
+        Arc::new(Self { body: encoded.freeze().slice(1..), cost_bytes, usage: Arc::clone(usage) })
+    }
+}
+
+impl Drop for Frame {
+    fn drop(&mut self) {
+        self.usage.fetch_sub(self.cost_bytes, Ordering::Relaxed);
+    }
+}
+
+/// The messages that a connection has not written yet. Positions count all messages ever queued.
+#[derive(Debug, Default)]
+pub(crate) struct Mailbox {
+    /// Lets connections without messages skip the lock.
+    has_messages: AtomicBool,
+    queue: Mutex<Queue>,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    frames: VecDeque<Arc<Frame>>,
+    /// The position of the first frame.
+    start: u64,
+    bytes: u64,
+    over_soft_limit_since: Option<Instant>,
+}
+
+impl Mailbox {
+    /// Queues a message. Returns false if the connection has now reached the limit.
+    pub(crate) fn push(&self, frame: &Arc<Frame>, limit: OutputLimit) -> bool {
+        let mut queue = self.lock();
+        let was_below_soft_limit = queue.bytes < limit.soft_bytes;
+        queue.frames.push_back(Arc::clone(frame));
+        queue.bytes += frame.body.len() as u64;
+        self.has_messages.store(true, Ordering::Release);
+        if was_below_soft_limit {
+            queue.over_soft_limit_since = None;
+        }
+        let bytes = queue.bytes;
+        let reaches = |limit_bytes| limit_bytes != 0 && bytes >= limit_bytes;
+        let is_overdue = reaches(limit.soft_bytes)
+            && queue.over_soft_limit_since.get_or_insert_with(Instant::now).elapsed()
+                > Duration::from_secs(limit.soft_seconds.max(1));
+        !reaches(limit.hard_bytes) && !is_overdue
+    }
+
+    /// Returns the position after the last message, if any are queued.
+    pub(crate) fn end(&self) -> Option<u64> {
+        self.has_messages.load(Ordering::Acquire).then(|| {
+            let queue = self.lock();
+            queue.start + queue.frames.len() as u64
+        })
+    }
+
+    /// Passes the messages before `end` to `write` until it returns false. Returns whether some of
+    /// them remain.
+    pub(crate) fn take(&self, end: u64, mut write: impl FnMut(Arc<Frame>) -> bool) -> bool {
+        let mut queue = self.lock();
+        while queue.start < end
+            && let Some(frame) = queue.frames.pop_front()
+        {
+            queue.start += 1;
+            queue.bytes -= frame.body.len() as u64;
+            if !write(frame) {
+                break;
+            }
+        }
+        if queue.frames.is_empty() {
+            queue.frames.shrink_to(IDLE_FRAMES_MAX);
+            self.has_messages.store(false, Ordering::Release);
+        }
+        queue.start < end
+    }
+
+    /// Drops all messages.
+    pub(crate) fn clear(&self) {
+        if let Some(end) = self.end() {
+            self.take(end, |_| true);
+        }
+    }
+
+    /// Returns the number of queued messages and their bytes.
+    pub(crate) fn size(&self) -> (usize, u64) {
+        let queue = self.lock();
+        (queue.frames.len(), queue.bytes)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

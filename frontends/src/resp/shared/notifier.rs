@@ -1,0 +1,58 @@
+//! Passes the store's events to tracking clients and subscribers, and tells them when this node is
+//! cut off from those events.
+
+use std::sync::Arc;
+
+use raftkv_storage::keyspace::changes::{Change, NOBODY};
+use raftkv_storage::keyspace::pubsub::Messages;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::barrier::DEADLINE;
+use super::pubsub::Broker;
+use super::tracking::Tracking;
+use crate::cluster::Cluster;
+use crate::kv::{Observer, Routing};
+
+/// The RESP server's observer of the store.
+#[derive(Clone, Debug)]
+pub(crate) struct Notifier {
+    pub(crate) tracking: Arc<Tracking>,
+    pub(crate) broker: Arc<Broker>,
+}
+
+impl Notifier {
+    /// The server's background task. Never returns.
+    pub(crate) async fn run(self, cluster: watch::Receiver<Arc<Cluster>>, routing: Routing) {
+        tokio::join!(self.broker.run(), self.watch_leader(cluster, routing));
+    }
+
+    async fn watch_leader(&self, mut cluster: watch::Receiver<Arc<Cluster>>, routing: Routing) {
+        let has_leader = |cluster: &Arc<Cluster>| cluster.leader.is_some();
+        while cluster.wait_for(has_leader).await.is_ok()
+            && cluster.wait_for(|cluster| !has_leader(cluster)).await.is_ok()
+        {
+            // In redirect mode clients cache only from the leader, which reports this itself.
+            if routing == Routing::Forward {
+                self.tracking.changed(&[Change { key: None, origin: NOBODY }]);
+            }
+            if timeout(DEADLINE, cluster.wait_for(has_leader)).await.is_err() {
+                self.broker.disconnect_all("this node has no leader");
+            }
+        }
+    }
+}
+
+impl Observer for Notifier {
+    fn is_watching(&self) -> bool {
+        self.tracking.is_watching()
+    }
+
+    fn changed(&self, changes: &[Change]) {
+        self.tracking.changed(changes);
+    }
+
+    fn published(&self, messages: Messages) {
+        self.broker.publish(messages);
+    }
+}

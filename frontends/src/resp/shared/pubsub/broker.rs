@@ -1,0 +1,170 @@
+//! Message broker: owns the subscription table, and schedules fan-out and clean-up.
+//!
+//! One slice of work runs in the caller, which is nearly always enough. [`Broker::run`] does the
+//! rest in the background.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use raftkv_storage::keyspace::pubsub::Messages;
+use tokio::sync::Notify;
+
+use super::fanout::{Fanout, RECEIVERS_MIN, SLICE_BYTES};
+use super::table::Table;
+use crate::resp::options::Options;
+use crate::resp::shared::mailbox::OutputLimit;
+use crate::resp::shared::registry::Client;
+use crate::subscriptions::Directory;
+
+/// Writers on this node are throttled while the backlog is larger than this.
+const CONGESTED_BYTES: usize = 4 << 20;
+/// The longest delay of one batch.
+const THROTTLE_TIME_MAX: Duration = Duration::from_secs(1);
+/// How many subscriptions of closed connections are removed in one slice.
+const REMOVALS_PER_SLICE: usize = 1024;
+
+/// Delivers committed messages to this node's subscribers.
+#[derive(Debug)]
+pub(crate) struct Broker {
+    state: Mutex<State>,
+    backlog_bytes_max: usize,
+    is_congested: AtomicBool,
+    has_work: Notify,
+    progressed: Notify,
+}
+
+#[derive(Debug)]
+struct State {
+    table: Table,
+    fanout: Fanout,
+    /// The number of messages that have entered the backlog.
+    received: u64,
+    /// Closed connections that may still have subscriptions.
+    departed: Vec<u64>,
+}
+
+impl Broker {
+    pub(crate) fn new(directory: Arc<Directory>, options: &Options) -> Self {
+        let bytes_max = usize::try_from(options.max_held_bytes / 2).unwrap_or(usize::MAX);
+        let (table, fanout) = (Table::new(directory, bytes_max), Fanout::new(bytes_max));
+        Self {
+            state: Mutex::new(State { table, fanout, received: 0, departed: Vec::new() }),
+            backlog_bytes_max: bytes_max,
+            is_congested: AtomicBool::new(false),
+            has_work: Notify::new(),
+            progressed: Notify::new(),
+        }
+    }
+
+    /// Gives access to the subscriptions. No message is delivered meanwhile.
+    pub(crate) fn with_table<T>(&self, access: impl FnOnce(&mut Table) -> T) -> T {
+        access(&mut self.lock().table)
+    }
+
+    /// Accepts the messages of applied entries.
+    pub(crate) fn publish(&self, messages: Messages) {
+        if messages.has_gap {
+            return self.disconnect_all("messages were skipped by a snapshot or an overflow");
+        }
+        let mut state = self.lock();
+        if state.fanout.backlog_bytes() > self.backlog_bytes_max {
+            drop(state);
+            return self.disconnect_all("messages arrive faster than this node can deliver them");
+        }
+        state.received += messages.list.len() as u64;
+        state.fanout.enqueue(messages.list);
+        self.run_slice(&mut state);
+    }
+
+    /// Ends the subscriptions of a closed connection.
+    pub(crate) fn leave(&self, client: &Client) {
+        let mut state = self.lock();
+        client.drop_subscriber();
+        if state.table.remove_any(client.id) {
+            state.departed.push(client.id);
+            self.has_work.notify_one();
+        }
+    }
+
+    /// Closes every subscriber, which is how a client learns that it may have missed messages.
+    pub(crate) fn disconnect_all(&self, reason: &str) {
+        let mut state = self.lock();
+        let subscribers = state.table.clients().filter(|client| client.drop_subscriber()).count();
+        if subscribers > 0 {
+            tracing::warn!(subscribers, "closing all subscribers: {reason}");
+        }
+        state.fanout.clear();
+        self.run_slice(&mut state);
+    }
+
+    /// Continues work that did not fit into one slice. Never returns.
+    pub(crate) async fn run(&self) {
+        loop {
+            self.has_work.notified().await;
+            self.run_slice(&mut self.lock());
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Waits until all messages accepted so far have left the backlog.
+    pub(crate) async fn caught_up(&self) {
+        let target = self.lock().received;
+        let delivered = |state: &State| state.received - state.fanout.backlog_len() as u64;
+        loop {
+            let progressed = self.progressed.notified();
+            if delivered(&self.lock()) >= target {
+                return;
+            }
+            progressed.await;
+        }
+    }
+
+    /// Returns whether writers should call [`Broker::throttle`].
+    pub(crate) fn is_congested(&self) -> bool {
+        self.is_congested.load(Ordering::Relaxed)
+    }
+
+    /// Applies backpressure to a writer. It waits for fan-out, never for a slow subscriber.
+    pub(crate) async fn throttle(&self) {
+        let _ = tokio::time::timeout(THROTTLE_TIME_MAX, self.caught_up()).await;
+    }
+
+    /// Returns how many bytes a subscriber may write before it yields. All subscribers together
+    /// then keep up with the two slices of an event-loop iteration.
+    pub(crate) fn write_quantum_bytes(&self) -> usize {
+        2 * SLICE_BYTES / self.lock().table.clients().len().max(RECEIVERS_MIN)
+    }
+
+    pub(crate) fn set_limit(&self, limit: OutputLimit) {
+        self.lock().fanout.limit = limit;
+    }
+
+    /// Returns how many slow subscribers were disconnected.
+    pub(crate) fn disconnections(&self) -> usize {
+        self.lock().fanout.disconnections.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn reset_stats(&self) {
+        self.lock().fanout.disconnections.store(0, Ordering::Relaxed);
+    }
+
+    fn run_slice(&self, State { table, fanout, departed, .. }: &mut State) {
+        for _ in 0..REMOVALS_PER_SLICE {
+            let Some(client) = departed.last() else { break };
+            if !table.remove_any(*client) {
+                departed.pop();
+            }
+        }
+        fanout.run(table);
+        self.is_congested.store(fanout.backlog_bytes() > CONGESTED_BYTES, Ordering::Relaxed);
+        self.progressed.notify_waiters();
+        if fanout.backlog_len() > 0 || !departed.is_empty() {
+            self.has_work.notify_one();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

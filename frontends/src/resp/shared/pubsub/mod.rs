@@ -1,0 +1,13 @@
+//! Pub/sub delivery to the subscribers of this node.
+//!
+//! ```text
+//! applied log entry → backlog → match channel and patterns → one mailbox per subscriber → socket
+//! ```
+//!
+//! A subscriber gets every message in log order, or is disconnected.
+
+mod broker;
+mod fanout;
+mod table;
+
+pub(crate) use broker::Broker;
