@@ -58,6 +58,8 @@ use watch::ProgressWatch;
 pub use message::{FollowerProgress, Frame, Progress, Tag, ToFollower, ToLeader};
 pub use output::{JobId, Output};
 
+const DEFAULT_TIMEOUT_MS: u64 = 10_000;
+
 /// Both sides of request forwarding on one node.
 #[derive(Debug)]
 pub struct Router {
@@ -67,6 +69,7 @@ pub struct Router {
     /// The output of all parts but the sender.
     output: VecDeque<Output>,
     limits: Limits,
+    timeout_ms: u64,
     tick_us: u64,
     ticks: u64,
 }
@@ -82,16 +85,22 @@ impl Router {
             watch: ProgressWatch::default(),
             output: VecDeque::new(),
             limits,
+            timeout_ms: DEFAULT_TIMEOUT_MS,
             tick_us: replica.raft().options().tick_us,
             ticks: 0,
         }
+    }
+
+    /// Sets the request timeout, 10 seconds by default. A request gets 2 more seconds per MiB.
+    pub fn set_timeout_ms(&mut self, timeout_ms: u64) {
+        self.timeout_ms = timeout_ms;
     }
 
     /// Advances time by one Raft tick.
     pub fn tick(&mut self, replica: &mut Replica) {
         self.ticks += 1;
         let now_ms = self.now_ms();
-        self.sender.tick(now_ms);
+        self.sender.tick(now_ms, self.timeout_ms);
         self.output.extend(self.watch.expire(now_ms));
         for receiver in self.receivers.values_mut() {
             receiver.tick(replica, &mut self.output);
@@ -140,8 +149,7 @@ impl Router {
 
 /// The clients of this node. Request IDs must increase in order of arrival.
 impl Router {
-    /// Routes a batch. It has 10 seconds to complete, and 2 more per MiB. The caller limits the
-    /// bytes of unanswered requests.
+    /// Routes a batch. The caller limits the bytes of unanswered requests.
     pub fn submit(&mut self, id: RequestId, client: u64, batch: Batch, replica: &mut Replica) {
         let origin = batch.origin();
         let request = Request::new(Command::Batch(Arc::new(batch)), client, origin);

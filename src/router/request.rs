@@ -12,7 +12,6 @@ use raftkv_storage::types::{NodeId, Term};
 
 use crate::replica::Outcome;
 
-const TIMEOUT_MS: u64 = 10_000;
 /// A million members take seconds to apply.
 const TIMEOUT_MS_PER_MIB: u64 = 2_000;
 
@@ -39,8 +38,8 @@ pub(super) struct Request {
     /// The number of the attempt in flight, or else of the next one.
     pub(super) attempt: u32,
     pub(super) in_flight: Option<Target>,
-    /// `None` while the client is blocked on the leader.
-    pub(super) deadline_ms: Option<u64>,
+    /// The time from which the deadline counts. `None` while the client is blocked on the leader.
+    since_ms: Option<u64>,
     pub(super) has_blocked: bool,
     pub(super) is_cancelled: bool,
     pub(super) is_abandoned: bool,
@@ -59,7 +58,7 @@ impl Request {
             dedup_id: None,
             attempt: 0,
             in_flight: None,
-            deadline_ms: None,
+            since_ms: None,
             has_blocked: false,
             is_cancelled: false,
             is_abandoned: false,
@@ -100,18 +99,22 @@ impl Request {
 
     /// Sets the deadline, unless one is running.
     pub(super) fn start_deadline(&mut self, now_ms: u64) {
+        self.since_ms.get_or_insert(now_ms);
+    }
+
+    pub(super) fn is_late(&self, now_ms: u64, timeout_ms: u64) -> bool {
+        let Some(since_ms) = self.since_ms else { return false };
         let bytes = match &self.command {
             Command::Batch(batch) => batch.size(),
             Command::Blocking(blocked) => blocked.size(),
         };
-        let timeout_ms = TIMEOUT_MS + TIMEOUT_MS_PER_MIB * (bytes >> 20) as u64;
-        self.deadline_ms.get_or_insert(now_ms + timeout_ms);
+        now_ms - since_ms > timeout_ms.saturating_add(TIMEOUT_MS_PER_MIB * (bytes >> 20) as u64)
     }
 
     /// Records that the attempt in flight has found nothing. It has fenced all earlier ones.
     pub(super) fn note_blocked(&mut self) {
         (self.has_blocked, self.is_in_doubt) = (true, false);
-        self.deadline_ms = self.deadline_ms.filter(|_| self.is_cancelled);
+        self.since_ms = self.since_ms.filter(|_| self.is_cancelled);
     }
 
     /// Gives up on the attempt in flight. Its response will be ignored.

@@ -98,7 +98,7 @@ impl Sender {
         }
     }
 
-    pub(super) fn tick(&mut self, now_ms: u64) {
+    pub(super) fn tick(&mut self, now_ms: u64, timeout_ms: u64) {
         let before_ms = std::mem::replace(&mut self.now_ms, now_ms);
         self.upstream.tick();
         let due = self.backing_off.extract_if(.., |_, at_ms| *at_ms <= now_ms);
@@ -106,7 +106,7 @@ impl Sender {
         if before_ms / SWEEP_MS == now_ms / SWEEP_MS {
             return;
         }
-        let is_late = |request: &Request| request.deadline_ms.is_some_and(|at_ms| at_ms < now_ms);
+        let is_late = |request: &Request| request.is_late(now_ms, timeout_ms);
         for id in self.select(|request| is_late(request) && !request.is_reading_locally()) {
             self.fail(id, Error::NoLeader);
         }
