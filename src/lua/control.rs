@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use raftkv_frontends::script_monitor::{ScriptKind, ScriptMonitor};
+use raftkv_frontends::script_monitor::{RunningScript, ScriptKind, ScriptMonitor};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
 
+use super::functions::stats;
 use crate::replica::ScriptControl;
 
 /// The event loop's access to the running script.
@@ -20,6 +21,11 @@ impl Control {
     pub fn new(monitor: Arc<ScriptMonitor>) -> Self {
         Self { monitor }
     }
+
+    fn has_script_to_report(&self) -> bool {
+        let is_function = |script: RunningScript| !script.command.is_empty();
+        self.monitor.busy_error().is_some() || self.monitor.running().is_some_and(is_function)
+    }
 }
 
 impl ScriptControl for Control {
@@ -28,6 +34,11 @@ impl ScriptControl for Control {
         match spec.subcommand(subcommand)?.name {
             "script|kill" => Some(self.monitor.kill(ScriptKind::Eval)),
             "function|kill" => Some(self.monitor.kill(ScriptKind::Function)),
+            // Otherwise the engine answers, with counts that are certain to be current.
+            "function|stats" if self.has_script_to_report() => {
+                let figures = self.monitor.figures();
+                Some(stats(self.monitor.running(), Some([figures.libraries, figures.functions])))
+            }
             _ => None,
         }
     }

@@ -2,32 +2,109 @@
 
 use std::sync::Arc;
 
-use raftkv_frontends::script_monitor::ScriptMonitor;
+use raftkv_frontends::script_monitor::{
+    DEFAULT_TIME_LIMIT_MS, REQUEST_TIME_LIMIT_MS, ScriptFigures, ScriptKind, ScriptMonitor,
+};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::keyspace::script::{Aborted, Host, Interpreter};
 
-/// Runs a session command, such as INFO, for a script.
-pub type SessionCall = Box<dyn Fn(&'static Spec, &[&[u8]]) -> Reply>;
+use super::calls::{Services, SessionCall};
+use super::functions::{self, Functions};
+use super::runtime::{Context, Failure};
+use super::scripts::{self, Scripts};
+use super::vm::meter::{Deadline, Scope};
 
 /// The Lua interpreter of one node. It stays on the thread that created it.
-pub struct Engine(());
+pub struct Engine {
+    services: Services,
+    scripts: Scripts,
+    functions: Functions,
+    request_deadline: Deadline,
+}
 
 impl Engine {
-    /// Creates an engine.
+    /// Creates an engine that takes its limits from `monitor`. Lua starts with the first script.
     #[must_use]
-    pub fn new(_: Arc<ScriptMonitor>, _: SessionCall) -> Self {
-        Self(())
+    pub fn new(monitor: Arc<ScriptMonitor>, session_call: SessionCall) -> Self {
+        Self {
+            scripts: Scripts::new(Arc::clone(&monitor)),
+            functions: Functions::new(Arc::clone(&monitor)),
+            request_deadline: request_deadline(&monitor),
+            services: Services::new(monitor, session_call),
+        }
+    }
+
+    fn dispatch(
+        &mut self,
+        command: &'static Spec,
+        args: &[&[u8]],
+        host: &mut Host<'_>,
+    ) -> Result<Reply, Failure> {
+        let Self { services, scripts, functions, request_deadline } = self;
+        let context = &mut Context { host, services, request_deadline: *request_deadline };
+        let (first, rest) = args.split_first().ok_or_else(|| command.wrong_arity())?;
+        let unknown = || Reply::unknown_subcommand(command.name, first);
+        let spec = match command.subcommands {
+            [] => command,
+            _ => command.subcommand(first).ok_or_else(unknown)?,
+        };
+        if !spec.accepts(args.len()) {
+            return Ok(spec.wrong_arity());
+        }
+        match (spec.name, rest) {
+            ("evalsha" | "evalsha_ro", _) => scripts.eval_sha(context, spec, args),
+            ("eval" | "eval_ro", _) => scripts.eval(context, spec, args),
+            ("fcall" | "fcall_ro", _) => functions.call(context, spec, args),
+            ("script|debug", [mode]) => Ok(scripts::debug(mode)),
+            ("script|exists", digests) => Ok(scripts.exists(context.host, digests)),
+            ("script|flush", options) => scripts.flush(context.host, options),
+            ("script|kill", []) => Ok(context.services.monitor.kill(ScriptKind::Eval)),
+            ("script|load", [source]) => scripts.load(context, source),
+            ("script|show", [digest]) => Ok(scripts.show(context.host, digest)),
+            ("function|delete", [name]) => functions.delete(context.host, name),
+            ("function|dump", []) => Ok(functions::dump(context.host)),
+            ("function|flush", [] | [_]) => functions.flush(context.host, rest),
+            ("function|kill", []) => Ok(context.services.monitor.kill(ScriptKind::Function)),
+            ("function|list", options) => functions.list(context, options),
+            ("function|load", [options @ .., source]) => functions.load(context, options, source),
+            ("function|restore", [payload]) => functions.restore(context, payload, b"append"),
+            ("function|restore", [payload, policy]) => functions.restore(context, payload, policy),
+            ("function|stats", []) => functions.stats(context),
+            _ => Ok(Reply::unknown_subcommand_or_arity(command.name, first)),
+        }
     }
 }
 
 impl Interpreter for Engine {
+    fn begin_request(&mut self) {
+        self.request_deadline = request_deadline(&self.services.monitor);
+    }
+
     fn execute(
         &mut self,
-        _: &'static Spec,
-        _: &[&[u8]],
-        _: &mut Host<'_>,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        host: &mut Host<'_>,
     ) -> Result<Reply, Aborted> {
-        Ok(Reply::error("ERR this store cannot run scripts"))
+        let result = self.dispatch(spec, args, host);
+        let (eval_heap_bytes, function_heap_bytes) = (self.scripts.trim(), self.functions.trim());
+        self.services.monitor.set_figures(ScriptFigures {
+            eval_heap_bytes,
+            function_heap_bytes,
+            scripts: self.scripts.count(host),
+            libraries: host.scripts().libraries().len(),
+            functions: self.functions.count(),
+        });
+        match result {
+            Ok(reply) | Err(Failure::Error(reply)) => Ok(reply),
+            Err(Failure::Aborted(reason)) => Err(reason),
+        }
     }
+}
+
+/// Like the request timeout, this limit grows when the limit of one script is raised.
+fn request_deadline(monitor: &ScriptMonitor) -> Deadline {
+    let extra_ms = monitor.time_limit_ms().saturating_sub(DEFAULT_TIME_LIMIT_MS);
+    Deadline::after(REQUEST_TIME_LIMIT_MS.saturating_add(extra_ms), Scope::Request)
 }

@@ -1,0 +1,173 @@
+//! The `redis` table of scripts and functions.
+
+pub(super) mod errors;
+pub(super) mod from_lua;
+mod log;
+pub(super) mod to_lua;
+
+use std::borrow::Cow;
+
+use raftkv_frontends::resp::encode::Protocol;
+use raftkv_frontends::script_monitor::ScriptKind;
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::reply::double_text;
+use raftkv_storage::keyspace::script::Sha;
+
+use super::calls::resolve;
+use super::sandbox::read_only;
+use super::vm::stack::{Exit, NativeResult, Slot, Stack, Value};
+use errors::{push_error, raise};
+
+/// The version that INFO reports.
+const REDIS_VERSION: [u8; 3] = [7, 0, 15];
+const REPLICATION_MODES: [(&str, u8); 5] =
+    [("REPL_NONE", 0), ("REPL_AOF", 1), ("REPL_SLAVE", 2), ("REPL_REPLICA", 2), ("REPL_ALL", 3)];
+
+/// Returns the SHA-1 digest of a text.
+pub(super) fn sha1(text: &[u8]) -> Sha {
+    let hex = sha1_smol::Sha1::from(text).digest().to_string();
+    hex.as_bytes().try_into().expect("a SHA-1 digest has 40 hex digits")
+}
+
+/// Adds the API of running code to a table of globals.
+pub(super) fn install(stack: &mut Stack<'_>, globals: Slot, kind: ScriptKind) {
+    stack.define(globals, "pcall", errors::protected_call);
+    stack.push_table(0);
+    stack.define(-1, "call", call);
+    stack.define(-1, "pcall", |stack| call(stack).or(Ok(Exit::Return(1))));
+    stack.define(-1, "setresp", set_resp);
+    stack.define(-1, "sha1hex", sha1_hex);
+    stack.define(-1, "status_reply", |stack| wrap_text(stack, to_lua::push_status));
+    stack.define(-1, "error_reply", |stack| wrap_text(stack, push_error));
+    stack.define(-1, "set_repl", set_repl);
+    stack.define(-1, "acl_check_cmd", acl_check_command);
+    for (name, mode) in REPLICATION_MODES {
+        stack.push_number(mode.into());
+        stack.set_field(-2, name);
+    }
+    if kind == ScriptKind::Eval {
+        stack.define(-1, "replicate_commands", |stack| return_boolean(stack, true));
+        // These two behave as in Redis outside a debugging session.
+        stack.define(-1, "breakpoint", |stack| return_boolean(stack, false));
+        stack.define(-1, "debug", |_| Ok(Exit::Return(0)));
+    }
+    publish(stack, globals);
+}
+
+/// Adds logging and the version to the table on top, and pops it into `redis` and `server`.
+pub(super) fn publish(stack: &mut Stack<'_>, globals: Slot) {
+    let [major, minor, patch] = REDIS_VERSION;
+    stack.push_string(format!("{major}.{minor}.{patch}"));
+    stack.set_field(-2, "REDIS_VERSION");
+    stack.push_number(u32::from_be_bytes([0, major, minor, patch]).into());
+    stack.set_field(-2, "REDIS_VERSION_NUM");
+    log::install(stack);
+    read_only::protect(stack);
+    stack.push_copy(-1);
+    stack.set_field(globals, "redis");
+    stack.set_field(globals, "server");
+}
+
+fn call(stack: &mut Stack<'_>) -> NativeResult {
+    let result = with_command(stack, |name, args| {
+        stack.with_calls(|calls| (calls.call(name, args), calls.protocol))
+    });
+    let result = result.and_then(|result| result.ok_or("no script is running"));
+    let (reply, protocol) = result.map_err(|problem| raise(stack, problem))?;
+    stack.truncate(0);
+    // One command can take as long as millions of instructions.
+    stack.meter().poll();
+    match reply {
+        Ok(Reply::Error(text)) => return Err(errors::raise_reply(stack, &text)),
+        Ok(reply) => to_lua::push_reply(stack, &reply, protocol),
+        Err(reason) => stack.meter().abort(reason),
+    }
+    Ok(Exit::Return(1))
+}
+
+/// Passes the arguments of a native function to `body`, as a command name and its arguments.
+fn with_command<T>(
+    stack: &Stack<'_>,
+    body: impl FnOnce(&[u8], &[&[u8]]) -> T,
+) -> Result<T, &'static str> {
+    let mut words = Vec::with_capacity(stack.top() as usize);
+    for slot in 1..=stack.top() {
+        words.push(match stack.get(slot) {
+            Value::String(text) => Cow::Borrowed(text),
+            Value::Number(number) => Cow::Owned(number_text(number).into_bytes()),
+            _ => return Err("Lua redis lib command arguments must be strings or integers"),
+        });
+    }
+    // The same large string can be passed thousands of times.
+    if words.iter().map(|word| word.len()).sum::<usize>() > stack.meter().heap_bytes_max() {
+        return Err("the command's arguments exceed the script memory limit");
+    }
+    let (name, args) = words
+        .split_first()
+        .ok_or("Please specify at least one argument for this redis lib call")?;
+    Ok(body(name, &args.iter().map(|arg| &**arg).collect::<Vec<_>>()))
+}
+
+/// Formats like `%.17g`, with a fast path for integers.
+fn number_text(number: f64) -> String {
+    let integer = number as i64;
+    if (integer as f64).to_bits() == number.to_bits() && number.abs() < 1e17 {
+        integer.to_string()
+    } else {
+        double_text(number)
+    }
+}
+
+fn set_resp(stack: &mut Stack<'_>) -> NativeResult {
+    let protocol = match (stack.top(), stack.int(1)) {
+        (1, Some(2)) => Protocol::Resp2,
+        (1, Some(3)) => Protocol::Resp3,
+        (1, _) => return Err(raise(stack, "RESP version must be 2 or 3.")),
+        _ => return Err(raise(stack, "redis.setresp() requires one argument.")),
+    };
+    stack.with_calls(|calls| calls.protocol = protocol);
+    Ok(Exit::Return(0))
+}
+
+fn sha1_hex(stack: &mut Stack<'_>) -> NativeResult {
+    if stack.top() != 1 {
+        return Err(raise(stack, "wrong number of arguments"));
+    }
+    stack.push_string(sha1(stack.text(1).unwrap_or_default()));
+    Ok(Exit::Return(1))
+}
+
+/// `redis.status_reply` and `redis.error_reply`. They return their own errors, and raise none.
+fn wrap_text(stack: &mut Stack<'_>, push: fn(&mut Stack<'_>, &[u8])) -> NativeResult {
+    if let (1, Value::String(text)) = (stack.top(), stack.get(1)) {
+        let text = text.to_vec();
+        push(stack, &text);
+    } else {
+        push_error(stack, b"ERR wrong number or type of arguments");
+    }
+    Ok(Exit::Return(1))
+}
+
+/// Checks the mode and ignores it: replicas must not diverge, so every write is replicated.
+fn set_repl(stack: &mut Stack<'_>) -> NativeResult {
+    let problem = match (stack.top(), stack.int(1).unwrap_or(0)) {
+        (1, 0..=3) => return Ok(Exit::Return(0)),
+        (1, _) => "Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.",
+        _ => "redis.set_repl() requires one argument.",
+    };
+    Err(raise(stack, problem))
+}
+
+/// There are no ACLs, so every known command is permitted.
+fn acl_check_command(stack: &mut Stack<'_>) -> NativeResult {
+    match with_command(stack, resolve) {
+        Ok(Some(_)) => return_boolean(stack, true),
+        Ok(None) => Err(raise(stack, "Invalid command passed to redis.acl_check_cmd()")),
+        Err(problem) => Err(raise(stack, problem)),
+    }
+}
+
+fn return_boolean(stack: &mut Stack<'_>, value: bool) -> NativeResult {
+    stack.push_boolean(value);
+    Ok(Exit::Return(1))
+}

@@ -1,0 +1,162 @@
+//! The commands that a script calls: permission checks, then the keyspace or the frontend.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use raftkv_frontends::resp::encode::Protocol;
+use raftkv_frontends::script_monitor::ScriptMonitor;
+use raftkv_storage::keyspace::command::{Flags, Spec, lookup};
+use raftkv_storage::keyspace::memory::OUT_OF_MEMORY;
+use raftkv_storage::keyspace::script::{Aborted, Host};
+use raftkv_storage::keyspace::{DbIndex, Reply};
+
+use super::syntax::ScriptFlags;
+
+/// If log time moves back by more than this, the operator has reset it, and TIME follows.
+const CLOCK_RESET_MIN: Duration = Duration::from_secs(1);
+
+/// Runs a session command, such as INFO, for a script.
+pub type SessionCall = Box<dyn Fn(&'static Spec, &[&[u8]]) -> Reply>;
+
+/// The parts of the node that scripts use, apart from the keyspace.
+pub(super) struct Services {
+    pub(super) monitor: Arc<ScriptMonitor>,
+    session_call: SessionCall,
+    clock: Clock,
+}
+
+impl Services {
+    pub(super) fn new(monitor: Arc<ScriptMonitor>, session_call: SessionCall) -> Self {
+        let clock = Clock { log_time: Duration::ZERO, since: Instant::now(), last: Duration::ZERO };
+        Self { monitor, session_call, clock }
+    }
+}
+
+/// The clock of TIME: log time, which TTLs refer to, plus the time since it last changed.
+struct Clock {
+    log_time: Duration,
+    since: Instant,
+    last: Duration,
+}
+
+impl Clock {
+    fn observe(&mut self, log_time: Duration) {
+        if log_time + CLOCK_RESET_MIN < self.log_time {
+            self.last = log_time;
+        }
+        if log_time != self.log_time {
+            (self.log_time, self.since) = (log_time, Instant::now());
+        }
+    }
+
+    fn time(&mut self) -> Reply {
+        self.last = self.last.max(self.log_time + self.since.elapsed());
+        let parts = [self.last.as_secs(), self.last.subsec_micros().into()];
+        Reply::Array(parts.map(|part| Reply::Bulk(part.to_string().into())).into())
+    }
+}
+
+/// The client state of one running script.
+pub(super) struct Calls<'a, 'h> {
+    host: &'a mut Host<'h>,
+    services: &'a mut Services,
+    /// The choice of `redis.setresp`.
+    pub(super) protocol: Protocol,
+    is_read_only: bool,
+    /// Over `maxmemory`, a script without a shebang cannot add data with its first write.
+    denies_growth: bool,
+}
+
+impl<'a, 'h> Calls<'a, 'h> {
+    /// Admits a script that `command` runs, given its declared flags.
+    pub(super) fn admit(
+        host: &'a mut Host<'h>,
+        services: &'a mut Services,
+        command: &Spec,
+        flags: Option<ScriptFlags>,
+    ) -> Result<Self, Reply> {
+        let mut is_read_only = command.flags.contains(Flags::READONLY);
+        match flags {
+            Some(flags) if flags.has("no-writes") => is_read_only = true,
+            Some(flags) if !flags.has("allow-oom") && host.is_out_of_memory() => {
+                return Err(OUT_OF_MEMORY);
+            }
+            Some(_) if is_read_only => {
+                let text = "ERR Can not execute a script with write flag using *_ro command.";
+                return Err(Reply::error(text));
+            }
+            _ => {}
+        }
+        let denies_growth = flags.is_none() && host.is_out_of_memory();
+        services.clock.observe(Duration::from_millis(host.time_ms()));
+        Ok(Self { host, services, protocol: Protocol::Resp2, is_read_only, denies_growth })
+    }
+
+    /// Runs a command, and returns its reply or error reply.
+    pub(super) fn call(&mut self, name: &[u8], args: &[&[u8]]) -> Result<Reply, Aborted> {
+        let Some((command, leaf)) = resolve(name, args) else {
+            return Ok(Reply::error("ERR Unknown Redis command called from script"));
+        };
+        if let Err(error) = self.check(leaf, args) {
+            self.services.monitor.count_call(leaf.name, None);
+            return Ok(error);
+        }
+        self.denies_growth &= !leaf.flags.contains(Flags::WRITE);
+        let reply = if command.is_session() {
+            self.call_session(command, args)
+        } else {
+            self.host.call(command, args)?
+        };
+        self.services.monitor.count_call(leaf.name, Some(&reply));
+        Ok(reply)
+    }
+
+    fn check(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
+        let has = |flag| spec.flags.contains(flag);
+        let bytes_max = self.host.value_bytes_max();
+        Err(if !spec.accepts(args.len()) {
+            Reply::error("ERR Wrong number of args calling Redis command from script")
+        } else if has(Flags::NOSCRIPT) {
+            Reply::error("ERR This Redis command is not allowed from script")
+        } else if self.is_read_only && (has(Flags::WRITE) || has(Flags::PUBSUB) && spec.is_write())
+        {
+            Reply::error("ERR Write commands are not allowed from read-only scripts.")
+        } else if self.denies_growth && has(Flags::DENYOOM) {
+            OUT_OF_MEMORY
+        } else if has(Flags::CAT_STREAM) && spec.patience_ms(args).is_some() {
+            let name = spec.name;
+            Reply::error(format!(
+                "ERR {name} command is not allowed with BLOCK option from scripts"
+            ))
+        } else if args.iter().any(|arg| arg.len() > bytes_max) {
+            Reply::error(format!(
+                "ERR argument is longer than {bytes_max} bytes (--max-value-bytes)"
+            ))
+        } else {
+            return Ok(());
+        })
+    }
+
+    /// The script is a session of its own. Only commands about the node go to the frontend.
+    fn call_session(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Reply {
+        match (spec.name, args) {
+            ("select", [db]) => {
+                DbIndex::parse(db).and_then(|db| self.host.select(db)).err().unwrap_or(Reply::Ok)
+            }
+            ("time", _) => self.services.clock.time(),
+            ("ping", []) => Reply::Simple("PONG"),
+            ("ping" | "echo", [text]) => Reply::bulk(text),
+            ("ping", _) => spec.wrong_arity(),
+            _ => (self.services.session_call)(spec, args),
+        }
+    }
+}
+
+/// Returns the spec of a command, and that of its subcommand or else the same again.
+pub(super) fn resolve(name: &[u8], args: &[&[u8]]) -> Option<(&'static Spec, &'static Spec)> {
+    let command = lookup(name)?;
+    match args.first().filter(|_| !command.subcommands.is_empty()) {
+        Some(subcommand) => Some((command, command.subcommand(subcommand)?)),
+        None => Some((command, command)),
+    }
+}

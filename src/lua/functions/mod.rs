@@ -1,0 +1,240 @@
+//! FCALL and FUNCTION.
+//!
+//! The store holds only source text. Commands first bring the catalog in line with it, which covers
+//! a new leader, a rolled-back command and a discarded log entry alike. DELETE, FLUSH and DUMP run
+//! no Lua, so they work even if a library no longer loads within this node's limits.
+
+mod catalog;
+mod loader;
+mod report;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raftkv_frontends::script_monitor::{ScriptKind, ScriptMonitor};
+use raftkv_storage::keyspace::command::Spec;
+use raftkv_storage::keyspace::memory::OUT_OF_MEMORY;
+use raftkv_storage::keyspace::script::{
+    Aborted, Host, Libraries, ScriptChange, dump_libraries, parse_libraries,
+};
+use raftkv_storage::keyspace::{FeatureLevel, Reply};
+
+use super::calls::Calls;
+use super::runtime::{Context, Failure, Invocation, Runtime};
+use super::syntax;
+use super::vm::meter::{Deadline, Scope};
+use catalog::Catalog;
+use loader::Loader;
+pub(super) use report::stats;
+
+/// The time for loading a new library, as in Redis. Reloading has the time limit of a script, so
+/// that a slower leader still succeeds.
+const LOAD_TIME_LIMIT_MS: u64 = 500;
+
+/// The treatment of existing libraries when others are added.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Policy {
+    Append,
+    Replace,
+    Flush,
+}
+
+pub(super) struct Functions {
+    runtime: Runtime,
+    loader: Loader,
+    catalog: Catalog,
+    /// The stored libraries that the catalog is known to match.
+    synced: Option<Arc<Libraries>>,
+}
+
+impl Functions {
+    pub(super) fn new(monitor: Arc<ScriptMonitor>) -> Self {
+        let runtime = Runtime::new(monitor, ScriptKind::Function);
+        Self { runtime, loader: Loader::default(), catalog: Catalog::default(), synced: None }
+    }
+
+    /// Bounds the memory that libraries retain, and returns the size of the Lua heap.
+    pub(super) fn trim(&mut self) -> usize {
+        self.runtime.trim();
+        self.runtime.heap_bytes()
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.catalog.function_count()
+    }
+
+    pub(super) fn call(
+        &mut self,
+        context: &mut Context<'_, '_>,
+        spec: &Spec,
+        args: &[&[u8]],
+    ) -> Result<Reply, Failure> {
+        self.sync(context)?;
+        let name = args[0].to_ascii_lowercase();
+        let (library, function) = self.catalog.find(&name)?;
+        if !function.code.is_valid() {
+            let library = library.name.clone();
+            self.catalog_mut().remove(&library);
+            self.sync(context)?;
+        }
+        let (_, function) = self.catalog.find(&name)?;
+        let inputs = syntax::split_inputs(args[1], &args[2..], "ERR Bad number of keys provided")?;
+        let calls = Calls::admit(context.host, context.services, spec, Some(function.flags))?;
+        let command = [spec.name.as_bytes()].iter().chain(args).map(Reply::bulk).collect();
+        let invocation = Invocation { code: &function.code, name: &function.name, inputs, command };
+        self.runtime.invoke(invocation, calls, context.request_deadline)
+    }
+
+    pub(super) fn load(
+        &mut self,
+        context: &mut Context<'_, '_>,
+        options: &[&[u8]],
+        source: &[u8],
+    ) -> Result<Reply, Failure> {
+        if let Some(other) = options.iter().find(|word| !word.eq_ignore_ascii_case(b"replace")) {
+            return Ok(Reply::error_quoting("ERR Unknown option given: ", other, ""));
+        }
+        let (name, _) = syntax::parse_library(source)?;
+        if options.is_empty() && context.host.scripts().libraries().contains_key(&name[..]) {
+            return Ok(Reply::error_quoting("ERR Library '", &name, "' already exists"));
+        }
+        self.add(context, vec![source.to_vec()], Policy::Replace)?;
+        Ok(Reply::Bulk(name.into()))
+    }
+
+    pub(super) fn restore(
+        &mut self,
+        context: &mut Context<'_, '_>,
+        payload: &[u8],
+        policy: &[u8],
+    ) -> Result<Reply, Failure> {
+        let policy = match &policy.to_ascii_lowercase()[..] {
+            b"append" => Policy::Append,
+            b"replace" => Policy::Replace,
+            b"flush" => Policy::Flush,
+            _ => {
+                return Ok(Reply::error(
+                    "ERR Wrong restore policy given, value should be either FLUSH, APPEND or \
+                     REPLACE.",
+                ));
+            }
+        };
+        self.add(context, parse_libraries(payload)?, policy)?;
+        Ok(Reply::Ok)
+    }
+
+    /// Adds all of the libraries, or none.
+    fn add(
+        &mut self,
+        context: &mut Context<'_, '_>,
+        sources: Vec<Vec<u8>>,
+        policy: Policy,
+    ) -> Result<(), Failure> {
+        context.host.level().require(FeatureLevel::V3)?;
+        if context.host.is_out_of_memory() {
+            return Err(OUT_OF_MEMORY.into());
+        }
+        let mut added = Catalog::default();
+        for source in sources {
+            let deadline = Deadline::after(LOAD_TIME_LIMIT_MS, Scope::LibraryLoad);
+            let deadline = deadline.or_earlier(context.request_deadline);
+            added.add(self.loader.load(&mut self.runtime, &source.into(), deadline)?.into())?;
+        }
+        let mut merged = Catalog::default();
+        if policy != Policy::Flush {
+            self.sync(context)?;
+            merged = self.catalog.clone();
+        }
+        if policy == Policy::Replace {
+            added.libraries().for_each(|library| merged.remove(&library.name));
+        }
+        added.libraries().try_for_each(|library| merged.add(library.clone()))?;
+
+        if policy == Policy::Flush {
+            context.host.change_scripts(ScriptChange::FlushLibraries)?;
+        }
+        for library in added.libraries() {
+            context
+                .host
+                .change_scripts(ScriptChange::PutLibrary(&library.name, &library.source))?;
+        }
+        *self.catalog_mut() = merged;
+        Ok(())
+    }
+
+    pub(super) fn delete(&mut self, host: &mut Host<'_>, name: &[u8]) -> Result<Reply, Failure> {
+        if !host.scripts().libraries().contains_key(name) {
+            return Ok(Reply::error("ERR Library not found"));
+        }
+        host.change_scripts(ScriptChange::DeleteLibrary(name))?;
+        self.catalog_mut().remove(name);
+        Ok(Reply::Ok)
+    }
+
+    pub(super) fn flush(
+        &mut self,
+        host: &mut Host<'_>,
+        options: &[&[u8]],
+    ) -> Result<Reply, Failure> {
+        if !syntax::is_flush_mode(options) {
+            return Ok(Reply::error("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
+        }
+        if !host.scripts().libraries().is_empty() {
+            host.change_scripts(ScriptChange::FlushLibraries)?;
+        }
+        *self.catalog_mut() = Catalog::default();
+        self.runtime.reset();
+        Ok(Reply::Ok)
+    }
+
+    pub(super) fn list(
+        &mut self,
+        context: &Context<'_, '_>,
+        options: &[&[u8]],
+    ) -> Result<Reply, Failure> {
+        self.sync(context)?;
+        Ok(report::list(&self.catalog, options)?)
+    }
+
+    pub(super) fn stats(&mut self, context: &Context<'_, '_>) -> Result<Reply, Failure> {
+        self.sync(context)?;
+        let counts = [context.host.scripts().libraries().len(), self.count()];
+        Ok(stats(None, (context.host.level() >= FeatureLevel::V3).then_some(counts)))
+    }
+
+    fn catalog_mut(&mut self) -> &mut Catalog {
+        self.synced = None;
+        &mut self.catalog
+    }
+
+    /// Makes the catalog match the store. If it runs out of time, the next call continues.
+    fn sync(&mut self, context: &Context<'_, '_>) -> Result<(), Failure> {
+        let stored = context.host.scripts().libraries();
+        if self.synced.as_ref().is_some_and(|synced| Arc::ptr_eq(synced, stored)) {
+            return Ok(());
+        }
+        self.catalog_mut().retain_stored(stored);
+        for (name, source) in stored.iter() {
+            if !self.catalog.contains(name) {
+                let library = self.loader.load(&mut self.runtime, source, context.request_deadline);
+                self.catalog.add(library.map_err(|failure| reload_error(name, failure))?.into())?;
+            }
+        }
+        self.synced = Some(Arc::clone(stored));
+        Ok(())
+    }
+}
+
+pub(super) fn dump(host: &Host<'_>) -> Reply {
+    if host.level() < FeatureLevel::V3 {
+        return Reply::error("ERR functions are not supported");
+    }
+    Reply::Bulk(dump_libraries(host.scripts().libraries().values()).into())
+}
+
+fn reload_error(library: &Bytes, failure: Failure) -> Reply {
+    let (Failure::Error(reply) | Failure::Aborted(Aborted(reply))) = failure;
+    let Reply::Error(cause) = reply else { return reply };
+    let context = format!("ERR cannot reload library '{}': ", library.escape_ascii());
+    Reply::error_quoting(&context, &cause, "")
+}

@@ -1,0 +1,192 @@
+//! A sandboxed Lua state: created on first use, run under the limits, and dropped when too large.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use mlua::{Lua, LuaOptions, StdLib};
+use raftkv_frontends::script_monitor::{RunningScript, ScriptKind, ScriptMonitor};
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::script::{Aborted, Host};
+
+use super::api::{self, errors, from_lua, to_lua};
+use super::calls::{Calls, Services};
+use super::libraries;
+use super::sandbox::random::Random;
+use super::sandbox::{self, read_only};
+use super::syntax::Inputs;
+use super::vm::meter::{Deadline, Meter, Scope, killed};
+use super::vm::stack::{GLOBALS, Handle, REGISTRY, Stack};
+use super::vm::state::Vm;
+
+/// The registry key of the writable table behind `_G`.
+pub(super) const GLOBALS_CONTENTS: &str = "globals";
+const ERROR_HANDLER: &str = "error handler";
+/// Compiled code and the variables of libraries may keep this fraction of the memory limit.
+const RETAINED_SHARE: usize = 4;
+/// A run that grows the heap by this much is followed by a full collection.
+const COLLECTED_GROWTH_BYTES: usize = 8 << 20;
+
+/// The reason that a scripting command did not complete.
+#[derive(Debug)]
+pub(super) enum Failure {
+    /// An error reply. Earlier changes are kept.
+    Error(Reply),
+    Aborted(Aborted),
+}
+
+impl From<Reply> for Failure {
+    fn from(error: Reply) -> Self {
+        Self::Error(error)
+    }
+}
+
+impl From<Aborted> for Failure {
+    fn from(reason: Aborted) -> Self {
+        Self::Aborted(reason)
+    }
+}
+
+/// The surroundings of one scripting command.
+pub(super) struct Context<'a, 'h> {
+    pub(super) host: &'a mut Host<'h>,
+    pub(super) services: &'a mut Services,
+    pub(super) request_deadline: Deadline,
+}
+
+/// One call of a script or function.
+pub(super) struct Invocation<'a> {
+    pub(super) code: &'a Handle,
+    /// The SHA-1 digest or the function name, for error messages.
+    pub(super) name: &'a [u8],
+    pub(super) inputs: Inputs<'a>,
+    /// The command that FUNCTION STATS shows.
+    pub(super) command: Vec<Reply>,
+}
+
+struct State {
+    vm: Vm,
+    meter: Rc<Meter>,
+    random: Rc<Random>,
+}
+
+impl State {
+    fn new(monitor: &Arc<ScriptMonitor>, kind: ScriptKind) -> mlua::Result<Self> {
+        let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::new())?;
+        // Tells `mlua` that allocations can fail. The meter has the real limit.
+        lua.set_memory_limit(usize::MAX)?;
+        let meter = Meter::new(Arc::clone(monitor), kind);
+        libraries::install(&lua, meter.budget())?;
+        let (mut vm, random) = (Vm::new(lua, Rc::clone(&meter)), Rc::default());
+        Stack::enter(&mut vm, |stack| {
+            let globals = sandbox::push_globals(stack, &random);
+            api::install(stack, globals, kind);
+            stack.push_copy(globals);
+            read_only::protect(stack);
+            stack.push_copy(-1);
+            stack.set_field(globals, "_G");
+            stack.replace(GLOBALS);
+            stack.set_field(REGISTRY, GLOBALS_CONTENTS);
+            stack.define(REGISTRY, ERROR_HANDLER, errors::add_position);
+        });
+        Ok(Self { vm, meter, random })
+    }
+}
+
+/// The Lua state of all scripts, or of all functions. Dropping the state invalidates its handles.
+pub(super) struct Runtime {
+    monitor: Arc<ScriptMonitor>,
+    kind: ScriptKind,
+    state: Option<State>,
+}
+
+impl Runtime {
+    pub(super) fn new(monitor: Arc<ScriptMonitor>, kind: ScriptKind) -> Self {
+        Self { monitor, kind, state: None }
+    }
+
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.state.as_ref().map_or(0, |state| state.meter.heap_bytes())
+    }
+
+    pub(super) fn reset(&mut self) {
+        self.state = None;
+    }
+
+    /// Drops the state if it retains too much memory. Returns whether it did.
+    pub(super) fn trim(&mut self) -> bool {
+        let limit = self.monitor.memory_limit_bytes() / RETAINED_SHARE;
+        let is_too_large = |state: &mut State| {
+            // The margin keeps a heap near the limit from being collected after every script.
+            if state.meter.heap_bytes() <= limit + limit / 2 {
+                return false;
+            }
+            state.vm.collect_garbage();
+            state.meter.heap_bytes() > limit
+        };
+        self.state.take_if(is_too_large).is_some()
+    }
+
+    /// Runs `body` as the running script, until its own time limit or an earlier `deadline`.
+    pub(super) fn run<T>(
+        &mut self,
+        deadline: Deadline,
+        command: Vec<Reply>,
+        body: impl FnOnce(&mut Stack<'_>) -> Result<T, Reply>,
+    ) -> Result<T, Failure> {
+        let State { vm, meter, random } = match &mut self.state {
+            Some(state) => state,
+            empty => empty.insert(
+                State::new(&self.monitor, self.kind)
+                    .map_err(|error| Reply::error(format!("ERR cannot start Lua: {error}")))?,
+            ),
+        };
+        let own = Deadline::after(self.monitor.time_limit_ms(), Scope::Script);
+        let heap_before = meter.heap_bytes();
+        self.monitor.begin(RunningScript { kind: self.kind, started: own.since, command });
+        meter.begin(own.since, own.or_earlier(deadline));
+        random.reset();
+
+        let result = Stack::enter(vm, body);
+
+        if self.monitor.end() {
+            meter.abort(killed(self.kind));
+        }
+        let verdict = meter.end();
+        if meter.heap_bytes() > heap_before + COLLECTED_GROWTH_BYTES {
+            vm.collect_garbage();
+        }
+        verdict?;
+        Ok(result?)
+    }
+
+    /// Calls a script or function, and converts its result.
+    pub(super) fn invoke(
+        &mut self,
+        Invocation { code, name, inputs, command }: Invocation<'_>,
+        mut calls: Calls<'_, '_>,
+        deadline: Deadline,
+    ) -> Result<Reply, Failure> {
+        let kind = self.kind;
+        self.run(deadline, command, |stack| {
+            stack.push_field(REGISTRY, GLOBALS_CONTENTS);
+            stack.push_field(REGISTRY, ERROR_HANDLER);
+            stack.push_handle(code);
+            let [globals, handler, function] = [2, 1, 0].map(|depth| stack.top() - depth);
+            for (global, words) in ["KEYS", "ARGV"].into_iter().zip(inputs) {
+                to_lua::push_array(stack, words, |stack, word| stack.push_string(word));
+                if kind == ScriptKind::Eval {
+                    stack.set_field(globals, global);
+                }
+            }
+            let result =
+                stack.provide_calls(&mut calls, |stack| stack.call(function, Some(handler)));
+            // The script may have stored anything in these tables.
+            for global in ["KEYS", "ARGV"] {
+                stack.push_nil();
+                stack.set_field(globals, global);
+            }
+            result.map_err(|_| errors::script_error(stack, name))?;
+            Ok(from_lua::reply(stack, calls.protocol).unwrap_or(Reply::Null))
+        })
+    }
+}

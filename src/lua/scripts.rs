@@ -1,0 +1,183 @@
+//! EVAL, EVALSHA and SCRIPT, with the cache of compiled scripts.
+//!
+//! Below feature level 3 the log cannot carry source text, so it is kept on this node, as Redis
+//! does. After the upgrade such a script is replicated when it is next run.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raftkv_frontends::script_monitor::{ScriptKind, ScriptMonitor};
+use raftkv_storage::keyspace::command::Spec;
+use raftkv_storage::keyspace::script::{Host, ScriptChange, ScriptStore, Sha};
+use raftkv_storage::keyspace::{FeatureLevel, Reply};
+
+use super::api::errors::compile_error;
+use super::api::sha1;
+use super::calls::Calls;
+use super::runtime::{Context, Failure, Invocation, Runtime};
+use super::syntax::{self, Inputs, ScriptFlags};
+use super::vm::stack::Handle;
+
+const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
+
+struct Compiled {
+    code: Handle,
+    flags: Option<ScriptFlags>,
+}
+
+pub(super) struct Scripts {
+    runtime: Runtime,
+    /// An entry does not mean that the script exists: only the stores decide that.
+    compiled: HashMap<Sha, Compiled>,
+    unreplicated: ScriptStore,
+}
+
+impl Scripts {
+    pub(super) fn new(monitor: Arc<ScriptMonitor>) -> Self {
+        let runtime = Runtime::new(monitor, ScriptKind::Eval);
+        Self { runtime, compiled: HashMap::new(), unreplicated: ScriptStore::default() }
+    }
+
+    /// Bounds the cache, and returns the size of the Lua heap.
+    pub(super) fn trim(&mut self) -> usize {
+        if self.runtime.trim() {
+            self.compiled = HashMap::new();
+        }
+        self.runtime.heap_bytes()
+    }
+
+    pub(super) fn count(&self, host: &Host<'_>) -> usize {
+        if replicates(host) { host.scripts() } else { &self.unreplicated }.script_count()
+    }
+
+    /// EVAL also stores the script: clients send the text once and then rely on EVALSHA.
+    pub(super) fn eval(
+        &mut self,
+        context: &mut Context<'_, '_>,
+        spec: &Spec,
+        args: &[&[u8]],
+    ) -> Result<Reply, Failure> {
+        let inputs = syntax::split_inputs(args[1], &args[2..], NOT_AN_INTEGER)?;
+        self.run(context, spec, &sha1(args[0]), args[0], inputs)
+    }
+
+    pub(super) fn eval_sha(
+        &mut self,
+        context: &mut Context<'_, '_>,
+        spec: &Spec,
+        args: &[&[u8]],
+    ) -> Result<Reply, Failure> {
+        let sha = parse_sha(args[0]).ok_or(Reply::error(NO_SCRIPT))?;
+        let inputs = syntax::split_inputs(args[1], &args[2..], NOT_AN_INTEGER)?;
+        let source = self.source(context.host, &sha).ok_or(Reply::error(NO_SCRIPT))?;
+        self.run(context, spec, &sha, &source, inputs)
+    }
+
+    fn run(
+        &mut self,
+        context: &mut Context<'_, '_>,
+        spec: &Spec,
+        sha: &Sha,
+        source: &[u8],
+        inputs: Inputs<'_>,
+    ) -> Result<Reply, Failure> {
+        self.compile(context, sha, source)?;
+        if context.host.scripts().script(sha).is_none() {
+            let was_loaded = self.unreplicated.is_loaded(sha);
+            let store = if was_loaded { ScriptChange::Load } else { ScriptChange::Cache };
+            self.change(context.host, store(sha, source))?;
+        }
+        let Compiled { code, flags } = &self.compiled[sha];
+        let calls = Calls::admit(context.host, context.services, spec, *flags)?;
+        let invocation = Invocation { code, name: sha, inputs, command: Vec::new() };
+        self.runtime.invoke(invocation, calls, context.request_deadline)
+    }
+
+    pub(super) fn load(
+        &mut self,
+        context: &mut Context<'_, '_>,
+        source: &[u8],
+    ) -> Result<Reply, Failure> {
+        let sha = sha1(source);
+        self.compile(context, &sha, source)?;
+        if !context.host.scripts().is_loaded(&sha) {
+            self.change(context.host, ScriptChange::Load(&sha, source))?;
+        }
+        Ok(Reply::bulk(sha))
+    }
+
+    pub(super) fn exists(&self, host: &Host<'_>, digests: &[&[u8]]) -> Reply {
+        let exists = |digest| parse_sha(digest).and_then(|sha| self.source(host, &sha)).is_some();
+        Reply::Array(digests.iter().map(|digest| Reply::Integer(exists(digest).into())).collect())
+    }
+
+    pub(super) fn show(&self, host: &Host<'_>, digest: &[u8]) -> Reply {
+        let source = parse_sha(digest).and_then(|sha| self.source(host, &sha));
+        source.map_or(Reply::error(NO_SCRIPT), Reply::Bulk)
+    }
+
+    pub(super) fn flush(
+        &mut self,
+        host: &mut Host<'_>,
+        options: &[&[u8]],
+    ) -> Result<Reply, Failure> {
+        if !syntax::is_flush_mode(options) {
+            return Ok(Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
+        }
+        self.change(host, ScriptChange::FlushScripts)?;
+        self.runtime.reset();
+        (self.compiled, self.unreplicated) = Default::default();
+        Ok(Reply::Ok)
+    }
+
+    fn source(&self, host: &Host<'_>, sha: &Sha) -> Option<Bytes> {
+        host.scripts().script(sha).or_else(|| self.unreplicated.script(sha)).cloned()
+    }
+
+    fn change(&mut self, host: &mut Host<'_>, change: ScriptChange<'_>) -> Result<(), Failure> {
+        if replicates(host) {
+            Ok(host.change_scripts(change)?)
+        } else {
+            Ok(self.unreplicated.apply(change)?)
+        }
+    }
+
+    fn compile(
+        &mut self,
+        context: &Context<'_, '_>,
+        sha: &Sha,
+        source: &[u8],
+    ) -> Result<(), Failure> {
+        if self.compiled.contains_key(sha) {
+            return Ok(());
+        }
+        let (flags, body) = syntax::parse_script(source)?;
+        let code = self.runtime.run(context.request_deadline, Vec::new(), |stack| {
+            match stack.compile(body, b"@user_script") {
+                Ok(()) => Ok(stack.pop_handle()),
+                Err(_) => Err(compile_error(stack, "ERR Error compiling script (new function): ")),
+            }
+        })?;
+        self.compiled.insert(*sha, Compiled { code, flags });
+        Ok(())
+    }
+}
+
+/// SCRIPT DEBUG. A paused script would hold up every write of the cluster.
+pub(super) fn debug(mode: &[u8]) -> Reply {
+    match &mode.to_ascii_lowercase()[..] {
+        b"no" => Reply::Ok,
+        b"yes" | b"sync" => Reply::error("ERR the Lua debugger is not supported; use redis.log"),
+        _ => Reply::error("ERR Use SCRIPT DEBUG YES/SYNC/NO"),
+    }
+}
+
+fn replicates(host: &Host<'_>) -> bool {
+    host.level() >= FeatureLevel::V3
+}
+
+fn parse_sha(digest: &[u8]) -> Option<Sha> {
+    Some(Sha::try_from(digest).ok()?.map(|digit| digit.to_ascii_lowercase()))
+}

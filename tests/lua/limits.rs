@@ -1,0 +1,109 @@
+//! Time and memory limits and SCRIPT KILL: no script evades them, and none keeps its writes.
+
+use std::time::Duration;
+
+use raftkv::lua::Control;
+use raftkv::replica::ScriptControl;
+use raftkv_storage::keyspace::command::lookup;
+use raftkv_storage::keyspace::{Reply, reply_codec};
+
+use crate::leader::Leader;
+
+#[track_caller]
+fn assert_aborted(leader: &mut Leader, script: &str, reason: &str) {
+    let script =
+        format!("redis.call('set', 'k', 1) local function spin() while 1 do end end {script}");
+    leader.assert_fails(&script, reason);
+    assert_eq!(leader.call(&["DBSIZE"]), ":0", "{script}");
+}
+
+#[test]
+fn time_limit_cannot_be_evaded() {
+    let mut leader = Leader::new();
+    leader.monitor.set_time_limit_ms(30);
+    for script in [
+        "spin()",
+        "return pcall(spin)",
+        "while 1 do pcall(spin) end",
+        "while 1 do xpcall(spin, spin) end",
+        "xpcall(error, spin)",
+        "while 1 do coroutine.resume(coroutine.create(spin)) end",
+        "coroutine.wrap(function() while 1 do xpcall(spin, spin) end end)()",
+        "while 1 do load(spin) end",
+        "load(collectgarbage)",
+        "loadstring(('x = a' .. (' or a'):rep(4e4) .. ';'):rep(50))",
+        "while 1 do redis.pcall('get', 'k') end",
+        "local s, t = ('\\0'):rep(1e6), {} for i = 1, 1e4 do t[i] = s end table.sort(t)",
+        "local s = ('x'):rep(1e6) while 1 do local _ = s .. s end",
+        "pcall(string.find, ('a'):rep(99), ('a*'):rep(30) .. '%d')",
+        "while 1 do pcall(string.gsub, 'a', 'a', spin) end",
+    ] {
+        assert_aborted(&mut leader, script, "time limit of 30 ms");
+    }
+    leader.monitor.set_time_limit_ms(60_000);
+    assert_eq!(leader.eval("return (string.gsub('a', 'a', string.upper))"), "A");
+}
+
+#[test]
+fn memory_limit_cannot_be_evaded_and_memory_is_returned() {
+    let mut leader = Leader::new();
+    leader.monitor.set_memory_limit_bytes(2 << 20);
+    let shared = "local s, t = ('x'):rep(1e5), {} for i = 1, 1e4 do t[i] = s end";
+    for script in [
+        "pcall(string.rep, 'x', 2^30)",
+        "while 1 do KEYS[1] = {KEYS[1]} end",
+        "local s = 'x' while 1 do pcall(function() s = s .. s end) end",
+        "coroutine.resume(coroutine.create(function(t) for i = 1, 1e9 do t[i] = i end end), {})",
+        "local t = {} t[1], t[2] = t, t return t",
+        &format!("{shared} pcall(table.concat, t)"),
+        &format!("{shared} pcall(cmsgpack.pack, t) spin()"),
+        &format!("{shared} return t"),
+    ] {
+        assert_aborted(&mut leader, script, "memory limit of 2097152 bytes");
+        assert!(leader.monitor.figures().eval_heap_bytes < 1 << 20, "{script}");
+    }
+}
+
+#[test]
+fn garbage_and_compiled_scripts_do_not_accumulate() {
+    let mut leader = Leader::new();
+    leader.monitor.set_memory_limit_bytes(1 << 20);
+    let script = "collectgarbage('stop') for i = 1, 200 do ('x'):rep(2e5 + i) end";
+    assert_eq!(leader.eval(script), "_");
+    for length in 50_000..50_025 {
+        let (reply, ..) = leader.speculate(&["EVAL", &format!("return #'{:length$}'", ""), "0"]);
+        assert_eq!(reply, Reply::Integer(length as i64));
+    }
+    assert_eq!(leader.eval(script), "_");
+}
+
+#[test]
+fn too_many_writes_abort_the_script() {
+    let script = "while 1 do redis.pcall('set', 'k', ('x'):rep(1e5)) end";
+    assert_aborted(&mut Leader::new(), script, "log entry limit");
+}
+
+#[test]
+fn deepest_reply_can_be_forwarded() {
+    let replies = [Leader::new().reply(&["EVAL", "local t = {{ok='x'}} t[2] = t return t", "0"])];
+    assert_eq!(reply_codec::decode(&reply_codec::encode(&replies).into()).unwrap(), replies);
+}
+
+#[test]
+fn busy_script_can_be_killed_after_a_write() {
+    let mut leader = Leader::new();
+    let monitor = leader.monitor.clone();
+    monitor.set_busy_threshold_ms(20);
+    let killer = std::thread::spawn(move || {
+        while monitor.take_calls().is_empty() || monitor.busy_error().is_none() {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        let control = Control::new(monitor);
+        ["function", "script"].map(|name| control.intercept(lookup(name.as_bytes())?, &[b"KILL"]))
+    });
+    assert_aborted(&mut leader, "while 1 do pcall(redis.call, 'ping') end", "killed by user");
+    assert!(matches!(killer.join().unwrap(), [Some(Reply::Error(_)), Some(Reply::Ok)]));
+    assert_eq!(leader.monitor.busy_error(), None);
+    leader.assert_error(&["SCRIPT", "KILL"], "NOTBUSY");
+    assert_eq!(leader.eval("return 1"), ":1");
+}

@@ -1,0 +1,60 @@
+//! EVAL, EVALSHA and SCRIPT against the script store.
+
+use raftkv_storage::keyspace::FeatureLevel;
+use raftkv_storage::keyspace::admin::AdminEntry;
+
+use crate::leader::Leader;
+
+const SCRIPT: &str = "return 1";
+const SHA: &str = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
+
+#[test]
+fn eval_replicates_its_text_once() {
+    let mut leader = Leader::new();
+    leader.eval(SCRIPT);
+    assert!(leader.speculate(&["EVAL", SCRIPT, "0"]).1.is_none());
+    let mut next = Leader::of(leader.keyspace);
+    assert_eq!(next.call(&["EVALSHA", &SHA.to_uppercase(), "0"]), ":1");
+    assert_eq!(next.call(&["SCRIPT", "EXISTS", SHA, "x"]), "*2 :1 :0");
+    assert_eq!(next.call(&["SCRIPT", "SHOW", SHA]), SCRIPT);
+    next.call(&["SCRIPT", "FLUSH"]);
+    next.assert_error(&["EVALSHA", SHA, "0"], "NOSCRIPT");
+}
+
+#[test]
+fn uncommitted_changes_leave_no_trace() {
+    let mut leader = Leader::new();
+    leader.speculate(&["SCRIPT", "LOAD", SCRIPT]);
+    leader.assert_error(&["EVALSHA", SHA, "0"], "NOSCRIPT");
+    leader.eval(SCRIPT);
+    leader.speculate(&["SCRIPT", "FLUSH"]);
+    assert_eq!(leader.call(&["EVALSHA", SHA, "0"]), ":1");
+}
+
+#[test]
+fn scripts_are_local_before_the_upgrade_and_replicated_on_use_after_it() {
+    let mut leader = Leader::at(FeatureLevel::V2);
+    assert_eq!(leader.call(&["SCRIPT", "LOAD", SCRIPT]), SHA);
+    assert_eq!(leader.call(&["EVALSHA", SHA, "0"]), ":1");
+    assert_eq!(leader.eval("return redis.call('incr', 'n')"), ":1");
+    leader.commit(AdminEntry::Upgrade(FeatureLevel::V3).batch());
+    assert_eq!(leader.call(&["EVALSHA", SHA, "0"]), ":1");
+    assert_eq!(Leader::of(leader.keyspace).call(&["EVALSHA", SHA, "0"]), ":1");
+}
+
+#[test]
+fn malformed_scripts_and_arguments_store_nothing() {
+    let mut leader = Leader::new();
+    for (script, numkeys, error) in [
+        (SCRIPT, "+0", "not an integer"),
+        (SCRIPT, "-1", "can't be negative"),
+        (SCRIPT, "1", "can't be greater"),
+        ("#!lua\nreturn (", "0", "Error compiling script (new function): user_script:2:"),
+        ("#!lua", "0", "Invalid script shebang"),
+        ("#!lua flags=fast\n", "0", "Unexpected flag in script shebang: fast"),
+    ] {
+        leader.assert_error(&["EVAL", script, numkeys], error);
+    }
+    leader.assert_error(&["SCRIPT", "LOAD"], "'script|load'");
+    assert_eq!(leader.monitor.figures().scripts, 0);
+}
