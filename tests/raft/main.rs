@@ -1,4 +1,4 @@
-//! Tests of Raft, the replica and the peer protocol. None of them starts a server process.
+//! Tests of Raft, the replica, the router and the peer protocol. None starts a server process.
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
@@ -6,6 +6,7 @@ mod bootstrap;
 mod paper;
 mod random;
 mod replica;
+mod router;
 mod scenarios;
 mod transport;
 mod wire;

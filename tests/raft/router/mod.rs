@@ -1,0 +1,6 @@
+//! Tests of request routing, on an in-memory cluster.
+
+mod blocking;
+mod harness;
+mod listening;
+mod retries;

@@ -1,0 +1,145 @@
+//! Retries, deadlines and the errors that clients see.
+
+use raftkv::replica::RequestId;
+use raftkv_storage::keyspace::FeatureLevel;
+use raftkv_storage::outcome::{Error, Unavailable};
+use raftkv_storage::types::NodeId;
+use raftkv_test_support::replicas::bulk;
+
+use super::harness::{Routed, integer};
+
+/// Increments `n` to 2, and loses the second response.
+fn lose_response(cluster: &mut Routed, at: NodeId) -> RequestId {
+    assert_eq!(cluster.run(at, "INCR n"), integer(1));
+    cluster.drops_responses = true;
+    let request = cluster.submit(at, "INCR n");
+    cluster.drops_responses = false;
+    request
+}
+
+#[test]
+fn write_then_read_on_any_node_waits_for_no_heartbeat() {
+    let (mut cluster, nodes) = Routed::new();
+    for (count, node) in (1..).zip(nodes) {
+        assert_eq!(cluster.run(node, "INCR n"), integer(count));
+        assert_eq!(cluster.run(node, "GET n"), Ok(vec![bulk(&count.to_string())]));
+    }
+    let frames = cluster.frames;
+    cluster.tick(100);
+    assert_eq!(cluster.frames, frames, "idle routers send nothing");
+}
+
+#[test]
+fn lost_frames_are_retried_and_applied_once() {
+    let (mut cluster, [_, follower, _]) = Routed::new();
+    let executed = lose_response(&mut cluster, follower);
+    cluster.drops_requests = true;
+    let lost = cluster.submit(follower, "INCR n");
+    cluster.drops_requests = false;
+    cluster.tick(10);
+    assert_eq!(cluster.replies[&executed], integer(2));
+    assert_eq!(cluster.replies[&lost], integer(3));
+}
+
+#[test]
+fn failover_is_invisible_on_a_follower_and_on_the_deposed_leader() {
+    let (mut cluster, [leader, follower, _]) = Routed::new();
+    let forwarded = lose_response(&mut cluster, follower);
+    cluster.isolated.insert(leader);
+    let local = cluster.submit(leader, "INCR n");
+    let reads = [leader, follower].map(|node| cluster.submit(node, "EXISTS n"));
+    cluster.fail_over();
+    assert_eq!(cluster.replies[&forwarded], integer(2));
+    assert_eq!(cluster.replies[&local], integer(3));
+    assert_eq!(reads.map(|read| cluster.replies[&read].clone()), [integer(1), integer(1)]);
+}
+
+#[test]
+fn refusal_is_reported_only_if_no_attempt_is_in_doubt() {
+    let (mut cluster, [_, follower, other]) = Routed::new();
+    let in_doubt = lose_response(&mut cluster, follower);
+    cluster.refusal = Some(Unavailable::NoSpace);
+    assert_eq!(cluster.run(other, "INCR n"), Err(Error::Unavailable(Unavailable::NoSpace)));
+    cluster.tick(1_020);
+    assert_eq!(cluster.replies[&in_doubt], Err(Error::Unknown));
+}
+
+#[test]
+fn deadline_reports_unknown_only_for_a_write_that_was_sent() {
+    let (mut cluster, [leader, follower, _]) = Routed::new();
+    let sent = lose_response(&mut cluster, follower);
+    cluster.isolated.insert(follower);
+    cluster.node(follower).router.report_unreachable(leader);
+    let requests = [sent, cluster.submit(follower, "INCR n"), cluster.submit(follower, "GET n")];
+    cluster.tick(1_000);
+    assert!(requests.iter().all(|request| !cluster.replies.contains_key(request)));
+    cluster.tick(20);
+    let errors = requests.map(|request| cluster.replies[&request].clone().unwrap_err());
+    assert_eq!(errors, [Error::Unknown, Error::NoLeader, Error::NoLeader]);
+}
+
+#[test]
+fn shutdown_tells_sent_from_unsent_writes() {
+    let (mut cluster, [leader, follower, _]) = Routed::new();
+    let sent = lose_response(&mut cluster, follower);
+    cluster.isolated.insert(follower);
+    cluster.node(follower).router.report_unreachable(leader);
+    let unsent = cluster.submit(follower, "INCR n");
+    cluster.node(follower).router.stop();
+    cluster.settle();
+    assert_eq!(cluster.replies[&sent], Err(Error::Unknown));
+    assert_eq!(cluster.replies[&unsent], Err(Error::Unavailable(Unavailable::Stopping)));
+}
+
+#[test]
+fn read_on_a_lagging_follower_is_forwarded() {
+    let (mut cluster, [leader, follower, _]) = Routed::new();
+    cluster.lagging.insert(follower);
+    let write = cluster.submit(leader, "INCR n");
+    cluster.tick(5);
+    assert_eq!(cluster.replies[&write], integer(1));
+    let read = cluster.submit(follower, "GET n");
+    for _ in 0..50 {
+        // A large entry keeps arriving, so the follower knows that the leader is alive.
+        let replica = &mut cluster.node(follower).replica;
+        replica.report_receiving(leader, replica.raft().term());
+        cluster.tick(1);
+    }
+    assert_eq!(cluster.replies[&read], Ok(vec![bulk("1")]));
+}
+
+#[test]
+fn write_in_doubt_is_not_retried_below_level_3() {
+    let (mut cluster, [_, follower, _]) = Routed::at_level(FeatureLevel::V2);
+    let request = lose_response(&mut cluster, follower);
+    cluster.tick(10);
+    assert_eq!(cluster.replies[&request], Err(Error::Unknown));
+    assert_eq!(cluster.run(follower, "INCR n"), integer(3));
+}
+
+#[test]
+fn leadership_transfer_is_invisible_at_every_level() {
+    for level in [FeatureLevel::V2, FeatureLevel::V3] {
+        let (mut cluster, nodes @ [leader, ..]) = Routed::at_level(level);
+        let pops = nodes.map(|node| cluster.block(node, "BLPOP list 0"));
+        cluster.node(leader).replica.transfer_leadership().unwrap();
+        let push = cluster.submit(leader, "RPUSH list a b c");
+        cluster.tick(10);
+        assert_ne!(cluster.node(leader).replica.raft().leader(), Some(leader));
+        assert_eq!(cluster.replies[&push], integer(3));
+        assert!(pops.iter().all(|pop| cluster.replies[pop].is_ok()));
+        assert_eq!(cluster.run(leader, "LLEN list"), integer(0));
+    }
+}
+
+#[test]
+fn clients_are_redirected_while_the_leader_has_no_forwarding() {
+    let (mut cluster, [leader, follower, _]) = Routed::at_level(FeatureLevel::V2);
+    cluster.drops_requests = true;
+    let request = cluster.submit(follower, "INCR n");
+    cluster.node(follower).router.report_unsupported(leader);
+    assert_eq!(cluster.run(follower, "EXISTS n"), integer(0));
+    assert_eq!(cluster.replies[&request], Err(Error::NotLeader { leader }));
+    cluster.fail_over();
+    assert_eq!(cluster.run(follower, "INCR n"), integer(1));
+}
