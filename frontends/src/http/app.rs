@@ -1,8 +1,8 @@
 //! Application state that all HTTP handlers share.
 
 use axum::http::Uri;
-use raftkv_storage::keyspace::Reply;
-use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::keyspace::command::{self, Batch};
+use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
 use raftkv_storage::outcome::Error;
 use tokio::sync::watch;
 
@@ -30,15 +30,26 @@ impl App {
         Self { kv, options: options.clone(), budget, stopped }
     }
 
-    /// Executes a batch of one command.
+    /// Executes a batch of one command in database `db`.
     pub(super) async fn execute(
         &self,
         client: ClientId,
+        db: DbIndex,
         batch: Batch,
         uri: &Uri,
     ) -> Result<Vec<Reply>, Failure> {
-        let outcome = self.kv.execute_for(client, batch).await;
-        outcome.map_err(|error| self.failure(error, uri))
+        let failure = |error| self.failure(error, uri);
+        let lacks_database = || db != DbIndex::ZERO && self.kv.feature_level() < FeatureLevel::V3;
+        if lacks_database() {
+            // This node may be behind. After a linearizable read, its feature level is current.
+            let mut read = Batch::new();
+            read.push(command::lookup(b"dbsize").expect("DBSIZE is in the command table"), &[]);
+            self.kv.execute_for(client, read).await.map_err(failure)?;
+            if lacks_database() {
+                return Err(Failure::UpgradeRequired);
+            }
+        }
+        self.kv.execute_for(client, batch.in_database(db)).await.map_err(failure)
     }
 
     /// Converts a store error. A redirect repeats `uri` at the leader.

@@ -19,6 +19,8 @@ use crate::cluster::Cluster;
 
 const MISDIRECTED: &str = "the Host header names none of this cluster's nodes: use an address, \
                            localhost, or a name from --http-peers";
+const UPGRADE: &str = "databases other than 0 need cluster feature level 3: update every node, \
+                       then run 'raftkv cluster upgrade --endpoint URL'";
 
 /// Why a request was not done, or may not have been.
 #[derive(Debug)]
@@ -41,6 +43,8 @@ pub(crate) enum Failure {
     WrongType,
     /// The data exceeds `maxmemory`.
     OutOfMemory,
+    /// The cluster's feature level has only database 0.
+    UpgradeRequired,
     /// Another node leads.
     NotLeader {
         /// Who leads.
@@ -115,6 +119,7 @@ impl Failure {
                 "out_of_memory",
                 "used memory exceeds maxmemory: delete keys or raise the limit".into(),
             ),
+            Self::UpgradeRequired => (S::BAD_REQUEST, "upgrade_required", UPGRADE.into()),
             Self::NotLeader { leader, .. } => {
                 let message = format!("node {leader} is the leader; retry there");
                 (S::CONFLICT, "not_leader", message.into())

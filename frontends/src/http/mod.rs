@@ -12,7 +12,7 @@
 //! Key requests become batches for [`Kv`](crate::Kv), so they are linearizable like Redis commands.
 //! A key is the percent-decoded path after `/kv/`, including slashes, and must fit in a request
 //! line (64 KiB). Data that is not UTF-8 is sent as base64, in the fields `key_base64` and
-//! `value_base64`.
+//! `value_base64`. Every key route takes `?db=`.
 //!
 //! Cross-site requests cannot write: forms cannot send `PUT` or `DELETE`, scripts need a CORS
 //! preflight, which is never granted, and a browser's `PUT` must also name its content type.

@@ -11,6 +11,7 @@ use axum::http::header::{
 use axum::http::{HeaderMap, StatusCode, Uri};
 use bytes::Bytes;
 use percent_encoding::percent_decode;
+use raftkv_storage::keyspace::DbIndex;
 
 use super::error::Failure;
 
@@ -75,6 +76,15 @@ pub(super) fn number(value: &[u8], least: u64, most: u64) -> Option<u64> {
     let text = std::str::from_utf8(value).ok()?;
     let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     digits.then(|| text.parse().ok()).flatten().filter(|number| (least..=most).contains(number))
+}
+
+/// Parses the `db` parameter, which defaults to 0.
+pub(super) fn database(value: Option<&[u8]>) -> Result<DbIndex, Failure> {
+    let Some(value) = value else { return Ok(DbIndex::ZERO) };
+    number(value, 0, u64::MAX).and_then(DbIndex::new).ok_or_else(|| {
+        let message = format!("db must be a whole number from 0 to {}", DbIndex::COUNT - 1);
+        Failure::Invalid("invalid_query", message)
+    })
 }
 
 /// Refuses a write whose headers would otherwise be ignored at the cost of data: a partial update

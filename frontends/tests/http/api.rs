@@ -349,3 +349,17 @@ async fn a_key_of_another_type_is_a_conflict() {
     }
     server.stop().await;
 }
+
+#[tokio::test]
+async fn readyz_waits_through_an_election_in_forward_mode() {
+    let server = Server::start().await;
+    server.kv.set_routing(raftkv_frontends::Routing::Forward);
+    server.kv.change(|cluster| cluster.leader = None);
+    assert!(server.get("/readyz", &[]).await.contains("no_leader"));
+    let mut probe = server.connect().await;
+    probe.send(request("GET", "/readyz", &[], "")).await;
+    // A later request completes while the probe waits.
+    server.get("/livez", &[]).await;
+    server.kv.change(|cluster| cluster.leader = Some(node("B")));
+    assert!(probe.response().await.ends_with(r#"{"status":"ready","leader":"B"}"#));
+}

@@ -1,6 +1,7 @@
 //! HTTP API tests over real connections, against a mock store.
 
 mod api;
+mod databases;
 mod errors;
 mod property;
 mod rejected;

@@ -10,6 +10,7 @@ use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use raftkv_storage::keyspace::DbIndex;
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::Index;
 
@@ -50,11 +51,13 @@ pub(crate) async fn put(
     params::check_write(&head.headers)?;
     let conditions = Preconditions::parse_for_write(&head.headers)?;
     let form = Form::sent(&head.headers)?;
-    // Bytes leave no room for a time to live in the body; JSON does, and takes it only there.
-    let ttl_ms = match form {
-        Form::Json => params::query(&head.uri, []).map(|[]| None)?,
-        Form::Bytes => ttl_of_query(&head.uri)?,
+    // A JSON request has its TTL in the body.
+    let [db, ttl_ms] = match form {
+        Form::Json => params::query(&head.uri, ["db"]).map(|[db]| [db, None])?,
+        Form::Bytes => params::query(&head.uri, ["db", "ttl_ms"])?,
     };
+    let db = params::database(db.as_deref())?;
+    let ttl_ms = ttl_ms.as_deref().map(parse_ttl).transpose()?;
     let limit = match form {
         Form::Json => app.options.max_body_bytes(),
         Form::Bytes => app.options.max_value_bytes,
@@ -84,7 +87,7 @@ pub(crate) async fn put(
             let bytes = value.len();
             let encode = move || Ok(commands::put(&key, &value, ttl_ms, condition));
             let batch = body::offload_if_large(bytes, &app.budget, encode).await?;
-            commands::read_put(&app.execute(client, batch, uri).await?)
+            commands::read_put(&app.execute(client, db, batch, uri).await?)
         }
     };
     let version = conditions.write(attempt).await?;
@@ -112,12 +115,10 @@ async fn text(
     .await
 }
 
-fn ttl_of_query(uri: &Uri) -> Result<Option<u64>, Failure> {
-    let [ttl_ms] = params::query(uri, ["ttl_ms"])?;
-    let Some(ttl_ms) = ttl_ms else { return Ok(None) };
-    let as_json = || serde_json::from_slice(&ttl_ms).ok().map(|WholeNumber(ttl_ms)| ttl_ms);
-    let ttl_ms = params::number(&ttl_ms, 0, u64::MAX).or_else(as_json);
-    ttl_ms.filter(|ttl_ms| (1..=MAX_TTL_MS).contains(ttl_ms)).map(Some).ok_or_else(|| {
+fn parse_ttl(ttl_ms: &[u8]) -> Result<u64, Failure> {
+    let as_json = || serde_json::from_slice(ttl_ms).ok().map(|WholeNumber(ttl_ms)| ttl_ms);
+    let ttl_ms = params::number(ttl_ms, 0, u64::MAX).or_else(as_json);
+    ttl_ms.filter(|ttl_ms| (1..=MAX_TTL_MS).contains(ttl_ms)).ok_or_else(|| {
         let message = format!("ttl_ms must be a whole number from 1 to {MAX_TTL_MS}");
         Failure::Invalid("invalid_query", message)
     })
@@ -131,9 +132,10 @@ pub(crate) async fn get(
 ) -> Result<Response, Failure> {
     let (uri, headers) = (request.uri(), request.headers());
     let key = params::key(uri)?;
-    params::query(uri, []).map(|[]| ())?;
+    let [db] = params::query(uri, ["db"])?;
+    let db = params::database(db.as_deref())?;
     let conditions = Preconditions::parse(headers)?;
-    let reply = commands::read_get(&app.execute(client, commands::get(&key), uri).await?)?;
+    let reply = commands::read_get(&app.execute(client, db, commands::get(&key), uri).await?)?;
     let Some(found) = reply else { return Err(Failure::NotFound(key)) };
     let Some(value) = found.value else { return Err(Failure::WrongType) };
     if !conditions.admit(found.version) {
@@ -159,12 +161,13 @@ pub(crate) async fn delete(
 ) -> Result<Response, Failure> {
     let uri = request.uri();
     let key = params::key(uri)?;
-    params::query(uri, []).map(|[]| ())?;
+    let [db] = params::query(uri, ["db"])?;
+    let db = params::database(db.as_deref())?;
     params::check_write(request.headers())?;
     let conditions = Preconditions::parse_for_write(request.headers())?;
     let attempt = |condition| {
         let batch = commands::delete(&key, condition);
-        async move { commands::read_delete(&app.execute(client, batch, uri).await?) }
+        async move { commands::read_delete(&app.execute(client, db, batch, uri).await?) }
     };
     let deleted = conditions.write(attempt).await?;
     Ok(response::json(StatusCode::OK, body::text(&Deleted { key: &key, deleted })?))
@@ -177,7 +180,8 @@ pub(crate) async fn list(
     Extension(client): Extension<ClientId>,
     uri: Uri,
 ) -> Result<Response, Failure> {
-    let [prefix, after, limit] = params::query(&uri, ["prefix", "after", "limit"])?;
+    let [prefix, after, limit, db] = params::query(&uri, ["prefix", "after", "limit", "db"])?;
+    let db = params::database(db.as_deref())?;
     let prefix = prefix.unwrap_or_default();
     if prefix.len().max(after.as_ref().map_or(0, |after| after.len())) > params::MAX_KEY_BYTES {
         return Err(Failure::KeyTooLong);
@@ -189,21 +193,28 @@ pub(crate) async fn list(
             Failure::Invalid("invalid_query", message)
         })?,
     };
-    let reply = app.execute(client, commands::list(&prefix, after.as_deref(), limit), &uri).await?;
+    let reply =
+        app.execute(client, db, commands::list(&prefix, after.as_deref(), limit), &uri).await?;
     let listed = commands::read_list(&reply)?;
     let of_item = |found: &commands::Found| {
         ITEM_BYTES + found.key.len() + found.value.as_ref().map_or(0, Bytes::len)
     };
     let bytes = listed.items.iter().map(of_item).sum();
     let max_bytes = app.options.max_page_bytes;
-    let work = move || page(&listed, &prefix, limit, max_bytes);
+    let work = move || page(&listed, db, &prefix, limit, max_bytes);
     let text = body::offload_if_large(bytes, &app.budget, work).await?;
     body::respond("application/json", text.into(), &app.budget)
 }
 
 /// Writes a page as JSON. It has at least one key, if there is one, and then as many as fit into
 /// `max_bytes`; fewer, if only there a link to the next page fits into a request.
-fn page(listed: &Listed, prefix: &[u8], limit: u64, max_bytes: usize) -> Result<Vec<u8>, Failure> {
+fn page(
+    listed: &Listed,
+    db: DbIndex,
+    prefix: &[u8],
+    limit: u64,
+    max_bytes: usize,
+) -> Result<Vec<u8>, Failure> {
     let mut text = b"{\"items\":[".to_vec();
     // Where the text of each item ends.
     let mut ends: Vec<usize> = Vec::with_capacity(listed.items.len());
@@ -229,7 +240,7 @@ fn page(listed: &Listed, prefix: &[u8], limit: u64, max_bytes: usize) -> Result<
     let key = |at: usize| listed.items.get(at).map(|found| &found.key);
     let link_behind = |count: usize| {
         let next = key(count).or(listed.next.as_ref())?;
-        Some(link(prefix, key(count.checked_sub(1)?)?, next, limit))
+        Some(link(db, prefix, key(count.checked_sub(1)?)?, next, limit))
     };
     let mut next = link_behind(ends.len());
     while next.as_ref().is_some_and(|link| link.len() > LINK_BYTES_MAX) {
@@ -249,13 +260,13 @@ fn unlinkable() -> Failure {
     Failure::Invalid("link_too_long", message.into())
 }
 
-/// Returns the path of the page that begins with `next`, after one that ends with `last`. A link,
-/// not a key: it says the same to those who paste it and to those whose library escapes what it is
-/// given, and it can hold any bytes.
-fn link(prefix: &[u8], last: &[u8], next: &[u8], limit: u64) -> String {
+/// Returns the link to the page that starts at key `next` and follows key `last`. Unlike a bare
+/// key, a link can hold any bytes and needs no escaping by the client.
+fn link(db: DbIndex, prefix: &[u8], last: &[u8], next: &[u8], limit: u64) -> String {
+    let db = if db == DbIndex::ZERO { String::new() } else { format!("&db={db}") };
     let path = |after: &[u8]| {
         let (prefix, after) = (percent_encode(prefix, ESCAPED), percent_encode(after, ESCAPED));
-        format!("/kv?prefix={prefix}&after={after}&limit={limit}")
+        format!("/kv?prefix={prefix}&after={after}&limit={limit}{db}")
     };
     let link = path(last);
     if link.len() <= LINK_BYTES_MAX { link } else { path(&between(last, next)) }

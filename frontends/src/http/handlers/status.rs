@@ -2,6 +2,7 @@
 //! leader, so they work during an outage.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::uri::Authority;
@@ -17,7 +18,11 @@ use crate::cluster::{Cluster, Member};
 use crate::http::app::App;
 use crate::http::error::Failure;
 use crate::http::{body, params, response};
+use crate::kv::Routing;
 use crate::status::PeerStatus;
+
+/// How long `/readyz` waits for a leader in forward mode.
+const ELECTION_WAIT: Duration = Duration::from_millis(1_500);
 
 /// The answer of `GET /status`.
 #[derive(Serialize)]
@@ -151,10 +156,17 @@ pub(crate) async fn livez(State(app): State<Arc<App>>) -> Result<Response, Failu
     }
 }
 
-/// `GET /readyz`: whether requests for keys can be answered here, or at a leader this node can
-/// point to.
+/// `GET /readyz`: whether this node can serve, forward or redirect key requests.
 pub(crate) async fn readyz(State(app): State<Arc<App>>) -> Result<Response, Failure> {
-    let cluster = app.kv.cluster().borrow().clone();
+    let forwards = app.kv.routing() == Routing::Forward;
+    let mut updates = app.kv.cluster();
+    if forwards {
+        // Requests wait through an election, so the probe does too. Otherwise a load balancer
+        // would take all nodes out of service at once.
+        let elected = updates.wait_for(|cluster| cluster.loading || cluster.leader.is_some());
+        let _ = timeout(ELECTION_WAIT, elected).await;
+    }
+    let cluster = updates.borrow().clone();
     if cluster.loading {
         return Err(Failure::Store(Error::Unavailable(Unavailable::Loading)));
     }
@@ -168,7 +180,7 @@ pub(crate) async fn readyz(State(app): State<Arc<App>>) -> Result<Response, Fail
         let message = "the node's keyspace differs from the majority's; see the alarms in /status";
         return Ok(response::error(StatusCode::SERVICE_UNAVAILABLE, "diverged", message));
     }
-    let leader = leader(&cluster).filter(|leader| !leader.http_url.is_empty());
+    let leader = leader(&cluster).filter(|leader| forwards || !leader.http_url.is_empty());
     let Some(leader) = leader else { return Err(Failure::Store(Error::NoLeader)) };
     // A node id is made of letters, digits, and `_.-`: nothing in it needs an escape.
     let ready = format!(r#"{{"status":"ready","leader":"{}"}}"#, leader.id);

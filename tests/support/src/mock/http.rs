@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use raftkv_frontends::http::{Options, serve};
 use raftkv_frontends::{
-    Cluster, Error, Followers, Kv, Member, Observer, PeerStatus, Pending, Role, Status,
+    Cluster, Error, Followers, Kv, Member, Observer, PeerStatus, Pending, Role, Routing, Status,
 };
+use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::{Batch, Stamp};
 use raftkv_storage::keyspace::waits::{self, Call};
-use raftkv_storage::keyspace::{Keyspace, Reply};
+use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
 use raftkv_storage::types::{ClusterId, NodeId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -29,6 +30,8 @@ pub struct Memory(Arc<Inner>);
 struct Inner {
     keyspace: Mutex<(Keyspace, u64)>,
     cluster: watch::Sender<Arc<Cluster>>,
+    level: Mutex<FeatureLevel>,
+    routing: Mutex<Routing>,
     /// What the next calls answer instead.
     override_with: Mutex<Option<Result<Vec<Reply>, Error>>>,
     /// Whether calls wait.
@@ -68,6 +71,8 @@ impl Memory {
         Self(Arc::new(Inner {
             keyspace: Mutex::default(),
             cluster: watch::Sender::new(Arc::new(cluster)),
+            level: Mutex::default(),
+            routing: Mutex::default(),
             override_with: Mutex::default(),
             held: watch::Sender::new(false),
             calls: watch::Sender::new(0),
@@ -76,6 +81,16 @@ impl Memory {
 
     pub fn change(&self, change: impl FnOnce(&mut Cluster)) {
         self.0.cluster.send_modify(|cluster| change(Arc::make_mut(cluster)));
+    }
+
+    /// Raises the feature level to the latest, with one log entry.
+    pub async fn upgrade(&self) {
+        self.carry_out(AdminEntry::Upgrade(FeatureLevel::LATEST).batch()).await.unwrap();
+        *self.0.level.lock().unwrap() = FeatureLevel::LATEST;
+    }
+
+    pub fn set_routing(&self, routing: Routing) {
+        *self.0.routing.lock().unwrap() = routing;
     }
 
     /// All calls from now on answer this.
@@ -169,6 +184,14 @@ impl Kv for Memory {
             }
             Ok(reply)
         })
+    }
+
+    fn routing(&self) -> Routing {
+        *self.0.routing.lock().unwrap()
+    }
+
+    fn feature_level(&self) -> FeatureLevel {
+        *self.0.level.lock().unwrap()
     }
 
     fn cluster(&self) -> watch::Receiver<Arc<Cluster>> {
