@@ -1,1 +1,26 @@
-//! The Sentinel discovery protocol.
+//! Redis Sentinel discovery protocol, served on a port of its own.
+//!
+//! Each node acts as a sentinel that monitors one master, the Raft leader, whose replicas are the
+//! followers. It only reports the node's view of the cluster: Raft decides on failovers.
+//!
+//! Each module imports only from those below it:
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `server` | Accept loop and socket I/O |
+//! | `session` | Command dispatch and connection commands |
+//! | `discovery` | SENTINEL subcommands and INFO |
+//! | `subscriber`, `events` | Subscriptions, and events such as `+switch-master` |
+//! | `monitor` | Options and server-wide state |
+//! | `topology` | The cluster in Sentinel's terms |
+
+mod discovery;
+mod events;
+mod monitor;
+mod server;
+mod session;
+mod subscriber;
+mod topology;
+
+pub use monitor::{Options, PeerPorts};
+pub use server::serve;

@@ -1,0 +1,56 @@
+//! Sentinel events, derived from the difference between two topologies.
+//!
+//! Nothing is queued for a subscriber. A slow one skips intermediate states.
+
+use super::topology::{Instance, Topology};
+use crate::resp::commands::cluster::node_id;
+
+/// A message for subscribers.
+pub(super) struct Event {
+    pub(super) channel: &'static str,
+    pub(super) text: String,
+}
+
+/// Returns the events that lead from `old` to `new` for the master called `name`.
+pub(super) fn between(name: &str, old: &Topology, new: &Topology) -> Vec<Event> {
+    let mut events = Vec::new();
+    let mut emit = |channel, text: &str| events.push(Event { channel, text: text.to_owned() });
+    let Some(master) = &new.master else { return events };
+    let at = endpoint(master);
+    let previous = old.master.as_ref().unwrap_or(master);
+    let is_switch = endpoint(previous) != at;
+    if is_switch {
+        emit("+switch-master", &format!("{name} {} {at}", endpoint(previous)));
+    }
+    if let Some(channel) = liveness_event(Some(previous).filter(|_| !is_switch), master) {
+        emit(channel, &format!("master {name} {at}"));
+    }
+    let mut compare = |added, known: &[Instance], instance: &Instance, title: String| {
+        let text = format!("{title} {} @ {name} {at}", endpoint(instance));
+        let known = known.iter().find(|known| known.address() == instance.address());
+        if known.is_none() {
+            emit(added, &text);
+        }
+        if let Some(channel) = liveness_event(known, instance) {
+            emit(channel, &text);
+        }
+    };
+    // Sentinel announces every replica again after a switch, and some clients rely on that.
+    let known_replicas = if is_switch { &[] } else { &old.replicas[..] };
+    for replica in &new.replicas {
+        compare("+slave", known_replicas, replica, format!("slave {}", replica.address()));
+    }
+    for peer in &new.sentinels {
+        compare("+sentinel", &old.sentinels, peer, format!("sentinel {}", node_id(peer.node)));
+    }
+    events
+}
+
+fn liveness_event(old: Option<&Instance>, new: &Instance) -> Option<&'static str> {
+    let was_down = old.is_some_and(|old| old.is_down);
+    (was_down != new.is_down).then_some(if new.is_down { "+sdown" } else { "-sdown" })
+}
+
+fn endpoint(instance: &Instance) -> String {
+    format!("{} {}", instance.host, instance.port)
+}

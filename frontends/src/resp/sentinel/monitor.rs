@@ -1,0 +1,132 @@
+//! Options and shared state of the Sentinel server.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftkv_storage::types::NodeId;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+use super::topology::{Topology, has_master};
+use crate::cluster::Cluster;
+use crate::resp::shared::registry::Registry;
+
+/// Settings of the Sentinel server.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// The name under which clients look up the cluster. It must not contain whitespace.
+    pub master_name: String,
+    /// Open connections. Further ones get an error and are closed.
+    pub max_connections: usize,
+    /// For how long after the loss of a leader queries wait for the next one.
+    pub leader_timeout: Duration,
+}
+
+impl Options {
+    /// Returns the default settings for a master name.
+    #[must_use]
+    pub fn new(master_name: impl Into<String>) -> Self {
+        let leader_timeout = Duration::from_millis(1_500);
+        Self { master_name: master_name.into(), max_connections: 10_000, leader_timeout }
+    }
+}
+
+/// The Sentinel ports that the other nodes have announced. Clones share one table.
+#[derive(Clone, Debug, Default)]
+pub struct PeerPorts(watch::Sender<BTreeMap<NodeId, u16>>);
+
+impl PeerPorts {
+    /// Records a peer's port, or that it has none.
+    pub fn set(&self, peer: NodeId, port: Option<u16>) {
+        self.0.send_if_modified(|ports| match port {
+            Some(port) => ports.insert(peer, port) != Some(port),
+            None => ports.remove(&peer).is_some(),
+        });
+    }
+}
+
+/// The state that all Sentinel connections share.
+pub(super) struct Monitor {
+    pub(super) options: Options,
+    pub(super) clients: Registry,
+    pub(super) started: Instant,
+    cluster: watch::Receiver<Arc<Cluster>>,
+    peer_ports: PeerPorts,
+    /// Whether the current election has outlasted the timeout. A node that is cut off then answers
+    /// at once, so that clients move on to the next sentinel.
+    is_election_overdue: watch::Sender<bool>,
+}
+
+impl Monitor {
+    pub(super) fn new(
+        cluster: watch::Receiver<Arc<Cluster>>,
+        peer_ports: PeerPorts,
+        options: Options,
+    ) -> Self {
+        Self {
+            options,
+            clients: Registry::default(),
+            started: Instant::now(),
+            cluster,
+            peer_ports,
+            is_election_overdue: watch::Sender::new(false),
+        }
+    }
+
+    /// Times each election. Returns when the store has stopped.
+    pub(super) async fn time_elections(&self) {
+        while self.wait_until_has_master(false).await {
+            let elected = timeout(self.options.leader_timeout, self.wait_until_has_master(true));
+            if elected.await.is_err() {
+                self.is_election_overdue.send_replace(true);
+            }
+            if !self.wait_until_has_master(true).await {
+                return;
+            }
+            self.is_election_overdue.send_replace(false);
+        }
+    }
+
+    /// Waits until there is a leader or the election is overdue.
+    pub(super) async fn wait_for_election(&self) {
+        let mut overdue = self.is_election_overdue.subscribe();
+        tokio::select! {
+            _ = self.wait_until_has_master(true) => {}
+            _ = overdue.wait_for(|is_overdue| *is_overdue) => {}
+        }
+    }
+
+    /// Returns false if the store stops first.
+    async fn wait_until_has_master(&self, wanted: bool) -> bool {
+        self.cluster.clone().wait_for(|cluster| has_master(cluster) == wanted).await.is_ok()
+    }
+
+    /// Returns the view of a client that has connected to `local_host`.
+    pub(super) fn view(&self, local_host: String) -> View {
+        View { cluster: self.cluster.clone(), ports: self.peer_ports.0.subscribe(), local_host }
+    }
+}
+
+/// One connection's source of topologies.
+pub(super) struct View {
+    cluster: watch::Receiver<Arc<Cluster>>,
+    ports: watch::Receiver<BTreeMap<NodeId, u16>>,
+    local_host: String,
+}
+
+impl View {
+    pub(super) fn topology(&self) -> Topology {
+        Topology::new(&self.cluster.borrow(), &self.ports.borrow(), &self.local_host)
+    }
+
+    /// Waits until the topology may have changed. Cancel safe.
+    pub(super) async fn changed(&mut self) {
+        tokio::select! {
+            Ok(()) = self.cluster.changed() => {}
+            Ok(()) = self.ports.changed() => {}
+            else => std::future::pending().await,
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Sentinel server: the accept loop, and the socket I/O of each connection.
+//!
+//! A connection sends each reply before it takes the next request, which bounds its memory.
+
+use std::io::{self, Write as _};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, BytesMut};
+use raftkv_storage::keyspace::Reply;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::task::{JoinSet, yield_now};
+use tokio::time::timeout;
+
+use super::monitor::{Monitor, Options, PeerPorts};
+use super::session::Session;
+use crate::cluster::Cluster;
+use crate::resp::codec::inline;
+use crate::resp::codec::scanner::{Limits, ProtocolError, Request, Scanner};
+use crate::resp::server::{back_off, report, set_socket_options};
+
+const REQUEST_BYTES_MAX: usize = 16 << 10;
+const LIMITS: Limits = Limits {
+    args: 256,
+    bulk_bytes: REQUEST_BYTES_MAX,
+    request_bytes: REQUEST_BYTES_MAX,
+    inline_bytes: REQUEST_BYTES_MAX,
+};
+const READ_BYTES: usize = 1024;
+/// How long a client may leave a reply unread.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Closing a socket with unread input could destroy the last reply, so some is discarded first.
+const LINGER_BYTES: u64 = 1 << 20;
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Serves Sentinel clients until `stop` is ready or the sender of `cluster` is dropped. Then it
+/// closes all connections.
+pub async fn serve(
+    listener: TcpListener,
+    cluster: watch::Receiver<Arc<Cluster>>,
+    peer_ports: PeerPorts,
+    options: Options,
+    stop: impl Future<Output = ()>,
+) {
+    let monitor = Arc::new(Monitor::new(cluster, peer_ports, options));
+    tokio::select! {
+        () = stop => {}
+        () = monitor.time_elections() => {}
+        () = accept(listener, &monitor) => {}
+    }
+}
+
+async fn accept(listener: TcpListener, monitor: &Arc<Monitor>) {
+    let mut connections = JoinSet::new();
+    loop {
+        let accepted = listener.accept().await;
+        std::iter::from_fn(|| connections.try_join_next()).for_each(report);
+        match accepted {
+            Ok((stream, _)) if connections.len() < monitor.options.max_connections => {
+                connections.spawn(converse(Arc::clone(monitor), stream));
+            }
+            Ok((stream, _)) => {
+                let refusal = b"-ERR max number of clients reached\r\n";
+                let _ = stream.into_std().and_then(|mut stream| stream.write(refusal));
+            }
+            Err(error) => back_off(&error).await,
+        }
+        yield_now().await;
+    }
+}
+
+async fn converse(monitor: Arc<Monitor>, mut stream: TcpStream) -> io::Result<()> {
+    set_socket_options(&stream)?;
+    let mut session = Session::new(&monitor, stream.peer_addr()?, stream.local_addr()?);
+    let (mut scanner, mut input) = (Scanner::new(LIMITS), BytesMut::new());
+    while !session.is_closing {
+        match take_request(&mut scanner, &mut input) {
+            Ok(Some(words)) => {
+                session.execute(&words.iter().map(Vec::as_slice).collect::<Vec<_>>()).await;
+            }
+            Ok(None) => {
+                input.reserve(READ_BYTES);
+                tokio::select! {
+                    read = stream.read_buf(&mut input) => session.is_closing = read? == 0,
+                    () = session.next_events() => {}
+                }
+            }
+            Err(error) => session.close_with(explain(&scanner, error)),
+        }
+        timeout(WRITE_TIMEOUT, stream.write_all(&std::mem::take(&mut session.output))).await??;
+        // The Raft event loop shares this thread.
+        yield_now().await;
+    }
+    stream.shutdown().await?;
+    let (mut unread, mut sink) = (stream.take(LINGER_BYTES), tokio::io::sink());
+    let _ = timeout(LINGER_TIMEOUT, tokio::io::copy(&mut unread, &mut sink)).await;
+    Ok(())
+}
+
+/// Removes the first request from `input`, if it is complete.
+fn take_request(
+    scanner: &mut Scanner,
+    input: &mut BytesMut,
+) -> Result<Option<Vec<Vec<u8>>>, ProtocolError> {
+    let word = |range: &Range<u32>| input[range.start as usize..range.end as usize].to_vec();
+    let (words, length) = match scanner.scan(input)? {
+        None => return Ok(None),
+        Some(Request::Array(length)) => (scanner.arguments().iter().map(word).collect(), length),
+        Some(Request::Inline(length)) => (inline::split(&input[..length])?, length),
+    };
+    input.advance(length);
+    if words.len() > LIMITS.args { Err(ProtocolError::RequestTooBig) } else { Ok(Some(words)) }
+}
+
+fn explain(scanner: &Scanner, error: ProtocolError) -> Reply {
+    if !scanner.is_oversized(error) && error != ProtocolError::InlineTooBig {
+        return error.reply();
+    }
+    let Limits { args, request_bytes, .. } = LIMITS;
+    Reply::error(format!(
+        "ERR {error}: a Sentinel request is limited to {args} arguments and {request_bytes} bytes"
+    ))
+}

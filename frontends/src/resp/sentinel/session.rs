@@ -1,0 +1,176 @@
+//! One Sentinel connection's state and commands. Replies are encoded into a buffer.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use raftkv_storage::keyspace::Reply;
+
+use super::monitor::{Monitor, View};
+use super::subscriber::{Kind, Push, Subscriber};
+use super::topology::Topology;
+use super::{discovery, events};
+use crate::resp::codec::encode::{self, Protocol};
+use crate::resp::commands::info::REDIS_VERSION;
+use crate::resp::commands::{client, hello};
+use crate::resp::errors;
+use crate::resp::shared::registry::Client;
+
+pub(super) struct Session<'a> {
+    monitor: &'a Monitor,
+    client: Arc<Client>,
+    port: u16,
+    view: View,
+    protocol: Protocol,
+    subscriber: Subscriber,
+    /// The topology up to which events have been sent.
+    announced: Topology,
+    /// Encoded replies that have not been sent yet.
+    pub(super) output: BytesMut,
+    /// Whether the connection closes after `output`.
+    pub(super) is_closing: bool,
+}
+
+impl<'a> Session<'a> {
+    pub(super) fn new(monitor: &'a Monitor, peer: SocketAddr, local: SocketAddr) -> Self {
+        let view = monitor.view(local.ip().to_canonical().to_string());
+        Self {
+            monitor,
+            client: monitor.clients.register(peer.to_string(), local.to_string()),
+            port: local.port(),
+            announced: view.topology(),
+            view,
+            protocol: Protocol::Resp2,
+            subscriber: Subscriber::default(),
+            output: BytesMut::new(),
+            is_closing: false,
+        }
+    }
+
+    /// Executes a request.
+    pub(super) async fn execute(&mut self, request: &[&[u8]]) {
+        let Some((typed, args)) = request.split_first() else { return };
+        let name = String::from_utf8_lossy(typed).to_ascii_lowercase();
+        let is_restricted = self.protocol == Protocol::Resp2 && self.subscriber.is_subscribed();
+        let reply = match (&*name, args) {
+            ("subscribe" | "psubscribe" | "sentinel" | "client" | "auth", [])
+            | ("role", [_, ..])
+            | ("ping", [_, _, ..]) => errors::wrong_arity(&name),
+            ("subscribe", _) => return self.subscribe(Kind::Channel, args),
+            ("psubscribe", _) => return self.subscribe(Kind::Pattern, args),
+            ("unsubscribe", _) => return self.unsubscribe(Kind::Channel, args),
+            ("punsubscribe", _) => return self.unsubscribe(Kind::Pattern, args),
+            ("quit", _) => return self.close_with(Reply::Ok),
+            ("ping", _) if is_restricted => {
+                Reply::Array(vec![Reply::bulk("pong"), Reply::bulk(args.concat())])
+            }
+            ("ping", _) => args.first().map_or(Reply::Simple("PONG"), Reply::bulk),
+            _ if is_restricted => Reply::error_quoting(
+                "ERR Can't execute '",
+                name.as_bytes(),
+                "': only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / QUIT are allowed in this context",
+            ),
+            ("sentinel", [subcommand, args @ ..]) => {
+                discovery::run(self.monitor, &self.view, subcommand, args).await
+            }
+            ("client", [subcommand, args @ ..]) => self.client_command(subcommand, args),
+            ("info", _) => discovery::info(self.monitor, &self.view.topology(), self.port, args),
+            ("role", _) => {
+                let masters = vec![Reply::bulk(&self.monitor.options.master_name)];
+                Reply::Array(vec![Reply::bulk("sentinel"), Reply::Array(masters)])
+            }
+            ("hello", _) => self.hello(args).unwrap_or_else(|error| error),
+            ("auth", _) => hello::auth(args),
+            _ => errors::unknown_command(typed, args),
+        };
+        self.reply(reply);
+    }
+
+    /// Waits for a change of the topology, and encodes the subscribed events. Cancel safe.
+    pub(super) async fn next_events(&mut self) {
+        if !self.subscriber.is_subscribed() {
+            return std::future::pending().await;
+        }
+        self.view.changed().await;
+        let current = self.view.topology();
+        // The switch is announced once the new leader's address is known.
+        if current.master.is_some() {
+            let name = &self.monitor.options.master_name;
+            let events = events::between(name, &self.announced, &current);
+            self.push(events.iter().flat_map(|event| self.subscriber.messages(event)).collect());
+            self.announced = current;
+        }
+    }
+
+    /// Encodes the connection's last reply.
+    pub(super) fn close_with(&mut self, reply: Reply) {
+        self.reply(reply);
+        self.is_closing = true;
+    }
+
+    fn subscribe(&mut self, kind: Kind, names: &[&[u8]]) {
+        if !self.subscriber.is_subscribed() {
+            self.announced = self.view.topology();
+        }
+        match self.subscriber.subscribe(kind, names) {
+            Ok(confirmations) => self.push(confirmations),
+            Err(error) => self.reply(error),
+        }
+    }
+
+    fn unsubscribe(&mut self, kind: Kind, names: &[&[u8]]) {
+        let confirmations = self.subscriber.unsubscribe(kind, names);
+        self.push(confirmations);
+    }
+
+    fn hello(&mut self, args: &[&[u8]]) -> Result<Reply, Reply> {
+        self.protocol = hello::negotiate(&self.client, args)?;
+        let fields = [
+            ("server", Reply::bulk("redis")),
+            ("version", Reply::bulk(REDIS_VERSION)),
+            ("proto", Reply::Integer(if self.protocol == Protocol::Resp3 { 3 } else { 2 })),
+            ("id", Reply::Integer(self.client.id.cast_signed())),
+            ("mode", Reply::bulk("sentinel")),
+            ("modules", Reply::Array(Vec::new())),
+        ];
+        Ok(Reply::Map(fields.map(|(field, value)| (Reply::bulk(field), value)).into()))
+    }
+
+    fn client_command(&self, typed: &[u8], args: &[&[u8]]) -> Reply {
+        match (&typed.to_ascii_lowercase()[..], args) {
+            (b"id", []) => Reply::Integer(self.client.id.cast_signed()),
+            (b"getname", []) => {
+                let name = &self.client.info().name;
+                if name.is_empty() { Reply::Null } else { Reply::bulk(name) }
+            }
+            (b"setname", [name]) => {
+                let named = client::checked_name(name).map(|name| self.client.info().name = name);
+                named.err().unwrap_or(Reply::Ok)
+            }
+            (b"setinfo", [attribute, value]) => client::set_info(&self.client, attribute, value),
+            _ => Reply::error_quoting(
+                "ERR unknown subcommand or wrong number of arguments for '",
+                typed,
+                "'. The Sentinel port has CLIENT ID, GETNAME, SETNAME and SETINFO.",
+            ),
+        }
+    }
+
+    fn reply(&mut self, reply: Reply) {
+        encode::encode(reply, self.protocol, &mut self.output);
+    }
+
+    fn push(&mut self, messages: Vec<Push>) {
+        let kind = if self.protocol == Protocol::Resp3 { b'>' } else { b'*' };
+        for elements in messages {
+            encode::length(kind, elements.len(), &mut self.output);
+            elements.into_iter().for_each(|element| self.reply(element));
+        }
+    }
+}
+
+impl Drop for Session<'_> {
+    fn drop(&mut self) {
+        self.monitor.clients.unregister(self.client.id);
+    }
+}
