@@ -1,1 +1,317 @@
-//! Exchange of subscriber counts between nodes.
+//! gRPC transport for subscriber counts (`proto/subscriptions.proto`): one sending task for each
+//! peer, and the service that receives the peers' streams. A stream also announces its sender's
+//! Sentinel port.
+//!
+//! One update is in flight per stream, so changes are batched under load. An idle stream carries
+//! only HTTP/2 pings. Both ends close a silent connection, which expires its counts.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raftkv_frontends::resp::sentinel::PeerPorts;
+use raftkv_frontends::subscriptions::{
+    Count, Directory, MirrorError, SHARED_NAME_BYTES_MAX, Topic, Update,
+};
+use raftkv_frontends::{Cluster, Kv};
+use raftkv_storage::types::NodeId;
+use tokio::sync::{mpsc, watch};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Request, Response, Status, Streaming};
+
+use crate::transport::{Timeouts, socket};
+use crate::vital::vital;
+use proto::Acknowledgement;
+use proto::subscriptions_client::SubscriptionsClient;
+use proto::subscriptions_server::{Subscriptions, SubscriptionsServer};
+
+#[allow(unreachable_pub, reason = "generated")]
+mod proto {
+    tonic::include_proto!("raftkv.subscriptions.v1");
+}
+
+/// The wait before reopening a broken stream, and one that the peer has refused.
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
+const REFUSED_INTERVAL: Duration = Duration::from_millis(500);
+/// An update is split into messages of about this size, so that each is quick to apply.
+const CHUNK_BYTES: usize = 64 << 10;
+/// An upper bound on the encoded size of a count without its name.
+const COUNT_BYTES: usize = 32;
+const MESSAGE_BYTES_MAX: usize = CHUNK_BYTES + COUNT_BYTES + SHARED_NAME_BYTES_MAX;
+
+/// Starts sending this node's counts to the peers, and returns the service that receives theirs.
+pub(super) fn start(
+    kv: &dyn Kv,
+    peers: BTreeMap<NodeId, Endpoint>,
+    timeouts: Timeouts,
+    sentinel_port: Option<u16>,
+    peer_ports: PeerPorts,
+) -> SubscriptionsServer<Service> {
+    for (peer, endpoint) in peers {
+        let sender = Sender { directory: kv.subscriptions(), cluster: kv.cluster(), sentinel_port };
+        let sending = sender.run(peer, socket::channel(endpoint, timeouts));
+        tokio::spawn(vital("subscription-sender", sending));
+    }
+    let service = Service { directory: kv.subscriptions(), cluster: kv.cluster(), peer_ports };
+    SubscriptionsServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+/// Sends the local counts to one peer.
+struct Sender {
+    directory: Arc<Directory>,
+    cluster: watch::Receiver<Arc<Cluster>>,
+    sentinel_port: Option<u16>,
+}
+
+impl Sender {
+    /// Keeps a stream open until the event loop ends.
+    async fn run(mut self, peer: NodeId, channel: Channel) {
+        while self.cluster.has_changed().is_ok() {
+            let Err(status) = self.stream(channel.clone()).await;
+            tracing::trace!(%peer, %status, "subscription stream ended");
+            let interval = match status.code() {
+                Code::Unimplemented | Code::FailedPrecondition => REFUSED_INTERVAL,
+                _ => RECONNECT_INTERVAL,
+            };
+            tokio::time::sleep(interval).await;
+        }
+    }
+
+    async fn stream(&mut self, channel: Channel) -> Result<Infallible, Status> {
+        let mut stream = OutboundStream::open(channel).await?;
+        let mut announced = self.introduction();
+        stream.send(announced.clone()).await?;
+        // Subscribers wait for every feed, so it starts only after the peer has accepted us.
+        let mut feed = self.directory.feed();
+        loop {
+            tokio::select! {
+                update = feed.next() => {
+                    for message in encode(update) {
+                        stream.send(message).await?;
+                    }
+                    feed.acknowledge();
+                }
+                changed = self.cluster.changed() => {
+                    changed.map_err(|_| stopping())?;
+                    if announced != self.introduction() {
+                        announced = self.introduction();
+                        stream.send(announced.clone()).await?;
+                    }
+                }
+                // Nothing is in flight, so this only detects the end of the stream.
+                ended = stream.acknowledgement() => ended?,
+            }
+        }
+    }
+
+    fn introduction(&self) -> proto::Update {
+        let cluster = self.cluster.borrow();
+        let sender = proto::Sender {
+            node: cluster.node.to_string(),
+            cluster: cluster.cluster.map(|id| id.to_string()),
+            sentinel_port: self.sentinel_port.map(u32::from),
+        };
+        proto::Update { sender: Some(sender), ..proto::Update::default() }
+    }
+}
+
+struct OutboundStream {
+    updates: mpsc::Sender<proto::Update>,
+    acknowledgements: Streaming<Acknowledgement>,
+}
+
+impl OutboundStream {
+    async fn open(channel: Channel) -> Result<Self, Status> {
+        let (updates, queued) = mpsc::channel(1);
+        let response = SubscriptionsClient::new(channel).share(ReceiverStream::new(queued)).await?;
+        Ok(Self { updates, acknowledgements: response.into_inner() })
+    }
+
+    /// Sends a message and waits until the peer has applied it.
+    async fn send(&mut self, update: proto::Update) -> Result<(), Status> {
+        self.updates.send(update).await.map_err(|_| closed())?;
+        self.acknowledgement().await
+    }
+
+    async fn acknowledgement(&mut self) -> Result<(), Status> {
+        self.acknowledgements.message().await?.map(drop).ok_or_else(closed)
+    }
+}
+
+/// Receives the peers' counts.
+#[derive(Clone, Debug)]
+pub(super) struct Service {
+    directory: Arc<Directory>,
+    cluster: watch::Receiver<Arc<Cluster>>,
+    peer_ports: PeerPorts,
+}
+
+#[tonic::async_trait]
+impl Subscriptions for Service {
+    type ShareStream = ReceiverStream<Result<Acknowledgement, Status>>;
+
+    async fn share(
+        &self,
+        request: Request<Streaming<proto::Update>>,
+    ) -> Result<Response<Self::ShareStream>, Status> {
+        let (responses, stream) = mpsc::channel(1);
+        let service = self.clone();
+        tokio::spawn(async move {
+            let Err(status) = service.receive(request.into_inner(), &responses).await;
+            let _ = responses.send(Err(status)).await;
+        });
+        Ok(Response::new(ReceiverStream::new(stream)))
+    }
+}
+
+impl Service {
+    async fn receive(
+        mut self,
+        mut updates: Streaming<proto::Update>,
+        responses: &mpsc::Sender<Result<Acknowledgement, Status>>,
+    ) -> Result<Infallible, Status> {
+        let mut update = updates.message().await?.ok_or_else(closed)?;
+        let mut sender = update.sender.take().unwrap_or_default();
+        let peer = check_sender(&sender, &self.cluster.borrow())?;
+        self.peer_ports.set(peer, sender.sentinel_port.and_then(|port| port.try_into().ok()));
+        let mirror = self.directory.mirror(peer);
+        let mut has_warned = false;
+        loop {
+            match mirror.apply(&decode(&update)) {
+                Err(error @ MirrorError::Replaced) => {
+                    return Err(Status::aborted(error.to_string()));
+                }
+                Err(error) if !std::mem::replace(&mut has_warned, true) => {
+                    tracing::warn!(%peer, %error, "PUBLISH and PUBSUB count too few subscribers");
+                }
+                _ => {}
+            }
+            responses.send(Ok(Acknowledgement {})).await.map_err(|_| closed())?;
+            // Either node may learn its cluster id after the stream has started.
+            let foreign = self.cluster.wait_for(|cluster| check_sender(&sender, cluster).is_err());
+            update = tokio::select! {
+                update = updates.message() => update?.ok_or_else(closed)?,
+                found = foreign => return Err(found.map_or_else(|_| stopping(), |_| not_a_peer())),
+            };
+            if let Some(changed) = update.sender.take() {
+                check_sender(&changed, &self.cluster.borrow())?;
+                sender = changed;
+            }
+        }
+    }
+}
+
+/// Returns the sender's id if it is another member, and not known to be in another cluster.
+fn check_sender(sender: &proto::Sender, cluster: &Cluster) -> Result<NodeId, Status> {
+    let ids = sender.cluster.as_ref().zip(cluster.cluster);
+    let is_foreign = ids.is_some_and(|(theirs, ours)| *theirs != ours.to_string());
+    let is_peer = |id: &NodeId| *id != cluster.node && cluster.member(*id).is_some() && !is_foreign;
+    sender.node.parse().ok().filter(is_peer).ok_or_else(not_a_peer)
+}
+
+fn not_a_peer() -> Status {
+    Status::failed_precondition("the sender is not a peer in this cluster")
+}
+
+fn closed() -> Status {
+    Status::unavailable("the stream was closed")
+}
+
+fn stopping() -> Status {
+    Status::unavailable("the node is stopping")
+}
+
+/// Splits an update into one or more messages.
+fn encode(Update { is_reset, counts }: Update) -> Vec<proto::Update> {
+    let (mut messages, mut bytes) = (Vec::new(), 0);
+    let mut message = proto::Update { is_reset, ..proto::Update::default() };
+    for Count { topic, name, subscribers } in counts {
+        if bytes >= CHUNK_BYTES {
+            messages.push(std::mem::take(&mut message));
+            bytes = 0;
+        }
+        bytes += COUNT_BYTES + name.len();
+        let topic = match topic {
+            Topic::Channel => proto::Topic::Channel,
+            Topic::Pattern => proto::Topic::Pattern,
+            Topic::Shard => proto::Topic::Shard,
+        };
+        message.counts.push(proto::Count { topic: topic.into(), name, subscribers });
+    }
+    messages.push(message);
+    messages
+}
+
+/// Skips counts of an unknown topic. Names are copied, so that they do not pin the receive buffer.
+fn decode(update: &proto::Update) -> Update {
+    let count = |wire: &proto::Count| {
+        let topic = match proto::Topic::try_from(wire.topic).ok()? {
+            proto::Topic::Channel => Topic::Channel,
+            proto::Topic::Pattern => Topic::Pattern,
+            proto::Topic::Shard => Topic::Shard,
+        };
+        let name = Bytes::copy_from_slice(&wire.name);
+        Some(Count { topic, name, subscribers: wire.subscribers })
+    };
+    Update { is_reset: update.is_reset, counts: update.counts.iter().filter_map(count).collect() }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+    use raftkv_frontends::{Member, Role};
+    use raftkv_storage::types::ClusterId;
+
+    use super::*;
+
+    #[test]
+    fn large_update_is_split_into_messages_within_the_limit() {
+        let lengths = [CHUNK_BYTES - COUNT_BYTES - 1, SHARED_NAME_BYTES_MAX, 0, 7].repeat(3);
+        let count =
+            |(length, topic)| Count { topic, name: vec![b'x'; length].into(), subscribers: !0 };
+        let counts: Vec<_> = lengths.into_iter().zip(Topic::ALL.repeat(4)).map(count).collect();
+        let mut received = Vec::new();
+        for message in encode(Update { is_reset: true, counts: counts.clone() }) {
+            assert!(message.encoded_len() <= MESSAGE_BYTES_MAX);
+            assert_eq!(message.is_reset, received.is_empty());
+            received.extend(decode(&message).counts);
+        }
+        assert_eq!(received, counts);
+    }
+
+    #[test]
+    fn only_other_members_of_this_cluster_may_send() {
+        let member = |id: &str| Member {
+            id: id.parse().unwrap(),
+            resp_host: String::new(),
+            resp_port: 0,
+            http_url: String::new(),
+            live: true,
+        };
+        let cluster = Cluster {
+            node: member("A").id,
+            role: Role::Follower,
+            term: 1,
+            leader: None,
+            last_leader: None,
+            loading: false,
+            cluster: Some(ClusterId(7)),
+            members: vec![member("A"), member("B")],
+        };
+        for (node, id, is_accepted) in [
+            ("B", cluster.cluster, true),
+            ("B", None, true),
+            ("B", Some(ClusterId(1)), false),
+            ("A", cluster.cluster, false),
+            ("Z", cluster.cluster, false),
+            ("", None, false),
+        ] {
+            let id = id.map(|id| id.to_string());
+            let sender = proto::Sender { node: node.into(), cluster: id, sentinel_port: None };
+            assert_eq!(check_sender(&sender, &cluster).is_ok(), is_accepted, "{sender:?}");
+        }
+    }
+}

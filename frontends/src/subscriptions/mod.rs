@@ -7,6 +7,8 @@ mod counts;
 mod directory;
 mod outbox;
 mod patterns;
+#[cfg(test)]
+mod tests;
 
 pub use counts::{Count, Topic};
 pub use directory::{Directory, Feed, Mirror, MirrorError, Scope};
