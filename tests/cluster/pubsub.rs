@@ -1,1 +1,74 @@
-//! Pub/sub across nodes.
+//! Pub/sub and keyspace notifications across nodes, through a failover and a restart.
+
+use raftkv_test_support::process::client::{Resp, Value};
+use raftkv_test_support::process::{Cluster, Node, Permit, wait_for};
+
+fn call(client: &mut Resp, command: &str) -> Value {
+    client.call(&command.split(' ').collect::<Vec<_>>()).unwrap()
+}
+
+fn last(reply: Value) -> Value {
+    let Value::Array(mut items) = reply else { panic!("not an array: {reply:?}") };
+    items.pop().unwrap()
+}
+
+fn subscribe(node: &Node, channel: &str) -> Resp {
+    let mut client = wait_for("the node to listen", || node.try_resp());
+    assert_eq!(last(call(&mut client, &format!("SUBSCRIBE {channel}"))), Value::Integer(1));
+    client
+}
+
+fn publish(node: &Node, payload: &str) {
+    let reply = call(&mut node.resp(), &format!("PUBLISH news {payload}"));
+    assert!(matches!(reply, Value::Integer(_)), "{reply:?}");
+}
+
+fn assert_receives(subscriber: &mut Resp, payload: &str) {
+    assert_eq!(last(subscriber.receive().unwrap()).text(), Some(payload));
+}
+
+#[test]
+fn messages_and_notifications_reach_every_node_in_redirect_mode() {
+    let _alone = Permit::exclusive();
+    let cluster = Cluster::start(3, &[]);
+    let mut follower = cluster.nodes[cluster.follower()].resp();
+    let reply = call(&mut follower, "CONFIG SET notify-keyspace-events Ex");
+    assert_eq!(reply, Value::Simple("OK".into()));
+    let mut subscribers = Vec::new();
+    for node in &cluster.nodes {
+        let setting = call(&mut node.resp(), "CONFIG GET notify-keyspace-events");
+        assert_eq!(last(setting).text(), Some("xE"));
+        subscribers.push((subscribe(node, "news"), subscribe(node, "__keyevent@2__:expired")));
+    }
+    cluster.nodes.iter().for_each(|node| publish(node, &node.id));
+    let mut leader = cluster.nodes[cluster.leader()].resp();
+    call(&mut leader, "SELECT 2");
+    call(&mut leader, "SET session 1 PX 1");
+    for (news, expired) in &mut subscribers {
+        cluster.nodes.iter().for_each(|node| assert_receives(news, &node.id));
+        assert_receives(expired, "session");
+    }
+}
+
+#[test]
+fn failover_loses_no_message_and_replay_repeats_none() {
+    let _alone = Permit::exclusive();
+    let mut cluster = Cluster::start(3, &["--routing=forward"]);
+    let leader = cluster.leader();
+    let [publisher, receiver] = [1, 2].map(|offset| (leader + offset) % 3);
+    let mut survivor = subscribe(&cluster.nodes[receiver], "news");
+    wait_for("the count to reach the publisher's node", || {
+        let count = last(call(&mut cluster.nodes[publisher].resp(), "PUBSUB NUMSUB news"));
+        (count == Value::Integer(1)).then_some(())
+    });
+    publish(&cluster.nodes[publisher], "before");
+    cluster.nodes[leader].kill();
+    publish(&cluster.nodes[publisher], "during");
+    cluster.nodes[leader].start();
+    let mut restarted = subscribe(&cluster.nodes[leader], "news");
+    publish(&cluster.nodes[publisher], "after");
+    for payload in ["before", "during", "after"] {
+        assert_receives(&mut survivor, payload);
+    }
+    assert_receives(&mut restarted, "after");
+}

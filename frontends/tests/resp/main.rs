@@ -5,12 +5,16 @@
 mod bulk;
 mod cluster;
 mod command;
+mod conversation;
+mod databases;
 mod differences;
 mod differential;
 mod fairness;
 mod options;
 mod pipeline;
+mod pubsub;
 mod redis;
+mod routing;
 mod scanner;
 mod scripts;
 mod server;

@@ -22,13 +22,13 @@ use std::time::{Duration, Instant};
 use crate::support::{Memory, ask, id, talk, words};
 
 /// A redis-server on a socket of its own, which ends with the test.
-struct Redis {
+pub(crate) struct Redis {
     process: Child,
     socket: PathBuf,
 }
 
 impl Redis {
-    fn start() -> Option<Self> {
+    pub(crate) fn start() -> Option<Self> {
         static STARTED: AtomicUsize = AtomicUsize::new(0);
         let version = Command::new("redis-server").arg("--version").output().ok();
         let version = version.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
@@ -55,7 +55,7 @@ impl Redis {
         Some(redis)
     }
 
-    fn talk(&self, input: &[u8]) -> Vec<u8> {
+    pub(crate) fn talk(&self, input: &[u8]) -> Vec<u8> {
         let mut stream = UnixStream::connect(&self.socket).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
         stream.write_all(input).unwrap();

@@ -1,151 +1,102 @@
-//! Lock script tests: the release and extend scripts as client libraries send them.
+//! The frontend's part of scripting: reply types, BUSY, settings, pauses and tracking.
 
-use raftkv_storage::keyspace::Reply;
+use std::time::Instant;
 
-use crate::differential::Both;
-use crate::support::{Memory, ask, request, talk};
+use raftkv_frontends::Kv;
+use raftkv_frontends::script_monitor::{RunningScript, ScriptKind};
+use raftkv_storage::keyspace::command::lookup;
+use raftkv_storage::keyspace::{Reply, Scalar};
 
-/// As redis-py has it.
-const REDIS_PY: &str = "
-        local token = redis.call('get', KEYS[1])
-        if not token or token ~= ARGV[1] then
-            return 0
-        end
-        redis.call('del', KEYS[1])
-        return 1
-    ";
-/// As the page on locks in Redis' documentation has it, and with it most other clients.
-const DOCUMENTED: &str = r#"if redis.call("GET", KEYS[1]) == ARGV[1] then
-    return redis.call("DEL",KEYS[1])
-else
-    return 0
-end"#;
-/// As the locks of rueidis have it.
-const SHORT: &str =
-    r#"if redis.call("GET",KEYS[1]) == ARGV[1] then return redis.call("DEL",KEYS[1]) end;return 0"#;
-const DIGEST: &str = "c3f8721cbb97f72bc19e972846bd7aaf91901658";
-const NOSCRIPT: &str = "-NOSCRIPT No matching script. Please use EVAL.\r\n";
-
-/// As Redis' documentation, and most other clients, have it to keep a lock for longer.
-const KEEP: &str = r#"if redis.call("GET", KEYS[1]) == ARGV[1] then
-    return redis.call("PEXPIRE", KEYS[1], ARGV[2])
-else
-    return 0
-end"#;
-/// The scripts by which redis-py keeps a lock: `reacquire` and `extend`, until 8.1 and from 8.2 on.
-/// With what they do: whether the time may be added to what is left, and whether one that is over
-/// leaves the lock as it is.
-const KEEP_REDIS_PY: [(&str, bool, bool); 4] = [
-    ("1cac51482acf5858da00f6d685d68f886cd6b6b2", false, false),
-    ("a4e8783852e6b949f9ef3a97212805108459a890", true, false),
-    ("86adac77e1e4eac7090cbbe12386ad98a2b4124c", false, true),
-    ("f335028e570b0f7f958d558097d9857b8dd9b09b", true, true),
-];
-
-async fn call(kv: &Memory, args: &[&str]) -> String {
-    let args: Vec<_> = args.iter().map(|arg| arg.as_bytes()).collect();
-    String::from_utf8(talk(kv, &request(&args)).await).expect("replies are text")
-}
+use crate::conversation::{Client, assert_contains, server};
+use crate::support::{Memory, ask, talk};
 
 #[tokio::test]
-async fn only_the_owner_releases_a_lock() {
-    let calls = [
-        ["EVALSHA", DIGEST, "1", "lock"],
-        ["eval", REDIS_PY, "1", "lock"],
-        ["EVAL", DOCUMENTED, "1", "lock"],
-        ["EVAL", SHORT, "1", "lock"],
-    ];
-    for release in calls {
-        let kv = Memory::new();
-        assert_eq!(ask(&kv, "SET lock mine NX").await, "+OK\r\n");
-        assert_eq!(call(&kv, &[&release[..], &["theirs"]].concat()).await, ":0\r\n");
-        assert_eq!(ask(&kv, "EXISTS lock").await, ":1\r\n");
-        assert_eq!(call(&kv, &[&release[..], &["mine"]].concat()).await, ":1\r\n");
-        assert_eq!(ask(&kv, "EXISTS lock").await, ":0\r\n");
+async fn script_replies_cannot_break_framing() {
+    for (reply, resp2, resp3) in [
+        (Scalar::Status("a\r\n+b".into()).into(), "+a  +b", "+a  +b"),
+        (Reply::error("a\r\n+b"), "-a  +b", "-a  +b"),
+        (Scalar::Boolean(true).into(), ":1", "#t"),
+        (Scalar::Boolean(false).into(), ":0", "#f"),
+        (Scalar::BigNumber("1\r\n2".into()).into(), "$4\r\n1  2", "(1  2"),
+        (Scalar::Verbatim(*b"mkd", "a".into()).into(), "$1\r\na", "=5\r\nmkd:a"),
+    ] {
+        let kv = Memory::scripted([reply.clone(), Reply::Array(vec![reply])]);
+        assert_eq!(ask(&kv, "EVAL s 0").await, format!("{resp2}\r\n"));
+        let replies = talk(&kv, b"CLIENT REPLY SKIP\r\nHELLO 3\r\nEVAL s 0\r\n").await;
+        assert_eq!(replies, format!("*1\r\n{resp3}\r\n").as_bytes());
     }
 }
 
-/// In a transaction it is queued as any command; what comes behind it is not mistaken for it.
-#[tokio::test]
-async fn lock_is_released_in_a_transaction() {
-    let kv = Memory::new();
-    let requests: Vec<_> = [
-        &["SET", "lock", "mine"][..],
-        &["MULTI"],
-        &["EVALSHA", DIGEST, "1", "lock", "mine"],
-        &["EXISTS", "lock"],
-        &["EXEC"],
-    ]
-    .iter()
-    .flat_map(|words| request(&words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>()))
-    .collect();
-    let replies = String::from_utf8(talk(&kv, &requests).await).unwrap();
-    assert_eq!(replies, "+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:1\r\n:0\r\n");
+#[tokio::test(start_paused = true)]
+async fn script_errors_cannot_forge_info_fields() {
+    let kv = Memory::scripted([Reply::error("X\r\nrole:slave text")]);
+    let replies = Client::connect(&server(&kv)).ask("EVAL s 0|INFO errorstats").await;
+    assert_contains(&replies, &["errorstat_X__role_slave:count=1"]);
 }
 
-#[tokio::test]
-async fn other_scripts_are_refused_so_that_clients_know_why() {
-    let kv = Memory::new();
-    let other = DIGEST.replace('c', "d");
-    // Its text comes next, which may be known.
-    assert_eq!(call(&kv, &["EVALSHA", &other, "1", "lock", "mine"]).await, NOSCRIPT);
-    assert_eq!(call(&kv, &["EVALSHA", DIGEST, "2", "lock", "mine"]).await, NOSCRIPT);
-    let unknown = "-ERR unknown command 'EVAL', with args beginning with: ";
-    let longer = format!("{DOCUMENTED}{}", " ".repeat(600));
-    for text in ["return 1", &longer, &DOCUMENTED.replace("KEYS[1]", "KEYS[2]")] {
-        let reply = call(&kv, &["EVAL", text, "1", "lock", "mine"]).await;
-        assert!(reply.starts_with(unknown), "{reply}");
-    }
-}
-
-/// Returns a script for a Redis that has never heard of redis-py's.
-fn in_lua(may_add: bool, is_spared: bool) -> String {
-    let mut text = "if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end \
-                    local ms = tonumber(ARGV[2]) "
-        .to_owned();
-    if may_add {
-        text += "local left = redis.call('pttl', KEYS[1]) if left < 0 then return 0 end \
-                 if ARGV[3] == '0' then ms = ms + left end ";
-    }
-    if is_spared {
-        text += "if ms <= 0 then return 1 end ";
-    }
-    text + "redis.call('pexpire', KEYS[1], ms) return 1"
-}
-
-#[test]
-fn lock_is_extended_as_in_redis() {
-    let Some(mut both) = Both::start() else { return };
-    let of_redis_py = KEEP_REDIS_PY.map(|(digest, may_add, is_spared)| {
-        (["EVAL".to_owned(), in_lua(may_add, is_spared)], ["EVALSHA", digest], may_add)
+#[tokio::test(start_paused = true)]
+async fn busy_script_admits_only_the_commands_that_allow_it() {
+    let kv = Memory::counting();
+    let (monitor, mut client) = (kv.script_monitor().unwrap(), Client::connect(&server(&kv)));
+    monitor.begin(RunningScript {
+        kind: ScriptKind::Eval,
+        started: Instant::now(),
+        command: vec![],
     });
-    let documented = (["EVAL".to_owned(), KEEP.to_owned()], ["EVAL", KEEP], false);
-    let locks = [
-        "PING",
-        "SET lock mine",
-        "SET lock mine PX 1000000",
-        "SET lock theirs PX 1000000",
-        "RPUSH lock mine",
-    ];
-    for (theirs, ours, may_add) in of_redis_py.into_iter().chain([documented]) {
-        for lock in locks {
-            for ms in ["2000000", "-400000", "-3000000", "0", "x", "9223372036854775807"] {
-                for replaces in if may_add { &["0", "1"][..] } else { &[""] } {
-                    both.check_line("DEL lock");
-                    both.check_line(lock);
-                    let args = ["1", "lock", "mine", ms, replaces];
-                    let args = &args[..if may_add { 5 } else { 4 }];
-                    let call = |head: [&str; 2]| -> Vec<Vec<u8>> {
-                        head.iter().chain(args).map(|word| word.as_bytes().to_vec()).collect()
-                    };
-                    let theirs = both.pair.theirs.call(&call([&theirs[0], &theirs[1]]));
-                    let reply = both.pair.ours.call(&call(ours));
-                    let are_errors =
-                        matches!((&reply, &theirs), (Reply::Error(_), Reply::Error(_)));
-                    assert!(are_errors || reply == theirs, "{lock}: {ours:?} {args:?}: {reply:?}");
-                    both.check_line("PTTL lock");
-                }
-            }
-        }
+    assert_eq!(client.ask("PING").await, "+PONG");
+    monitor.set_busy();
+    assert!(client.ask("PING").await.starts_with("-BUSY "));
+    assert_contains(&client.ask("MULTI|GET k|EXEC").await, &["+OK -BUSY ", "-EXECABORT "]);
+    assert_eq!(client.ask("SCRIPT KILL").await, ":1");
+    monitor.end();
+    assert_eq!(client.ask("GET k").await, ":2");
+}
+
+#[tokio::test(start_paused = true)]
+async fn settings_and_statistics_are_shared_with_the_script_thread() {
+    let kv = Memory::new();
+    let (monitor, mut client) = (kv.script_monitor().unwrap(), Client::connect(&server(&kv)));
+    let set = "CONFIG SET lua-time-limit 7 script-time-limit 9 script-memory-limit 2mb";
+    assert_eq!(client.ask(set).await, "+OK");
+    assert_contains(&client.ask("CONFIG SET script-time-limit 0").await, &["between 1 and"]);
+    assert_eq!((monitor.busy_threshold_ms(), monitor.time_limit_ms()), (7, 9));
+    assert_eq!(monitor.memory_limit_bytes(), 2 << 20);
+    monitor.count_call("get", Some(&Reply::Null));
+    assert_contains(&client.ask("GET k|INFO commandstats").await, &["cmdstat_get:calls=2,"]);
+}
+
+#[tokio::test]
+async fn scripts_call_session_commands_without_the_noscript_flag() {
+    let kv = Memory::new();
+    let (_server, calls) = (server(&kv), kv.script_calls());
+    let call = |name: &[u8], arg: &str| calls.call(lookup(name).unwrap(), vec![arg.into()]);
+    assert_eq!(call(b"pubsub", "numpat").await, Reply::Integer(0));
+    assert!(matches!(call(b"info", "server").await, Reply::Verbatim(_)));
+    assert!(matches!(call(b"cluster", "keyslot").await, Reply::Error(_)));
+    assert!(matches!(call(b"client", "id").await, Reply::Error(_)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_pause_delays_only_scripts_that_may_write() {
+    for (request, is_paused) in [
+        ("EVAL s 0", true),
+        (r##"EVAL "#!lua\n flags=no-writes" 0"##, true),
+        (r##"EVAL "#!lua flags=allow-oom,no-writes\n" 0"##, false),
+        ("EVAL_RO s 0", false),
+        ("SCRIPT KILL", false),
+        ("FUNCTION LOAD s", true),
+    ] {
+        let server = server(&Memory::counting());
+        let [mut admin, mut client] = [&server; 2].map(Client::connect);
+        admin.ask("CLIENT PAUSE 1000 WRITE").await;
+        assert_eq!(client.ask(request).await.is_empty(), is_paused, "{request}");
+        assert_eq!(admin.ask("INFO clients").await.contains("blocked_clients:1"), is_paused);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn declared_keys_of_a_script_are_tracked() {
+    let mut client = Client::connect(&server(&Memory::new()));
+    client.ask("HELLO 3|CLIENT TRACKING ON|EVAL_RO s 1 k arg").await;
+    assert_eq!(client.ask("MSET k 1 arg 1").await, "+OK >2 $10 invalidate *1 $1 k");
 }

@@ -157,7 +157,7 @@ async fn small_session_commands() {
         ("ECHO \"\\xff\\x00\"", "$2\r\n\u{fffd}\0"),
         ("ECHO", "-ERR wrong number of arguments for 'echo' command"),
         ("SELECT 0", "+OK"),
-        ("SELECT 1", "-ERR SELECT is not allowed in cluster mode"),
+        ("SELECT 16", "-ERR DB index is out of range"),
         ("SELECT x", "-ERR value is not an integer or out of range"),
         ("SELECT", "-ERR wrong number of arguments for 'select' command"),
         ("READONLY", "+OK"),

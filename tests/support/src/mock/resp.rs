@@ -7,13 +7,18 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use raftkv_frontends::resp::{Options, Server};
+use raftkv_frontends::script_monitor::ScriptMonitor;
+use raftkv_frontends::subscriptions::Directory;
 use raftkv_frontends::{
-    Cluster, Error, Follower, Followers, Kv, Member, Observer, PeerStatus, Pending, Role, Status,
+    ClientId, Cluster, Error, Follower, Followers, Kv, Member, Observer, PeerStatus, Pending, Role,
+    Routing, SessionCalls, Status,
 };
+use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::changes::Change;
 use raftkv_storage::keyspace::command::{Batch, Stamp, time_entry};
-use raftkv_storage::keyspace::waits::{self, Call};
-use raftkv_storage::keyspace::{Keyspace, Reply};
+use raftkv_storage::keyspace::pubsub::Messages;
+use raftkv_storage::keyspace::waits::{self, BlockedCall, Call};
+use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
 use raftkv_storage::types::{ClusterId, NodeId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{oneshot, watch};
@@ -24,6 +29,13 @@ pub struct Memory(Arc<Inner>);
 
 struct Inner {
     mode: Mode,
+    routing: Routing,
+    directory: Arc<Directory>,
+    scripts: Arc<ScriptMonitor>,
+    script_calls: Mutex<Option<Arc<dyn SessionCalls>>>,
+    /// Committed batches that are applied before the next request.
+    unapplied: Mutex<Vec<Batch>>,
+    forwardable: Mutex<Vec<usize>>,
     keyspace: Mutex<Keyspace>,
     index: AtomicU64,
     replies: Mutex<VecDeque<Reply>>,
@@ -58,27 +70,43 @@ impl Default for Memory {
 }
 
 impl Memory {
-    /// A leader with a keyspace.
+    /// A leader with a keyspace at feature level 1.
     pub fn new() -> Self {
-        Self::with(Mode::Real)
+        Self::with(Mode::Real, Routing::Redirect)
     }
 
     /// A leader that answers every command with its number.
     pub fn counting() -> Self {
-        Self::with(Mode::Counting)
+        Self::with(Mode::Counting, Routing::Redirect)
     }
 
     /// A leader that answers with these, one after the other.
     pub fn scripted(replies: impl IntoIterator<Item = Reply>) -> Self {
-        let memory = Self::with(Mode::Scripted);
+        let memory = Self::with(Mode::Scripted, Routing::Redirect);
         memory.0.replies.lock().unwrap().extend(replies);
         memory
     }
 
-    fn with(mode: Mode) -> Self {
+    /// A leader with a keyspace at the latest feature level.
+    pub fn upgraded(routing: Routing) -> Self {
+        let memory = Self::with(Mode::Real, routing);
+        memory.lag_behind(AdminEntry::Upgrade(FeatureLevel::LATEST).batch());
+        memory.catch_up();
+        memory
+    }
+
+    fn with(mode: Mode, routing: Routing) -> Self {
+        let (mut keyspace, directory) = (Keyspace::default(), Arc::<Directory>::default());
+        keyspace.messages().set_audience(Arc::<Directory>::clone(&directory));
         Self(Arc::new(Inner {
             mode,
-            keyspace: Mutex::default(),
+            routing,
+            directory,
+            scripts: Arc::default(),
+            script_calls: Mutex::default(),
+            unapplied: Mutex::default(),
+            forwardable: Mutex::default(),
+            keyspace: Mutex::new(keyspace),
             index: AtomicU64::new(0),
             replies: Mutex::default(),
             failures: Mutex::default(),
@@ -143,6 +171,39 @@ impl Memory {
         observer.changed(&[Change { key: None, origin: 0 }]);
     }
 
+    /// Makes this node a follower of `leader`.
+    pub fn follow(&self, leader: Option<&str>) {
+        self.change(|cluster| (cluster.role, cluster.leader) = (Role::Follower, leader.map(id)));
+    }
+
+    /// Commits a write that this node applies only when a request needs it.
+    pub fn lag_behind(&self, batch: Batch) {
+        self.0.unapplied.lock().unwrap().push(batch);
+    }
+
+    fn catch_up(&self) {
+        for batch in self.0.unapplied.lock().unwrap().drain(..) {
+            self.apply(0, &batch.into_parts(self.stamp()).1.unwrap());
+        }
+    }
+
+    /// Passes messages to the server, as if their entries had been applied.
+    pub fn publish(&self, messages: Messages) {
+        if let Some(observer) = &*self.0.observer.lock().unwrap() {
+            observer.published(messages);
+        }
+    }
+
+    /// Returns the server's handler for the session commands of scripts.
+    pub fn script_calls(&self) -> Arc<dyn SessionCalls> {
+        self.0.script_calls.lock().unwrap().clone().unwrap()
+    }
+
+    /// As [`Memory::batches`], for the batches that were marked as forwardable.
+    pub fn forwardable_batches(&self) -> Vec<usize> {
+        self.0.forwardable.lock().unwrap().clone()
+    }
+
     fn stamp(&self) -> Stamp {
         Stamp::new(self.0.time_ms.load(Ordering::Relaxed), 7)
     }
@@ -158,6 +219,9 @@ impl Memory {
         if let Some(observer) = observer {
             observer.changed(&keyspace.changes().take());
         }
+        let mut messages = Messages::default();
+        keyspace.messages().drain_into(&mut messages);
+        self.publish(messages);
         replies
     }
 
@@ -168,6 +232,8 @@ impl Memory {
         if let Some(error) = self.0.failures.lock().unwrap().pop_front() {
             return Err(error);
         }
+        self.0.forwardable.lock().unwrap().extend(batch.is_forwardable().then_some(batch.len()));
+        self.catch_up();
         match self.0.mode {
             Mode::Counting => {
                 let next =
@@ -193,9 +259,8 @@ impl Memory {
         }
     }
 
-    async fn attempt(&self, call: &Call, origin: u64) -> Result<Reply, Error> {
-        let mut batch = Batch::new();
-        batch.push(call.spec, &call.args());
+    async fn attempt(&self, call: &BlockedCall, origin: u64) -> Result<Reply, Error> {
+        let mut batch = Batch::attempt(call);
         batch.set_origin(origin);
         self.carry_out(batch).await.map(|mut replies| replies.pop().unwrap())
     }
@@ -223,10 +288,21 @@ impl Kv for Memory {
         })
     }
 
-    /// Nothing comes for those who wait when it is time, only when somebody writes.
     fn wait(
         &self,
-        mut call: Call,
+        call: Call,
+        origin: u64,
+        begun: oneshot::Sender<()>,
+        stop: oneshot::Receiver<()>,
+    ) -> Pending<'_, Reply> {
+        self.block(ClientId::unique(), call.into(), origin, begun, stop)
+    }
+
+    /// Retries after every write.
+    fn block(
+        &self,
+        _client: ClientId,
+        mut call: BlockedCall,
         origin: u64,
         begun: oneshot::Sender<()>,
         mut stop: oneshot::Receiver<()>,
@@ -235,7 +311,7 @@ impl Kv for Memory {
             let mut written = self.0.written.subscribe();
             let mut reply = self.attempt(&call, origin).await?;
             if waits::is_nothing(&reply) {
-                call = self.0.keyspace.lock().unwrap().pinned(&call);
+                self.0.keyspace.lock().unwrap().pin(&mut call);
                 let _ = begun.send(());
                 while waits::is_nothing(&reply) {
                     tokio::select! {
@@ -247,6 +323,26 @@ impl Kv for Memory {
             }
             Ok(reply)
         })
+    }
+
+    fn routing(&self) -> Routing {
+        self.0.routing
+    }
+
+    fn feature_level(&self) -> FeatureLevel {
+        self.0.keyspace.lock().unwrap().cluster().level
+    }
+
+    fn subscriptions(&self) -> Arc<Directory> {
+        Arc::clone(&self.0.directory)
+    }
+
+    fn script_monitor(&self) -> Option<Arc<ScriptMonitor>> {
+        Some(Arc::clone(&self.0.scripts))
+    }
+
+    fn serve_script_calls(&self, calls: Arc<dyn SessionCalls>) {
+        *self.0.script_calls.lock().unwrap() = Some(calls);
     }
 
     fn cluster(&self) -> watch::Receiver<Arc<Cluster>> {

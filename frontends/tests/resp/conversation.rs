@@ -1,0 +1,73 @@
+//! In-memory connections for tests with several clients. Requests are separated by `|`, and replies
+//! are shown with a space for each CRLF.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftkv_frontends::Routing;
+use raftkv_frontends::resp::{Options, Server};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+
+use crate::redis::Redis;
+use crate::support::{Memory, talk};
+
+pub(crate) fn server(kv: &Memory) -> Arc<Server> {
+    Server::new(kv.clone(), Options::default(), 7001)
+}
+
+fn encode(requests: &str) -> Vec<u8> {
+    (requests.replace('|', "\r\n") + "\r\n").into_bytes()
+}
+
+fn show(replies: &[u8]) -> String {
+    String::from_utf8_lossy(replies).replace("\r\n", " ").trim_end().to_owned()
+}
+
+/// Checks the replies of a forwarding follower and, if it is installed, of Redis.
+pub(crate) async fn assert_as_in_redis(cases: &[(&str, &str)]) {
+    let redis = Redis::start();
+    for (requests, replies) in cases {
+        let input = encode(&format!("FLUSHALL|{requests}|QUIT"));
+        let expected = format!("+OK {replies} +OK");
+        let kv = Memory::upgraded(Routing::Forward);
+        kv.follow(Some("B"));
+        assert_eq!(show(&talk(&kv, &input).await), expected, "raftkv: {requests}");
+        if let Some(redis) = &redis {
+            assert_eq!(show(&redis.talk(&input)), expected, "Redis: {requests}");
+        }
+    }
+}
+
+/// A client. It needs a paused clock, which advances only when the server is idle.
+pub(crate) struct Client(DuplexStream);
+
+impl Client {
+    pub(crate) fn connect(server: &Arc<Server>) -> Self {
+        let (client, near) = tokio::io::duplex(128 << 10);
+        let (reader, writer) = tokio::io::split(near);
+        tokio::spawn(Arc::clone(server).converse(reader, writer, "peer".into(), "local".into()));
+        Self(client)
+    }
+
+    pub(crate) async fn ask(&mut self, requests: &str) -> String {
+        self.0.write_all(&encode(requests)).await.unwrap();
+        self.read().await
+    }
+
+    /// Reads until the server is idle. The end of the stream is shown as `EOF`.
+    pub(crate) async fn read(&mut self) -> String {
+        let mut replies = Vec::new();
+        let all = self.0.read_to_end(&mut replies);
+        if tokio::time::timeout(Duration::from_millis(1), all).await.is_ok() {
+            replies.extend(b"EOF");
+        }
+        show(&replies)
+    }
+}
+
+#[track_caller]
+pub(crate) fn assert_contains(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "{part:?} is missing from {text:?}");
+    }
+}
