@@ -57,6 +57,7 @@ fn memory_limit_cannot_be_evaded_and_memory_is_returned() {
         "local t = {} t[1], t[2] = t, t return t",
         &format!("{shared} pcall(table.concat, t)"),
         &format!("{shared} pcall(cmsgpack.pack, t) spin()"),
+        &format!("{shared} pcall(math.max, unpack(t, 1, 7000))"),
         &format!("{shared} return t"),
     ] {
         assert_aborted(&mut leader, script, "memory limit of 2097152 bytes");

@@ -57,6 +57,15 @@ fn no_reachable_table_is_writable() {
 }
 
 #[test]
+fn collector_reads_no_mode_string() {
+    let script = "
+        local t = setmetatable({{}}, {__mode = 'v', ['^_mode'] = 'v'})
+        collectgarbage()
+        return #t";
+    assert_eq!(Leader::new().eval(script), ":1");
+}
+
+#[test]
 fn overflowing_arguments_are_refused() {
     let mut leader = Leader::new();
     for (script, error) in [

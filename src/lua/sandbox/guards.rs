@@ -17,11 +17,16 @@ pub(super) fn install(stack: &mut Stack<'_>) {
     stack.define(GLOBALS, "collectgarbage", collect_garbage);
     stack.push_field(GLOBALS, "string");
     stack.define(-1, "rep", repeat);
+    stack.define(-1, "char", limit_arguments);
+    stack.define(-1, "format", limit_arguments);
+    stack.push_field(GLOBALS, "math");
+    stack.define(-1, "max", limit_arguments);
+    stack.define(-1, "min", limit_arguments);
     stack.push_field(GLOBALS, "table");
     stack.define(-1, "insert", |stack| shift(stack, stack.top() == 3));
     stack.define(-1, "remove", |stack| shift(stack, stack.int(2) > Some(0)));
     stack.define(-1, "sort", sort);
-    stack.pop(2);
+    stack.pop(3);
 }
 
 /// CVE-2025-46817: the built-in function computes the count in 32 bits.
@@ -32,6 +37,18 @@ fn unpack(stack: &mut Stack<'_>) -> NativeResult {
         if i64::from(last) - i64::from(first) >= RESULTS_MAX {
             return Err(stack.error("too many results to unpack"));
         }
+    }
+    Ok(Exit::Builtin)
+}
+
+/// A variadic function could parse the same long string as a number thousands of times.
+fn limit_arguments(stack: &mut Stack<'_>) -> NativeResult {
+    if stack.top() > 2 {
+        let length = |slot| if let Value::String(text) = stack.get(slot) { text.len() } else { 0 };
+        if (1..=stack.top()).map(length).sum::<usize>() > stack.meter().heap_bytes_max() {
+            stack.meter().abort_for_memory();
+        }
+        stack.meter().spend(stack.top() as usize);
     }
     Ok(Exit::Builtin)
 }

@@ -81,6 +81,8 @@ impl Vm {
         // SAFETY: The new allocator delegates to the old one. `drop` removes it.
         unsafe { ffi::lua_setallocf(main, allocate, Rc::as_ptr(&shared).cast_mut().cast()) };
         shared.interrupt();
+        // SAFETY: The state is new, and no script has run.
+        unsafe { disable_weak_tables(main) };
         Self { lua, shared }
     }
 
@@ -108,6 +110,18 @@ impl Drop for Vm {
         }
         // CVE-2024-46981: a state must not be closed in the middle of a collection.
         let _ = self.lua.gc_collect();
+    }
+}
+
+/// The collector scans the whole `__mode` string of every table, and cannot be interrupted, so one
+/// long string shared by many tables would stall it for hours. A metatable can gain that field at
+/// any time. This therefore renames the interned key that the collector looks up.
+unsafe fn disable_weak_tables(thread: *mut lua_State) {
+    // SAFETY: The string is on Lua's heap and nothing borrows it. It keeps its stored hash, whose
+    // lowest bit differs from the hash of the new text, so interning never finds it again.
+    unsafe {
+        *ffi::lua_pushstring(thread, c"__mode".as_ptr()).cast_mut() ^= 1;
+        ffi::lua_pop(thread, 1);
     }
 }
 
