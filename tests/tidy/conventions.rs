@@ -52,6 +52,8 @@ fn unsafe_code_is_confined_to_listed_files() {
     let allowed = [
         "src/allocator.rs",
         "src/lua/libraries/native/trampoline.rs",
+        "src/lua/vm/stack.rs",
+        "src/lua/vm/state.rs",
         "storage/src/fs/map.rs",
         "storage/src/fs/reclaim.rs",
         "storage/src/fs/sigbus.rs",

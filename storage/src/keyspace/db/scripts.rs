@@ -86,6 +86,10 @@ struct Script {
 pub struct ScriptStore {
     scripts: Arc<BTreeMap<Sha, Script>>,
     libraries: Arc<Libraries>,
+    /// The counted size and the highest serial of the evictable scripts. They are derived from
+    /// `scripts`, and kept because some clients send a new text with every EVAL.
+    cached_bytes: usize,
+    newest: u64,
 }
 
 impl ScriptStore {
@@ -129,8 +133,12 @@ impl ScriptStore {
                     return Err(full("loaded scripts", "SCRIPT FLUSH"));
                 }
                 self.insert(sha, source, PINNED);
+                self.recount();
             }
-            ScriptChange::FlushScripts => self.scripts = Arc::default(),
+            ScriptChange::FlushScripts => {
+                self.scripts = Arc::default();
+                self.recount();
+            }
             ScriptChange::PutLibrary(name, source) => {
                 let others = self.libraries.iter().filter(|(other, _)| *other != name);
                 if !fits(others.map(|(_, source)| source), source) {
@@ -151,15 +159,24 @@ impl ScriptStore {
         self.scripts.values().filter(|script| script.serial != PINNED)
     }
 
+    fn recount(&mut self) {
+        self.cached_bytes = self.evictable().map(|script| script.source.len() + TEXT_BYTES).sum();
+        self.newest = self.evictable().map(|script| script.serial).max().unwrap_or(PINNED);
+    }
+
+    /// Adds an evictable script. While it does not fit, evicts the older half of the others.
     fn cache(&mut self, sha: &Sha, source: &[u8]) {
-        let newest = self.evictable().map(|script| script.serial).max().unwrap_or(PINNED);
-        while !fits(self.evictable().map(|script| &script.source), source)
+        let bytes = source.len() + TEXT_BYTES;
+        while self.cached_bytes + bytes > BYTES_MAX
             && let Some(oldest) = self.evictable().map(|script| script.serial).min()
         {
-            let evicted = oldest..=oldest.midpoint(newest);
+            let evicted = oldest..=oldest.midpoint(self.newest);
             Arc::make_mut(&mut self.scripts).retain(|_, script| !evicted.contains(&script.serial));
+            self.recount();
         }
-        self.insert(sha, source, newest.saturating_add(1));
+        self.cached_bytes += bytes;
+        self.newest = self.newest.saturating_add(1);
+        self.insert(sha, source, self.newest);
     }
 
     fn insert(&mut self, sha: &Sha, source: &[u8], serial: u64) {
@@ -185,6 +202,7 @@ impl ScriptStore {
             }
             self.insert(&sha, &read_bytes(input, usize::MAX)?, serial);
         }
+        self.recount();
         Ok(())
     }
 
@@ -217,4 +235,26 @@ fn fits<'a>(stored: impl Iterator<Item = &'a Bytes>, new: &[u8]) -> bool {
 fn full(what: &str, command: &str) -> Reply {
     let limit = BYTES_MAX >> 20;
     Reply::error(format!("OOM {what} exceed the fixed limit of {limit} MiB; use {command}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_oldest_scripts_from_eval_are_evicted() {
+        let (mut store, source) = (ScriptStore::default(), vec![b' '; 7 << 20]);
+        store.apply(ScriptChange::Load(&[0; 40], &source)).unwrap();
+        for number in 1..=5 {
+            store.apply(ScriptChange::Cache(&[number; 40], &source)).unwrap();
+        }
+        assert_eq!(store.scripts.keys().map(|sha| sha[0]).collect::<Vec<_>>(), [0, 3, 4, 5]);
+
+        let loaded = [5, 6, 7, 8]
+            .map(|number| store.apply(ScriptChange::Load(&[number; 40], &source)).is_ok());
+        assert_eq!(loaded, [true, true, true, false]);
+        let mut restored = ScriptStore::default();
+        restored.decode_scripts(&mut &store.encode_scripts().unwrap()[..]).unwrap();
+        assert!(restored == store);
+    }
 }
