@@ -77,6 +77,13 @@ pub fn give_back() {
     unsafe { mi_collect(false) };
 }
 
+/// Returns all free memory to the OS without the usual delay. Use it after freeing many megabytes.
+#[allow(unsafe_code)]
+pub fn purge() {
+    // SAFETY: It may be called at any time, also where this is not the allocator.
+    unsafe { mi_collect(true) };
+}
+
 /// Keeps glibc to one malloc arena. It would reserve 64 MiB of address space for each thread, which
 /// `RLIMIT_AS` counts, although only libc itself allocates there. Call it before starting threads.
 #[allow(unsafe_code)]
