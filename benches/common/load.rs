@@ -10,6 +10,7 @@
 //! fraction of the machine.
 
 use std::cell::{Cell, RefCell};
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -87,6 +88,16 @@ pub(crate) fn measure_each(peer: &Peer, load: &Load) -> Fallible<(Figures, Vec<A
     measure_with(peer, load, Some(RefCell::default()))
 }
 
+/// Measures any client against any node of the peer. Run it with [`block_on`].
+pub(crate) async fn measure_at<C: Client>(
+    peer: &Peer,
+    address: SocketAddr,
+    load: Load,
+) -> Fallible<Figures> {
+    let target = Target { address, protocol: load.protocol, value: value_of(load.value_bytes) };
+    Ok(run::<C>(peer, load, &target, None).await?.0)
+}
+
 fn measure_with(peer: &Peer, load: &Load, answers: Answers) -> Fallible<(Figures, Vec<Answer>)> {
     match load.protocol {
         Protocol::Resp => with_client::<Resp>(peer, load, answers),
@@ -124,7 +135,8 @@ fn with_client<C: Client>(
     ended.map_err(|error| format!("{} under {load:?}: {error}", peer.system.name()).into())
 }
 
-fn block_on<T>(work: impl Future<Output = Fallible<T>>) -> Fallible<T> {
+/// Runs a future, and the local tasks that it spawns, on this thread.
+pub(crate) fn block_on<T>(work: impl Future<Output = Fallible<T>>) -> Fallible<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(LocalSet::new().run_until(work))
 }

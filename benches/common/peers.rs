@@ -127,10 +127,10 @@ impl Peer {
             return Ok(None);
         }
         let processes = match system {
-            System::Raftkv => start_raftkv(host, nodes, "read-index", program()),
-            System::RaftkvLease => start_raftkv(host, nodes, "lease", program()),
+            System::Raftkv => start_raftkv(host, nodes, READ_INDEX, program()),
+            System::RaftkvLease => start_raftkv(host, nodes, &["--read-mode", "lease"], program()),
             System::RaftkvOther => {
-                start_raftkv(host, nodes, "read-index", std::env::var(OTHER_PROGRAM)?)
+                start_raftkv(host, nodes, READ_INDEX, std::env::var(OTHER_PROGRAM)?)
             }
             System::RedisAlways => start_redis(host, SYNCED, 0),
             System::RedisReplicated => start_redis(host, SYNCED, 2),
@@ -138,6 +138,13 @@ impl Peer {
             System::Etcd => start_etcd(nodes),
         }?;
         Ok(Some(Self { system, processes }))
+    }
+
+    /// Starts raftkv with `--routing forward`.
+    pub(crate) fn start_forwarding(nodes: usize) -> Fallible<Self> {
+        let processes =
+            start_raftkv(&Host::default(), nodes, &["--routing", "forward"], program())?;
+        Ok(Self { system: System::Raftkv, processes })
     }
 
     /// Starts those of the systems that are installed, with three nodes where there can be more
@@ -157,6 +164,15 @@ impl Peer {
             _ => return Err(format!("{} does not speak {protocol:?}", self.system.name()).into()),
         };
         Ok((Ipv4Addr::LOCALHOST, port).into())
+    }
+
+    /// Returns the RESP addresses of all nodes that serve clients, the leader's first.
+    pub(crate) fn resp_addresses(&self) -> Fallible<Vec<SocketAddr>> {
+        let Processes::Raftkv { cluster, leader } = &self.processes else {
+            return Ok(vec![self.address(Protocol::Resp)?]);
+        };
+        let nodes = cluster.nodes.iter().cycle().skip(*leader).take(cluster.nodes.len());
+        Ok(nodes.map(|node| (Ipv4Addr::LOCALHOST, node.resp).into()).collect())
     }
 
     /// Returns the protocol that the system is known for.
@@ -263,13 +279,8 @@ pub(crate) fn cpu_of(pid: u32) -> Fallible<Duration> {
     Ok(Duration::from_micros(ticks * 1_000_000 / ticks_per_second))
 }
 
-fn start_raftkv(
-    host: &Host,
-    nodes: usize,
-    read_mode: &str,
-    program: String,
-) -> Fallible<Processes> {
-    let flags = ["--wal-segment-bytes", "67108864", "--read-mode", read_mode];
+fn start_raftkv(host: &Host, nodes: usize, flags: &[&str], program: String) -> Fallible<Processes> {
+    let flags = [&["--wal-segment-bytes", "67108864"], flags].concat();
     let mut cluster = Cluster::on(vec![host.clone(); nodes], tempfile::tempdir()?);
     cluster.nodes.iter_mut().for_each(|node| node.program.clone_from(&program));
     cluster.connect_directly(&flags);
@@ -280,6 +291,7 @@ fn start_raftkv(
 
 /// The environment variable that names another build.
 const OTHER_PROGRAM: &str = "RAFTKV_OTHER_PROGRAM";
+const READ_INDEX: &[&str] = &["--read-mode", "read-index"];
 /// The flags of a Redis that syncs every write.
 const SYNCED: &[&str] = &["--appendonly", "yes", "--appendfsync", "always"];
 

@@ -12,8 +12,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use raftkv_test_support::process::client::encode;
 use raftkv_test_support::random::Random;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::common::Fallible;
@@ -59,22 +60,40 @@ pub(crate) fn value_of(bytes: usize) -> Rc<str> {
     (0..bytes).map(letter).collect::<String>().into()
 }
 
-/// A socket, and what has been received and not been looked at.
+/// A socket and its unparsed input.
 #[derive(Debug)]
-struct Socket {
+pub(crate) struct Socket {
     stream: TcpStream,
-    received: BytesMut,
+    pub(crate) received: BytesMut,
 }
 
 impl Socket {
-    async fn connect(address: SocketAddr) -> Fallible<Self> {
+    pub(crate) async fn connect(address: SocketAddr) -> Fallible<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         Ok(Self { stream, received: BytesMut::with_capacity(16 << 10) })
     }
 
-    /// Waits for more of the answer.
-    async fn receive(&mut self) -> Fallible<()> {
+    /// Sends one RESP command.
+    pub(crate) async fn send(&mut self, args: &[&str]) -> Fallible<()> {
+        let mut request = Vec::with_capacity(256);
+        encode(args, &mut request);
+        Ok(self.stream.write_all(&request).await?)
+    }
+
+    /// Waits for one line, and returns it without the line break. A RESP error fails.
+    pub(crate) async fn line(&mut self) -> Fallible<String> {
+        loop {
+            if let Some(end) = self.received.iter().position(|byte| *byte == b'\n') {
+                let line = str::from_utf8(&self.received.split_to(end + 1))?.trim_end().to_owned();
+                return if line.starts_with('-') { Err(line.into()) } else { Ok(line) };
+            }
+            self.receive().await?;
+        }
+    }
+
+    /// Waits for more input.
+    pub(crate) async fn receive(&mut self) -> Fallible<()> {
         match self.stream.read_buf(&mut self.received).await? {
             0 => Err("the server has closed a connection".into()),
             _ => Ok(()),
