@@ -6,6 +6,7 @@ use crate::keyspace::commands::internal::http::Condition;
 use crate::keyspace::commands::table::internal;
 use crate::keyspace::engine::batch::Batch;
 use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::primitives::scalar::Scalar;
 use crate::types::Index;
 
 /// The result of a conditional write or delete.
@@ -141,10 +142,12 @@ fn item(reply: &Reply) -> Option<Found> {
 
 fn field<'a>(reply: &'a Reply, name: &str) -> Option<&'a Reply> {
     let Reply::Map(pairs) = reply else { return None };
-    pairs
-        .iter()
-        .find(|(key, _)| matches!(key, Reply::Simple(key) if *key == name))
-        .map(|(_, value)| value)
+    // A forwarded or deduplicated reply has been decoded, which turns names into scalars.
+    let is_named = |key: &Reply| match key {
+        Reply::Simple(key) => *key == name,
+        key => matches!(Scalar::of(key), Some(Scalar::Status(key)) if key == name),
+    };
+    pairs.iter().find(|(key, _)| is_named(key)).map(|(_, value)| value)
 }
 
 fn integer(reply: &Reply) -> Option<i64> {
