@@ -62,7 +62,11 @@ impl Server {
         local: String,
     ) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send>> {
         Box::pin(async move {
-            self.background.get_or_init(|| JoinSet::from_iter([self.shared.background_task()]));
+            self.background.get_or_init(|| {
+                let mut tasks = JoinSet::from_iter(self.shared.rediscovery_task());
+                tasks.spawn(self.shared.background_task());
+                tasks
+            });
             let client = self.shared.clients.register(peer, local);
             let _registration = Registration { shared: &self.shared, client: &client };
             self.shared.stats.connections_received.add(1);

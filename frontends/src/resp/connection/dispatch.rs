@@ -264,7 +264,10 @@ impl<'a> Dispatcher<'a> {
     /// Returns whether a follower may serve a data command: a non-blocking read that the session
     /// allows. WATCH and EXEC never qualify, since a redirected transaction would lose its watches.
     fn is_follower_read(&self, spec: &'static Spec, args: &[&[u8]]) -> bool {
-        self.session.allows_follower_reads(spec.keys(args).next().is_some())
+        // Sentinel clients read from replicas without sending READONLY.
+        let needs_readonly =
+            spec.keys(args).next().is_some() && !self.context.shared.kv.has_sentinel();
+        self.session.allows_follower_reads(needs_readonly)
             && !spec.in_effect(args).is_write()
             && spec.patience_ms(args).is_none()
     }

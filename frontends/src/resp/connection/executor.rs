@@ -125,8 +125,12 @@ impl<'a> Executor<'a> {
         Ok((replies, remaining))
     }
 
-    /// Returns the reply for a store error. `slot` is that of the command's first key.
+    /// Returns the reply for a store error. `slot` is that of the command's first key. A node
+    /// with a Sentinel port may disconnect the client instead.
     pub(super) fn error_reply(&self, error: &Error, slot: u16) -> Reply {
+        if let Some(rediscovery) = &self.context.shared.rediscovery {
+            rediscovery.handle_error(self.context.client, error);
+        }
         self.context.shared.error_reply(error, &self.cluster, slot)
     }
 

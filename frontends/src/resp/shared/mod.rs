@@ -9,6 +9,7 @@ pub(super) mod parameters;
 pub(super) mod pause;
 mod pubsub;
 pub(super) mod push;
+mod rediscovery;
 pub(super) mod registry;
 pub(super) mod stats;
 pub(super) mod tracking;
@@ -25,6 +26,7 @@ use notifier::Notifier;
 use parameters::Parameters;
 use pause::PauseGate;
 use pubsub::Broker;
+use rediscovery::Rediscovery;
 use registry::Registry;
 use stats::Stats;
 use tracking::Tracking;
@@ -51,6 +53,8 @@ pub(super) struct Shared {
     pub(super) scripts: Arc<ScriptMonitor>,
     pub(super) parameters: Parameters,
     pub(super) pause: PauseGate,
+    /// Present if the node has a Sentinel port.
+    pub(super) rediscovery: Option<Rediscovery>,
     /// The port that INFO reports.
     pub(super) port: u16,
     pub(super) started: Instant,
@@ -64,6 +68,7 @@ impl Shared {
         let (directory, scripts) = (kv.subscriptions(), kv.script_monitor().unwrap_or_default());
         let routing = kv.routing();
         let shared = Self {
+            rediscovery: kv.has_sentinel().then(|| Rediscovery::new(Arc::clone(&clients))),
             kv,
             routing,
             parameters: Parameters::new(&options, port, routing, &scripts),
@@ -98,6 +103,11 @@ impl Shared {
     /// Returns the task that must run while there are connections.
     pub(super) fn background_task(&self) -> impl Future<Output = ()> + use<> {
         self.notifier().run(self.kv.cluster(), self.routing)
+    }
+
+    /// Returns the additional task of a node with a Sentinel port.
+    pub(super) fn rediscovery_task(&self) -> Option<impl Future<Output = ()> + use<>> {
+        Some(self.rediscovery.clone()?.run(self.kv.cluster(), self.routing))
     }
 
     fn notifier(&self) -> Notifier {

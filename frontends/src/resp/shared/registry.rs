@@ -185,7 +185,7 @@ impl Client {
         poll_fn(|context| {
             // Register first, so that no later signal is missed.
             self.task.register(context.waker());
-            if self.is_killed.load(Ordering::SeqCst) {
+            if self.is_killed() {
                 return Poll::Ready(Ok(()));
             }
             connection.as_mut().poll(context)
@@ -214,7 +214,12 @@ impl Client {
         self.unblock.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    fn ask_to_stop(&self) {
+    pub(crate) fn is_killed(&self) -> bool {
+        self.is_killed.load(Ordering::SeqCst)
+    }
+
+    /// Ends the connection after the requests that it has read.
+    pub(super) fn ask_to_stop(&self) {
         self.is_stopping.store(true, Ordering::SeqCst);
         self.signal(&self.is_notified);
     }

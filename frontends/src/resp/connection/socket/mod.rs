@@ -287,6 +287,9 @@ impl Socket<'_> {
 
     /// Sends the output buffer, or queues it if there is a larger backlog to work on.
     pub(super) async fn flush(&mut self) -> io::Result<()> {
+        if self.context.client.is_killed() {
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
         if self.output.buffered_bytes() > 0 {
             self.context.shared.stats.output_bytes.add(self.output.buffered_bytes() as u64);
             self.output.write_or_queue().await;
