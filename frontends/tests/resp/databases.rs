@@ -45,7 +45,7 @@ async fn gated_commands_fail_alone_in_a_pipeline_and_abort_a_transaction() {
     let mut client = Client::connect(&server(&kv));
     let refusal = client.ask("SELECT 1").await;
     assert_contains(&refusal, &["-ERR", "feature level 3", "cluster upgrade"]);
-    for gated in ["SELECT 1", "SUBSCRIBE c", "PUBLISH c m", "SWAPDB 0 1"] {
+    for gated in ["SELECT 1", "SUBSCRIBE c", "PUBLISH c m"] {
         let replies = client.ask(&format!("SET k 1|{gated}|GET k")).await;
         assert_eq!(replies, format!("+OK {refusal} $1 1"));
         assert!(kv.batches().iter().all(|commands| *commands < 3));

@@ -15,7 +15,7 @@ use crate::kv::Routing;
 use crate::resp::codec::scanner;
 use crate::resp::errors;
 use crate::resp::options::Options;
-use crate::script_monitor::{REQUEST_TIME_LIMIT_MS, ScriptMonitor};
+use crate::script_monitor::ScriptMonitor;
 
 /// A list of SAVE points is kept for CONFIG GET, so it is short.
 const SAVE_BYTES_MAX: usize = 1024;
@@ -166,7 +166,7 @@ const SETTABLE: &[(&str, &str, Kind)] = &[
     ("sanitize-dump-payload", "no", Kind::OneOf(&["no", "yes", "clients"])),
     ("save", "", Kind::SavePoints),
     (SCRIPT_MEMORY, "", Kind::Memory(1 << 20)),
-    (SCRIPT_TIME, "", Kind::Integer(1, REQUEST_TIME_LIMIT_MS as i64)),
+    (SCRIPT_TIME, "", Kind::Integer(1, 3_600_000)),
     ("set-max-intset-entries", "512", COUNT),
     ("set-max-listpack-entries", "128", COUNT),
     ("set-max-listpack-value", "64", SIZE),
