@@ -4,6 +4,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(
         [
+            "proto/admin.proto",
             "proto/forward.proto",
             "proto/raft.proto",
             "proto/report.proto",

@@ -2,23 +2,23 @@
 //!
 //! ```text
 //!  RESP, HTTP ──requests──▶              ──writes────▶ disk thread
-//!  gRPC       ──messages──▶  event loop  ──messages──▶ transport
+//!  gRPC       ──messages──▶  event loop  ──messages──▶ transport (Raft, forwarded requests)
 //!             ◀──replies───   (driver)   ──work──────▶ worker threads (snapshots, slow commands)
+//!                                        ──jobs──────▶ script thread
 //! ```
 //!
 //! All network I/O shares one runtime thread with the event loop, because passing a request to
 //! another thread costs more than executing it.
 
 mod clock;
-mod connections;
 mod disk;
 mod diverged;
 mod driver;
 mod group_commit;
 mod handle;
-mod listen;
 mod reports;
 mod request;
+mod servers;
 mod shared;
 mod snapshots;
 mod subscriptions;
@@ -28,7 +28,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, bail};
-use raftkv_frontends::{Cluster, Role, http, resp};
+use raftkv_frontends::resp::sentinel::PeerPorts;
+use raftkv_frontends::{Cluster, Role};
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::types::{Configuration, NodeId};
 use raftkv_storage::wal::WalOptions;
@@ -46,6 +47,7 @@ use crate::vital::vital;
 use disk::Disk;
 use driver::{ClusterView, Driver, Forwarding, Monitor, Parts, Sources, TICK};
 use handle::Handle;
+use servers::{Servers, listen};
 use shared::Shared;
 use snapshots::Snapshots;
 
@@ -54,8 +56,6 @@ const INBOUND_MAX: usize = 4096;
 /// How long a former leader keeps redirecting clients before it exits. Many clients look for the
 /// leader only after a redirect; after a disconnect, some wait ten seconds for their next refresh.
 const DRAIN_PERIOD: Duration = Duration::from_secs(1);
-/// How long clients' last requests may take when the node stops.
-const STOP_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The scope of a shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,40 +75,34 @@ pub async fn run(
     config.limits = config.limits.within_segment(config.wal_segment_bytes);
     let data_dir = open_data_dir(&config)?;
     let mut stop = Box::pin(stop);
-    let listeners = tokio::select! {
+    let (listeners, grpc_listener) = tokio::select! {
         listening = listen::listen_to_all(&config) => listening?,
         _ = &mut stop => return Ok(()),
     };
     config.set_resp_port(listeners.resp.local_addr()?.port());
 
-    let (stop_frontends, frontends_stop) = watch::channel(false);
     let (stop_driver, driver_stop) = oneshot::channel();
     let (cluster, known) = watch::channel(Arc::new(loading(&config)));
-    let shared = Arc::new(Shared::new(config.clients.routing, config.limits));
-    let (handle, requests) = Handle::new(known, Arc::clone(&shared));
-    // Clients that come while the log is replayed are told so, rather than left waiting.
-    let connections = connections::limits()?;
-    let resp = resp::serve(
-        listeners.resp,
-        handle.clone(),
-        resp_options(&config, &connections),
-        stopped(frontends_stop.clone()),
-    );
-    let resp = tokio::spawn(vital("resp-server", resp));
-    let options = http_options(&config, &connections);
-    let http = http::serve(listeners.http, handle.clone(), options, stopped(frontends_stop));
-    let http = tokio::spawn(vital("http-server", http));
+    let shared = Arc::new(Shared::new(&config));
+    let peers = endpoints(&config)?;
+    let (handle, requests) = Handle::new(known, Arc::clone(&shared), peers.clone());
+    // Clients that connect while the log is replayed get an error, rather than a long wait.
+    let sentinels = PeerPorts::default();
+    let servers = Servers::start(listeners, &handle, &config, sentinels.clone())?;
 
     let (mut driver, sources, services) = tokio::select! {
         opened = open(&config, data_dir, cluster, shared, requests) => opened?,
         _ = &mut stop => return Ok(()),
     };
     let timeouts = Timeouts::from_election_ms(config.election_timeout_ms);
-    let grpc = tokio::spawn(listener::serve_grpc(listeners.grpc, services, timeouts));
+    let sentinel_port = config.clients.sentinel_port;
+    let subscriptions = subscriptions::start(&handle, peers, timeouts, sentinel_port, sentinels);
+    let services = services.add_service(subscriptions).add_service(handle.admin_service());
+    let grpc = tokio::spawn(listener::serve_grpc(grpc_listener, services, timeouts));
     driver.set_loaded();
     tracing::info!(
         node = %config.node, grpc = config.grpc_port, http = config.http_port,
-        resp = config.resp_port, "serving"
+        resp = config.resp_port, sentinel = sentinel_port, "serving"
     );
 
     let stopping = async move {
@@ -119,8 +113,7 @@ pub async fn run(
             // It may have been elected again.
             handle.transfer_leadership().await;
         }
-        let _ = stop_frontends.send(true);
-        join_with_timeout(async { tokio::join!(resp, http) }).await;
+        servers.stop().await;
     };
     // A separate task watches for signals, so that the event loop does not poll them on every
     // request. The event loop is not spawned: as the `block_on` future it is polled after every few
@@ -152,45 +145,6 @@ fn open_data_dir(config: &Config) -> anyhow::Result<DataDir> {
     data_dir.map_err(|error| advise(error, config))
 }
 
-/// The longest that a Redis client waits for a leader. Some give up after two seconds.
-const LEADER_TIMEOUT_MAX: Duration = Duration::from_millis(1_500);
-
-fn resp_options(config: &Config, connections: &connections::Limits) -> resp::Options {
-    // A node may campaign only after twice the timeout, and then has to be elected.
-    let election = Duration::from_millis(u64::from(config.election_timeout_ms) * 3);
-    resp::Options {
-        max_connections: connections.resp,
-        max_bulk_bytes: config.limits.value_bytes() as usize,
-        max_request_bytes: config.limits.request_bytes(),
-        max_held_bytes: config.limits.held_bytes(),
-        leader_patience: election.min(LEADER_TIMEOUT_MAX),
-        ..resp::Options::default()
-    }
-}
-
-fn http_options(config: &Config, connections: &connections::Limits) -> http::Options {
-    http::Options {
-        max_connections: connections.http,
-        max_value_bytes: config.limits.value_bytes() as usize,
-        max_buffered_bytes: config.limits.http_bytes(),
-        body_timeout: config.limits.http_body_timeout(),
-        ..http::Options::default()
-    }
-}
-
-async fn join_with_timeout<T>(frontends: impl Future<Output = T>) {
-    if tokio::time::timeout(STOP_DEADLINE, frontends).await.is_err() {
-        tracing::warn!(
-            "shutdown timed out after {STOP_DEADLINE:?}; remaining client requests were cut off"
-        );
-    }
-}
-
-async fn stopped(mut stop: watch::Receiver<bool>) {
-    // An error says that the node has gone, which is as good a reason to stop.
-    let _ = stop.wait_for(|stop| *stop).await;
-}
-
 /// What the frontends know while the log is replayed.
 fn loading(config: &Config) -> Cluster {
     Cluster {
@@ -214,20 +168,8 @@ async fn open(
     requests: mpsc::Receiver<request::Request>,
 ) -> anyhow::Result<(Driver, Sources, Routes)> {
     let snapshot_dir = data_dir.snapshot_dir();
-    let wal_options =
-        WalOptions { segment_bytes: config.wal_segment_bytes, ..WalOptions::new(config.node) };
-    let recover = if config.repair { persist::repair } else { persist::recover };
     let options = options(config);
-    let lease_grant_us = options.pledge_us();
-    let open = move || {
-        let mut opened = recover(data_dir, wal_options)?;
-        opened.data_dir.record_pledge(lease_grant_us)?;
-        Ok(opened)
-    };
-    let opened = tokio::task::spawn_blocking(open)
-        .await
-        .context("recovery from the data directory failed")?
-        .map_err(|error| advise(error, config))?;
+    let opened = recover(config, data_dir, options.pledge_us()).await?;
     let bootstrap = Configuration::bootstrap(config.members.iter().map(|member| member.id));
     check_members(config, &opened.recovered, &bootstrap)?;
 
@@ -285,6 +227,26 @@ async fn open(
         Sources { requests, inbound, forwarded, reports, done, taken },
         services,
     ))
+}
+
+/// Reads the snapshot and the log on a worker thread.
+async fn recover(
+    config: &Config,
+    data_dir: DataDir,
+    lease_grant_us: u64,
+) -> anyhow::Result<persist::Opened> {
+    let wal_options =
+        WalOptions { segment_bytes: config.wal_segment_bytes, ..WalOptions::new(config.node) };
+    let recover = if config.repair { persist::repair } else { persist::recover };
+    let open = move || {
+        let mut opened = recover(data_dir, wal_options)?;
+        opened.data_dir.record_pledge(lease_grant_us)?;
+        Ok(opened)
+    };
+    tokio::task::spawn_blocking(open)
+        .await
+        .context("recovery from the data directory failed")?
+        .map_err(|error| advise(error, config))
 }
 
 /// Adds recovery advice to a corruption error.

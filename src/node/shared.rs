@@ -11,10 +11,12 @@ use raftkv_frontends::{Observer, Routing, SessionCalls};
 use raftkv_storage::keyspace::FeatureLevel;
 
 use super::request::REQUEST_TIMEOUT;
+use crate::config::Config;
 use crate::limits::Limits;
 
 pub(super) struct Shared {
     pub(super) routing: Routing,
+    pub(super) has_sentinel: bool,
     pub(super) limits: Limits,
     pub(super) subscriptions: Arc<Directory>,
     pub(super) script_monitor: Arc<ScriptMonitor>,
@@ -25,12 +27,14 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(routing: Routing, limits: Limits) -> Self {
+    pub(super) fn new(config: &Config) -> Self {
+        let limits = config.limits;
         let script_monitor = ScriptMonitor::default();
         script_monitor.set_time_limit_ms(limits.script_time_ms());
         script_monitor.set_memory_limit_bytes(limits.script_memory_bytes());
         Self {
-            routing,
+            routing: config.clients.routing,
+            has_sentinel: config.clients.sentinel_port.is_some(),
             limits,
             subscriptions: Arc::default(),
             script_monitor: Arc::new(script_monitor),

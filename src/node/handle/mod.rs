@@ -1,7 +1,9 @@
 //! The node handle: implements [`Kv`] for the frontends by queueing requests to the event loop.
 
+mod admin;
 mod blocking;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -14,8 +16,10 @@ use raftkv_frontends::{
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::waits::{BlockedCall, Call};
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
+use raftkv_storage::types::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
+use tonic::transport::Endpoint;
 
 use super::request::{
     BlockedClient, BlockingRequest, Control, Request, Responder, Ticket, timeout_error,
@@ -39,6 +43,8 @@ pub(super) struct Handle {
     /// The same limit for reads, separate so that a slow disk does not block them.
     reads: Arc<Semaphore>,
     shared: Arc<Shared>,
+    /// The peers to which operator requests may be forwarded.
+    peers: Arc<BTreeMap<NodeId, Endpoint>>,
 }
 
 impl Handle {
@@ -46,6 +52,7 @@ impl Handle {
     pub(super) fn new(
         cluster: watch::Receiver<Arc<Cluster>>,
         shared: Arc<Shared>,
+        peers: BTreeMap<NodeId, Endpoint>,
     ) -> (Self, mpsc::Receiver<Request>) {
         let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
         let handle = Self {
@@ -55,8 +62,14 @@ impl Handle {
             writes: Arc::new(Semaphore::new(shared.limits.waiting_bytes())),
             reads: Arc::new(Semaphore::new(shared.limits.waiting_bytes())),
             shared,
+            peers: Arc::new(peers),
         };
         (handle, receiver)
+    }
+
+    /// Returns the gRPC service that executes the operator requests of followers.
+    pub(super) fn admin_service(&self) -> admin::Server {
+        admin::Server::new(admin::Service(Box::new(Self { peers: Arc::default(), ..self.clone() })))
     }
 
     fn check_loaded(&self) -> Result<(), Error> {
@@ -108,6 +121,18 @@ impl Handle {
         let all = if batch.has_writes() { &self.writes } else { &self.reads };
         let permit = Arc::clone(all).acquire_many_owned(size).await;
         permit.map_err(|_| Error::Unavailable(Unavailable::Stopping))
+    }
+
+    async fn submit_admin(&self, action: AdminAction) -> Result<Reply, Error> {
+        self.check_loaded()?;
+        let outcome = self.query(|reply| Request::Administer { action, reply }).await;
+        if let Ok(Err(Error::NotLeader { leader })) = outcome
+            && self.routing() == Routing::Forward
+            && let Some(endpoint) = self.peers.get(&leader)
+        {
+            return admin::forward(self, action, leader, endpoint).await;
+        }
+        Ok(outcome.unwrap_or(Err(Error::Unknown))?.pop().unwrap_or(Reply::Null))
     }
 
     async fn submit_blocking(
@@ -185,6 +210,10 @@ impl Kv for Handle {
         self.shared.routing
     }
 
+    fn has_sentinel(&self) -> bool {
+        self.shared.has_sentinel
+    }
+
     fn feature_level(&self) -> FeatureLevel {
         self.shared.feature_level()
     }
@@ -218,14 +247,8 @@ impl Kv for Handle {
     }
 
     fn administer(&self, action: AdminAction) -> Pending<'_, Reply> {
-        Box::pin(async move {
-            self.check_loaded()?;
-            let asked = self.query(|reply| Request::Administer { action, reply });
-            let Ok(Ok(outcome)) = timeout(self.shared.request_timeout(), asked).await else {
-                return Err(Error::Unknown);
-            };
-            Ok(outcome?.pop().unwrap_or(Reply::Null))
-        })
+        let outcome = timeout(self.shared.request_timeout(), self.submit_admin(action));
+        Box::pin(async { outcome.await.unwrap_or(Err(Error::Unknown)) })
     }
 
     fn observe(&self, observer: Arc<dyn Observer>) {

@@ -161,6 +161,7 @@ impl Forwarding {
         if !self.progress.has_subscribers() {
             self.router.unwatch_progress();
         }
+        self.router.set_timeout_ms(request_timeout.as_millis().try_into().unwrap_or(u64::MAX));
         self.router.tick(replica);
     }
 

@@ -1,4 +1,4 @@
-//! Connection limits: divides the file descriptor limit between RESP and HTTP clients.
+//! Connection limits: divides the file descriptor limit among RESP, HTTP and Sentinel clients.
 //!
 //! Some descriptors are reserved, so that clients cannot starve the log or the peer connections.
 
@@ -13,19 +13,21 @@ const OWN: usize = 64;
 /// Descriptors that no client gets to keep: our own, the connections of peers, and those of HTTP
 /// clients that are being told that they are too many.
 const RESERVED: u64 = (OWN + listener::CONNECTIONS_MAX + http::REFUSALS) as u64;
-/// The most connections of Redis clients and of HTTP clients, where the system allows so many.
-const WANTED: Limits = Limits { resp: 10_000, http: 1_000 };
+/// The most connections of each kind, where the system allows so many.
+const WANTED: Limits = Limits { resp: 10_000, http: 1_000, sentinel: 10_000 };
 
 /// How many connections each frontend may hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Limits {
     pub(super) resp: usize,
     pub(super) http: usize,
+    pub(super) sentinel: usize,
 }
 
 /// Raises the limit of open files as far as it is needed and allowed, and shares it out.
-pub(super) fn limits() -> anyhow::Result<Limits> {
-    let needed = RESERVED + (WANTED.resp + WANTED.http) as u64;
+pub(super) fn limits(has_sentinel: bool) -> anyhow::Result<Limits> {
+    let wanted = if has_sentinel { WANTED } else { Limits { sentinel: 0, ..WANTED } };
+    let needed = RESERVED + (wanted.resp + wanted.http + wanted.sentinel) as u64;
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = maximum.map_or(needed, |maximum| maximum.min(needed));
     let files = match current {
@@ -35,18 +37,19 @@ pub(super) fn limits() -> anyhow::Result<Limits> {
         }
         current => current.unwrap_or(needed),
     };
-    match share(files) {
+    match share(files, wanted) {
         Some(limits) => Ok(limits),
         None => bail!("the open file limit of {files} is too low: set 1024 or more (ulimit -n)"),
     }
 }
 
-/// Shares out so many files: of what is not reserved, one in eleven is for HTTP.
-fn share(files: u64) -> Option<Limits> {
+/// Divides the unreserved descriptors: an eleventh for HTTP, and half of the rest for Sentinel.
+fn share(files: u64, wanted: Limits) -> Option<Limits> {
     let free = usize::try_from(files.checked_sub(RESERVED)?).unwrap_or(usize::MAX);
-    let http = (free / 11).min(WANTED.http);
-    let resp = (free - http).min(WANTED.resp);
-    (http >= 16).then_some(Limits { resp, http })
+    let http = (free / 11).min(wanted.http);
+    let sentinel = ((free - http) / 2).min(wanted.sentinel);
+    let resp = (free - http - sentinel).min(wanted.resp);
+    (http >= 16).then_some(Limits { resp, http, sentinel })
 }
 
 #[cfg(test)]
@@ -55,11 +58,11 @@ mod tests {
 
     #[test]
     fn clients_never_get_reserved_descriptors() {
-        assert_eq!(share(1 << 20), Some(WANTED));
-        assert_eq!(share(100), None);
+        assert_eq!(share(1 << 20, WANTED), Some(WANTED));
+        assert_eq!(share(100, WANTED), None);
         for files in [RESERVED + 176, 1024, 4096, 11_000, 11_384] {
-            let limits = share(files).unwrap();
-            let clients = limits.resp + limits.http + http::REFUSALS;
+            let limits = share(files, WANTED).unwrap();
+            let clients = limits.resp + limits.http + limits.sentinel + http::REFUSALS;
             let most = OWN + listener::CONNECTIONS_MAX + clients;
             assert!(most as u64 <= files, "{limits:?} of {files}");
         }

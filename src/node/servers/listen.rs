@@ -16,16 +16,15 @@ const PORT_RETRY: Duration = Duration::from_secs(1);
 /// How many ports above a default RESP port are tried when it is in use.
 const RESP_FALLBACK_PORTS: u16 = 100;
 
-/// The listening sockets of a node.
-pub(super) struct Listeners {
-    pub(super) resp: TcpListener,
+/// The listening sockets for clients.
+pub(crate) struct Listeners {
+    pub(crate) resp: TcpListener,
     pub(super) http: TcpListener,
-    pub(super) grpc: TcpListener,
     pub(super) sentinel: Option<TcpListener>,
 }
 
 /// Listens for clients and for the other nodes.
-pub(super) async fn listen_to_all(config: &Config) -> anyhow::Result<Listeners> {
+pub(crate) async fn listen_to_all(config: &Config) -> anyhow::Result<(Listeners, TcpListener)> {
     // First, so that the search for a free RESP port cannot take this one.
     let sentinel = match config.clients.sentinel_port {
         Some(port) => Some(listen(config, port, "--sentinel-port").await?),
@@ -36,7 +35,7 @@ pub(super) async fn listen_to_all(config: &Config) -> anyhow::Result<Listeners> 
         listen(config, config.http_port, "--http-port"),
         listen(config, config.grpc_port, "--grpc-port"),
     )?;
-    Ok(Listeners { resp, http, grpc, sentinel })
+    Ok((Listeners { resp, http, sentinel }, grpc))
 }
 
 /// Listens on the RESP port, or on the next free one if no flag has chosen it.

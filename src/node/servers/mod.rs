@@ -1,0 +1,114 @@
+//! The client-facing servers (RESP, HTTP and Sentinel): their options, start and graceful stop.
+
+mod connections;
+pub(super) mod listen;
+
+use std::time::Duration;
+
+use raftkv_frontends::resp::sentinel::{self, PeerPorts};
+use raftkv_frontends::{Kv, http, resp};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::handle::Handle;
+use crate::config::Config;
+use crate::vital::vital;
+use listen::Listeners;
+
+/// How long the requests in flight may take when the node stops.
+const STOP_DEADLINE: Duration = Duration::from_secs(5);
+/// The longest that a Redis client waits for a leader. Some give up after two seconds.
+const LEADER_TIMEOUT_MAX: Duration = Duration::from_millis(1_500);
+
+/// The running servers.
+pub(super) struct Servers {
+    tasks: JoinSet<std::io::Result<()>>,
+    stop: watch::Sender<bool>,
+}
+
+impl Servers {
+    pub(super) fn start(
+        listeners: Listeners,
+        handle: &Handle,
+        config: &Config,
+        sentinels: PeerPorts,
+    ) -> anyhow::Result<Self> {
+        let connections = connections::limits(listeners.sentinel.is_some())?;
+        let (mut tasks, stop) = (JoinSet::new(), watch::Sender::new(false));
+        let stopped = || stopped(stop.subscribe());
+
+        let options = resp_options(config, &connections);
+        let resp = resp::serve(listeners.resp, handle.clone(), options, stopped());
+        tasks.spawn(vital("resp-server", resp));
+
+        let options = http_options(config, &connections);
+        let http = http::serve(listeners.http, handle.clone(), options, stopped());
+        tasks.spawn(vital("http-server", http));
+
+        if let Some(listener) = listeners.sentinel {
+            let options = sentinel_options(config, &connections);
+            let server = sentinel::serve(listener, handle.cluster(), sentinels, options, stopped());
+            tasks.spawn(vital("sentinel-server", async {
+                server.await;
+                Ok(())
+            }));
+        }
+        Ok(Self { tasks, stop })
+    }
+
+    /// Accepts no more requests, and waits for those in flight. The event loop must still run.
+    pub(super) async fn stop(mut self) {
+        self.stop.send_replace(true);
+        let joined = async { while self.tasks.join_next().await.is_some() {} };
+        if tokio::time::timeout(STOP_DEADLINE, joined).await.is_err() {
+            tracing::warn!(
+                "shutdown timed out after {STOP_DEADLINE:?}; remaining client requests were cut off"
+            );
+        }
+    }
+}
+
+impl Drop for Servers {
+    /// Lets the connections write the errors with which the event loop ends their requests.
+    fn drop(&mut self) {
+        self.tasks.detach_all();
+    }
+}
+
+async fn stopped(mut stop: watch::Receiver<bool>) {
+    // An error means that the node has ended, which also stops the server.
+    let _ = stop.wait_for(|stop| *stop).await;
+}
+
+fn leader_timeout(config: &Config) -> Duration {
+    // A node may campaign only after twice the timeout, and then has to be elected.
+    Duration::from_millis(u64::from(config.election_timeout_ms) * 3).min(LEADER_TIMEOUT_MAX)
+}
+
+fn resp_options(config: &Config, connections: &connections::Limits) -> resp::Options {
+    resp::Options {
+        max_connections: connections.resp,
+        max_bulk_bytes: config.limits.value_bytes() as usize,
+        max_request_bytes: config.limits.request_bytes(),
+        max_held_bytes: config.limits.held_bytes(),
+        leader_patience: leader_timeout(config),
+        ..resp::Options::default()
+    }
+}
+
+fn http_options(config: &Config, connections: &connections::Limits) -> http::Options {
+    http::Options {
+        max_connections: connections.http,
+        max_value_bytes: config.limits.value_bytes() as usize,
+        max_buffered_bytes: config.limits.http_bytes(),
+        body_timeout: config.limits.http_body_timeout(),
+        ..http::Options::default()
+    }
+}
+
+fn sentinel_options(config: &Config, connections: &connections::Limits) -> sentinel::Options {
+    let mut options = sentinel::Options::new(config.clients.sentinel_master_name.clone());
+    options.max_connections = connections.sentinel;
+    options.leader_timeout = leader_timeout(config);
+    options
+}
