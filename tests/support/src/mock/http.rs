@@ -190,6 +190,10 @@ impl Kv for Memory {
         *self.0.routing.lock().unwrap()
     }
 
+    fn has_sentinel(&self) -> bool {
+        true
+    }
+
     fn feature_level(&self) -> FeatureLevel {
         *self.0.level.lock().unwrap()
     }
