@@ -93,7 +93,7 @@ impl Budget {
 
     /// Checks that a result of this size is within the cap, and sets the flag if it is not.
     #[inline]
-    pub fn check_output(&self, bytes: usize) -> Result<(), Exhausted> {
+    fn check_output(&self, bytes: usize) -> Result<(), Exhausted> {
         if bytes.saturating_add(self.0.reserved_bytes.get()) > self.0.max_output_bytes.get() {
             self.set_memory_exceeded();
             return Err(Exhausted::Memory);

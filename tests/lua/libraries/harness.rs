@@ -1,5 +1,7 @@
 //! Interpreters with the libraries installed, and generators of Lua source text.
 
+#![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
+
 use mlua::{Lua, LuaString};
 use raftkv::lua::budget::Budget;
 use raftkv::lua::libraries::install;

@@ -94,6 +94,21 @@ fn recursion_is_bounded() {
 }
 
 #[test]
+fn errors_are_strings_at_every_depth_of_c_calls() {
+    let budget = Budget::new(|| false);
+    let body = "
+        local types = {}
+        local function descend()
+            types[type(select(2, pcall(cjson.decode, '[[')))] = true
+            pcall(descend)
+        end
+        descend()
+        return types";
+    assert_eq!(outcome(&with_budget(&budget), body), "true {0; <string> true}");
+    assert!(!budget.is_memory_exceeded());
+}
+
+#[test]
 fn many_values_do_not_exhaust_the_reference_stack() {
     let lua = unlimited();
     lua.load("t = {} for i = 1, 1e4 do t[i] = {['k' .. i] = 'v'} end").exec().unwrap();

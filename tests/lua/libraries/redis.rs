@@ -102,7 +102,7 @@ fn cmsgpack_unpacks_like_redis() {
 #[test]
 fn struct_converts_like_redis() {
     const OPTIONS: &str = r"b B h H l L T i I i0 i1 i3 I3 I7 i8 I16 i16 i33 f d x c c0 c2 Bc0 s < > >
-        ! ! !2 !3 !32 \032 \000 z = \255 c9999999999";
+        ! ! !2 !32 \032 \000 z = \255 c9999999999";
     assert_same(cases(|random| {
         let format = literal(random, OPTIONS, 4);
         match random.below(5) {
@@ -153,6 +153,7 @@ fn edge_cases_match_redis() {
         r"return cmsgpack.unpack('\129' .. cmsgpack.pack(0/0, 1))",
         r"return cmsgpack.unpack(('\161a'):rep(9000))",
         "return struct.unpack(('c'):rep(9000), ('a'):rep(9000))",
+        "return struct.size('!3')",
         "return coroutine.wrap(function() return pcall(cjson.decode, '[') end)()",
     ]);
     assert_same([15, 16, 31, 32, 255, 256, 65535, 65536].map(|length| {

@@ -13,66 +13,99 @@ mod settings;
 use std::cell::Cell;
 use std::rc::Rc;
 
-use mlua::{Table, Value};
+use mlua::{Lua, MultiValue, Table, Value};
 
 use self::settings::Settings;
-use super::native::{Call, Error, Library, Result};
+use super::native::{Call, Callback, Error, Library, Result};
 
-/// The settings of one `cjson` table.
-#[derive(Default)]
-struct Instance {
-    /// The global table is shared by all clients, so its settings last for one script. In Redis
-    /// they persist, but here a failover would reset them at an arbitrary time.
-    is_global: bool,
-    settings: Cell<Settings>,
-    /// The budget's generation at the last use.
-    generation: Cell<u64>,
+/// Finds the settings of a call. The functions from `cjson.new()` are bound to a table with theirs.
+///
+/// The global `cjson` is shared by all clients, so its settings last for one script. In Redis they
+/// persist, but here a failover would reset them at an arbitrary time.
+#[derive(Clone, Default)]
+struct SettingsStore {
+    /// The global settings, and the generation of the budget in which they were set.
+    global: Rc<Cell<(Settings, u64)>>,
 }
 
-impl Instance {
-    fn settings(&self, call: &Call<'_>) -> Settings {
-        let generation = call.budget.generation();
-        if self.is_global && self.generation.replace(generation) != generation {
-            self.settings.set(Settings::default());
+impl SettingsStore {
+    fn get(&self, call: &Call<'_>) -> mlua::Result<Settings> {
+        let (settings, generation) = self.global.get();
+        match &call.state {
+            Some(table) => Settings::load(table),
+            None if generation == call.budget.generation() => Ok(settings),
+            None => Ok(Settings::default()),
         }
-        self.settings.get()
+    }
+
+    fn set(&self, call: &Call<'_>, settings: Settings) -> mlua::Result<()> {
+        match &call.state {
+            Some(table) => settings.save(table)?,
+            None => self.global.set((settings, call.budget.generation())),
+        }
+        Ok(())
+    }
+}
+
+/// The contents of every `cjson` table.
+struct Template {
+    /// The fields that do not depend on settings.
+    shared: Table,
+    functions: Vec<(&'static str, Callback)>,
+}
+
+impl Template {
+    fn fill(&self, lua: &Lua, table: &Table, settings: Option<&Table>) -> mlua::Result<()> {
+        for (name, function) in &self.functions {
+            table.raw_set(*name, function.bind(lua, settings)?)?;
+        }
+        self.shared.for_each(|name: Value, value: Value| table.raw_set(name, value))
+    }
+
+    /// `cjson.new()`: a copy of the library with its own settings.
+    fn instantiate(&self, lua: &Lua) -> Result<Table> {
+        let (table, settings) = (lua.create_table()?, lua.create_table()?);
+        Settings::default().save(&settings)?;
+        self.fill(lua, &table, Some(&settings))?;
+        Ok(table)
     }
 }
 
 pub(super) fn register(library: &Library<'_>) -> mlua::Result<()> {
-    populate(library, &Rc::new(Instance { is_global: true, ..Instance::default() }))
+    let shared = library.lua.create_table_from([("_NAME", "cjson"), ("_VERSION", "2.1.0")])?;
+    shared.raw_set("null", Value::NULL)?;
+    let template = Rc::new(Template { shared: shared.clone(), functions: functions(library)? });
+    let for_new = Rc::clone(&template);
+    Library { table: shared, ..*library }
+        .define("new", move |call| for_new.instantiate(call.lua))?;
+    template.fill(library.lua, &library.table, None)
 }
 
-/// `cjson.new()`: a copy of the library with its own settings.
-fn new(call: &Call<'_>) -> Result<Table> {
-    let library = Library { lua: call.lua, budget: call.budget, table: call.lua.create_table()? };
-    populate(&library, &Rc::default())?;
-    Ok(library.table)
-}
-
-fn populate(library: &Library<'_>, instance: &Rc<Instance>) -> mlua::Result<()> {
+/// Registers the functions that depend on settings.
+fn functions(library: &Library<'_>) -> mlua::Result<Vec<(&'static str, Callback)>> {
     type Conversion = fn(&Call<'_>, &Settings) -> Result<Value>;
+    let store = SettingsStore::default();
+    let mut functions = Vec::new();
     for (name, convert) in [("encode", encode::encode as Conversion), ("decode", decode::decode)] {
-        let instance = Rc::clone(instance);
-        library.define(name, move |call| match call.args.len() {
-            1 => convert(call, &instance.settings(call)),
+        let store = store.clone();
+        let callback = library.callback(Box::new(move |call| match call.args.len() {
+            1 => Ok(MultiValue::from_vec(vec![convert(call, &store.get(call)?)?])),
             _ => Err(Error::argument(1, "expected 1 argument")),
-        })?;
+        }));
+        functions.push((name, callback?));
     }
     for (name, max_args, configure) in settings::FUNCTIONS {
-        let instance = Rc::clone(instance);
-        library.define(name, move |call| {
+        let store = store.clone();
+        let callback = library.callback(Box::new(move |call| {
             if call.args.len() > max_args {
                 return Err(Error::argument(max_args + 1, "found too many arguments"));
             }
-            let mut settings = instance.settings(call);
+            let mut settings = store.get(call)?;
             let results = configure(call, &mut settings);
-            instance.settings.set(settings);
-            results.map(mlua::MultiValue::from_vec)
-        })?;
+            store.set(call, settings)?;
+            results.map(MultiValue::from_vec)
+        }));
+        functions.push((name, callback?));
     }
-    library.define("new", new)?;
-    library.table.raw_set("null", Value::NULL)?;
-    library.table.raw_set("_NAME", "cjson")?;
-    library.table.raw_set("_VERSION", "2.1.0")
+    Ok(functions)
 }

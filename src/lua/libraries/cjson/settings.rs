@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use mlua::Value;
+use mlua::{Table, Value};
 
 use crate::lua::libraries::native::{Call, Error, Result, until_nul};
 
@@ -46,6 +46,41 @@ impl Default for Settings {
             decode_invalid_numbers: Switch::On,
             keep_buffer: Switch::On,
         }
+    }
+}
+
+impl Settings {
+    /// Stores the settings in a Lua array.
+    pub(super) fn save(&self, table: &Table) -> mlua::Result<()> {
+        let values = [
+            self.sparse_convert as usize,
+            self.sparse_ratio,
+            self.sparse_safe,
+            self.encode_max_depth,
+            self.decode_max_depth,
+            self.precision,
+            self.encode_invalid_numbers as usize,
+            self.decode_invalid_numbers as usize,
+            self.keep_buffer as usize,
+        ];
+        (1..).zip(values).try_for_each(|(slot, value)| table.raw_seti(slot, value))
+    }
+
+    /// Reads an array that [`Self::save`] has filled.
+    pub(super) fn load(table: &Table) -> mlua::Result<Self> {
+        let number = |slot: usize| table.raw_get::<usize>(slot);
+        let switch = |slot| number(slot).map(|at| [Switch::Off, Switch::On, Switch::Null][at]);
+        Ok(Self {
+            sparse_convert: switch(1)?,
+            sparse_ratio: number(2)?,
+            sparse_safe: number(3)?,
+            encode_max_depth: number(4)?,
+            decode_max_depth: number(5)?,
+            precision: number(6)?,
+            encode_invalid_numbers: switch(7)?,
+            decode_invalid_numbers: switch(8)?,
+            keep_buffer: switch(9)?,
+        })
     }
 }
 

@@ -1,6 +1,6 @@
 //! Arguments of a library call, with the coercions and messages of Lua's auxiliary library.
 
-use mlua::{BorrowedBytes, Lua, LuaString, MultiValue, Value};
+use mlua::{BorrowedBytes, Lua, LuaString, MultiValue, Table, Value};
 
 use super::error::{Error, Result};
 use crate::lua::budget::Budget;
@@ -16,6 +16,8 @@ pub(crate) const STEPS_PER_VALUE: usize = 64;
 pub(crate) struct Call<'a> {
     pub(crate) lua: &'a Lua,
     pub(crate) budget: &'a Budget,
+    /// The table that the function was bound to.
+    pub(crate) state: Option<Table>,
     pub(crate) args: MultiValue,
 }
 

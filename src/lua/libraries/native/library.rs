@@ -5,9 +5,10 @@ use mlua::{Function, IntoLuaMulti, Lua, MultiValue, Table};
 use super::call::{Call, STEPS_PER_VALUE};
 use super::error::{Error, Result};
 use super::trampoline;
-use crate::lua::budget::{Budget, Exhausted};
+use crate::lua::budget::Budget;
 
-/// A table of functions under construction.
+/// A table of functions under construction. Only for use before scripts run: each callback has a
+/// finalizer, and memory outside the Lua heap.
 pub(crate) struct Library<'a> {
     pub(crate) lua: &'a Lua,
     pub(crate) budget: &'a Budget,
@@ -23,23 +24,16 @@ impl Library<'_> {
     ) -> mlua::Result<()> {
         let callback =
             self.callback(Box::new(move |call| Ok(function(call)?.into_lua_multi(call.lua)?)))?;
-        self.table.raw_set(name, trampoline::wrap(self.lua, &callback.0, None)?)
+        self.table.raw_set(name, callback.bind(self.lua, None)?)
     }
 
     /// Registers a function with the interpreter, without adding it to the table.
     pub(crate) fn callback(&self, body: Body) -> mlua::Result<Callback> {
         let budget = self.budget.clone();
-        let function = self.lua.create_function(move |lua, args: MultiValue| {
+        let function = self.lua.create_function(move |lua, (state, args): (_, MultiValue)| {
             let spent = budget.spend((1 + args.len()) * STEPS_PER_VALUE).map_err(Error::from);
-            let results = spent.and_then(|()| body(&Call { lua, budget: &budget, args }));
-            let fail = |error| {
-                if matches!(error, Error::Exhausted(Exhausted::Memory)) {
-                    budget.set_memory_exceeded();
-                }
-                trampoline::failure(lua, error)
-            };
-            // There may be no memory for the message. Lua keeps "not enough memory" allocated.
-            results.or_else(fail).or_else(|_| fail(Exhausted::Memory.into()))
+            let results = spent.and_then(|()| body(&Call { lua, budget: &budget, state, args }));
+            Ok(results.unwrap_or_else(|error| trampoline::failure(lua, &budget, error)))
         });
         function.map(Callback)
     }
@@ -51,9 +45,9 @@ type Body = Box<dyn Fn(&Call<'_>) -> Result<MultiValue>>;
 pub(crate) struct Callback(Function);
 
 impl Callback {
-    /// Creates a closure that calls the function with `state` as its only argument. The state is
-    /// an upvalue, so live closures take no slots in mlua's reference stack.
-    pub(crate) fn bind(&self, lua: &Lua, state: Table) -> Result<Function> {
-        Ok(trampoline::wrap(lua, &self.0, Some(state))?)
+    /// Creates a closure whose calls have this [`Call::state`]. The state is an upvalue, so live
+    /// closures take no slots in mlua's reference stack.
+    pub(crate) fn bind(&self, lua: &Lua, state: Option<&Table>) -> mlua::Result<Function> {
+        trampoline::wrap(lua, &self.0, state)
     }
 }

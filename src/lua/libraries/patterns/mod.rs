@@ -56,14 +56,12 @@ fn gmatch(call: &Call<'_>, iterator: &Callback) -> Result<Function> {
     state.raw_seti(SUBJECT, call.string(1)?)?;
     state.raw_seti(PATTERN, call.string(2)?)?;
     state.raw_seti(OFFSET, 0)?;
-    iterator.bind(call.lua, state)
+    Ok(iterator.bind(call.lua, Some(&state))?)
 }
 
 /// Advances a `gmatch` iterator.
 fn next_match(call: &Call<'_>) -> Result<MultiValue> {
-    let Some(Value::Table(state)) = call.optional(1) else {
-        return Err(call.type_error(1, "table"));
-    };
+    let state = call.state.as_ref().expect("gmatch binds its iterator");
     let subject = state.raw_get::<LuaString>(SUBJECT)?.as_bytes();
     let pattern = state.raw_get::<LuaString>(PATTERN)?.as_bytes();
     let mut matcher = Matcher::new(call, &subject, &pattern, Syntax::Unanchored)?;
