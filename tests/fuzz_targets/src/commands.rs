@@ -3,18 +3,11 @@
 //! write.
 
 use bytes::Bytes;
-use raftkv_storage::keyspace::command::{Batch, Spec, Stamp, by_id, is_valid};
+use raftkv_storage::keyspace::command::{Batch, Stamp, is_valid};
 use raftkv_storage::keyspace::{Keyspace, View};
 
 use super::input::Input;
-
-/// What arguments are often made of: keys, the empty one too, numbers at their limits, options.
-const WORDS: &str = "\
-    a b c d e {a}b {a}c  0 1 2 3 10 -1 -2 100 9223372036854775807 -9223372036854775808 \
-    18446744073709551615 1.5 -0.1 1e300 3.0e-5 inf nan 4611686018427387904 EX PX EXAT PXAT \
-    NX XX GT LT GET KEEPTTL PERSIST REPLACE DB MATCH COUNT TYPE string IDX LEN MINMATCHLEN \
-    WITHMATCHLEN ENCODING REFCOUNT FREQ IDLETIME HELP ASYNC SYNC * + a* [a-d] \\* >a 1000 \
-    1000000 1500000000 1500000000000";
+use super::requests::{self, LEVEL_3};
 
 /// The same state twice, by different ways.
 #[derive(Default)]
@@ -32,7 +25,8 @@ pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
     let mut twins = Twins::default();
     while !input.is_empty() {
-        match input.below(8) {
+        let choice = input.byte();
+        match choice % 8 {
             0 => twins.restore(),
             1 => twins.look(),
             2 => {
@@ -43,40 +37,15 @@ pub fn run(data: &[u8]) {
             }
             _ => {
                 let stamp = twins.stamp(&mut input);
-                twins.execute(batch(&mut input), stamp);
+                let batch = match choice {
+                    LEVEL_3 => requests::level_3(&mut input, &twins.straight, stamp),
+                    _ => requests::batch(&mut input),
+                };
+                twins.execute(batch, stamp);
             }
         }
     }
     twins.end();
-}
-
-/// Draws a few commands.
-pub(crate) fn batch(input: &mut Input<'_>) -> Batch {
-    let mut batch = Batch::new();
-    for _ in 0..=input.below(4) {
-        let spec = command(input);
-        // Mostly as many as it takes.
-        let arity = usize::from(spec.arity.unsigned_abs()) - 1;
-        let count = match input.below(8) {
-            0 => input.below(8),
-            more => arity + if spec.arity < 0 { more - 1 } else { 0 },
-        };
-        let args: Vec<&[u8]> = (0..count).map(|_| arg(input)).collect();
-        batch.push(spec, &args);
-    }
-    batch
-}
-
-fn command(input: &mut Input<'_>) -> &'static Spec {
-    // SET, when the number is nobody's.
-    by_id(u16::from(input.byte())).or(by_id(1)).unwrap()
-}
-
-fn arg<'a>(input: &mut Input<'a>) -> &'a [u8] {
-    match WORDS.split(' ').nth(input.byte().into()) {
-        Some(word) => word.as_bytes(),
-        None => input.bytes(),
-    }
 }
 
 fn bytes_of(view: &View) -> Vec<u8> {
@@ -117,6 +86,7 @@ impl Twins {
         assert_eq!(straight.view().expiring(), restored.view().expiring());
         assert_eq!(straight.next_deadline(), restored.next_deadline());
         assert_eq!(straight.time_ms(), restored.time_ms());
+        assert_eq!(straight.used_memory(), restored.used_memory());
         assert_eq!(straight.applied(), restored.applied());
     }
 

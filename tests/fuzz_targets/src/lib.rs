@@ -7,10 +7,13 @@
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
 pub mod commands;
+pub mod forwarding;
 pub mod http_bodies;
 mod input;
 pub mod log_recovery;
+pub mod lua_libraries;
 pub mod raft_messages;
+mod requests;
 pub mod resp_scanner;
 pub mod restore;
 pub mod snapshot_reader;
@@ -21,7 +24,7 @@ pub mod waiting;
 pub type Target = fn(&[u8]);
 
 /// All targets, by the names of their programs and corpora.
-pub const TARGETS: [(&str, Target); 9] = [
+pub const TARGETS: [(&str, Target); 11] = [
     ("resp_scanner", resp_scanner::run),
     ("http_bodies", http_bodies::run),
     ("raft_messages", raft_messages::run),
@@ -31,4 +34,6 @@ pub const TARGETS: [(&str, Target); 9] = [
     ("restore", restore::run),
     ("transactions", transactions::run),
     ("waiting", waiting::run),
+    ("forwarding", forwarding::run),
+    ("lua_libraries", lua_libraries::run),
 ];

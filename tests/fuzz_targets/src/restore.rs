@@ -6,8 +6,8 @@
 use raftkv_storage::keyspace::command::{Batch, Stamp, lookup};
 use raftkv_storage::keyspace::{Keyspace, Reply};
 
-use super::commands;
 use super::input::Input;
+use super::requests;
 
 /// The key, which the commands know, too.
 const KEY: &[u8] = b"a";
@@ -23,7 +23,7 @@ const BYTES_AT_LEAST: usize = 16 << 10;
 /// Plays one input.
 pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
-    let later = commands::batch(&mut input);
+    let later = requests::batch(&mut input);
     let value = input.rest();
     let payload = with_footer(value);
     let mut keyspace = Keyspace::default();

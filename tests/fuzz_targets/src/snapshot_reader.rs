@@ -8,20 +8,22 @@ use raftkv::persist;
 use raftkv_storage::Error;
 use raftkv_storage::fs::{FileReader, FileSystem, Place};
 use raftkv_storage::keyspace::Keyspace;
-use raftkv_storage::keyspace::command::Stamp;
+use raftkv_storage::keyspace::command::{Batch, Stamp};
 use raftkv_storage::snapshot::{self, Latest, SnapshotReader, SnapshotReceiver, SnapshotWriter};
 use raftkv_storage::types::{ClusterId, Configuration, EntryId, SnapshotMeta};
 use raftkv_test_support::disk::SimDisk;
 
-use super::commands;
 use super::input::Input;
+use super::requests;
 
 const DIR: &str = "/snapshots";
 
 /// Plays one input.
 pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
-    match input.below(4) {
+    let choice = input.byte();
+    match choice % 4 {
+        _ if choice == requests::LEVEL_3 => forged_at_level_3(&mut input),
         0 => damaged(&mut input),
         1 => received(&mut input),
         2 => forged(&mut input),
@@ -38,7 +40,7 @@ fn meta(index: u64) -> SnapshotMeta {
 /// Writes a snapshot of a few commands, and returns its file and the bytes of it.
 fn written(disk: &SimDisk, input: &mut Input<'_>, index: u64) -> (Place, Vec<u8>) {
     let mut keyspace = Keyspace::default();
-    let (_, payload) = commands::batch(input).into_parts(Stamp::new(1, 1));
+    let (_, payload) = requests::batch(input).into_parts(Stamp::new(1, 1));
     if let Some(payload) = payload {
         keyspace.apply(index, &payload);
     }
@@ -157,13 +159,30 @@ fn received(input: &mut Input<'_>) {
     assert!(names.iter().all(|name| !name.ends_with(".tmp")), "{names:?}");
 }
 
-/// Right checksums around what no server of ours has written: it is refused, or it is a keyspace
-/// that can go on.
+/// Arbitrary content.
 fn forged(input: &mut Input<'_>) {
-    let disk = SimDisk::new(1);
-    let meta = meta(1 + input.number() % (u64::MAX / 2));
-    let later = commands::batch(input);
-    let content = input.rest();
+    let index = 1 + input.number() % (u64::MAX / 2);
+    let later = requests::batch(input);
+    restore_forged(index, input.rest(), later);
+}
+
+/// The damaged content of a keyspace with databases, scripts and deduplication records.
+fn forged_at_level_3(input: &mut Input<'_>) {
+    let (mut keyspace, stamp) = (Keyspace::default(), Stamp::new(1, 1));
+    for _ in 0..=input.below(8) {
+        if let (_, Some(payload)) = requests::level_3(input, &keyspace, stamp).into_parts(stamp) {
+            keyspace.apply(keyspace.applied() + 1, &payload);
+        }
+    }
+    let mut content = Vec::new();
+    keyspace.view().write_to(&mut content).unwrap();
+    damage(&mut content, input);
+    restore_forged(keyspace.applied(), &content, requests::client_batch(input));
+}
+
+/// Gives content valid checksums. It must be refused, or be a keyspace that can run `later`.
+fn restore_forged(index: u64, content: &[u8], later: Batch) {
+    let (disk, meta) = (SimDisk::new(1), meta(index));
     let mut writer = SnapshotWriter::create(disk.place(DIR), &meta).unwrap();
     writer.write_all(content).unwrap();
     let place = writer.finish().unwrap();

@@ -8,12 +8,12 @@
 use std::cell::OnceCell;
 use std::sync::Arc;
 
-use raftkv_frontends::Kv;
 use raftkv_frontends::resp::scanner::{ProtocolError, Request, Scanner};
 use raftkv_frontends::resp::{Options, Server, inline};
-use raftkv_storage::keyspace::Reply;
+use raftkv_frontends::{Kv, Routing};
 use raftkv_storage::keyspace::command::{Flags, lookup};
 use raftkv_storage::keyspace::watch;
+use raftkv_storage::keyspace::{DbIndex, Reply};
 use raftkv_test_support::mock::resp::{Memory, request, talk_to};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::runtime::{Builder, Runtime};
@@ -50,7 +50,7 @@ async fn play(sent: &[u8], pieces: &[usize]) {
     if requests.iter().flatten().any(|word| word.eq_ignore_ascii_case(b"pause")) {
         return;
     }
-    let whole = talk_to(&server(&Memory::new()), &[sent]).await;
+    let whole = talk_to(&server(&store()), &[sent]).await;
     let mut replies = 0;
     let mut rest = &whole[..];
     while !rest.is_empty() {
@@ -59,13 +59,16 @@ async fn play(sent: &[u8], pieces: &[usize]) {
         rest = &rest[length..];
     }
     let asked = requests.len() + usize::from(error.is_some());
-    assert!(replies <= asked, "{replies} replies to {asked} requests");
+    // A subscriber gets a confirmation per channel, and messages.
+    let subscribes =
+        requests.iter().any(|words| words[0].to_ascii_lowercase().ends_with(b"subscribe"));
+    assert!(subscribes || replies <= asked, "{replies} replies to {asked} requests");
     if !requests.iter().all(|words| is_plain(words)) {
         return;
     }
     for lengths in [pieces, &[1]] {
         let parts = split(sent, lengths);
-        let answers = talk_to(&server(&Memory::new()), &parts).await;
+        let answers = talk_to(&server(&store()), &parts).await;
         assert!(answers == whole, "pieces are answered as the whole");
     }
     let mut model = Model::begin();
@@ -82,6 +85,10 @@ async fn play(sent: &[u8], pieces: &[usize]) {
         Some(rest) if error.is_some() => assert!(rest.starts_with(b"-ERR "), "{}", shown(rest)),
         _ => panic!("{}\nand not\n{}", shown(&whole), shown(&expected)),
     }
+}
+
+fn store() -> Memory {
+    Memory::upgraded(Routing::Redirect)
 }
 
 fn server(kv: &Memory) -> Arc<Server> {
@@ -146,6 +153,7 @@ fn is_plain(words: &[Vec<u8>]) -> bool {
     let is_known =
         if spec.is_session() { is_one_of(SESSION) } else { !is_one_of(NONDETERMINISTIC) };
     is_known
+        && !spec.is_scripting()
         && spec.subcommands.is_empty()
         && !spec.flags.contains(Flags::BLOCKING)
         && !words.iter().any(is_foreign)
@@ -176,15 +184,16 @@ struct Model {
     read: Vec<u8>,
     queue: Option<Vec<Words>>,
     has_failed: bool,
-    /// Watched keys, and what each was like.
-    watched: Vec<(Vec<u8>, Reply)>,
+    /// Watched keys, with their databases and WATCH versions.
+    watched: Vec<(DbIndex, Vec<u8>, Reply)>,
+    db: DbIndex,
     is_resp3: bool,
     has_ended: bool,
 }
 
 impl Model {
     fn begin() -> Self {
-        let kv = Memory::new();
+        let kv = store();
         let (near, far) = tokio::io::duplex(1 << 20);
         let (reader, writer) = tokio::io::split(far);
         let names = ("127.0.0.1:5000".to_owned(), "127.0.0.1:7001".to_owned());
@@ -196,6 +205,7 @@ impl Model {
             queue: None,
             has_failed: false,
             watched: Vec::new(),
+            db: DbIndex::ZERO,
             is_resp3: false,
             has_ended: false,
         }
@@ -229,9 +239,10 @@ impl Model {
             "watch" if is_queueing => b"-ERR WATCH inside MULTI is not allowed\r\n".to_vec(),
             "watch" => {
                 for key in &words[1..] {
-                    if self.watched.iter().all(|(watched, _)| watched != key) {
-                        let seen = self.see(key).await;
-                        self.watched.push((key.clone(), seen));
+                    if self.watched.iter().all(|(db, watched, _)| (*db, watched) != (self.db, key))
+                    {
+                        let seen = self.see(self.db, key).await;
+                        self.watched.push((self.db, key.clone(), seen));
                     }
                 }
                 b"+OK\r\n".to_vec()
@@ -239,7 +250,7 @@ impl Model {
             "quit" | "reset" => {
                 self.forget();
                 self.has_ended = spec.name == "quit";
-                self.is_resp3 = false;
+                (self.is_resp3, self.db) = (false, DbIndex::ZERO);
                 self.ask(words).await
             }
             _ if is_queueing => {
@@ -263,8 +274,8 @@ impl Model {
             let text = "-EXECABORT Transaction discarded because of previous errors.\r\n";
             return text.into();
         }
-        for (key, seen) in watched {
-            if self.see(&key).await != seen {
+        for (db, key, seen) in watched {
+            if self.see(db, &key).await != seen {
                 return if self.is_resp3 { b"_\r\n".to_vec() } else { b"*-1\r\n".to_vec() };
             }
         }
@@ -279,6 +290,7 @@ impl Model {
     async fn carry_out(&mut self, words: &[Vec<u8>]) -> Vec<u8> {
         match lookup(&words[0]).map(|spec| spec.name) {
             Some("unwatch") => self.watched.clear(),
+            Some("select") => self.db = DbIndex::parse(&words[1]).unwrap_or(self.db),
             Some("hello") => {
                 let answer = self.ask(words).await;
                 if answer[0] != b'-' {
@@ -304,7 +316,7 @@ impl Model {
         }
     }
 
-    async fn see(&self, key: &[u8]) -> Reply {
-        self.kv.execute(watch::see(&[key])).await.unwrap().pop().unwrap()
+    async fn see(&self, db: DbIndex, key: &[u8]) -> Reply {
+        self.kv.execute(watch::see(&[key]).in_database(db)).await.unwrap().pop().unwrap()
     }
 }

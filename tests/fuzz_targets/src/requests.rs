@@ -1,0 +1,141 @@
+//! Generators of command batches, shared by the keyspace targets.
+
+use raftkv_storage::keyspace::admin::AdminEntry;
+use raftkv_storage::keyspace::command::{Batch, Spec, Stamp, all, by_id, lookup};
+use raftkv_storage::keyspace::dedup::DedupId;
+use raftkv_storage::keyspace::pubsub::EventClasses;
+use raftkv_storage::keyspace::script::{Aborted, Host, Interpreter, ScriptChange, Speculation};
+use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Keyspace, Reply};
+
+use super::input::Input;
+
+/// The input byte with which a target selects [`level_3`].
+pub(crate) const LEVEL_3: u8 = 0xf3;
+
+/// Common arguments: keys, the empty string, numbers at their limits, and options.
+const WORDS: &str = "\
+    a b c d e {a}b {a}c  0 1 2 3 10 -1 -2 100 9223372036854775807 -9223372036854775808 \
+    18446744073709551615 1.5 -0.1 1e300 3.0e-5 inf nan 4611686018427387904 EX PX EXAT PXAT \
+    NX XX GT LT GET KEEPTTL PERSIST REPLACE DB MATCH COUNT TYPE string IDX LEN MINMATCHLEN \
+    WITHMATCHLEN ENCODING REFCOUNT FREQ IDLETIME HELP ASYNC SYNC * + a* [a-d] \\* >a 1000 \
+    1000000 1500000000 1500000000000";
+
+/// Draws a few commands on database 0, internal ones included.
+pub(crate) fn batch(input: &mut Input<'_>) -> Batch {
+    let mut batch = Batch::new();
+    for _ in 0..=input.below(4) {
+        // An unused ID selects SET.
+        let spec = by_id(input.byte().into()).or(by_id(1)).unwrap();
+        batch.push(spec, &args(input, spec));
+    }
+    batch
+}
+
+/// Draws a client's pipeline or transaction over several databases.
+pub(crate) fn client_batch(input: &mut Input<'_>) -> Batch {
+    let mut batch = Batch::new();
+    if input.coin() {
+        batch.set_atomic();
+    }
+    for _ in 0..=input.below(4) {
+        batch.select(database(input));
+        let spec = public_command(input);
+        batch.push(spec, &args(input, spec));
+    }
+    batch
+}
+
+pub(crate) fn upgrade() -> Batch {
+    AdminEntry::Upgrade(FeatureLevel::V3).batch()
+}
+
+/// Draws the keyspace's next entry: the upgrade to feature level 3, or one that uses that level.
+pub(crate) fn level_3(input: &mut Input<'_>, keyspace: &Keyspace, stamp: Stamp) -> Batch {
+    if keyspace.cluster().level < FeatureLevel::V3 {
+        return upgrade();
+    }
+    let mut batch = match input.below(4) {
+        0 => {
+            let classes = EventClasses::parse(input.pick(&["", "KEA", "Exmn"]).as_bytes());
+            return AdminEntry::SetNotifiedEvents(classes.unwrap()).batch();
+        }
+        1 => {
+            let mut batch = Batch::new();
+            batch.push(lookup(b"eval").unwrap(), &[b"", b"0"]);
+            batch
+        }
+        _ => client_batch(input),
+    };
+    if input.coin() {
+        let [session, slot, sequence, attempt] = [40, 40, 3, 2].map(|end| input.byte() % end);
+        batch.set_dedup_id(DedupId {
+            session: session.into(),
+            slot: slot.into(),
+            sequence: sequence.into(),
+            attempt: attempt.into(),
+        });
+    }
+    if !batch.has_scripts() {
+        return batch;
+    }
+    let index = keyspace.applied() + 1;
+    let evaluated = Speculation::new(keyspace).evaluate(&batch, index, stamp, 1 << 20, input);
+    evaluated.effects.unwrap_or_default()
+}
+
+/// A script whose actions are drawn from the input.
+impl Interpreter for Input<'_> {
+    fn execute(
+        &mut self,
+        _: &'static Spec,
+        _: &[&[u8]],
+        host: &mut Host<'_>,
+    ) -> Result<Reply, Aborted> {
+        let (sha, name, source) = ([self.pick(b"abc"); 40], self.pick(&[b"a", b"b"]), arg(self));
+        host.change_scripts(match self.below(6) {
+            0 => ScriptChange::Cache(&sha, source),
+            1 => ScriptChange::Load(&sha, source),
+            2 => ScriptChange::PutLibrary(name, source),
+            3 => ScriptChange::DeleteLibrary(name),
+            4 => ScriptChange::FlushScripts,
+            _ => ScriptChange::FlushLibraries,
+        })?;
+        let mut replies = Vec::new();
+        for _ in 0..self.below(4) {
+            host.select(database(self)).map_err(Aborted)?;
+            let spec = public_command(self);
+            replies.push(host.call(spec, &args(self, spec))?);
+        }
+        Ok(Reply::Array(replies))
+    }
+}
+
+fn database(input: &mut Input<'_>) -> DbIndex {
+    DbIndex::new(input.pick(&[0, 1, 2, DbIndex::COUNT - 1])).unwrap()
+}
+
+/// Draws a command that the keyspace executes. Half are from a list that exercises level 3.
+fn public_command(input: &mut Input<'_>) -> &'static Spec {
+    const COMMON: [&str; 8] =
+        ["set", "psetex", "rpush", "move", "copy", "swapdb", "flushdb", "publish"];
+    let any = input.coin().then(|| &all()[input.below(1 << 16) % all().len()]);
+    any.filter(|spec| !spec.is_session() && !spec.is_scripting())
+        .unwrap_or_else(|| lookup(input.pick(&COMMON).as_bytes()).unwrap())
+}
+
+/// Draws arguments, usually as many as the command takes.
+fn args<'a>(input: &mut Input<'a>, spec: &Spec) -> Vec<&'a [u8]> {
+    let arity = usize::from(spec.arity.unsigned_abs()) - 1;
+    let count = match input.below(8) {
+        0 => input.below(8),
+        more => arity + if spec.arity < 0 { more - 1 } else { 0 },
+    };
+    (0..count).map(|_| arg(input)).collect()
+}
+
+fn arg<'a>(input: &mut Input<'a>) -> &'a [u8] {
+    match WORDS.split(' ').nth(input.byte().into()) {
+        Some(word) => word.as_bytes(),
+        None => input.bytes(),
+    }
+}
