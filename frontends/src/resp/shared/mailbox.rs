@@ -100,24 +100,26 @@ impl Mailbox {
         })
     }
 
-    /// Passes the messages before `end` to `write` until it returns false. Returns whether some of
-    /// them remain.
-    pub(crate) fn take(&self, end: u64, mut write: impl FnMut(Arc<Frame>) -> bool) -> bool {
+    /// Removes messages before `end` for as long as `write` accepts them. Returns the position and
+    /// body of the one that it has refused.
+    pub(crate) fn take(
+        &self,
+        end: u64,
+        mut write: impl FnMut(&[u8]) -> bool,
+    ) -> Option<(u64, Bytes)> {
         let mut queue = self.lock();
         while queue.start < end
-            && let Some(frame) = queue.frames.pop_front()
+            && let Some(frame) = queue.frames.pop_front_if(|frame| write(&frame.body))
         {
             queue.start += 1;
             queue.bytes -= frame.body.len() as u64;
-            if !write(frame) {
-                break;
-            }
         }
         if queue.frames.is_empty() {
             queue.frames.shrink_to(IDLE_FRAMES_MAX);
             self.has_messages.store(false, Ordering::Release);
         }
-        queue.start < end
+        let refused = queue.frames.front().filter(|_| queue.start < end)?;
+        Some((queue.start, refused.body.clone()))
     }
 
     /// Drops all messages.

@@ -261,28 +261,27 @@ impl Socket<'_> {
     pub(super) async fn send_messages(&mut self, end: u64, protocol: Protocol) -> io::Result<()> {
         let Context { shared, client } = self.context;
         let quantum_bytes = self.output.raise_quantum(shared.broker.write_quantum_bytes());
-        loop {
-            let mut large = None;
-            let has_more = client.mailbox.take(end, |frame| {
-                self.output.append(&[protocol.push_marker()]);
-                if frame.body.len() > quantum_bytes {
-                    large = Some(frame);
-                    return false;
-                }
-                self.output.append(&frame.body);
-                self.output.buffered_bytes() < quantum_bytes
-            });
-            if !has_more && large.is_none() {
-                return Ok(());
+        let append = |output: &mut Output, body: &[u8]| {
+            let fits = output.buffered_bytes() + body.len() < quantum_bytes;
+            if fits {
+                output.append(&[protocol.push_marker()]);
+                output.append(body);
             }
+            fits
+        };
+        while let Some((position, body)) =
+            client.mailbox.take(end, |body| append(&mut self.output, body))
+        {
+            // The message that does not fit is written without a copy.
+            self.output.append(&[protocol.push_marker()]);
             self.flush().await?;
-            if let Some(frame) = large {
-                shared.stats.output_bytes.add(frame.body.len() as u64);
-                self.output.queue_large(frame.body.clone());
-                self.write_unsent(false).await?;
-            }
+            shared.stats.output_bytes.add(body.len() as u64);
+            self.output.queue_large(body);
+            self.write_unsent(false).await?;
+            client.mailbox.take(position + 1, |_| true);
             tokio::task::yield_now().await;
         }
+        Ok(())
     }
 
     /// Sends the output buffer, or queues it if there is a larger backlog to work on.
