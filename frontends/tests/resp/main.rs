@@ -17,6 +17,7 @@ mod redis;
 mod routing;
 mod scanner;
 mod scripts;
+mod sentinel;
 mod server;
 mod session;
 mod settings;

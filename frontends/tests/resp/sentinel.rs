@@ -1,0 +1,200 @@
+//! The Sentinel port, over real connections to a server with a scripted cluster view.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftkv_frontends::resp::sentinel::{Options, PeerPorts, serve};
+use raftkv_frontends::{Kv, Role, Routing, resp};
+use raftkv_test_support::mock::http::{Client, Memory, node, patiently};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{sleep, timeout};
+
+const ADDRESS: &str = "SENTINEL get-master-addr-by-name main";
+
+/// The sentinel of node A (127.0.0.1:7001), which leads node B (`[::1]:7002`).
+struct Sentinel {
+    kv: Memory,
+    address: SocketAddr,
+}
+
+impl Sentinel {
+    async fn start(configure: impl FnOnce(&mut Options)) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (address, kv) = (listener.local_addr().unwrap(), Memory::new());
+        let (ports, mut options) = (PeerPorts::default(), Options::new("main"));
+        ports.set(node("B"), Some(26_002));
+        configure(&mut options);
+        tokio::spawn(serve(listener, kv.cluster(), ports, options, std::future::pending()));
+        Self { kv, address }
+    }
+
+    /// Connects and sends commands that are separated by semicolons.
+    async fn send(&self, commands: &str) -> Client {
+        let mut client = Client(TcpStream::connect(self.address).await.unwrap());
+        client.send(commands.replace(';', "\r\n") + "\r\n").await;
+        client
+    }
+
+    async fn expect(&self, commands: &str, part: &str) {
+        let replies = flatten(&self.send(&format!("{commands};QUIT")).await.rest().await);
+        assert!(replies.contains(part), "{commands}: {replies}");
+    }
+}
+
+/// Joins the lines of RESP with spaces, without the lengths of bulk strings.
+fn flatten(wire: &str) -> String {
+    wire.lines().filter(|line| !line.starts_with('$')).collect::<Vec<_>>().join(" ")
+}
+
+async fn read_until(client: &mut Client, end: &str) -> String {
+    let mut wire = String::new();
+    while !wire.ends_with(&format!("{end}\r\n")) {
+        wire.push(patiently(client.0.read_u8()).await.unwrap().into());
+    }
+    flatten(&wire)
+}
+
+#[tokio::test]
+async fn commands_describe_the_cluster() {
+    let sentinel = Sentinel::start(|_| ()).await;
+    sentinel.kv.change(|cluster| cluster.members[0].resp_host = "0.0.0.0".into());
+    for (commands, part) in [
+        (ADDRESS, "*2 127.0.0.1 7001"),
+        ("SENTINEL MASTERS", "*1 *40 name main ip 127.0.0.1 port 7001 runid"),
+        ("HELLO 3;SENTINEL MASTERS", "mode sentinel modules *0 *1 %20 name main"),
+        ("SENTINEL MASTER main", "config-epoch 7 num-slaves 1 num-other-sentinels 1 quorum 2"),
+        ("SENTINEL REPLICAS main", "*1 *42 name [::1]:7002 ip ::1 port 7002"),
+        ("SENTINEL SLAVES main", "master-link-status ok master-host 127.0.0.1 master-port 7001"),
+        ("SENTINEL SENTINELS main", "ip ::1 port 26002"),
+        ("SENTINEL CKQUORUM main", "+OK 2 usable Sentinels"),
+        ("ROLE;PING;PING x", "*2 sentinel *1 main +PONG x"),
+        ("INFO", "redis_mode:sentinel"),
+        ("INFO sentinel", "name=main,status=ok,address=127.0.0.1:7001,slaves=1,sentinels=2"),
+        ("CLIENT SETINFO lib-name x;CLIENT SETNAME n;CLIENT GETNAME", "+OK +OK n"),
+        ("AUTH default x;AUTH other x", "+OK -WRONGPASS"),
+        ("SENTINEL get-master-addr-by-name other", "*-1"),
+        ("SENTINEL MASTER other", "-ERR No such master with that name"),
+        ("SENTINEL MASTER", "-ERR wrong number of arguments for 'sentinel|master'"),
+        ("SENTINEL FAILOVER main", "-ERR 'sentinel|failover' is not supported"),
+        ("GET key", "-ERR unknown command 'GET'"),
+        ("SUBSCRIBE a;PING;ROLE", "*3 subscribe a :1 *2 pong  -ERR Can't execute 'role'"),
+        ("PSUBSCRIBE a;UNSUBSCRIBE;PUNSUBSCRIBE;PING", ":1 *3 punsubscribe a :0 +PONG"),
+        ("HELLO 3;SUBSCRIBE a;PING", ">3 subscribe a :1 +PONG"),
+    ] {
+        sentinel.expect(commands, part).await;
+    }
+}
+
+#[tokio::test]
+async fn query_waits_through_an_election() {
+    let sentinel = Sentinel::start(|options| options.leader_timeout = Duration::MAX).await;
+    sentinel.kv.change(|cluster| cluster.leader = None);
+    let mut client = sentinel.send(&format!("{ADDRESS};QUIT")).await;
+    sentinel.expect("INFO", "status=sdown").await;
+    sentinel.kv.change(|cluster| cluster.leader = Some(node("B")));
+    assert_eq!(flatten(&client.rest().await), "*2 ::1 7002 +OK");
+}
+
+#[tokio::test]
+async fn node_without_a_leader_offers_no_master() {
+    let sentinel = Sentinel::start(|options| options.leader_timeout = Duration::ZERO).await;
+    sentinel.kv.change(|cluster| cluster.leader = None);
+    sentinel.expect(ADDRESS, "*-1").await;
+    sentinel.expect("SENTINEL MASTERS", "flags s_down,master").await;
+    sentinel.expect("SENTINEL CKQUORUM main", "-NOQUORUM").await;
+}
+
+#[tokio::test]
+async fn failover_is_published() {
+    let sentinel = Sentinel::start(|_| ()).await;
+    let mut client = sentinel.send("SUBSCRIBE +switch-master +slave;PSUBSCRIBE [-+]sdown").await;
+    read_until(&mut client, ":3").await;
+    sentinel.kv.change(|cluster| cluster.leader = None);
+    let lost = read_until(&mut client, "7001").await;
+    assert_eq!(lost, "*4 pmessage [-+]sdown +sdown master main 127.0.0.1 7001");
+    sentinel.kv.change(|cluster| cluster.leader = Some(node("B")));
+    sentinel.kv.change(|cluster| cluster.members[0].live = false);
+    for expected in [
+        "*3 message +switch-master main 127.0.0.1 7001 ::1 7002",
+        "*3 message +slave slave 127.0.0.1:7001 127.0.0.1 7001 @ main ::1 7002",
+        "*4 pmessage [-+]sdown +sdown slave 127.0.0.1:7001 127.0.0.1 7001 @ main ::1 7002",
+    ] {
+        assert_eq!(read_until(&mut client, "7002").await, expected);
+    }
+}
+
+#[tokio::test]
+async fn input_over_a_limit_gets_an_error_that_names_it() {
+    let sentinel = Sentinel::start(|_| ()).await;
+    for input in ["*257", "*1;$20000", &"x".repeat(20_000), &"x ".repeat(257)] {
+        sentinel.expect(input, "limited to 256 arguments and 16384 bytes").await;
+    }
+    sentinel.expect("*1;:1", "-ERR Protocol error: expected '$'").await;
+    let many: Vec<_> = (0..129).map(|number| number.to_string()).collect();
+    for names in [many.join(" "), "x".repeat(129)] {
+        let commands = format!("SUBSCRIBE {names};PING");
+        sentinel.expect(&commands, "128 subscriptions of 128 bytes each +PONG").await;
+    }
+}
+
+#[tokio::test]
+async fn connection_over_the_limit_is_refused() {
+    let sentinel = Sentinel::start(|options| options.max_connections = 1).await;
+    let _first = sentinel.send("PING").await;
+    let mut second = Client(TcpStream::connect(sentinel.address).await.unwrap());
+    assert_eq!(second.rest().await, "-ERR max number of clients reached\r\n");
+}
+
+/// Connects to the Redis port in memory, and lets the server start on `input`.
+async fn data_client(server: &Arc<resp::Server>, input: &str) -> DuplexStream {
+    let (mut client, stream) = tokio::io::duplex(1024);
+    let (reader, writer) = tokio::io::split(stream);
+    tokio::spawn(Arc::clone(server).converse(reader, writer, String::new(), String::new()));
+    client.write_all(input.as_bytes()).await.unwrap();
+    sleep(Duration::from_millis(1)).await;
+    client
+}
+
+/// Returns the remaining output, or `None` if the connection stays open for a simulated minute.
+async fn until_closed(client: &mut DuplexStream) -> Option<String> {
+    let mut output = String::new();
+    timeout(Duration::from_secs(60), client.read_to_string(&mut output)).await.ok()?.unwrap();
+    Some(output)
+}
+
+fn demote(kv: &Memory) {
+    kv.change(|cluster| (cluster.role, cluster.leader) = (Role::Follower, Some(node("B"))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn demoted_node_finishes_commands_and_disconnects_clients_with_its_address() {
+    let kv = Memory::new();
+    let server = resp::Server::new(kv.clone(), resp::Options::default(), 7001);
+    kv.hold(true);
+    let mut writing = data_client(&server, "SET a 1\r\n").await;
+    let mut blocked = data_client(&server, "BLPOP queue 0\r\n").await;
+    demote(&kv);
+    sleep(Duration::from_millis(1)).await;
+    kv.hold(false);
+    assert_eq!(until_closed(&mut writing).await.unwrap(), "+OK\r\n");
+    assert_eq!(until_closed(&mut blocked).await.unwrap(), "");
+
+    let mut late = data_client(&server, "SET a 2\r\n").await;
+    assert!(until_closed(&mut late).await.unwrap().starts_with("-MOVED"));
+    sleep(Duration::from_secs(6)).await;
+    assert_eq!(until_closed(&mut data_client(&server, "SET a 3\r\n").await).await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn forwarding_node_disconnects_clients_only_when_it_is_cut_off() {
+    let kv = Memory::new();
+    kv.set_routing(Routing::Forward);
+    let server = resp::Server::new(kv.clone(), resp::Options::default(), 7001);
+    let mut client = data_client(&server, "").await;
+    demote(&kv);
+    assert_eq!(until_closed(&mut client).await, None);
+    kv.change(|cluster| cluster.leader = None);
+    assert_eq!(until_closed(&mut client).await.unwrap(), "");
+}
