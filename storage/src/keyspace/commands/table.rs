@@ -140,4 +140,10 @@ impl Spec {
         let read = self.reads_as.filter(|(_, is_read)| is_read(args));
         read.and_then(|(id, _)| by_id(id)).unwrap_or(self)
     }
+
+    /// Returns the spec that runs a call from a script. There, SORT always orders a set.
+    #[must_use]
+    pub fn in_script(&'static self, args: &[&[u8]]) -> &'static Self {
+        self.in_effect(args).script_variant.unwrap_or(self)
+    }
 }

@@ -51,6 +51,7 @@ pub struct Spec {
     pub(crate) work: Option<WorkEstimate>,
     pub(crate) counted_by: Option<u16>,
     pub(crate) reads_as: Option<(u16, Condition)>,
+    pub(crate) script_variant: Option<&'static Spec>,
     dry_run_if: Option<Condition>,
     reports_misses_if: Option<Condition>,
     gate: Option<Gate>,
@@ -118,6 +119,7 @@ impl Spec {
             work: None,
             counted_by: None,
             reads_as: None,
+            script_variant: None,
             dry_run_if: None,
             reports_misses_if: None,
             gate: None,
@@ -248,6 +250,12 @@ impl Spec {
     /// Runs the selected calls as the read with this ID, which needs no log entry.
     pub(crate) const fn reads_as(mut self, id: u16, is_read: Condition) -> Self {
         self.reads_as = Some((id, is_read));
+        self
+    }
+
+    /// Sets the read that scripts run instead of this one; see [`Spec::in_script`].
+    pub(crate) const fn script_variant(mut self, variant: &'static Spec) -> Self {
+        self.script_variant = Some(variant);
         self
     }
 

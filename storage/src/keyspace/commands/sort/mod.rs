@@ -55,19 +55,24 @@ pub(super) const SPECS: &[Spec] = &[
                 )
             },
         ])
-        .scratch(cost)
+        .scratch(cost::<false>)
         .work(WHOLE)
         .doc("generic", "1.0.0")
         .validated_by(|args| Options::parse(args).map(drop))
         .reads_as(78, |args| Options::parse(args).is_ok_and(|options| options.store.is_none())),
-    Spec::read(78, "sort_ro", -2, sort_ro)
+    read_only::<false>().script_variant(&read_only::<true>()),
+];
+
+const fn read_only<const IN_SCRIPT: bool>() -> Spec {
+    const PATTERN_KEYS: KeySpec = KeySpec::unknown("RO access", PATTERN_NOTES);
+    Spec::read(78, "sort_ro", -2, sort_ro::<IN_SCRIPT>)
         .with(&[F::MOVABLEKEYS, F::CAT_SET, F::CAT_SORTEDSET, F::CAT_LIST, F::CAT_DANGEROUS])
         .keys_at(1, 1, 1)
-        .more_keys(&[KeySpec::unknown("RO access", PATTERN_NOTES)])
+        .more_keys(&[PATTERN_KEYS])
         .doc("generic", "7.0.0")
-        .scratch(cost)
-        .work(WHOLE),
-];
+        .scratch(cost::<IN_SCRIPT>)
+        .work(WHOLE)
+}
 
 const PATTERN_NOTES: &str = "BY and GET patterns derive key names from the sorted elements";
 
@@ -84,18 +89,19 @@ struct Weighed<'a> {
 }
 
 /// Estimates the working memory. What patterns find has its own limit.
-fn cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
+fn cost<const IN_SCRIPT: bool>(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     let (key, options) = (args.first()?, Options::parse(args).ok()?);
     let source = Source::of(reader, key).ok()?;
     let kept = options.range(source.len()).len();
-    let is_sorted = !options.is_unsorted || (options.store.is_some() && source.is_set());
+    let is_sorted =
+        !options.is_unsorted || ((IN_SCRIPT || options.store.is_some()) && source.is_set());
     let dropped = if is_sorted { source.len() - kept } else { 0 };
     Some(reader.sorting(key, kept)? + dropped * SORTED)
 }
 
-fn sort_ro(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+fn sort_ro<const IN_SCRIPT: bool>(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let options = Options::parse_reading(args.from(0))?;
-    let found = sorted(reader, args.at(0), &options)?;
+    let found = sorted(reader, args.at(0), &options, IN_SCRIPT)?;
     Ok(Reply::Array(
         found.into_iter().map(|found| found.map_or(Reply::Null, Reply::Bulk)).collect(),
     ))
@@ -103,8 +109,8 @@ fn sort_ro(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 
 fn sort(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let options = Options::parse(args.from(0))?;
-    let Some(destination) = options.store else { return sort_ro(&writer.reader(), args) };
-    let found = sorted(&writer.reader(), args.at(0), &options)?;
+    let Some(destination) = options.store else { return sort_ro::<false>(&writer.reader(), args) };
+    let found = sorted(&writer.reader(), args.at(0), &options, true)?;
     let list: List = found.into_iter().map(Option::unwrap_or_default).collect();
     Ok(events::store(writer, EventClasses::LIST, "sortstore", destination, list))
 }
@@ -114,12 +120,13 @@ fn sorted(
     reader: &Reader<'_>,
     key: &[u8],
     options: &Options<'_>,
+    orders_sets: bool,
 ) -> Result<Vec<Option<Bytes>>, Reply> {
     let source = Source::of(reader, key)?;
     let range = options.range(source.len());
     let mut finder = Finder::new(reader);
-    // What is stored of a set must have an order that anybody can tell.
-    let is_by_itself = options.is_unsorted && options.store.is_some() && source.is_set();
+    // As in Redis, STORE and scripts get the members of an unsorted set in alphabetical order.
+    let is_by_itself = options.is_unsorted && orders_sets && source.is_set();
     let elements: Vec<Element<'_>> = if options.is_unsorted && !is_by_itself {
         source.slice(range, options.is_descending)
     } else {
