@@ -1,1 +1,73 @@
-//! Sentinel discovery.
+//! Sentinel discovery through leader changes, in both routing modes.
+
+use raftkv_test_support::process::client::{Resp, Value};
+use raftkv_test_support::process::{Cluster, FORWARD, Node, ONE_LEADER, wait_for};
+use rustix::process::Signal;
+
+/// Starts three nodes, and returns their Sentinel ports as well.
+fn start(flags: &[&str]) -> (Cluster, Vec<u16>) {
+    let mut cluster = Cluster::stopped(3, flags);
+    let ports = cluster.nodes.iter_mut().map(Node::add_sentinel).collect();
+    cluster.start_all();
+    (cluster, ports)
+}
+
+fn query(sentinel: u16, subcommand: &str) -> Option<Vec<Value>> {
+    match Resp::connect(sentinel).ok()?.call(&["SENTINEL", subcommand, "mymaster"]) {
+        Ok(Value::Array(items)) => Some(items),
+        _ => None,
+    }
+}
+
+fn master_port(sentinel: u16) -> Option<u16> {
+    query(sentinel, "GET-MASTER-ADDR-BY-NAME")?[1].text()?.parse().ok()
+}
+
+fn bulk(text: impl ToString) -> Value {
+    Value::Bulk(text.to_string().into_bytes())
+}
+
+#[test]
+fn sentinels_know_each_other_and_announce_the_next_leader() {
+    let (mut cluster, ports) = start(&[FORWARD, ONE_LEADER]);
+    let leader = cluster.leader();
+    let (old, sentinel) = (cluster.nodes[leader].resp, ports[(leader + 1) % 3]);
+    wait_for("the leader's address", || master_port(sentinel).filter(|port| *port == old));
+    let peers = wait_for("two peers", || query(sentinel, "SENTINELS").filter(|all| all.len() == 2));
+    for (peer, port) in peers.iter().zip(ports.iter().filter(|port| **port != sentinel)) {
+        assert!(matches!(peer, Value::Array(fields) if fields.contains(&bulk(port))), "{peer:?}");
+    }
+    let mut subscriber = Resp::connect(sentinel).unwrap();
+    subscriber.call(&["SUBSCRIBE", "+switch-master"]).unwrap();
+
+    cluster.nodes[leader].kill();
+    let event = subscriber.receive().unwrap();
+    let new = cluster.nodes[cluster.leader()].resp;
+    let text = format!("mymaster 127.0.0.1 {old} 127.0.0.1 {new}");
+    assert_eq!(event, Value::Array(["message", "+switch-master", &text].map(bulk).into()));
+    assert_eq!(master_port(sentinel), Some(new));
+}
+
+#[test]
+fn deposed_leader_disconnects_its_clients_and_then_serves_reads() {
+    let (cluster, ports) = start(&[ONE_LEADER]);
+    let leader = cluster.leader();
+    let (old, sentinel) = (&cluster.nodes[leader], ports[(leader + 1) % 3]);
+    let (mut idle, mut blocked) = (old.resp(), old.resp());
+    blocked.send(&["BLPOP", "queue", "0"]).unwrap();
+    wait_for("BLPOP to block", || {
+        idle.call(&["INFO", "clients"]).ok()?.text()?.contains("blocked_clients:1").then_some(())
+    });
+
+    old.signal(Signal::STOP);
+    let new = wait_for("a new leader", || master_port(sentinel).filter(|port| *port != old.resp));
+    Resp::connect(new).unwrap().call(&["SET", "key", "new"]).unwrap();
+    old.signal(Signal::CONT);
+    assert_eq!(idle.receive().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
+    assert_eq!(blocked.receive().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
+
+    wait_for("a follower read", || {
+        (old.resp().call(&["GET", "key"]) == Ok(bulk("new"))).then_some(())
+    });
+    assert_eq!(old.resp().call(&["SET", "key", "x"]).unwrap().moved_to(), Some(new));
+}
