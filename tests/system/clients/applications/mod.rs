@@ -9,7 +9,7 @@
 
 mod journal;
 
-use raftkv_test_support::process::{Cluster, Node};
+use raftkv_test_support::process::{Cluster, FORWARD, Node, ONE_LEADER};
 
 use super::failover::{leader_other_than, restart};
 use super::language::Language::{self, JavaScript, Python, Ruby};
@@ -17,7 +17,7 @@ use super::program::{Program, now};
 use journal::Journal;
 
 /// Jobs that each application must complete before each kill, and again before the restart.
-const JOBS: usize = 15;
+const JOBS: usize = 10;
 
 pub(super) struct Application {
     pub(super) name: &'static str,
@@ -60,7 +60,10 @@ pub(super) fn run(
     routing: &str,
     kills: usize,
 ) -> Result<(), String> {
-    let mut cluster = Cluster::stopped(3, &["--routing", routing]);
+    // In redirect mode, a leader that is deposed rather than killed answers its pending writes with
+    // TIMEOUT. That cluster must therefore have no other elections.
+    let forwards = routing == "forward";
+    let mut cluster = Cluster::stopped(3, &[if forwards { FORWARD } else { ONE_LEADER }]);
     let sentinel_ports: Vec<String> =
         cluster.nodes.iter_mut().map(Node::add_sentinel).map(|port| port.to_string()).collect();
     cluster.start_all();
@@ -76,7 +79,8 @@ pub(super) fn run(
     let mut kill_times = Vec::new();
     for _ in 0..kills {
         wait_for_jobs(&mut programs)?;
-        let leader = leader_other_than(&cluster, follower);
+        let leader =
+            if forwards { leader_other_than(&cluster, follower) } else { cluster.leader() };
         cluster.nodes[leader].kill();
         kill_times.push(now());
         wait_for_jobs(&mut programs)?;

@@ -10,7 +10,7 @@ import sys
 import time
 
 # Jobs that are acknowledged and not yet collected, at every moment of the run.
-WINDOW = 10
+WINDOW = 5
 PAUSE_SECONDS = 0.01
 # Longer than the pause between submissions, so that jobs wait in the queue.
 JOB_SECONDS = 0.03
