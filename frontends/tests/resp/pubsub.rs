@@ -99,6 +99,18 @@ async fn subscription_waits_through_an_election_and_skips_older_messages() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn publish_does_not_overtake_unconfirmed_subscriptions() {
+    let (kv, [mut subscriber, mut publisher]) = start();
+    kv.hold(true);
+    subscriber.ask("SUBSCRIBE c").await;
+    subscriber.ask("PSUBSCRIBE *").await;
+    assert_eq!(publisher.ask("PUBLISH c m").await, "");
+    kv.hold(false);
+    assert_eq!(publisher.read().await, ":2");
+    assert_eq!(subscriber.read().await.matches("message").count(), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn pipelined_subscriptions_share_one_barrier_and_one_peer_update() {
     let (kv, [mut client]) = start();
     let mut peer = kv.subscriptions().feed();

@@ -6,7 +6,7 @@
 
 use std::io;
 
-use raftkv_storage::keyspace::command::{self, Spec};
+use raftkv_storage::keyspace::command::{self, Flags, Spec};
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply, waits};
 use raftkv_storage::outcome::Error;
 
@@ -211,7 +211,7 @@ impl<'a> Dispatcher<'a> {
         }
         let refusal = self.executor.leadership_error(socket).await;
         let is_follower = matches!(refusal, Some(Error::NotLeader { .. }));
-        let is_forwarded = is_follower && classify::is_forwardable(spec);
+        let is_forwarded = is_follower && self.is_forwardable(spec);
         if let Some(error) = refusal
             && !(is_forwarded || is_follower && self.is_follower_read(spec, args))
         {
@@ -261,6 +261,15 @@ impl<'a> Dispatcher<'a> {
         Ok(Flow::Continue)
     }
 
+    /// Returns whether a follower forwards a data command in redirect mode. A client that reads
+    /// from replicas sends its read-only scripts there, but only the leader runs scripts.
+    fn is_forwardable(&self, spec: &Spec) -> bool {
+        classify::is_forwardable(spec)
+            || spec.is_scripting()
+                && spec.flags.contains(Flags::READONLY)
+                && self.session.allows_follower_reads(!self.context.shared.kv.has_sentinel())
+    }
+
     /// Returns whether a follower may serve a data command: a non-blocking read that the session
     /// allows. WATCH and EXEC never qualify, since a redirected transaction would lose its watches.
     fn is_follower_read(&self, spec: &'static Spec, args: &[&[u8]]) -> bool {
@@ -302,6 +311,7 @@ impl<'a> Dispatcher<'a> {
         if pipeline.has_batch() {
             self.execute(socket, pipeline).await?;
         }
+        pipeline.begin_subscription_change(self.context);
         if let Err(error) = verb.prepare(self.context, &mut self.executor, args).await {
             return Ok(Some(error));
         }
@@ -315,6 +325,7 @@ impl<'a> Dispatcher<'a> {
             pipeline.add_confirmation(&confirmation, after);
             if pipeline.local_bytes() >= shared.options.max_output_bytes {
                 self.execute(socket, pipeline).await?;
+                pipeline.begin_subscription_change(self.context);
             }
             socket.maybe_yield(confirmation.len() + REQUEST_COST_BYTES).await;
         }

@@ -92,6 +92,9 @@ impl<'a> Executor<'a> {
         self.leadership_error(socket).await;
         batch.set_origin(client.id);
         self.expire_barrier();
+        if !shared.subscription_changes.is_empty() && batch.has_writes() {
+            Box::pin(shared.subscription_changes.settle()).await;
+        }
         if shared.broker.is_congested() && batch.has_writes() {
             Box::pin(shared.broker.throttle()).await;
         }

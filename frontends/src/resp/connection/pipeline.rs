@@ -23,6 +23,7 @@ use crate::resp::codec::encode::{self, Protocol};
 use crate::resp::errors;
 use crate::resp::options::Options;
 use crate::resp::session::Session;
+use crate::resp::shared::pubsub::PendingChange;
 use crate::resp::shared::stats::CallStatus;
 
 /// Commands that have been dispatched and whose replies are not yet in the output buffer.
@@ -33,8 +34,8 @@ pub(super) struct Pipeline<'a> {
     batch: Batch,
     order: Vec<ReplySource>,
     local: BytesMut,
-    /// Whether a reply confirms a change of subscriptions, which the peers must learn first.
-    has_confirmations: bool,
+    /// Set if a reply confirms a change of subscriptions, which the peers must learn first.
+    subscription_change: Option<PendingChange>,
 }
 
 #[derive(Debug)]
@@ -83,7 +84,7 @@ impl<'a> Pipeline<'a> {
             batch: Batch::default(),
             order: Vec::new(),
             local: BytesMut::new(),
-            has_confirmations: false,
+            subscription_change: None,
         }
     }
 
@@ -144,10 +145,14 @@ impl<'a> Pipeline<'a> {
         self.note_local(self.local.len() - start);
     }
 
+    /// Marks a change of subscriptions as in progress, until [`Pipeline::execute`] completes it.
+    pub(super) fn begin_subscription_change(&mut self, Context { shared, .. }: Context<'_>) {
+        self.subscription_change.get_or_insert_with(|| shared.subscription_changes.begin());
+    }
+
     /// Adds the confirmation of a change of subscriptions, preceded by the messages before the
     /// mailbox position `after`.
     pub(super) fn add_confirmation(&mut self, encoded: &[u8], after: Option<u64>) {
-        self.has_confirmations = true;
         self.order.extend(after.map(ReplySource::Messages));
         self.local.extend_from_slice(encoded);
         self.note_local(encoded.len());
@@ -168,7 +173,7 @@ impl<'a> Pipeline<'a> {
         executor: &mut Executor<'_>,
         socket: &mut Socket<'_>,
     ) -> io::Result<()> {
-        if std::mem::take(&mut self.has_confirmations) {
+        if let Some(_change) = self.subscription_change.take() {
             Box::pin(context.shared.directory.synced()).await;
         }
         let mut remaining = Some(std::mem::take(&mut self.batch));

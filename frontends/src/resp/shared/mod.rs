@@ -7,7 +7,7 @@ pub(super) mod mailbox;
 mod notifier;
 pub(super) mod parameters;
 pub(super) mod pause;
-mod pubsub;
+pub(super) mod pubsub;
 pub(super) mod push;
 mod rediscovery;
 pub(super) mod registry;
@@ -25,7 +25,7 @@ use linger::LingerLimits;
 use notifier::Notifier;
 use parameters::Parameters;
 use pause::PauseGate;
-use pubsub::Broker;
+use pubsub::{Broker, PendingChanges};
 use rediscovery::Rediscovery;
 use registry::Registry;
 use stats::Stats;
@@ -49,6 +49,7 @@ pub(super) struct Shared {
     pub(super) clients: Arc<Registry>,
     pub(super) tracking: Arc<Tracking>,
     pub(super) broker: Arc<Broker>,
+    pub(super) subscription_changes: Arc<PendingChanges>,
     pub(super) directory: Arc<Directory>,
     pub(super) scripts: Arc<ScriptMonitor>,
     pub(super) parameters: Parameters,
@@ -75,6 +76,7 @@ impl Shared {
             broker: Arc::new(Broker::new(Arc::clone(&directory), &options)),
             directory,
             scripts,
+            subscription_changes: Arc::default(),
             pause: PauseGate::default(),
             options,
             stats: Stats::default(),

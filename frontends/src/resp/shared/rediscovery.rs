@@ -51,11 +51,10 @@ impl Rediscovery {
 
     /// Disconnects a client whose command was refused because the master has moved.
     pub(crate) fn handle_error(&self, client: &Client, error: &Error) {
-        let (Error::NotLeader { .. } | Error::NoLeader | Error::Unavailable(Unavailable::Stopping)) =
-            error
-        else {
+        let is_stopping = *error == Error::Unavailable(Unavailable::Stopping);
+        if !is_stopping && !matches!(error, Error::NotLeader { .. } | Error::NoLeader) {
             return;
-        };
+        }
         let phase = *self.phase.borrow();
         if phase == Phase::Master || client.is_stopping() {
             // Libraries retry after a lost connection, but pass this error to the application.

@@ -8,6 +8,8 @@
 
 mod broker;
 mod fanout;
+mod pending;
 mod table;
 
 pub(crate) use broker::Broker;
+pub(crate) use pending::{PendingChange, PendingChanges};
