@@ -2,6 +2,7 @@
 
 use raftkv_test_support::process::client::{Resp, Value};
 use raftkv_test_support::process::{Cluster, Node, Permit, wait_for};
+use rustix::process::Signal;
 
 fn call(client: &mut Resp, command: &str) -> Value {
     client.call(&command.split(' ').collect::<Vec<_>>()).unwrap()
@@ -71,4 +72,22 @@ fn failover_loses_no_message_and_replay_repeats_none() {
         assert_receives(&mut survivor, payload);
     }
     assert_receives(&mut restarted, "after");
+}
+
+#[test]
+fn subscriber_counts_of_a_hung_node_expire_and_return() {
+    let cluster = Cluster::start(3, &["--routing=forward"]);
+    let at = cluster.follower();
+    let (hung, other) = (&cluster.nodes[at], &cluster.nodes[(at + 1) % 3]);
+    let wait_for_count = |node: &Node, count| {
+        let counted = || last(call(&mut node.resp(), "PUBSUB NUMSUB news"));
+        wait_for("the subscriber count", || (counted() == Value::Integer(count)).then_some(()));
+    };
+    let _first = subscribe(hung, "news");
+    wait_for_count(other, 1);
+    hung.signal(Signal::STOP);
+    wait_for_count(other, 0);
+    let _second = subscribe(other, "news");
+    hung.signal(Signal::CONT);
+    cluster.nodes.iter().for_each(|node| wait_for_count(node, 2));
 }
