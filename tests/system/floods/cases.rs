@@ -32,10 +32,12 @@ pub(crate) struct Flood {
     pub(crate) start: Start,
 }
 
-pub(crate) const ALL: [Flood; 13] = [
+pub(crate) const ALL: [Flood; 15] = [
     dear("redirects", 2_000_000, redirects),
     dear("pipelines", 300_000, pipelines),
     dear("slow-readers", 100, slow_readers),
+    dear("slow-subscribers", 1_000, slow_subscribers),
+    dear("scripts", 5_000, scripts),
     cheap("idle", 10_000, idle),
     cheap("slow-loris", 500, slow_loris),
     cheap("nothings", 2_000_000, nothings),
@@ -119,6 +121,48 @@ fn slow_readers(cluster: &Cluster, leader: usize, scale: Scale) -> Result<Attack
             .write_all(&commands(100, |_| words(&["GET", "large"])))
             .map_err(|error| error.to_string())?;
         attack.hold([stream]);
+    }
+    Ok(attack)
+}
+
+/// Subscribers on every node that never read, and a publisher of 64 KiB messages. At full scale,
+/// a copy of each message for each subscriber would exceed the memory bound several times.
+fn slow_subscribers(cluster: &Cluster, leader: usize, scale: Scale) -> Result<Attack, String> {
+    let mut subscribers = Vec::new();
+    for node in cluster.nodes.iter().cycle().take(scale.many / 2) {
+        let mut subscriber = node.resp();
+        match subscriber.call(&["SUBSCRIBE", "news"])? {
+            Value::Array(_) => subscribers.push(subscriber),
+            other => return Err(format!("SUBSCRIBE returned {other:?}")),
+        }
+    }
+    let mut publisher = cluster.nodes[leader].resp();
+    let mut attack = Attack::default();
+    attack.spawn(move |orders| {
+        let publish = ["PUBLISH", "news", &"x".repeat(64 << 10)];
+        while !orders.is_over() {
+            let Ok(reply) = publisher.call(&publish) else { break };
+            orders.count(u64::from(matches!(reply, Value::Integer(_))));
+        }
+        drop(subscribers);
+    });
+    Ok(attack)
+}
+
+/// Clients that put their arguments in the script's text, so that each call compiles and caches a
+/// new script. Each script also leaves 128 KiB of garbage.
+fn scripts(cluster: &Cluster, leader: usize, scale: Scale) -> Result<Attack, String> {
+    let mut attack = Attack::default();
+    for number in 0..scale.few {
+        let mut client = cluster.nodes[leader].resp();
+        attack.spawn(move |orders| {
+            for call in (0_u64..).take_while(|_| !orders.is_over()) {
+                let garbage = format!("string.rep('{number:032}{call:032}', 2048)");
+                let script = format!("return redis.call('INCRBY', 'bytes', #{garbage})");
+                let Ok(reply) = client.call(&["EVAL", &script, "0"]) else { break };
+                orders.count(u64::from(matches!(reply, Value::Integer(_))));
+            }
+        });
     }
     Ok(attack)
 }

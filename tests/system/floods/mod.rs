@@ -9,8 +9,8 @@
 //! then be rejected.
 //!
 //! The other clients' p99 latency is always reported. With `--timed`, which needs an idle machine,
-//! it must stay within three times its value before the flood, or 5 ms. Redirects, pipelines, slow
-//! readers and incomplete requests are exempt, because they cost as much as the measured load.
+//! it must stay within three times its value before the flood, or 5 ms. Floods of ordinary
+//! requests and of incomplete ones are exempt, because they cost as much as the measured load.
 //!
 //! A plain `cargo test` may share the machine, so it runs small, short floods and checks only that
 //! traffic is sent, memory stays bounded and the other clients are answered.
