@@ -117,23 +117,22 @@ enum Event {
 
 impl Driver {
     pub(super) fn new(parts: Parts) -> Self {
-        let Parts { mut replica, disk, transport, forwarding, snapshots, cluster, shared, monitor } =
-            parts;
+        let Parts { mut replica, shared, .. } = parts;
         let now = Instant::now();
         replica.set_audience(shared.subscriptions.clone());
         shared.set_feature_level(replica.keyspace().cluster().level);
         Self {
             scripts: ScriptThread::new(Arc::clone(&shared), &mut replica),
             replica: ManuallyDrop::new(replica),
-            disk,
-            transport,
-            snapshots,
+            disk: parts.disk,
+            transport: parts.transport,
+            snapshots: parts.snapshots,
             workers: Workers::new(),
-            pipeline: Pipeline::new(forwarding, now),
-            cluster,
+            pipeline: Pipeline::new(parts.forwarding, now),
+            cluster: parts.cluster,
             shared,
             transfer: LeadershipTransfer::default(),
-            monitor,
+            monitor: parts.monitor,
             now,
         }
     }
