@@ -131,6 +131,8 @@ fn wrong_flags_are_one_line() {
         &["serve", "--node-id", "A", "--data-dir", "d", "--nonsense"],
         &["serve", "--node-id", "A", "--data-dir", "d", "--grpc-peers", "B"],
         &["dev", "--nodes", "0"],
+        &["dev", "--sentinel-port", "7003"],
+        &["dev", "--sentinel-port", "65535"],
         &["inspect", "wal", "/nonexistent"],
         &["nonsense"],
     ] {

@@ -11,6 +11,7 @@ mod deployment;
 mod disk_loss;
 mod failover;
 mod followers;
+mod forwarding;
 mod large_values;
 mod long_commands;
 mod memory;

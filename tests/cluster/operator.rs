@@ -11,20 +11,14 @@ use raftkv_storage::wal::{Record, WalOptions};
 use raftkv_test_support::process::client::{Http, Resp, Value, http_get};
 use raftkv_test_support::process::shim::Shim;
 use raftkv_test_support::process::{
-    Cluster, End, Host, Node, ONE_LEADER, TIMEOUT, program, run_to_end, wait_for,
+    Cluster, End, Node, ONE_LEADER, TIMEOUT, program, run_to_end, wait_for,
 };
 use serde_json::Value as Json;
 
 const HOUR_MS: i64 = 3_600_000;
 
-fn stopped(size: usize, flags: &[&str]) -> Cluster {
-    let mut cluster = Cluster::on(vec![Host::default(); size], tempfile::tempdir().unwrap());
-    cluster.connect_directly(flags);
-    cluster
-}
-
 fn with_clocks(size: usize) -> (Cluster, Shim) {
-    let mut cluster = stopped(size, &[ONE_LEADER]);
+    let mut cluster = Cluster::stopped(size, &[ONE_LEADER]);
     let shim = Shim::new(cluster.dir(), size).unwrap();
     for (node, variables) in cluster.nodes.iter_mut().zip(shim.variables()) {
         node.host.variables = variables;
@@ -101,7 +95,7 @@ fn reset_clock_command_survives_a_restart() {
 
 #[test]
 fn preferred_node_leads_again_after_a_restart() {
-    let mut cluster = stopped(3, &[]);
+    let mut cluster = Cluster::stopped(3, &[]);
     cluster.nodes[2].add_flag("--priority=5");
     for _ in 0..2 {
         cluster.start_all();
@@ -117,7 +111,7 @@ fn preferred_node_leads_again_after_a_restart() {
 
 #[test]
 fn mismatched_setting_is_logged_on_connect_with_its_flag() {
-    let mut cluster = stopped(2, &[]);
+    let mut cluster = Cluster::stopped(2, &[]);
     cluster.nodes[1].add_flag("--max-value-bytes=1048576");
     cluster.start_all();
     for node in &cluster.nodes {
@@ -147,7 +141,7 @@ impl Drop for Running {
 
 #[test]
 fn nodes_without_resp_flags_find_ports_and_redirect_to_each_other() {
-    let cluster = stopped(3, &[]);
+    let cluster = Cluster::stopped(3, &[]);
     // The default port is in use, by this test or by something else.
     let _taken = std::net::TcpListener::bind("127.0.0.77:7001");
     let peer = |node: &Node| format!("{}=127.0.0.77:{}", node.id, node.grpc);
@@ -174,7 +168,7 @@ fn nodes_without_resp_flags_find_ports_and_redirect_to_each_other() {
 
 #[test]
 fn wildcard_address_is_never_advertised() {
-    let mut cluster = stopped(3, &[]);
+    let mut cluster = Cluster::stopped(3, &[]);
     let addresses: Vec<_> = cluster.nodes.iter().map(Node::addresses).collect();
     // The nodes listen on loopback, and know their own addresses as a wildcard only.
     cluster.connect(&[], |from, to, port| match (from, addresses[to][port as usize]) {

@@ -9,6 +9,8 @@ mod codec;
 mod events;
 mod packets;
 mod server;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::load::{Load, Mix};
-use raftkv_test_support::process::{Cluster, Host, Node, program, run_to_end, wait_for};
+use raftkv_test_support::process::{Cluster, FORWARD, Host, Node, program, run_to_end, wait_for};
 
 use super::{compact, status, wait_until_silent};
 
@@ -103,6 +103,29 @@ fn call(node: &Node, prefix: &str, line: &str) -> Value {
     reply
 }
 
+/// Releases one lock and extends another, with scripts that the released version logs as commands.
+fn use_locks(node: &Node, prefix: &str) {
+    for (name, action, args) in [
+        ("released", "'del',KEYS[1]", &["token"][..]),
+        ("extended", "'pexpire',KEYS[1],ARGV[2]", &["token", "900000000"]),
+    ] {
+        let key = format!("{prefix}{name}");
+        call(node, &key, "SET @ token EX 1000");
+        let script = format!(
+            "if redis.call('get',KEYS[1]) == ARGV[1] then return redis.call({action}) \
+             else return 0 end"
+        );
+        let reply = node.resp().call(&[&["EVAL", &script, "1", &key], args].concat());
+        assert_eq!(reply, Ok(Value::Integer(1)), "{script}");
+    }
+    assert_locks_were_used(node, prefix);
+}
+
+fn assert_locks_were_used(node: &Node, prefix: &str) {
+    assert_eq!(call(node, prefix, "EXISTS @released"), Value::Integer(0));
+    assert!(matches!(call(node, prefix, "TTL @extended"), Value::Integer(800_000..)));
+}
+
 #[test]
 #[ignore = "needs RAFTKV_RELEASED"]
 fn released_data_directory_opens_whole() {
@@ -115,6 +138,7 @@ fn released_data_directory_opens_whole() {
     write(node, "snapshot:");
     compact(node);
     write(node, "log:");
+    use_locks(node, "log:");
     let (data, (index, digest)) = (read(node), node.digest().unwrap());
     for program in [program(), released(), program()] {
         node.kill();
@@ -122,6 +146,7 @@ fn released_data_directory_opens_whole() {
         node.start();
         let replayed = wait_for("replay", || node.digest().filter(|state| state.0 > index));
         assert_eq!((&replayed.1, &read(node)), (&digest, &data));
+        assert_locks_were_used(node, "log:");
     }
     admin(node, "upgrade").unwrap();
     assert_released_version_refuses(node);
@@ -156,7 +181,7 @@ fn rolling_upgrade_and_rollback_under_load_lose_nothing() {
     assert!(refusal.text().unwrap().contains("raftkv cluster upgrade"), "{refusal:?}");
     wait_for("the upgrade", || admin(&cluster.nodes[cluster.follower()], "upgrade").ok());
     for node in &cluster.nodes {
-        wait_for("level 2", || (status(node, "feature_level") == 2).then_some(()));
+        wait_for("level 3", || (status(node, "feature_level") == 3).then_some(()));
     }
     call(&cluster.nodes[cluster.leader()], "", "CONFIG SET maxmemory 100mb");
     load.wait_for_progress();
@@ -190,4 +215,35 @@ fn cluster_founded_by_mixed_versions_starts_at_level_1() {
         restart(&mut cluster, 0, released());
         cluster.assert_converged();
     }
+}
+
+#[test]
+#[ignore = "needs RAFTKV_RELEASED"]
+fn scripts_and_forwarding_work_beside_released_nodes() {
+    let mut cluster = start(&[released(), released(), released()]);
+    use_locks(&cluster.nodes[cluster.leader()], "old:");
+    cluster.nodes[0].add_flag(FORWARD);
+    restart(&mut cluster, 0, program());
+    // A released leader accepts no forwarded writes.
+    let reply = cluster.nodes[0].resp().call(&["SET", "k", "v"]).unwrap();
+    assert!(reply.text().unwrap().starts_with("CLUSTERDOWN"), "{reply:?}");
+
+    cluster.nodes[1].add_flag("--priority=1");
+    restart(&mut cluster, 1, program());
+    // The released version ignores priorities.
+    restart(&mut cluster, 2, released());
+    wait_for("B to lead", || cluster.nodes[1].leads().then_some(()));
+    for node in &cluster.nodes[..2] {
+        assert_eq!(status(node, "feature_level"), 1);
+        assert_locks_were_used(node, "old:");
+        use_locks(node, &node.id);
+        let sha = call(node, "", "SCRIPT LOAD return(redis.call('RPUSH',KEYS[1],math.random(),2))");
+        let evalsha = format!("EVALSHA {} 1 @list", sha.text().unwrap());
+        assert_eq!(call(node, &node.id, &evalsha), Value::Integer(2));
+    }
+    cluster.assert_converged();
+    // A rollback can replay the effects of the scripts.
+    cluster.nodes[0].remove_flag(FORWARD);
+    restart(&mut cluster, 0, released());
+    cluster.assert_converged();
 }

@@ -1,0 +1,314 @@
+//! Forward mode: a follower serves every kind of request, and hides a change of leader.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::{self, JoinHandle};
+
+use raftkv_test_support::process::client::{Resp, Value, encode, http, http_get};
+use raftkv_test_support::process::{Cluster, FORWARD, Node, ONE_LEADER, Permit, wait_for};
+use raftkv_test_support::random::Random;
+use rustix::process::Signal;
+
+/// The node that clients connect to.
+const FORWARDER: usize = 2;
+const FAST_ELECTIONS: &str = "--election-timeout-ms=150";
+const INCR: &[&str] = &["INCR", "counter"];
+const INCR_SCRIPT: &[&str] = &["EVAL", "return redis.call('INCR', 'counter')", "0"];
+
+/// Starts three nodes. Only the last forwards, and its lower priority keeps it a follower.
+fn start(flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::stopped(3, flags);
+    cluster.nodes[FORWARDER].add_flag(FORWARD);
+    cluster.nodes[..FORWARDER].iter_mut().for_each(|node| node.add_flag("--priority=1"));
+    cluster.start_all();
+    remote_leader(&cluster);
+    wait_for("level 3", || {
+        (cluster.nodes[FORWARDER].status()?["feature_level"] == 3).then_some(())
+    });
+    cluster.assert_converged();
+    cluster
+}
+
+/// Waits for a leader other than the forwarding node.
+fn remote_leader(cluster: &Cluster) -> usize {
+    wait_for("a remote leader", || (0..FORWARDER).find(|at| cluster.nodes[*at].leads()))
+}
+
+fn send(client: &mut Resp, line: &str) {
+    client.send(&line.split(' ').collect::<Vec<_>>()).unwrap();
+}
+
+/// Returns the next reply as text, such as `[OK 1 nil]`. A push starts with `>`.
+fn receive(client: &mut Resp) -> String {
+    fn show(value: &Value) -> String {
+        let list = |items: &[Value]| items.iter().map(show).collect::<Vec<_>>().join(" ");
+        match value {
+            Value::Integer(number) => number.to_string(),
+            Value::Null => "nil".to_owned(),
+            Value::Array(items) => format!("[{}]", list(items)),
+            Value::Push(items) => format!(">{}", list(items)),
+            text => text.text().unwrap().to_owned(),
+        }
+    }
+    show(&client.receive().unwrap())
+}
+
+fn call(client: &mut Resp, line: &str) -> String {
+    send(client, line);
+    receive(client)
+}
+
+/// Checks steps of the form `COMMAND -> REPLY`, separated by semicolons.
+#[track_caller]
+fn check(client: &mut Resp, steps: &str) {
+    for step in steps.split("; ") {
+        let (line, expected) = step.split_once(" -> ").unwrap();
+        assert_eq!(call(client, line), expected, "{line}");
+    }
+}
+
+fn wait_for_blocked(node: &Node, count: usize) {
+    let (mut client, line) = (node.resp(), format!("blocked_clients:{count}\r"));
+    wait_for(&line, || call(&mut client, "INFO clients").contains(&line).then_some(()));
+}
+
+/// Connections that increment one counter, and never retry or reconnect.
+struct Counters {
+    /// Each returns its replies, and the result that ended it early, if any.
+    threads: Vec<JoinHandle<(Vec<i64>, Option<Failure>)>>,
+    replies: Arc<AtomicU64>,
+    stop: Arc<AtomicBool>,
+}
+
+type Failure = Result<Value, String>;
+
+impl Counters {
+    fn start(node: &Node, commands: &[&'static [&str]]) -> Self {
+        let (replies, stop) = (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default());
+        let threads = commands.iter().map(|&command| {
+            let (mut client, replies, stop) = (node.resp(), replies.clone(), stop.clone());
+            thread::spawn(move || {
+                let mut values = Vec::new();
+                while !stop.load(Ordering::Relaxed) {
+                    match client.call(command) {
+                        Ok(Value::Integer(value)) => values.push(value),
+                        failure => return (values, Some(failure)),
+                    }
+                    replies.fetch_add(1, Ordering::Relaxed);
+                }
+                (values, None)
+            })
+        });
+        Self { threads: threads.collect(), replies, stop }
+    }
+
+    /// Waits for more replies than can be in flight, or for a failure.
+    fn wait_for_progress(&self) {
+        let target = self.replies.load(Ordering::Relaxed) + 3 * self.threads.len() as u64;
+        wait_for("increments", || {
+            let has_failed = self.threads.iter().any(JoinHandle::is_finished);
+            (has_failed || self.replies.load(Ordering::Relaxed) >= target).then_some(())
+        });
+    }
+
+    /// Checks that every increment was applied and answered exactly once. Returns the failures.
+    fn finish(self, node: &Node) -> Vec<Failure> {
+        self.stop.store(true, Ordering::Relaxed);
+        let (values, failures): (Vec<_>, Vec<_>) =
+            self.threads.into_iter().map(|thread| thread.join().unwrap()).unzip();
+        let (mut values, failures) = (values.concat(), failures.into_iter().flatten().collect());
+        values.sort_unstable();
+        assert_eq!(call(&mut node.resp(), "GET counter"), values.len().to_string(), "{failures:?}");
+        assert!((1..).zip(values).all(|(expected, value)| value == expected));
+        failures
+    }
+}
+
+#[test]
+fn increments_apply_exactly_once_through_twenty_leader_kills() {
+    let _alone = Permit::exclusive();
+    // Frequent snapshots keep restarts short, and must preserve the deduplication table.
+    let mut cluster = start(&[FAST_ELECTIONS, "--snapshot-log-bytes=1048576"]);
+    let counters = Counters::start(&cluster.nodes[FORWARDER], &[INCR; 50]);
+    for _ in 0..20 {
+        let leader = remote_leader(&cluster);
+        counters.wait_for_progress();
+        cluster.nodes[leader].kill();
+        counters.wait_for_progress();
+        cluster.nodes[leader].start();
+        wait_for("a restart", || cluster.nodes[leader].status()?["leader"].as_object().map(drop));
+    }
+    assert_eq!(counters.finish(&cluster.nodes[FORWARDER]), []);
+    cluster.assert_converged();
+}
+
+#[test]
+fn paused_stopped_and_killed_leaders_cause_no_error_in_commands_or_scripts() {
+    let _alone = Permit::exclusive();
+    let mut cluster = start(&[FAST_ELECTIONS]);
+    let counters = Counters::start(&cluster.nodes[FORWARDER], &[INCR, INCR_SCRIPT].repeat(5));
+    for signal in [Signal::STOP, Signal::TERM, Signal::KILL] {
+        let leader = remote_leader(&cluster);
+        let leader = &mut cluster.nodes[leader];
+        counters.wait_for_progress();
+        leader.signal(signal);
+        if signal == Signal::STOP {
+            counters.wait_for_progress();
+            leader.signal(Signal::CONT);
+        } else {
+            assert_eq!(leader.end().success(), signal == Signal::TERM);
+            leader.start();
+        }
+        counters.wait_for_progress();
+    }
+    assert_eq!(counters.finish(&cluster.nodes[FORWARDER]), []);
+    cluster.assert_converged();
+}
+
+#[test]
+fn stopping_node_answers_its_requests_in_flight() {
+    let mut cluster = start(&[ONE_LEADER]);
+    let counters = Counters::start(&cluster.nodes[FORWARDER], &[INCR; 10]);
+    counters.wait_for_progress();
+    assert!(cluster.nodes[FORWARDER].stop().success());
+    let failures = counters.finish(&cluster.nodes[cluster.leader()]);
+    assert!(failures.iter().all(Result::is_err), "only disconnections are expected: {failures:?}");
+}
+
+#[test]
+fn blocked_clients_keep_waiting_in_order_across_a_kill() {
+    let mut cluster = start(&[]);
+    let lines = ["BLPOP q 0", "BLPOP q 0", "BLPOP q 0", "XREAD BLOCK 0 STREAMS s $"];
+    let [mut first, gone, mut second, mut reader] = std::array::from_fn(|at| {
+        let mut client = cluster.nodes[FORWARDER].resp();
+        send(&mut client, lines[at]);
+        wait_for_blocked(&cluster.nodes[FORWARDER], at + 1);
+        client
+    });
+    drop(gone);
+    wait_for_blocked(&cluster.nodes[FORWARDER], 3);
+    let leader = remote_leader(&cluster);
+    cluster.nodes[leader].kill();
+    let client = &mut cluster.nodes[FORWARDER].resp();
+    check(client, "BLPOP q 0.01 -> nil; RPUSH q a b c -> 3; XADD s 1-1 f v -> 1-1");
+    assert_eq!([receive(&mut first), receive(&mut second)], ["[q a]", "[q b]"]);
+    assert_eq!(receive(&mut reader), "[[s [[1-1 [f v]]]]]");
+    check(client, "LRANGE q 0 -1 -> [c]");
+}
+
+#[test]
+fn follower_serves_every_kind_of_request() {
+    let cluster = start(&[ONE_LEADER]);
+    let (node, leader) = (&cluster.nodes[FORWARDER], &mut cluster.nodes[cluster.leader()].resp());
+    check_pipeline(&mut node.resp());
+    check_transactions(&mut node.resp(), leader);
+    check_scripts(&mut node.resp());
+    check_databases(&mut node.resp());
+    check_tracking(&mut node.resp(), leader);
+    check_http(node);
+    let client = &mut node.resp();
+    check(client, "SET waited 1 -> OK; WAIT 2 0 -> 2; KEYS wait* -> [waited]");
+    check(client, "CONFIG SET maxmemory 1gb -> OK; CONFIG GET maxmemory -> [maxmemory 1073741824]");
+    cluster.assert_converged();
+}
+
+fn check_pipeline(client: &mut Resp) {
+    let mut pair = Vec::new();
+    encode(&["INCR", "piped"], &mut pair);
+    encode(&["GET", "piped"], &mut pair);
+    client.send_raw(&pair.repeat(2_000)).unwrap();
+    for value in (1..=2_000).flat_map(|value| [value; 2]) {
+        assert_eq!(receive(client), value.to_string());
+    }
+}
+
+fn check_transactions(client: &mut Resp, leader: &mut Resp) {
+    let queue = "WATCH t -> OK; MULTI -> OK; GET t -> QUEUED; INCR t -> QUEUED";
+    check(client, queue);
+    check(client, "EXEC -> [nil 1]");
+    check(client, queue);
+    check(leader, "SET t 5 -> OK");
+    check(client, "EXEC -> nil; GET t -> 5");
+}
+
+fn check_scripts(client: &mut Resp) {
+    let sha = call(client, "SCRIPT LOAD return{redis.call('INCR',KEYS[1]),{ok='FINE'}}");
+    check(client, &format!("EVALSHA {sha} 1 lua -> [1 FINE]"));
+    check(client, "EVAL_RO return(redis.call('GET','lua')) 0 -> 1");
+    assert!(call(client, "EVAL return(redis.call('INFO')) 0").contains("redis_version"));
+}
+
+fn check_databases(client: &mut Resp) {
+    check(client, "SELECT 1 -> OK; RPUSH d a b -> 2; BLPOP d 0 -> [d a]; MOVE d 2 -> 1");
+    check(client, "SELECT 0 -> OK; EXISTS d -> 0; SELECT 2 -> OK; LLEN d -> 1");
+}
+
+fn check_tracking(client: &mut Resp, leader: &mut Resp) {
+    call(client, "HELLO 3");
+    check(client, "CLIENT TRACKING ON NOLOOP -> OK; GET c -> nil; SET c own -> OK; GET c -> own");
+    check(leader, "SET c other -> OK");
+    assert_eq!(receive(client), ">invalidate [c]");
+    check(client, "GET c -> other");
+}
+
+fn check_http(node: &Node) {
+    assert_eq!(http(node.http, "PUT", "/kv/h?db=3", br#"{"value":"v"}"#).unwrap().0, 200);
+    assert_eq!(http_get(node.http, "/kv/h?db=3").unwrap().0, 200);
+    assert_eq!(http_get(node.http, "/kv/h").unwrap().0, 404);
+    check(&mut node.resp(), "SELECT 3 -> OK; GET h -> v");
+    assert_eq!(http(node.http, "POST", "/cluster/upgrade", b"").unwrap().0, 200);
+}
+
+#[test]
+fn large_requests_and_replies_are_forwarded() {
+    let _alone = Permit::exclusive();
+    let cluster = start(&[ONE_LEADER]);
+    let (client, value) = (&mut cluster.nodes[FORWARDER].resp(), Random(1).bytes(8 << 20));
+    client.send(&[b"SET", b"big", &value[..]]).unwrap();
+    assert_eq!(receive(client), "OK");
+    // The reply is larger than any Raft message, and than the deduplication table.
+    check(client, "MULTI -> OK; INCR n -> QUEUED");
+    (0..8).for_each(|_| check(client, "GET big -> QUEUED"));
+    let expected = [vec![Value::Integer(1)], vec![Value::Bulk(value); 8]].concat();
+    assert!(client.call(&["EXEC"]) == Ok(Value::Array(expected)));
+}
+
+#[test]
+fn requests_fail_at_their_deadline_without_a_quorum() {
+    let mut cluster = start(&[ONE_LEADER]);
+    let [mut sent, mut unsent, mut reader] = [(); 3].map(|()| cluster.nodes[FORWARDER].resp());
+    check(&mut sent, "INCR sent -> 1");
+    cluster.nodes[..FORWARDER].iter().for_each(|node| node.signal(Signal::STOP));
+    send(&mut sent, "INCR sent");
+    wait_for("no leader", || cluster.nodes[FORWARDER].status()?["leader"].as_null());
+    send(&mut unsent, "INCR unsent");
+    send(&mut reader, "GET sent");
+    let code = |client| receive(client).split(' ').next().unwrap().to_owned();
+    let codes = [&mut sent, &mut unsent, &mut reader].map(code);
+    assert_eq!(codes, ["TIMEOUT", "CLUSTERDOWN", "CLUSTERDOWN"]);
+    cluster.nodes[1].kill();
+    cluster.nodes[0].signal(Signal::CONT);
+    cluster.leader();
+    check(&mut unsent, "INCR unsent -> 1");
+}
+
+#[test]
+fn running_script_delays_neither_script_kill_nor_shutdown() {
+    let mut cluster = start(&[ONE_LEADER, "--script-time-limit-ms=3600000"]);
+    let endless = ["EVAL", "redis.call('SET', 'k', 'v') while true do end", "0"];
+    let [client, other] = &mut [(); 2].map(|()| cluster.nodes[FORWARDER].resp());
+    let leader = cluster.leader();
+    let [direct, probe] = &mut [(); 2].map(|()| cluster.nodes[leader].resp());
+    check(probe, "CONFIG SET busy-reply-threshold 1 -> OK");
+    let mut start_script = |client: &mut Resp| {
+        client.send(&endless).unwrap();
+        wait_for("BUSY", || call(probe, "GET k").starts_with("BUSY").then_some(()));
+    };
+    start_script(client);
+    check(other, "SCRIPT KILL -> OK");
+    assert!(receive(client).contains("killed"));
+
+    start_script(direct);
+    assert!(cluster.nodes[leader].stop().success());
+    check(client, "GET k -> nil");
+}
