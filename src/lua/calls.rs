@@ -105,7 +105,7 @@ impl<'a, 'h> Calls<'a, 'h> {
         let reply = if command.is_session() {
             self.call_session(command, args)
         } else {
-            self.host.call(command, args)?
+            self.host.call(command.in_script(args), args)?
         };
         self.services.monitor.count_call(leaf.name, Some(&reply));
         Ok(reply)

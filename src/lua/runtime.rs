@@ -17,6 +17,7 @@ use super::syntax::Inputs;
 use super::vm::meter::{Deadline, Meter, Scope, killed};
 use super::vm::stack::{GLOBALS, Handle, REGISTRY, Stack};
 use super::vm::state::Vm;
+use crate::allocator;
 
 /// The registry key of the writable table behind `_G`.
 pub(super) const GLOBALS_CONTENTS: &str = "globals";
@@ -123,7 +124,11 @@ impl Runtime {
             state.vm.collect_garbage();
             state.meter.heap_bytes() > limit
         };
-        self.state.take_if(is_too_large).is_some()
+        let is_dropped = self.state.take_if(is_too_large).is_some();
+        if is_dropped {
+            allocator::purge();
+        }
+        is_dropped
     }
 
     /// Runs `body` as the running script, until its own time limit or an earlier `deadline`.
@@ -152,8 +157,13 @@ impl Runtime {
             meter.abort(killed(self.kind));
         }
         let verdict = meter.end();
-        if meter.heap_bytes() > heap_before + COLLECTED_GROWTH_BYTES {
+        let has_grown = meter.heap_bytes() > heap_before + COLLECTED_GROWTH_BYTES;
+        if has_grown {
             vm.collect_garbage();
+        }
+        // An aborted script may also have filled buffers outside the Lua heap.
+        if has_grown || verdict.is_err() {
+            allocator::purge();
         }
         verdict?;
         Ok(result?)

@@ -1,5 +1,7 @@
 //! Lua scripting, tested in process.
 
+#![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
+
 mod api;
 mod functions;
 mod leader;
