@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::changes::NOBODY;
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{Index, NodeId};
@@ -33,6 +34,7 @@ pub(super) struct Receiver {
     /// The sizes of the unfinished jobs, those of earlier links included.
     jobs: BTreeMap<JobId, usize>,
     free_bytes: usize,
+    reply_bytes_max: usize,
     /// The blocking jobs that are not cancelled.
     waiters: BTreeSet<JobId>,
 }
@@ -48,6 +50,7 @@ impl Receiver {
             jobs: BTreeMap::new(),
             // The follower's limits for reads and for writes, and one retry of each.
             free_bytes: 4 * limits.waiting_bytes(),
+            reply_bytes_max: 4 * limits.waiting_bytes(),
             waiters: BTreeSet::new(),
         }
     }
@@ -132,9 +135,12 @@ impl Receiver {
         &mut self,
         job: JobId,
         applied: Index,
-        outcome: Outcome,
+        mut outcome: Outcome,
         output: &mut VecDeque<Output>,
     ) {
+        if let Ok(replies) = &mut outcome {
+            limit_size(replies, self.reply_bytes_max);
+        }
         self.free_bytes += self.jobs.remove(&job).unwrap_or(0);
         self.waiters.remove(&job);
         self.respond(job, ToFollower::Response { tag: job.tag, applied, outcome }, output);
@@ -183,5 +189,23 @@ impl Receiver {
         output.extend(std::mem::take(&mut self.waiters).into_iter().map(Output::Unblock));
         self.progress = None;
         replica.set_eager(self.peer, false);
+    }
+}
+
+/// Replaces the large replies that exceed a budget. Replies share stored values, but sending copies
+/// them, so a short request could otherwise exhaust the leader's memory.
+fn limit_size(replies: &mut [Reply], bytes_max: usize) {
+    const SMALL_BYTES: usize = 256;
+    let mut total = 0;
+    for reply in replies {
+        let bytes = reply.bytes();
+        if bytes <= SMALL_BYTES || total + bytes <= bytes_max {
+            total += bytes;
+        } else {
+            *reply = Reply::error(format!(
+                "TIMEOUT The command ran, but its reply exceeds the limit of {bytes_max} bytes per \
+                 forwarded batch; read less at once"
+            ));
+        }
     }
 }

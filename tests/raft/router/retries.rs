@@ -1,7 +1,7 @@
 //! Retries, deadlines and the errors that clients see.
 
 use raftkv::replica::RequestId;
-use raftkv_storage::keyspace::FeatureLevel;
+use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::NodeId;
 use raftkv_test_support::replicas::bulk;
@@ -142,4 +142,15 @@ fn clients_are_redirected_while_the_leader_has_no_forwarding() {
     assert_eq!(cluster.replies[&request], Err(Error::NotLeader { leader }));
     cluster.fail_over();
     assert_eq!(cluster.run(follower, "INCR n"), integer(1));
+}
+
+#[test]
+fn forwarded_replies_are_bounded() {
+    let (mut cluster, [_, follower, _]) = Routed::new();
+    cluster.run(follower, "SETRANGE large 500000 x").unwrap();
+    let commands = format!("INCR n; {} INCR n", "GET large;".repeat(600));
+    let replies = cluster.run(follower, &commands).unwrap();
+    assert!(matches!(&replies[500], Reply::Bulk(value) if value.len() == 500_001));
+    assert!(matches!(&replies[600], Reply::Error(text) if text.starts_with(b"TIMEOUT")));
+    assert_eq!(replies[601], Reply::Integer(2));
 }
