@@ -155,6 +155,10 @@ impl Audience for Directory {
         self.is_listening.load(Ordering::Acquire)
     }
 
+    fn matching_steps(&self, channel: &[u8]) -> usize {
+        self.lock().patterns.steps(channel)
+    }
+
     fn receivers(&self, kind: ChannelKind, channel: &[u8]) -> usize {
         let state = self.lock();
         let by_name = state.count(Scope::Cluster, kind.into(), channel);

@@ -14,6 +14,8 @@ const PREFIX_BYTES_MAX: usize = 128;
 pub(super) struct PatternIndex {
     by_prefix: BTreeMap<Box<[u8]>, BTreeMap<Bytes, usize>>,
     len: usize,
+    /// The length of the longest pattern since the index was last empty.
+    longest: usize,
 }
 
 impl PatternIndex {
@@ -28,6 +30,7 @@ impl PatternIndex {
             group.insert(pattern.clone(), total);
         }
         self.len += group.len();
+        self.longest = if self.len == 0 { 0 } else { self.longest.max(pattern.len()) };
         if group.is_empty() {
             self.by_prefix.remove(prefix);
         }
@@ -52,6 +55,12 @@ impl PatternIndex {
             }
         }
         total
+    }
+
+    /// Returns an upper bound on the steps of [`PatternIndex::subscribers`].
+    pub(super) fn steps(&self, channel: &[u8]) -> usize {
+        let patterns: usize = self.candidates(channel).map(BTreeMap::len).sum();
+        (patterns * self.longest).saturating_mul(channel.len() + 1).min(glob::STEPS_MAX as usize)
     }
 
     /// Returns the groups whose prefix starts the channel, longest prefix first.

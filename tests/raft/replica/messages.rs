@@ -23,6 +23,10 @@ impl Audience for Subscribers {
     fn receivers(&self, _: ChannelKind, _: &[u8]) -> usize {
         self.0
     }
+
+    fn matching_steps(&self, channel: &[u8]) -> usize {
+        if channel == b"slow" { 1 << 30 } else { 0 }
+    }
 }
 
 /// Returns a cluster whose nodes disagree on the number of subscribers.
@@ -85,4 +89,17 @@ fn creation_misses_and_expiry_are_notified_on_every_node() {
     cluster.run(leader, "SELECT 4; SET k v PX 20").unwrap();
     let events = ["keymiss", "new", "expired"].map(|event| format!("__keyspace@4__:k {event}"));
     assert_delivered(&mut cluster, &events.each_ref().map(String::as_str));
+}
+
+#[test]
+fn publish_with_slow_pattern_matching_is_offloaded_and_stays_in_order() {
+    let (mut cluster, leader) = subscribed();
+    cluster.holds_work = true;
+    for command in ["PUBLISH c 1", "PUBLISH slow 2", "PUBLISH c 3"] {
+        cluster.submit(leader, command);
+    }
+    cluster.settle();
+    assert_eq!(cluster.work[&leader].len(), 1);
+    cluster.holds_work = false;
+    assert_delivered(&mut cluster, &["c 1", "slow 2", "c 3"]);
 }

@@ -141,6 +141,16 @@ fn blocked_client_is_served_after_the_whole_script() {
     assert_eq!(cluster.outcome(blocked), Some(&pair("q", "b")));
 }
 
+#[test]
+fn effects_on_a_large_temporary_key_are_offloaded() {
+    let (mut cluster, leader) = upgraded();
+    cluster.holds_work = true;
+    let (elements, scans) = ("a ".repeat(1000), "LREM t 0 b | ".repeat(500));
+    cluster.submit(leader, &format!("EVAL s 0 RPUSH t {elements} | {scans} DEL t"));
+    evaluate(&mut cluster, leader);
+    assert_eq!(cluster.work[&leader].len(), 1);
+}
+
 fn random_batch(generator: &mut Generator, random: &mut Random, databases: usize) -> Batch {
     let mut batch = Batch::new();
     for _ in 0..3 {

@@ -69,6 +69,10 @@ impl Database {
         &mut self.changes
     }
 
+    pub(crate) fn message_log(&self) -> &MessageLog {
+        &self.messages
+    }
+
     pub(crate) fn messages(&mut self) -> &mut MessageLog {
         &mut self.messages
     }

@@ -52,6 +52,11 @@ pub trait Audience: fmt::Debug + Send + Sync {
 
     /// Returns the reply to PUBLISH or SPUBLISH on a channel. It must not block.
     fn receivers(&self, kind: ChannelKind, channel: &[u8]) -> usize;
+
+    /// Returns an upper bound on the pattern matching steps of [`Audience::receivers`].
+    fn matching_steps(&self, _channel: &[u8]) -> usize {
+        0
+    }
 }
 
 /// The messages that have not been taken yet.
@@ -94,6 +99,13 @@ impl MessageLog {
     /// Drops the messages of commands that were rolled back.
     pub(crate) fn truncate(&mut self, len: usize) {
         self.messages.list.truncate(len);
+    }
+
+    /// Estimates the work of [`MessageLog::publish`], in elements.
+    pub(crate) fn publish_cost(&self, channel: &[u8]) -> usize {
+        const STEPS_PER_ELEMENT: usize = 64;
+        let steps = self.audience.as_ref().map_or(0, |audience| audience.matching_steps(channel));
+        steps / STEPS_PER_ELEMENT
     }
 
     /// Records a message, and returns the number of its receivers.

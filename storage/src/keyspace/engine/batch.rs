@@ -62,6 +62,7 @@ struct Markers {
     dedup_id: Option<DedupId>,
     is_blocking: bool,
     effects: Option<Bytes>,
+    cost: Option<u32>,
 }
 
 impl Batch {
@@ -216,10 +217,15 @@ impl Batch {
         self.markers.get_or_insert_default().effects = Some(replies);
     }
 
+    /// Sets [`Prelude::cost`].
+    pub(super) fn set_cost(&mut self, elements: usize) {
+        self.markers.get_or_insert_default().cost = Some(elements.try_into().unwrap_or(u32::MAX));
+    }
+
     fn prelude(&self) -> Prelude<'_> {
         let Some(markers) = &self.markers else { return Prelude::default() };
-        let Markers { dedup_id, is_blocking, ref effects } = **markers;
-        Prelude { dedup_id, is_blocking, effects: effects.as_deref() }
+        let Markers { dedup_id, is_blocking, ref effects, cost } = **markers;
+        Prelude { dedup_id, is_blocking, effects: effects.as_deref(), cost }
     }
 
     /// Returns whether a command needs the script interpreter. Only the effects of such a batch
@@ -310,7 +316,7 @@ impl Batch {
         let selection = (std::mem::take(&mut self.db), self.encoded_db);
         announce_blocked_calls(self, calls.len(), self.is_atomic);
         for BlockedCall { call, db, dedup_id } in calls {
-            let prelude = Prelude { dedup_id: *dedup_id, is_blocking: true, effects: None };
+            let prelude = Prelude { dedup_id: *dedup_id, is_blocking: true, ..Prelude::default() };
             prelude.encode(&mut self.entry);
             self.select(*db);
             self.push(call.spec, &call.args());

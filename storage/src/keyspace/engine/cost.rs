@@ -5,10 +5,12 @@
 use super::batch::Reads;
 use super::entry::Commands;
 use crate::keyspace::commands::table;
+use crate::keyspace::db::messages::MessageLog;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::{Handler, Spec};
+use crate::keyspace::spec::flags::Flags;
 use crate::keyspace::spec::work::{BYTES_PER_ELEMENT, WorkEstimate};
 use crate::keyspace::values::value::Value;
 
@@ -41,26 +43,32 @@ pub(super) fn of_reads(reader: &Reader<'_>, reads: &Reads, elements_max: usize) 
     if reads.is_heavy() {
         Cost::Heavy
     } else if reads.may_walk() || reads.commands().rest.len() > MANY_ARGUMENTS_BYTES {
-        of_commands(reader, reads.commands(), elements_max)
+        of_commands(reader, reads.commands(), None, elements_max)
     } else {
         Cost::Light(0)
     }
 }
 
-/// Estimates commands. Each argument also counts as one element.
+/// Estimates commands. Each argument also counts as one element. With `messages`, so does the
+/// work of counting the receivers of PUBLISH.
 pub(super) fn of_commands(
     reader: &Reader<'_>,
     mut commands: Commands<'_>,
+    messages: Option<&MessageLog>,
     elements_max: usize,
 ) -> Cost {
-    let (mut args, mut total) = (Args::default(), 0usize);
+    let measured = commands.prelude().ok().and_then(|prelude| prelude.cost);
+    let (mut args, mut total) = (Args::default(), measured.unwrap_or(0) as usize);
     let mut here = commands.clone();
     while let Ok(Some((spec, count))) = commands.skip() {
         total = total.saturating_add(count);
         if total > elements_max || spec.is_heavy() {
             return Cost::Heavy;
         }
-        if let Some(work) = spec.work {
+        if let Some(messages) = messages.filter(|_| spec.flags.contains(Flags::PUBSUB)) {
+            let _ = here.next(&mut args);
+            total = total.saturating_add(messages.publish_cost(args.at(0)));
+        } else if let Some(work) = spec.work.filter(|_| measured.is_none()) {
             let _ = here.next(&mut args);
             total = total.saturating_add(of_call(
                 &reader.select(here.db()),
@@ -80,7 +88,7 @@ pub(super) fn of_commands(
 
 /// Returns the most elements that a call visits. Its keys are looked up only if the arguments alone
 /// do not bound the work.
-fn of_call(
+pub(super) fn of_call(
     reader: &Reader<'_>,
     spec: &Spec,
     work: WorkEstimate,

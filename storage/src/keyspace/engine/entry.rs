@@ -14,6 +14,7 @@
 //! | 410 | database u8 | Selects the database of the following commands, which is 0 at first |
 //! | 411 | [`DedupId`], is_blocking u8 | Identifies the entry's request, or the next blocked call |
 //! | 412 | length varint, replies | The commands are a script's effects; see [`Prelude::effects`] |
+//! | 413 | elements u32 | The work of the effects, as the leader measured it |
 //!
 //! The decoder accepts any bytes, and allocates nothing for a length that the input does not
 //! contain.
@@ -32,6 +33,7 @@ pub(super) const VERSION_WITH_LIMIT: u8 = 2;
 const SELECT: u16 = 410;
 const DEDUP_ID: u16 = 411;
 const EFFECTS: u16 = 412;
+const COST: u16 = 413;
 
 /// Returns the marker that selects a database.
 pub(super) fn select_marker(db: DbIndex) -> [u8; 3] {
@@ -48,12 +50,16 @@ pub(super) struct Prelude<'a> {
     /// Present if the leader has already run the commands and checked the memory limit. It holds
     /// the request's encoded replies if the deduplication table is to keep them.
     pub(super) effects: Option<&'a [u8]>,
+    /// The elements that the commands visit, if that is many. It only decides which thread applies
+    /// the entry: an estimate would miss the keys that the entry itself creates.
+    pub(super) cost: Option<u32>,
 }
 
 impl Prelude<'_> {
     pub(super) fn size(self) -> usize {
         self.dedup_id.map_or(0, |_| 2 + DedupId::BYTES + 1)
             + self.effects.map_or(0, |replies| 2 + varint::len(replies.len()) + replies.len())
+            + self.cost.map_or(0, |_| 2 + 4)
     }
 
     pub(super) fn encode(self, output: &mut Vec<u8>) {
@@ -65,6 +71,10 @@ impl Prelude<'_> {
         if let Some(replies) = self.effects {
             output.extend(EFFECTS.to_le_bytes());
             varint::put_bytes(output, replies);
+        }
+        if let Some(cost) = self.cost {
+            output.extend(COST.to_le_bytes());
+            output.extend(cost.to_le_bytes());
         }
     }
 }
@@ -155,7 +165,7 @@ impl<'a> Commands<'a> {
     /// Takes the markers before the next command.
     pub(super) fn prelude(&mut self) -> Result<Prelude<'a>, DecodeError> {
         let mut prelude = Prelude::default();
-        while let Some(marker @ SELECT..=EFFECTS) = self.peek_id() {
+        while let Some(marker @ SELECT..=COST) = self.peek_id() {
             self.array::<2>()?;
             match marker {
                 SELECT => {
@@ -166,7 +176,8 @@ impl<'a> Commands<'a> {
                     let id = DedupId::decode(&mut self.rest).map_err(|_| DecodeError::Short)?;
                     (prelude.dedup_id, prelude.is_blocking) = (Some(id), self.array()? != [0]);
                 }
-                _ => prelude.effects = Some(self.arg()?),
+                EFFECTS => prelude.effects = Some(self.arg()?),
+                _ => prelude.cost = Some(u32::from_le_bytes(self.array()?)),
             }
         }
         Ok(prelude)
@@ -202,7 +213,7 @@ impl<'a> Commands<'a> {
 
     /// Takes the markers, the ID and the argument count of a command.
     fn head(&mut self) -> Result<Option<(&'static Spec, usize)>, DecodeError> {
-        if let Some(SELECT..=EFFECTS) = self.peek_id() {
+        if let Some(SELECT..=COST) = self.peek_id() {
             self.prelude()?;
         }
         if self.rest.is_empty() {

@@ -255,7 +255,7 @@ impl Keyspace {
     pub fn estimate_entry_cost(&self, payload: &[u8], elements_max: usize) -> Cost {
         // Apply rejects an undecodable entry at once.
         let Ok((_, commands)) = decode(payload) else { return Cost::Light(0) };
-        cost::of_commands(&self.reader(), commands, elements_max)
+        cost::of_commands(&self.reader(), commands, Some(self.database.message_log()), elements_max)
     }
 
     /// [`Keyspace::estimate_cost`], with `None` for [`Cost::Heavy`].

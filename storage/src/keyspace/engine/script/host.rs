@@ -11,8 +11,8 @@ use crate::keyspace::db::scripts::{ScriptChange, ScriptStore};
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::engine::batch::Batch;
 use crate::keyspace::engine::execute::{self, next_seed};
-use crate::keyspace::engine::key_miss;
 use crate::keyspace::engine::memory::{OUT_OF_MEMORY, Quota};
+use crate::keyspace::engine::{cost, key_miss};
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
@@ -21,6 +21,8 @@ use crate::keyspace::spec::memory::Growth;
 
 /// The longest key, as in the frontends.
 const KEY_BYTES_MAX: usize = 64 << 10;
+/// Effects that visit more elements state their cost in the entry.
+const CHEAP_ELEMENTS: usize = 1024;
 
 /// Ends a script with this error reply, and discards all its writes. Lua code must not catch it.
 #[derive(Clone, Debug, PartialEq)]
@@ -33,6 +35,8 @@ pub struct Host<'a> {
     pub(super) quota: Quota,
     pub(super) effects: Batch,
     effects_bytes_max: usize,
+    /// The elements that the effects visit.
+    cost: usize,
     /// The seed of commands that are not recorded.
     read_seed: u64,
 }
@@ -44,7 +48,7 @@ impl<'a> Host<'a> {
         effects.set_atomic();
         effects.begin_entry();
         let (quota, read_seed) = (Quota::of(&writer), !writer.seed);
-        Self { writer, quota, effects, effects_bytes_max, read_seed }
+        Self { writer, quota, effects, effects_bytes_max, cost: 0, read_seed }
     }
 
     /// Returns the cluster feature level.
@@ -162,6 +166,13 @@ impl<'a> Host<'a> {
     pub(super) fn record(&mut self, spec: &'static Spec, args: &Args<'_>) -> Reply {
         self.effects.select(self.writer.db);
         self.effects.push(spec, args.from(0));
+        if let Some(work) = spec.work {
+            let cost = cost::of_call(&self.writer.reader(), spec, work, args, CHEAP_ELEMENTS);
+            self.cost = self.cost.saturating_add(cost);
+            if self.cost > CHEAP_ELEMENTS && self.level() >= FeatureLevel::V3 {
+                self.effects.set_cost(self.cost);
+            }
+        }
         let reply = execute::call(&mut self.writer, spec, args);
         if spec.is_write() {
             self.writer.usage.replies += scratch::weight(&reply);
@@ -171,7 +182,7 @@ impl<'a> Host<'a> {
     }
 
     /// As in Redis, a script that has begun to write may pass `maxmemory`, here up to the capacity
-    /// of the nodes. Below level 3 its effects are an ordinary transaction, which apply must accept.
+    /// of the nodes. Below level 3 its effects are a transaction, which apply must accept.
     fn exceeds_memory(&self, growth: Growth) -> bool {
         let used = self.writer.used_memory();
         if self.level() >= FeatureLevel::V3 {
