@@ -181,7 +181,7 @@ impl Scripts {
     }
 
     fn intercept(&self, batch: &Batch) -> Option<Reply> {
-        let control = self.control.as_ref().filter(|_| self.is_running() && batch.len() == 1)?;
+        let control = self.control.as_ref().filter(|_| batch.len() == 1)?;
         let mut args = Args::default();
         let spec = batch.written().next(&mut args).ok()??;
         control.intercept(spec, args.from(0))

@@ -49,8 +49,8 @@ async fn redirecting_follower_forwards_publishes_and_script_management_apart() {
     assert_eq!(replies, ":0 :0 :0 -MOVED 0 127.0.0.1:7002 :0");
     client.ask("SCRIPT LOAD s|FUNCTION LIST|MULTI|PUBLISH c m|SET k v|EXEC").await;
     assert_eq!(kv.forwardable_batches(), [2, 1, 1]);
-    assert!(client.ask("EVAL_RO s 0|READONLY|EVAL_RO s 0").await.starts_with("-MOVED"));
-    assert_eq!(kv.forwardable_batches(), [2, 1, 1, 1]);
+    assert!(client.ask("EVAL_RO s 0|READONLY|EVAL_RO s 0|EVAL s 0").await.starts_with("-MOVED"));
+    assert_eq!(kv.forwardable_batches(), [2, 1, 1, 2]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -262,11 +262,11 @@ impl<'a> Dispatcher<'a> {
     }
 
     /// Returns whether a follower forwards a data command in redirect mode. A client that reads
-    /// from replicas sends its read-only scripts there, but only the leader runs scripts.
+    /// from replicas sends its scripts there, but only the leader runs scripts.
     fn is_forwardable(&self, spec: &Spec) -> bool {
         classify::is_forwardable(spec)
             || spec.is_scripting()
-                && spec.flags.contains(Flags::READONLY)
+                && (self.session.is_readonly || spec.flags.contains(Flags::READONLY))
                 && self.session.allows_follower_reads(!self.context.shared.kv.has_sentinel())
     }
 
