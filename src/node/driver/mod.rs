@@ -110,7 +110,7 @@ enum Event {
     Forwarded((NodeId, forward::Event)),
     Taken(Taken),
     Report(ReportEvent),
-    Applied(Result<replica::Done, JoinError>),
+    Applied(Result<Box<replica::Done>, JoinError>),
     ScriptsDone(replica::ScriptsDone),
     Wake,
 }
@@ -167,7 +167,7 @@ impl Driver {
                 _ = &mut stop => Event::Stop,
                 // Rare events come first, or the busy channels could starve them.
                 Some(taken) = sources.taken.recv() => Event::Taken(taken),
-                Some(applied) = self.workers.next_applied() => Event::Applied(applied),
+                Some(applied) = self.workers.next_applied() => Event::Applied(applied.map(Box::new)),
                 _ = ticks.tick() => Event::Tick,
                 Some(report) = sources.reports.recv() => Event::Report(report),
                 Some(done) = self.scripts.next_done() => Event::ScriptsDone(done),
@@ -211,7 +211,7 @@ impl Driver {
             Event::Done(done) => self.handle_done(done)?,
             Event::Taken(taken) => self.handle_taken(taken),
             Event::Report(report) => self.handle_report(report),
-            Event::Applied(Ok(done)) => self.replica.finish(done),
+            Event::Applied(Ok(done)) => self.replica.finish(*done),
             // A panic while applying is as fatal on a worker as it is here.
             Event::Applied(Err(error)) => std::panic::resume_unwind(error.into_panic()),
             Event::ScriptsDone(done) => self.replica.finish_scripts(done),
