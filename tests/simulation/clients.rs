@@ -224,6 +224,11 @@ fn key_of(epoch: u64, key: u64) -> u32 {
     u32::try_from(epoch * EPOCH_KEYS + key).expect("few keys")
 }
 
+/// Returns the time before which no client uses a key.
+pub(crate) fn key_created_at(key: u32) -> u64 {
+    u64::from(key % COUNTERS) / EPOCH_KEYS * EPOCH
+}
+
 impl World {
     /// A client sends its next request.
     pub(crate) fn client_thinks(&mut self, at: usize) {

@@ -5,7 +5,9 @@ use std::fmt;
 
 use raftkv_storage::keyspace::command::{Batch, Spec, lookup};
 use raftkv_storage::keyspace::waits::Call;
-use raftkv_storage::keyspace::watch;
+use raftkv_storage::keyspace::{DbIndex, watch};
+
+use crate::applications::Encoder;
 
 /// A command: its name, and its arguments.
 pub(crate) type Command = Vec<Vec<u8>>;
@@ -45,8 +47,8 @@ impl Commands {
         }
     }
 
-    /// Returns what the frontend makes of it.
-    pub(crate) fn batch(&self) -> Batch {
+    /// Returns the batch that the frontend would build. SELECT adds no reply.
+    pub(crate) fn batch(&self, encoder: &mut Encoder) -> Batch {
         let (seen, commands) = match self {
             Self::Watch(keys) => return watch::see(&slices(keys)),
             Self::Pipeline(commands) => (None, commands),
@@ -61,8 +63,11 @@ impl Commands {
         }
         for command in commands {
             let args = args_of(command);
-            let spec = spec_of(command).expect("a command of the keyspace");
-            batch.push(spec.in_effect(&args), &args);
+            if command[0] == b"SELECT" {
+                batch.select(DbIndex::parse(args[0]).unwrap());
+            } else {
+                encoder.push(&mut batch, spec_of(command).expect("a keyspace command"), &args);
+            }
         }
         batch
     }

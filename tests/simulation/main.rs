@@ -14,6 +14,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
+mod applications;
 mod check;
 mod clients;
 mod commands;

@@ -34,9 +34,11 @@ pub(crate) fn settings(plan: &Plan, at: usize) -> Settings {
     settings
 }
 
-/// Workers on queues and transactions have no model of a refused write.
+/// Scripts and most workers have no model of a refused write.
 fn limits_memory(plan: &Plan) -> bool {
-    plan.faults.contains(&Fault::FullMemory) && plan.workers.iter().all(|work| *work == Work::Types)
+    plan.faults.contains(&Fault::FullMemory)
+        && plan.applications.is_none_or(|drawn| drawn.scripts_per_mille == 0)
+        && plan.workers.iter().all(|work| *work == Work::Types)
 }
 
 impl World {

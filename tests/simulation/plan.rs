@@ -8,6 +8,7 @@ use std::ops::Range;
 use raftkv::raft::Options;
 use raftkv_test_support::random::Random;
 
+use crate::applications::Applications;
 use crate::leases::Leases;
 use crate::workers::Work;
 
@@ -189,6 +190,7 @@ pub(crate) struct Plan {
     pub(crate) options: Options,
     /// Which servers read on leases.
     pub(crate) leases: Leases,
+    pub(crate) applications: Option<Applications>,
     pub(crate) clients: usize,
     /// Who works beside them, without writing into the history.
     pub(crate) workers: Vec<Work>,
@@ -283,12 +285,13 @@ impl Plan {
         ]);
         let mut away = Random::for_part(seed, "away");
         let work = away.pick(&[100, MS, 10 * MS]);
-        Self {
+        let plan = Self {
             seed,
             nodes,
             tick: tick * MS,
             options,
             leases: Leases::draw(seed),
+            applications: Applications::draw(seed),
             clients: random.pick(&[1, 2, 4, 6]),
             workers: Work::draw(seed),
             keys: random.pick(&[1, 3, 8]),
@@ -316,6 +319,26 @@ impl Plan {
             work: work / 2..work * 2,
             timeout: random.pick(&[300 * MS, SECOND, 8 * SECOND]),
             quiet: random.pick(&[20 * MS, 200 * MS, 2 * SECOND]),
+        };
+        if plan.applications.is_some() { plan.with_failovers() } else { plan }
+    }
+
+    /// Adds faults that interrupt requests while their node survives, so that retries are common.
+    fn with_failovers(mut self) -> Self {
+        let mut random = Random::for_part(self.seed, "failovers");
+        let added = [Fault::Drop, Fault::IsolateLeader, Fault::BreakStream, Fault::HandOver];
+        self.faults.extend(added.into_iter().filter(|_| random.one_in(2)));
+        self.faults.sort();
+        self.faults.dedup();
+        if random.one_in(2) {
+            // A client that gives up excuses a lost element, so these wait for the router.
+            self.timeout = 15 * SECOND;
         }
+        if self.applications.is_some_and(|drawn| drawn.forwards && drawn.scripts_per_mille > 0) {
+            // The replies of forwarded scripts are logged, and must fit into a segment.
+            self.segment_bytes = 256 << 10;
+            self.workers.retain(|work| *work != Work::Types);
+        }
+        Self { nodes: self.nodes.max(3), ..self }
     }
 }

@@ -1,24 +1,31 @@
 //! Simulated server process: an event loop around a `Replica`, with the same order of steps as the
 //! real node.
 
+mod forwarding;
 mod reports;
+mod scripts;
 mod serving;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use raftkv::persist::{Job, Progress, Queue, Writer};
 use raftkv::raft::{Envelope, Message, Role};
 use raftkv::replica::{Outcome, Replica, RequestId, Turn};
 use raftkv_frontends::Error;
 use raftkv_storage::fs::Place;
+use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::snapshot::Received;
 use raftkv_storage::types::{ClusterId, Index, NodeId, SnapshotMeta, Term};
 use raftkv_test_support::disk::Survival;
 
 use crate::check::states::States;
 use crate::plan::{MS, SECOND};
+use crate::workers::pubsub::{Everything, Subscriber};
 use crate::world::{Event, ServerEvent, World};
-use serving::{Blocked, Waiting};
+use forwarding::Forwarding;
+pub(crate) use scripts::FinishedJob;
+use serving::{Blocked, Caller, Waiting};
 
 /// A full disk is tried again after this.
 const NO_SPACE_RETRY: u64 = 200 * MS;
@@ -29,6 +36,8 @@ const HUNG: u64 = 3 * SECOND;
 pub(crate) struct Process {
     pub(crate) replica: Replica,
     reports: reports::Reports,
+    forwarding: Option<Forwarding>,
+    subscriber: Option<Subscriber>,
     writer: Writer,
     queue: Queue,
     /// Jobs that came while the disk was busy.
@@ -65,6 +74,8 @@ impl Process {
         Self {
             replica,
             reports: reports::Reports::default(),
+            forwarding: None,
+            subscriber: None,
             writer,
             queue: Queue::default(),
             jobs: Vec::new(),
@@ -94,6 +105,18 @@ impl Process {
 impl World {
     /// A process begins.
     pub(crate) fn begin(&mut self, at: usize) {
+        if let Some(applications) = self.plan.applications
+            && let Some(process) = &mut self.servers[at].process
+        {
+            let (session, is_listening) = (self.random.next(), self.random.one_in(2));
+            process.forwarding = applications
+                .forwards
+                .then(|| Forwarding::new(session, &process.replica, is_listening));
+            if is_listening {
+                process.replica.set_audience(Arc::new(Everything));
+                process.subscriber = Some(Subscriber::new(&process.replica.view()));
+            }
+        }
         let delay = self.random.below_u64(self.plan.tick);
         self.notify(at, delay, ServerEvent::Tick);
         self.notify(at, self.plan.quiet, ServerEvent::Mark(0));
@@ -139,6 +162,15 @@ impl World {
         if !process.is_gathering || event.needs_time() {
             process.replica.set_clocks(wall_ms, server.clock.monotonic_us(self.now));
         }
+        match self.route_event(at, event) {
+            Some(event) => self.dispatch_event(at, event),
+            None => self.turn_soon(at),
+        }
+    }
+
+    fn dispatch_event(&mut self, at: usize, event: ServerEvent) {
+        let server = &mut self.servers[at];
+        let Some(process) = &mut server.process else { return };
         match event {
             ServerEvent::Tick => self.tick(at),
             ServerEvent::Message(envelope) => {
@@ -193,13 +225,16 @@ impl World {
             ServerEvent::Work(work) => process.replica.finish(work.run()),
             ServerEvent::Request { client, id, request } => self.request(at, client, id, &request),
             ServerEvent::StopWaiting(request) => process.replica.stop_waiting(request),
-            ServerEvent::Leave { client, id } => process.leave(client, id),
+            ServerEvent::Leave { client, id } => process.unblock(Caller::Client(client, id)),
+            ServerEvent::Scripts(job) => self.finish_scripts(at, *job),
+            ServerEvent::ToLeader(..) | ServerEvent::ToFollower(..) | ServerEvent::Wake => {}
         }
         self.turn_soon(at);
     }
 
     /// Sees to it that a turn is taken, once what else arrives meanwhile has arrived.
     fn turn_soon(&mut self, at: usize) {
+        self.drain_router(at);
         if self.plan.gather == 0 {
             return self.turn(at);
         }
@@ -216,6 +251,8 @@ impl World {
             self.reply(at, client, id, Some(Err(Error::NoLeader)));
         } else if let ServerEvent::Poll { from, sent_us } = event {
             self.transmit(at, from, ServerEvent::Report { from: at, sent_us, report: None });
+        } else if let ServerEvent::ToLeader(from, _) = event {
+            self.transmit(at, from, ServerEvent::Unreachable(at));
         }
     }
 
@@ -294,6 +331,28 @@ impl World {
         self.look_at_waiting(at, &begun);
         self.note_cluster(at);
         self.write_soon(at);
+        if self.plan.applications.is_some() {
+            self.end_application_turn(at);
+        }
+    }
+
+    /// Delivers pub/sub messages, and drives the script thread and the router.
+    fn end_application_turn(&mut self, at: usize) {
+        let Some(Process { replica, subscriber, .. }) = &mut self.servers[at].process else {
+            return;
+        };
+        if replica.keyspace().cluster().level >= FeatureLevel::V3 {
+            self.encoder.upgraded_at.get_or_insert(self.now);
+        }
+        let messages = replica.take_messages();
+        if let Some(subscriber) = subscriber
+            && (messages.has_gap || !messages.list.is_empty())
+        {
+            self.coverage.messages += messages.list.len() as u64;
+            subscriber.receive(messages, &replica.view());
+        }
+        self.start_scripts(at);
+        self.advance_router(at);
     }
 
     /// Shows the checkers where a server stands.
@@ -323,6 +382,7 @@ impl World {
         }
         self.checks.logs.leads(name, leads);
         self.checks.progress.is_at(name, term, commit, applied);
+        self.compare_with_tip(at);
         if known != commit {
             self.trace.note(self.now, &[5, at as u64, commit], || {
                 format!("{name} {role:?} {term} commits {commit}")

@@ -7,6 +7,7 @@ use raftkv_storage::keyspace::waits::Call;
 use raftkv_storage::keyspace::{self, http};
 use raftkv_test_support::linearizability::{Condition, Op, Reply, Seen};
 
+use crate::applications::Encoder;
 use crate::commands::Commands;
 use crate::plan::MS;
 
@@ -25,10 +26,10 @@ impl Request {
     }
 
     /// Returns what is to be carried out at once.
-    pub(crate) fn batch(&self) -> Batch {
+    pub(crate) fn batch(&self, encoder: &mut Encoder) -> Batch {
         match self {
-            Self::Operations(operations) => operations.batch(),
-            Self::Commands(commands) => commands.batch(),
+            Self::Operations(operations) => operations.batch(encoder),
+            Self::Commands(commands) => commands.batch(encoder),
         }
     }
 
@@ -83,22 +84,23 @@ fn show(value: &[u8]) -> String {
     format!("{} ({} bytes)", &text[..text.len().min(24)], value.len())
 }
 
-fn name(key: u32) -> Vec<u8> {
-    format!("key{key}").into_bytes()
-}
-
 impl Operations {
     pub(crate) fn only_reads(&self) -> bool {
         self.ops.iter().all(|(_, op)| matches!(op, Op::Get))
     }
 
-    pub(crate) fn batch(&self) -> Batch {
+    pub(crate) fn batch(&self, encoder: &mut Encoder) -> Batch {
         let mut batch = Batch::new();
         if self.http {
             let [(key, op)] = &self.ops[..] else { panic!("one operation by HTTP") };
-            batch = http_batch(&name(*key), op);
+            let (db, name) = encoder.locate(*key);
+            batch = http_batch(&name, op).in_database(db);
         } else {
-            self.ops.iter().for_each(|(key, op)| push(&mut batch, &name(*key), op));
+            for (key, op) in &self.ops {
+                let (db, name) = encoder.locate(*key);
+                batch.select(db);
+                push(&mut batch, &name, op, encoder);
+            }
         }
         if self.anywhere {
             batch.set_for_any();
@@ -124,9 +126,9 @@ impl Operations {
     }
 }
 
-fn push(batch: &mut Batch, key: &[u8], op: &Op) {
+fn push(batch: &mut Batch, key: &[u8], op: &Op, encoder: &mut Encoder) {
     let mut command = |name: &str, args: &[&[u8]]| {
-        batch.push(lookup(name.as_bytes()).expect("a command"), args);
+        encoder.push(batch, lookup(name.as_bytes()).expect("a command"), args);
     };
     match op {
         Op::Get => command("get", &[key]),

@@ -7,6 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use crate::applications::Coverage;
 use crate::leases::Tally;
 use crate::plan::{Fault, Plan};
 use crate::workers::{self, Work};
@@ -15,8 +16,8 @@ use crate::world::{Summary, World};
 
 /// Seeds that a plain `cargo test` plays. Without optimisation each takes ten times as long.
 const SEEDS: u64 = 300;
-/// One seed in so many is played twice, to compare.
-const TWICE: u64 = 100;
+/// Multiples of this are run twice, to check determinism. Every other one is an application run.
+const TWICE: u64 = 50;
 /// How long a failure is made smaller, at most.
 const SHRINKING: Duration = Duration::from_secs(60);
 const PROGRESS: Duration = Duration::from_secs(10);
@@ -32,6 +33,7 @@ usage: cargo test --test simulation -- [OPTIONS]
   --seeds N             run N seeds (default 300)
   --first N             start at seed N (default 1)
   --minutes N           run seeds for N minutes
+  --applications        skip the seeds without forwarding, scripts, databases and pub/sub
   --no-shrink           report a failure without minimising it
   --seed N              run one seed and print its trace
   --quiet               with --seed, omit the trace
@@ -54,6 +56,7 @@ struct Arguments {
     without: Vec<Fault>,
     clients: Option<usize>,
     workers: Option<Vec<Work>>,
+    only_applications: bool,
     quiet: bool,
     /// Whether to run the corruption sweep.
     corruption: bool,
@@ -72,6 +75,7 @@ fn arguments() -> Result<Option<Arguments>, String> {
         without: Vec::new(),
         clients: None,
         workers: None,
+        only_applications: false,
         quiet: false,
         corruption: false,
         case: None,
@@ -108,6 +112,7 @@ fn arguments() -> Result<Option<Arguments>, String> {
             }
             "--rot" => arguments.corruption = true,
             "--case" => arguments.case = Some(usize::try_from(number()?).unwrap_or(usize::MAX)),
+            "--applications" => arguments.only_applications = true,
             "--quiet" => arguments.quiet = true,
             "--no-shrink" => arguments.no_shrink = true,
             "--list-faults" => {
@@ -249,6 +254,7 @@ struct Total {
     undecided: usize,
     leases: Tally,
     work: workers::Tally,
+    coverage: Coverage,
     faults: BTreeMap<Fault, u64>,
 }
 
@@ -261,6 +267,7 @@ impl Total {
         self.undecided += summary.undecided;
         self.leases.sum(summary.leases);
         self.work.add(summary.work);
+        self.coverage.add(summary.coverage);
         for (fault, count) in &summary.faults {
             *self.faults.entry(*fault).or_default() += count;
         }
@@ -271,7 +278,7 @@ impl Total {
         format!(
             "{} seeds, {hours:.2} cluster-hours ({:.1} in a minute of one core), \
              {} operations ({} done), {} faults of {} kinds, {} played twice, {} undecided, \
-             {}, {}",
+             {}, {}, {}",
             self.runs,
             hours / elapsed.as_secs_f64() * 60.0,
             self.operations,
@@ -282,6 +289,7 @@ impl Total {
             self.undecided,
             self.leases,
             self.work,
+            self.coverage,
         )
     }
 }
@@ -294,6 +302,10 @@ fn play_many(arguments: &Arguments) -> ExitCode {
     let mut seed = arguments.first;
     while total.runs < arguments.seeds && end.is_none_or(|end| started.elapsed() < end) {
         let plan = plan_of(seed, arguments);
+        if arguments.only_applications && plan.applications.is_none() {
+            seed += 1;
+            continue;
+        }
         let summary = match play(&plan, false) {
             Ok(summary) => summary,
             Err(failure) => return report(plan, failure, arguments),
@@ -336,8 +348,9 @@ fn play_many(arguments: &Arguments) -> ExitCode {
         println!("FAILED: lease coverage is incomplete: {}", total.leases);
         return ExitCode::FAILURE;
     }
-    if total.runs >= ALL_KINDS_AFTER && !total.work.is_complete() {
-        println!("FAILED: workload coverage is incomplete: {}", total.work);
+    if total.runs >= ALL_KINDS_AFTER && !(total.work.is_complete() && total.coverage.is_complete())
+    {
+        println!("FAILED: workload coverage is incomplete: {}, {}", total.work, total.coverage);
         return ExitCode::FAILURE;
     }
     if is_doubtful { ExitCode::FAILURE } else { ExitCode::SUCCESS }

@@ -8,19 +8,21 @@ use std::sync::Arc;
 
 use raftkv::raft::{Envelope, Message};
 use raftkv::replica::{Report, RequestId, Work};
+use raftkv::router::{Frame, ToFollower, ToLeader};
 use raftkv_frontends::Error;
 use raftkv_storage::keyspace::{self, View};
 use raftkv_storage::types::{NodeId, SnapshotMeta, Term};
 use raftkv_test_support::linearizability::{Clock, History};
 use raftkv_test_support::random::Random;
 
+use crate::applications::{Coverage, Encoder};
 use crate::check::Checks;
 use crate::clients::{Client, TTL_MAX};
 use crate::faults::Effect;
 use crate::leases::Tally;
 use crate::network::Network;
 use crate::plan::{Fault, MS, Plan, SECOND};
-use crate::process::Process;
+use crate::process::{FinishedJob, Process};
 use crate::queue::Queue;
 use crate::requests::Request;
 use crate::server::Server;
@@ -98,6 +100,13 @@ pub(crate) enum ServerEvent {
     },
     /// An entry that takes long has taken its time.
     Work(Box<Work>),
+    /// The script thread has finished a job.
+    Scripts(Box<FinishedJob>),
+    /// Forwarding frames, with their sender.
+    ToLeader(usize, Box<Frame<ToLeader>>),
+    ToFollower(usize, Box<Frame<ToFollower>>),
+    /// The router has output.
+    Wake,
     /// A client's time to wait for something to come is over.
     StopWaiting(RequestId),
     /// A client has closed its connection.
@@ -114,6 +123,7 @@ impl ServerEvent {
             Self::Message(envelope) => matches!(envelope.message, Message::AppendEntries { .. }),
             Self::Request { request, .. } => !request.only_reads(),
             Self::Snapshot { .. } | Self::Poll { .. } | Self::Report { .. } => true,
+            Self::ToLeader(..) | Self::Scripts(_) | Self::Wake => true,
             _ => false,
         }
     }
@@ -141,6 +151,8 @@ pub(crate) struct World {
     pub(crate) work_random: Random,
     /// What has become of reads on leases.
     pub(crate) leases: Tally,
+    pub(crate) encoder: Encoder,
+    pub(crate) coverage: Coverage,
 }
 
 /// What a run was like.
@@ -154,6 +166,7 @@ pub(crate) struct Summary {
     pub(crate) undecided: usize,
     pub(crate) leases: Tally,
     pub(crate) work: workers::Tally,
+    pub(crate) coverage: Coverage,
 }
 
 impl World {
@@ -183,6 +196,8 @@ impl World {
             fault_random: Random::for_part(plan.seed, "faults"),
             work_random: Random::for_part(plan.seed, "work"),
             leases: Tally::default(),
+            encoder: Encoder::new(plan.seed, plan.applications),
+            coverage: Coverage::default(),
             plan: Rc::new(plan),
         }
     }
@@ -387,6 +402,7 @@ impl World {
             undecided,
             leases: self.leases,
             work,
+            coverage: self.coverage,
         }
     }
 

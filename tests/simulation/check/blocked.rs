@@ -24,14 +24,14 @@ pub(crate) struct Liveness {
 impl Liveness {
     /// The leader has taken a turn, and has not served this client. What is there tells what has
     /// not changed since the last look.
-    pub(crate) fn sees(&mut self, client: usize, there: Vec<Reply>, applied: Index, last: Index) {
+    pub(crate) fn sees(&mut self, there: Vec<Reply>, applied: Index, last: Index) {
         if there.is_empty() || there != self.there {
             *self = Self { there, rounds: 0, last };
         } else if applied >= self.last {
             (self.rounds, self.last) = (self.rounds + 1, last);
         }
         if self.rounds > ROUNDS_MAX {
-            violation!("waiting", "client {client} waits at {applied} beside {:?}", self.there);
+            violation!("waiting", "a client waits at {applied} beside {:?}", self.there);
         }
     }
 }

@@ -21,6 +21,10 @@ macro_rules! violation {
 }
 pub(crate) use violation;
 
+use std::collections::BTreeMap;
+
+use raftkv_storage::types::EntryId;
+
 use counters::Counters;
 use elections::Elections;
 use logs::Logs;
@@ -43,4 +47,6 @@ pub(crate) struct Checks {
     pub(crate) counters: Counters,
     pub(crate) queues: Queues,
     pub(crate) transactions: Transactions,
+    /// The keyspace digests that scripts saw after their entries, until they are compared.
+    pub(crate) tips: BTreeMap<EntryId, u128>,
 }

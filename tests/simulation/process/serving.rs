@@ -2,7 +2,10 @@
 
 use raftkv::raft::Role;
 use raftkv::replica::{Outcome, RequestId};
+use raftkv::router::JobId;
 use raftkv_frontends::{Error, Unavailable};
+use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::types::Index;
 
 use super::Process;
@@ -18,14 +21,23 @@ const REQUEST_DEADLINE: u64 = 5 * SECOND;
 /// Who would wait for ever gives up after this, and is heard to leave.
 const WAIT_MAX: u64 = 3 * SECOND;
 
+/// The receiver of an outcome.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Caller {
+    /// A client, and its number for the request.
+    Client(usize, u64),
+    Job(JobId),
+}
+
 /// A request that has no answer yet.
 pub(super) struct Waiting {
-    client: usize,
-    id: u64,
+    caller: Caller,
     late: Error,
     since: u64,
     /// The cluster's highest commit index when the request arrived.
     committed: Index,
+    /// Whether it may be refused for its feature level, which reads and writes nothing.
+    is_gated: bool,
 }
 
 /// A request that may wait for something to come.
@@ -47,7 +59,11 @@ impl Process {
     pub(crate) fn who_waits(&self) -> Vec<(usize, u64)> {
         let blocked = self.blocked.values().map(|blocked| &blocked.waiting);
         let all = self.waiting.values().chain(blocked);
-        all.map(|waiting| (waiting.client, waiting.id)).collect()
+        let direct = all.filter_map(|waiting| match waiting.caller {
+            Caller::Client(client, id) => Some((client, id)),
+            Caller::Job(_) => None,
+        });
+        direct.chain(self.forwarding.iter().flat_map(|forwarding| forwarding.callers())).collect()
     }
 
     /// Returns whether somebody waits for something to come.
@@ -55,12 +71,9 @@ impl Process {
         !self.blocked.is_empty()
     }
 
-    /// A client has closed its connection.
-    pub(super) fn leave(&mut self, client: usize, id: u64) {
-        let theirs = self
-            .blocked
-            .iter()
-            .find(|(_, blocked)| (blocked.waiting.client, blocked.waiting.id) == (client, id));
+    /// Cancels the blocking command of a caller.
+    pub(super) fn unblock(&mut self, caller: Caller) {
+        let theirs = self.blocked.iter().find(|(_, blocked)| blocked.waiting.caller == caller);
         if let Some((request, _)) = theirs {
             self.replica.stop_waiting(*request);
         }
@@ -71,36 +84,58 @@ impl World {
     pub(super) fn request(&mut self, at: usize, client: usize, id: u64, request: &Request) {
         let life = self.servers[at].life;
         let Some(process) = &mut self.servers[at].process else { return };
-        let (batch, call) = (request.batch(), request.call());
+        let (call, timeout_ms) = request.call().map(|(call, ms)| (call.into(), ms)).unzip();
+        let batch = call.as_ref().map_or_else(|| request.batch(&mut self.encoder), Batch::attempt);
         let key = process.next_request();
         self.checks.replies.takes((at, life, key.0), u32::try_from(client).expect("few clients"));
-        let late = if batch.has_writes() { Error::Unknown } else { Error::NoLeader };
-        let committed = self.checks.logs.committed();
-        let waiting = Waiting { client, id, late, since: self.now, committed };
-        let leads = process.replica.raft().role() == Role::Leader;
-        if batch.has_writes() && process.is_full && leads {
-            let refused = Err(Error::Unavailable(Unavailable::NoSpace));
-            return self.answered(at, key, &waiting, refused);
-        }
-        let Some((call, timeout_ms)) = call else {
-            process.waiting.insert(key, waiting);
-            process.replica.submit(key, batch);
+        if process.forwarding.is_some() {
+            self.route(at, key, (client, id), batch, call);
+        } else if !self.submit(at, key, Caller::Client(client, id), batch, call) {
             return;
-        };
-        let keys = queues::keys_of(&call);
-        process.blocked.insert(key, Blocked { waiting, keys, liveness: None });
-        process.replica.wait(key, call, 0);
+        }
         let timeout = match timeout_ms {
-            0 => WAIT_MAX,
-            timeout_ms => timeout_ms.saturating_mul(MS).min(WAIT_MAX),
+            None => return,
+            Some(0) => WAIT_MAX,
+            Some(timeout_ms) => timeout_ms.saturating_mul(MS).min(WAIT_MAX),
         };
         self.notify(at, timeout, ServerEvent::StopWaiting(key));
     }
 
-    /// Answers those who have waited for too long.
+    /// Submits the call, or else the batch, to the replica. Returns false if the disk is full.
+    pub(super) fn submit(
+        &mut self,
+        at: usize,
+        key: RequestId,
+        caller: Caller,
+        batch: Batch,
+        call: Option<BlockedCall>,
+    ) -> bool {
+        let process = self.servers[at].process.as_mut().unwrap();
+        let late = if batch.has_writes() { Error::Unknown } else { Error::NoLeader };
+        let committed = self.checks.logs.committed();
+        let is_gated = batch.required_level() > process.replica.keyspace().cluster().level;
+        let waiting = Waiting { caller, late, since: self.now, committed, is_gated };
+        let leads = process.replica.raft().role() == Role::Leader;
+        if batch.has_writes() && process.is_full && leads {
+            self.answered(at, key, &waiting, Err(Error::Unavailable(Unavailable::NoSpace)));
+            return false;
+        }
+        if let Some(call) = call {
+            let keys = queues::keys_of(&call.call);
+            process.blocked.insert(key, Blocked { waiting, keys, liveness: None });
+            process.replica.block(key, call, 0);
+        } else {
+            process.waiting.insert(key, waiting);
+            process.replica.submit(key, batch);
+        }
+        true
+    }
+
+    /// Fails the requests that have timed out. A router has its own deadlines.
     pub(super) fn answer_late(&mut self, at: usize) {
         let now = self.now;
         while let Some(process) = &mut self.servers[at].process
+            && process.forwarding.is_none()
             && let Some(oldest) = process.waiting.first_entry()
             && now - oldest.get().since > REQUEST_DEADLINE
         {
@@ -119,9 +154,7 @@ impl World {
     }
 
     fn answered(&mut self, at: usize, request: RequestId, waiting: &Waiting, outcome: Outcome) {
-        let client = self.checks.replies.answers((at, self.servers[at].life, request.0));
-        assert!(client as usize == waiting.client, "replies: to the wrong client");
-        if outcome.is_ok() {
+        if outcome.is_ok() && !waiting.is_gated {
             let process = self.servers[at].process.as_ref();
             let applied = process.map_or(0, |process| process.replica.applied());
             if waiting.late == Error::Unknown {
@@ -130,7 +163,26 @@ impl World {
                 check_read_index(self.names[at], waiting.committed, applied);
             }
         }
-        self.reply(at, waiting.client, waiting.id, Some(outcome));
+        match waiting.caller {
+            Caller::Client(client, id) => self.answer_client(at, request, (client, id), outcome),
+            Caller::Job(job) => {
+                let Process { forwarding, replica, .. } =
+                    self.servers[at].process.as_mut().unwrap();
+                forwarding.as_mut().unwrap().router.complete(job, outcome, replica);
+            }
+        }
+    }
+
+    pub(super) fn answer_client(
+        &mut self,
+        at: usize,
+        request: RequestId,
+        (client, id): (usize, u64),
+        outcome: Outcome,
+    ) {
+        let sender = self.checks.replies.answers((at, self.servers[at].life, request.0));
+        assert!(sender as usize == client, "replies: to the wrong client");
+        self.reply(at, client, id, Some(outcome));
     }
 
     /// Sends a client its reply; `None` is a broken connection.
@@ -147,9 +199,14 @@ impl World {
         for request in begun {
             if let Some(blocked) = process.blocked.get_mut(request) {
                 blocked.liveness = Some(Liveness::default());
+                if let Caller::Job(job) = blocked.waiting.caller
+                    && let Some(call) = process.replica.blocked_call(*request)
+                {
+                    process.forwarding.as_mut().unwrap().router.blocked(job, call);
+                }
             }
         }
-        if process.blocked.is_empty() {
+        if process.blocked.is_empty() || process.replica.is_running_scripts() {
             return;
         }
         let raft = process.replica.raft();
@@ -160,7 +217,7 @@ impl World {
             let Some(liveness) = &mut blocked.liveness else { continue };
             let keys = blocked.keys.iter().filter(|_| leads);
             let there = keys.filter_map(|key| queues::there_is(&view, key)).collect();
-            liveness.sees(blocked.waiting.client, there, applied, last);
+            liveness.sees(there, applied, last);
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Workloads that the linearizability checker cannot model. Each has its own check.
 
+mod databases;
+pub(crate) mod pubsub;
 pub(crate) mod queues;
 mod transactions;
 mod types;
@@ -10,10 +12,13 @@ use raftkv_storage::keyspace::command::{Batch, Stamp};
 use raftkv_storage::keyspace::{Reply, View};
 use raftkv_test_support::random::Random;
 
+use crate::applications::{Applications, Encoder};
 use crate::check::{Checks, violation};
 use crate::commands::Commands;
 use crate::plan::Plan;
 use crate::world::World;
+use databases::Databases;
+use pubsub::Publisher;
 use queues::Queues;
 use transactions::Transactions;
 use types::Types;
@@ -27,16 +32,23 @@ pub(crate) enum Work {
     Queues,
     /// Move amounts and count, in transactions.
     Transactions,
+    /// Publish messages, some beside an aborted script.
+    Publisher,
+    /// Move keys between databases.
+    Databases,
 }
 
 impl Work {
-    pub(crate) const ALL: [Self; 3] = [Self::Types, Self::Queues, Self::Transactions];
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Types, Self::Queues, Self::Transactions, Self::Publisher, Self::Databases];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Types => "Types",
             Self::Queues => "Queues",
             Self::Transactions => "Transactions",
+            Self::Publisher => "Publisher",
+            Self::Databases => "Databases",
         }
     }
 
@@ -47,6 +59,13 @@ impl Work {
         for (work, counts) in Self::ALL.into_iter().zip([[1, 2], [2, 4], [2, 3]]) {
             if random.one_in(4) {
                 drawn.extend((0..random.pick(&counts)).map(|_| work));
+            }
+        }
+        if Applications::draw(seed).is_some() {
+            for work in [Self::Queues, Self::Publisher, Self::Databases] {
+                if !drawn.contains(&work) && random.one_in(2) {
+                    drawn.extend([work; 2]);
+                }
             }
         }
         drawn
@@ -60,12 +79,22 @@ pub(crate) enum Heard<'a> {
     Unknown,
 }
 
+impl Heard<'_> {
+    /// Returns whether the feature level was too low for the request.
+    fn needs_upgrade(&self) -> bool {
+        let prefix = b"ERR this request needs cluster feature level";
+        matches!(self, Self::Done([Reply::Error(text), ..]) if text.starts_with(prefix))
+    }
+}
+
 /// One of these clients.
 #[derive(Debug)]
 pub(crate) enum Worker {
     Types(Types),
     Queues(Queues),
     Transactions(Transactions),
+    Publisher(Publisher),
+    Databases(Databases),
 }
 
 impl Worker {
@@ -75,6 +104,8 @@ impl Worker {
             Work::Types => Self::Types(Types::new(random)),
             Work::Queues => Self::Queues(Queues::new(random, at)),
             Work::Transactions => Self::Transactions(Transactions::new(random)),
+            Work::Publisher => Self::Publisher(Publisher::new(random, at)),
+            Work::Databases => Self::Databases(Databases::new(random)),
         }
     }
 
@@ -84,6 +115,8 @@ impl Worker {
             Self::Types(types) => types.next(),
             Self::Queues(queues) => queues.next(&mut checks.queues),
             Self::Transactions(transactions) => transactions.next(),
+            Self::Publisher(publisher) => publisher.next(),
+            Self::Databases(databases) => databases.next(),
         }
     }
 
@@ -91,6 +124,9 @@ impl Worker {
     pub(crate) fn hears(&mut self, checks: &mut Checks, heard: &Heard<'_>) {
         match self {
             Self::Types(types) => types.hears(heard),
+            Self::Publisher(_) | Self::Databases(_) if heard.needs_upgrade() => {}
+            Self::Publisher(publisher) => publisher.hears(heard),
+            Self::Databases(databases) => databases.hears(heard),
             Self::Queues(queues) => queues.hears(&mut checks.queues, heard),
             Self::Transactions(transactions) => {
                 transactions.hears(&mut checks.transactions, heard);
@@ -100,7 +136,7 @@ impl Worker {
 
     pub(crate) fn tally(&self) -> Tally {
         match self {
-            Self::Types(_) => Tally::default(),
+            Self::Types(_) | Self::Publisher(_) | Self::Databases(_) => Tally::default(),
             Self::Queues(queues) => queues.tally,
             Self::Transactions(transactions) => transactions.tally,
         }
@@ -147,7 +183,7 @@ impl fmt::Display for Tally {
 
 /// Reads from a view, as a client would.
 fn read(view: &View, commands: &Commands) -> Vec<Reply> {
-    read_batch(view, commands.batch())
+    read_batch(view, commands.batch(&mut Encoder::plain()))
 }
 
 fn read_batch(view: &View, batch: Batch) -> Vec<Reply> {

@@ -95,6 +95,7 @@ pub(crate) fn plan(seed: u64) -> Plan {
         tick: 10 * MS,
         options,
         leases: Leases::All,
+        applications: None,
         clients: 4,
         workers: Vec::new(),
         keys: 3,

@@ -1,0 +1,116 @@
+//! Application runs: those that add forwarding, scripts, databases and pub/sub.
+//!
+//! Their requests are those of the other runs in another form, so the same checks apply. Any
+//! command may be sent as a script, and the keys of the history are spread over databases.
+
+pub(crate) mod interpreter;
+
+use std::fmt;
+
+use raftkv_storage::keyspace::DbIndex;
+use raftkv_storage::keyspace::command::{Batch, Spec, lookup};
+use raftkv_test_support::random::Random;
+
+use crate::clients::key_created_at;
+
+/// The remainders modulo 20 of the seeds of application runs. A change invalidates the recorded
+/// seeds of planted bugs.
+const SEEDS: [u64; 4] = [10, 12, 16, 17];
+/// The number of history keys that share one name, each in its own database.
+const DATABASES: u32 = 4;
+
+/// The features of an application run.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Applications {
+    pub(crate) forwards: bool,
+    /// The share of commands that are sent as scripts.
+    pub(crate) scripts_per_mille: u64,
+}
+
+impl Applications {
+    pub(crate) fn draw(seed: u64) -> Option<Self> {
+        let mut random = Random::for_part(seed, "applications");
+        SEEDS.contains(&(seed % 20)).then(|| Self {
+            forwards: !random.one_in(4),
+            scripts_per_mille: random.pick(&[0, 100, 500, 900]),
+        })
+    }
+}
+
+/// Chooses the form in which commands are sent.
+#[derive(Debug)]
+pub(crate) struct Encoder {
+    random: Random,
+    scripts_per_mille: u64,
+    /// When feature level 3 was first applied. Keys that are older stay in database 0.
+    pub(crate) upgraded_at: Option<u64>,
+}
+
+impl Encoder {
+    pub(crate) fn new(seed: u64, applications: Option<Applications>) -> Self {
+        Self {
+            random: Random::for_part(seed, "encoder"),
+            scripts_per_mille: applications.map_or(0, |drawn| drawn.scripts_per_mille),
+            upgraded_at: None,
+        }
+    }
+
+    /// Returns an encoder that changes nothing.
+    pub(crate) fn plain() -> Self {
+        Self::new(0, None)
+    }
+
+    /// Returns the database and name of a key of the history.
+    pub(crate) fn locate(&self, key: u32) -> (DbIndex, Vec<u8>) {
+        let is_spread = self.upgraded_at.is_some_and(|time| time < key_created_at(key));
+        let db = if is_spread { key % DATABASES } else { 0 };
+        (DbIndex::new(db).unwrap(), format!("key{}", key - db).into_bytes())
+    }
+
+    /// Adds a command, or a script with the same effect and reply.
+    pub(crate) fn push(&mut self, batch: &mut Batch, spec: &'static Spec, args: &[&[u8]]) {
+        if spec.is_scripting() || !self.random.per_mille(self.scripts_per_mille) {
+            return batch.push(spec.in_effect(args), args);
+        }
+        let script = if spec.name == "incrby" { "add" } else { "call" };
+        let prefix = [script, "0", spec.name].map(str::as_bytes);
+        batch.push(lookup(b"eval").unwrap(), &[&prefix, args].concat());
+    }
+}
+
+/// Counts the cases that application runs exist to reach.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Coverage {
+    pub(crate) retried_writes: u64,
+    pub(crate) retried_pops: u64,
+    pub(crate) compared_tips: u64,
+    pub(crate) deposed_jobs: u64,
+    pub(crate) messages: u64,
+}
+
+impl Coverage {
+    pub(crate) fn add(&mut self, other: Self) {
+        self.retried_writes += other.retried_writes;
+        self.retried_pops += other.retried_pops;
+        self.compared_tips += other.compared_tips;
+        self.deposed_jobs += other.deposed_jobs;
+        self.messages += other.messages;
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        let Self { retried_writes, retried_pops, compared_tips, deposed_jobs, messages } = *self;
+        ![retried_writes, retried_pops, compared_tips, deposed_jobs, messages].contains(&0)
+    }
+}
+
+impl fmt::Display for Coverage {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { retried_writes, retried_pops, compared_tips, deposed_jobs, messages } = self;
+        write!(
+            formatter,
+            "{retried_writes} writes and {retried_pops} blocking pops retried, \
+             {compared_tips} script states compared, {deposed_jobs} script jobs outlived their \
+             leader, {messages} messages delivered"
+        )
+    }
+}

@@ -1,0 +1,169 @@
+//! Forward mode in a simulated process: performs the I/O of its `Router`, and checks that clients
+//! see no error before their deadline.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use raftkv::limits::Limits;
+use raftkv::replica::{Outcome, Replica, RequestId};
+use raftkv::router::{Output, Router, ToFollower, ToLeader};
+use raftkv_frontends::Error;
+use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::keyspace::dedup::DedupId;
+use raftkv_storage::keyspace::waits::BlockedCall;
+use raftkv_storage::keyspace::{FeatureLevel, reply_codec};
+
+use super::serving::Caller;
+use crate::check::violation;
+use crate::plan::SECOND;
+use crate::world::{ServerEvent, World};
+
+const DEADLINE: u64 = 10 * SECOND;
+
+/// A router and the requests of its clients.
+pub(super) struct Forwarding {
+    pub(super) router: Router,
+    requests: BTreeMap<RequestId, Routed>,
+    ticks: u64,
+}
+
+struct Routed {
+    /// The client, and its number for the request.
+    caller: (usize, u64),
+    /// The tick before which a failover must not cause an error.
+    protected_until: u64,
+}
+
+impl Forwarding {
+    pub(super) fn new(session: u64, replica: &Replica, is_listening: bool) -> Self {
+        let mut router = Router::new(session, replica, Limits::default());
+        router.set_listening(is_listening);
+        Self { router, requests: BTreeMap::new(), ticks: 0 }
+    }
+
+    pub(super) fn callers(&self) -> impl Iterator<Item = (usize, u64)> {
+        self.requests.values().map(|routed| routed.caller)
+    }
+}
+
+impl World {
+    /// Shows an event to the router. Returns it if the rest of the process must handle it too.
+    pub(super) fn route_event(&mut self, at: usize, event: ServerEvent) -> Option<ServerEvent> {
+        let process = self.servers[at].process.as_mut()?;
+        let Some(Forwarding { router, requests, ticks }) = &mut process.forwarding else {
+            return Some(event);
+        };
+        let replica = &mut process.replica;
+        match &event {
+            ServerEvent::Tick => {
+                *ticks += 1;
+                router.tick(replica);
+            }
+            ServerEvent::Unreachable(peer) => router.report_unreachable(self.names[*peer]),
+            ServerEvent::StreamEnded(peer) => {
+                router.report_stream_ended(self.names[*peer], replica)
+            }
+            _ => {}
+        }
+        match event {
+            ServerEvent::ToLeader(from, frame) => {
+                router.handle_from_follower(self.names[from], *frame, replica);
+            }
+            ServerEvent::ToFollower(from, frame) => {
+                router.handle_from_leader(self.names[from], *frame);
+            }
+            ServerEvent::StopWaiting(request) => router.cancel(request),
+            ServerEvent::Leave { client, id } => {
+                let (request, routed) =
+                    requests.iter_mut().find(|(_, routed)| routed.caller == (client, id))?;
+                routed.protected_until = 0;
+                router.abandon(*request);
+            }
+            event => return Some(event),
+        }
+        None
+    }
+
+    /// Hands a client's request to the router.
+    pub(super) fn route(
+        &mut self,
+        at: usize,
+        request: RequestId,
+        caller: (usize, u64),
+        batch: Batch,
+        call: Option<BlockedCall>,
+    ) {
+        let process = self.servers[at].process.as_mut().unwrap();
+        let Forwarding { router, requests, ticks } = process.forwarding.as_mut().unwrap();
+        let replica = &mut process.replica;
+        let can_retry =
+            !batch.has_writes() || replica.keyspace().cluster().level >= FeatureLevel::V3;
+        let protected_until = if can_retry { *ticks + DEADLINE / self.plan.tick } else { 0 };
+        requests.insert(request, Routed { caller, protected_until });
+        match call {
+            Some(call) => router.block(request, caller.0 as u64, call, 0, replica),
+            None => router.submit(request, caller.0 as u64, batch, replica),
+        }
+    }
+
+    /// Advances the router after a turn.
+    pub(super) fn advance_router(&mut self, at: usize) {
+        let Some(process) = &mut self.servers[at].process else { return };
+        let Some(forwarding) = &mut process.forwarding else { return };
+        forwarding.router.advance(&mut process.replica);
+        if forwarding.router.has_output() {
+            self.notify(at, 0, ServerEvent::Wake);
+        }
+    }
+
+    /// Performs the router's output.
+    pub(super) fn drain_router(&mut self, at: usize) {
+        let is_retry = |id: Option<DedupId>| u64::from(id.is_some_and(|id| id.attempt > 0));
+        while let Some(process) = &mut self.servers[at].process
+            && let Some(forwarding) = &mut process.forwarding
+            && let Some(output) = forwarding.router.next_output()
+        {
+            let text = || format!("{} routes {:.200}", self.names[at], format!("{output:?}"));
+            self.trace.note(self.now, &[12, at as u64], text);
+            match output {
+                Output::Reply(request, outcome) => self.answer_routed(at, request, outcome),
+                Output::Blocked(_) | Output::Progress(_) => {}
+                Output::ToLeader(to, mut frame) => {
+                    if let ToLeader::Execute { batch, .. } = &mut frame.message {
+                        *batch = Arc::new(Batch::from_wire(&batch.to_wire()).unwrap());
+                    }
+                    self.transmit(at, self.position(to), ServerEvent::ToLeader(at, frame.into()));
+                }
+                Output::ToFollower(to, mut frame) => {
+                    if let ToFollower::Response { outcome: Ok(replies), .. } = &mut frame.message {
+                        *replies =
+                            reply_codec::decode(&reply_codec::encode(replies).into()).unwrap();
+                    }
+                    self.transmit(at, self.position(to), ServerEvent::ToFollower(at, frame.into()));
+                }
+                Output::Execute { job, batch, .. } => {
+                    self.coverage.retried_writes += is_retry(batch.dedup_id());
+                    let request = process.next_request();
+                    self.submit(at, request, Caller::Job(job), batch, None);
+                }
+                Output::Block { job, call, .. } => {
+                    self.coverage.retried_pops += is_retry(call.dedup_id);
+                    let request = process.next_request();
+                    self.submit(at, request, Caller::Job(job), Batch::attempt(&call), Some(call));
+                }
+                Output::Unblock(job) => process.unblock(Caller::Job(job)),
+            }
+        }
+    }
+
+    fn answer_routed(&mut self, at: usize, request: RequestId, outcome: Outcome) {
+        let forwarding = self.servers[at].process.as_mut().unwrap().forwarding.as_mut().unwrap();
+        let routed = forwarding.requests.remove(&request).expect("replies: answered twice");
+        if let Err(error @ (Error::Unknown | Error::NoLeader | Error::NotLeader { .. })) = &outcome
+            && forwarding.ticks < routed.protected_until
+        {
+            violation!("failover", "{} answers '{error}' before the deadline", self.names[at]);
+        }
+        self.answer_client(at, request, routed.caller, outcome);
+    }
+}

@@ -1,0 +1,71 @@
+//! The simulated script thread, and the check that the log reproduces its speculative states.
+
+use raftkv::raft::Role;
+use raftkv::replica::ScriptsDone;
+use raftkv_storage::types::{EntryId, Term};
+
+use crate::applications::interpreter::TestInterpreter;
+use crate::check::violation;
+use crate::world::{ServerEvent, World};
+
+/// A job that has run, on its way back to the event loop.
+#[derive(Debug)]
+pub(crate) struct FinishedJob {
+    done: ScriptsDone,
+    term: Term,
+    /// The keyspace digest after each entry that the job proposes.
+    tips: Vec<(EntryId, u128)>,
+}
+
+impl World {
+    /// Starts the next job, if there is one. A few take longer than an election.
+    pub(super) fn start_scripts(&mut self, at: usize) {
+        let Some(process) = &mut self.servers[at].process else { return };
+        let Some(work) = process.replica.take_script_work() else { return };
+        let (mut last, mut tips) = (process.replica.raft().last(), Vec::new());
+        let random = &mut self.work_random;
+        let done = work.run_inspecting(&mut TestInterpreter, |entry, tip| {
+            if std::mem::replace(&mut last, entry) != entry {
+                tips.push((entry, tip.view().digest()));
+            }
+            random.one_in(8)
+        });
+        let delay = match self.chaos && random.one_in(100) {
+            true => random.below_u64(2 * self.plan.election()),
+            false => random.within(&self.plan.work),
+        };
+        let job = FinishedJob { done, term: last.term, tips };
+        self.notify(at, delay, ServerEvent::Scripts(Box::new(job)));
+    }
+
+    pub(super) fn finish_scripts(&mut self, at: usize, job: FinishedJob) {
+        let Some(process) = &mut self.servers[at].process else { return };
+        let FinishedJob { done, term, mut tips } = job;
+        if process.replica.remembers_waiters() {
+            // The last entry may also serve blocked clients.
+            tips.pop();
+        }
+        process.replica.finish_scripts(done);
+        let raft = process.replica.raft();
+        if (raft.role(), raft.term()) != (Role::Leader, term) {
+            self.coverage.deposed_jobs += 1;
+        } else if !raft.is_transferring() {
+            self.checks.tips.extend(tips);
+        }
+    }
+
+    /// Compares a server's state with the one that a script saw after the same entry.
+    pub(super) fn compare_with_tip(&mut self, at: usize) {
+        let process = self.servers[at].process.as_ref().filter(|_| !self.checks.tips.is_empty());
+        let Some((meta, view)) = process.map(|process| process.replica.snapshot()) else { return };
+        let Some(expected) = self.checks.tips.remove(&meta.last) else { return };
+        self.coverage.compared_tips += 1;
+        if view.digest() != expected {
+            violation!(
+                "script effects",
+                "entry {} does not reproduce the script's state",
+                meta.last
+            );
+        }
+    }
+}
