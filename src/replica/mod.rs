@@ -473,6 +473,11 @@ impl Replica {
         self.release_held_writes();
     }
 
+    /// Ends the requests of the running job as not done, and lets the held writes proceed.
+    pub fn abandon_scripts(&mut self) {
+        self.scripts.abandon(&mut self.outbox);
+    }
+
     fn propose_effects(&mut self, result: ScriptResult, is_last: bool) {
         let ScriptResult { queued, after, stamp, evaluated } = result;
         let (request, replies) = (queued.request, evaluated.replies);

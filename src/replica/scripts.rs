@@ -61,6 +61,7 @@ impl Queued {
 /// A job for the script thread.
 #[derive(Debug)]
 pub struct ScriptWork {
+    job: u64,
     speculation: Speculation,
     unapplied: Vec<(Index, Bytes)>,
     /// The last entry of the leader's log.
@@ -72,7 +73,7 @@ pub struct ScriptWork {
 /// The result of [`ScriptWork::run`].
 #[derive(Debug)]
 pub struct ScriptsDone {
-    last: EntryId,
+    job: u64,
     results: Vec<ScriptResult>,
     not_run: Vec<Queued>,
 }
@@ -106,7 +107,7 @@ impl ScriptWork {
         interpreter: &mut dyn Interpreter,
         mut should_yield: impl FnMut(EntryId, &Keyspace) -> bool,
     ) -> ScriptsDone {
-        let Self { mut speculation, unapplied, last, requests, entry_bytes_max } = self;
+        let Self { job, mut speculation, unapplied, last, requests, entry_bytes_max } = self;
         for (index, payload) in unapplied {
             speculation.apply(index, payload);
         }
@@ -126,7 +127,7 @@ impl ScriptWork {
                 break;
             }
         }
-        ScriptsDone { last, results, not_run: requests.map(|(queued, _)| queued).collect() }
+        ScriptsDone { job, results, not_run: requests.map(|(queued, _)| queued).collect() }
     }
 }
 
@@ -134,8 +135,9 @@ impl ScriptWork {
 #[derive(Debug, Default)]
 pub(super) struct Scripts {
     queue: VecDeque<Queued>,
-    /// The end of the log when the running job started, and the job's requests.
-    running: Option<(EntryId, Vec<RequestId>)>,
+    /// The number of the running job, and its requests.
+    running: Option<(u64, Vec<RequestId>)>,
+    last_job: u64,
     /// Whether the next job waits for entries to be applied. Writes are then held too, or they
     /// could starve it.
     is_stalled: bool,
@@ -215,18 +217,26 @@ impl Scripts {
         let (unapplied, last) = (unapplied?, raft.last());
         let requests = self.queue.drain(..self.queue.len().min(JOB_REQUESTS_MAX));
         let requests: Vec<_> = requests.map(|queued| (queued, clock.stamp(limits))).collect();
-        self.running = Some((last, requests.iter().map(|(queued, _)| queued.request).collect()));
+        self.last_job += 1;
+        let job = self.last_job;
+        self.running = Some((job, requests.iter().map(|(queued, _)| queued.request).collect()));
         let speculation = Speculation::new(machine.keyspace());
-        Some(ScriptWork { speculation, unapplied, last, requests, entry_bytes_max })
+        Some(ScriptWork { job, speculation, unapplied, last, requests, entry_bytes_max })
     }
 
-    /// Ends the running job and returns its results. A job of an earlier term has none.
+    /// Ends the running job and returns its results. An abandoned job has none.
     pub(super) fn finish(&mut self, done: ScriptsDone) -> Vec<ScriptResult> {
-        if self.running.take_if(|(last, _)| *last == done.last).is_none() {
+        if self.running.take_if(|(job, _)| *job == done.job).is_none() {
             return Vec::new();
         }
         self.requeue(done.not_run.into_iter());
         done.results
+    }
+
+    pub(super) fn abandon(&mut self, outbox: &mut Outbox) {
+        for request in self.running.take().into_iter().flat_map(|(_, requests)| requests) {
+            outbox.respond(request, Err(Error::Unavailable(Unavailable::Busy)));
+        }
     }
 
     pub(super) fn requeue(&mut self, requests: impl DoubleEndedIterator<Item = Queued>) {

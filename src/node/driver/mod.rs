@@ -167,7 +167,7 @@ impl Driver {
                 _ = &mut stop => Event::Stop,
                 // Rare events come first, or the busy channels could starve them.
                 Some(taken) = sources.taken.recv() => Event::Taken(taken),
-                Some(applied) = self.workers.next_applied() => Event::Applied(applied.map(Box::new)),
+                Some(applied) = self.workers.next_applied() => Event::Applied(applied),
                 _ = ticks.tick() => Event::Tick,
                 Some(report) = sources.reports.recv() => Event::Report(report),
                 Some(done) = self.scripts.next_done() => Event::ScriptsDone(done),
@@ -300,9 +300,9 @@ impl Driver {
         }
         self.monitor.tick(&mut self.replica, self.now);
         self.transfer.start_if_outranked(&mut self.replica, self.now);
+        self.scripts.supervise(&mut self.replica);
         let raft = self.replica.raft();
         self.cluster.publish(raft);
-        self.scripts.kill_abandoned(&self.replica);
         self.monitor.log_lost_peers(raft, &self.cluster.current().members);
         self.workers.purge_if_due(self.now);
         self.transport.set_log_bytes(raft.log_bytes_ever());

@@ -24,16 +24,21 @@ const JOB_TIME_SLICE: Duration = Duration::from_millis(5);
 /// How long a script waits for a session command, such as INFO.
 const SESSION_CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// How long a script may take to stop after its time limit or a kill, before its job is abandoned.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The event loop's end of the script thread.
 #[derive(Debug)]
 pub(super) struct ScriptThread {
     shared: Arc<Shared>,
     channels: Option<Channels>,
-    /// The jobs without a result. All but the newest belong to earlier terms.
-    unfinished: usize,
+    /// Whether the thread has a job. The replica may have abandoned it.
+    is_busy: bool,
+    /// When the running script was first seen to be killed or over its time limit.
+    stopping_since: Option<Instant>,
 }
 
-/// Unbounded, because the replica has at most one unfinished job per term.
+/// Unbounded, because there is at most one job.
 #[derive(Debug)]
 struct Channels {
     jobs: mpsc::UnboundedSender<ScriptWork>,
@@ -43,11 +48,14 @@ struct Channels {
 impl ScriptThread {
     pub(super) fn new(shared: Arc<Shared>, replica: &mut Replica) -> Self {
         replica.set_script_control(Arc::new(lua::Control::new(Arc::clone(&shared.script_monitor))));
-        Self { shared, channels: None, unfinished: 0 }
+        Self { shared, channels: None, is_busy: false, stopping_since: None }
     }
 
     /// Starts the replica's next job, if any. Fails if the thread cannot be created.
     pub(super) fn start_job(&mut self, replica: &mut Replica) -> io::Result<()> {
+        if self.is_busy {
+            return Ok(());
+        }
         let Some(job) = replica.take_script_work() else { return Ok(()) };
         let channels = match &self.channels {
             Some(channels) => channels,
@@ -55,25 +63,30 @@ impl ScriptThread {
         };
         // The thread ends early only together with the process.
         let _ = channels.jobs.send(job);
-        self.unfinished += 1;
+        self.is_busy = true;
         Ok(())
     }
 
     /// Waits for a job to end. Returns `None` if there is none. Cancel-safe.
     pub(super) async fn next_done(&mut self) -> Option<ScriptsDone> {
-        let done = self.channels.as_mut().filter(|_| self.unfinished > 0)?.results.recv().await?;
-        self.unfinished -= 1;
+        let done = self.channels.as_mut().filter(|_| self.is_busy)?.results.recv().await?;
+        (self.is_busy, self.stopping_since) = (false, None);
         Some(done)
     }
 
-    /// Stops a script whose result will be discarded because leadership was lost.
-    pub(super) fn kill_abandoned(&self, replica: &Replica) {
+    /// Kills a script whose result will be discarded, and abandons the job of one that does not
+    /// stop. A single command cannot be interrupted, and must not hold up all other writes.
+    pub(super) fn supervise(&mut self, replica: &mut Replica) {
         let monitor = &self.shared.script_monitor;
-        if self.unfinished > 0
-            && !replica.is_running_scripts()
-            && let Some(script) = monitor.running()
-        {
+        let Some(script) = self.is_busy.then(|| monitor.running()).flatten() else { return };
+        let is_overdue = script.started.elapsed() > Duration::from_millis(monitor.time_limit_ms());
+        if !replica.is_running_scripts() {
             monitor.kill(script.kind);
+        } else if !is_overdue && !monitor.is_killed() {
+            self.stopping_since = None;
+        } else if self.stopping_since.get_or_insert_with(Instant::now).elapsed() > STOP_TIMEOUT {
+            tracing::warn!("a script is stuck in a slow command; discarding its writes");
+            replica.abandon_scripts();
         }
     }
 }

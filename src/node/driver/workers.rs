@@ -23,7 +23,7 @@ const PURGE_INTERVAL: Duration = Duration::from_millis(1_100);
 pub(super) struct Workers {
     read_slots: Arc<Semaphore>,
     /// At most one current entry, plus any whose keyspace a snapshot has since replaced.
-    applying: JoinSet<Done>,
+    applying: JoinSet<Box<Done>>,
     /// The time of the next purge, and the number of purges left.
     purge: Option<(Instant, u32)>,
 }
@@ -55,11 +55,11 @@ impl Workers {
 
     /// Starts applying an expensive entry.
     pub(super) fn apply(&mut self, work: Work) {
-        self.applying.spawn_blocking(move || work.run());
+        self.applying.spawn_blocking(move || Box::new(work.run()));
     }
 
     /// Waits for an entry to be applied. Returns `None` if there is none. Cancel-safe.
-    pub(super) async fn next_applied(&mut self) -> Option<Result<Done, JoinError>> {
+    pub(super) async fn next_applied(&mut self) -> Option<Result<Box<Done>, JoinError>> {
         self.applying.join_next().await
     }
 

@@ -105,6 +105,20 @@ fn job_of_a_deposed_leader_is_not_done() {
 }
 
 #[test]
+fn abandoned_job_releases_writes_and_has_no_effect() {
+    let (mut cluster, leader) = upgraded();
+    let script = cluster.submit(leader, "EVAL s 0 INCR n");
+    let work = cluster.replica(leader).take_script_work().unwrap();
+    let held = cluster.submit(leader, "INCR n");
+    cluster.replica(leader).abandon_scripts();
+    cluster.settle();
+    assert_eq!(cluster.outcome(held), Some(&Ok(vec![Integer(1)])));
+    cluster.replica(leader).finish_scripts(work.run(&mut Steps, || false));
+    assert_eq!(cluster.run(leader, "GET n"), Ok(vec![bulk("1")]));
+    assert_eq!(cluster.outcome(script), Some(&Err(Error::Unavailable(Unavailable::Busy))));
+}
+
+#[test]
 fn script_that_waits_too_long_is_refused() {
     let (mut cluster, leader) = upgraded();
     cluster.submit(leader, "EVAL s 0 INCR n");
