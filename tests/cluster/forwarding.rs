@@ -312,3 +312,15 @@ fn running_script_delays_neither_script_kill_nor_shutdown() {
     assert!(cluster.nodes[leader].stop().success());
     check(client, "GET k -> nil");
 }
+
+#[test]
+fn pipelined_pop_does_not_overtake_a_client_that_a_script_unblocks() {
+    let cluster = start(&[ONE_LEADER]);
+    let node = &cluster.nodes[FORWARDER];
+    let (mut blocked, mut client) = (node.resp(), node.resp());
+    send(&mut blocked, "BLPOP q 0");
+    wait_for_blocked(node, 1);
+    client.send_raw(b"EVAL \"return redis.call('RPUSH', 'q', 'a')\" 0\r\nLPOP q\r\n").unwrap();
+    assert_eq!([receive(&mut client), receive(&mut client)], ["1", "nil"]);
+    assert_eq!(receive(&mut blocked), "[q a]");
+}

@@ -111,7 +111,10 @@ impl<'a> Pipeline<'a> {
         // Long reads are kept apart from writes, so that they can be offloaded to a worker thread.
         let conflicts =
             spec.may_walk() && batch.has_writes() || spec.is_write() && batch.may_walk();
-        !is_full && !conflicts
+        // A batch with scripts is atomic. A later write would overtake the clients that a script
+        // unblocks, and its TTL would start before the script.
+        let follows_script = batch.has_scripts() && spec.is_write() && !spec.is_scripting();
+        !is_full && !conflicts && !follows_script
     }
 
     /// Returns whether a follower in redirect mode forwards the batch.
