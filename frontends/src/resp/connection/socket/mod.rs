@@ -35,6 +35,9 @@ pub(super) const STALL_TIME: Duration = Duration::from_secs(2);
 /// The task yields after reading or parsing this many bytes. Otherwise a client that sends faster
 /// than it is served would monopolise the event loop.
 const YIELD_BYTES: usize = 16 * 1024;
+/// After writing fewer bytes of messages than this, a subscriber may wait this long for more.
+const COALESCED_BYTES_MAX: u64 = 32 << 10;
+const COALESCING_TIME: Duration = Duration::from_millis(3);
 /// The fixed work of one request, expressed in bytes for [`Socket::maybe_yield`].
 pub(super) const REQUEST_COST_BYTES: usize = 256;
 
@@ -115,6 +118,9 @@ impl Socket<'_> {
             if self.is_at_eof || client.is_stopping() {
                 return Ok(false);
             }
+            let coalesces = client.mailbox.end().is_some()
+                && client.mailbox.size().1 < COALESCED_BYTES_MAX
+                && shared.broker.coalesces_writes();
             if self.send_pushes(protocol).await? {
                 self.flush().await?;
                 self.output.shrink();
@@ -127,7 +133,8 @@ impl Socket<'_> {
             tokio::select! {
                 biased;
                 read = self.input.read() => break read?,
-                () = client.notified() => {}
+                () = client.notified(), if !coalesces => {}
+                () = async { sleep(COALESCING_TIME).await }, if coalesces => {}
             }
         };
         // Pushes from before these requests precede their replies.

@@ -21,6 +21,8 @@ use crate::subscriptions::Directory;
 const CONGESTED_BYTES: usize = 4 << 20;
 /// The longest delay of one batch.
 const THROTTLE_TIME_MAX: Duration = Duration::from_secs(1);
+/// From this many subscribers on, their writes are coalesced.
+const COALESCING_SUBSCRIBERS_MIN: usize = 32;
 /// How many subscriptions of closed connections are removed in one slice.
 const REMOVALS_PER_SLICE: usize = 1024;
 
@@ -134,6 +136,12 @@ impl Broker {
     /// then keep up with the two slices of an event-loop iteration.
     pub(crate) fn write_quantum_bytes(&self) -> usize {
         2 * SLICE_BYTES / self.lock().table.clients().len().max(RECEIVERS_MIN)
+    }
+
+    /// Returns whether subscribers should let messages accumulate between two writes. With many of
+    /// them, one system call each takes longer than committing the next message.
+    pub(crate) fn coalesces_writes(&self) -> bool {
+        self.lock().table.clients().len() >= COALESCING_SUBSCRIBERS_MIN
     }
 
     pub(crate) fn set_limit(&self, limit: OutputLimit) {
