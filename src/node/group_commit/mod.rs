@@ -167,6 +167,11 @@ impl GroupCommit {
     /// Adds a request, either holding it or making it due.
     pub(super) fn push(&mut self, request: Request, now: Instant) {
         let (client_id, is_write) = match &request {
+            // Pipelined scripts take longer than a sync, so they run during the write in flight.
+            Request::Execute { batch, client_id, .. } if batch.has_scripts() && batch.len() > 1 => {
+                let client = self.clients.record_request(*client_id, now);
+                return self.push_due(request, client, true);
+            }
             Request::Execute { batch, client_id, .. } => (*client_id, batch.has_writes()),
             // Blocking commands are rare and usually write, so they release the whole batch.
             Request::Block(blocking) => {
