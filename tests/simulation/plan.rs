@@ -263,14 +263,7 @@ impl Plan {
             catch_up_bytes: Random::for_part(seed, "catch up").pick(&[0, 3_000, 1 << 20]),
             memory_bytes: Random::for_part(seed, "memory").pick(&[0, 300, 3_000, 1 << 20]),
         };
-        // Few kinds, many, or none at all.
-        let share = random.pick(&[0, 60, 120, 120, 250, 500]);
-        // Later kinds have generators of their own, so that a new one changes no seed's plan.
-        let is_drawn = |fault: &Fault| match *fault <= Fault::ManySnapshots {
-            true => random.per_mille(share),
-            false => Random::for_part(seed, fault.name()).per_mille(share),
-        };
-        let faults = Fault::ALL.iter().copied().filter(is_drawn).collect();
+        let faults = Self::draw_faults(seed, &mut random);
         let gap = random.pick(&[100 * MS, 500 * MS, 2 * SECOND]);
         let length = random.pick(&[200 * MS, SECOND, 4 * SECOND]);
         let latency = random.pick(&[100, 500, 5 * MS, 30 * MS]);
@@ -321,6 +314,17 @@ impl Plan {
             quiet: random.pick(&[20 * MS, 200 * MS, 2 * SECOND]),
         };
         if plan.applications.is_some() { plan.with_failovers() } else { plan }
+    }
+
+    fn draw_faults(seed: u64, random: &mut Random) -> Vec<Fault> {
+        // Few kinds, many, or none at all.
+        let share = random.pick(&[0, 60, 120, 120, 250, 500]);
+        // Later kinds have generators of their own, so that a new one changes no seed's plan.
+        let is_drawn = |fault: &Fault| match *fault <= Fault::ManySnapshots {
+            true => random.per_mille(share),
+            false => Random::for_part(seed, fault.name()).per_mille(share),
+        };
+        Fault::ALL.iter().copied().filter(is_drawn).collect()
     }
 
     /// Adds faults that interrupt requests while their node survives, so that retries are common.
