@@ -305,7 +305,7 @@ impl Replica {
         } else if let Some(dry_run) =
             self.machine.keyspace().foretell(&batch, stamp, self.limits.entries_on_loop())
         {
-            let read = PendingRead::NoopWrite(batch, dry_run);
+            let read = PendingRead::NoopWrite(Box::new(batch), dry_run);
             self.reads.submit(request, read, Raft::read, &mut self.raft, &mut self.outbox);
         } else {
             return self.propose(request, batch);
@@ -745,7 +745,7 @@ impl Replica {
                 self.reads.offload(request, reads, self.machine.keyspace(), &self.clock);
             }
             (None, PendingRead::NoopWrite(batch, _)) => {
-                self.propose(request, batch);
+                self.propose(request, *batch);
                 self.outbox.request_turn();
             }
         }

@@ -29,7 +29,7 @@ const INLINE_STREAM_ENTRIES_MAX: usize = 1024;
 pub(super) enum PendingRead {
     ReadOnly(Reads),
     /// A batch whose writes had no effect in a dry run, with the result of that run.
-    NoopWrite(Batch, Foretold),
+    NoopWrite(Box<Batch>, Foretold),
     /// The replies of scripts without effects.
     Evaluated(Vec<Reply>),
 }

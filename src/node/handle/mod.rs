@@ -110,7 +110,10 @@ impl Handle {
         let (reply, outcome) = oneshot::channel();
         let (client_id, reply) = (client_id.into(), Responder::Client(reply));
         let request = Request::Execute { batch, client_id, reply, permit: Some(permit) };
-        self.requests.send(request).await.map_err(|_| stopping)?;
+        // Waiting is rare, and its future would be allocated and copied for every request.
+        if let Err(full) = self.requests.try_send(request) {
+            Box::pin(self.requests.send(full.into_inner())).await.map_err(|_| stopping)?;
+        }
         outcome.await.unwrap_or(Err(lost))
     }
 
@@ -119,6 +122,9 @@ impl Handle {
         let size = batch.size().clamp(1, self.shared.limits.waiting_bytes());
         let size = u32::try_from(size).expect("the limit on in-flight bytes fits in u32");
         let all = if batch.has_writes() { &self.writes } else { &self.reads };
+        if let Ok(permit) = Arc::clone(all).try_acquire_many_owned(size) {
+            return Ok(permit);
+        }
         let permit = Arc::clone(all).acquire_many_owned(size).await;
         permit.map_err(|_| Error::Unavailable(Unavailable::Stopping))
     }
