@@ -1,4 +1,4 @@
-//! What a follower serves in each routing mode.
+//! Routing modes: the commands that a follower serves, forwards or redirects.
 
 use raftkv_frontends::{Error, Routing};
 

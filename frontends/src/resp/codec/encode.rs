@@ -35,7 +35,7 @@ const LARGE_BYTES: usize = 32 * 1024;
 /// Replies on their way out. Owned by a connection; empty between two batches.
 #[derive(Debug, Default)]
 pub struct Encoder {
-    /// What is still to be encoded, innermost last.
+    /// The items that remain to be encoded, innermost last.
     pending: Vec<Pending>,
 }
 
