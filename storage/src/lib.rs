@@ -2,8 +2,8 @@
 //!
 //! The crate has two halves that do not import each other. The disk half ([`fs`], [`wal`],
 //! [`snapshot`], [`data_dir`]) knows no keys, and the [`keyspace`] knows no files. [`background`]
-//! throttles long-running work. [`types`], [`outcome`], [`health`] and [`random`] are shared with
-//! the layers above.
+//! throttles long-running work. [`types`], [`outcome`], [`health`], [`members`] and [`random`] are
+//! shared with the layers above.
 
 pub mod background;
 pub mod data_dir;
@@ -12,6 +12,7 @@ pub mod error;
 pub mod fs;
 pub mod health;
 pub mod keyspace;
+pub mod members;
 pub mod outcome;
 pub mod random;
 pub mod snapshot;

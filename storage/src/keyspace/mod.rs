@@ -51,7 +51,7 @@ pub use primitives::{glob, reply, reply_codec};
 
 /// Log entries that administer the cluster.
 pub mod admin {
-    pub use super::engine::requests::admin::AdminEntry;
+    pub use super::engine::requests::admin::{AdminEntry, decode_roster, roster_entry};
 }
 
 /// Command specs, the command table, and the encoding of commands in log entries.

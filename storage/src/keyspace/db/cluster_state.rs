@@ -9,11 +9,13 @@
 //! tag 5    = index of the last SWAPDB u64, for each database
 //! tag 6, 7 = scripts, function libraries                 see `scripts`
 //! tag 8    = deduplication table                         see `dedup`
+//! tag 9    = roster                                      see `members`
 //! ```
 //!
 //! An unknown tag is an error: a replica that skipped a section would diverge.
 
 use std::io::{self, Read, Write};
+use std::sync::Arc;
 
 use super::dedup::DedupTable;
 use super::level::FeatureLevel;
@@ -24,6 +26,7 @@ use crate::keyspace::primitives::encoding::{
     corrupt, invalid, read_array, read_bytes, read_u64, write_bytes,
 };
 use crate::keyspace::primitives::event_classes::EventClasses;
+use crate::members::Roster;
 use crate::types::Index;
 
 const END: u8 = 0;
@@ -35,6 +38,7 @@ const SWAPPED_AT: u8 = 5;
 const SCRIPTS: u8 = 6;
 const LIBRARIES: u8 = 7;
 const DEDUP: u8 = 8;
+const ROSTER: u8 = 9;
 
 /// Cluster-wide state that only log entries change. FLUSHALL leaves it alone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -50,6 +54,8 @@ pub struct ClusterState {
     pub notified_events: EventClasses,
     /// Cached scripts and function libraries.
     pub scripts: ScriptStore,
+    /// The members' addresses, and the ids of removed nodes.
+    pub roster: Arc<Roster>,
     /// The index of each database's last SWAPDB, or zero. It is part of WATCH versions.
     pub(crate) swapped_at: [Index; DbIndex::COUNT as usize],
     pub(crate) dedup: DedupTable,
@@ -77,8 +83,9 @@ impl ClusterState {
         self.level > FeatureLevel::V1
     }
 
-    /// Writes the sections. The digest omits the replies in the deduplication table.
-    pub(crate) fn write_to(&self, output: &mut impl Write, with_replies: bool) -> io::Result<()> {
+    /// Writes the sections. The digest omits the replies in the deduplication table. It also omits
+    /// the roster, so that a restored cluster has the digest of its backup.
+    pub(crate) fn write_to(&self, output: &mut impl Write, is_snapshot: bool) -> io::Result<()> {
         write_section(LEVEL, &self.level.0.to_le_bytes(), output)?;
         if self.default_maxmemory > 0 {
             write_section(DEFAULT_MAXMEMORY, &self.default_maxmemory.to_le_bytes(), output)?;
@@ -94,7 +101,10 @@ impl ClusterState {
         }
         write_section(SCRIPTS, &self.scripts.encode_scripts()?, output)?;
         write_section(LIBRARIES, &self.scripts.encode_libraries()?, output)?;
-        write_section(DEDUP, &self.dedup.encode(with_replies)?, output)?;
+        write_section(DEDUP, &self.dedup.encode(is_snapshot)?, output)?;
+        if is_snapshot && *self.roster != Roster::default() {
+            write_section(ROSTER, &self.roster.encode(), output)?;
+        }
         output.write_all(&[END])
     }
 
@@ -126,6 +136,10 @@ impl ClusterState {
                 SCRIPTS => state.scripts.decode_scripts(section)?,
                 LIBRARIES => state.scripts.decode_libraries(section)?,
                 DEDUP => state.dedup = DedupTable::decode(section)?,
+                ROSTER => {
+                    let roster = Roster::decode(std::mem::take(section));
+                    state.roster = roster.ok_or_else(|| corrupt("malformed roster"))?.into();
+                }
                 _ => return Err(invalid(format!("unknown cluster state section {tag}"))),
             }
             if !section.is_empty() {

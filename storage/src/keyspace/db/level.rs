@@ -17,7 +17,7 @@ impl FeatureLevel {
     pub const V1: Self = Self(1);
     /// Adds replicated cluster state, the memory limit and the clock reset.
     pub const V2: Self = Self(2);
-    /// Adds databases 1 to 15, pub/sub, stored scripts and request deduplication.
+    /// Adds databases 1 to 15, pub/sub, stored scripts, deduplication and membership changes.
     pub const V3: Self = Self(3);
     /// The highest level that this build can apply.
     pub const LATEST: Self = Self::V3;

@@ -14,12 +14,13 @@ use crate::keyspace::primitives::varint;
 use crate::keyspace::spec::args::Args;
 
 /// Internal commands that only the leader itself may propose.
-const LEADER_ONLY: [u16; 5] = [
+const LEADER_ONLY: [u16; 6] = [
     serve::SERVE,
     scripting::CHANGE_STORE,
     admin::UPGRADE,
     admin::RESET_CLOCK,
     admin::DEFAULT_MAXMEMORY,
+    admin::SET_ROSTER,
 ];
 
 impl Batch {

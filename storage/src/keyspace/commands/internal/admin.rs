@@ -7,12 +7,14 @@ use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags as F;
+use crate::members::Roster;
 
 pub(crate) const UPGRADE: u16 = 400;
 pub(crate) const RESET_CLOCK: u16 = 401;
 pub(crate) const DEFAULT_MAXMEMORY: u16 = 402;
 pub(crate) const SET_MAXMEMORY: u16 = 403;
 pub(crate) const SET_NOTIFIED_EVENTS: u16 = 404;
+pub(crate) const SET_ROSTER: u16 = 405;
 
 pub(crate) const SPECS: &[Spec] = &[
     Spec::write(UPGRADE, "cluster.upgrade", 2, upgrade).with(&[F::INTERNAL]),
@@ -28,6 +30,9 @@ pub(crate) const SPECS: &[Spec] = &[
         .with(&[F::INTERNAL])
         .gated(|_| FeatureLevel::V2),
     Spec::write(SET_NOTIFIED_EVENTS, "cluster.set-notified-events", 2, set_notified_events)
+        .with(&[F::INTERNAL])
+        .gated(|_| FeatureLevel::V3),
+    Spec::write(SET_ROSTER, "cluster.set-roster", 2, set_roster)
         .with(&[F::INTERNAL])
         .gated(|_| FeatureLevel::V3),
 ];
@@ -68,5 +73,11 @@ fn set_maxmemory(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Repl
 fn set_notified_events(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let state = writer.database.change().ok_or(Reply::Null)?.cluster_mut();
     state.notified_events = argument(args).and_then(EventClasses::from_bits).ok_or(SYNTAX)?;
+    Ok(Reply::Ok)
+}
+
+fn set_roster(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    let state = writer.database.change().ok_or(Reply::Null)?.cluster_mut();
+    state.roster = Roster::decode(args.at(0)).ok_or(SYNTAX)?.into();
     Ok(Reply::Ok)
 }

@@ -1,14 +1,18 @@
 //! Cluster administration entries: encoding and recognition.
 
+use bytes::Bytes;
+
 use crate::keyspace::commands::internal::admin::{
-    DEFAULT_MAXMEMORY, RESET_CLOCK, SET_MAXMEMORY, SET_NOTIFIED_EVENTS, UPGRADE, argument,
+    DEFAULT_MAXMEMORY, RESET_CLOCK, SET_MAXMEMORY, SET_NOTIFIED_EVENTS, SET_ROSTER, UPGRADE,
+    argument,
 };
 use crate::keyspace::commands::table::by_id;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::engine::batch::Batch;
-use crate::keyspace::engine::entry::{Commands, decode};
+use crate::keyspace::engine::entry::{Commands, Stamp, decode};
 use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::spec::args::Args;
+use crate::members::Roster;
 
 /// A log entry that administers the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,4 +73,22 @@ impl AdminEntry {
             _ => argument(&args).and_then(EventClasses::from_bits).map(Self::SetNotifiedEvents),
         }
     }
+}
+
+/// Returns the payload of a log entry that replaces the roster.
+#[must_use]
+pub fn roster_entry(roster: &Roster, stamp: Stamp) -> Bytes {
+    let mut batch = Batch::new();
+    batch.push(by_id(SET_ROSTER).expect("internal commands are in the table"), &[&roster.encode()]);
+    batch.into_parts(stamp).1.expect("a batch with a write has a payload")
+}
+
+/// Recognises the payload of [`roster_entry`]. For any other entry it reads only the header.
+#[must_use]
+pub fn decode_roster(payload: &[u8]) -> Option<Roster> {
+    let (_, mut commands) = decode(payload).ok()?;
+    commands.peek_id().filter(|id| *id == SET_ROSTER)?;
+    let mut args = Args::default();
+    commands.next(&mut args).ok()?;
+    Roster::decode(args.at(0))
 }

@@ -1,0 +1,232 @@
+//! Cluster members: the replicated roster of their addresses, and the types of membership requests.
+//!
+//! Raft's [`Configuration`](crate::types::Configuration) decides which nodes vote. The [`Roster`]
+//! holds the rest, and only follows the configuration: no quorum depends on it.
+//!
+//! ```text
+//! roster    = is_reconfigured u8 | count u16 | member* | count u16 | removed node*
+//! member    = node | awaits_promotion u8 | addresses | founding addresses      ids ascend
+//! addresses = (length u16 | UTF-8){3}                                          gRPC, HTTP, RESP
+//! ```
+
+use std::collections::{BTreeMap, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use crate::encoding::{Fields, put_node};
+use crate::types::{Index, NodeId, Term};
+
+/// A cluster with this many members, learners included, accepts no further ones.
+pub const MEMBERS_MAX: usize = 64;
+/// The number of removed node ids that are remembered.
+const REMOVED_MAX: usize = 4096;
+
+/// The addresses that a node advertises. An empty one is unknown.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Addresses {
+    /// For peers, as `HOST:PORT`.
+    pub grpc: String,
+    /// For HTTP clients, as a URL. A wildcard host stands for the gRPC host.
+    pub http: String,
+    /// For Redis clients, as `HOST:PORT`. A wildcard host stands for the gRPC host.
+    pub resp: String,
+}
+
+impl Addresses {
+    /// The maximum length of one address.
+    pub const BYTES_MAX: usize = 1024;
+
+    fn all(&self) -> [&String; 3] {
+        [&self.grpc, &self.http, &self.resp]
+    }
+
+    /// Returns these addresses, with those of `fallback` in place of empty and overlong ones.
+    #[must_use]
+    pub fn or(&self, fallback: &Self) -> Self {
+        let choose = |own: &String, other: &String| {
+            if (1..=Self::BYTES_MAX).contains(&own.len()) { own.clone() } else { other.clone() }
+        };
+        Self {
+            grpc: choose(&self.grpc, &fallback.grpc),
+            http: choose(&self.http, &fallback.http),
+            resp: choose(&self.resp, &fallback.resp),
+        }
+    }
+
+    fn decode(fields: &mut Fields<'_>) -> Option<Self> {
+        let mut next = || {
+            let length = fields.u16().map(usize::from).filter(|bytes| *bytes <= Self::BYTES_MAX)?;
+            Some(str::from_utf8(fields.bytes(length)?).ok()?.to_owned())
+        };
+        Some(Self { grpc: next()?, http: next()?, resp: next()? })
+    }
+}
+
+/// One member in the roster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemberRecord {
+    /// The addresses that it advertised last.
+    pub addresses: Addresses,
+    /// The first addresses of a founder; empty for a node that joined. The peer flags of other
+    /// founders override an address only while it still equals the one here.
+    pub founding: Addresses,
+    /// Whether it is a learner that is to be promoted once it has caught up.
+    pub awaits_promotion: bool,
+}
+
+/// The addresses of the members, and the ids of removed nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Roster {
+    /// Whether the members may differ from the founders. It is logged before the first change.
+    pub is_reconfigured: bool,
+    /// The members by id.
+    pub members: BTreeMap<NodeId, MemberRecord>,
+    /// Oldest first.
+    removed: VecDeque<NodeId>,
+}
+
+impl Roster {
+    /// Returns the roster of a cluster that was restored or recovered, and has no founders.
+    #[must_use]
+    pub fn without_founders() -> Self {
+        Self { is_reconfigured: true, ..Self::default() }
+    }
+
+    /// Returns whether a node was removed. Its id cannot be used again.
+    #[must_use]
+    pub fn is_removed(&self, id: NodeId) -> bool {
+        self.removed.contains(&id)
+    }
+
+    /// Replaces a member's record by a tombstone.
+    pub fn remove(&mut self, id: NodeId) {
+        self.members.remove(&id);
+        if self.removed.len() >= REMOVED_MAX {
+            self.removed.pop_front();
+        }
+        self.removed.push_back(id);
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let length = |length: usize| {
+            u16::try_from(length).expect("roster lists and addresses are bounded").to_le_bytes()
+        };
+        let mut out = vec![self.is_reconfigured.into()];
+        out.extend(length(self.members.len()));
+        for (id, member) in &self.members {
+            put_node(&mut out, Some(*id));
+            out.push(member.awaits_promotion.into());
+            for address in member.addresses.all().into_iter().chain(member.founding.all()) {
+                out.extend(length(address.len()));
+                out.extend(address.as_bytes());
+            }
+        }
+        out.extend(length(self.removed.len()));
+        self.removed.iter().for_each(|id| put_node(&mut out, Some(*id)));
+        out
+    }
+
+    /// Returns `None` unless [`Roster::encode`] produces exactly these bytes.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let fields = &mut Fields(bytes);
+        let mut roster = Self { is_reconfigured: fields.u8()? == 1, ..Self::default() };
+        for _ in 0..fields.u16()? {
+            let (id, awaits_promotion) = (fields.node()??, fields.u8()? == 1);
+            let (addresses, founding) = (Addresses::decode(fields)?, Addresses::decode(fields)?);
+            roster.members.insert(id, MemberRecord { addresses, founding, awaits_promotion });
+        }
+        for _ in 0..fields.u16()? {
+            roster.remove(fields.node()??);
+        }
+        (roster.encode() == bytes).then_some(roster)
+    }
+}
+
+/// A request to the leader about one member. Repeating it is harmless.
+///
+/// The reply is 1 once the change is committed, 0 if there was nothing to do, or an error that
+/// gives the reason for a refusal and the next step.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum MemberRequest {
+    /// Add a node that has no data yet, as a learner.
+    Join {
+        /// The new node.
+        id: NodeId,
+        /// Its addresses.
+        addresses: Addresses,
+        /// Whether it stays a learner until an operator promotes it.
+        stays_learner: bool,
+    },
+    /// Remove a member. A leader transfers leadership, then redirects the request.
+    Remove(NodeId),
+    /// Make a learner a voter.
+    Promote(NodeId),
+    /// Transfer leadership to this voter, or else to the most up-to-date one.
+    TransferLeader(Option<NodeId>),
+}
+
+/// The members of a cluster, as one node sees them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ClusterStatus {
+    /// The cluster id in hexadecimal, once it is known.
+    pub cluster: Option<String>,
+    /// The node whose view this is.
+    pub reported_by: String,
+    /// The leader, if one is known.
+    pub leader: Option<String>,
+    /// The current term.
+    pub term: Term,
+    /// The commit index.
+    pub commit_index: Index,
+    /// The cluster feature level.
+    pub feature_level: u32,
+    /// Whether a membership change has begun and is not committed yet.
+    pub change_in_progress: bool,
+    /// The members, ordered by id.
+    pub members: Vec<MemberStatus>,
+}
+
+/// One row of a [`ClusterStatus`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MemberStatus {
+    /// The node id.
+    pub id: String,
+    /// `leader`, `follower` or `learner`.
+    pub role: String,
+    /// Whether it counts toward a quorum.
+    pub voter: bool,
+    /// See [`MemberRecord::awaits_promotion`].
+    pub awaits_promotion: bool,
+    /// `healthy`, `catching_up`, `degraded` (unfit to lead) or `unreachable`.
+    pub health: String,
+    /// The number of committed entries that it lacks, if known.
+    pub lag: Option<u64>,
+    /// Its raftkv version, if known.
+    pub version: Option<String>,
+    /// Its addresses.
+    #[serde(flatten)]
+    pub addresses: Addresses,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn roster_round_trips_and_rejects_every_truncation() {
+        let mut roster = Roster::without_founders();
+        let addresses = Addresses { grpc: "a:1".into(), ..Addresses::default() };
+        let member = MemberRecord { addresses, awaits_promotion: true, ..MemberRecord::default() };
+        roster.members.insert("A".parse().unwrap(), member);
+        roster.remove("B".parse().unwrap());
+        let bytes = roster.encode();
+        assert_eq!(Roster::decode(&bytes), Some(roster));
+        assert!((0..bytes.len()).all(|end| Roster::decode(&bytes[..end]).is_none()));
+        assert_eq!(Roster::decode(&[&bytes[..], &[0]].concat()), None);
+    }
+}
