@@ -54,6 +54,11 @@ impl Configurations {
         self.entry_at(index).1
     }
 
+    /// Returns the index of the configuration in force.
+    pub(super) fn last_index(&self) -> Index {
+        self.latest().0
+    }
+
     fn latest(&self) -> (Index, &Configuration) {
         self.entry_at(Index::MAX)
     }

@@ -2,14 +2,19 @@
 //!
 //! Such a server has forgotten its term as well as its log, so it could help a deposed leader to
 //! commit entries or confirm reads. It is *fenced*, and acknowledges nothing, until its recovery
-//! mark is durable and it has adopted the highest term of enough voters. `recovery.rs` does the
-//! rest. Terms are collected with a pre-vote for term 1, which every release refuses with its term.
+//! mark is durable and it knows that its term is current. `recovery.rs` does the rest. It learns
+//! that in one of two ways:
+//!
+//! - It waits until any election with a forgotten vote has timed out, then sends a ReadIndex
+//!   request. The response proves that a quorum of the *leader's* configuration, without this
+//!   server, was still in the leader's term. The server's own configuration may be outdated.
+//! - While the members have never changed, it need not wait: it adopts the highest term of all
+//!   other voters. It asks with a pre-vote for term 1, which every release refuses with its term.
 
 use std::collections::BTreeSet;
 
 use super::bootstrap::Bootstrap;
 use super::message::{Envelope, Message};
-use super::quorum::quorum_reached;
 use super::recovery::Recovering;
 use super::{EntryId, NodeId, Options, Raft, Term};
 
@@ -19,8 +24,8 @@ pub(super) struct Fence {
     is_mark_durable: bool,
     /// Peers that have answered, with a term or by abstaining.
     answered: BTreeSet<NodeId>,
-    /// Peers that have reported a term after any election with a forgotten vote had timed out.
-    witnesses: BTreeSet<NodeId>,
+    /// The nonce of the ReadIndex request, once it has been sent.
+    nonce: Option<u64>,
     elapsed: u32,
 }
 
@@ -39,17 +44,22 @@ impl Raft {
     /// sent to this server before it lost its disk.
     #[must_use]
     pub fn with_disk_loss_detection(mut self) -> Self {
-        if self.other_voters().is_empty() {
-            return self;
-        }
         self.detects_disk_loss = true;
         if self.is_recovering() {
             self.fence = Some(Fence { is_mark_durable: true, ..Fence::default() });
             self.grant_lease();
-        } else if self.term() == 0 {
+        } else if self.term() == 0 && !self.other_voters().is_empty() {
             self.bootstrap = Some(Bootstrap::default());
         }
         self
+    }
+
+    /// Sets whether the members may differ from the founders. With disk loss detection, the caller
+    /// must set it unless the other founders have confirmed, since this server started, that their
+    /// logs hold no membership change.
+    pub fn set_reconfigured(&mut self, is_reconfigured: bool) {
+        self.is_reconfigured = is_reconfigured;
+        self.try_lift_fence();
     }
 
     /// Gives up voting until the log has caught up, and raises the fence.
@@ -85,9 +95,6 @@ impl Raft {
                 // A grant repeats the term of the request.
                 let term = if granted { 0 } else { term };
                 fence.answered.insert(from);
-                if term > 0 && fence.elapsed >= self.options.election_ticks.end {
-                    fence.witnesses.insert(from);
-                }
                 if term > self.term() {
                     self.become_follower(term);
                 }
@@ -113,10 +120,11 @@ impl Raft {
         {
             self.begin_recovery();
         }
-        if self.fence.is_none() {
-            return false;
-        }
+        let Some(fence) = &self.fence else { return false };
         match message {
+            Message::RequestReadIndexResponse { nonce, .. } if fence.nonce == Some(*nonce) => {
+                self.lift_fence();
+            }
             Message::Heartbeat { .. } | Message::AppendEntries { .. } => {
                 // Resets the leader's match index, so that it reports the true lag.
                 if self.follow(from) {
@@ -141,36 +149,49 @@ impl Raft {
             && self.log.term_at(acknowledged.index).is_none_or(differs)
     }
 
-    /// Repeats the request for terms.
+    /// Repeats the request for terms. Once earlier elections have timed out, also asks the leader.
     pub(super) fn tick_fence(&mut self) {
+        let leader = self.leader();
         let Some(fence) = &mut self.fence else { return };
-        let is_due = fence.elapsed.is_multiple_of(self.options.probe_ticks());
-        fence.elapsed = fence.elapsed.wrapping_add(1);
-        if is_due {
-            self.request_terms();
+        let elapsed = fence.elapsed;
+        fence.elapsed = elapsed.wrapping_add(1);
+        if !elapsed.is_multiple_of(self.options.probe_ticks()) {
+            return;
         }
+        if let Some(leader) = leader
+            && fence.is_mark_durable
+            && elapsed >= self.options.election_ticks.end
+        {
+            let nonce = *fence.nonce.get_or_insert_with(|| self.random.next());
+            self.send_response(leader, Message::RequestReadIndex { nonce });
+        }
+        self.request_terms();
     }
 
     /// The request claims an entry, which tells an empty peer that the cluster is established. A
     /// repaired server in term zero has seen no proof of that yet.
     fn request_terms(&mut self) {
-        if let Some(fence) = self.fence.as_ref().filter(|_| self.term() > 0) {
-            self.send_probes(1, EntryId { term: 1, index: 1 }, &fence.witnesses.clone());
+        if self.term() > 0 {
+            self.send_probes(1, EntryId { term: 1, index: 1 }, &BTreeSet::new());
         }
     }
 
-    /// Lifts the fence once all voters have answered, or every majority contains a witness.
+    /// Lifts the fence once all other founders have answered. A joining server knows of none.
     fn try_lift_fence(&mut self) {
         let Some(fence) = self.fence.as_ref().filter(|fence| fence.is_mark_durable) else { return };
-        let knows_term = self.other_voters().iter().all(|id| fence.answered.contains(id))
-            || !quorum_reached(self.configuration(), |id| !fence.witnesses.contains(&id));
-        if knows_term {
-            self.fence = None;
-            // A new nonce makes the leader resend at once what the fence has dropped.
-            self.recovering = Some(Recovering::new(self.random.next()));
-            if let Some(leader) = self.leader() {
-                self.request_recovery(leader);
-            }
+        let founders = self.other_voters();
+        let knows_term = founders.iter().all(|id| fence.answered.contains(id));
+        if knows_term && !founders.is_empty() && !self.is_reconfigured {
+            self.lift_fence();
+        }
+    }
+
+    fn lift_fence(&mut self) {
+        self.fence = None;
+        // A new nonce makes the leader resend at once what the fence has dropped.
+        self.recovering = Some(Recovering::new(self.random.next()));
+        if let Some(leader) = self.leader() {
+            self.request_recovery(leader);
         }
     }
 

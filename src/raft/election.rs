@@ -39,6 +39,10 @@ impl Raft {
     /// Starts a pre-vote.
     fn campaign(&mut self) {
         self.reset_election_timer();
+        if !self.configuration().is_voter(self.id) {
+            // A learner waits for the next leader, and no longer refers clients to the last one.
+            self.role = RoleState::Follower { leader: None };
+        }
         if !self.may_lead() || self.awaits_bootstrap() {
             return;
         }

@@ -137,9 +137,10 @@ impl Raft {
     /// Queues a follower's ReadIndex request, replacing its older queued one.
     pub(super) fn handle_request_read_index(&mut self, from: NodeId, nonce: u64) {
         let RoleState::Leader(leader) = &mut self.role else { return };
-        let Some(progress) = leader.peers.get_mut(&from) else { return };
-        progress.silent_ticks = 0;
-        leader.reads.follower_requests.enqueue(from, nonce);
+        // The request does not count for check-quorum: a fenced follower sends it too.
+        if leader.peers.contains_key(&from) {
+            leader.reads.follower_requests.enqueue(from, nonce);
+        }
     }
 
     /// Responds to the followers that have reached their read index. A follower outside the

@@ -39,4 +39,15 @@ impl Leader {
             transfer: None,
         }
     }
+
+    /// Starts tracking new members and forgets removed ones. The log ends at `last`.
+    pub(super) fn set_peers(&mut self, peers: &BTreeSet<NodeId>, last: Index) {
+        self.peers.retain(|id, _| peers.contains(id));
+        for id in peers {
+            self.peers.entry(*id).or_insert_with(|| Progress::new(last));
+        }
+        // The preferred followers may no longer form a quorum.
+        self.preferred = PreferredQuorum::default();
+        self.heartbeat_due = true;
+    }
 }

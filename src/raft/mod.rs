@@ -38,7 +38,7 @@
 //! | `transfer.rs` | thesis §3.10 | leadership transfer |
 //! | `recovery.rs`, `disk_loss.rs` | | recovery from a corrupt, lost or rolled-back disk |
 //! | `bootstrap.rs` | | whether an empty server may found a cluster |
-//! | `configuration.rs` | §6 | cluster membership |
+//! | `membership.rs`, `configuration.rs` | §6, thesis chapter 4 | membership changes |
 //! | `ready.rs`, `status.rs` | | output: effects and introspection |
 //! | `options.rs`, `random.rs` | | input: timeouts, limits and the seed |
 //!
@@ -91,8 +91,7 @@
 //!
 //! Raft tolerates crashes, and messages that are lost, duplicated, delayed or reordered. It does
 //! not tolerate Byzantine faults: the checks here keep a broken peer from crashing this server, not
-//! from misleading it. Membership cannot be changed yet; only the quorum arithmetic of §6 exists.
-//! `docs/disk-loss.md` lists the disk losses that cannot be detected.
+//! from misleading it. `docs/disk-loss.md` lists the disk losses that cannot be detected.
 
 mod bootstrap;
 mod configuration;
@@ -104,6 +103,7 @@ mod follower_read;
 mod leader;
 mod lease;
 mod log;
+mod membership;
 pub mod message;
 pub mod options;
 mod preferred_quorum;
@@ -134,6 +134,7 @@ use progress::Progress;
 use random::Random;
 use recovery::Recovering;
 
+pub use membership::{Change, ChangeError};
 pub use message::{Envelope, Message, Round};
 pub use options::Options;
 pub use progress::ProgressState;
@@ -178,6 +179,8 @@ pub struct Raft {
     recovering: Option<Recovering>,
     /// See [`Raft::with_disk_loss_detection`].
     detects_disk_loss: bool,
+    /// See [`Raft::set_reconfigured`].
+    is_reconfigured: bool,
     bootstrap: Option<bootstrap::Bootstrap>,
     fence: Option<disk_loss::Fence>,
     /// See [`Raft::set_may_campaign`].
@@ -259,6 +262,7 @@ impl Raft {
             role: RoleState::Follower { leader: None },
             recovering: None,
             detects_disk_loss: false,
+            is_reconfigured: false,
             bootstrap: None,
             fence: None,
             may_campaign: true,
@@ -278,8 +282,8 @@ impl Raft {
             let nonce = raft.random.next();
             raft.recovering = Some(Recovering::new(nonce));
         }
-        // A server that is alone has nobody to wait for.
-        if raft.configuration().members() == BTreeSet::from([id]) {
+        // A sole voter has no leader to wait for.
+        if raft.other_voters().is_empty() {
             raft.election_timeout = 1;
         }
         raft
@@ -409,6 +413,7 @@ impl Raft {
 
     /// Ends the turn: takes all effects since the last call.
     pub fn ready(&mut self) -> Ready {
+        self.leave_joint_configuration();
         self.release_on_lease();
         self.begin_read_round();
         self.answer_read_index_requests();
@@ -443,6 +448,12 @@ impl Raft {
         assert!(self.commit_index <= last, "commit ≤ last");
         assert!(self.persisted_index <= last, "persisted ≤ last");
         assert!(self.written_index <= last, "written ≤ last");
+    }
+
+    /// Returns this server's id.
+    #[must_use]
+    pub fn id(&self) -> NodeId {
+        self.id
     }
 
     /// Returns the latest term this server has seen.

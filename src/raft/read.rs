@@ -122,7 +122,7 @@ impl Raft {
     }
 
     /// Hands out the reads of the round if a quorum has answered it.
-    fn confirm_reads(&mut self) {
+    pub(super) fn confirm_reads(&mut self) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         if !leader.reads.is_round_in_flight() {
             return;
