@@ -10,6 +10,7 @@ use raftkv_storage::keyspace::command::{Batch, Spec};
 use raftkv_storage::keyspace::pubsub::Messages;
 use raftkv_storage::keyspace::waits::{BlockedCall, Call};
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
+use raftkv_storage::members::{ClusterStatus, MemberRequest};
 use raftkv_storage::outcome::Error;
 use tokio::sync::{oneshot, watch};
 
@@ -149,6 +150,22 @@ pub trait Kv: Send + Sync + 'static {
     /// a refusal.
     fn administer(&self, _action: AdminAction) -> Pending<'_, Reply> {
         Box::pin(async { Ok(Reply::error("ERR this store cannot be administered")) })
+    }
+
+    /// Carries out a membership request, from any node and in either routing mode. A `TRYAGAIN`
+    /// reply means that nothing was done because another change is in progress.
+    fn change_members(&self, _request: MemberRequest) -> Pending<'_, Reply> {
+        Box::pin(async { Ok(Reply::error("ERR this store has fixed members")) })
+    }
+
+    /// Returns the leader's view of the members, or this node's if no leader answers.
+    fn cluster_status(&self) -> Pending<'_, ClusterStatus> {
+        Box::pin(async { Ok(ClusterStatus::default()) })
+    }
+
+    /// Begins a clean stop of this node, as SIGTERM does. Returns false if the store cannot.
+    fn shut_down(&self) -> bool {
+        false
     }
 }
 

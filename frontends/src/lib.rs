@@ -16,6 +16,7 @@ mod status;
 pub mod subscriptions;
 
 pub use raftkv_storage::health::{AdminAction, Alarm, Health, PeerHealth};
+pub use raftkv_storage::members::{Addresses, ClusterStatus, MemberRequest, MemberStatus};
 pub use raftkv_storage::outcome::{Error, Unavailable};
 
 pub use client_id::ClientId;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use raftkv_frontends::Member;
 use raftkv_storage::keyspace::FeatureLevel;
+use raftkv_storage::members::Addresses;
 use raftkv_storage::types::{ClusterId, EntryId, NodeId};
 use tokio::sync::{mpsc, oneshot};
 use tonic::transport::Endpoint;
@@ -142,6 +143,11 @@ fn encode(NodeReport { member, cluster, report }: NodeReport) -> proto::Report {
         checkpoints: report.checkpoints.iter().map(checkpoint).collect(),
         resp_address: format!("{}:{}", url_host(&member.resp_host), member.resp_port),
         http_url: member.http_url,
+        version: report.version,
+        grpc_address: report.addresses.grpc,
+        recovering: report.is_recovering,
+        reconfigured: report.is_reconfigured,
+        recipient_removed: report.is_recipient_removed,
     }
 }
 
@@ -153,6 +159,7 @@ fn decode(wire: &proto::Report) -> Option<NodeReport> {
     };
     let (resp_host, resp_port) = parse_host_port(&wire.resp_address).unwrap_or_default();
     let http_url = parse_url(&wire.http_url).unwrap_or_default();
+    let if_valid = |text: &String| parse_host_port(text).map(|_| text.clone()).unwrap_or_default();
     let cluster = match wire.cluster.as_str() {
         "" => None,
         hex => Some(ClusterId(u128::from_str_radix(hex, 16).ok()?)),
@@ -171,6 +178,15 @@ fn decode(wire: &proto::Report) -> Option<NodeReport> {
         verified_ms: wire.verified_ms,
         can_lead: wire.can_lead,
         checkpoints: wire.checkpoints.iter().map(checkpoint).collect(),
+        version: wire.version.chars().filter(char::is_ascii_graphic).take(64).collect(),
+        addresses: Addresses {
+            grpc: if_valid(&wire.grpc_address),
+            http: http_url.clone(),
+            resp: if_valid(&wire.resp_address),
+        },
+        is_recovering: wire.recovering,
+        is_reconfigured: wire.reconfigured,
+        is_recipient_removed: wire.recipient_removed,
     };
     let member = Member { id: wire.node.parse().ok()?, resp_host, resp_port, http_url, live: true };
     Some(NodeReport { member, cluster, report })

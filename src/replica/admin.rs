@@ -140,7 +140,7 @@ impl Admin {
         }
         // A member that this node has never heard from may be the smallest one.
         let is_lower = current == 0 || (1..current).contains(&wanted);
-        if is_lower || peers.reports().count() + 1 >= raft.configuration().voters.len() {
+        if is_lower || peers.reports().count() + 1 >= raft.configuration().members().len() {
             self.propose(AdminEntry::DefaultMaxmemory(wanted), raft, clock, limits);
         }
     }

@@ -13,11 +13,11 @@
 //!
 //! A peer's sample is a lower bound of its clock, because a delayed report only looks older.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raftkv_storage::keyspace::command::Stamp;
 use raftkv_storage::random::SplitMix64;
-use raftkv_storage::types::{Index, NodeId};
+use raftkv_storage::types::{Configuration, Index, NodeId};
 
 use crate::limits::Limits;
 
@@ -84,6 +84,8 @@ pub(super) struct Clock {
     reset_index: Index,
     is_leader: bool,
     majority: usize,
+    /// Only the samples of these peers count toward a majority.
+    voters: BTreeSet<NodeId>,
     samples: BTreeMap<NodeId, Sample>,
     quorum: Quorum,
     was_compared: bool,
@@ -94,7 +96,7 @@ pub(super) struct Clock {
 }
 
 impl Clock {
-    pub(super) fn new(majority: usize, seed: u64) -> Self {
+    pub(super) fn new(seed: u64) -> Self {
         Self {
             wall_ms: 0,
             monotonic_ms: None,
@@ -102,13 +104,22 @@ impl Clock {
             log_ms: 0,
             reset_index: 0,
             is_leader: false,
-            majority,
+            majority: 1,
+            voters: BTreeSet::new(),
             samples: BTreeMap::new(),
             quorum: Quorum::Unchecked,
             was_compared: false,
             is_verified: false,
             seeds: SplitMix64::new(seed),
         }
+    }
+
+    /// Sets whose clocks count, and how many must agree. Forgets the samples of removed nodes.
+    pub(super) fn set_members(&mut self, configuration: &Configuration, majority: usize) {
+        self.samples
+            .retain(|id, _| configuration.is_voter(*id) || configuration.learners.contains(id));
+        self.voters.clone_from(&configuration.voters);
+        self.majority = majority;
     }
 
     /// Returns the leader-assigned timestamp, random seed and size limit for the next batch.
@@ -215,7 +226,7 @@ impl Clock {
     }
 
     fn compare(&self) -> Quorum {
-        if self.samples.len() + 1 < self.majority {
+        if self.voter_samples().count() + 1 < self.majority {
             return Quorum::Unchecked;
         }
         let is_agreed = |time_ms| self.has_majority(|clock| clock.confirms(time_ms));
@@ -234,10 +245,14 @@ impl Clock {
         self.estimates().filter(holds).count() >= self.majority
     }
 
-    /// Returns our wall clock and those of the peers with a recent sample.
+    /// Returns our wall clock and those of the voters with a recent sample.
     fn estimates(&self) -> impl Iterator<Item = Estimate> {
         let own = Estimate { least_ms: self.wall_ms, uncertainty_ms: 0 };
-        self.samples.values().filter_map(|sample| self.estimate(sample)).chain([own])
+        self.voter_samples().filter_map(|sample| self.estimate(sample)).chain([own])
+    }
+
+    fn voter_samples(&self) -> impl Iterator<Item = &Sample> {
+        self.samples.iter().filter(|(id, _)| self.voters.contains(id)).map(|(_, sample)| sample)
     }
 
     fn estimate(&self, sample: &Sample) -> Option<Estimate> {

@@ -24,12 +24,14 @@
 //! | `clock` | the timestamps and random seeds of new entries |
 //! | `monitor` | peer reports, divergence detection and leader priority |
 //! | `admin`, `memory` | administrative requests and the memory limit |
+//! | `membership` | the roster, membership requests and learners that are catching up |
 //! | `outbox` | outcomes and garbage, until the turn ends |
 
 mod admin;
 mod blocked;
 mod clock;
 mod lease;
+mod membership;
 mod memory;
 mod monitor;
 mod outbox;
@@ -47,6 +49,7 @@ use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::pubsub::{Audience, Messages};
 use raftkv_storage::keyspace::waits::{BlockedCall, Call, WaitQueue, is_nothing};
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply, View};
+use raftkv_storage::members::{Addresses, ClusterStatus, MemberRequest, Roster};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{
     Configuration, Entry, EntryId, Index, NodeId, Payload, SnapshotMeta, Term,
@@ -59,6 +62,7 @@ use admin::Admin;
 use blocked::{BlockedClients, Selection};
 use clock::Clock;
 use lease::LeaseCheck;
+use membership::Membership;
 use memory::MemoryLimit;
 use monitor::Monitor;
 use outbox::{Outbox, not_done};
@@ -88,6 +92,7 @@ pub struct Replica {
     clock: Clock,
     monitor: Monitor,
     admin: Admin,
+    membership: Membership,
     memory: MemoryLimit,
     outbox: Outbox,
     /// The term in which this node leads, as of the last [`Replica::sync_leadership`].
@@ -108,9 +113,11 @@ impl Replica {
         keyspace: Keyspace,
         seed: u64,
     ) -> Self {
-        let raft = Raft::new(id, options, bootstrap, recovered, seed);
-        let clock = Clock::new(monitor::majority(&raft), seed);
+        let mut raft = Raft::new(id, options, bootstrap, recovered, seed);
+        let (mut clock, mut monitor) = (Clock::new(seed), Monitor::default());
+        monitor.follow_members(&mut raft, &mut clock);
         Self {
+            membership: Membership::new(&raft, &keyspace),
             raft,
             machine: StateMachine::new(keyspace),
             writes: PendingWrites::default(),
@@ -119,7 +126,7 @@ impl Replica {
             blocked: BlockedClients::default(),
             scripts: Scripts::default(),
             clock,
-            monitor: Monitor::default(),
+            monitor,
             admin: Admin::default(),
             memory: MemoryLimit::default(),
             outbox: Outbox::default(),
@@ -216,9 +223,11 @@ impl Replica {
     /// enough followers stay healthy. The node does not campaign either: it could not persist its
     /// own vote, and would only delay the election of another.
     pub fn tick(&mut self, disk_hangs: bool) {
+        self.monitor.follow_members(&mut self.raft, &mut self.clock);
+        self.membership.tick(&self.raft);
         self.monitor.tick(&mut self.raft, &self.machine, &self.clock);
         let leads_alone =
-            self.raft.role() == Role::Leader && self.raft.configuration().members().len() == 1;
+            self.raft.role() == Role::Leader && self.raft.configuration().voters.len() == 1;
         if disk_hangs && !leads_alone {
             self.raft.step_down();
         } else {
@@ -238,6 +247,10 @@ impl Replica {
             && let Some(entry) = entries.iter().find(|entry| !is_applicable(entry, self.limits))
         {
             return Some(entry.id);
+        }
+        let campaigns = matches!(envelope.message, Message::RequestVote { pre: false, .. });
+        if campaigns && self.roster().is_removed(envelope.from) {
+            return None;
         }
         self.monitor.step_or_hold(envelope, &mut self.raft, &self.clock);
         None
@@ -566,7 +579,11 @@ impl Replica {
             self.sync_leadership();
         }
         self.release_held_writes();
-        self.decide_admin_requests();
+        if !self.scripts.is_running() {
+            self.decide_admin_requests();
+            let (membership, mut context, outbox) = self.membership();
+            membership.advance(&mut context, outbox);
+        }
         if self.leader_term.is_some() && !self.scripts.is_running() {
             let Self { admin, raft, machine, monitor, clock, limits, .. } = self;
             admin.replicate_maxmemory(raft, machine.keyspace(), monitor.peers(), clock, *limits);
@@ -580,6 +597,7 @@ impl Replica {
             self.writes.abandon_all(&mut self.outbox);
             self.machine.install_staged(meta, &mut self.outbox);
         }
+        self.membership.observe(&ready.write, &self.raft, self.machine.keyspace());
         self.machine.discard_staged(&mut self.outbox);
         ready
     }
@@ -637,6 +655,8 @@ impl Replica {
         if leader_term.is_some() {
             let Self { admin, raft, machine, monitor, clock, limits, .. } = self;
             admin.become_leader(raft, machine, monitor.peers(), clock, *limits);
+            let (membership, mut context, _) = self.membership();
+            membership.become_leader(&mut context);
         }
     }
 
@@ -792,7 +812,13 @@ impl Replica {
     /// Returns this node's report.
     #[must_use]
     pub fn report(&self) -> Report {
-        self.monitor.report(&self.raft, &self.machine, &self.clock, self.limits)
+        self.monitor.report(&self.raft, &self.machine, self.roster(), &self.clock, self.limits)
+    }
+
+    /// Returns this node's report for a peer, which learns from it whether it was removed.
+    #[must_use]
+    pub fn report_for(&self, peer: NodeId) -> Report {
+        Report { is_recipient_removed: self.roster().is_removed(peer), ..self.report() }
     }
 
     /// Takes the result of a poll that began at `sent_us`, by the monotonic clock of
@@ -805,7 +831,8 @@ impl Replica {
     #[must_use]
     pub fn health(&self) -> Health {
         let keyspace = self.machine.keyspace();
-        let mut health = self.monitor.health(&self.raft, keyspace, &self.clock, self.limits);
+        let mut health =
+            self.monitor.health(&self.raft, keyspace, self.roster(), &self.clock, self.limits);
         self.memory.check(keyspace, self.monitor.peers(), &mut health);
         health.databases = keyspace.view().databases().collect();
         health.notify_keyspace_events = keyspace.cluster().notified_events.to_string();
@@ -855,9 +882,6 @@ impl Replica {
 
     /// Decides the operator requests whose reports have arrived or timed out.
     fn decide_admin_requests(&mut self) {
-        if self.scripts.is_running() {
-            return;
-        }
         for pending in self.admin.take_pending() {
             let request = pending.request();
             if self.leader_term.is_none() {
@@ -873,6 +897,46 @@ impl Replica {
                 Some(Ok(_)) | None => {}
             }
         }
+    }
+}
+
+/// Membership. It needs the reports of [`Replica::with_settings`].
+impl Replica {
+    /// Sets this node's addresses. The leader logs them when a report shows that they have changed.
+    pub fn advertise(&mut self, addresses: Addresses) {
+        self.monitor.advertise(addresses);
+    }
+
+    /// Returns the last roster in the log, committed or not. It is empty below feature level 3.
+    #[must_use]
+    pub fn roster(&self) -> &Arc<Roster> {
+        self.membership.roster()
+    }
+
+    /// Takes a membership request. Its outcome is one reply, as [`MemberRequest`] describes it, or
+    /// a `TRYAGAIN` error. It may begin a leadership transfer, during which writes are refused.
+    pub fn change_members(&mut self, request: RequestId, change: MemberRequest) {
+        self.membership.submit(request, change, &self.clock, &mut self.outbox);
+    }
+
+    /// Returns whether this node's removal is known to be committed. It should then exit.
+    #[must_use]
+    pub fn is_removed(&self) -> bool {
+        self.monitor.is_removed()
+    }
+
+    /// Returns the members as this node sees them. The leader's view is the most exact.
+    #[must_use]
+    pub fn cluster_status(&self) -> ClusterStatus {
+        let (peers, level) = (self.monitor.peers(), self.keyspace().cluster().level);
+        membership::cluster_status(&self.raft, self.roster(), peers, &self.report(), level)
+    }
+
+    fn membership(&mut self) -> (&mut Membership, membership::Context<'_>, &mut Outbox) {
+        let (level, limits) = (self.proposal_level(), self.limits);
+        let Self { membership, raft, clock, monitor, outbox, .. } = self;
+        let context = membership::Context { raft, clock, peers: monitor.peers(), level, limits };
+        (membership, context, outbox)
     }
 }
 

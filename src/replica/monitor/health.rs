@@ -18,6 +18,7 @@ pub(super) struct HealthCheck<'a> {
     pub(super) clock: &'a Clock,
     /// The applied feature level.
     pub(super) level: FeatureLevel,
+    pub(super) is_reconfigured: bool,
     pub(super) limits: Limits,
 }
 
@@ -102,7 +103,7 @@ impl HealthCheck<'_> {
             raise("max_value_bytes_mismatch", message);
         }
         let (theirs, ours) = (&report.members, self.raft.configuration().members());
-        if *theirs != ours {
+        if *theirs != ours && !self.is_reconfigured && !report.is_reconfigured {
             let message = format!(
                 "--grpc-peers must name the same members on all nodes: node {id} has {theirs:?}, \
                  and this node has {ours:?}"

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 
 use raftkv_storage::health::Health;
 use raftkv_storage::keyspace::{Keyspace, View};
+use raftkv_storage::members::{Addresses, Roster};
 use raftkv_storage::types::{Index, NodeId};
 
 use super::clock::Clock;
@@ -36,6 +37,8 @@ pub(super) struct Monitor {
     priority: Priority,
     /// The latest vote of each peer whose report is still missing.
     held_votes: BTreeMap<NodeId, Envelope>,
+    /// Whether a peer has reported that this node was removed.
+    is_removed: bool,
 }
 
 impl Monitor {
@@ -45,6 +48,23 @@ impl Monitor {
 
     pub(super) fn peers(&self) -> &Peers {
         &self.peers
+    }
+
+    pub(super) fn advertise(&mut self, addresses: Addresses) {
+        self.peers.advertise(addresses);
+    }
+
+    pub(super) fn is_removed(&self) -> bool {
+        self.is_removed
+    }
+
+    /// Adapts the peer table, the clock quorum and the disk loss fence to the current members.
+    pub(super) fn follow_members(&mut self, raft: &mut Raft, clock: &mut Clock) {
+        let members = raft.configuration().members();
+        self.peers.retain(&members);
+        self.held_votes.retain(|id, _| members.contains(id));
+        clock.set_members(raft.configuration(), majority(raft));
+        raft.set_reconfigured(!self.peers.confirm_founders(raft));
     }
 
     pub(super) fn tick(&mut self, raft: &mut Raft, machine: &StateMachine, clock: &Clock) {
@@ -59,6 +79,7 @@ impl Monitor {
         &self,
         raft: &Raft,
         machine: &StateMachine,
+        roster: &Roster,
         clock: &Clock,
         limits: Limits,
     ) -> Report {
@@ -73,6 +94,11 @@ impl Monitor {
             last: raft.last(),
             can_lead: self.diverged_at().is_none() && !raft.is_recovering() && !is_replaying,
             checkpoints: self.digests.checkpoints().collect(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            addresses: self.peers.addresses_of(raft.id(), raft).cloned().unwrap_or_default(),
+            is_recovering: raft.is_recovering(),
+            is_reconfigured: roster.is_reconfigured,
+            is_recipient_removed: false,
         }
     }
 
@@ -80,11 +106,14 @@ impl Monitor {
         &self,
         raft: &Raft,
         keyspace: &Keyspace,
+        roster: &Roster,
         clock: &Clock,
         limits: Limits,
     ) -> Health {
         let level = keyspace.cluster().level;
-        HealthCheck { raft, peers: &self.peers, digests: &self.digests, clock, level, limits }.run()
+        let (peers, digests, is_reconfigured) =
+            (&self.peers, &self.digests, roster.is_reconfigured);
+        HealthCheck { raft, peers, digests, clock, level, is_reconfigured, limits }.run()
     }
 
     /// Takes the result of a poll that began at monotonic time `polled_ms`.
@@ -96,7 +125,9 @@ impl Monitor {
         raft: &mut Raft,
         clock: &mut Clock,
     ) {
-        if self.peers.has_answered_since(from, polled_ms) {
+        self.is_removed |= matches!(&polled, Polled::Report(report) if report.is_recipient_removed);
+        let is_member = raft.configuration().members().contains(&from);
+        if !is_member || self.peers.has_answered_since(from, polled_ms) {
             return;
         }
         let report = match polled {
@@ -116,6 +147,7 @@ impl Monitor {
             }
         };
         self.peers.record(from, report, polled_ms);
+        self.follow_members(raft, clock);
         self.compare_digests(raft);
         if let Some(vote) = self.held_votes.remove(&from) {
             self.step_or_hold(vote, raft, clock);
@@ -159,7 +191,8 @@ impl Monitor {
     }
 
     fn compare_digests(&mut self, raft: &mut Raft) {
-        self.digests.compare(self.peers.reports(), majority(raft));
+        let reports = self.peers.voters(raft).filter_map(|(_, peer)| peer.report());
+        self.digests.compare(reports, majority(raft));
         self.update_candidacy(raft);
     }
 
@@ -175,7 +208,7 @@ impl Monitor {
     /// Tells Raft whether it may campaign.
     fn update_candidacy(&self, raft: &mut Raft) {
         let defers = self.priority.defers_campaign(raft, &self.peers);
-        raft.set_may_campaign(self.diverged_at().is_none() && !defers);
+        raft.set_may_campaign(self.diverged_at().is_none() && !self.is_removed && !defers);
     }
 
     /// Transfers leadership to a stable peer of higher priority, if there is one.
@@ -193,7 +226,10 @@ impl Monitor {
     }
 }
 
-/// Returns the size of a majority of the voters.
-pub(super) fn majority(raft: &Raft) -> usize {
-    raft.configuration().voters.len() / 2 + 1
+/// Returns how many clocks or digests must agree: a majority of the voters and this node.
+fn majority(raft: &Raft) -> usize {
+    let others = raft.configuration().voters.iter().filter(|id| **id != raft.id()).count();
+    // A joining node knows no other member yet, but it is not alone.
+    let nodes = others.max(raft.is_recovering().into()) + 1;
+    nodes / 2 + 1
 }

@@ -1,12 +1,14 @@
 //! Peer table: the latest report of each member, and the cluster-wide limits derived from them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raftkv_storage::keyspace::FeatureLevel;
+use raftkv_storage::members::Addresses;
 use raftkv_storage::types::NodeId;
 
 use super::report::{Report, Settings};
 use crate::limits::Limits;
+use crate::raft::Raft;
 
 /// At feature level 1 an entry is at most this much larger than the longest value.
 const V1_ENTRY_OVERHEAD_BYTES: usize = 12 << 20;
@@ -22,12 +24,12 @@ pub(crate) struct Peer {
 
 impl Peer {
     /// Returns its report; `None` if it runs the first release.
-    pub(super) fn report(&self) -> Option<&Report> {
+    pub(crate) fn report(&self) -> Option<&Report> {
         self.report.as_ref()
     }
 
     /// Returns whether no poll has failed since the answer.
-    pub(super) fn is_reachable(&self) -> bool {
+    pub(crate) fn is_reachable(&self) -> bool {
         self.is_reachable
     }
 
@@ -40,6 +42,7 @@ impl Peer {
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     own: Option<Settings>,
+    own_addresses: Option<Addresses>,
     known: BTreeMap<NodeId, Peer>,
 }
 
@@ -51,6 +54,43 @@ impl Peers {
 
     pub(super) fn set_own(&mut self, settings: Settings) {
         self.own = Some(settings);
+    }
+
+    pub(super) fn advertise(&mut self, addresses: Addresses) {
+        self.own_addresses = Some(addresses);
+    }
+
+    /// Returns whether this node has addresses to put in the roster.
+    pub(crate) fn advertises(&self) -> bool {
+        self.own_addresses.is_some()
+    }
+
+    /// Returns the addresses that this node or a reachable peer advertises.
+    pub(crate) fn addresses_of(&self, id: NodeId, raft: &Raft) -> Option<&Addresses> {
+        if id == raft.id() {
+            return self.own_addresses.as_ref();
+        }
+        Some(&self.get(id).filter(|peer| peer.is_reachable)?.report()?.addresses)
+    }
+
+    /// Forgets the nodes that are not members.
+    pub(super) fn retain(&mut self, members: &BTreeSet<NodeId>) {
+        self.known.retain(|id, _| members.contains(id));
+    }
+
+    /// Returns the known peers that vote.
+    pub(super) fn voters(&self, raft: &Raft) -> impl Iterator<Item = (NodeId, &Peer)> + Clone {
+        let peers = self.known.iter().map(|(id, peer)| (*id, peer));
+        peers.filter(|(id, _)| raft.configuration().is_voter(*id))
+    }
+
+    /// Returns whether every other voter has reported an intact log without a membership change.
+    pub(super) fn confirm_founders(&self, raft: &Raft) -> bool {
+        let confirms = |report: &Report| {
+            !report.is_reconfigured && !report.is_recovering && report.last.index > 0
+        };
+        let mut others = raft.configuration().voters.iter().filter(|id| **id != raft.id());
+        others.all(|id| self.get(*id).is_some_and(|peer| peer.report().is_none_or(confirms)))
     }
 
     pub(super) fn record(&mut self, id: NodeId, report: Option<Report>, polled_ms: u64) {
@@ -70,7 +110,7 @@ impl Peers {
         self.reports().next().is_some()
     }
 
-    pub(super) fn get(&self, id: NodeId) -> Option<&Peer> {
+    pub(crate) fn get(&self, id: NodeId) -> Option<&Peer> {
         self.known.get(&id)
     }
 

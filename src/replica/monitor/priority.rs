@@ -44,17 +44,17 @@ struct Candidate {
     target: Index,
 }
 
-/// Returns the reachable peers that are fit to lead.
-fn fit(peers: &Peers) -> impl Iterator<Item = (NodeId, &Report)> {
-    peers.iter().filter_map(|(id, peer)| {
+/// Returns the reachable voters that are fit to lead.
+fn fit<'a>(raft: &Raft, peers: &'a Peers) -> impl Iterator<Item = (NodeId, &'a Report)> {
+    peers.voters(raft).filter_map(|(id, peer)| {
         Some((id, peer.report().filter(|report| peer.is_reachable() && report.can_lead)?))
     })
 }
 
 /// Returns the fit peers that have a higher priority than this node.
-fn preferred(peers: &Peers) -> impl Iterator<Item = (NodeId, u32)> {
+fn preferred(raft: &Raft, peers: &Peers) -> impl Iterator<Item = (NodeId, u32)> {
     let own = peers.own().unwrap_or_default().priority;
-    let priorities = fit(peers).map(|(id, report)| (id, report.settings.priority));
+    let priorities = fit(raft, peers).map(|(id, report)| (id, report.settings.priority));
     priorities.filter(move |(_, priority)| *priority > own)
 }
 
@@ -64,7 +64,8 @@ impl Priority {
         if self.deferred_ticks >= DEFERRAL_TIMEOUTS * raft.options().election_ticks.start {
             return None;
         }
-        let best = fit(peers).map(|(_, report)| (report.last, report.settings.priority)).max()?;
+        let best =
+            fit(raft, peers).map(|(_, report)| (report.last, report.settings.priority)).max()?;
         (best > (raft.last(), peers.own()?.priority)).then_some(best.0)
     }
 
@@ -73,7 +74,7 @@ impl Priority {
         self.leaderless_ticks < REPORTS_TIMEOUTS * raft.options().election_ticks.start
             && peers.own().is_some()
             && raft.last().index > 0
-            && peers.iter().count() + 1 < raft.configuration().voters.len()
+            && peers.voters(raft).count() + 1 < raft.configuration().voters.len()
     }
 
     pub(super) fn tick(&mut self, raft: &Raft, peers: &Peers) {
@@ -101,7 +102,7 @@ impl Priority {
             }
             Some((id, candidate))
         };
-        self.candidates = preferred(peers).filter_map(advance).collect();
+        self.candidates = preferred(raft, peers).filter_map(advance).collect();
     }
 
     /// Returns the stable candidate of the highest priority, and counts a transfer attempt.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use raftkv_storage::keyspace::{FeatureLevel, View};
+use raftkv_storage::members::Addresses;
 use raftkv_storage::types::{EntryId, Index, NodeId};
 
 /// The local settings that other members need to know.
@@ -45,10 +46,21 @@ pub struct Report {
     pub can_lead: bool,
     /// Its latest keyspace digests, oldest first.
     pub checkpoints: Vec<Checkpoint>,
+    /// Its raftkv version; empty if it does not report one.
+    pub version: String,
+    /// The addresses that it advertises.
+    pub addresses: Addresses,
+    /// Whether it is catching up after a join or a disk loss, and does not vote yet.
+    pub is_recovering: bool,
+    /// Whether its members may differ from the cluster's founders.
+    pub is_reconfigured: bool,
+    /// Whether the node that asked for this report was removed from the cluster.
+    pub is_recipient_removed: bool,
 }
 
 /// The result of asking a peer for its report.
 #[derive(Clone, Debug)]
+#[allow(clippy::large_enum_variant, reason = "nearly every value is a report")]
 pub enum Polled {
     /// It answered.
     Report(Report),
