@@ -5,8 +5,12 @@
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
+mod addresses;
+mod admin_commands;
+mod backup;
 mod bad_input;
 mod bulk;
+mod config_file;
 mod deployment;
 mod disk_loss;
 mod failover;
@@ -14,10 +18,12 @@ mod followers;
 mod forwarding;
 mod large_values;
 mod long_commands;
+mod membership;
 mod memory;
 mod operator;
 mod pubsub;
 mod repair;
+mod runbooks;
 mod scripts;
 mod sentinel;
 mod tracking;
