@@ -4,7 +4,8 @@ use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use raftkv_storage::health::{AdminAction, Health};
+use bytes::Bytes;
+use raftkv_storage::health::{AdminAction, Health, SaveStatus};
 use raftkv_storage::keyspace::changes::Change;
 use raftkv_storage::keyspace::command::{Batch, Spec};
 use raftkv_storage::keyspace::pubsub::Messages;
@@ -12,7 +13,7 @@ use raftkv_storage::keyspace::waits::{BlockedCall, Call};
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
 use raftkv_storage::members::{ClusterStatus, MemberRequest};
 use raftkv_storage::outcome::Error;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::client_id::ClientId;
 use crate::cluster::Cluster;
@@ -161,6 +162,31 @@ pub trait Kv: Send + Sync + 'static {
     /// Returns the leader's view of the members, or this node's if no leader answers.
     fn cluster_status(&self) -> Pending<'_, ClusterStatus> {
         Box::pin(async { Ok(ClusterStatus::default()) })
+    }
+
+    /// Starts a backup, or returns the reason for a refusal. Unless `allows_stale`, it has every
+    /// write that was acknowledged before the call.
+    ///
+    /// The channel yields the file's bytes, then an empty chunk. If it closes without one, the
+    /// backup is incomplete. Dropping it cancels the backup.
+    fn backup(&self, _allows_stale: bool) -> Pending<'_, Result<mpsc::Receiver<Bytes>, String>> {
+        Box::pin(async { Ok(Err("this store cannot be backed up".to_owned())) })
+    }
+
+    /// Takes a snapshot on this node, and returns the reply to SAVE once it is durable.
+    fn save(&self) -> Pending<'_, Reply> {
+        Box::pin(async { Ok(Reply::error("ERR this store takes no snapshots")) })
+    }
+
+    /// Starts a snapshot on this node, or queues it behind the one in progress. Returns the reply
+    /// to BGSAVE.
+    fn save_in_background(&self) -> Pending<'_, Reply> {
+        Box::pin(async { Ok(Reply::error("ERR this store takes no snapshots")) })
+    }
+
+    /// Returns the state of this node's snapshots, for LASTSAVE and INFO.
+    fn save_status(&self) -> SaveStatus {
+        SaveStatus::default()
     }
 
     /// Begins a clean stop of this node, as SIGTERM does. Returns false if the store cannot.

@@ -77,6 +77,20 @@ impl Alarm {
     }
 }
 
+/// The state of a node's snapshots.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SaveStatus {
+    /// The Unix time of the last snapshot in seconds, or else that of the node's start.
+    pub last_save_s: u64,
+    /// The number of snapshots completed since the node started.
+    pub saves: u64,
+    /// Whether a snapshot is requested or being written.
+    pub in_progress: bool,
+    /// Whether the last attempt failed.
+    pub has_failed: bool,
+}
+
 /// An operator's request to the leader. Repeating one is harmless.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
