@@ -2,6 +2,7 @@
 //!
 //! Every wait has a timeout. Dropping a cluster kills its nodes by process id.
 
+mod admin;
 pub mod client;
 pub mod load;
 mod permit;
@@ -20,6 +21,7 @@ use client::{Resp, Value, http_get};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value as Json;
 
+pub use admin::cli;
 pub use permit::Permit;
 pub use ports::free_port;
 
@@ -108,6 +110,8 @@ pub struct Node {
 #[derive(Debug)]
 pub struct Cluster {
     pub nodes: Vec<Node>,
+    /// The flags that every node gets, including those added later.
+    common_flags: Vec<String>,
     dir: tempfile::TempDir,
     /// Dropped last, when the nodes are gone.
     _permit: Permit,
@@ -156,17 +160,9 @@ impl Cluster {
     /// runs.
     pub fn on(hosts: Vec<Host>, dir: tempfile::TempDir) -> Self {
         let permit = Permit::shared();
-        let node = |(at, host)| {
-            let id = char::from(b'A' + u8::try_from(at).unwrap()).to_string();
-            let data_dir = dir.path().join(&id);
-            let (log, log_before) = (data_dir.with_extension("log"), 0);
-            let [grpc, http, resp] = [free_port(), free_port(), free_port()];
-            let (flags, child) = (Vec::new(), None);
-            let program = program();
-            Node { id, program, host, grpc, http, resp, data_dir, log, log_before, flags, child }
-        };
+        let node = |(at, host)| Node::new(at, host, dir.path());
         let nodes = hosts.into_iter().enumerate().map(node).collect();
-        Self { nodes, dir, _permit: permit }
+        Self { nodes, common_flags: Vec::new(), dir, _permit: permit }
     }
 
     /// Tells every node where it reaches the others, and where clients reach each: by `route`, from
@@ -179,27 +175,14 @@ impl Cluster {
             ids.iter().enumerate().map(item).collect::<Vec<_>>().join(",")
         };
         for (at, node) in self.nodes.iter_mut().enumerate() {
-            let ports = [node.grpc, node.http, node.resp].map(|port| port.to_string());
-            let flags = [
-                ["--node-id", &node.id],
-                ["--host", &node.host.address.to_string()],
-                ["--grpc-port", &ports[0]],
-                ["--http-port", &ports[1]],
-                ["--resp-port", &ports[2]],
-                ["--data-dir", node.data_dir.to_str().unwrap()],
+            let peers = [
                 ["--grpc-peers", &list(End::Node(at), Port::Grpc, "")],
                 ["--http-peers", &list(End::Clients, Port::Http, "http://")],
                 ["--resp-peers", &list(End::Clients, Port::Resp, "")],
             ];
-            node.flags =
-                flags.as_flattened().iter().chain(extra).map(ToString::to_string).collect();
-            if !node.host.address.is_loopback() {
-                node.flags.push("--insecure-listen".to_owned());
-            }
-            if !extra.contains(&"--wal-segment-bytes") {
-                node.flags.extend(["--wal-segment-bytes".to_owned(), (48 << 20).to_string()]);
-            }
+            node.set_flags(&[peers.as_flattened(), extra].concat());
         }
+        self.common_flags = extra.iter().map(ToString::to_string).collect();
     }
 
     /// Keeps the directory, with all data and logs, when the test is over, and says where it is.
@@ -252,6 +235,36 @@ impl Cluster {
 }
 
 impl Node {
+    /// Returns a node without flags. Ids follow the position: A to Z, then N26, N27 and so on.
+    fn new(at: usize, host: Host, dir: &Path) -> Self {
+        let id = ('A'..='Z').nth(at).map_or_else(|| format!("N{at}"), String::from);
+        let data_dir = dir.join(&id);
+        let (log, log_before) = (data_dir.with_extension("log"), 0);
+        let [grpc, http, resp] = [free_port(), free_port(), free_port()];
+        let (program, flags, child) = (program(), Vec::new(), None);
+        Self { id, program, host, grpc, http, resp, data_dir, log, log_before, flags, child }
+    }
+
+    /// Replaces all flags by the node's current id, address, ports and directory, plus `extra`.
+    pub fn set_flags(&mut self, extra: &[&str]) {
+        let ports = [self.grpc, self.http, self.resp].map(|port| port.to_string());
+        let flags = [
+            ["--node-id", &self.id],
+            ["--host", &self.host.address.to_string()],
+            ["--grpc-port", &ports[0]],
+            ["--http-port", &ports[1]],
+            ["--resp-port", &ports[2]],
+            ["--data-dir", self.data_dir.to_str().unwrap()],
+        ];
+        self.flags = flags.as_flattened().iter().chain(extra).map(ToString::to_string).collect();
+        if !self.host.address.is_loopback() {
+            self.add_flag("--insecure-listen");
+        }
+        if !extra.contains(&"--wal-segment-bytes") {
+            self.flags.extend(["--wal-segment-bytes".to_owned(), (48 << 20).to_string()]);
+        }
+    }
+
     /// Starts the node's process.
     pub fn start(&mut self) {
         let mut options = std::fs::OpenOptions::new();
@@ -361,8 +374,10 @@ impl Node {
 
     /// Waits until the process has ended by itself.
     pub fn end(&mut self) -> ExitStatus {
-        let mut child = self.child.take().unwrap();
-        wait_for("the end of the process", || child.try_wait().unwrap())
+        let child = self.child.as_mut().unwrap();
+        let status = wait_for("the end of the process", || child.try_wait().unwrap());
+        self.child = None;
+        status
     }
 
     /// Connects a Redis client, if the node accepts.
