@@ -83,6 +83,12 @@ impl Request {
         !self.is_write() && !self.is_blocking()
     }
 
+    /// Returns whether it is a read barrier: an empty batch that waits for the *local* replica to
+    /// become current. Its sender then relies on local state, so it is never forwarded.
+    pub(super) fn is_barrier(&self) -> bool {
+        matches!(&self.command, Command::Batch(batch) if batch.is_empty())
+    }
+
     /// Returns whether it is reading from the local replica, which always ends the attempt itself.
     pub(super) fn is_reading_locally(&self) -> bool {
         self.in_flight == Some(Target::Local) && self.is_plain_read()

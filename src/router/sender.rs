@@ -170,8 +170,9 @@ impl Sender {
         outcome: Outcome,
     ) {
         let (id, term, is_listening) = (tag.request, self.upstream.term(), self.is_listening);
-        let is_refusal = outcome.is_err() && self.upstream.leader() == Some(from);
+        let is_leader = self.upstream.leader() == Some(from);
         let Some(request) = self.awaiting(from, tag) else { return };
+        let is_refusal = outcome.is_err() && (is_leader || request.is_barrier());
         let Some(outcome) = request.end_attempt(outcome, term) else {
             let backoff_ms = (BACKOFF_STEP_MS * u64::from(request.attempt)).min(BACKOFF_MS_MAX);
             return self.retry(id, if is_refusal { backoff_ms } else { 0 });
@@ -222,6 +223,7 @@ impl Sender {
     /// Starts an attempt.
     fn send(&mut self, id: RequestId, target: Target) {
         let request = self.requests.get_mut(&id).expect("a queued request exists");
+        let target = if request.is_barrier() { Target::Local } else { target };
         request.in_flight = Some(target);
         let Request { client, origin, attempt, is_cancelled, .. } = *request;
         let tag = Tag { request: id, attempt };

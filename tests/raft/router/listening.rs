@@ -46,6 +46,19 @@ fn wait_for_the_local_apply_is_bounded() {
 }
 
 #[test]
+fn read_barrier_is_never_served_by_the_leader() {
+    let (mut cluster, [leader, follower, _]) = Routed::new();
+    cluster.run(follower, "INCR n").unwrap();
+    // The leader refuses a read index to a follower that it is probing.
+    cluster.node(leader).replica.report_unreachable(follower);
+    let [read, barrier] = ["STRLEN n", ""].map(|commands| cluster.submit(follower, commands));
+    assert_eq!(cluster.replies[&read], integer(1));
+    assert!(!cluster.replies.contains_key(&barrier));
+    cluster.tick(100);
+    assert_eq!(cluster.replies[&barrier], Ok(vec![]));
+}
+
+#[test]
 fn every_node_reports_the_progress_of_the_leader() {
     let (mut cluster, nodes @ [leader, ..]) = Routed::new();
     for node in nodes {

@@ -22,7 +22,7 @@ pub fn node(name: &str) -> NodeId {
 /// Parses `SET k v; GET k` into a batch. SELECT adds no reply.
 pub fn batch(commands: &str) -> Batch {
     let mut batch = Batch::default();
-    for command in commands.split(';') {
+    for command in commands.split_terminator(';') {
         let words: Vec<&[u8]> = command.split_whitespace().map(str::as_bytes).collect();
         match words[..] {
             [b"SELECT", db] => batch.select(DbIndex::parse(db).unwrap()),
@@ -141,7 +141,8 @@ impl Cluster {
 
     /// Does the periodic work of the node around each replica.
     fn exchange_reports(&mut self) {
-        let mut reports = Vec::new();
+        let ids: Vec<NodeId> = self.replicas.keys().copied().collect();
+        let mut reports = BTreeMap::new();
         for ((id, replica), wall_ms) in self.replicas.iter_mut().zip(self.wall_ms.values_mut()) {
             *wall_ms += 10;
             replica.set_clocks(*wall_ms, self.now_us);
@@ -149,16 +150,17 @@ impl Cluster {
                 replica.finish_digest(Checkpoint::of(view));
             }
             replica.transfer_to_preferred();
-            reports.push((*id, replica.report()));
+            reports.extend(ids.iter().map(|to| ((*id, *to), replica.report_for(*to))));
         }
         for (to, replica) in &mut self.replicas {
-            for (from, report) in reports.iter().filter(|(from, _)| from != to) {
+            let members = replica.raft().configuration().members();
+            for from in ids.iter().filter(|from| *from != to && members.contains(from)) {
                 let polled = if self.cut_off.contains(from) || self.cut_off.contains(to) {
                     Polled::Unreachable
                 } else if self.old.contains(from) {
                     Polled::Unsupported
                 } else {
-                    Polled::Report(report.clone())
+                    Polled::Report(reports[&(*from, *to)].clone())
                 };
                 replica.handle_polled(*from, self.now_us, polled);
             }
@@ -174,11 +176,17 @@ impl Cluster {
     /// Returns the integer that an administrative request answers, or the text of its refusal.
     pub fn administer(&mut self, at: NodeId, action: AdminAction) -> Result<i64, String> {
         let request = self.begin_admin(at, action);
+        self.await_admin(request)
+    }
+
+    /// Ticks until an administrative request ends. Returns its integer, or the text of its error.
+    pub fn await_admin(&mut self, request: RequestId) -> Result<i64, String> {
         for _ in 0..1_000 {
             self.tick(1);
-            match self.outcome(request).map(|outcome| &outcome.as_ref().unwrap()[0]) {
-                Some(Reply::Integer(result)) => return Ok(*result),
-                Some(Reply::Error(text)) => return Err(String::from_utf8_lossy(text).into()),
+            match self.outcome(request).map(|outcome| outcome.as_deref()) {
+                Some(Err(error)) => return Err(error.to_string()),
+                Some(Ok([Reply::Integer(result)])) => return Ok(*result),
+                Some(Ok([Reply::Error(text)])) => return Err(String::from_utf8_lossy(text).into()),
                 other => assert_eq!(other, None),
             }
         }
