@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use goldenscript::{Context, Runner};
-use raftkv::raft::{Envelope, Message, Options, Raft, ReadId, Recovered};
+use raftkv::raft::{Change, Envelope, Message, Options, Raft, ReadId, Recovered};
 use raftkv_storage::types::{
     Configuration, Entry, EntryId, HardState, Index, NodeId, Payload, SnapshotMeta, Term,
 };
@@ -81,6 +81,18 @@ enum Command {
         node: String,
         commands: Vec<String>,
     },
+    /// One membership change. Servers that do not exist yet are started empty.
+    Change {
+        node: String,
+        #[arg(key, optional)]
+        add: String,
+        #[arg(key, optional)]
+        promote: String,
+        #[arg(key, optional)]
+        remove: String,
+    },
+    /// Tells a server that its configuration may be outdated.
+    Reconfigured(String),
     /// Reads of one turn.
     Read {
         node: String,
@@ -149,6 +161,7 @@ enum Command {
     Persisted(String, String),
     Status(#[arg(optional)] String),
     Log(#[arg(optional)] String),
+    Members(#[arg(optional)] String),
     Network,
 }
 
@@ -251,6 +264,7 @@ impl Script {
         match command {
             Command::Status(node) => show(node, notation::status),
             Command::Log(node) => show(node, notation::log),
+            Command::Members(node) => show(node, notation::members),
             Command::Network if self.cluster.network.is_empty() => "nothing on the way".to_owned(),
             Command::Network => {
                 let lines = self.cluster.network.iter().map(notation::envelope);
@@ -396,6 +410,12 @@ impl Script {
                 }
                 self.cluster.turn(id(node));
             }
+            Command::Change { node, add, promote, remove } => {
+                self.change(id(node), [add, promote, remove]);
+            }
+            Command::Reconfigured(node) => {
+                cluster.event(id(node), |raft| raft.set_reconfigured(true));
+            }
             Command::Deliver { from, to, only } => {
                 let fits = self.matching(from, to, only);
                 self.each(fits, Cluster::deliver);
@@ -405,6 +425,22 @@ impl Script {
                 self.each(fits, Cluster::drop_at);
             }
             other => self.disturb(other),
+        }
+    }
+
+    fn change(&mut self, leader: NodeId, names: [&String; 3]) {
+        let mut changes = Vec::new();
+        for (kind, names) in [Change::AddLearner, Change::Promote, Change::Remove].iter().zip(names)
+        {
+            for server in names.split_whitespace().map(id) {
+                if !self.cluster.nodes.contains_key(&server) {
+                    self.cluster.recover(server, Recovered::default());
+                }
+                changes.push(kind(server));
+            }
+        }
+        if let Some(Err(error)) = self.cluster.event(leader, |raft| raft.change_members(&changes)) {
+            self.cluster.trace.push(format!("{leader} refuses: {error}"));
         }
     }
 

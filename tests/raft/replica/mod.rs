@@ -6,6 +6,7 @@ mod clocks;
 mod databases;
 mod dedup;
 mod long_entries;
+mod membership;
 mod memory;
 mod messages;
 mod noop_writes;

@@ -145,3 +145,9 @@ pub fn log(cluster: &Cluster, id: NodeId) -> String {
     let log = format!("{id} log: {} | {}", image.base, ids(&image.entries));
     log.trim_end().to_owned()
 }
+
+/// Describes the configuration that a server uses.
+pub fn members(cluster: &Cluster, id: NodeId) -> String {
+    let Some(raft) = &cluster.node(id).raft else { return format!("{id} is down") };
+    format!("{} {}", role(id, raft.term(), raft.role()), configuration(raft.configuration()))
+}
