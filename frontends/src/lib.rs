@@ -4,6 +4,7 @@
 //! encodes the replies. It contains no Raft logic: leadership and linearizability are enforced
 //! behind the [`Kv`] trait, on one path for both frontends.
 
+pub mod address;
 mod client_id;
 mod cluster;
 pub mod http;

@@ -1,12 +1,13 @@
 //! Application state that all HTTP handlers share.
 
+use axum::body::Body;
 use axum::http::Uri;
-use raftkv_storage::keyspace::command::{self, Batch};
+use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
-use raftkv_storage::outcome::Error;
+use raftkv_storage::outcome::{Error, Unavailable};
 use tokio::sync::watch;
 
-use super::body::Budget;
+use super::body::{self, Budget, Received};
 use super::error::Failure;
 use super::options::Options;
 use crate::client_id::ClientId;
@@ -41,10 +42,8 @@ impl App {
         let failure = |error| self.failure(error, uri);
         let lacks_database = || db != DbIndex::ZERO && self.kv.feature_level() < FeatureLevel::V3;
         if lacks_database() {
-            // This node may be behind. After a linearizable read, its feature level is current.
-            let mut read = Batch::new();
-            read.push(command::lookup(b"dbsize").expect("DBSIZE is in the command table"), &[]);
-            self.kv.execute_for(client, read).await.map_err(failure)?;
+            // This node may be behind. An empty batch is a read barrier on the local replica.
+            self.kv.execute_for(client, Batch::new()).await.map_err(failure)?;
             if lacks_database() {
                 return Err(Failure::UpgradeRequired);
             }
@@ -58,6 +57,16 @@ impl App {
             // The leader's address is not known yet.
             Failure::NotLeader { http, .. } if http.is_empty() => Failure::Store(Error::NoLeader),
             failure => failure,
+        }
+    }
+
+    /// Reads a request body of at most `limit` bytes. A stopping server does not wait for it.
+    pub(super) async fn receive(&self, content: Body, limit: usize) -> Result<Received, Failure> {
+        let time = self.options.body_timeout;
+        tokio::select! {
+            biased;
+            received = body::receive(content, limit, &self.budget, time) => received,
+            () = self.stopping() => Err(Failure::Store(Error::Unavailable(Unavailable::Stopping))),
         }
     }
 

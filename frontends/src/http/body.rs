@@ -17,7 +17,7 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use raftkv_storage::types::Index;
-use serde::de::{self, Deserializer, Unexpected, Visitor};
+use serde::de::{self, DeserializeOwned, Deserializer, Unexpected, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -159,6 +159,23 @@ impl Visitor<'_> for WholeNumberVisitor {
     }
 }
 
+/// Parses a JSON object. The error for any other JSON ends with `example`.
+pub(super) fn parse_object<T: DeserializeOwned>(json: &[u8], example: &str) -> Result<T, Failure> {
+    // Windows tools write a byte order mark, which a parser may ignore (RFC 8259, section 8.1).
+    let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
+    if json.starts_with(b"\xff\xfe") || json.starts_with(b"\xfe\xff") {
+        let message = "the body is UTF-16; send JSON as UTF-8".to_owned();
+        return Err(Failure::Invalid("invalid_json", message));
+    }
+    // Serde would take an array for the fields in their order.
+    if json.trim_ascii_start().first() != Some(&b'{') {
+        let message = format!("the body must be a JSON object such as {example}");
+        return Err(Failure::Invalid("invalid_json", message));
+    }
+    serde_json::from_slice(json)
+        .map_err(|error| Failure::Invalid("invalid_json", error.to_string()))
+}
+
 /// What a PUT asks for.
 #[derive(Debug)]
 pub(super) struct Put {
@@ -178,21 +195,9 @@ impl Put {
             value_base64: Option<String>,
             ttl_ms: Option<WholeNumber>,
         }
-        // Windows tools write a byte order mark, which a parser may ignore (RFC 8259, section 8.1).
-        let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
-        if json.starts_with(b"\xff\xfe") || json.starts_with(b"\xfe\xff") {
-            let message = "the body is UTF-16; send JSON as UTF-8".to_owned();
-            return Err(Failure::Invalid("invalid_json", message));
-        }
-        // Serde would take an array for the fields in their order.
-        if json.trim_ascii_start().first() != Some(&b'{') {
-            let message = "the body must be a JSON object such as {\"value\":\"x\"}; for a raw \
-                           value send Content-Type: application/octet-stream"
-                .to_owned();
-            return Err(Failure::Invalid("invalid_json", message));
-        }
-        let fields: Fields = serde_json::from_slice(json)
-            .map_err(|error| Failure::Invalid("invalid_json", error.to_string()))?;
+        let example =
+            r#"{"value":"x"}; for a raw value send Content-Type: application/octet-stream"#;
+        let fields: Fields = parse_object(json, example)?;
         let invalid = |message: &str| Failure::Invalid("invalid_body", message.to_owned());
         let value = match (fields.value, fields.value_base64) {
             (Some(text), None) => Bytes::from(text),

@@ -19,6 +19,11 @@ use crate::cluster::Cluster;
 
 const MISDIRECTED: &str = "the Host header names none of this cluster's nodes: use an address, \
                            localhost, or a name from --http-peers";
+const CROSS_SITE: &str = "administrative requests are not accepted from web pages";
+const METHOD: &str = "the Allow header lists the methods this path takes";
+const MEDIA_TYPE: &str =
+    "send Content-Type: application/json, or application/octet-stream for bytes";
+const OUT_OF_MEMORY: &str = "used memory exceeds maxmemory: delete keys or raise the limit";
 const UPGRADE: &str = "databases other than 0 need cluster feature level 3: update every node, \
                        then run 'raftkv cluster upgrade --endpoint URL'";
 
@@ -64,6 +69,14 @@ pub(crate) enum Failure {
     MediaType,
     /// The request is meant for a host that this node is not.
     Misdirected,
+    /// An administrative request came from a web page.
+    CrossSite,
+    /// The body of an administrative request exceeds this many bytes.
+    AdminBodyTooLarge(usize),
+    /// An administrative request was refused for this reason.
+    Refused(String),
+    /// A membership request has to wait for an earlier one.
+    ChangeInProgress(String),
     /// The node is not able to answer now.
     Store(Error),
     /// More requests are under way, or more bytes held, than this frontend allows.
@@ -96,11 +109,7 @@ impl Failure {
             Self::UnknownRoute => {
                 (S::NOT_FOUND, "unknown_route", "unknown route; GET / lists the routes".into())
             }
-            Self::Method => (
-                S::METHOD_NOT_ALLOWED,
-                "method_not_allowed",
-                "the Allow header lists the methods this path takes".into(),
-            ),
+            Self::Method => (S::METHOD_NOT_ALLOWED, "method_not_allowed", METHOD.into()),
             Self::Rejected(status, reason) => {
                 let (code, message) = describe_rejected(*status, reason);
                 (*status, code, message)
@@ -114,11 +123,7 @@ impl Failure {
             Self::WrongType => {
                 (S::CONFLICT, "wrong_type", "the key's value is not a string".into())
             }
-            Self::OutOfMemory => (
-                S::INSUFFICIENT_STORAGE,
-                "out_of_memory",
-                "used memory exceeds maxmemory: delete keys or raise the limit".into(),
-            ),
+            Self::OutOfMemory => (S::INSUFFICIENT_STORAGE, "out_of_memory", OUT_OF_MEMORY.into()),
             Self::UpgradeRequired => (S::BAD_REQUEST, "upgrade_required", UPGRADE.into()),
             Self::NotLeader { leader, .. } => {
                 let message = format!("node {leader} is the leader; retry there");
@@ -137,12 +142,20 @@ impl Failure {
                 "too_large",
                 format!("the body or value exceeds {limit} bytes (--max-value-bytes)").into(),
             ),
-            Self::MediaType => (
-                S::UNSUPPORTED_MEDIA_TYPE,
-                "unsupported_media_type",
-                "send Content-Type: application/json, or application/octet-stream for bytes".into(),
-            ),
+            Self::MediaType => {
+                (S::UNSUPPORTED_MEDIA_TYPE, "unsupported_media_type", MEDIA_TYPE.into())
+            }
             Self::Misdirected => (S::MISDIRECTED_REQUEST, "misdirected", MISDIRECTED.into()),
+            Self::CrossSite => (S::FORBIDDEN, "forbidden", CROSS_SITE.into()),
+            Self::AdminBodyTooLarge(limit) => (
+                S::PAYLOAD_TOO_LARGE,
+                "too_large",
+                format!("the body exceeds {limit} bytes").into(),
+            ),
+            Self::Refused(reason) => (S::CONFLICT, "refused", reason.clone().into()),
+            Self::ChangeInProgress(reason) => {
+                (S::SERVICE_UNAVAILABLE, "change_in_progress", reason.clone().into())
+            }
             Self::Store(error) => {
                 let (status, code) = store_status(error);
                 (status, code, error.to_string().into())

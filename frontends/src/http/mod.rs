@@ -8,6 +8,9 @@
 //! | `GET /kv?prefix=&after=&limit=` | Lists keys in order, one page at a time |
 //! | `GET /status`, `/livez`, `/readyz` | Node status and health probes; need no leader |
 //! | `POST /cluster/upgrade`, `/cluster/reset-clock` | Administration |
+//! | `GET /cluster/status` | The members; needs no leader |
+//! | `POST /cluster/join`, `/remove`, `/promote`, `/transfer-leader` | Membership changes |
+//! | `GET /backup` | Streams a backup |
 //!
 //! Key requests become batches for [`Kv`](crate::Kv), so they are linearizable like Redis commands.
 //! A key is the percent-decoded path after `/kv/`, including slashes, and must fit in a request

@@ -21,7 +21,7 @@ use tower::ServiceExt;
 
 use super::app::App;
 use super::error::Failure;
-use super::handlers::{admin, kv, status};
+use super::handlers::{admin, kv, members, status};
 use super::options::Options;
 use super::response;
 use crate::client_id::ClientId;
@@ -50,6 +50,11 @@ impl Service {
             .route("/readyz", get(status::readyz))
             .route("/cluster/upgrade", post(admin::upgrade))
             .route("/cluster/reset-clock", post(admin::reset_clock))
+            .route("/cluster/status", get(members::status))
+            .route("/cluster/join", post(members::join))
+            .route("/cluster/remove", post(members::remove))
+            .route("/cluster/promote", post(members::promote))
+            .route("/cluster/transfer-leader", post(members::transfer_leader))
             .fallback(async || Failure::UnknownRoute)
             .method_not_allowed_fallback(async || Failure::Method)
             .with_state(Arc::clone(&app));
@@ -188,7 +193,9 @@ async fn index() -> Response {
         env!("CARGO_PKG_VERSION"),
         r#"","routes":["PUT /kv/{key}","GET /kv/{key}","DELETE /kv/{key}","#,
         r#""GET /kv?prefix=&after=&limit=","GET /status","GET /livez","GET /readyz","#,
-        r#""POST /cluster/upgrade","POST /cluster/reset-clock"]}"#,
+        r#""POST /cluster/upgrade","POST /cluster/reset-clock","GET /cluster/status","#,
+        r#""POST /cluster/join","POST /cluster/remove","POST /cluster/promote","#,
+        r#""POST /cluster/transfer-leader","GET /backup"]}"#,
     );
     response::json(StatusCode::OK, ROUTES)
 }

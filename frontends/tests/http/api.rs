@@ -316,7 +316,9 @@ async fn the_index_lists_the_routes() {
         concat!(
             r#"{{"name":"raftkv","version":"{}","routes":["PUT /kv/{{key}}","GET /kv/{{key}}","#,
             r#""DELETE /kv/{{key}}","GET /kv?prefix=&after=&limit=","GET /status","GET /livez","#,
-            r#""GET /readyz","POST /cluster/upgrade","POST /cluster/reset-clock"]}}"#
+            r#""GET /readyz","POST /cluster/upgrade","POST /cluster/reset-clock","#,
+            r#""GET /cluster/status","POST /cluster/join","POST /cluster/remove","#,
+            r#""POST /cluster/promote","POST /cluster/transfer-leader","GET /backup"]}}"#
         ),
         env!("CARGO_PKG_VERSION")
     );

@@ -1,4 +1,4 @@
-//! Administrative routes under `/cluster`. The leader answers them; a follower redirects.
+//! The routes for upgrades and log time. The leader answers them; a follower redirects.
 
 use std::sync::Arc;
 
@@ -39,18 +39,26 @@ async fn run(
     result_field: &str,
 ) -> Result<Response, Failure> {
     let [] = params::query(uri, [])?;
-    // Any web page can make a browser send a POST, and browsers always add Origin to one.
-    if headers.contains_key(header::ORIGIN) {
-        let message = "administrative requests are not accepted from web pages";
-        return Ok(response::error(StatusCode::FORBIDDEN, "forbidden", message));
-    }
-    match app.kv.administer(action).await.map_err(|error| app.failure(error, uri))? {
-        Reply::Integer(result) => {
-            Ok(response::json(StatusCode::OK, json!({ result_field: result }).to_string()))
-        }
+    refuse_browsers(headers)?;
+    let reply = app.kv.administer(action).await.map_err(|error| app.failure(error, uri))?;
+    Ok(response::json(StatusCode::OK, json!({ result_field: integer_result(reply)? }).to_string()))
+}
+
+/// Any web page can make a browser send a POST, and browsers always add Origin to one.
+pub(super) fn refuse_browsers(headers: &HeaderMap) -> Result<(), Failure> {
+    if headers.contains_key(header::ORIGIN) { Err(Failure::CrossSite) } else { Ok(()) }
+}
+
+/// Interprets the store's reply to an administrative request.
+pub(super) fn integer_result(reply: Reply) -> Result<i64, Failure> {
+    match reply {
+        Reply::Integer(result) => Ok(result),
         Reply::Error(text) => {
             let text = String::from_utf8_lossy(&text);
-            Ok(response::error(StatusCode::CONFLICT, "refused", text.trim_start_matches("ERR ")))
+            Err(match text.strip_prefix("TRYAGAIN ") {
+                Some(reason) => Failure::ChangeInProgress(reason.to_owned()),
+                None => Failure::Refused(text.trim_start_matches("ERR ").to_owned()),
+            })
         }
         _ => Err(Failure::Internal("unexpected reply to an administrative request")),
     }

@@ -11,7 +11,6 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use raftkv_storage::keyspace::DbIndex;
-use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::Index;
 
 use super::commands::{self, Listed};
@@ -62,15 +61,7 @@ pub(crate) async fn put(
         Form::Json => app.options.max_body_bytes(),
         Form::Bytes => app.options.max_value_bytes,
     };
-    let time = app.options.body_timeout;
-    // A request that has not arrived has no outcome to wait for.
-    let received = tokio::select! {
-        biased;
-        received = body::receive(content, limit, &app.budget, time) => received?,
-        () = app.stopping() => {
-            return Err(Failure::Store(Error::Unavailable(Unavailable::Stopping)));
-        }
-    };
+    let received = app.receive(content, limit).await?;
     let max_value_bytes = app.options.max_value_bytes;
     let bytes = received.bytes.clone();
     let put = body::offload_if_large(bytes.len(), &app.budget, move || {

@@ -4,4 +4,5 @@ pub(super) mod admin;
 mod commands;
 mod conditions;
 pub(super) mod kv;
+pub(super) mod members;
 pub(super) mod status;

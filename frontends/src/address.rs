@@ -1,0 +1,42 @@
+//! Syntax of node addresses, in flags and in join requests. Errors quote the text.
+
+use std::net::IpAddr;
+
+use axum::http::Uri;
+
+/// Parses `HOST:PORT`. An IPv6 host is written in brackets, and returned without them.
+pub fn parse_host_port(text: &str) -> Result<(String, u16), String> {
+    let error = || format!("{text:?} is not of the form HOST:PORT");
+    let (host, port) = text.rsplit_once(':').ok_or_else(error)?;
+    let host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+        Some(inner) => inner,
+        None if host.contains(':') => return Err(format!("{text:?}: IPv6 needs brackets")),
+        None => host,
+    };
+    let port: u16 = port.parse().map_err(|_| error())?;
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:%".contains(&byte);
+    if host.is_empty() || port == 0 || !host.bytes().all(plain) {
+        return Err(error());
+    }
+    Ok((host.to_owned(), port))
+}
+
+/// Checks the base URL of an HTTP listener, and returns it without a trailing slash.
+pub fn parse_url(text: &str) -> Result<String, String> {
+    let url = text.trim_end_matches('/');
+    let parsed = url.parse::<Uri>().ok().filter(|uri| {
+        matches!(uri.scheme_str(), Some("http" | "https"))
+            && uri.host().is_some_and(|host| !host.is_empty())
+            && uri.query().is_none()
+    });
+    match parsed {
+        Some(_) if !url.contains(['"', '#']) => Ok(url.to_owned()),
+        _ => Err(format!("{text:?} is not an http:// URL")),
+    }
+}
+
+/// Returns whether a host is `0.0.0.0` or `::`.
+#[must_use]
+pub fn is_wildcard(host: &str) -> bool {
+    host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified())
+}
