@@ -16,6 +16,7 @@
 //! `raftkv_frontends` (RESP and HTTP, written against one trait). Start reading at [`raft`].
 
 pub mod allocator;
+mod api_client;
 pub mod cli;
 pub mod config;
 pub mod limits;

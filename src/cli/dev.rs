@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -19,8 +18,9 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, ChildStderr, Command};
 use tokio::sync::mpsc;
 
-use super::cluster::{UPGRADE_PATH, post_to_leader};
-use crate::config::addresses::port_variable;
+use super::cluster::Change;
+use super::output::print_line;
+use crate::config::environment::port_variable;
 use crate::config::{CommonArgs, ReadMode, value_bytes};
 use crate::limits::Limits;
 
@@ -57,7 +57,7 @@ pub struct DevArgs {
     /// How the leader keeps reads linearizable; see `raftkv serve --help`
     #[arg(long, env = "RAFTKV_READ_MODE", value_enum, default_value_t, value_name = "MODE")]
     read_mode: ReadMode,
-    /// Maximum size of a value, in bytes (1 MiB to 256 MiB)
+    /// Maximum size of a value (1MiB to 256MiB)
     #[arg(long, env = "RAFTKV_MAX_VALUE_BYTES", value_name = "BYTES")]
     #[arg(default_value_t = Limits::default().value_bytes(), value_parser = value_bytes())]
     max_value_bytes: u32,
@@ -410,7 +410,8 @@ impl fmt::Display for Cluster {
 
 /// Upgrades a cluster that an older version has created, then prints that it is ready.
 async fn announce(leader: NodeId, [resp, http, _]: [String; 3]) {
-    let upgrade = || post_to_leader(&http, UPGRADE_PATH);
+    let endpoint = http.parse().expect("a loopback address with a port is a valid endpoint");
+    let upgrade = || Change::Upgrade.send(&endpoint);
     let mut upgraded = upgrade().await;
     print_line(format_args!("\nready: {leader} leads; Redis at {resp}, HTTP at {http}"));
     if let Err(error) = &upgraded {
@@ -420,11 +421,6 @@ async fn announce(leader: NodeId, [resp, http, _]: [String; 3]) {
         tokio::time::sleep(UPGRADE_RETRY).await;
         upgraded = upgrade().await;
     }
-}
-
-/// Prints a line. Unlike `println!`, does not panic if standard output is closed.
-fn print_line(line: fmt::Arguments<'_>) {
-    let _ = writeln!(std::io::stdout(), "{line}");
 }
 
 /// Writes a word as a shell takes it.

@@ -4,6 +4,8 @@ pub mod cluster;
 pub mod dev;
 pub mod inspect;
 mod log;
+mod output;
+mod remote;
 mod runtime;
 pub mod serve;
 

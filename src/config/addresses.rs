@@ -3,20 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+pub(crate) use raftkv_frontends::address::{is_wildcard, parse_host_port, parse_url};
 use raftkv_storage::types::NodeId;
 
 use super::error::{ConfigError, invalid};
 
 pub(super) type HostPorts = BTreeMap<NodeId, (String, u16)>;
-
-/// Returns the name of a port's environment variable, unless it holds a service link. Kubernetes
-/// and Docker set `RAFTKV_HTTP_PORT=tcp://10.0.0.1:8001` for a service named raftkv-http. That is
-/// the port of the service, which need not be ours.
-pub(crate) fn port_variable(name: &'static str) -> Option<&'static str> {
-    let value = std::env::var(name).unwrap_or_default();
-    let is_link = matches!(value.split_once("://"), Some(("tcp" | "udp" | "sctp", _)));
-    (!is_link).then_some(name)
-}
 
 /// Writes a host as it stands in a URL: IPv6 in brackets.
 pub(crate) fn url_host(host: &str) -> String {
@@ -42,32 +34,30 @@ pub(super) fn parse_peers<T>(
     Ok(peers)
 }
 
-pub(crate) fn parse_host_port(text: &str) -> Result<(String, u16), String> {
-    let error = || format!("{text:?} is not of the form HOST:PORT");
-    let (host, port) = text.rsplit_once(':').ok_or_else(error)?;
-    let host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
-        Some(inner) => inner,
-        None if host.contains(':') => return Err(format!("{text:?}: IPv6 needs brackets")),
-        None => host,
+/// Parses the HTTP address of a node to connect to. The scheme may be omitted.
+pub(crate) fn parse_endpoint(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    let rest = match text.split_once("://") {
+        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => rest,
+        Some(_) => return Err(format!("{text:?} is not an http:// URL; use a node's HTTP port")),
+        None => text,
     };
-    let port: u16 = port.parse().map_err(|_| error())?;
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:%".contains(&byte);
-    if host.is_empty() || port == 0 || !host.bytes().all(plain) {
-        return Err(error());
-    }
-    Ok((host.to_owned(), port))
+    let authority = rest.split('/').next().unwrap_or_default();
+    let has_host = |port| parse_host_port(&format!("{authority}{port}")).is_ok();
+    let url = parse_url(&format!("http://{rest}")).ok().filter(|_| has_host("") || has_host(":80"));
+    url.ok_or_else(|| format!("{text:?} is not of the form http://HOST:PORT"))
 }
 
-pub(crate) fn parse_url(text: &str) -> Result<String, String> {
-    let url = text.trim_end_matches('/');
-    let parsed = url.parse::<tonic::transport::Uri>().ok().filter(|uri| {
-        matches!(uri.scheme_str(), Some("http" | "https"))
-            && uri.host().is_some_and(|host| !host.is_empty())
-            && uri.query().is_none()
-    });
-    match parsed {
-        Some(_) if !url.contains(['"', '#']) => Ok(url.to_owned()),
-        _ => Err(format!("{text:?} is not an http:// URL")),
+/// Parses `--advertise-host`. An IPv6 address loses its brackets.
+pub(super) fn parse_advertised_host(text: &str) -> Result<String, &'static str> {
+    let host = text.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(text);
+    let is_name = host.len() <= 255 && parse_host_port(&format!("{host}:1")).is_ok();
+    if is_wildcard(host) {
+        Err("other nodes cannot connect to a wildcard address")
+    } else if host.parse::<IpAddr>().is_ok() || is_name && !host.contains(['%', '[']) {
+        Ok(host.to_owned())
+    } else {
+        Err("expected an IP address or host name, without a scheme or port")
     }
 }
 
@@ -81,10 +71,6 @@ pub(super) fn check_list<T: Ord>(
         return Err(invalid(flag, format!("names {extra}, which --grpc-peers does not list")));
     }
     check_distinct(flag, addresses.iter())
-}
-
-pub(super) fn is_wildcard(host: &str) -> bool {
-    host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified())
 }
 
 /// Refuses a list in which two nodes have one address.

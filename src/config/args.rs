@@ -1,31 +1,33 @@
 //! The flags of `raftkv serve`, their defaults and their validation.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use clap::builder::FalseyValueParser;
-use clap::parser::ValueSource;
-use clap::{ArgMatches, Command};
+use clap::builder::{FalseyValueParser, TypedValueParser};
 use raftkv_frontends::Member;
 use raftkv_storage::types::NodeId;
 
 use super::addresses::{
     HostPorts, check_distinct, check_list, is_wildcard, parse_host_port, parse_peers, parse_url,
-    port_variable, url_host,
+    url_host,
 };
 use super::common::CommonArgs;
+use super::environment::port_variable;
 use super::error::{ConfigError, invalid};
+use super::operations::OperationsArgs;
 use super::validated::{Config, ReadMode};
 use crate::limits::Limits;
+use crate::limits::units::{size_in, time_in};
 
 /// The arguments of `raftkv serve`. Each flag has an environment variable: `RAFTKV_NODE_ID` for
 /// `--node-id`, and so on.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ServeArgs {
-    /// The flags that were not given. First, because parsing a field consumes its match.
+    /// The flags for membership and backups. It also notes which other flags were not given, and
+    /// must come first, because parsing a field consumes its match.
     #[command(flatten)]
-    pub defaulted: Defaulted,
+    pub operations: OperationsArgs,
     /// Node id, unique in the cluster: 1 to 32 characters from A-Z a-z 0-9 _ . -
     #[arg(long, env = "RAFTKV_NODE_ID", value_name = "ID")]
     pub node_id: NodeId,
@@ -52,7 +54,8 @@ pub struct ServeArgs {
     /// Directory for the write-ahead log and snapshots; created if missing
     #[arg(long, env = "RAFTKV_DATA_DIR", value_name = "DIR")]
     pub data_dir: PathBuf,
-    /// Comma-separated gRPC addresses of the other nodes. Omit for a single-node cluster
+    /// Comma-separated gRPC addresses of the other founding nodes. Omit for a single-node cluster,
+    /// and with --join
     #[arg(long, env = "RAFTKV_GRPC_PEERS", default_value = "", value_name = "ID=HOST:PORT,…")]
     pub grpc_peers: String,
     /// Comma-separated HTTP URLs to use in redirects. By default each node advertises its own, so
@@ -67,7 +70,7 @@ pub struct ServeArgs {
     /// ports can read and write all data
     #[arg(long, env = "RAFTKV_INSECURE_LISTEN", value_parser = FalseyValueParser::new())]
     pub insecure_listen: bool,
-    /// Maximum size of a value, in bytes (1 MiB to 256 MiB). A request may be up to 52 MiB larger.
+    /// Maximum size of a value (1MiB to 256MiB). A request may be up to 52 MiB larger.
     /// Must be the same on all nodes
     #[arg(long, env = "RAFTKV_MAX_VALUE_BYTES", value_name = "BYTES")]
     #[arg(default_value_t = Limits::default().value_bytes(), value_parser = value_bytes())]
@@ -75,22 +78,22 @@ pub struct ServeArgs {
     /// The flags that `raftkv dev` also has.
     #[command(flatten)]
     pub common: CommonArgs,
-    /// Size of a write-ahead log segment, in bytes (48 MiB to 1 GiB). Also limits a request to 4
+    /// Size of a write-ahead log segment (48MiB to 1GiB). Also limits a request to 4
     /// MiB less than this [default: 64 MiB, or more if --max-value-bytes requires it]
     #[arg(long, env = "RAFTKV_WAL_SEGMENT_BYTES", value_name = "BYTES")]
-    #[arg(value_parser = clap::value_parser!(u64).range((48 << 20)..=(1 << 30)))]
+    #[arg(value_parser = size_in((48 << 20)..=(1 << 30)))]
     pub wal_segment_bytes: Option<u64>,
-    /// Log growth that triggers a snapshot, in bytes (64 KiB to 1 TiB). The threshold rises if the
+    /// Log growth that triggers a snapshot (64KiB to 1TiB). The threshold rises if the
     /// previous snapshot was larger. The default is lowered on nodes with less than 512 MiB of
     /// memory
     #[arg(long, env = "RAFTKV_SNAPSHOT_LOG_BYTES", value_name = "BYTES")]
     #[arg(default_value_t = SNAPSHOT_LOG_BYTES)]
-    #[arg(value_parser = clap::value_parser!(u64).range((64 << 10)..=(1 << 40)))]
+    #[arg(value_parser = size_in((64 << 10)..=(1 << 40)))]
     pub snapshot_log_bytes: u64,
-    /// Minimum election timeout, in milliseconds (100 to 60000). A follower starts an election
+    /// Minimum election timeout (100ms to 60s). A follower starts an election
     /// after a random time of one to two timeouts without hearing from a leader
     #[arg(long, env = "RAFTKV_ELECTION_TIMEOUT_MS", default_value_t = 400, value_name = "MS")]
-    #[arg(value_parser = clap::value_parser!(u32).range(100..=60_000))]
+    #[arg(value_parser = time_in(100..=60_000, 1).try_map(u32::try_from))]
     pub election_timeout_ms: u32,
     /// Leader priority. The leader transfers leadership to a stable, caught-up node with a higher
     /// value
@@ -114,32 +117,6 @@ pub struct ServeArgs {
     /// Stop when standard input closes, for example because the parent process exited
     #[arg(long, hide = true)]
     pub stop_on_stdin_end: bool,
-}
-
-/// The flags that were left at their defaults, where that differs from giving the default value.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Defaulted {
-    resp_port: bool,
-}
-
-impl clap::FromArgMatches for Defaulted {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        Ok(Self { resp_port: matches.value_source("resp_port") == Some(ValueSource::DefaultValue) })
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        Self::from_arg_matches(matches).map(|parsed| *self = parsed)
-    }
-}
-
-impl clap::Args for Defaulted {
-    fn augment_args(command: Command) -> Command {
-        command
-    }
-
-    fn augment_args_for_update(command: Command) -> Command {
-        command
-    }
 }
 
 /// The default of `--snapshot-log-bytes`. A node with less than 512 MiB of memory lowers it.
@@ -174,10 +151,9 @@ impl ServeArgs {
             );
             return Err(invalid("--grpc-peers", reason));
         }
-        if self.repair && peers.is_empty() {
-            let reason = "needs another node to recover from, but --grpc-peers names none";
-            return Err(invalid("--repair", reason));
-        }
+        let own_entry = grpc.get(&self.node_id).map(host_port);
+        let (membership, backups) =
+            (self.operations.membership(own_entry)?, self.operations.backups()?);
         let own_grpc = [(self.node_id, (self.host.clone(), self.grpc_port))];
         check_distinct(
             "--grpc-peers",
@@ -200,12 +176,9 @@ impl ServeArgs {
             resp_port: self.resp_port,
             data_dir: self.data_dir,
             members,
-            clients: self.common.into_client_config(resp_port_is_automatic),
+            clients: self.common.into_client_config(resp_port_is_automatic, membership, backups),
             priority: self.priority,
-            peers: peers
-                .into_iter()
-                .map(|(id, (host, port))| (id, format!("{}:{port}", url_host(&host))))
-                .collect(),
+            peers: peers.iter().map(|(id, address)| (*id, host_port(address))).collect(),
             limits,
             wal_segment_bytes,
             snapshot_log_bytes: to_usize("--snapshot-log-bytes", snapshot_log_bytes)?,
@@ -230,7 +203,7 @@ impl ServeArgs {
 
     /// Returns the RESP port to listen on, and whether another may be used if that one is taken.
     fn choose_resp_port(&self, peers: &HostPorts, resp: &HostPorts) -> (u16, bool) {
-        if !self.defaulted.resp_port {
+        if !self.operations.defaulted.resp_port {
             return (self.resp_port, false);
         }
         let is_default =
@@ -258,13 +231,26 @@ impl ServeArgs {
         host == self.host || is_local(host) && is_local(&self.host)
     }
 
+    /// Completes this node's client addresses. `--advertise-host` overrides an entry in the lists,
+    /// unless that has another port than the listener and so belongs to a proxy.
+    fn add_own_addresses(&self, http: &mut BTreeMap<NodeId, String>, resp: &mut HostPorts) {
+        let advertised = self.operations.advertise_host.as_ref();
+        let host = advertised.unwrap_or(&self.host);
+        let port = format!(":{}", self.http_port);
+        if http.get(&self.node_id).is_none_or(|url| advertised.is_some() && url.ends_with(&port)) {
+            http.insert(self.node_id, format!("http://{}{port}", url_host(host)));
+        }
+        let given_port = resp.get(&self.node_id).map(|(_, port)| *port);
+        if given_port.is_none_or(|port| advertised.is_some() && port == self.resp_port) {
+            resp.insert(self.node_id, (host.clone(), self.resp_port));
+        }
+    }
+
     /// Returns all members. A peer's address that no flag gives stays empty until the peer reports
     /// it. `grpc` may include this node.
     fn members(&self, grpc: &HostPorts, mut resp: HostPorts) -> Result<Vec<Member>, ConfigError> {
         let mut http = parse_peers("--http-peers", &self.http_peers, parse_url)?;
-        let own_url = format!("http://{}:{}", url_host(&self.host), self.http_port);
-        http.entry(self.node_id).or_insert(own_url);
-        resp.entry(self.node_id).or_insert((self.host.clone(), self.resp_port));
+        self.add_own_addresses(&mut http, &mut resp);
         let ids: BTreeSet<NodeId> = grpc.keys().copied().chain([self.node_id]).collect();
         check_list("--resp-peers", &resp, &ids)?;
         check_list("--http-peers", &http, &ids)?;
@@ -287,9 +273,12 @@ impl ServeArgs {
 }
 
 /// Reads `--max-value-bytes`.
-pub(crate) fn value_bytes() -> impl clap::builder::TypedValueParser<Value = u32> {
-    let range = i64::from(Limits::VALUE_BYTES_MIN)..=i64::from(Limits::VALUE_BYTES_MAX);
-    clap::value_parser!(u32).range(range)
+pub(crate) fn value_bytes() -> impl TypedValueParser<Value = u32> {
+    size_in(Limits::VALUE_BYTES_MIN.into()..=Limits::VALUE_BYTES_MAX.into()).try_map(u32::try_from)
+}
+
+fn host_port((host, port): &(String, u16)) -> String {
+    format!("{}:{port}", url_host(host))
 }
 
 /// Checks `--wal-segment-bytes`, or returns its default.
@@ -391,6 +380,19 @@ mod tests {
     }
 
     #[test]
+    fn advertised_host_replaces_own_addresses_except_a_proxy() {
+        let flags = "--advertise-host [::1] --http-peers A=http://old:8001 --resp-peers A=proxy:1";
+        let own = check(flags).unwrap().members.remove(0);
+        assert_eq!((&*own.http_url, &*own.resp_host), ("http://[::1]:8001", "proxy"));
+    }
+
+    #[test]
+    fn join_takes_a_list_with_optional_schemes() {
+        let config = check("--join a:1,HTTP://[::1]:2/ --join c --repair").unwrap();
+        assert_eq!(config.membership().join, ["http://a:1", "http://[::1]:2", "http://c"]);
+    }
+
+    #[test]
     fn each_contradiction_names_its_flag() {
         let cases = [
             ("--host 0.0.0.0", "--host 0.0.0.0 is not a loopback address"),
@@ -412,6 +414,15 @@ mod tests {
             ("--http-peers A=http://", "is not an http:// URL"),
             ("--sentinel-port 8001", "--sentinel-port: must differ"),
             ("--sentinel-master-name=", "--sentinel-master-name"),
+            ("--learner", "--learner: needs --join"),
+            ("--join=", "--join"),
+            ("--join https://a:1", "is not an http:// URL"),
+            ("--join a:1,b:70000", "is not of the form http://HOST:PORT"),
+            ("--advertise-host 0.0.0.0", "wildcard"),
+            ("--advertise-host a:1", "without a scheme or port"),
+            ("--backup-interval 1h", "--backup-interval: needs --backup-dir"),
+            ("--backup-dir b --backup-interval 0", "must be from 10ms to 1year"),
+            ("--backup-dir b --backup-retain 0", "--backup-retain"),
             ("--routing proxy", "--routing"),
             ("--script-time-limit-ms 0", "--script-time-limit-ms"),
             ("--script-memory-limit 1kb", "--script-memory-limit"),

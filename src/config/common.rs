@@ -2,8 +2,8 @@
 
 use raftkv_frontends::Routing;
 
-use super::addresses::port_variable;
-use super::validated::ClientConfig;
+use super::environment::port_variable;
+use super::validated::{BackupSchedule, ClientConfig, MembershipConfig};
 use crate::limits::{Limits, MemoryArgs, ScriptArgs};
 
 // Not a doc comment: clap would show it as the description of the subcommand.
@@ -46,7 +46,12 @@ impl CommonArgs {
         limits.with_memory(self.memory, segment_bytes).with_scripts(self.scripts)
     }
 
-    pub(super) fn into_client_config(self, resp_port_is_automatic: bool) -> ClientConfig {
+    pub(super) fn into_client_config(
+        self,
+        resp_port_is_automatic: bool,
+        membership: MembershipConfig,
+        backups: Option<BackupSchedule>,
+    ) -> ClientConfig {
         ClientConfig {
             resp_port_is_automatic,
             routing: match self.routing {
@@ -55,6 +60,8 @@ impl CommonArgs {
             },
             sentinel_port: self.sentinel_port,
             sentinel_master_name: self.sentinel_master_name,
+            membership,
+            backups,
         }
     }
 

@@ -5,11 +5,14 @@
 pub(crate) mod addresses;
 mod args;
 mod common;
+pub(crate) mod environment;
 mod error;
+mod operations;
 mod validated;
 
 pub(crate) use args::value_bytes;
-pub use args::{Defaulted, LogFormat, ServeArgs};
+pub use args::{LogFormat, ServeArgs};
 pub use common::CommonArgs;
 pub use error::ConfigError;
-pub use validated::{ClientConfig, Config, ReadMode};
+pub use operations::OperationsArgs;
+pub use validated::{BackupSchedule, ClientConfig, Config, MembershipConfig, ReadMode};

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use raftkv_frontends::{Member, Routing};
 use raftkv_storage::types::NodeId;
@@ -28,7 +29,7 @@ impl fmt::Display for ReadMode {
     }
 }
 
-/// The settings for client routing and discovery.
+/// The settings for client routing and discovery, and those behind the accessors of [`Config`].
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
     /// Whether the next free port is used if [`Config::resp_port`] is taken.
@@ -36,6 +37,34 @@ pub struct ClientConfig {
     pub(crate) routing: Routing,
     pub(crate) sentinel_port: Option<u16>,
     pub(crate) sentinel_master_name: String,
+    pub(super) membership: MembershipConfig,
+    pub(super) backups: Option<BackupSchedule>,
+}
+
+/// How a node becomes a member, and the address that it advertises to its peers.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct MembershipConfig {
+    /// HTTP URLs of the cluster to join; empty for a founder.
+    pub join: Vec<String>,
+    /// Whether the node stays a learner until an operator promotes it.
+    pub stays_learner: bool,
+    /// `--advertise-host`, without brackets for IPv6.
+    pub advertise_host: Option<String>,
+    /// This node's own entry in `--grpc-peers`, as `HOST:PORT`.
+    pub own_grpc: Option<String>,
+}
+
+/// Where and how often a node takes backups.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct BackupSchedule {
+    /// The directory of the backup files.
+    pub dir: PathBuf,
+    /// The time between backups.
+    pub interval: Duration,
+    /// The number of backups to keep; at least one.
+    pub retain: usize,
 }
 
 /// A node's configuration: complete, and free of contradictions.
@@ -76,6 +105,18 @@ pub struct Config {
 }
 
 impl Config {
+    /// Returns the settings for joining a cluster.
+    #[must_use]
+    pub fn membership(&self) -> &MembershipConfig {
+        &self.clients.membership
+    }
+
+    /// Returns the backup schedule, if `--backup-dir` is set.
+    #[must_use]
+    pub fn backups(&self) -> Option<&BackupSchedule> {
+        self.clients.backups.as_ref()
+    }
+
     /// Records the port that the RESP listener has got.
     pub(crate) fn set_resp_port(&mut self, port: u16) {
         let own = self.members.iter_mut().find(|member| member.id == self.node);

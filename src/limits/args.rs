@@ -1,9 +1,9 @@
 //! The memory and script flags of `raftkv serve` and `raftkv dev`.
 
 use raftkv_frontends::script_monitor::DEFAULT_TIME_LIMIT_MS;
-use raftkv_storage::keyspace::memory::parse_size;
 
 use super::system;
+use super::units::{size, time_in};
 
 // Not a doc comment: clap would show it as the description of the subcommand.
 #[allow(missing_docs)]
@@ -44,10 +44,10 @@ impl MemoryArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::Args)]
 pub(crate) struct ScriptArgs {
     /// Time after which a Lua script is stopped with none of its writes applied, in milliseconds
-    /// (1 to 3600000). Other writes wait while a script runs
+    /// or with a unit (1ms to 1h). Other writes wait while a script runs
     #[arg(long, env = "RAFTKV_SCRIPT_TIME_LIMIT_MS", value_name = "MS")]
     #[arg(default_value_t = DEFAULT_TIME_LIMIT_MS)]
-    #[arg(value_parser = clap::value_parser!(u64).range(1..=3_600_000))]
+    #[arg(value_parser = time_in(1..=3_600_000, 1))]
     pub(super) script_time_limit_ms: u64,
     /// Memory above which a Lua script is stopped with none of its writes applied, in bytes or with
     /// a unit (at least 1mb) [default: 256mb, or an eighth of --node-memory if that is less]
@@ -73,37 +73,10 @@ impl ScriptArgs {
 
 const NODE_MEMORY_MIN: u64 = 64 << 20;
 
-/// Reads Redis' units, and also the binary ones as Kubernetes (`Mi`) and IEC (`MiB`) write them.
-fn size(text: &str) -> Result<u64, &'static str> {
-    let text = text.to_ascii_lowercase();
-    let binary = text.strip_suffix("ib").or_else(|| text.strip_suffix('i'));
-    let binary =
-        binary.filter(|rest| rest.ends_with(['k', 'm', 'g'])).map(|rest| format!("{rest}b"));
-    parse_size(binary.as_ref().unwrap_or(&text).as_bytes())
-        .filter(|bytes| text.starts_with(|first: char| first.is_ascii_digit()) && *bytes < 1 << 63)
-        .ok_or("expected a whole number of bytes, or a size such as 500mb or 4gb")
-}
-
 fn node_size(text: &str) -> Result<u64, &'static str> {
     Some(size(text)?).filter(|bytes| *bytes >= NODE_MEMORY_MIN).ok_or("must be at least 64mb")
 }
 
 fn script_size(text: &str) -> Result<u64, &'static str> {
     Some(size(text)?).filter(|bytes| *bytes >= 1 << 20).ok_or("must be at least 1mb")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sizes_take_redis_and_binary_units() {
-        for text in ["2097152", "2mb", "2MB", "2Mi", "2MiB", "2048kb"] {
-            assert_eq!(size(text), Ok(2 << 20), "{text}");
-        }
-        assert_eq!((size("0"), size("2m")), (Ok(0), Ok(2_000_000)));
-        for text in ["", "mb", "-1", "1.5gb", "2i", "50%", "99999999999999999999"] {
-            assert!(size(text).is_err(), "{text}");
-        }
-    }
 }

@@ -4,6 +4,7 @@
 
 mod args;
 mod system;
+pub(crate) mod units;
 
 use std::time::Duration;
 

@@ -8,7 +8,11 @@ use crate::sources::{assert_none, production};
 /// The layers of a folder, from top to bottom. A module imports only modules that are listed
 /// after it. The folder's `mod.rs` is above all of them.
 const LAYERS: &[(&str, &str)] = &[
-    ("src", "cli node transport config persist lua router replica limits raft vital allocator"),
+    (
+        "src",
+        "cli node api_client transport config persist lua router replica limits raft vital \
+         allocator",
+    ),
     ("storage/src/keyspace", "engine commands spec rdb db values primitives"),
     (
         "frontends/src/resp",

@@ -1,130 +1,102 @@
-//! `raftkv cluster`: administrative commands, sent to the leader over HTTP.
+//! `raftkv cluster`: administrative commands, sent to any node over HTTP.
 
-use std::io::Write;
-use std::time::Duration;
+mod status;
 
-use anyhow::{Context, bail};
-use bytes::Bytes;
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::{Method, Request, StatusCode, Uri, header};
-use hyper_util::rt::TokioIo;
-use serde_json::Value;
-use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep, timeout};
+use raftkv_storage::types::NodeId;
+use serde_json::{Value, json};
 
-/// Longer than a node takes to answer that an outcome is unknown.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a cluster without a leader is retried, and how often.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-const BODY_BYTES_MAX: usize = 1 << 20;
-
-pub(super) const UPGRADE_PATH: &str = "/cluster/upgrade";
+use super::output::{self, Progress, Report};
+use super::remote::{self, Target};
+use crate::api_client::{Endpoint, printable};
 
 /// The arguments of `raftkv cluster`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ClusterArgs {
+    #[command(flatten)]
+    target: Target,
     #[command(subcommand)]
     action: Action,
 }
 
-#[derive(Clone, Debug, clap::Subcommand)]
+#[derive(Clone, Copy, Debug, clap::Subcommand)]
 enum Action {
-    /// Raise the cluster feature level. Every node must run the new version, and none can be
-    /// downgraded afterwards
-    Upgrade(Target),
-    /// Move log time (the replicated clock that expires keys) back to the nodes' wall clocks. Keys
-    /// keep their remaining TTL
-    ResetClock(Target),
+    /// Show each member's role, health, lag, version and addresses. Fails if there is no leader
+    Status,
+    #[command(flatten)]
+    Change(Change),
 }
 
-#[derive(Clone, Debug, clap::Args)]
-struct Target {
-    /// HTTP address of any node, such as `http://127.0.0.1:8001`
-    #[arg(long, env = "RAFTKV_ENDPOINT", value_name = "URL")]
-    endpoint: String,
-    /// Print the result as JSON
-    #[arg(long)]
-    json: bool,
+#[derive(Clone, Copy, Debug, clap::Subcommand)]
+pub(super) enum Change {
+    /// Remove a member, unless no live quorum would be left. The node exits, and its id cannot be
+    /// used again
+    Remove {
+        /// The node to remove
+        id: NodeId,
+    },
+    /// Make a learner a voter. It must have caught up
+    Promote {
+        /// The learner
+        id: NodeId,
+    },
+    /// Make another voter the leader
+    TransferLeader {
+        /// The new leader [default: the most up-to-date voter]
+        id: Option<NodeId>,
+    },
+    /// Raise the cluster feature level. Every node must run the new version, and none can be
+    /// downgraded afterwards
+    Upgrade,
+    /// Move log time (the replicated clock that expires keys) back to the nodes' wall clocks. Keys
+    /// keep their remaining TTL
+    ResetClock,
 }
 
 /// Runs the command and prints its result.
 pub fn run(args: &ClusterArgs) -> anyhow::Result<()> {
-    let (target, path) = match &args.action {
-        Action::Upgrade(target) => (target, UPGRADE_PATH),
-        Action::ResetClock(target) => (target, "/cluster/reset-clock"),
-    };
-    let result = super::runtime::start()?.block_on(post_to_leader(&target.endpoint, path))?;
-    let line = match args.action {
-        _ if target.json => result.to_string(),
-        Action::Upgrade(_) => {
-            format!("the cluster is at feature level {}", result["feature_level"])
+    super::runtime::start()?.block_on(async {
+        match args.action {
+            Action::Status => status::run(&args.target).await,
+            Action::Change(change) => {
+                output::finish(args.target.json, change.run(&args.target).await)
+            }
         }
-        Action::ResetClock(_) => format!("log time moved back by {} ms", result["moved_back_ms"]),
-    };
-    // The command has succeeded, whether or not its output is read.
-    let _ = writeln!(std::io::stdout(), "{line}");
-    Ok(())
-}
-
-/// Sends a POST without a body to a node, and follows redirects to the leader.
-pub(super) async fn post_to_leader(endpoint: &str, path: &str) -> anyhow::Result<Value> {
-    let deadline = Instant::now() + LEADER_TIMEOUT;
-    let mut node = endpoint.to_owned();
-    loop {
-        let (status, body) = call(Method::POST, &node, path).await?;
-        let may_retry = Instant::now() < deadline;
-        let message = body["message"].as_str().unwrap_or_default();
-        match (status, body["leader"]["http"].as_str()) {
-            (StatusCode::OK, _) => return Ok(body),
-            (StatusCode::CONFLICT, Some(leader)) if may_retry => leader.clone_into(&mut node),
-            (StatusCode::SERVICE_UNAVAILABLE, _) if may_retry => {}
-            (StatusCode::NOT_FOUND, _) => bail!(
-                "{} is too old for this command: update the binary of every node, then run \
-                 'raftkv cluster upgrade'",
-                describe(&node).await
-            ),
-            (StatusCode::GATEWAY_TIMEOUT, _) => bail!("{message}; the command is safe to repeat"),
-            _ => bail!("{message}"),
-        }
-        sleep(RETRY_INTERVAL).await;
-    }
-}
-
-/// Names a node by its id, if it tells one.
-async fn describe(node: &str) -> String {
-    let (_, status) = call(Method::GET, node, "/status").await.unwrap_or_default();
-    status["id"].as_str().map_or_else(|| node.to_owned(), |id| format!("node {id} ({node})"))
-}
-
-async fn call(method: Method, node: &str, path: &str) -> anyhow::Result<(StatusCode, Value)> {
-    let scheme = if node.contains("://") { "" } else { "http://" };
-    let uri = format!("{scheme}{}{path}", node.trim_end_matches('/')).parse::<Uri>().ok();
-    let uri = uri.filter(|uri| uri.scheme_str() == Some("http") && uri.path().ends_with(path));
-    let Some((uri, authority)) = uri.as_ref().and_then(|uri| Some((uri, uri.authority()?))) else {
-        bail!("--endpoint: {node:?} is not an http:// URL");
-    };
-    let address = format!("{}:{}", authority.host(), authority.port_u16().unwrap_or(80));
-    let connected = timeout(REQUEST_TIMEOUT, TcpStream::connect(address)).await;
-    let stream = connected
-        .unwrap_or_else(|elapsed| Err(elapsed.into()))
-        .with_context(|| format!("cannot connect to {node}"))?;
-    let request = Request::builder().method(method).uri(uri.path());
-    let request = request.header(header::HOST, authority.as_str()).body(Empty::<Bytes>::new())?;
-    let exchange = async {
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(connection);
-        let (head, body) = sender.send_request(request).await?.into_parts();
-        let body = Limited::new(body, BODY_BYTES_MAX).collect().await;
-        let body = body.map_err(anyhow::Error::from_boxed)?.to_bytes();
-        anyhow::Ok((head.status, serde_json::from_slice(&body)?))
-    };
-    let answer = timeout(REQUEST_TIMEOUT, exchange).await;
-    answer.unwrap_or_else(|elapsed| Err(elapsed.into())).with_context(|| {
-        format!(
-            "no valid answer from {node}, so the outcome is unknown; check that this is a node's \
-             HTTP port, and repeat the command"
-        )
     })
+}
+
+impl Change {
+    async fn run(self, target: &Target) -> anyhow::Result<Report> {
+        let endpoint = target.endpoint()?;
+        let state = format!("waiting for {endpoint} to confirm the change");
+        let json = Progress::start().during(&state, self.send(endpoint)).await?;
+        Ok(Report { text: printable(&self.describe(&json)), json })
+    }
+
+    pub(super) async fn send(self, endpoint: &Endpoint) -> anyhow::Result<Value> {
+        let (path, id, expected) = match self {
+            Self::Remove { id } => ("/cluster/remove", Some(id), "changed"),
+            Self::Promote { id } => ("/cluster/promote", Some(id), "changed"),
+            Self::TransferLeader { id } => ("/cluster/transfer-leader", id, "changed"),
+            Self::Upgrade => ("/cluster/upgrade", None, "feature_level"),
+            Self::ResetClock => ("/cluster/reset-clock", None, "moved_back_ms"),
+        };
+        let body = id.map_or(Value::Null, |id| json!({ "id": id.as_str() }));
+        remote::change(endpoint, path, &body, expected).await
+    }
+
+    fn describe(self, answer: &Value) -> String {
+        let is_changed = answer["changed"] == true;
+        let now = if is_changed { "now" } else { "already" };
+        match self {
+            Self::Remove { id } if is_changed => format!("removed node {id}"),
+            Self::Remove { id } => format!("node {id} is already removed"),
+            Self::Promote { id } => format!("node {id} is {now} a voter"),
+            Self::TransferLeader { .. } => match answer["leader"].as_str() {
+                Some(leader) => format!("node {leader} is {now} the leader"),
+                None => "leadership was transferred".to_owned(),
+            },
+            Self::Upgrade => format!("the cluster is at feature level {}", answer["feature_level"]),
+            Self::ResetClock => format!("log time moved back by {} ms", answer["moved_back_ms"]),
+        }
+    }
 }

@@ -1,0 +1,143 @@
+//! Client of a node's HTTP API, for the command line and for joining a cluster.
+//!
+//! Each call opens one connection and is not retried. Every wait and every buffer is bounded.
+
+mod error;
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
+use hyper::{Method, Request, Response, StatusCode, Uri, header};
+use hyper_util::rt::TokioIo;
+use serde_json::Value;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+pub(crate) use error::{Error, printable};
+
+use crate::config::addresses::parse_endpoint;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// For routes that do not wait for a leader.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longer than a node takes to answer that an outcome is unknown.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+const JSON_BYTES_MAX: usize = 1 << 20;
+
+/// The HTTP address of a node. It is parsed from `http://HOST:PORT` or `HOST:PORT`.
+#[derive(Clone, Debug)]
+pub(crate) struct Endpoint(Uri);
+
+impl FromStr for Endpoint {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        parse_endpoint(text)?.parse().map(Self).map_err(|error| error.to_string())
+    }
+}
+
+impl fmt::Display for Endpoint {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(self.0.to_string().trim_end_matches('/'))
+    }
+}
+
+impl Endpoint {
+    /// Reads a status route.
+    pub(crate) async fn get(&self, path: &str) -> Result<Value, Error> {
+        let response = self.send(Method::GET, path, Bytes::new(), STATUS_TIMEOUT).await?;
+        self.read_json(response).await
+    }
+
+    /// Sends an administrative request. `Value::Null` sends no body.
+    pub(crate) async fn post(&self, path: &str, body: &Value) -> Result<Value, Error> {
+        let body = if body.is_null() { Bytes::new() } else { body.to_string().into() };
+        let response = self.send(Method::POST, path, body, REQUEST_TIMEOUT).await?;
+        self.read_json(response).await
+    }
+
+    /// Starts a GET whose response is streamed.
+    pub(crate) async fn download(&self, path: &str) -> Result<Download, Error> {
+        let response = self.send(Method::GET, path, Bytes::new(), REQUEST_TIMEOUT).await?;
+        Ok(Download(response.into_body()))
+    }
+
+    /// Opens a TCP connection to the node.
+    pub(crate) async fn connect(&self) -> Result<TcpStream, Error> {
+        let host = self.0.host().unwrap_or_default();
+        let address = format!("{host}:{}", self.0.port_u16().unwrap_or(80));
+        let connected = within(CONNECT_TIMEOUT, async { Ok(TcpStream::connect(address).await?) });
+        connected.await.map_err(|cause| Error::Connect { node: self.to_string(), cause })
+    }
+
+    /// Returns the response if its status is 200.
+    async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        time_limit: Duration,
+    ) -> Result<Response<Incoming>, Error> {
+        let stream = TokioIo::new(self.connect().await?);
+        let exchange = async {
+            let request = Request::builder()
+                .method(method)
+                .uri(format!("{}{path}", self.0.path().trim_end_matches('/')))
+                .header(header::HOST, self.0.authority().map_or("", |host| host.as_str()))
+                .header(header::CONTENT_TYPE, "application/json")
+                .body(Full::new(body))?;
+            let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
+            tokio::spawn(connection);
+            Ok(sender.send_request(request).await?)
+        };
+        let response = within(time_limit, exchange).await.map_err(|cause| self.no_answer(cause))?;
+        match response.status() {
+            StatusCode::OK => Ok(response),
+            status => {
+                let body = self.read_json(response).await?;
+                Err(Error::from_response(self.to_string(), status, &body))
+            }
+        }
+    }
+
+    async fn read_json(&self, response: Response<Incoming>) -> Result<Value, Error> {
+        let (head, body) = response.into_parts();
+        let read = async {
+            let body = Limited::new(body, JSON_BYTES_MAX).collect().await;
+            let body = body.map_err(anyhow::Error::from_boxed)?.to_bytes();
+            let object = serde_json::from_slice(&body).ok().filter(Value::is_object);
+            object.ok_or_else(|| anyhow!("status {} without a JSON object", head.status))
+        };
+        within(STATUS_TIMEOUT, read).await.map_err(|cause| self.no_answer(cause))
+    }
+
+    /// Returns the error for a missing or malformed answer.
+    pub(crate) fn no_answer(&self, cause: anyhow::Error) -> Error {
+        Error::NoAnswer { node: self.to_string(), cause }
+    }
+}
+
+/// A response body that is still arriving.
+#[derive(Debug)]
+pub(crate) struct Download(Incoming);
+
+impl Download {
+    /// Returns the next bytes, or `None` at the end. Fails if the stream breaks or stalls.
+    pub(crate) async fn chunk(&mut self) -> anyhow::Result<Option<Bytes>> {
+        let frame =
+            within(REQUEST_TIMEOUT, async { Ok(self.0.frame().await.transpose()?) }).await?;
+        Ok(frame.and_then(|frame| frame.into_data().ok()))
+    }
+}
+
+async fn within<T>(
+    limit: Duration,
+    work: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
+    timeout(limit, work).await.unwrap_or_else(|_| Err(anyhow!("timed out after {limit:?}")))
+}

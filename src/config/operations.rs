@@ -1,0 +1,110 @@
+//! The flags of `raftkv serve` for joining a cluster and for scheduled backups.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::builder::{FalseyValueParser, RangedU64ValueParser};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Command};
+
+use super::addresses::{parse_advertised_host, parse_endpoint};
+use super::environment::unless_empty;
+use super::error::{ConfigError, invalid};
+use super::validated::{BackupSchedule, MembershipConfig};
+use crate::limits::units::time_in;
+
+const HOUR_MS: u64 = 3_600_000;
+const YEAR_MS: u64 = 8_766 * HOUR_MS;
+const BACKUP_RETAIN_DEFAULT: usize = 24;
+
+// Not a doc comment: clap would show it as the description of the subcommand.
+#[allow(missing_docs)]
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct OperationsArgs {
+    #[command(flatten)]
+    pub(super) defaulted: Defaulted,
+    /// Join a running cluster through these comma-separated HTTP addresses of its nodes. The node
+    /// starts as a learner, and is promoted when it has caught up. It never founds a cluster
+    #[arg(long, env = unless_empty("RAFTKV_JOIN"), value_name = "URL,…")]
+    #[arg(value_delimiter = ',', value_parser = parse_endpoint, help_heading = "Membership")]
+    join: Vec<String>,
+    /// With --join: stay a learner (a read replica without a vote) until `raftkv cluster promote`
+    #[arg(long, env = "RAFTKV_LEARNER", value_parser = FalseyValueParser::new())]
+    #[arg(help_heading = "Membership")]
+    learner: bool,
+    /// IP address or host name at which peers and clients reach this node, for containers and NAT
+    /// [default: --host]
+    #[arg(long, env = unless_empty("RAFTKV_ADVERTISE_HOST"), value_name = "HOST")]
+    #[arg(value_parser = parse_advertised_host, help_heading = "Membership")]
+    pub(super) advertise_host: Option<String>,
+    /// Directory for scheduled backups; created if missing [default: none are taken]
+    #[arg(long, env = unless_empty("RAFTKV_BACKUP_DIR"), value_name = "DIR")]
+    #[arg(help_heading = "Backups")]
+    backup_dir: Option<PathBuf>,
+    /// Time between scheduled backups, in seconds or with a unit (30m, 6h) [default: 1h]
+    #[arg(long, env = unless_empty("RAFTKV_BACKUP_INTERVAL"), value_name = "TIME")]
+    #[arg(value_parser = time_in(10..=YEAR_MS, 1_000), help_heading = "Backups")]
+    backup_interval: Option<u64>,
+    /// Number of scheduled backups to keep; older ones are deleted [default: 24]
+    #[arg(long, env = unless_empty("RAFTKV_BACKUP_RETAIN"), value_name = "N")]
+    #[arg(value_parser = RangedU64ValueParser::<usize>::from(1..=1_000_000))]
+    #[arg(help_heading = "Backups")]
+    backup_retain: Option<usize>,
+}
+
+impl OperationsArgs {
+    pub(super) fn membership(
+        &self,
+        own_grpc: Option<String>,
+    ) -> Result<MembershipConfig, ConfigError> {
+        if self.learner && self.join.is_empty() {
+            return Err(invalid("--learner", "needs --join: a learner cannot found a cluster"));
+        }
+        Ok(MembershipConfig {
+            join: self.join.clone(),
+            stays_learner: self.learner,
+            advertise_host: self.advertise_host.clone(),
+            own_grpc,
+        })
+    }
+
+    pub(super) fn backups(&self) -> Result<Option<BackupSchedule>, ConfigError> {
+        let reason = "needs --backup-dir, without which no backups are taken";
+        match &self.backup_dir {
+            Some(dir) => Ok(Some(BackupSchedule {
+                dir: dir.clone(),
+                interval: Duration::from_millis(self.backup_interval.unwrap_or(HOUR_MS)),
+                retain: self.backup_retain.unwrap_or(BACKUP_RETAIN_DEFAULT),
+            })),
+            None if self.backup_interval.is_some() => Err(invalid("--backup-interval", reason)),
+            None if self.backup_retain.is_some() => Err(invalid("--backup-retain", reason)),
+            None => Ok(None),
+        }
+    }
+}
+
+/// The flags that were left at their defaults, where that differs from giving the default value.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Defaulted {
+    pub(super) resp_port: bool,
+}
+
+impl clap::FromArgMatches for Defaulted {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        Ok(Self { resp_port: matches.value_source("resp_port") == Some(ValueSource::DefaultValue) })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|parsed| *self = parsed)
+    }
+}
+
+impl clap::Args for Defaulted {
+    fn augment_args(command: Command) -> Command {
+        command
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        command
+    }
+}
