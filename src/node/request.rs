@@ -6,6 +6,8 @@ use std::time::Duration;
 use raftkv_frontends::{AdminAction, ClientId, Error, Followers, Health, Status, Unavailable};
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::waits::BlockedCall;
+use raftkv_storage::members::{Addresses, ClusterStatus, MemberRequest};
+use raftkv_storage::types::NodeId;
 use rustc_hash::FxBuildHasher;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
@@ -45,6 +47,11 @@ pub(super) enum Request {
         action: AdminAction,
         reply: oneshot::Sender<Outcome>,
     },
+    /// Change the members or the leader.
+    ChangeMembers {
+        request: Box<MemberRequest>,
+        reply: oneshot::Sender<Outcome>,
+    },
     /// Subscribe to the followers' replication progress.
     WatchFollowers {
         reply: oneshot::Sender<Followers>,
@@ -59,6 +66,12 @@ pub(super) enum Control {
     Status { digest: bool, reply: oneshot::Sender<Status> },
     /// Return the node's health.
     Health { reply: oneshot::Sender<Option<Health>> },
+    /// Return this node's view of the members.
+    ClusterStatus { reply: oneshot::Sender<ClusterStatus> },
+    /// Advertise this gRPC address, which was discovered after start-up.
+    Advertise(String),
+    /// Add a peer's addresses to the address book, as a hint.
+    Hint(Box<(NodeId, Addresses)>),
     /// Transfer leadership before shutdown. `done` is dropped when the attempt ends.
     TransferLeadership { done: oneshot::Sender<()> },
 }

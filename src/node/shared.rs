@@ -5,14 +5,26 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use raftkv_frontends::resp::sentinel::PeerTable;
 use raftkv_frontends::script_monitor::{DEFAULT_TIME_LIMIT_MS, ScriptMonitor};
 use raftkv_frontends::subscriptions::Directory;
 use raftkv_frontends::{Observer, Routing, SessionCalls};
 use raftkv_storage::keyspace::FeatureLevel;
+use tokio::sync::watch;
 
+use super::peers::contacts::Contacts;
 use super::request::REQUEST_TIMEOUT;
 use crate::config::Config;
 use crate::limits::Limits;
+
+/// A reason to stop.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum StopRequest {
+    /// An operator has asked for it.
+    Shutdown,
+    /// The node was removed from the cluster. If it `drains`, it first redirects its clients.
+    Removed { drains: bool },
+}
 
 pub(super) struct Shared {
     pub(super) routing: Routing,
@@ -20,10 +32,13 @@ pub(super) struct Shared {
     pub(super) limits: Limits,
     pub(super) subscriptions: Arc<Directory>,
     pub(super) script_monitor: Arc<ScriptMonitor>,
+    pub(super) contacts: watch::Sender<Contacts>,
+    pub(super) sentinels: PeerTable,
     /// The RESP frontend registers these two when it starts.
     pub(super) observer: OnceLock<Arc<dyn Observer>>,
     pub(super) session_calls: OnceLock<Arc<dyn SessionCalls>>,
     feature_level: AtomicU32,
+    stop: watch::Sender<Option<StopRequest>>,
 }
 
 impl Shared {
@@ -38,10 +53,27 @@ impl Shared {
             limits,
             subscriptions: Arc::default(),
             script_monitor: Arc::new(script_monitor),
+            contacts: watch::Sender::default(),
+            sentinels: PeerTable::default(),
             observer: OnceLock::new(),
             session_calls: OnceLock::new(),
             feature_level: FeatureLevel::V1.0.into(),
+            stop: watch::Sender::default(),
         }
+    }
+
+    /// Begins a clean stop. Only the first request counts.
+    pub(super) fn request_stop(&self, request: StopRequest) {
+        self.stop.send_modify(|first| *first = first.or(Some(request)));
+    }
+
+    pub(super) async fn stop_requested(&self) -> StopRequest {
+        let request = self.stop.subscribe().wait_for(Option::is_some).await.map(|it| *it);
+        request.ok().flatten().expect("the sender is alive and has a request")
+    }
+
+    pub(super) fn is_removed(&self) -> bool {
+        matches!(*self.stop.borrow(), Some(StopRequest::Removed { .. }))
     }
 
     /// Returns the applied feature level.

@@ -30,7 +30,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use raftkv_storage::fs::Place;
 use raftkv_storage::types::{ClusterId, NodeId, SnapshotMeta};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tonic::transport::Endpoint;
 
 pub use crate::persist::ReceivedSnapshot;
@@ -84,26 +84,43 @@ impl Transport {
         inbound: mpsc::Sender<Inbound>,
         timeouts: Timeouts,
     ) -> Self {
-        let peers: BTreeMap<_, _> =
-            peers.into_iter().map(|(id, at)| (id, Peer::new(id, at, timeouts))).collect();
         let shared = Arc::new(Shared {
             node,
             cluster: RwLock::new(cluster),
             silent: RwLock::default(),
-            peers: peers.keys().copied().collect(),
+            peers: RwLock::new(peers.clone()),
+            has_changing_peers: AtomicBool::new(false),
+            stop_snapshots: Notify::new(),
             inbound,
             responses: Responses::default(),
             snapshot_dir,
             message_bytes_max,
+            runtime: tokio::runtime::Handle::current(),
             timeouts,
             log_bytes: AtomicUsize::new(0),
             has_quorum: AtomicBool::new(false),
             snapshot: Mutex::new(None),
         });
-        for peer in peers.values() {
-            peer.run(Arc::downgrade(&shared));
+        let start = |(id, endpoint)| (id, Peer::start(id, endpoint, &shared));
+        Self { peers: Arc::new(peers.into_iter().map(start).collect()), shared }
+    }
+
+    /// Replaces the peers of this handle; earlier clones must not send any more. From now on,
+    /// messages from unknown nodes of the same cluster are accepted too.
+    pub fn set_peers(&mut self, endpoints: BTreeMap<NodeId, Endpoint>) {
+        let peers = Arc::make_mut(&mut self.peers);
+        let is_kept = |id: &NodeId, peer: &Peer| endpoints.get(id).is_some_and(|at| peer.is_at(at));
+        for (id, peer) in peers.extract_if(.., |id, peer| !is_kept(id, peer)) {
+            peer.retire();
+            if let Some(address) = endpoints.get(&id).and_then(|at| at.uri().authority()) {
+                tracing::info!(peer = %id, %address, "peer address changed");
+            }
         }
-        Self { shared, peers: Arc::new(peers) }
+        for (id, endpoint) in &endpoints {
+            peers.entry(*id).or_insert_with(|| Peer::start(*id, endpoint.clone(), &self.shared));
+        }
+        *self.shared.peers.write().unwrap_or_else(PoisonError::into_inner) = endpoints;
+        self.shared.has_changing_peers.store(true, Ordering::Relaxed);
     }
 
     /// Returns the gRPC service through which peers reach this node.
@@ -112,12 +129,11 @@ impl Transport {
         service::server(Arc::clone(&self.shared))
     }
 
-    /// Returns the forwarding streams, which share this transport's identity, and their events.
+    /// Returns the forwarding streams, which share this transport's peers, and their events.
     pub(crate) fn forwarding(
         &self,
-        peers: BTreeMap<NodeId, Endpoint>,
     ) -> (forward::Streams, mpsc::Receiver<(NodeId, forward::Event)>) {
-        forward::Streams::new(Arc::clone(&self.shared), peers)
+        forward::Streams::new(Arc::clone(&self.shared))
     }
 
     /// Sets the identity of the cluster, once it is known.
@@ -154,9 +170,7 @@ impl Transport {
     /// Cancels outgoing snapshot transfers after leadership is lost. A follower receives one at a
     /// time, and must be free for the new leader's.
     pub fn stop_snapshots(&self) {
-        for peer in self.peers.values() {
-            peer.stop_snapshot();
-        }
+        self.shared.stop_snapshots.notify_waiters();
     }
 
     /// Sends a message, or drops it.
@@ -165,7 +179,7 @@ impl Transport {
         if matches!(envelope.message, Message::InstallSnapshot { .. }) {
             match self.peers.get(&to) {
                 Some(peer) => peer.send_snapshot(&self.shared, envelope),
-                None => tracing::debug!(%to, "no such peer"),
+                None => peer::fail_snapshot(&self.shared, to),
             }
             return;
         }

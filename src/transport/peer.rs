@@ -13,7 +13,7 @@ use bytes::Bytes;
 use raftkv_storage::fs::{DirectReader, Place};
 use raftkv_storage::types::{ClusterId, NodeId, SnapshotMeta};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
@@ -22,7 +22,6 @@ use super::events::Inbound;
 use super::sent::Sent;
 use super::shared::{CLUSTER_METADATA, Shared};
 use super::socket;
-use super::timeouts::Timeouts;
 use super::wire::{self, Header, proto};
 use crate::raft::{Envelope, Message};
 use crate::vital::vital;
@@ -41,6 +40,9 @@ const BACKOFF: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(25)..=Duration::from_millis(400);
 /// The wait after a snapshot that did not arrive, before the core hears of it and tries again.
 const SNAPSHOT_RETRY: Duration = Duration::from_secs(1);
+/// How long the stream to a removed peer stays open. Its end would make the peer forget the leader,
+/// to which it redirects its last clients.
+const LINGER: Duration = Duration::from_secs(3);
 /// Bytes of a snapshot in one message.
 const CHUNK_BYTES: usize = 512 << 10;
 /// A snapshot has to be with the follower before the log has grown by so much. To install it takes
@@ -69,7 +71,7 @@ struct Link {
     /// Whether it was said that the peer is unreachable.
     is_reported: AtomicBool,
     sends_snapshot: AtomicBool,
-    stop_snapshot: Notify,
+    is_retired: watch::Sender<bool>,
     runtime: Handle,
 }
 
@@ -86,10 +88,12 @@ enum Stream {
 }
 
 impl Peer {
-    pub(super) fn new(id: NodeId, endpoint: Endpoint, timeouts: Timeouts) -> Self {
-        Self(Arc::new(Link {
+    /// Starts the task that keeps the stream open, until the transport ends or retires the peer.
+    pub(super) fn start(id: NodeId, endpoint: Endpoint, shared: &Arc<Shared>) -> Self {
+        let _context = shared.runtime.enter();
+        let link = Arc::new(Link {
             id,
-            channel: socket::channel(endpoint.clone(), timeouts),
+            channel: socket::channel(endpoint.clone(), shared.timeouts),
             endpoint,
             stream: Mutex::new(Stream::Closed),
             sent: Mutex::default(),
@@ -98,15 +102,26 @@ impl Peer {
             votes_missed: AtomicU32::new(0),
             is_reported: AtomicBool::new(false),
             sends_snapshot: AtomicBool::new(false),
-            stop_snapshot: Notify::new(),
+            is_retired: watch::Sender::new(false),
             runtime: Handle::current(),
-        }))
+        });
+        let (peer, shared) = (Self(Arc::clone(&link)), Arc::downgrade(shared));
+        tokio::spawn(vital("replication", async move {
+            tokio::select! {
+                () = link.keep_stream(shared.clone()) => {}
+                () = link.linger(shared) => {}
+            }
+        }));
+        peer
     }
 
-    /// Starts the task that keeps the stream open. It ends with the transport.
-    pub(super) fn run(&self, shared: Weak<Shared>) {
-        let link = Arc::clone(&self.0);
-        self.0.runtime.spawn(vital("replication", async move { link.keep_stream(shared).await }));
+    pub(super) fn is_at(&self, endpoint: &Endpoint) -> bool {
+        self.0.endpoint.uri() == endpoint.uri()
+    }
+
+    /// Ends the tasks of a peer that was removed or has moved.
+    pub(super) fn retire(self) {
+        self.0.is_retired.send_replace(true);
     }
 
     /// Returns the record of the entries that the stream has carried.
@@ -165,7 +180,8 @@ impl Peer {
         self.0.runtime.spawn(vital("snapshot-sender", async move {
             let answer = tokio::select! {
                 answer = link.stream_snapshot(&shared, &envelope) => answer,
-                () = link.stop_snapshot.notified() => Err(Status::cancelled("not the leader")),
+                () = shared.stop_snapshots.notified() => Err(Status::cancelled("not the leader")),
+                () = link.retired() => Err(Status::cancelled("the peer was removed or has moved")),
             };
             if let Err(status) = &answer {
                 tracing::warn!(peer = %link.id, error = reason(status), "snapshot not sent");
@@ -184,11 +200,16 @@ impl Peer {
             }
         }));
     }
+}
 
-    /// Breaks off the snapshot that is being sent, if there is one.
-    pub(super) fn stop_snapshot(&self) {
-        self.0.stop_snapshot.notify_waiters();
-    }
+/// Reports a failed transfer to a peer without an address. Raft waits for a report of each one.
+pub(super) fn fail_snapshot(shared: &Shared, to: NodeId) {
+    tracing::debug!(peer = %to, "snapshot not sent: the peer's address is unknown");
+    let inbound = shared.inbound.clone();
+    shared.runtime.spawn(async move {
+        tokio::time::sleep(SNAPSHOT_RETRY).await;
+        let _ = inbound.send(Inbound::SnapshotSent { to, delivered: false }).await;
+    });
 }
 
 /// The backoff state of the stream.
@@ -212,6 +233,10 @@ impl Link {
                 () = shared.inbound.closed() => return,
             };
             *self.stream() = Stream::Broken;
+            if *self.is_retired.borrow() {
+                // Raft has been told, and may be using another link to this peer by now.
+                return std::future::pending().await;
+            }
             self.note_unreachable(&status);
             self.report(&shared, &status).await;
             if shared.inbound.send(Inbound::Unreachable(self.id)).await.is_err() {
@@ -229,7 +254,20 @@ impl Link {
         }
     }
 
-    /// Says that the peer is unreachable, once.
+    async fn retired(&self) {
+        let _ = self.is_retired.subscribe().wait_for(|is_retired| *is_retired).await;
+    }
+
+    /// Returns [`LINGER`] after the peer was retired. The messages in flight count as lost.
+    async fn linger(&self, shared: Weak<Shared>) {
+        self.retired().await;
+        if let Some(shared) = shared.upgrade() {
+            let _ = shared.inbound.send(Inbound::Unreachable(self.id)).await;
+        }
+        tokio::time::sleep(LINGER).await;
+    }
+
+    /// Logs that the peer is unreachable, once.
     fn note_unreachable(&self, status: &Status) {
         if !self.is_reported.swap(true, Ordering::Relaxed) {
             tracing::warn!(peer = %self.id, reason = reason(status), "peer unreachable");

@@ -95,8 +95,12 @@ impl Responses {
     ) -> oneshot::Receiver<proto::RequestVoteResponse> {
         let (sender, receiver) = oneshot::channel();
         let mut votes = lock(&self.votes);
+        // Senders need not be known peers, so nothing may be kept for calls that have ended.
+        votes.retain(|_, waiting| {
+            waiting.retain(|call| !call.is_closed());
+            !waiting.is_empty()
+        });
         let waiting = votes.entry((from, pre)).or_default();
-        waiting.retain(|call| !call.is_closed());
         if waiting.len() == VOTES_WAITING_MAX {
             waiting.pop_front();
         }
@@ -109,7 +113,9 @@ impl Responses {
         from: NodeId,
     ) -> oneshot::Receiver<proto::InstallSnapshotResponse> {
         let (sender, receiver) = oneshot::channel();
-        lock(&self.installs).insert(from, sender);
+        let mut installs = lock(&self.installs);
+        installs.retain(|_, call| !call.is_closed());
+        installs.insert(from, sender);
         receiver
     }
 }

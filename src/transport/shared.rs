@@ -1,13 +1,15 @@
 //! State shared by the transport handle, the per-peer tasks and the gRPC service, and the header
 //! checks that both directions apply.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError, RwLock};
+use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard};
 
 use raftkv_storage::fs::Place;
 use raftkv_storage::types::{ClusterId, NodeId, SnapshotMeta};
-use tokio::sync::mpsc;
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, mpsc};
+use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
 use super::events::Inbound;
@@ -28,11 +30,16 @@ pub(super) struct Shared {
     pub(super) cluster: RwLock<Option<ClusterId>>,
     /// The members that this node, as leader, has not heard from recently.
     pub(super) silent: RwLock<BTreeSet<NodeId>>,
-    pub(super) peers: BTreeSet<NodeId>,
+    pub(super) peers: RwLock<BTreeMap<NodeId, Endpoint>>,
+    /// Whether the cluster may have members that are not in `peers` yet.
+    pub(super) has_changing_peers: AtomicBool,
+    /// Cancels all outgoing snapshot transfers.
+    pub(super) stop_snapshots: Notify,
     pub(super) inbound: mpsc::Sender<Inbound>,
     pub(super) responses: Responses,
     pub(super) snapshot_dir: Place,
     pub(super) message_bytes_max: usize,
+    pub(super) runtime: Handle,
     pub(super) timeouts: Timeouts,
     /// Total bytes appended to the log, including compacted entries.
     pub(super) log_bytes: AtomicUsize,
@@ -45,6 +52,10 @@ pub(super) struct Shared {
 impl Shared {
     pub(super) fn cluster(&self) -> Option<ClusterId> {
         *self.cluster.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn peers(&self) -> RwLockReadGuard<'_, BTreeMap<NodeId, Endpoint>> {
+        self.peers.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn silent(&self) -> BTreeSet<NodeId> {
@@ -63,23 +74,34 @@ impl Shared {
         self.snapshot.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Rejects a message that is addressed to another node, or comes from a non-member or another
-    /// cluster.
+    /// Rejects a message that is addressed to another node, or comes from another cluster.
+    ///
+    /// An unknown sender with this cluster's id is accepted, because this node may have missed a
+    /// membership change (thesis §4.1). An empty node has no id to compare. It accepts any, unless
+    /// it is founding a cluster alone.
     pub(super) fn check(&self, header: Header) -> Result<(), Status> {
         if header.to != self.node {
             let reason = format!("this is node {}, not {}", self.node, header.to);
             return Err(Status::failed_precondition(reason));
         }
-        self.check_cluster(header)?;
-        if !self.peers.contains(&header.from) {
-            let reason = format!("{} is not a peer of node {}", header.from, self.node);
+        let cluster = self.cluster();
+        self.check_cluster(cluster, header)?;
+        let may_be_member = self.has_changing_peers.load(Ordering::Relaxed)
+            && header.cluster.is_some()
+            && (cluster.is_some() || !self.peers().is_empty());
+        if may_be_member { Ok(()) } else { self.check_peer(header.from) }
+    }
+
+    pub(super) fn check_peer(&self, id: NodeId) -> Result<(), Status> {
+        if !self.peers().contains_key(&id) {
+            let reason = format!("{id} is not a peer of node {}", self.node);
             return Err(Status::permission_denied(reason));
         }
         Ok(())
     }
 
-    fn check_cluster(&self, header: Header) -> Result<(), Status> {
-        let (Some(ours), Some(theirs)) = (self.cluster(), header.cluster) else { return Ok(()) };
+    fn check_cluster(&self, ours: Option<ClusterId>, header: Header) -> Result<(), Status> {
+        let (Some(ours), Some(theirs)) = (ours, header.cluster) else { return Ok(()) };
         if ours == theirs {
             return Ok(());
         }

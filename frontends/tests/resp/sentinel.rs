@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftkv_frontends::resp::sentinel::{Options, PeerPorts, serve};
+use raftkv_frontends::resp::sentinel::{Options, PeerTable, serve};
 use raftkv_frontends::{Kv, Role, Routing, resp};
 use raftkv_test_support::mock::http::{Client, Memory, node, patiently};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
@@ -23,8 +23,8 @@ impl Sentinel {
     async fn start(configure: impl FnOnce(&mut Options)) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, kv) = (listener.local_addr().unwrap(), Memory::new());
-        let (ports, mut options) = (PeerPorts::default(), Options::new("main"));
-        ports.set(node("B"), Some(26_002));
+        let (ports, mut options) = (PeerTable::default(), Options::new("main"));
+        ports.set_port(node("B"), Some(26_002));
         configure(&mut options);
         tokio::spawn(serve(listener, kv.cluster(), ports, options, std::future::pending()));
         Self { kv, address }

@@ -8,23 +8,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use raftkv_frontends::{Cluster, Role};
+use raftkv_frontends::{Cluster, Member, Role};
 use raftkv_storage::types::{ClusterId, NodeId, Term};
 use tokio::sync::watch;
 
 use super::fatal::Fatal;
-use crate::config::Config;
 use crate::node::disk::Disk;
-use crate::node::reports::NodeReport;
 use crate::raft::{self, Raft};
-use crate::replica::{Polled, Report};
 use crate::transport::Transport;
 
 /// This node's view of the cluster.
 #[derive(Debug)]
 pub(crate) struct ClusterView {
     published: watch::Sender<Arc<Cluster>>,
-    config: Config,
+    /// The members and their client addresses. Liveness is added when they are published.
+    members: Vec<Member>,
     transport: Transport,
     /// The cluster id, from the data directory or the committed log.
     identity: Option<ClusterId>,
@@ -37,15 +35,11 @@ pub(crate) struct ClusterView {
 }
 
 impl ClusterView {
-    pub(crate) fn new(
-        published: watch::Sender<Arc<Cluster>>,
-        config: Config,
-        transport: Transport,
-    ) -> Self {
+    pub(crate) fn new(published: watch::Sender<Arc<Cluster>>, transport: Transport) -> Self {
         let identity = published.borrow().cluster;
         Self {
             published,
-            config,
+            members: Vec::new(),
             transport,
             identity,
             foreign: BTreeMap::new(),
@@ -63,6 +57,22 @@ impl ClusterView {
         self.published.send_modify(|cluster| Arc::make_mut(cluster).loading = false);
     }
 
+    pub(super) fn identity(&self) -> Option<ClusterId> {
+        self.identity
+    }
+
+    /// Publishes new members or addresses. `members` is ordered by id and includes this node.
+    pub(super) fn set_members(&mut self, raft: &Raft, members: Vec<Member>) {
+        self.foreign.retain(|id, _| members.iter().any(|member| member.id == *id));
+        self.members = members;
+        self.publish(raft);
+    }
+
+    /// Returns the leader, unless this node knows nothing of it but its id.
+    fn leader(&self, raft: &Raft) -> Option<NodeId> {
+        raft.leader().filter(|id| self.members.iter().any(|member| member.id == *id))
+    }
+
     /// Records that a message from `peer` has arrived.
     pub(super) fn heard_from(&mut self, peer: NodeId) {
         self.lost_leader = self.lost_leader.filter(|lost_leader| *lost_leader != peer);
@@ -74,7 +84,7 @@ impl ClusterView {
         let cluster = raft.committed_configuration().cluster.or(self.identity);
         let unchanged = now.role == role(raft.role())
             && now.term == raft.term()
-            && now.leader == raft.leader()
+            && now.leader == self.leader(raft)
             && now.cluster == cluster;
         if unchanged {
             return;
@@ -120,22 +130,20 @@ impl ClusterView {
 
     /// Recomputes the view, and publishes it if it has changed.
     pub(super) fn publish(&mut self, raft: &Raft) {
-        let (role, term, leader) = (role(raft.role()), raft.term(), raft.leader());
+        let (role, term, leader) = (role(raft.role()), raft.term(), self.leader(raft));
         if role == Role::Leader {
-            let members = self.published.borrow();
-            let ids = members.members.iter().map(|member| member.id);
+            let ids = self.members.iter().map(|member| member.id);
             let is_silent = |id: &NodeId| {
                 raft.peer(*id).is_some_and(|peer| !peer.active) || self.is_lost_leader(raft, *id)
             };
             let silent = ids.filter(is_silent).collect();
-            drop(members);
             self.set_silent(silent);
         }
         let cluster = self.identity;
         let mut deposed = false;
         self.published.send_if_modified(|known| {
             deposed = known.role == Role::Leader && role != Role::Leader;
-            let mut new = Cluster::clone(known);
+            let mut new = Cluster { members: self.members.clone(), ..**known };
             (new.role, new.term, new.leader, new.cluster) = (role, term, leader, cluster);
             new.last_leader = leader.or(known.last_leader);
             for member in &mut new.members {
@@ -167,8 +175,14 @@ impl ClusterView {
     }
 
     /// Fails if a majority of the peers, and at least two, belong to the same other cluster. A
-    /// single such peer may itself be the misconfigured one.
-    pub(super) fn handle_foreign(&mut self, peer: NodeId, theirs: ClusterId) -> Result<(), Fatal> {
+    /// single such peer may itself be the misconfigured one. In a reconfigured cluster the log
+    /// supplies the addresses, so foreign nodes there say nothing about this data directory.
+    pub(super) fn handle_foreign(
+        &mut self,
+        peer: NodeId,
+        theirs: ClusterId,
+        is_reconfigured: bool,
+    ) -> Result<(), Fatal> {
         if self.foreign.insert(peer, theirs) != Some(theirs) {
             tracing::error!(
                 %peer, cluster = %theirs,
@@ -179,40 +193,11 @@ impl ClusterView {
         let peers = self.published.borrow().members.len() - 1;
         let agreeing = self.foreign.values().filter(|cluster| **cluster == theirs).count();
         match self.identity {
-            Some(ours) if agreeing >= 2 && agreeing > peers / 2 => {
+            Some(ours) if !is_reconfigured && agreeing >= 2 && agreeing > peers / 2 => {
                 Err(Fatal::WrongCluster { ours, theirs })
             }
             _ => Ok(()),
         }
-    }
-
-    /// Adds this node's cluster id and client addresses to its replica's report.
-    pub(super) fn own_report(&self, report: Report) -> Option<NodeReport> {
-        let cluster = self.current();
-        let member = cluster.member(cluster.node)?.clone();
-        Some(NodeReport { member, cluster: self.identity, report })
-    }
-
-    /// Publishes a peer's client addresses, unless it belongs to another cluster.
-    pub(super) fn accept_report(
-        &self,
-        NodeReport { member, cluster, report }: NodeReport,
-    ) -> Polled {
-        if cluster.zip(self.identity).is_some_and(|(theirs, ours)| theirs != ours) {
-            return Polled::Unreachable;
-        }
-        let mut member = self.config.resolve_addresses(member);
-        self.published.send_if_modified(|known| {
-            let at = known.members.iter().position(|known| known.id == member.id);
-            let Some(at) = at else { return false };
-            member.live = known.members[at].live;
-            let has_changed = member != known.members[at];
-            if has_changed {
-                Arc::make_mut(known).members[at] = member;
-            }
-            has_changed
-        });
-        Polled::Report(report)
     }
 }
 

@@ -12,8 +12,10 @@
 
 mod cluster;
 mod fatal;
+mod members;
 mod monitor;
 mod pipeline;
+mod removal;
 mod scripts;
 mod status;
 mod timer;
@@ -35,7 +37,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::clock;
 use super::disk::{Disk, Done};
-use super::reports::ReportEvent;
+use super::peers::reports::ReportEvent;
 use super::request::{Control, Request, Responder};
 use super::shared::Shared;
 use super::snapshots::{Snapshots, Taken};
@@ -44,9 +46,11 @@ use crate::replica::{self, Replica};
 use crate::transport::{Inbound, Transport, forward};
 pub(super) use cluster::ClusterView;
 use fatal::Fatal;
+pub(super) use members::Members;
 pub(super) use monitor::Monitor;
 pub(super) use pipeline::Forwarding;
 use pipeline::{Context, Pipeline};
+use removal::Removal;
 use scripts::ScriptThread;
 use timer::Timer;
 use transfer::LeadershipTransfer;
@@ -77,6 +81,7 @@ pub(super) struct Parts {
     pub(super) forwarding: Forwarding,
     pub(super) snapshots: Snapshots,
     pub(super) cluster: ClusterView,
+    pub(super) members: Members,
     pub(super) shared: Arc<Shared>,
     pub(super) monitor: Monitor,
 }
@@ -94,6 +99,8 @@ pub(super) struct Driver {
     scripts: ScriptThread,
     pipeline: Pipeline,
     cluster: ClusterView,
+    members: Members,
+    removal: Removal,
     shared: Arc<Shared>,
     transfer: LeadershipTransfer,
     monitor: Monitor,
@@ -130,6 +137,8 @@ impl Driver {
             workers: Workers::new(),
             pipeline: Pipeline::new(parts.forwarding, now),
             cluster: parts.cluster,
+            members: parts.members,
+            removal: Removal::default(),
             shared,
             transfer: LeadershipTransfer::default(),
             monitor: parts.monitor,
@@ -138,7 +147,8 @@ impl Driver {
     }
 
     /// Tells the frontends that recovery has finished and requests are accepted.
-    pub(super) fn set_loaded(&self) {
+    pub(super) fn set_loaded(&mut self) {
+        self.members.sync(&mut self.replica, &mut self.cluster, &mut self.transport, &self.shared);
         self.cluster.set_loaded();
     }
 
@@ -232,6 +242,7 @@ impl Driver {
         for event in drain(&mut sources.forwarded, EVENTS_MAX) {
             self.pipeline.handle_forwarded(event, &mut self.replica);
         }
+        self.transfer.follow(self.replica.raft(), self.now);
         if !self.transfer.is_active() {
             let (pipeline, mut context) = self.pipeline();
             for control in pipeline.submit(drain(&mut sources.requests, EVENTS_MAX), &mut context) {
@@ -246,6 +257,7 @@ impl Driver {
             self.cluster.publish(self.replica.raft());
             self.transfer.finish();
         }
+        self.transfer.follow(self.replica.raft(), self.now);
         Ok(ControlFlow::Continue(()))
     }
 
@@ -300,6 +312,7 @@ impl Driver {
         }
         self.monitor.tick(&mut self.replica, self.now);
         self.transfer.start_if_outranked(&mut self.replica, self.now);
+        self.removal.tick(&mut self.replica, &self.shared, self.now);
         self.scripts.supervise(&mut self.replica);
         let raft = self.replica.raft();
         self.cluster.publish(raft);
@@ -359,26 +372,27 @@ impl Driver {
             }
             Inbound::Unreachable(peer) => self.replica.report_unreachable(peer),
             Inbound::SnapshotSent { to, delivered } => self.replica.report_snapshot(to, delivered),
-            Inbound::Foreign { peer, cluster } => self.cluster.handle_foreign(peer, cluster)?,
+            Inbound::Foreign { peer, cluster } => {
+                self.cluster.handle_foreign(
+                    peer,
+                    cluster,
+                    self.replica.roster().is_reconfigured,
+                )?;
+            }
         }
         Ok(())
     }
 
     fn handle_report(&mut self, event: ReportEvent) {
         match event {
-            ReportEvent::Requested(reply) => {
-                let mut report = self.replica.report();
-                report.can_lead &=
+            ReportEvent::Requested { caller, reply } => {
+                let mut answer = self.members.answer_poll(caller.as_deref(), &self.replica);
+                answer.report.can_lead &=
                     !(self.transfer.is_stopping() || self.disk.is_full() || self.disk.is_hung());
-                if let Some(report) = self.cluster.own_report(report) {
-                    let _ = reply.send(report);
-                }
+                let _ = reply.send(answer);
             }
-            ReportEvent::Polled { peer, sent_us, result } => {
-                let polled = match result {
-                    Ok(report) => self.cluster.accept_report(*report),
-                    Err(polled) => *polled,
-                };
+            ReportEvent::Polled { peer, address, sent_us, result } => {
+                let polled = self.members.check_poll(peer, &address, result);
                 self.replica.handle_polled(peer, sent_us, polled);
             }
         }
@@ -388,6 +402,11 @@ impl Driver {
         match control {
             Control::TransferLeadership { done } => self.transfer.request_for_shutdown(done),
             Control::Health { reply } => drop(reply.send(Some(self.replica.health()))),
+            Control::ClusterStatus { reply } => {
+                drop(reply.send(self.members.status(&self.replica)))
+            }
+            Control::Advertise(address) => self.members.set_own_grpc(address),
+            Control::Hint(hint) => self.members.add_hint(hint.0, hint.1),
             Control::Status { digest, reply } => self.handle_status(digest, reply),
         }
     }
@@ -413,6 +432,7 @@ impl Driver {
 
         // Start replication and the disk write first, so that they overlap with applying entries.
         let mut ready = self.replica.begin_turn();
+        self.members.sync(&mut self.replica, &mut self.cluster, &mut self.transport, &self.shared);
         for envelope in std::mem::take(&mut ready.messages) {
             self.transport.send(envelope);
         }

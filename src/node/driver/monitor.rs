@@ -105,7 +105,10 @@ impl Monitor {
                 "the data directory is empty, rolled back or repaired; not voting until caught up \
                  with a leader"
             ),
-            (true, false) => tracing::info!("caught up with the leader; voting again"),
+            (true, false) if replica.raft().configuration().is_voter(replica.raft().id()) => {
+                tracing::info!("caught up with the leader; voting again");
+            }
+            (true, false) => tracing::info!("caught up with the leader, as a learner"),
             _ => {}
         }
     }

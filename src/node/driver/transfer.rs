@@ -1,4 +1,4 @@
-//! Leadership transfer: before shutdown, or to a node of higher priority.
+//! Leadership transfer: before shutdown, to a node of higher priority, or for an operator.
 //!
 //! Client requests stay queued during a transfer. They are redirected to the new leader if it
 //! succeeds, and executed here if it fails.
@@ -65,6 +65,14 @@ impl LeadershipTransfer {
             && let Some(to) = replica.transfer_to_preferred()
         {
             tracing::info!(%to, "transferring leadership to a node of higher priority");
+            self.attempt = Some(Attempt { _done: None, since: now, has_started: true });
+        }
+    }
+
+    /// Holds client requests during a transfer that the replica has begun by itself.
+    pub(super) fn follow(&mut self, raft: &Raft, now: Instant) {
+        if raft.is_transferring() && self.attempt.is_none() && !self.is_stopping {
+            tracing::info!("transferring leadership");
             self.attempt = Some(Attempt { _done: None, since: now, has_started: true });
         }
     }

@@ -1,74 +1,174 @@
-//! Forwarding of operator requests, such as `cluster upgrade` (`proto/admin.proto`).
+//! Forwarding of operator requests, such as `cluster remove` (`proto/admin.proto`).
 //!
-//! They are rare and safe to repeat, so each is a single call that bypasses the router.
+//! They are rare, so each is a single call on a new connection that bypasses the router.
+
+use std::time::Duration;
 
 use raftkv_frontends::{AdminAction, Error, Kv};
 use raftkv_storage::keyspace::{Reply, reply_codec};
+use raftkv_storage::members::{ClusterStatus, MemberRequest};
 use raftkv_storage::types::NodeId;
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
+use crate::node::peers::reports::checked_addresses;
 use proto::admin_client::AdminClient;
 use proto::admin_server::{Admin, AdminServer};
-use proto::{Action, AdminRequest, AdminResponse};
+use proto::change_request::Change;
+use proto::{Action, AdminRequest, AdminResponse, ChangeRequest, StatusRequest, StatusResponse};
 
 #[allow(unreachable_pub, reason = "generated")]
 mod proto {
     tonic::include_proto!("raftkv.admin.v1");
 }
 
+/// The deadline for connecting, and for the reply to a ping during a call.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
+const PING_INTERVAL: Duration = Duration::from_millis(500);
+const OLD_LEADER: &str = "ERR the leader runs an older raftkv without this command: update every \
+                          node, then run 'raftkv cluster upgrade'";
+
 fn cluster_id(kv: &dyn Kv) -> String {
     kv.cluster().borrow().cluster.map(|id| id.to_string()).unwrap_or_default()
 }
 
-/// Passes an action to the leader. The caller sets the timeout.
-pub(super) async fn forward(
-    kv: &dyn Kv,
-    action: AdminAction,
-    leader: NodeId,
-    endpoint: &Endpoint,
-) -> Result<Reply, Error> {
-    let action = match action {
-        AdminAction::Upgrade => Action::Upgrade,
-        AdminAction::ResetClock => Action::ResetClock,
-        _ => Action::Unspecified,
-    };
-    let channel = endpoint.connect().await.map_err(|_| Error::NoLeader)?;
-    let request = AdminRequest { cluster: cluster_id(kv), action: action.into() };
-    let response = AdminClient::new(channel).administer(request).await;
-    let response = response.map_err(|status| match status.code() {
-        Code::Unimplemented => Error::NotLeader { leader },
-        Code::FailedPrecondition => Error::NoLeader,
-        _ => Error::Unknown,
-    })?;
-    let replies = reply_codec::decode(&response.into_inner().reply);
-    replies.and_then(|mut replies| replies.pop()).ok_or(Error::Unknown)
+/// A connection to the leader. The caller limits the duration of a call.
+pub(super) struct Leader {
+    id: NodeId,
+    cluster: String,
+    client: AdminClient<Channel>,
+}
+
+impl Leader {
+    pub(super) async fn connect(kv: &dyn Kv, id: NodeId, at: Endpoint) -> Result<Self, Error> {
+        let at = at
+            .connect_timeout(SILENCE_TIMEOUT)
+            .http2_keep_alive_interval(PING_INTERVAL)
+            .keep_alive_timeout(SILENCE_TIMEOUT);
+        let channel = at.connect().await.map_err(|_| Error::NoLeader)?;
+        Ok(Self { id, cluster: cluster_id(kv), client: AdminClient::new(channel) })
+    }
+
+    pub(super) async fn administer(mut self, action: AdminAction) -> Result<Reply, Error> {
+        let action = match action {
+            AdminAction::Upgrade => Action::Upgrade,
+            AdminAction::ResetClock => Action::ResetClock,
+            _ => Action::Unspecified,
+        };
+        let request = AdminRequest { cluster: self.cluster, action: action.into() };
+        let result = decode_result(self.client.administer(request).await);
+        result.unwrap_or(Err(Error::NotLeader { leader: self.id }))
+    }
+
+    pub(super) async fn change_members(mut self, request: MemberRequest) -> Result<Reply, Error> {
+        let request = ChangeRequest { cluster: self.cluster, change: encode_change(request) };
+        let result = decode_result(self.client.change_members(request).await);
+        result.unwrap_or(Ok(Reply::error(OLD_LEADER)))
+    }
+
+    pub(super) async fn status(mut self) -> Option<ClusterStatus> {
+        let response = self.client.get_status(StatusRequest { cluster: self.cluster }).await;
+        serde_json::from_str(&response.ok()?.into_inner().json).ok()
+    }
 }
 
 pub(crate) type Server = AdminServer<Service>;
+type CallResult<T = AdminResponse> = Result<Response<T>, Status>;
 
 /// The leader's side. Its store must not forward, or two nodes could forward to each other.
 pub(crate) struct Service(pub(super) Box<dyn Kv>);
 
-#[tonic::async_trait]
-impl Admin for Service {
-    async fn administer(
-        &self,
-        request: Request<AdminRequest>,
-    ) -> Result<Response<AdminResponse>, Status> {
-        let request = request.into_inner();
-        if request.cluster != cluster_id(&*self.0) {
+impl Service {
+    fn check_cluster(&self, cluster: &str) -> Result<(), Status> {
+        if cluster != cluster_id(&*self.0) {
             return Err(Status::failed_precondition("the sender belongs to another cluster"));
         }
+        Ok(())
+    }
+}
+
+#[tonic::async_trait]
+impl Admin for Service {
+    async fn administer(&self, request: Request<AdminRequest>) -> CallResult {
+        let request = request.into_inner();
+        self.check_cluster(&request.cluster)?;
         let action = match request.action() {
             Action::Upgrade => AdminAction::Upgrade,
             Action::ResetClock => AdminAction::ResetClock,
             Action::Unspecified => return Err(Status::unimplemented("unknown action")),
         };
-        let reply = self.0.administer(action).await.map_err(|error| match error {
-            Error::Unknown => Status::unknown(error.to_string()),
-            _ => Status::failed_precondition(error.to_string()),
-        })?;
-        Ok(Response::new(AdminResponse { reply: reply_codec::encode(&[reply]).into() }))
+        encode_result(self.0.administer(action).await)
     }
+
+    async fn change_members(&self, request: Request<ChangeRequest>) -> CallResult {
+        let request = request.into_inner();
+        self.check_cluster(&request.cluster)?;
+        let change = request.change.and_then(decode_change);
+        let change = change.ok_or_else(|| Status::unimplemented("unknown or malformed change"))?;
+        encode_result(self.0.change_members(change).await)
+    }
+
+    async fn get_status(&self, request: Request<StatusRequest>) -> CallResult<StatusResponse> {
+        self.check_cluster(&request.get_ref().cluster)?;
+        let status = self.0.cluster_status().await.map_err(|error| encode_error(&error))?;
+        let json = serde_json::to_string(&status).map_err(|error| Status::from_error(error.into()));
+        Ok(Response::new(StatusResponse { json: json? }))
+    }
+}
+
+fn encode_error(error: &Error) -> Status {
+    match error {
+        Error::Unknown => Status::unknown(error.to_string()),
+        _ => Status::failed_precondition(error.to_string()),
+    }
+}
+
+fn encode_result(result: Result<Reply, Error>) -> CallResult {
+    let reply = result.map_err(|error| encode_error(&error))?;
+    Ok(Response::new(AdminResponse { reply: reply_codec::encode(&[reply]).into() }))
+}
+
+/// Returns `None` if the leader does not support the request.
+fn decode_result(result: CallResult) -> Option<Result<Reply, Error>> {
+    match result.map_err(|status| status.code()) {
+        Ok(response) => {
+            let replies = reply_codec::decode(&response.into_inner().reply);
+            Some(replies.and_then(|mut replies| replies.pop()).ok_or(Error::Unknown))
+        }
+        Err(Code::Unimplemented) => None,
+        Err(Code::FailedPrecondition) => Some(Err(Error::NoLeader)),
+        Err(_) => Some(Err(Error::Unknown)),
+    }
+}
+
+fn encode_change(request: MemberRequest) -> Option<Change> {
+    Some(match request {
+        MemberRequest::Join { id, addresses, stays_learner } => Change::Join(proto::Join {
+            node: id.to_string(),
+            grpc_address: addresses.grpc,
+            http_url: addresses.http,
+            resp_address: addresses.resp,
+            stays_learner,
+        }),
+        MemberRequest::Remove(id) => Change::Remove(id.to_string()),
+        MemberRequest::Promote(id) => Change::Promote(id.to_string()),
+        MemberRequest::TransferLeader(to) => {
+            Change::TransferLeader(to.map(|id| id.to_string()).unwrap_or_default())
+        }
+        _ => return None,
+    })
+}
+
+fn decode_change(change: Change) -> Option<MemberRequest> {
+    Some(match change {
+        Change::Join(join) => MemberRequest::Join {
+            id: join.node.parse().ok()?,
+            addresses: checked_addresses(&join.grpc_address, &join.http_url, &join.resp_address),
+            stays_learner: join.stays_learner,
+        },
+        Change::Remove(id) => MemberRequest::Remove(id.parse().ok()?),
+        Change::Promote(id) => MemberRequest::Promote(id.parse().ok()?),
+        Change::TransferLeader(id) if id.is_empty() => MemberRequest::TransferLeader(None),
+        Change::TransferLeader(id) => MemberRequest::TransferLeader(Some(id.parse().ok()?)),
+    })
 }

@@ -2,10 +2,11 @@
 
 mod admin;
 mod blocking;
+mod members;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use raftkv_frontends::script_monitor::ScriptMonitor;
 use raftkv_frontends::subscriptions::Directory;
@@ -16,20 +17,22 @@ use raftkv_frontends::{
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::waits::{BlockedCall, Call};
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
+use raftkv_storage::members::{ClusterStatus, MemberRequest};
 use raftkv_storage::types::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
-use tonic::transport::Endpoint;
 
 use super::request::{
     BlockedClient, BlockingRequest, Control, Request, Responder, Ticket, timeout_error,
 };
-use super::shared::Shared;
+use super::shared::{Shared, StopRequest};
 use blocking::QueuedCommand;
 
 /// The capacity of the request queue. A connection has one request in flight at a time, and waits
 /// when the queue is full.
 const REQUESTS_MAX: usize = 16 << 10;
+/// How long the leader may take to describe the members, before this node's view is used.
+const LEADER_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A node, as the frontends see it.
 #[derive(Clone, Debug)]
@@ -43,8 +46,8 @@ pub(super) struct Handle {
     /// The same limit for reads, separate so that a slow disk does not block them.
     reads: Arc<Semaphore>,
     shared: Arc<Shared>,
-    /// The peers to which operator requests may be forwarded.
-    peers: Arc<BTreeMap<NodeId, Endpoint>>,
+    /// Whether operator requests are passed to the leader.
+    forwards: bool,
 }
 
 impl Handle {
@@ -52,7 +55,6 @@ impl Handle {
     pub(super) fn new(
         cluster: watch::Receiver<Arc<Cluster>>,
         shared: Arc<Shared>,
-        peers: BTreeMap<NodeId, Endpoint>,
     ) -> (Self, mpsc::Receiver<Request>) {
         let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
         let handle = Self {
@@ -62,14 +64,14 @@ impl Handle {
             writes: Arc::new(Semaphore::new(shared.limits.waiting_bytes())),
             reads: Arc::new(Semaphore::new(shared.limits.waiting_bytes())),
             shared,
-            peers: Arc::new(peers),
+            forwards: true,
         };
         (handle, receiver)
     }
 
     /// Returns the gRPC service that executes the operator requests of followers.
     pub(super) fn admin_service(&self) -> admin::Server {
-        admin::Server::new(admin::Service(Box::new(Self { peers: Arc::default(), ..self.clone() })))
+        admin::Server::new(admin::Service(Box::new(Self { forwards: false, ..self.clone() })))
     }
 
     fn check_loaded(&self) -> Result<(), Error> {
@@ -86,6 +88,16 @@ impl Handle {
         let _ = self.query(|done| Request::Control(Control::TransferLeadership { done })).await;
         let cluster = self.cluster.borrow();
         was_leader && cluster.leader.is_some_and(|leader| leader != cluster.node)
+    }
+
+    /// Waits until the event loop has ended.
+    pub(super) async fn closed(&self) {
+        self.requests.closed().await;
+    }
+
+    /// Sends a control request that has no reply.
+    pub(super) async fn notify(&self, control: Control) {
+        let _ = self.requests.send(Request::Control(control)).await;
     }
 
     /// Sends a control request to the event loop and waits for the reply.
@@ -134,11 +146,39 @@ impl Handle {
         let outcome = self.query(|reply| Request::Administer { action, reply }).await;
         if let Ok(Err(Error::NotLeader { leader })) = outcome
             && self.routing() == Routing::Forward
-            && let Some(endpoint) = self.peers.get(&leader)
+            && self.forwards
         {
-            return admin::forward(self, action, leader, endpoint).await;
+            return self.connect(leader).await?.administer(action).await;
         }
         Ok(outcome.unwrap_or(Err(Error::Unknown))?.pop().unwrap_or(Reply::Null))
+    }
+
+    async fn connect(&self, leader: NodeId) -> Result<admin::Leader, Error> {
+        let endpoint = self.shared.contacts.borrow().endpoints().remove(&leader);
+        admin::Leader::connect(self, leader, endpoint.ok_or(Error::NoLeader)?).await
+    }
+
+    /// Makes one attempt at a membership request, here or on the leader.
+    async fn submit_change(&self, request: MemberRequest) -> Result<Reply, Error> {
+        self.check_loaded()?;
+        let node = self.cluster.borrow().node;
+        if request == MemberRequest::Remove(node) && self.shared.is_removed() {
+            return Ok(Reply::Integer(0));
+        }
+        let local = |reply| Request::ChangeMembers { request: Box::new(request.clone()), reply };
+        match self.query(local).await.unwrap_or(Err(Error::Unknown)) {
+            Err(Error::NotLeader { leader }) if self.forwards => {
+                self.connect(leader).await?.change_members(request).await
+            }
+            outcome => outcome?.pop().ok_or(Error::Unknown),
+        }
+    }
+
+    /// Returns the view of the leader, if that is another node and answers promptly.
+    async fn leader_status(&self) -> Option<ClusterStatus> {
+        let leader = self.cluster.borrow().leader.filter(|_| self.forwards)?;
+        let status = async { self.connect(leader).await.ok()?.status().await };
+        timeout(LEADER_STATUS_TIMEOUT, status).await.ok()?
     }
 
     async fn submit_blocking(
@@ -255,6 +295,29 @@ impl Kv for Handle {
     fn administer(&self, action: AdminAction) -> Pending<'_, Reply> {
         let outcome = timeout(self.shared.request_timeout(), self.submit_admin(action));
         Box::pin(async { outcome.await.unwrap_or(Err(Error::Unknown)) })
+    }
+
+    fn change_members(&self, request: MemberRequest) -> Pending<'_, Reply> {
+        Box::pin(async move {
+            let attempt = || self.submit_change(request.clone());
+            if self.forwards { members::retry(&request, attempt).await } else { attempt().await }
+        })
+    }
+
+    fn cluster_status(&self) -> Pending<'_, ClusterStatus> {
+        Box::pin(async {
+            match self.leader_status().await {
+                Some(status) => Ok(status),
+                None => {
+                    self.query(|reply| Request::Control(Control::ClusterStatus { reply })).await
+                }
+            }
+        })
+    }
+
+    fn shut_down(&self) -> bool {
+        self.shared.request_stop(StopRequest::Shutdown);
+        true
     }
 
     fn observe(&self, observer: Arc<dyn Observer>) {

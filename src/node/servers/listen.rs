@@ -23,19 +23,19 @@ pub(crate) struct Listeners {
     pub(super) sentinel: Option<TcpListener>,
 }
 
-/// Listens for clients and for the other nodes.
-pub(crate) async fn listen_to_all(config: &Config) -> anyhow::Result<(Listeners, TcpListener)> {
+pub(crate) async fn for_peers(config: &Config) -> anyhow::Result<TcpListener> {
+    listen(config, config.grpc_port, "--grpc-port").await
+}
+
+pub(crate) async fn for_clients(config: &Config) -> anyhow::Result<Listeners> {
     // First, so that the search for a free RESP port cannot take this one.
     let sentinel = match config.clients.sentinel_port {
         Some(port) => Some(listen(config, port, "--sentinel-port").await?),
         None => None,
     };
-    let (resp, http, grpc) = tokio::try_join!(
-        listen_for_resp(config),
-        listen(config, config.http_port, "--http-port"),
-        listen(config, config.grpc_port, "--grpc-port"),
-    )?;
-    Ok((Listeners { resp, http, sentinel }, grpc))
+    let (resp, http) =
+        tokio::try_join!(listen_for_resp(config), listen(config, config.http_port, "--http-port"))?;
+    Ok(Listeners { resp, http, sentinel })
 }
 
 /// Listens on the RESP port, or on the next free one if no flag has chosen it.

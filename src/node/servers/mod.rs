@@ -1,11 +1,12 @@
-//! The client-facing servers (RESP, HTTP and Sentinel): their options, start and graceful stop.
+//! The node's servers. This file starts and stops those for clients: RESP, HTTP and Sentinel.
 
 mod connections;
+pub(super) mod grpc;
 pub(super) mod listen;
 
 use std::time::Duration;
 
-use raftkv_frontends::resp::sentinel::{self, PeerPorts};
+use raftkv_frontends::resp::sentinel::{self, PeerTable};
 use raftkv_frontends::{Kv, http, resp};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -31,7 +32,7 @@ impl Servers {
         listeners: Listeners,
         handle: &Handle,
         config: &Config,
-        sentinels: PeerPorts,
+        sentinels: PeerTable,
     ) -> anyhow::Result<Self> {
         let connections = connections::limits(listeners.sentinel.is_some())?;
         let (mut tasks, stop) = (JoinSet::new(), watch::Sender::new(false));

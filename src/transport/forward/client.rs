@@ -5,7 +5,7 @@ use std::sync::Arc;
 use raftkv_storage::types::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::codec::proto::Packet;
@@ -35,9 +35,10 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn open(peer: NodeId, endpoint: Endpoint, shared: &Shared, events: Events) -> Self {
+    pub(super) fn open(peer: NodeId, shared: &Shared, events: Events) -> Self {
         let (queue, queued) = mpsc::unbounded_channel();
-        let channel = socket::channel(endpoint, shared.timeouts);
+        let endpoint = shared.peers().get(&peer).cloned();
+        let channel = endpoint.map(|endpoint| socket::channel(endpoint, shared.timeouts));
         let header = Header { cluster: shared.cluster(), from: shared.node, to: peer, term: 0 };
         tokio::spawn(vital("forwarding-client", async move {
             let event = match run(channel, header, queued, &events).await {
@@ -66,11 +67,12 @@ impl Client {
 }
 
 async fn run(
-    channel: Channel,
+    channel: Option<Channel>,
     header: Header,
     mut queued: mpsc::UnboundedReceiver<Queued>,
     events: &Events,
 ) -> Result<(), Status> {
+    let channel = channel.ok_or_else(|| Status::unavailable("the leader's address is unknown"))?;
     let (outgoing, body) = mpsc::channel(PACKETS_QUEUED);
     packets::send(Packet { header: header.encode(), ..Packet::default() }, &outgoing).await?;
     let mut client = ForwardingClient::new(channel).max_decoding_message_size(PACKET_BYTES_MAX);

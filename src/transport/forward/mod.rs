@@ -17,7 +17,6 @@ use std::sync::Arc;
 
 use raftkv_storage::types::NodeId;
 use tokio::sync::mpsc;
-use tonic::transport::Endpoint;
 
 use super::shared::Shared;
 use crate::router::{Frame, ToFollower, ToLeader};
@@ -36,10 +35,10 @@ pub(crate) struct Streams {
     events: Events,
 }
 
-/// The streams to and from one peer, and their frames since the last flush.
-#[derive(Debug)]
+/// The streams to and from one peer, and their frames since the last flush. They outlast the
+/// removal of the peer, so that its last requests are answered.
+#[derive(Debug, Default)]
 struct Peer {
-    endpoint: Endpoint,
     client: Option<Client>,
     requests: Vec<Frame<ToLeader>>,
     response_queue: Option<ResponseQueue>,
@@ -47,16 +46,9 @@ struct Peer {
 }
 
 impl Streams {
-    pub(super) fn new(
-        shared: Arc<Shared>,
-        endpoints: BTreeMap<NodeId, Endpoint>,
-    ) -> (Self, mpsc::Receiver<(NodeId, Event)>) {
+    pub(super) fn new(shared: Arc<Shared>) -> (Self, mpsc::Receiver<(NodeId, Event)>) {
         let (events, receiver) = mpsc::channel(EVENTS_MAX);
-        let peers = endpoints.into_iter().map(|(id, endpoint)| {
-            let (requests, responses) = (Vec::new(), Vec::new());
-            (id, Peer { endpoint, client: None, requests, response_queue: None, responses })
-        });
-        (Self { peers: peers.collect(), shared, events }, receiver)
+        (Self { peers: BTreeMap::new(), shared, events }, receiver)
     }
 
     /// Returns the gRPC service through which followers reach this node.
@@ -67,7 +59,7 @@ impl Streams {
     /// Tracks the opening and closing of streams. Returns false for the end of a replaced stream,
     /// which the router must not see.
     pub(crate) fn observe(&mut self, peer: NodeId, event: &Event) -> bool {
-        let Some(peer) = self.peers.get_mut(&peer) else { return false };
+        let peer = self.peers.entry(peer).or_default();
         match event {
             Event::Opened(queue) => peer.response_queue = Some(queue.clone()),
             Event::Ended => {
@@ -80,9 +72,7 @@ impl Streams {
     }
 
     pub(crate) fn queue_request(&mut self, to: NodeId, frame: Frame<ToLeader>) {
-        if let Some(peer) = self.peers.get_mut(&to) {
-            peer.requests.push(frame);
-        }
+        self.peers.entry(to).or_default().requests.push(frame);
     }
 
     pub(crate) fn queue_response(&mut self, to: NodeId, frame: Frame<ToFollower>) {
@@ -93,17 +83,18 @@ impl Streams {
 
     /// Passes the queued frames to the streams' tasks, without waiting.
     pub(crate) fn flush(&mut self) {
-        for (id, peer) in &mut self.peers {
-            if !peer.requests.is_empty() {
-                let open =
-                    || Client::open(*id, peer.endpoint.clone(), &self.shared, self.events.clone());
-                peer.client.get_or_insert_with(open).send(std::mem::take(&mut peer.requests));
+        self.peers.retain(|id, peer| {
+            let requests = std::mem::take(&mut peer.requests);
+            if !requests.is_empty() {
+                let open = || Client::open(*id, &self.shared, self.events.clone());
+                peer.client.get_or_insert_with(open).send(requests);
             }
             let responses = std::mem::take(&mut peer.responses);
             if let Some(queue) = peer.response_queue.as_ref().filter(|_| !responses.is_empty()) {
                 // If the stream has ended, the follower retries.
                 let _ = queue.send(responses);
             }
-        }
+            peer.client.is_some() || peer.response_queue.is_some()
+        });
     }
 }

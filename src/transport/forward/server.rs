@@ -60,6 +60,8 @@ impl Service {
         let header = Header::decode(first.and_then(|packet| packet.header))
             .map_err(|malformed| Status::invalid_argument(malformed.to_string()))?;
         self.shared.check(header)?;
+        // A leader knows all members, and the router keeps state for each sender.
+        self.shared.check_peer(header.from)?;
         Ok(header.from)
     }
 

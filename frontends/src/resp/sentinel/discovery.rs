@@ -90,7 +90,8 @@ fn replicas(topology: &Topology) -> Reply {
             ("master-link-status", if master.is_down || replica.is_down { "err" } else { "ok" }),
             ("master-host", &master.host),
             ("master-port", &master.port.to_string()),
-            ("slave-priority", "100"),
+            // Priority zero marks a replica that is never promoted.
+            ("slave-priority", if replica.is_voter { "100" } else { "0" }),
             ("slave-repl-offset", "0"),
             ("replica-announced", "1"),
         ];
@@ -118,12 +119,13 @@ fn describe(instance: &Instance, role: &str, name: &str, role_fields: &[(&str, &
     Reply::Map(fields.map(|(field, value)| (Reply::bulk(field), Reply::bulk(value))).collect())
 }
 
-/// Counts all live members, since they vote with or without a Sentinel port.
+/// Counts all live voters, since they vote with or without a Sentinel port.
 fn check_quorum(topology: &Topology) -> Reply {
     if topology.live_master().is_none() {
         return no_quorum();
     }
-    let usable = 1 + topology.replicas.iter().filter(|replica| !replica.is_down).count();
+    let voters = topology.replicas.iter().filter(|replica| replica.is_voter);
+    let usable = 1 + voters.filter(|replica| !replica.is_down).count();
     let text =
         format!("OK {usable} usable Sentinels. Quorum and failover authorization can be reached");
     Scalar::Status(text.into()).into()

@@ -22,5 +22,5 @@ mod session;
 mod subscriber;
 mod topology;
 
-pub use monitor::{Options, PeerPorts};
+pub use monitor::{Options, PeerTable};
 pub use server::serve;

@@ -1,6 +1,6 @@
 //! Options and shared state of the Sentinel server.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use raftkv_storage::types::NodeId;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use super::topology::{Topology, has_master};
+use super::topology::{Details, Topology, has_master};
 use crate::cluster::Cluster;
 use crate::resp::shared::registry::Registry;
 
@@ -33,16 +33,23 @@ impl Options {
     }
 }
 
-/// The Sentinel ports that the other nodes have announced. Clones share one table.
+/// The members' Sentinel ports and voting rights, which [`Cluster`] lacks. Clones share one table.
 #[derive(Clone, Debug, Default)]
-pub struct PeerPorts(watch::Sender<BTreeMap<NodeId, u16>>);
+pub struct PeerTable(watch::Sender<Details>);
 
-impl PeerPorts {
-    /// Records a peer's port, or that it has none.
-    pub fn set(&self, peer: NodeId, port: Option<u16>) {
-        self.0.send_if_modified(|ports| match port {
+impl PeerTable {
+    /// Records a peer's Sentinel port, or that it has none.
+    pub fn set_port(&self, peer: NodeId, port: Option<u16>) {
+        self.0.send_if_modified(|Details { ports, .. }| match port {
             Some(port) => ports.insert(peer, port) != Some(port),
             None => ports.remove(&peer).is_some(),
+        });
+    }
+
+    /// Sets the members that neither vote nor lead.
+    pub fn set_learners(&self, ids: BTreeSet<NodeId>) {
+        self.0.send_if_modified(|Details { learners, .. }| {
+            std::mem::replace(learners, ids) != *learners
         });
     }
 }
@@ -53,7 +60,7 @@ pub(super) struct Monitor {
     pub(super) clients: Registry,
     pub(super) started: Instant,
     cluster: watch::Receiver<Arc<Cluster>>,
-    peer_ports: PeerPorts,
+    peer_table: PeerTable,
     /// Whether the current election has outlasted the timeout. A node that is cut off then answers
     /// at once, so that clients move on to the next sentinel.
     is_election_overdue: watch::Sender<bool>,
@@ -62,7 +69,7 @@ pub(super) struct Monitor {
 impl Monitor {
     pub(super) fn new(
         cluster: watch::Receiver<Arc<Cluster>>,
-        peer_ports: PeerPorts,
+        peer_table: PeerTable,
         options: Options,
     ) -> Self {
         Self {
@@ -70,7 +77,7 @@ impl Monitor {
             clients: Registry::default(),
             started: Instant::now(),
             cluster,
-            peer_ports,
+            peer_table,
             is_election_overdue: watch::Sender::new(false),
         }
     }
@@ -105,27 +112,27 @@ impl Monitor {
 
     /// Returns the view of a client that has connected to `local_host`.
     pub(super) fn view(&self, local_host: String) -> View {
-        View { cluster: self.cluster.clone(), ports: self.peer_ports.0.subscribe(), local_host }
+        View { cluster: self.cluster.clone(), details: self.peer_table.0.subscribe(), local_host }
     }
 }
 
 /// One connection's source of topologies.
 pub(super) struct View {
     cluster: watch::Receiver<Arc<Cluster>>,
-    ports: watch::Receiver<BTreeMap<NodeId, u16>>,
+    details: watch::Receiver<Details>,
     local_host: String,
 }
 
 impl View {
     pub(super) fn topology(&self) -> Topology {
-        Topology::new(&self.cluster.borrow(), &self.ports.borrow(), &self.local_host)
+        Topology::new(&self.cluster.borrow(), &self.details.borrow(), &self.local_host)
     }
 
     /// Waits until the topology may have changed. Cancel safe.
     pub(super) async fn changed(&mut self) {
         tokio::select! {
             Ok(()) = self.cluster.changed() => {}
-            Ok(()) = self.ports.changed() => {}
+            Ok(()) = self.details.changed() => {}
             else => std::future::pending().await,
         }
     }

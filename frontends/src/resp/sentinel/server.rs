@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::timeout;
 
-use super::monitor::{Monitor, Options, PeerPorts};
+use super::monitor::{Monitor, Options, PeerTable};
 use super::session::Session;
 use crate::cluster::Cluster;
 use crate::resp::codec::inline;
@@ -41,11 +41,11 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 pub async fn serve(
     listener: TcpListener,
     cluster: watch::Receiver<Arc<Cluster>>,
-    peer_ports: PeerPorts,
+    peer_table: PeerTable,
     options: Options,
     stop: impl Future<Output = ()>,
 ) {
-    let monitor = Arc::new(Monitor::new(cluster, peer_ports, options));
+    let monitor = Arc::new(Monitor::new(cluster, peer_table, options));
     tokio::select! {
         () = stop => {}
         () = monitor.time_elections() => {}

@@ -1,10 +1,17 @@
 //! The cluster in Sentinel's terms: a master, its replicas and the other sentinels.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raftkv_storage::types::{NodeId, Term};
 
 use crate::cluster::{Cluster, Member};
+
+/// The facts about members that only Sentinel shows.
+#[derive(Debug, Default)]
+pub(super) struct Details {
+    pub(super) ports: BTreeMap<NodeId, u16>,
+    pub(super) learners: BTreeSet<NodeId>,
+}
 
 /// A server that clients can connect to.
 #[derive(Clone, Debug)]
@@ -13,6 +20,7 @@ pub(super) struct Instance {
     pub(super) host: String,
     pub(super) port: u16,
     pub(super) is_down: bool,
+    pub(super) is_voter: bool,
 }
 
 impl Instance {
@@ -38,11 +46,14 @@ pub(super) struct Topology {
 
 impl Topology {
     /// `local_host` is the address that the client connected to. It replaces wildcard addresses.
-    pub(super) fn new(cluster: &Cluster, ports: &BTreeMap<NodeId, u16>, local_host: &str) -> Self {
+    pub(super) fn new(cluster: &Cluster, details: &Details, local_host: &str) -> Self {
+        let Details { ports, learners } = details;
+        let voters = cluster.members.iter().filter(|member| !learners.contains(&member.id));
         let instance = |mut member: Member| {
             member.replace_wildcard(local_host);
             let Member { id, resp_host, resp_port, live, .. } = member;
-            Instance { node: id, host: resp_host, port: resp_port, is_down: !live }
+            let is_voter = !learners.contains(&id);
+            Instance { node: id, host: resp_host, port: resp_port, is_down: !live, is_voter }
         };
         let addressed = cluster.members.iter().filter(|member| member.resp_port != 0);
         let members: Vec<_> = addressed.cloned().map(instance).collect();
@@ -54,7 +65,7 @@ impl Topology {
         Self {
             node: cluster.node,
             epoch: cluster.term,
-            quorum: cluster.members.len() / 2 + 1,
+            quorum: voters.count() / 2 + 1,
             master: masters.pop().map(|last| Instance { is_down: !has_master(cluster), ..last }),
             replicas,
             sentinels,

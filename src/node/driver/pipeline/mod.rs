@@ -231,7 +231,10 @@ impl Pipeline {
                 self.pending.unblock(replica, ticket);
             }
             Request::Administer { action, reply } => {
-                self.pending.submit_admin(replica, action, reply)
+                replica.administer(self.pending.register_admin(reply), action);
+            }
+            Request::ChangeMembers { request, reply } => {
+                replica.change_members(self.pending.register_admin(reply), *request);
             }
             Request::WatchFollowers { reply } if routes_all => {
                 self.forwarding.watch_followers(reply, replica);

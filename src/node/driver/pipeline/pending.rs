@@ -2,7 +2,7 @@
 //!
 //! Clients cannot choose request ids, so the maps need no collision-resistant hash.
 
-use raftkv_frontends::{AdminAction, Error, Unavailable};
+use raftkv_frontends::{Error, Unavailable};
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::waits::BlockedCall;
 use rustc_hash::FxHashMap;
@@ -84,15 +84,11 @@ impl PendingRequests {
         replica.block(id, call, origin);
     }
 
-    pub(super) fn submit_admin(
-        &mut self,
-        replica: &mut Replica,
-        action: AdminAction,
-        reply: oneshot::Sender<Outcome>,
-    ) {
+    /// Registers an operator's request, and returns the id under which to submit it.
+    pub(super) fn register_admin(&mut self, reply: oneshot::Sender<Outcome>) -> RequestId {
         let id = self.next_id();
         self.admin.insert(id, Responder::Client(reply));
-        replica.administer(id, action);
+        id
     }
 
     /// Tells a client that the first attempt of its blocking command found nothing. If the command

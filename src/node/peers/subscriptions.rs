@@ -5,13 +5,12 @@
 //! One update is in flight per stream, so changes are batched under load. An idle stream carries
 //! only HTTP/2 pings. Both ends close a silent connection, which expires its counts.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftkv_frontends::resp::sentinel::PeerPorts;
+use raftkv_frontends::resp::sentinel::PeerTable;
 use raftkv_frontends::subscriptions::{
     Count, Directory, MirrorError, SHARED_NAME_BYTES_MAX, Topic, Update,
 };
@@ -19,11 +18,11 @@ use raftkv_frontends::{Cluster, Kv};
 use raftkv_storage::types::NodeId;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status, Streaming};
 
+use super::contacts::{Contacts, endpoint, spawn_per_peer};
 use crate::transport::{Timeouts, socket};
-use crate::vital::vital;
 use proto::Acknowledgement;
 use proto::subscriptions_client::SubscriptionsClient;
 use proto::subscriptions_server::{Subscriptions, SubscriptionsServer};
@@ -43,23 +42,23 @@ const COUNT_BYTES: usize = 32;
 const MESSAGE_BYTES_MAX: usize = CHUNK_BYTES + COUNT_BYTES + SHARED_NAME_BYTES_MAX;
 
 /// Starts sending this node's counts to the peers, and returns the service that receives theirs.
-pub(super) fn start(
+pub(crate) fn start(
     kv: &dyn Kv,
-    peers: BTreeMap<NodeId, Endpoint>,
+    contacts: watch::Receiver<Contacts>,
     timeouts: Timeouts,
     sentinel_port: Option<u16>,
-    peer_ports: PeerPorts,
+    peer_table: PeerTable,
 ) -> SubscriptionsServer<Service> {
-    for (peer, endpoint) in peers {
-        let sender = Sender { directory: kv.subscriptions(), cluster: kv.cluster(), sentinel_port };
-        let sending = sender.run(peer, socket::channel(endpoint, timeouts));
-        tokio::spawn(vital("subscription-sender", sending));
-    }
-    let service = Service { directory: kv.subscriptions(), cluster: kv.cluster(), peer_ports };
+    let sender = Sender { directory: kv.subscriptions(), cluster: kv.cluster(), sentinel_port };
+    spawn_per_peer("subscription-sender", contacts, move |peer, address| {
+        sender.clone().run(peer, address, timeouts)
+    });
+    let service = Service { directory: kv.subscriptions(), cluster: kv.cluster(), peer_table };
     SubscriptionsServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 /// Sends the local counts to one peer.
+#[derive(Clone)]
 struct Sender {
     directory: Arc<Directory>,
     cluster: watch::Receiver<Arc<Cluster>>,
@@ -68,7 +67,9 @@ struct Sender {
 
 impl Sender {
     /// Keeps a stream open until the event loop ends.
-    async fn run(mut self, peer: NodeId, channel: Channel) {
+    async fn run(mut self, peer: NodeId, address: String, timeouts: Timeouts) {
+        let Some(endpoint) = endpoint(&address) else { return };
+        let channel = socket::channel(endpoint, timeouts);
         while self.cluster.has_changed().is_ok() {
             let Err(status) = self.stream(channel.clone()).await;
             tracing::trace!(%peer, %status, "subscription stream ended");
@@ -143,10 +144,10 @@ impl OutboundStream {
 
 /// Receives the peers' counts.
 #[derive(Clone, Debug)]
-pub(super) struct Service {
+pub(crate) struct Service {
     directory: Arc<Directory>,
     cluster: watch::Receiver<Arc<Cluster>>,
-    peer_ports: PeerPorts,
+    peer_table: PeerTable,
 }
 
 #[tonic::async_trait]
@@ -176,7 +177,7 @@ impl Service {
         let mut update = updates.message().await?.ok_or_else(closed)?;
         let mut sender = update.sender.take().unwrap_or_default();
         let peer = check_sender(&sender, &self.cluster.borrow())?;
-        self.peer_ports.set(peer, sender.sentinel_port.and_then(|port| port.try_into().ok()));
+        self.peer_table.set_port(peer, sender.sentinel_port.and_then(|port| port.try_into().ok()));
         let mirror = self.directory.mirror(peer);
         let mut has_warned = false;
         loop {

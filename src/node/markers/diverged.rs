@@ -11,7 +11,7 @@ use tokio::sync::watch;
 const FILE_NAME: &str = "DIVERGED";
 
 /// Reads the file, and starts a task that keeps it equal to the returned value.
-pub(super) fn open(data_dir: &Path) -> io::Result<watch::Sender<Option<Index>>> {
+pub(crate) fn open(data_dir: &Path) -> io::Result<watch::Sender<Option<Index>>> {
     let index = match fs::read(data_dir.join(FILE_NAME)) {
         // A torn file still marks the replica.
         Ok(bytes) => Some(String::from_utf8_lossy(&bytes).trim().parse().unwrap_or(0)),

@@ -1,0 +1,211 @@
+//! Member tracking: feeds the log's members and the peers' polls to the address book, and passes
+//! its decisions to the transport, the per-peer tasks and the frontends.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use raftkv_frontends::Member;
+use raftkv_storage::members::{Addresses, ClusterStatus, Roster};
+use raftkv_storage::types::{ClusterId, Configuration, NodeId};
+
+use super::cluster::ClusterView;
+use crate::node::peers::address_book::{AddressBook, Answer};
+use crate::node::peers::advertise::{from_member, to_member};
+use crate::node::peers::contacts::{Caller, Contacts};
+use crate::node::peers::reports::{NodeReport, PollResult};
+use crate::node::shared::Shared;
+use crate::replica::{Polled, Replica};
+use crate::transport::Transport;
+
+/// The current members and their addresses.
+#[derive(Debug)]
+pub(crate) struct Members {
+    book: AddressBook,
+    own: Caller,
+    /// The replica's state when the address book was last updated.
+    configuration: Configuration,
+    roster: Arc<Roster>,
+    leader: Option<NodeId>,
+    is_outdated: bool,
+    has_logged_second_cluster: bool,
+    has_logged_missing_join: bool,
+}
+
+impl Members {
+    pub(crate) fn new(id: NodeId, addresses: Addresses, book: AddressBook) -> Self {
+        Self {
+            book,
+            own: Caller { id, cluster: None, is_reconfigured: false, addresses },
+            configuration: Configuration::bootstrap([]),
+            roster: Arc::default(),
+            leader: None,
+            is_outdated: true,
+            has_logged_second_cluster: false,
+            has_logged_missing_join: false,
+        }
+    }
+
+    /// Publishes any change of members or addresses. Without one, it only compares a few values.
+    pub(super) fn sync(
+        &mut self,
+        replica: &mut Replica,
+        view: &mut ClusterView,
+        transport: &mut Transport,
+        shared: &Shared,
+    ) {
+        let is_current = Arc::ptr_eq(&self.roster, replica.roster())
+            && (self.leader, self.own.cluster) == (replica.raft().leader(), view.identity())
+            && self.configuration == *replica.raft().configuration();
+        if std::mem::take(&mut self.is_outdated) || !is_current {
+            replica.advertise(self.own.addresses.clone());
+            self.follow(replica, view.identity());
+        }
+        if self.book.take_changed() {
+            let contacts = Contacts { caller: Some(self.own.clone()), routes: self.book.routes() };
+            transport.set_peers(contacts.endpoints());
+            shared.contacts.send_replace(contacts);
+            shared.sentinels.set_learners(self.configuration.learners.clone());
+            view.set_members(replica.raft(), self.for_clients());
+        }
+    }
+
+    fn follow(&mut self, replica: &Replica, cluster: Option<ClusterId>) {
+        let configuration = replica.raft().configuration();
+        if *configuration != self.configuration && replica.roster().is_reconfigured {
+            log_members(configuration);
+        }
+        self.configuration.clone_from(configuration);
+        (self.roster, self.leader) = (Arc::clone(replica.roster()), replica.raft().leader());
+        (self.own.cluster, self.own.is_reconfigured) = (cluster, self.roster.is_reconfigured);
+        let mut peers = configuration.members();
+        // A lagging log may not list the leader yet.
+        peers.extend(self.leader);
+        peers.remove(&self.own.id);
+        self.book.set_peers(&peers, &self.roster);
+    }
+
+    /// Returns the members by id, with this node, and with a leader whose address is known.
+    fn for_clients(&self) -> Vec<Member> {
+        let ids = self.configuration.members();
+        let peers = self.book.addresses().filter(|(id, at)| ids.contains(id) || is_known(at));
+        // This node's wildcard stays, so that each client sees the address that it connected to.
+        let own = Addresses { grpc: String::new(), ..self.own.addresses.clone() };
+        let mut members: Vec<_> = peers
+            .map(|(id, at)| to_member(id, &if is_known(&at) { at } else { Addresses::default() }))
+            .chain([to_member(self.own.id, &own)])
+            .collect();
+        members.sort_by_key(|member| member.id);
+        members
+    }
+
+    pub(super) fn set_own_grpc(&mut self, address: String) {
+        tracing::info!(address, "advertising this gRPC address; --advertise-host overrides it");
+        (self.own.addresses.grpc, self.is_outdated) = (address, true);
+    }
+
+    pub(super) fn add_hint(&mut self, peer: NodeId, addresses: Addresses) {
+        self.book.add_hint(peer, addresses);
+    }
+
+    fn is_foreign(&self, cluster: Option<ClusterId>) -> bool {
+        cluster.zip(self.own.cluster).is_some_and(|(theirs, ours)| theirs != ours)
+    }
+
+    fn is_ours(&self, cluster: Option<ClusterId>) -> bool {
+        cluster.is_some() && cluster == self.own.cluster
+    }
+
+    /// Answers a poll, and takes the caller's addresses as a hint.
+    pub(super) fn answer_poll(&mut self, caller: Option<&Caller>, replica: &Replica) -> NodeReport {
+        let report = match caller {
+            Some(caller) if self.is_foreign(caller.cluster) => {
+                self.log_second_cluster(caller);
+                replica.report()
+            }
+            Some(&Caller { id, cluster, ref addresses, .. }) => {
+                if self.is_ours(cluster) {
+                    self.book.add_hint(id, addresses.clone());
+                }
+                replica.report_for(id)
+            }
+            None => replica.report(),
+        };
+        NodeReport { node: self.own.id, cluster: self.own.cluster, report }
+    }
+
+    /// Returns the result of a poll for the replica. Another node's answer counts as none.
+    pub(super) fn check_poll(&mut self, peer: NodeId, address: &str, result: PollResult) -> Polled {
+        let (is_verified, polled) = match result {
+            Ok(answer) if answer.node == peer && !self.is_foreign(answer.cluster) => {
+                self.log_missing_join(&answer);
+                (self.is_ours(answer.cluster), Polled::Report(answer.report))
+            }
+            Ok(_) => (false, Polled::Unreachable),
+            Err(polled) => (false, *polled),
+        };
+        let answer = match &polled {
+            Polled::Report(report) if is_verified => Answer::Verified(&report.addresses),
+            Polled::Report(report) => Answer::Plausible(&report.addresses),
+            Polled::Unsupported => Answer::Plausible(&Addresses::default()),
+            Polled::Unreachable => Answer::Failed,
+        };
+        if self.book.record_poll(peer, address, answer) { polled } else { Polled::Unreachable }
+    }
+
+    /// Returns the replica's view of the members, with the addresses to which clients are sent.
+    pub(super) fn status(&self, replica: &Replica) -> ClusterStatus {
+        let mut status = replica.cluster_status();
+        status.cluster = self.own.cluster.map(|id| id.to_string());
+        for (id, at) in self.book.addresses().chain([(self.own.id, self.own.addresses.clone())]) {
+            if let Some(row) = status.members.iter_mut().find(|row| row.id == id.as_str()) {
+                let is_logged = id != self.own.id && !row.addresses.grpc.is_empty();
+                let grpc = if is_logged { &row.addresses.grpc } else { &at.grpc };
+                row.addresses = from_member(&to_member(id, &at), grpc.clone());
+            }
+        }
+        status
+    }
+
+    /// A restored or recovered cluster counts as reconfigured, so it ignores its old members.
+    fn log_second_cluster(&mut self, caller: &Caller) {
+        if caller.is_reconfigured
+            && !self.own.is_reconfigured
+            && !std::mem::replace(&mut self.has_logged_second_cluster, true)
+        {
+            tracing::error!(
+                peer = %caller.id,
+                "another cluster lists this node as a member; if this node lost its data, it has \
+                 founded a second cluster: stop it, move its data directory away and start it \
+                 with --join"
+            );
+        }
+    }
+
+    fn log_missing_join(&mut self, NodeReport { node, report, .. }: &NodeReport) {
+        let is_stranger = !report.members.contains(&self.own.id) && !report.is_recipient_removed;
+        if self.own.cluster.is_none()
+            && report.is_reconfigured
+            && is_stranger
+            && !std::mem::replace(&mut self.has_logged_missing_join, true)
+        {
+            tracing::error!(
+                peer = %node,
+                "this node is not a member of the peer's cluster: start it with an empty data \
+                 directory and --join instead of --grpc-peers"
+            );
+        }
+    }
+}
+
+/// Without a gRPC address, a peer's wildcard client addresses cannot be resolved.
+fn is_known(addresses: &Addresses) -> bool {
+    !addresses.grpc.is_empty()
+}
+
+fn log_members(Configuration { voters, outgoing, learners, .. }: &Configuration) {
+    let names = |ids: &BTreeSet<NodeId>| {
+        (!ids.is_empty()).then(|| ids.iter().map(NodeId::as_str).collect::<Vec<_>>().join(","))
+    };
+    let (voters, old_voters, learners) = (names(voters), names(outgoing), names(learners));
+    tracing::info!(voters, old_voters, learners, "cluster membership");
+}

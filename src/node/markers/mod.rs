@@ -1,0 +1,4 @@
+//! Marker files in the data directory, which keep a node out of service across restarts.
+
+pub(super) mod diverged;
+pub(super) mod removed;

@@ -1,0 +1,171 @@
+//! Address book: decides at which addresses each peer is reached. It does no I/O.
+//!
+//! | Source | Use |
+//! |---|---|
+//! | Peer flag | Replaces the logged address while that is unknown or still the founding one |
+//! | Roster | In all other cases. The gRPC flag then remains a fallback |
+//! | Hint, from the peer's own polls | A fallback if it differs from the logged address |
+//!
+//! A flag may name a proxy, so the address that it replaces is never tried. Fallbacks are probed
+//! only while the current route fails, and one becomes the route only after the right node has
+//! answered there. Two processes with one id therefore cannot make a route flap.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raftkv_storage::members::{Addresses, MEMBERS_MAX, MemberRecord, Roster};
+use raftkv_storage::types::NodeId;
+
+/// Hints are also kept for nodes that a lagging log does not list yet.
+pub(super) const HINTS_MAX: usize = 2 * MEMBERS_MAX;
+
+/// The gRPC addresses in use for one peer.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Route {
+    /// The destination of all traffic except polls.
+    pub(crate) current: String,
+    /// The destination of the next poll.
+    pub(crate) probe: String,
+}
+
+/// The result of polling one address.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Answer<'a> {
+    /// The peer has shown its node id and this cluster's id, and advertises these addresses.
+    Verified(&'a Addresses),
+    /// It may be the peer, but one side has no cluster id yet, or it runs the first release.
+    Plausible(&'a Addresses),
+    Failed,
+}
+
+#[derive(Debug, Default)]
+struct Peer {
+    record: MemberRecord,
+    flags: Addresses,
+    reported: Addresses,
+    route: Route,
+}
+
+impl Peer {
+    /// Returns the addresses that the flags and the log assign.
+    fn assigned(&self) -> Addresses {
+        let choose = |field: fn(&Addresses) -> &String| {
+            let (flag, logged) = (field(&self.flags), field(&self.record.addresses));
+            let has_moved = !logged.is_empty() && logged != field(&self.record.founding);
+            if has_moved || flag.is_empty() { logged.clone() } else { flag.clone() }
+        };
+        Addresses {
+            grpc: choose(|at| &at.grpc),
+            http: choose(|at| &at.http),
+            resp: choose(|at| &at.resp),
+        }
+    }
+
+    /// Advances the probe through the route and its fallbacks, in cyclic order.
+    fn probe_next(&mut self, hint: Option<&String>) {
+        let logged = &self.record.addresses.grpc;
+        let is_flag_exclusive = logged.is_empty() && !self.flags.grpc.is_empty();
+        let hint = hint.filter(|hint| *hint != logged && !is_flag_exclusive);
+        let known = [&self.route.current, &self.assigned().grpc, &self.flags.grpc];
+        let candidates = known.into_iter().chain(hint).filter(|address| !address.is_empty());
+        let next = candidates.min_by_key(|address| (**address <= self.route.probe, *address));
+        self.route.probe = next.cloned().unwrap_or_default();
+    }
+
+    fn set_route(&mut self, address: &str) {
+        self.route = Route { current: address.to_owned(), probe: address.to_owned() };
+    }
+}
+
+/// The addresses of all peers.
+#[derive(Debug, Default)]
+pub(crate) struct AddressBook {
+    flags: BTreeMap<NodeId, Addresses>,
+    hints: BTreeMap<NodeId, Addresses>,
+    peers: BTreeMap<NodeId, Peer>,
+    has_changed: bool,
+}
+
+impl AddressBook {
+    pub(crate) fn new(flags: BTreeMap<NodeId, Addresses>) -> Self {
+        Self { flags, ..Self::default() }
+    }
+
+    /// Sets the peers and their logged addresses. A newly assigned address becomes the route.
+    pub(crate) fn set_peers(&mut self, ids: &BTreeSet<NodeId>, roster: &Roster) {
+        self.peers.retain(|id, _| ids.contains(id));
+        for id in ids {
+            let peer = self.peers.entry(*id).or_default();
+            let before = peer.assigned().grpc;
+            peer.flags = self.flags.get(id).cloned().unwrap_or_default();
+            peer.record = roster.members.get(id).cloned().unwrap_or_default();
+            let assigned = peer.assigned().grpc;
+            if assigned != before {
+                peer.set_route(&assigned);
+            }
+            self.fill_route(*id);
+        }
+        self.has_changed = true;
+    }
+
+    /// Records the addresses that a node of this cluster claims to have.
+    pub(crate) fn add_hint(&mut self, id: NodeId, addresses: Addresses) {
+        if self.hints.get(&id) == Some(&addresses) {
+            return;
+        }
+        if self.hints.len() >= HINTS_MAX {
+            self.hints.retain(|id, _| self.peers.contains_key(id));
+        }
+        self.hints.insert(id, addresses);
+        self.fill_route(id);
+        self.has_changed |= self.peers.contains_key(&id);
+    }
+
+    /// Uses the hint of a peer that has no other address.
+    fn fill_route(&mut self, id: NodeId) {
+        if let Some(peer) = self.peers.get_mut(&id).filter(|peer| peer.route.current.is_empty())
+            && let Some(hint) = self.hints.get(&id)
+        {
+            peer.set_route(&hint.grpc);
+        }
+    }
+
+    /// Records the result of a poll. Returns whether it counts as an answer from the peer.
+    pub(crate) fn record_poll(&mut self, id: NodeId, address: &str, answer: Answer<'_>) -> bool {
+        let Some(peer) = self.peers.get_mut(&id) else { return false };
+        let before = peer.route.clone();
+        let accepted = match answer {
+            Answer::Verified(at) | Answer::Plausible(at) if address == before.current => Some(at),
+            Answer::Verified(at) if address == before.probe => Some(at),
+            _ => None,
+        };
+        if let Some(reported) = accepted {
+            self.has_changed |= peer.reported != *reported;
+            peer.reported.clone_from(reported);
+            peer.set_route(address);
+        } else if address == before.probe {
+            peer.probe_next(self.hints.get(&id).map(|hint| &hint.grpc));
+        }
+        self.has_changed |= peer.route != before;
+        accepted.is_some()
+    }
+
+    /// Returns whether routes or addresses may have changed since the last call.
+    pub(crate) fn take_changed(&mut self) -> bool {
+        std::mem::take(&mut self.has_changed)
+    }
+
+    /// Returns the route of each peer that has one.
+    pub(crate) fn routes(&self) -> BTreeMap<NodeId, Route> {
+        let routed = self.peers.iter().filter(|(_, peer)| !peer.route.current.is_empty());
+        routed.map(|(id, peer)| (*id, peer.route.clone())).collect()
+    }
+
+    /// Returns each peer's route and client addresses. Unknown ones are empty.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = (NodeId, Addresses)> {
+        self.peers.iter().map(|(id, peer)| {
+            let hint = self.hints.get(id).cloned().unwrap_or_default();
+            let known = peer.assigned().or(&peer.reported).or(&hint);
+            (*id, Addresses { grpc: peer.route.current.clone(), ..known })
+        })
+    }
+}

@@ -1,0 +1,100 @@
+//! Advertised addresses: this node's own, those in its flags, and their form for clients.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use raftkv_frontends::Member;
+use raftkv_storage::members::Addresses;
+use raftkv_storage::types::NodeId;
+use tokio::net::{UdpSocket, lookup_host};
+use tokio::sync::watch;
+
+use super::contacts::Contacts;
+use crate::config::Config;
+use crate::config::addresses::{parse_host_port, url_host};
+
+/// The wait before peers' names that did not resolve are tried again.
+const DISCOVERY_RETRY: Duration = Duration::from_secs(1);
+
+/// Returns the addresses that the flags give for each node.
+pub(crate) fn from_flags(config: &Config) -> BTreeMap<NodeId, Addresses> {
+    let addresses = |member: &Member| {
+        let grpc = config.peers.get(&member.id).cloned().unwrap_or_default();
+        (member.id, from_member(member, grpc))
+    };
+    config.members.iter().map(addresses).collect()
+}
+
+/// Returns this node's addresses. The gRPC address is empty if the flags name only a wildcard.
+pub(crate) fn own(config: &Config) -> Addresses {
+    let membership = config.membership();
+    let listed = membership.own_grpc.as_deref().and_then(host_of);
+    let hosts = [membership.advertise_host.as_ref(), listed.as_ref(), Some(&config.host)];
+    let is_wildcard = |host: &str| host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
+    let host = hosts.into_iter().flatten().find(|host| !is_wildcard(host));
+    let grpc = host.map(|host| host_port(host, config.grpc_port)).unwrap_or_default();
+    Addresses { grpc, ..from_flags(config).remove(&config.node).unwrap_or_default() }
+}
+
+/// Finds the gRPC address of a node that listens on a wildcard, once it has a peer. Returns `None`
+/// if the node stops first.
+pub(crate) async fn discover(
+    wildcard: String,
+    port: u16,
+    mut contacts: watch::Receiver<Contacts>,
+) -> Option<String> {
+    loop {
+        let routes = contacts.wait_for(|now| !now.routes.is_empty()).await.ok()?.routes.clone();
+        let mut found = Vec::new();
+        for route in routes.values() {
+            found.extend(local_ip(&wildcard, &route.current).await);
+        }
+        if let Some(ip) = found.into_iter().min_by_key(IpAddr::is_loopback) {
+            return Some(SocketAddr::new(ip, port).to_string());
+        }
+        tokio::time::sleep(DISCOVERY_RETRY).await;
+    }
+}
+
+/// Returns the local IP address of the route to `target` (`HOST:PORT`), of a family that a listener
+/// on `wildcard` accepts. Connecting a UDP socket sends no packet.
+pub(crate) async fn local_ip(wildcard: &str, target: &str) -> Option<IpAddr> {
+    for address in lookup_host(target).await.ok()? {
+        let any: IpAddr = match address {
+            SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+            SocketAddr::V6(_) if wildcard.contains(':') => Ipv6Addr::UNSPECIFIED.into(),
+            SocketAddr::V6(_) => continue,
+        };
+        if let Ok(socket) = UdpSocket::bind((any, 0)).await
+            && socket.connect(address).await.is_ok()
+        {
+            return Some(socket.local_addr().ok()?.ip());
+        }
+    }
+    None
+}
+
+/// Returns a member as clients see it. The gRPC host replaces a wildcard.
+pub(crate) fn to_member(id: NodeId, addresses: &Addresses) -> Member {
+    let (resp_host, resp_port) = parse_host_port(&addresses.resp).unwrap_or_default();
+    let http_url = addresses.http.clone();
+    let mut member = Member { id, resp_host, resp_port, http_url, live: false };
+    if let Some(host) = host_of(&addresses.grpc) {
+        member.replace_wildcard(&host);
+    }
+    member
+}
+
+pub(crate) fn from_member(member: &Member, grpc: String) -> Addresses {
+    let resp = (member.resp_port != 0).then(|| host_port(&member.resp_host, member.resp_port));
+    Addresses { grpc, http: member.http_url.clone(), resp: resp.unwrap_or_default() }
+}
+
+fn host_of(address: &str) -> Option<String> {
+    parse_host_port(address).ok().map(|(host, _)| host)
+}
+
+fn host_port(host: &str, port: u16) -> String {
+    format!("{}:{port}", url_host(host))
+}

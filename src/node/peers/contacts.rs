@@ -1,0 +1,66 @@
+//! The routes that the event loop publishes, and the per-peer tasks that follow them.
+
+use std::collections::BTreeMap;
+
+use raftkv_storage::members::Addresses;
+use raftkv_storage::types::{ClusterId, NodeId};
+use tokio::sync::watch;
+use tokio::task::{AbortHandle, JoinSet};
+use tonic::transport::Endpoint;
+
+use super::address_book::Route;
+use crate::vital::vital;
+
+/// A node's description of itself in its polls.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Caller {
+    pub(crate) id: NodeId,
+    pub(crate) cluster: Option<ClusterId>,
+    pub(crate) is_reconfigured: bool,
+    pub(crate) addresses: Addresses,
+}
+
+/// The information needed to call the peers. Empty until the log is loaded.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Contacts {
+    pub(crate) caller: Option<Caller>,
+    pub(crate) routes: BTreeMap<NodeId, Route>,
+}
+
+impl Contacts {
+    pub(crate) fn endpoints(&self) -> BTreeMap<NodeId, Endpoint> {
+        let routes = self.routes.iter();
+        routes.filter_map(|(id, route)| Some((*id, endpoint(&route.current)?))).collect()
+    }
+}
+
+/// Returns `None` unless `address` is valid in a URL.
+pub(crate) fn endpoint(address: &str) -> Option<Endpoint> {
+    Endpoint::from_shared(format!("http://{address}")).ok()
+}
+
+/// Keeps one critical task running per peer, which `start` creates from the peer's id and address.
+/// The task is replaced when the route changes, and cancelled when the peer is removed.
+pub(super) fn spawn_per_peer<F: Future<Output = ()> + Send + 'static>(
+    name: &'static str,
+    mut contacts: watch::Receiver<Contacts>,
+    start: impl Fn(NodeId, String) -> F + Send + 'static,
+) {
+    tokio::spawn(vital(name, async move {
+        let mut tasks = JoinSet::new();
+        let mut running = BTreeMap::<(NodeId, String), AbortHandle>::new();
+        contacts.mark_changed();
+        while contacts.changed().await.is_ok() {
+            let mut obsolete = std::mem::take(&mut running);
+            let routes = contacts.borrow().routes.clone();
+            for (id, Route { current, .. }) in routes {
+                let key = (id, current.clone());
+                let spawn = || tasks.spawn(vital(name, start(id, current)));
+                let task = obsolete.remove(&key).unwrap_or_else(spawn);
+                running.insert(key, task);
+            }
+            obsolete.values().for_each(AbortHandle::abort);
+            while tasks.try_join_next().is_some() {}
+        }
+    }));
+}

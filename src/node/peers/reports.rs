@@ -1,0 +1,236 @@
+//! gRPC transport for node reports (`proto/report.proto`): one polling task for each peer, and the
+//! service that answers the peers' polls.
+//!
+//! Polls use a connection of their own, so that a clock sample never queues behind log entries.
+
+use std::time::Duration;
+
+use raftkv_storage::keyspace::FeatureLevel;
+use raftkv_storage::members::Addresses;
+use raftkv_storage::types::{ClusterId, EntryId, NodeId};
+use tokio::sync::{mpsc, oneshot, watch};
+use tonic::transport::Channel;
+use tonic::{Code, Request, Response, Status};
+
+use super::contacts::{Caller, Contacts, endpoint, spawn_per_peer};
+use crate::config::addresses::{parse_host_port, parse_url};
+use crate::node::clock;
+use crate::replica::{Checkpoint, Polled, Report, Settings};
+use proto::reports_client::ReportsClient;
+use proto::reports_server::{Reports, ReportsServer};
+
+#[allow(unreachable_pub, reason = "generated")]
+mod proto {
+    tonic::include_proto!("raftkv.report.v1");
+}
+
+/// The wait between two polls of one peer.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A poll may take this many election timeouts, with the time to connect.
+const POLL_TIMEOUTS: u32 = 5;
+/// Events that wait for the event loop; further polls wait for capacity.
+pub(crate) const EVENTS_MAX: usize = 64;
+const MESSAGE_BYTES_MAX: usize = 64 << 10;
+
+/// A replica's report, with the identity of its node.
+#[derive(Debug)]
+pub(crate) struct NodeReport {
+    pub(crate) node: NodeId,
+    pub(crate) cluster: Option<ClusterId>,
+    pub(crate) report: Report,
+}
+
+/// A report, or the reason why there is none.
+pub(crate) type PollResult = Result<Box<NodeReport>, Box<Polled>>;
+
+/// An event for the event loop.
+#[derive(Debug)]
+pub(crate) enum ReportEvent {
+    /// A node asks for this node's report. The caller is set if it has addressed this node by id.
+    Requested { caller: Option<Box<Caller>>, reply: oneshot::Sender<NodeReport> },
+    /// A poll that began at monotonic time `sent_us` has ended.
+    Polled { peer: NodeId, address: String, sent_us: u64, result: PollResult },
+}
+
+/// Starts polling the current and future peers.
+pub(crate) fn start_polling(
+    contacts: watch::Receiver<Contacts>,
+    election_timeout: Duration,
+    events: mpsc::Sender<ReportEvent>,
+) {
+    spawn_per_peer("report-poller", contacts.clone(), move |peer, _| {
+        let poller = Poller { peer, timeout: election_timeout * POLL_TIMEOUTS, connection: None };
+        poller.run(contacts.clone(), events.clone())
+    });
+}
+
+struct Poller {
+    peer: NodeId,
+    timeout: Duration,
+    /// The connection of the last poll, and its address.
+    connection: Option<(String, Channel)>,
+}
+
+impl Poller {
+    async fn run(mut self, contacts: watch::Receiver<Contacts>, events: mpsc::Sender<ReportEvent>) {
+        while !events.is_closed() {
+            let next = self.next_request(&contacts.borrow());
+            if let Some((address, request)) = next {
+                let (peer, sent_us) = (self.peer, clock::now_us());
+                let result = self.poll(&address, request).await;
+                let _ = events.send(ReportEvent::Polled { peer, address, sent_us, result }).await;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn next_request(&self, contacts: &Contacts) -> Option<(String, proto::ReportRequest)> {
+        let address = contacts.routes.get(&self.peer)?.probe.clone();
+        Some((address, encode_caller(contacts.caller.clone()?, self.peer)))
+    }
+
+    async fn poll(&mut self, address: &str, request: proto::ReportRequest) -> PollResult {
+        let unreachable = || Box::new(Polled::Unreachable);
+        let channel = match self.connection.take() {
+            Some((connected, channel)) if connected == address => channel,
+            _ => {
+                let endpoint = endpoint(address).ok_or_else(unreachable)?;
+                endpoint.tcp_nodelay(true).connect_timeout(self.timeout).connect_lazy()
+            }
+        };
+        let mut client =
+            ReportsClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let answer = tokio::time::timeout(self.timeout, client.get_report(request)).await;
+        // After a timeout the connection is dropped: it may be dead without having been closed.
+        let answer = answer.map_err(|_| unreachable())?;
+        self.connection = Some((address.to_owned(), channel));
+        match answer {
+            Ok(report) => decode(report.get_ref()).map(Box::new).ok_or_else(unreachable),
+            Err(status) if status.code() == Code::Unimplemented => Err(Polled::Unsupported.into()),
+            Err(_) => Err(unreachable()),
+        }
+    }
+}
+
+pub(crate) fn service(node: NodeId, events: mpsc::Sender<ReportEvent>) -> ReportsServer<Service> {
+    ReportsServer::new(Service { node, events }).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+/// Answers polls with a report from the event loop.
+#[derive(Debug)]
+pub(crate) struct Service {
+    node: NodeId,
+    events: mpsc::Sender<ReportEvent>,
+}
+
+#[tonic::async_trait]
+impl Reports for Service {
+    async fn get_report(
+        &self,
+        request: Request<proto::ReportRequest>,
+    ) -> Result<Response<proto::Report>, Status> {
+        let request = request.into_inner();
+        let caller = decode_caller(&request).filter(|_| request.recipient == self.node.as_str());
+        let (reply, report) = oneshot::channel();
+        // If the event loop has ended, the sender is dropped, and the next line fails.
+        let _ = self.events.send(ReportEvent::Requested { caller, reply }).await;
+        let report =
+            report.await.map_err(|_| Status::unavailable("the node is starting or stopping"))?;
+        Ok(Response::new(encode(report)))
+    }
+}
+
+fn encode(NodeReport { node, cluster, report }: NodeReport) -> proto::Report {
+    let checkpoint = |&Checkpoint { index, digest }| proto::Checkpoint {
+        index,
+        digest_high: (digest >> 64) as u64,
+        digest_low: digest as u64,
+    };
+    proto::Report {
+        node: node.to_string(),
+        cluster: cluster.map(|id| id.to_string()).unwrap_or_default(),
+        supported_level: report.settings.supported_level.0,
+        priority: report.settings.priority,
+        maxmemory: report.settings.maxmemory,
+        members: report.members.iter().map(ToString::to_string).collect(),
+        value_bytes_max: report.value_bytes_max,
+        entry_bytes_max: report.entry_bytes_max as u64,
+        wall_ms: report.wall_ms,
+        last_term: report.last.term,
+        last_index: report.last.index,
+        verified_ms: report.verified_ms,
+        can_lead: report.can_lead,
+        checkpoints: report.checkpoints.iter().map(checkpoint).collect(),
+        resp_address: report.addresses.resp,
+        http_url: report.addresses.http,
+        version: report.version,
+        grpc_address: report.addresses.grpc,
+        recovering: report.is_recovering,
+        reconfigured: report.is_reconfigured,
+        recipient_removed: report.is_recipient_removed,
+    }
+}
+
+/// Returns `None` for a malformed report. A malformed address only counts as unknown.
+fn decode(wire: &proto::Report) -> Option<NodeReport> {
+    let checkpoint = |wire: &proto::Checkpoint| Checkpoint {
+        index: wire.index,
+        digest: u128::from(wire.digest_high) << 64 | u128::from(wire.digest_low),
+    };
+    let report = Report {
+        settings: Settings {
+            supported_level: FeatureLevel(wire.supported_level),
+            priority: wire.priority,
+            maxmemory: wire.maxmemory,
+        },
+        members: wire.members.iter().map(|id| id.parse().ok()).collect::<Option<_>>()?,
+        value_bytes_max: wire.value_bytes_max,
+        entry_bytes_max: wire.entry_bytes_max.try_into().ok()?,
+        wall_ms: wire.wall_ms,
+        last: EntryId { term: wire.last_term, index: wire.last_index },
+        verified_ms: wire.verified_ms,
+        can_lead: wire.can_lead,
+        checkpoints: wire.checkpoints.iter().map(checkpoint).collect(),
+        version: wire.version.chars().filter(char::is_ascii_graphic).take(64).collect(),
+        addresses: checked_addresses(&wire.grpc_address, &wire.http_url, &wire.resp_address),
+        is_recovering: wire.recovering,
+        is_reconfigured: wire.reconfigured,
+        is_recipient_removed: wire.recipient_removed,
+    };
+    let (node, cluster) = decode_identity(&wire.node, &wire.cluster)?;
+    Some(NodeReport { node, cluster, report })
+}
+
+fn encode_caller(caller: Caller, recipient: NodeId) -> proto::ReportRequest {
+    proto::ReportRequest {
+        node: caller.id.to_string(),
+        cluster: caller.cluster.map(|id| id.to_string()).unwrap_or_default(),
+        recipient: recipient.to_string(),
+        reconfigured: caller.is_reconfigured,
+        grpc_address: caller.addresses.grpc,
+        http_url: caller.addresses.http,
+        resp_address: caller.addresses.resp,
+    }
+}
+
+fn decode_caller(wire: &proto::ReportRequest) -> Option<Box<Caller>> {
+    let (id, cluster) = decode_identity(&wire.node, &wire.cluster)?;
+    let addresses = checked_addresses(&wire.grpc_address, &wire.http_url, &wire.resp_address);
+    Some(Box::new(Caller { id, cluster, is_reconfigured: wire.reconfigured, addresses }))
+}
+
+fn decode_identity(node: &str, cluster: &str) -> Option<(NodeId, Option<ClusterId>)> {
+    let cluster = if cluster.is_empty() { None } else { Some(parse_cluster_id(cluster)?) };
+    Some((node.parse().ok()?, cluster))
+}
+
+pub(crate) fn parse_cluster_id(hex: &str) -> Option<ClusterId> {
+    u128::from_str_radix(hex, 16).ok().map(ClusterId)
+}
+
+/// Returns received addresses. Malformed and overlong ones become unknown.
+pub(crate) fn checked_addresses(grpc: &str, http: &str, resp: &str) -> Addresses {
+    let if_valid = |text: &str| parse_host_port(text).map(|_| text.to_owned()).unwrap_or_default();
+    let http = parse_url(http).unwrap_or_default();
+    Addresses { grpc: if_valid(grpc), http, resp: if_valid(resp) }.or(&Addresses::default())
+}

@@ -1,0 +1,54 @@
+//! The gRPC server for peers. It starts before the log is loaded, so that start-up can see polls.
+//! Calls to the other services wait until those exist.
+
+use anyhow::anyhow;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tonic::Status;
+use tonic::service::Routes;
+use tower::{ServiceExt, service_fn};
+
+use super::listen;
+use crate::config::Config;
+use crate::node::peers::reports::{self, ReportEvent};
+use crate::transport::{Timeouts, listener};
+
+/// The running server. Dropping it closes the listener.
+pub(crate) struct GrpcServer {
+    services: watch::Sender<Option<Routes>>,
+    task: JoinSet<anyhow::Error>,
+}
+
+impl GrpcServer {
+    pub(crate) async fn start(
+        config: &Config,
+        polls: mpsc::Sender<ReportEvent>,
+    ) -> anyhow::Result<Self> {
+        let listener = listen::for_peers(config).await?;
+        let timeouts = Timeouts::from_election_ms(config.election_timeout_ms);
+        let (services, later) = watch::channel(None::<Routes>);
+        let when_loaded = service_fn(move |request| {
+            let mut later = later.clone();
+            async move {
+                let routes = later.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
+                match routes {
+                    Some(routes) => routes.oneshot(request).await,
+                    None => Ok(Status::unavailable("the node is stopping").into_http()),
+                }
+            }
+        });
+        let early = Routes::new(reports::service(config.node, polls)).into_axum_router();
+        let routes = early.fallback_service(when_loaded).into();
+        let mut task = JoinSet::new();
+        task.spawn(listener::serve_grpc(listener, routes, timeouts));
+        Ok(Self { services, task })
+    }
+
+    /// Adds the remaining services. Returns only if the server fails.
+    pub(crate) async fn serve(&mut self, services: Routes) -> anyhow::Error {
+        self.services.send_replace(Some(services.prepare()));
+        let ended = self.task.join_next().await.and_then(Result::ok);
+        let error = ended.unwrap_or_else(|| anyhow!("its task panicked"));
+        error.context("the gRPC server stopped unexpectedly")
+    }
+}

@@ -1,0 +1,135 @@
+//! Opens the data directory, and decides whether a node with few or no peers in its flags belongs
+//! to a larger cluster.
+//!
+//! A founder's flags do not name the nodes that joined later. If it has lost its log, their polls
+//! are its only evidence of them.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use raftkv_storage::data_dir::DataDir;
+use raftkv_storage::types::ClusterId;
+use raftkv_storage::wal::WalOptions;
+use tokio::sync::mpsc;
+
+use crate::config::Config;
+use crate::node::markers::removed;
+use crate::node::peers::reports::ReportEvent;
+use crate::node::servers::grpc::GrpcServer;
+use crate::persist;
+
+/// How long an empty founder listens for an existing cluster: three poll intervals.
+const FOUNDING_DELAY: Duration = Duration::from_millis(300);
+/// How long `--repair` waits for a member, if the flags name none.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(3);
+const NO_PEER: &str = "--repair: needs another node to recover from, but --grpc-peers names none \
+                       and no member has called; start the other members, or add --join";
+
+/// Locks the data directory and starts the gRPC server, which sends its polls to `events`.
+pub(crate) async fn open(
+    config: &Config,
+    events: mpsc::Sender<ReportEvent>,
+    polls: &mut mpsc::Receiver<ReportEvent>,
+) -> anyhow::Result<(DataDir, GrpcServer)> {
+    let is_founder = config.membership().join.is_empty();
+    let needs_peer = config.repair && is_founder && config.peers.is_empty();
+    // A refused repair must not create the directory.
+    let is_deferred = needs_peer && !config.data_dir.join("IDENTITY").exists();
+    let locked = (!is_deferred).then(|| lock(config)).transpose()?;
+    let grpc = GrpcServer::start(config, events).await;
+    let grpc = if needs_peer { grpc.context("--repair")? } else { grpc? };
+    let found = if needs_peer {
+        let known = locked.as_ref().and_then(DataDir::cluster);
+        Some(wait_for_member(polls, known, REPAIR_TIMEOUT).await.context(NO_PEER)?)
+    } else if is_founder && config.peers.len() < 2 && locked.as_ref().is_some_and(is_new) {
+        wait_for_member(polls, None, FOUNDING_DELAY).await
+    } else {
+        None
+    };
+    let mut data_dir = locked.map_or_else(|| lock(config), Ok)?;
+    if let Some(cluster) = found.filter(|_| is_new(&data_dir)) {
+        tracing::warn!(%cluster, "the data directory is empty, but this node is a member; rejoining");
+        enter_cluster(&mut data_dir, cluster)?;
+    }
+    Ok((data_dir, grpc))
+}
+
+fn lock(config: &Config) -> anyhow::Result<DataDir> {
+    let (path, node) = (&config.data_dir, config.node);
+    let open = if config.repair { DataDir::open_for_repair } else { DataDir::open };
+    let data_dir = open(path, node).map_err(|error| advise(error, config))?;
+    if removed::is_set(path, data_dir.cluster()) {
+        bail!("{}: node {node} was removed from its cluster; {}", path.display(), removed::ADVICE);
+    }
+    Ok(data_dir)
+}
+
+fn is_new(data_dir: &DataDir) -> bool {
+    let is_intact = data_dir.has_identity() && data_dir.check_vote().is_ok();
+    is_intact && data_dir.cluster().is_none() && data_dir.hard_state().term == 0
+}
+
+/// Waits for a poll from a reconfigured cluster that lists this node, and returns its id.
+async fn wait_for_member(
+    polls: &mut mpsc::Receiver<ReportEvent>,
+    known: Option<ClusterId>,
+    timeout: Duration,
+) -> Option<ClusterId> {
+    let first = async {
+        loop {
+            if let ReportEvent::Requested { caller: Some(caller), .. } = polls.recv().await?
+                && caller.is_reconfigured
+                && caller.cluster.is_some_and(|id| known.is_none_or(|known| known == id))
+            {
+                return caller.cluster;
+            }
+        }
+    };
+    tokio::time::timeout(timeout, first).await.ok()?
+}
+
+/// Makes a directory without a log part of an existing cluster. The recovery mark comes first:
+/// a cluster id with neither log nor mark would count as corruption.
+pub(super) fn enter_cluster(data_dir: &mut DataDir, cluster: ClusterId) -> anyhow::Result<()> {
+    data_dir.record_vote(data_dir.hard_state(), true)?;
+    Ok(data_dir.record_identity(Some(cluster))?)
+}
+
+/// Reads the snapshot and the log on a worker thread.
+pub(super) async fn recover(
+    config: &Config,
+    data_dir: DataDir,
+    lease_grant_us: u64,
+) -> anyhow::Result<persist::Opened> {
+    let wal_options =
+        WalOptions { segment_bytes: config.wal_segment_bytes, ..WalOptions::new(config.node) };
+    let recover = if config.repair { persist::repair } else { persist::recover };
+    let open = move || {
+        let mut opened = recover(data_dir, wal_options)?;
+        opened.data_dir.record_pledge(lease_grant_us)?;
+        Ok(opened)
+    };
+    tokio::task::spawn_blocking(open)
+        .await
+        .context("recovery from the data directory failed")?
+        .map_err(|error| advise(error, config))
+}
+
+/// Adds recovery advice to a corruption error.
+fn advise(error: raftkv_storage::Error, config: &Config) -> anyhow::Error {
+    if !error.is_damage() {
+        return error.into();
+    }
+    let advice = if config.repair {
+        "no intact copy of the term and vote remains, so this node must not rejoin under the same \
+         id; nothing was changed"
+    } else if config.peers.is_empty() && config.membership().join.is_empty() {
+        "if there is no other node to recover from, restore the data directory from a backup; if \
+         other nodes have joined, start this node once with --repair"
+    } else {
+        "nothing was served or changed; if a majority of the other nodes is healthy, start this \
+         node once with --repair: it quarantines the damaged files, resynchronises from the \
+         leader, and votes again once it has caught up"
+    };
+    anyhow::anyhow!("{error}; {advice}")
+}

@@ -1,0 +1,193 @@
+//! `--join`: asks a cluster to add this node, and checks that it is still a member there.
+//!
+//! A node that knows its cluster id never waits for the `--join` nodes, which may be long gone.
+//! Only a leader's view can make it exit, so the remains of a lost cluster cannot.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{anyhow, bail};
+use raftkv_frontends::Kv;
+use raftkv_storage::members::{Addresses, ClusterStatus, MemberStatus};
+use raftkv_storage::types::{ClusterId, NodeId};
+use serde_json::json;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::api_client::{self, Endpoint};
+use crate::config::Config;
+use crate::node::handle::Handle;
+use crate::node::peers::advertise;
+use crate::node::peers::reports::{checked_addresses, parse_cluster_id};
+use crate::node::request::Control;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Longer than a node takes to answer without its leader. It can delay a restart.
+const CHECK_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// The interval between log lines about a lasting problem.
+const LOG_INTERVAL: Duration = Duration::from_secs(3);
+
+/// This node as a client of the `--join` nodes.
+pub(crate) struct Joiner {
+    node: NodeId,
+    endpoints: Vec<Endpoint>,
+    stays_learner: bool,
+    grpc_port: u16,
+    /// The gRPC address of a wildcard host is empty until a join is accepted.
+    addresses: Addresses,
+}
+
+impl Joiner {
+    /// Returns `None` without `--join`.
+    pub(super) fn new(config: &Config) -> anyhow::Result<Option<Self>> {
+        let membership = config.membership();
+        let endpoints: Result<_, _> = membership.join.iter().map(|url| url.parse()).collect();
+        let joiner = Self {
+            node: config.node,
+            endpoints: endpoints.map_err(|reason| anyhow!("--join: {reason}"))?,
+            stays_learner: membership.stays_learner,
+            grpc_port: config.grpc_port,
+            addresses: advertise::own(config),
+        };
+        Ok(Some(joiner).filter(|joiner| !joiner.endpoints.is_empty()))
+    }
+
+    pub(super) fn addresses(&self) -> Addresses {
+        self.addresses.clone()
+    }
+
+    /// Tries the nodes in turn until one accepts or refuses. Returns the cluster's id.
+    pub(super) async fn join(&mut self) -> anyhow::Result<ClusterId> {
+        tracing::info!("asking to join the cluster");
+        let mut log_at = Instant::now();
+        loop {
+            let is_log_due = Instant::now() >= log_at;
+            for endpoint in &self.endpoints {
+                match self.request(endpoint).await {
+                    Ok((cluster, address)) => {
+                        tracing::info!(%cluster, via = %endpoint, address, "joined the cluster");
+                        self.addresses.grpc = address;
+                        return Ok(cluster);
+                    }
+                    Err(error) if error.is_refusal() => return Err(refusal(endpoint, &error)),
+                    Err(error) if is_log_due => {
+                        tracing::warn!(via = %endpoint, %error, "cannot join yet; retrying");
+                        log_at = Instant::now() + LOG_INTERVAL;
+                    }
+                    Err(_) => {}
+                }
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Sends one join request. Returns the cluster's id and the gRPC address that was sent.
+    async fn request(&self, to: &Endpoint) -> Result<(ClusterId, String), api_client::Error> {
+        let Addresses { mut grpc, http, resp } = self.addresses();
+        if grpc.is_empty() {
+            let local = to.connect().await?.local_addr();
+            let local = local.map_err(|error| to.no_answer(error.into()))?;
+            grpc = SocketAddr::new(local.ip(), self.grpc_port).to_string();
+        }
+        let (id, learner) = (self.node.as_str(), self.stays_learner);
+        let body = json!({"id": id, "grpc": grpc, "http": http, "resp": resp, "learner": learner});
+        let answer = to.post("/cluster/join", &body).await?;
+        let cluster = answer["cluster"].as_str().and_then(parse_cluster_id);
+        Ok((cluster.ok_or_else(|| to.no_answer(anyhow!("no cluster id")))?, grpc))
+    }
+
+    /// Fails if the `--join` nodes lead another cluster, or refuse this node. Returns the views of
+    /// those in the same cluster.
+    pub(super) async fn check(
+        &self,
+        cluster: ClusterId,
+        has_log: bool,
+    ) -> anyhow::Result<Vec<ClusterStatus>> {
+        let cluster_of = |view: &ClusterStatus| view.cluster.as_deref().and_then(parse_cluster_id);
+        let is_leaders = |view: &ClusterStatus| view.leader.as_ref() == Some(&view.reported_by);
+        let (ours, others): (Vec<_>, Vec<_>) =
+            self.views().await.into_iter().partition(|(_, view)| cluster_of(view) == Some(cluster));
+        if ours.iter().all(|(_, view)| view.reported_by == self.node.as_str())
+            && let Some((endpoint, view)) = others.iter().find(|(_, view)| is_leaders(view))
+            && let Some(theirs) = cluster_of(view)
+        {
+            bail!(
+                "--join: {endpoint} is in another cluster ({theirs}) than this data directory \
+                 ({cluster}); to join it, start with an empty --data-dir; to keep this data, \
+                 correct or omit --join"
+            );
+        }
+        if let Some((endpoint, view)) = ours.iter().find(|(_, view)| is_leaders(view)) {
+            // Without a log this node polls no peer, so only a join can correct its address.
+            let is_misplaced =
+                |row: &MemberStatus| !has_log && row.addresses.grpc != self.addresses.grpc;
+            // A view may be stale, but a refusal is final.
+            if self.own_row(view).is_none_or(is_misplaced)
+                && let Err(error) = self.request(endpoint).await
+                && error.is_refusal()
+            {
+                return Err(refusal(endpoint, &error));
+            }
+        }
+        Ok(ours.into_iter().map(|(_, view)| view).collect())
+    }
+
+    /// Asks all nodes at once, and returns the views that arrive in time.
+    async fn views(&self) -> Vec<(Endpoint, ClusterStatus)> {
+        let ask = |endpoint: Endpoint| async move {
+            let view = timeout(CHECK_TIMEOUT, endpoint.get("/cluster/status")).await.ok()?.ok()?;
+            Some((endpoint, serde_json::from_value(view).ok()?))
+        };
+        let calls: JoinSet<_> = self.endpoints.iter().cloned().map(ask).collect();
+        calls.join_all().await.into_iter().flatten().collect()
+    }
+
+    fn own_row<'a>(&self, view: &'a ClusterStatus) -> Option<&'a MemberStatus> {
+        view.members.iter().find(|row| row.id == self.node.as_str())
+    }
+
+    /// Repeats the check while the node serves, until it has a log and a leader.
+    pub(crate) async fn supervise(
+        self,
+        handle: &Handle,
+        is_reconfigured: bool,
+    ) -> anyhow::Result<()> {
+        let mut log_at = Instant::now() + LOG_INTERVAL;
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let has_log = handle.status(false).await?.last_log_index > 0;
+            let local = handle.cluster().borrow().clone();
+            // A former one-node cluster leads itself, but has not joined anything.
+            if has_log && local.leader.is_some() && (is_reconfigured || local.members.len() > 1) {
+                return Ok(());
+            }
+            let Some(cluster) = local.cluster else { continue };
+            let views = self.check(cluster, has_log).await?;
+            for hint in views.iter().filter_map(reporter) {
+                handle.notify(Control::Hint(Box::new(hint))).await;
+            }
+            let mut rows = views.iter().filter_map(|view| self.own_row(view));
+            let is_unreachable = !has_log || rows.any(|row| row.health == "unreachable");
+            if is_unreachable && local.leader.is_none() && Instant::now() >= log_at {
+                log_at = Instant::now() + LOG_INTERVAL;
+                tracing::warn!(
+                    address = self.addresses.grpc,
+                    "the leader has not reached this node at its advertised gRPC address; check \
+                     --advertise-host, --host and the firewall"
+                );
+            }
+        }
+    }
+}
+
+/// Returns the node whose view this is, with its addresses. They are current even if it has moved.
+fn reporter(view: &ClusterStatus) -> Option<(NodeId, Addresses)> {
+    let row = view.members.iter().find(|row| row.id == view.reported_by)?;
+    let Addresses { grpc, http, resp } = &row.addresses;
+    Some((row.id.parse().ok()?, checked_addresses(grpc, http, resp)))
+}
+
+fn refusal(endpoint: &Endpoint, error: &api_client::Error) -> anyhow::Error {
+    anyhow!("--join: {endpoint} refused this node: {error}")
+}
