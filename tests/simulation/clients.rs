@@ -233,6 +233,7 @@ impl World {
     /// A client sends its next request.
     pub(crate) fn client_thinks(&mut self, at: usize) {
         let (now, plan) = (self.now, Rc::clone(&self.plan));
+        let endpoints = self.endpoints();
         let client = &mut self.clients[at];
         if client.waiting.is_some() || client.retired || client.has_read_all() {
             return;
@@ -247,14 +248,14 @@ impl World {
             Request::Commands(_) => Vec::new(),
         };
         if client.random.one_in(ELSEWHERE) {
-            client.target = client.random.below_u64(plan.nodes as u64) as usize;
+            client.target = client.random.pick(&endpoints);
         }
         // Who has written elsewhere reads at a leader that does not know that it is none.
         let target = match self.network.laggard {
             Some(laggard) if request.only_reads() && std::mem::take(&mut client.has_written) => {
                 laggard
             }
-            Some(laggard) if client.target == laggard => (laggard + 1) % plan.nodes,
+            Some(laggard) if client.target == laggard => (laggard + 1) % self.servers.len(),
             _ => client.target,
         };
         client.waiting = Some(Waiting { id, target, request: request.clone(), ops });
@@ -299,7 +300,7 @@ impl World {
                 };
             }
         }
-        self.clients[at].target = target % self.servers.len();
+        self.clients[at].target = self.endpoint_from(target);
         let client = &mut self.clients[at];
         let backoff = if refused { client.random.below_u64(BACKOFF) } else { 0 };
         // The reader at the end wastes no time.

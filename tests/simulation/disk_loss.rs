@@ -34,9 +34,16 @@ impl Backup {
 impl World {
     /// Restarts a server on an empty disk, without `--repair`. Returns whether it did.
     pub(crate) fn wipe(&mut self, at: usize) -> bool {
-        if !self.may_replace_disk(at) {
+        // An empty majority of the founders would found a new cluster, whatever the members are
+        // now. One of fewer than three founders is therefore started with the recovery mark.
+        let founders = self.plan.nodes;
+        let is_marked = at >= founders || founders < 3;
+        let empty = self.servers[..founders].iter().filter(|server| !server.has_joined).count();
+        if !self.may_replace_disk(at) || (!is_marked && empty >= founders / 2) {
             return false;
         }
+        let node = &mut self.servers[at].node;
+        (node.starts_recovering, node.must_join) = (is_marked, at >= founders);
         self.lose_state(at);
         self.servers[at].disk.remove_all();
         true
@@ -76,14 +83,14 @@ impl World {
         let has_open_vote = self.servers.len() > 3
             && processes.any(|process| process.replica.raft().role() == Role::Candidate);
         let server = &self.servers[at];
-        server.process.is_some() && server.is_sound() && self.may_corrupt(at) && !has_open_vote
+        server.process.is_some() && server.is_sound() && self.can_spare(at) && !has_open_vote
     }
 
     /// Stops a server, releases it from its promises, and schedules its restart.
     fn lose_state(&mut self, at: usize) {
         self.crash(at, Survival::KeepAll);
         self.servers[at].expect_recovery();
-        self.checks.votes.loses_disk(self.names[at]);
+        self.checks.votes.loses_disk(self.names[at], self.checks.elections.last_term());
         self.checks.logs.loses_disk(self.names[at]);
         self.network.forget_messages_to(at);
         // A forgotten lease grant is honoured only by a server that restarts in the same read mode.

@@ -1,7 +1,7 @@
 //! Fault injection: starts and ends each kind of fault.
 //!
 //! The last good copy is never destroyed: servers with unrepaired corruption or a permanently lost
-//! disk are always a minority.
+//! disk are always a minority of every configuration that may be in use.
 
 use std::path::Path;
 
@@ -72,12 +72,17 @@ impl World {
         if !self.chaos {
             return;
         }
-        let fault = self.fault_random.pick(&self.plan.faults);
-        let at = self.fault_random.below_u64(self.servers.len() as u64);
-        let at = usize::try_from(at).expect("an index");
+        let fault = self.fault_random.pick(self.plan.split_faults().0);
+        let present: Vec<_> = self.present().collect();
+        let at = self.fault_random.pick(&present);
         let length = self.fault_random.within(&self.plan.fault_length.clone());
         let gap = self.fault_random.within(&self.plan.fault_gap.clone());
         self.after(gap, Event::Fault);
+        self.inject(fault, at, length);
+    }
+
+    /// Starts a fault, and schedules its end.
+    pub(crate) fn inject(&mut self, fault: Fault, at: usize, length: u64) {
         if self.network.lags {
             return;
         }
@@ -169,11 +174,11 @@ impl World {
             F::LoseDisk => Applied::done(self.lose_disk(at)),
             F::WipeDisk => Applied::done(self.wipe(at)),
             F::RollBackDisk => Applied::done(self.roll_back(at)),
-            F::ResetClock | F::RollingUpgrade | F::FullMemory => self.operate(fault),
             F::ManySnapshots => {
                 self.servers[at].eager_snapshots = true;
                 Applied::Until(Effect::EagerSnapshots(at))
             }
+            _ => self.operate(fault),
         }
     }
 
@@ -232,7 +237,7 @@ impl World {
         // The last node before a gap in the row of them.
         let edge = at.min(nodes.saturating_sub(2));
         let leader = self.leader_or(at);
-        let other = (at + 1) % nodes;
+        let other = self.endpoint_from(at + 1);
         let election = self.plan.election();
         let until = self.now + length;
         let random = &mut self.fault_random;
@@ -373,7 +378,8 @@ impl World {
         if self.plan.keeps_clock_majority && rate != 1000 {
             return Applied::No;
         }
-        let at = at % self.plan.wrong_clocks_max();
+        let at =
+            if self.plan.keeps_clock_majority { at % self.plan.wrong_clocks_max() } else { at };
         self.servers[at].set_clock(self.now, by_us, rate);
         Applied::Until(Effect::ClockRate(at))
     }
@@ -405,7 +411,7 @@ impl World {
     }
 
     fn lose_disk(&mut self, at: usize) -> bool {
-        let may = self.may_corrupt(at) && !self.servers[at].has_refused;
+        let may = self.can_spare(at) && !self.servers[at].has_refused;
         if may {
             self.servers[at].is_rotten = true;
             self.servers[at].has_refused = true;
@@ -413,12 +419,6 @@ impl World {
             self.servers[at].disk.remove_all();
         }
         may
-    }
-
-    /// Returns whether a server's disk may be damaged: a majority must remain able to vote.
-    pub(crate) fn may_corrupt(&self, at: usize) -> bool {
-        let others = self.servers.iter().enumerate().filter(|(other, _)| *other != at);
-        others.filter(|(_, server)| server.is_sound()).count() > self.servers.len() / 2
     }
 
     /// Spoils a sector at rest, and lets the server find out.
@@ -437,7 +437,7 @@ impl World {
             files.remove(written);
         }
         files.retain(|(path, _)| path.extension().is_none_or(|kind| kind != "tmp"));
-        if files.is_empty() || !self.may_corrupt(at) {
+        if files.is_empty() || !self.can_spare(at) {
             return false;
         }
         let (path, length) = &files[self.index(files.len())];

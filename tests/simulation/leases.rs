@@ -8,6 +8,7 @@ use raftkv_storage::types::Term;
 use raftkv_test_support::disk::Survival;
 use raftkv_test_support::random::Random;
 
+use crate::check::members::is_quorum;
 use crate::check::violation;
 use crate::plan::{Fault, MS};
 use crate::server::Server;
@@ -118,6 +119,18 @@ impl World {
         self.may_stand_still(at);
         let server = &self.servers[at];
         server.clock.monotonic_us(self.now.max(server.paused_until))
+    }
+
+    /// Checks that a lease ends before the grants of a quorum of the current voters do.
+    pub(crate) fn check_lease_quorum(&self, at: usize) {
+        let (name, server) = (self.names[at], &self.servers[at]);
+        let ends_us = server.replica().and_then(|replica| replica.raft().lease_ends_us());
+        let left_us = ends_us.unwrap_or(0).saturating_sub(server.clock.monotonic_us(self.now));
+        let end = self.now.saturating_add(left_us);
+        let has_granted = |id| id == name || self.servers[self.position(id)].granted_until >= end;
+        if left_us > 0 && !is_quorum(self.checks.members.in_force(name), has_granted) {
+            violation!("lease", "{name} holds a lease that no quorum has granted");
+        }
     }
 
     /// Nobody is elected while another has a lease.

@@ -21,6 +21,7 @@ mod commands;
 mod disk_loss;
 mod faults;
 mod leases;
+mod membership;
 mod network;
 mod operator;
 mod plan;

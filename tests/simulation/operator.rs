@@ -9,6 +9,7 @@ use raftkv_storage::types::{Entry, NodeId, Payload};
 use raftkv_test_support::disk::Survival;
 use raftkv_test_support::random::Random;
 
+use crate::check::members::is_quorum;
 use crate::check::violation;
 use crate::plan::{Fault, MS, Plan};
 use crate::server::EPOCH_MS;
@@ -84,6 +85,13 @@ impl World {
         self.servers.iter().position(|server| server.settings.supported_level < level)
     }
 
+    /// Returns whether the correct clocks were a quorum of every configuration so far.
+    fn has_kept_clock_majority(&self) -> bool {
+        let is_correct = |id| self.position(id) >= self.plan.wrong_clocks_max();
+        let mut all = self.checks.members.all();
+        !self.plan.has_wrong_clocks() || all.all(|logged| is_quorum(logged, is_correct))
+    }
+
     /// Checks a new entry: every member supports its feature level, and its timestamp is not ahead
     /// of the correct clocks if those are a majority.
     pub(crate) fn check_proposal(&mut self, name: NodeId, entry: &Entry) {
@@ -98,8 +106,7 @@ impl World {
         }
         let (stamp, _) = command::decode(payload).expect("a leader proposes valid entries");
         let ahead_ms = stamp.time_ms.saturating_sub(EPOCH_MS + self.now / MS);
-        let is_bounded = self.plan.keeps_clock_majority || !self.plan.has_wrong_clocks();
-        if is_bounded && ahead_ms > AHEAD_MS_MAX {
+        if ahead_ms > AHEAD_MS_MAX && self.has_kept_clock_majority() {
             violation!("log time", "{name} is {ahead_ms} ms ahead of the correct clocks");
         }
     }

@@ -161,6 +161,39 @@ faults! {
     ResetClock,
     /// The memory limit is small at times. Counted for each refused write.
     FullMemory,
+    // Membership. Requests are counted when they succeed.
+    /// A new node joins, and is promoted when it has caught up.
+    Join,
+    /// A new node joins as a permanent learner.
+    JoinAsLearner,
+    /// A join request is repeated, possibly for a removed node.
+    JoinAgain,
+    /// A learner is promoted on request.
+    Promote,
+    /// A random node is removed.
+    RemoveNode,
+    /// The leader is removed.
+    RemoveLeader,
+    /// A node that is down is removed.
+    RemoveDeadNode,
+    /// Removals continue below three voters. Counted when one is left.
+    ShrinkToOne,
+    /// Leadership is transferred on request.
+    TransferLeader,
+    /// A node restarts at new addresses.
+    MoveNode,
+    /// The leader is cut off, and then asked for changes.
+    AskIsolatedLeader,
+    /// A fault strikes when a configuration is appended or committed.
+    InterruptChange,
+    /// A wiped voter reaches only a deposed leader and founders in its term.
+    WipeBesideStaleLeader,
+}
+
+impl Fault {
+    pub(crate) fn is_membership(self) -> bool {
+        self >= Self::Join
+    }
 }
 
 /// What clients ask for.
@@ -184,7 +217,9 @@ pub(crate) enum Workload {
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) seed: u64,
+    /// The number of founders.
     pub(crate) nodes: usize,
+    pub(crate) changes_members: bool,
     /// The time between two ticks of a server.
     pub(crate) tick: u64,
     pub(crate) options: Options,
@@ -244,7 +279,18 @@ impl Plan {
         if self.keeps_clock_majority { (self.nodes - 1) / 2 } else { self.nodes }
     }
 
+    /// Returns the general faults and the membership actions, which have separate schedules.
+    pub(crate) fn split_faults(&self) -> (&[Fault], &[Fault]) {
+        self.faults.split_at(self.faults.partition_point(|fault| !fault.is_membership()))
+    }
+
     pub(crate) fn draw(seed: u64) -> Self {
+        let plan = Self::draw_basic(seed);
+        let plan = if plan.applications.is_some() { plan.with_failovers() } else { plan };
+        plan.with_membership()
+    }
+
+    fn draw_basic(seed: u64) -> Self {
         let mut random = Random::for_part(seed, "plan");
         let nodes = random.pick(&[1, 2, 3, 3, 3, 3, 3, 4, 5, 5]);
         // The store's own timeouts, shorter ones, and longer ones.
@@ -278,9 +324,10 @@ impl Plan {
         ]);
         let mut away = Random::for_part(seed, "away");
         let work = away.pick(&[100, MS, 10 * MS]);
-        let plan = Self {
+        Self {
             seed,
             nodes,
+            changes_members: false,
             tick: tick * MS,
             options,
             leases: Leases::draw(seed),
@@ -312,8 +359,7 @@ impl Plan {
             work: work / 2..work * 2,
             timeout: random.pick(&[300 * MS, SECOND, 8 * SECOND]),
             quiet: random.pick(&[20 * MS, 200 * MS, 2 * SECOND]),
-        };
-        if plan.applications.is_some() { plan.with_failovers() } else { plan }
+        }
     }
 
     fn draw_faults(seed: u64, random: &mut Random) -> Vec<Fault> {
@@ -324,7 +370,7 @@ impl Plan {
             true => random.per_mille(share),
             false => Random::for_part(seed, fault.name()).per_mille(share),
         };
-        Fault::ALL.iter().copied().filter(is_drawn).collect()
+        Fault::ALL.iter().copied().filter(|fault| !fault.is_membership()).filter(is_drawn).collect()
     }
 
     /// Adds faults that interrupt requests while their node survives, so that retries are common.

@@ -20,6 +20,7 @@ use raftkv_storage::types::{ClusterId, Index, NodeId, SnapshotMeta, Term};
 use raftkv_test_support::disk::Survival;
 
 use crate::check::states::States;
+use crate::membership::PendingChange;
 use crate::plan::{MS, SECOND};
 use crate::workers::pubsub::{Everything, Subscriber};
 use crate::world::{Event, ServerEvent, World};
@@ -55,6 +56,7 @@ pub(crate) struct Process {
     waiting: BTreeMap<RequestId, Waiting>,
     /// Requests that may wait for something to come.
     blocked: BTreeMap<RequestId, Blocked>,
+    pub(crate) changes: BTreeMap<RequestId, PendingChange>,
     requests: u64,
     is_full: bool,
     identity: Option<ClusterId>,
@@ -89,6 +91,7 @@ impl Process {
             sending: BTreeSet::new(),
             waiting: BTreeMap::new(),
             blocked: BTreeMap::new(),
+            changes: BTreeMap::new(),
             requests: 0,
             is_full: false,
             identity: None,
@@ -199,6 +202,7 @@ impl World {
                 self.end_poll(at, from, sent_us, report.map(|report| *report));
             }
             ServerEvent::HandOver => drop(process.replica.transfer_leadership()),
+            ServerEvent::ChangeMembers(change) => self.submit_change(at, *change),
             ServerEvent::Write => {
                 if !self.write(at) {
                     return;
@@ -291,7 +295,7 @@ impl World {
         let leads = (raft.role() == Role::Leader).then(|| raft.term());
         if leads.is_some()
             && !write.is_empty()
-            && self.plan.nodes > 1
+            && self.names.len() > 1
             && !process.reports.is_clock_confirmed
         {
             self.history.allow_early_expiry();
@@ -301,6 +305,11 @@ impl World {
         }
         for entry in write.entries.iter().filter(|entry| leads == Some(entry.id.term)) {
             self.check_proposal(name, entry);
+        }
+        // Votes and acknowledgements were counted before this turn appended any configuration.
+        self.observe(at);
+        if !write.is_empty() {
+            self.check_members(at, &write);
         }
         let Some(process) = &mut self.servers[at].process else { return };
         let installs = write.snapshot.is_some();
@@ -315,7 +324,7 @@ impl World {
             let delay = self.work_random.within(&self.plan.work.clone());
             self.notify(at, delay, ServerEvent::Work(Box::new(work)));
         }
-        self.observe(at);
+        self.servers[at].note_recovery();
         if installs {
             self.compare(at);
         }
@@ -358,7 +367,6 @@ impl World {
     /// Shows the checkers where a server stands.
     fn observe(&mut self, at: usize) {
         let name = self.names[at];
-        self.servers[at].note_recovery();
         let Some(process) = &mut self.servers[at].process else { return };
         let raft = process.replica.raft();
         let (role, term, commit, applied) =
@@ -370,15 +378,20 @@ impl World {
             return;
         }
         let known = self.checks.logs.commit(name);
+        let configuration = self.checks.members.in_force(name);
+        let (changed, _) = self.checks.members.committed(&self.checks.logs);
         if commit > self.checks.logs.committed() {
             let servers = self.names.iter().zip(&self.servers);
             let durable: Vec<_> = servers.map(|(name, at)| (*name, at.durable())).collect();
-            self.checks.logs.is_on_disks(name, commit, &durable);
+            self.checks.logs.is_on_disks(name, commit, &durable, configuration);
         }
         self.checks.logs.commits(name, commit, leads);
         if let Some(term) = leads {
-            self.checks.elections.leads(name, term, &self.checks.votes, self.names.len());
+            self.checks.elections.leads(name, term, &self.checks.votes, configuration);
             self.check_leases(at, term);
+        }
+        if changed != self.checks.members.committed(&self.checks.logs).0 {
+            self.aim_fault(at);
         }
         self.checks.logs.leads(name, leads);
         self.checks.progress.is_at(name, term, commit, applied);
@@ -398,7 +411,14 @@ impl World {
         let Some(process) = &self.servers[at].process else { return };
         let (meta, view) = process.replica.snapshot();
         let digest = view.digest();
-        self.checks.states.has(self.names[at], meta.last.index, digest, &meta.configuration);
+        self.checks.states.has(self.names[at], meta.last.index, digest);
+        let members = (&meta.configuration, &*process.replica.keyspace().cluster().roster);
+        self.checks.members.check_applied(
+            self.names[at],
+            meta.last.index,
+            members,
+            &self.checks.logs,
+        );
         self.trace.note(self.now, &[11, at as u64, digest as u64], || {
             format!("{} has the digest {digest:x} at {}", self.names[at], meta.last)
         });
@@ -422,6 +442,9 @@ impl World {
         let to = self.position(envelope.to);
         if let Message::InstallSnapshot { .. } = envelope.message {
             return self.send_snapshot(at, to, envelope.term);
+        }
+        if let Message::HeartbeatResponse { pledge_us: grant_us @ 1.., .. } = envelope.message {
+            self.servers[at].granted_until = self.now + grant_us;
         }
         if let Some((to, old)) = self.network.replay(to, &envelope) {
             self.notify(to, MS, ServerEvent::Message(old));

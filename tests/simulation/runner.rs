@@ -34,6 +34,7 @@ usage: cargo test --test simulation -- [OPTIONS]
   --first N             start at seed N (default 1)
   --minutes N           run seeds for N minutes
   --applications        skip the seeds without forwarding, scripts, databases and pub/sub
+  --membership          skip the seeds without membership changes
   --no-shrink           report a failure without minimising it
   --seed N              run one seed and print its trace
   --quiet               with --seed, omit the trace
@@ -46,7 +47,7 @@ usage: cargo test --test simulation -- [OPTIONS]
 ";
 
 /// What the command line asks for.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Arguments {
     first: u64,
     seeds: u64,
@@ -57,6 +58,7 @@ struct Arguments {
     clients: Option<usize>,
     workers: Option<Vec<Work>>,
     only_applications: bool,
+    only_membership: bool,
     quiet: bool,
     /// Whether to run the corruption sweep.
     corruption: bool,
@@ -67,20 +69,7 @@ struct Arguments {
 }
 
 fn arguments() -> Result<Option<Arguments>, String> {
-    let mut arguments = Arguments {
-        first: 1,
-        seeds: SEEDS,
-        minutes: None,
-        seed: None,
-        without: Vec::new(),
-        clients: None,
-        workers: None,
-        only_applications: false,
-        quiet: false,
-        corruption: false,
-        case: None,
-        no_shrink: false,
-    };
+    let mut arguments = Arguments { first: 1, seeds: SEEDS, ..Arguments::default() };
     let mut words = std::env::args().skip(1);
     while let Some(word) = words.next() {
         let mut number = || {
@@ -113,6 +102,7 @@ fn arguments() -> Result<Option<Arguments>, String> {
             "--rot" => arguments.corruption = true,
             "--case" => arguments.case = Some(usize::try_from(number()?).unwrap_or(usize::MAX)),
             "--applications" => arguments.only_applications = true,
+            "--membership" => arguments.only_membership = true,
             "--quiet" => arguments.quiet = true,
             "--no-shrink" => arguments.no_shrink = true,
             "--list-faults" => {
@@ -302,7 +292,9 @@ fn play_many(arguments: &Arguments) -> ExitCode {
     let mut seed = arguments.first;
     while total.runs < arguments.seeds && end.is_none_or(|end| started.elapsed() < end) {
         let plan = plan_of(seed, arguments);
-        if arguments.only_applications && plan.applications.is_none() {
+        if (arguments.only_applications && plan.applications.is_none())
+            || (arguments.only_membership && !plan.changes_members)
+        {
             seed += 1;
             continue;
         }

@@ -1,15 +1,16 @@
 //! Simulated machine: its disk, its clock, and the starts and crashes of its process.
 
 use raftkv::limits::Limits;
-use raftkv::persist::{self, Writer};
+use raftkv::persist::{self, Opened, Writer};
 use raftkv::raft::{Envelope, Role};
 use raftkv::replica::{Replica, Settings};
 use raftkv_storage::data_dir::DataDir;
-use raftkv_storage::types::{Configuration, Index};
+use raftkv_storage::types::{Index, NodeId};
 use raftkv_storage::wal::{Wal, WalOptions};
 use raftkv_test_support::disk::{SimDisk, Survival};
 
 use crate::disk_loss::Backup;
+use crate::membership::Node;
 use crate::plan::{Fault, MS, Plan, SECOND};
 use crate::process::Process;
 use crate::world::{Event, ServerEvent, World};
@@ -24,6 +25,11 @@ pub(crate) struct Server {
     pub(crate) disk: SimDisk,
     pub(crate) process: Option<Process>,
     pub(crate) settings: Settings,
+    pub(crate) node: Node,
+    /// When its last process ended.
+    stopped_at: u64,
+    /// When the last lease grant that it has sent ends.
+    pub(crate) granted_until: u64,
     /// Counts its processes.
     pub(crate) life: u32,
     pub(crate) is_starting: bool,
@@ -107,6 +113,9 @@ impl Server {
             disk: SimDisk::new(plan.seed.wrapping_mul(31).wrapping_add(at as u64)),
             process: None,
             settings: crate::operator::settings(plan, at),
+            node: Node::new(plan, at),
+            stopped_at: 0,
+            granted_until: 0,
             life: 0,
             is_starting: true,
             clock: WallClock { base_us: 0, since: 0, set_us: -(at as i64) * 7_777_777, rate: 1000 },
@@ -129,6 +138,43 @@ impl Server {
             fail_recovery_at: None,
             persisted: 0,
         }
+    }
+
+    pub(crate) fn name(at: usize) -> NodeId {
+        format!("n{}", at + 1).parse().expect("a valid node id")
+    }
+
+    pub(crate) fn replica(&self) -> Option<&Replica> {
+        self.process.as_ref().map(|process| &process.replica)
+    }
+
+    pub(crate) fn has_run_since(&self, time: u64) -> bool {
+        self.process.is_some() || self.stopped_at >= time
+    }
+
+    /// Recovers the data directory, and stores the lease duration and a joiner's recovery mark.
+    fn open(
+        &self,
+        name: NodeId,
+        options: WalOptions,
+        pledge_us: u64,
+    ) -> Result<Opened, raftkv_storage::Error> {
+        let place = self.disk.place("/data");
+        let mut opened = if self.needs_repair {
+            persist::repair(DataDir::open_for_repair(place, name)?, options)?
+        } else {
+            persist::recover(DataDir::open(place, name)?, options)?
+        };
+        let Opened { data_dir, recovered, .. } = &mut opened;
+        if self.node.starts_recovering
+            && recovered.entries.is_empty()
+            && recovered.snapshot.is_none()
+        {
+            data_dir.record_vote(recovered.hard_state, true)?;
+            recovered.is_recovering = true;
+        }
+        data_dir.record_pledge(pledge_us)?;
+        Ok(opened)
     }
 
     /// Returns whether it will never come back.
@@ -212,26 +258,17 @@ impl World {
         if self.servers[at].process.is_some() || self.servers[at].has_refused {
             return;
         }
-        let name = self.names[at];
+        if self.servers[at].node.must_join {
+            return self.ask_to_join(at);
+        }
+        let (name, configuration) = (self.names[at], self.bootstrap(at));
         let behaviour = self.options_of_next();
         let options = self.wal_options(at);
         let server = &mut self.servers[at];
         if let Some(calls) = server.fail_recovery_at.take() {
             server.fail_within(Fault::PowerLossInRecovery, 1 + calls);
         }
-        let place = server.disk.place("/data");
-        let opened = if server.needs_repair {
-            DataDir::open_for_repair(place, name)
-                .and_then(|data_dir| persist::repair(data_dir, options))
-        } else {
-            DataDir::open(place, name).and_then(|data_dir| persist::recover(data_dir, options))
-        };
-        // What may be promised is written down before it is.
-        let opened = opened.and_then(|mut opened| {
-            opened.data_dir.record_pledge(behaviour.pledge_us())?;
-            Ok(opened)
-        });
-        let opened = match opened {
+        let opened = match server.open(name, options, behaviour.pledge_us()) {
             Ok(opened) if !server.disk.is_off() => opened,
             Ok(_) => return self.fail_to_start(at, None),
             Err(error) => return self.fail_to_start(at, Some(&error)),
@@ -244,7 +281,6 @@ impl World {
         self.checks.votes.recovers(name, &opened.recovered.hard_state);
         self.checks.logs.recovers(name, &opened.recovered, server.persisted);
         self.checks.progress.restarts(name);
-        let configuration = Configuration::bootstrap(self.names.iter().copied());
         let identity = opened.data_dir.cluster();
         let snapshot = opened.snapshot.zip(opened.recovered.snapshot.clone());
         let mut replica = Replica::new(
@@ -257,6 +293,10 @@ impl World {
         )
         .with_limits(Limits::default().with_entries_on_loop(self.plan.entries_on_loop))
         .with_settings(server.settings);
+        if self.plan.changes_members {
+            replica.advertise(server.node.addresses.clone());
+        }
+        self.checks.members.check_in_force(&replica, &self.checks.logs);
         replica.set_clocks(server.clock.now_ms(self.now), server.clock.monotonic_us(self.now));
         if let Some(envelope) = server.first_message.clone() {
             replica.step(envelope);
@@ -337,6 +377,7 @@ impl World {
             format!("{name} dies: {survival:?}")
         });
         self.servers[at].persisted = process.replica.status().persisted;
+        self.servers[at].stopped_at = self.now;
         self.leases.add(process.replica.lease_reads());
         self.checks.replies.forgets(at);
         for (client, id) in process.who_waits() {

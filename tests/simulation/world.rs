@@ -17,9 +17,11 @@ use raftkv_test_support::random::Random;
 
 use crate::applications::{Coverage, Encoder};
 use crate::check::Checks;
+use crate::check::members::Members;
 use crate::clients::{Client, TTL_MAX};
 use crate::faults::Effect;
 use crate::leases::Tally;
+use crate::membership::{PendingChange, Step};
 use crate::network::Network;
 use crate::plan::{Fault, MS, Plan, SECOND};
 use crate::process::{FinishedJob, Process};
@@ -52,6 +54,7 @@ pub(crate) enum Event {
     End(Effect),
     /// The end of all faults.
     Mend,
+    Membership(Step),
 }
 
 #[derive(Debug)]
@@ -85,6 +88,7 @@ pub(crate) enum ServerEvent {
     StreamEnded(usize),
     /// The process is asked to hand leadership over.
     HandOver,
+    ChangeMembers(Box<PendingChange>),
     /// The disk has taken its time: now it writes, syncs and reports.
     Write,
     /// Nothing was written for a while.
@@ -123,7 +127,7 @@ impl ServerEvent {
             Self::Message(envelope) => matches!(envelope.message, Message::AppendEntries { .. }),
             Self::Request { request, .. } => !request.only_reads(),
             Self::Snapshot { .. } | Self::Poll { .. } | Self::Report { .. } => true,
-            Self::ToLeader(..) | Self::Scripts(_) | Self::Wake => true,
+            Self::ToLeader(..) | Self::Scripts(_) | Self::Wake | Self::ChangeMembers(_) => true,
             _ => false,
         }
     }
@@ -147,6 +151,7 @@ pub(crate) struct World {
     /// How often each fault has happened.
     pub(crate) faults: BTreeMap<Fault, u64>,
     pub(crate) fault_random: Random,
+    pub(crate) member_random: Random,
     /// How long entries take that are applied away from the loop.
     pub(crate) work_random: Random,
     /// What has become of reads on leases.
@@ -171,8 +176,7 @@ pub(crate) struct Summary {
 
 impl World {
     pub(crate) fn new(plan: Plan, printed: bool) -> Self {
-        let names: Vec<NodeId> =
-            (0..plan.nodes).map(|at| format!("n{}", at + 1).parse().expect("a name")).collect();
+        let names: Vec<NodeId> = (0..plan.nodes).map(Server::name).collect();
         let servers = (0..plan.nodes).map(|at| Server::new(&plan, at)).collect();
         // Each leader rounds log time to a millisecond.
         let mut history = History::new(Clock { early: 10 * MS, late: None });
@@ -185,15 +189,16 @@ impl World {
             queue: Queue::new(),
             random: Random::for_part(plan.seed, "world"),
             network: Network::new(plan.seed, plan.latency.clone()),
+            checks: Checks { members: Members::new(&names), ..Checks::default() },
             names,
             servers,
             clients: Client::all(&plan),
             history,
-            checks: Checks::default(),
             trace: Trace::new(printed),
             chaos: true,
             faults: BTreeMap::new(),
             fault_random: Random::for_part(plan.seed, "faults"),
+            member_random: Random::for_part(plan.seed, "members"),
             work_random: Random::for_part(plan.seed, "work"),
             leases: Tally::default(),
             encoder: Encoder::new(plan.seed, plan.applications),
@@ -213,14 +218,20 @@ impl World {
     /// Lives through the whole plan and returns what it was like; panics when something is wrong.
     pub(crate) fn run(mut self) -> Summary {
         self.start_all();
-        if !self.plan.faults.is_empty() {
+        if !self.plan.split_faults().0.is_empty() {
             self.skew_clocks();
             self.at(SECOND / 2, Event::Fault);
+        }
+        if self.plan.changes_members {
+            self.at(SECOND / 2, Event::Membership(Step::Operate));
         }
         self.at(self.plan.chaos, Event::Mend);
         self.run_until(self.plan.chaos);
         self.must_recover();
         self.network.mend();
+        if self.plan.changes_members {
+            self.must_settle_members();
+        }
         self.must_agree();
         self.must_expire();
         self.finish()
@@ -237,7 +248,7 @@ impl World {
         }
     }
 
-    fn run_until(&mut self, end: u64) {
+    pub(crate) fn run_until(&mut self, end: u64) {
         while let Some((time, event)) = self.queue.pop_until(end) {
             self.now = time;
             self.handle(event);
@@ -255,6 +266,7 @@ impl World {
             Event::Fault => self.next_fault(),
             Event::End(effect) => self.end_fault(effect),
             Event::Mend => self.mend(),
+            Event::Membership(step) => self.membership_step(step),
         }
     }
 
@@ -277,11 +289,10 @@ impl World {
     /// make room for one that does. Those with rotten disks may still turn out to be lost.
     fn keep_leader_deaf(&mut self) {
         let nodes = self.servers.len();
-        let well = self.servers.iter().filter(|server| server.is_sound()).count();
         let leader = self.servers.iter().position(Server::leads);
         if self.plan.faults.contains(&Fault::DeafLeader)
-            && well > nodes / 2 + 1
             && let Some(leader) = leader
+            && self.can_spare(leader)
         {
             self.network.cut.extend((0..nodes).map(|from| (from, leader)));
         }
@@ -407,24 +418,25 @@ impl World {
     }
 
     /// Says how things stand, for a run that stands still.
-    fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let server = |(at, server): (usize, &Server)| match &server.process {
             None if server.is_lost() => format!("{}: lost", self.names[at]),
             None => format!("{}: down", self.names[at]),
             Some(process) => {
                 let status = process.replica.status();
                 format!(
-                    "{}: {:?} term {} leader {:?} commit {} last {}",
+                    "{}: {:?} term {} leader {:?} commit {} last {}{}",
                     self.names[at],
                     status.role,
                     status.term,
                     status.leader,
                     status.commit,
-                    status.last
+                    status.last,
+                    if status.recovering { " recovering" } else { "" }
                 )
             }
         };
         let servers: Vec<_> = self.servers.iter().enumerate().map(server).collect();
-        servers.join("; ")
+        format!("{}; {:?}", servers.join("; "), self.configuration())
     }
 }

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use raftkv_storage::types::{NodeId, Term};
+use raftkv_storage::types::{Configuration, NodeId, Term};
 
+use super::members::is_quorum;
 use super::violation;
 use super::votes::Votes;
 
@@ -13,12 +14,30 @@ pub(crate) struct Elections {
 }
 
 impl Elections {
-    /// A server leads a cluster of so many.
-    pub(crate) fn leads(&mut self, node: NodeId, term: Term, votes: &Votes, members: usize) {
+    pub(crate) fn leader(&self, term: Term) -> Option<NodeId> {
+        self.leaders.get(&term).copied()
+    }
+
+    /// Returns the highest term that has had a leader.
+    pub(crate) fn last_term(&self) -> Term {
+        self.leaders.keys().next_back().copied().unwrap_or(0)
+    }
+
+    /// A server leads under this configuration.
+    pub(crate) fn leads(
+        &mut self,
+        node: NodeId,
+        term: Term,
+        votes: &Votes,
+        configuration: &Configuration,
+    ) {
+        if !configuration.is_voter(node) {
+            violation!("members", "{node} leads {term}, but is no voter of {configuration:?}");
+        }
         if !self.leaders.contains_key(&term) {
-            let votes = votes.count(node, term);
-            if votes * 2 <= members {
-                violation!("majority", "{votes} of {members} have voted for {node} in {term}");
+            let voters = votes.voters(node, term);
+            if !is_quorum(configuration, |id| voters.contains(&id)) {
+                violation!("majority", "{voters:?} elect {node} in {term} under {configuration:?}");
             }
         }
         let leader = *self.leaders.entry(term).or_insert(node);

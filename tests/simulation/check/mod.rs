@@ -6,6 +6,7 @@ pub(crate) mod blocked;
 pub(crate) mod counters;
 pub(crate) mod elections;
 pub(crate) mod logs;
+pub(crate) mod members;
 pub(crate) mod progress;
 pub(crate) mod queues;
 pub(crate) mod replies;
@@ -28,6 +29,7 @@ use raftkv_storage::types::EntryId;
 use counters::Counters;
 use elections::Elections;
 use logs::Logs;
+use members::Members;
 use progress::Progress;
 use queues::Queues;
 use replies::Replies;
@@ -41,6 +43,7 @@ pub(crate) struct Checks {
     pub(crate) elections: Elections,
     pub(crate) votes: Votes,
     pub(crate) logs: Logs,
+    pub(crate) members: Members,
     pub(crate) progress: Progress,
     pub(crate) states: States,
     pub(crate) replies: Replies,

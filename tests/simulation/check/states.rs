@@ -1,4 +1,4 @@
-//! State check: at the same index, all servers have the same keyspace digest and configuration.
+//! State check: at the same index, all servers have the same keyspace digest.
 //!
 //! A digest reads every key, so states are sampled: every eighth index, each snapshot taken or
 //! restored, and the final state. A divergence lasts until it is overwritten, and clients move to
@@ -6,13 +6,13 @@
 
 use std::collections::BTreeMap;
 
-use raftkv_storage::types::{Configuration, Index, NodeId};
+use raftkv_storage::types::{Index, NodeId};
 
 use super::violation;
 
 #[derive(Debug, Default)]
 pub(crate) struct States {
-    states: BTreeMap<Index, (NodeId, u128, Configuration)>,
+    states: BTreeMap<Index, (NodeId, u128)>,
 }
 
 impl States {
@@ -21,22 +21,9 @@ impl States {
         applied.is_multiple_of(8)
     }
 
-    /// A server's keyspace has this digest, and this configuration is committed.
-    pub(crate) fn has(
-        &mut self,
-        node: NodeId,
-        applied: Index,
-        digest: u128,
-        configuration: &Configuration,
-    ) {
-        let state = || (node, digest, configuration.clone());
-        let (other, known, committed) = self.states.entry(applied).or_insert_with(state);
-        if committed != configuration {
-            violation!(
-                "equal states",
-                "at {applied} {node} has {configuration:?}, {other} has {committed:?}"
-            );
-        }
+    /// A server's keyspace has this digest.
+    pub(crate) fn has(&mut self, node: NodeId, applied: Index, digest: u128) {
+        let (other, known) = self.states.entry(applied).or_insert((node, digest));
         if *known != digest {
             violation!("equal states", "at {applied} {node} has {digest:x}, {other} has {known:x}");
         }

@@ -1,5 +1,5 @@
 //! Vote check: a server votes once per term, and any vote or term that it has sent survives a
-//! crash.
+//! crash. After a disk loss, it acknowledges nothing to a leader that was deposed before.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,18 +16,22 @@ pub(crate) struct Votes {
     forgotten: Vec<((NodeId, Term), NodeId)>,
     /// The newest term in which a server has promised anything.
     promised: BTreeMap<NodeId, Term>,
+    /// The lowest term in which a server that has lost its disk may acknowledge entries.
+    fences: BTreeMap<NodeId, Term>,
 }
 
 impl Votes {
-    /// Returns how many have voted for a server in a term.
-    pub(super) fn count(&self, node: NodeId, term: Term) -> usize {
+    /// Returns the servers that have voted for a candidate in a term.
+    pub(super) fn voters(&self, node: NodeId, term: Term) -> BTreeSet<NodeId> {
         let all = self.votes.iter().chain(self.forgotten.iter().map(|(key, vote)| (key, vote)));
         let votes = all.filter(|((_, of), vote)| *of == term && **vote == node);
-        votes.collect::<BTreeSet<_>>().len()
+        votes.map(|((voter, _), _)| *voter).collect()
     }
 
-    /// A server's disk is replaced: it cannot remember its term or its votes.
-    pub(crate) fn loses_disk(&mut self, node: NodeId) {
+    /// A server's disk is replaced, so it forgets its term and its votes. `elected` is the term of
+    /// the cluster's latest leader.
+    pub(crate) fn loses_disk(&mut self, node: NodeId, elected: Term) {
+        self.fences.insert(node, elected);
         self.promised.remove(&node);
         self.forgotten.extend(self.votes.extract_if(.., |(voter, _), _| *voter == node));
     }
@@ -41,6 +45,12 @@ impl Votes {
             // Nothing matched: a snapshot of an older term was refused, which promises nothing.
             Message::AppendEntriesResponse { .. }
             | Message::InstallSnapshotResponse { matched: 1.. } => {
+                if self.fences.get(&from).is_some_and(|fence| term < *fence) {
+                    violation!(
+                        "fence",
+                        "{from} lost its disk, and helps the deposed leader of {term}"
+                    );
+                }
                 self.note_term(from, term);
                 return;
             }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use raftkv::replica::{Checkpoint, Polled, Report};
 use raftkv_storage::keyspace::View;
 
+use crate::check::members::is_member;
 use crate::check::violation;
 use crate::plan::{Fault, MS};
 use crate::world::{Event, ServerEvent, World};
@@ -54,6 +55,10 @@ impl World {
     fn poll(&mut self, at: usize, peer: usize) {
         let server = &mut self.servers[at];
         let Some(process) = &mut server.process else { return };
+        if !is_member(process.replica.raft().configuration(), self.names[peer]) {
+            process.reports.polls.remove(&peer);
+            return;
+        }
         let poll = process.reports.polls.entry(peer).or_default();
         if self.now < poll.due {
             return;
@@ -68,8 +73,11 @@ impl World {
     }
 
     pub(super) fn answer_poll(&mut self, at: usize, to: usize, sent_us: u64) {
-        let process = self.servers[at].process.as_ref();
-        let report = process.map(|process| Box::new(process.replica.report()));
+        let report =
+            self.servers[at].replica().map(|replica| match self.servers[to].node.misses_removal {
+                true => Box::new(replica.report()),
+                false => Box::new(replica.report_for(self.names[to])),
+            });
         self.transmit(at, to, ServerEvent::Report { from: at, sent_us, report });
     }
 
@@ -89,9 +97,13 @@ impl World {
         let was_slow = server.clock.monotonic_us(self.now) - sent_us > ROUND_TRIP_MAX;
         *poll = Poll { due: self.now + POLL_INTERVAL, sent_us: None, was_slow };
         let polled = report.map_or(Polled::Unreachable, Polled::Report);
+        let was_removed = replica.is_removed();
         replica.handle_polled(self.names[from], sent_us, polled);
         reports.is_clock_confirmed = !reports.polls.values().any(|poll| poll.was_slow)
             && (reports.is_clock_confirmed || replica.health().clock_quorum);
+        if replica.is_removed() && !was_removed {
+            self.learn_of_removal(at);
+        }
     }
 
     pub(super) fn transmit(&mut self, from: usize, to: usize, event: ServerEvent) {

@@ -45,6 +45,10 @@ impl World {
             // The last entry may also serve blocked clients.
             tips.pop();
         }
+        // The core may have left a joint configuration meanwhile. The scripts then run again.
+        if tips.first().is_some_and(|(first, _)| self.checks.members.is_configuration(*first)) {
+            tips.clear();
+        }
         process.replica.finish_scripts(done);
         let raft = process.replica.raft();
         if (raft.role(), raft.term()) != (Role::Leader, term) {

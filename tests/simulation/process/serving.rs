@@ -147,6 +147,9 @@ impl World {
     /// A request has ended. One that was answered because it was late ends unheard.
     pub(super) fn answer(&mut self, at: usize, request: RequestId, outcome: Outcome) {
         let Some(process) = &mut self.servers[at].process else { return };
+        if let Some(change) = process.changes.remove(&request) {
+            return self.finish_change(at, change, &outcome);
+        }
         let blocked = process.blocked.remove(&request).map(|blocked| blocked.waiting);
         if let Some(waiting) = blocked.or_else(|| process.waiting.remove(&request)) {
             self.answered(at, request, &waiting, outcome);

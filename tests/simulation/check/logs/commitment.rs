@@ -1,23 +1,30 @@
 //! Commit rule: a committed entry is on the disks of a majority (§5.3), and it or a later such
 //! entry is from the leader's current term (§5.4.2).
 
-use raftkv_storage::types::{Index, NodeId, Term};
+use raftkv_storage::types::{Configuration, Index, NodeId, Term};
 
 use super::{Log, Logs, violation};
+use crate::check::members::is_quorum;
 
 impl Logs {
-    /// A server says of an index, as the first one, that it is committed: the entry is on the disks
-    /// of a majority. As far as each log is durable is known from outside.
-    pub(crate) fn is_on_disks(&self, node: NodeId, index: Index, durable: &[(NodeId, Index)]) {
+    /// Checks that a newly committed entry is on the disks of a quorum. `durable` has the last
+    /// durable index of each server.
+    pub(crate) fn is_on_disks(
+        &self,
+        node: NodeId,
+        index: Index,
+        durable: &[(NodeId, Index)],
+        configuration: &Configuration,
+    ) {
         let term = self.servers.get(&node).and_then(|log| log.term(index));
         let holds = |(node, durable): &&(NodeId, Index)| {
             let log = self.servers.get(node);
             let same = |log: &Log| index < log.base.index || log.term(index) == term;
             *durable >= index && (*durable == Index::MAX || log.is_some_and(same))
         };
-        let (copies, of) = (durable.iter().filter(holds).count(), durable.len());
-        if copies * 2 <= of {
-            violation!("majority", "{node} commits {index}, which is on {copies} disks of {of}");
+        let copies: Vec<_> = durable.iter().filter(holds).map(|(node, _)| *node).collect();
+        if !is_quorum(configuration, |id| copies.contains(&id)) {
+            violation!("majority", "{node} commits {index} on {copies:?} under {configuration:?}");
         }
     }
 }

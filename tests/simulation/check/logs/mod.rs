@@ -106,6 +106,24 @@ impl Logs {
         self.servers.get(&node).map_or(0, |log| log.commit)
     }
 
+    /// Returns whether a server's log or snapshot contains an entry.
+    pub(crate) fn holds(&self, node: NodeId, id: EntryId) -> bool {
+        self.servers.get(&node).is_some_and(|log| match id.index < log.base.index {
+            true => self.is_committed(id),
+            false => log.term(id.index) == Some(id.term),
+        })
+    }
+
+    pub(crate) fn is_committed(&self, id: EntryId) -> bool {
+        self.committed.get(&id.index) == Some(&id.term)
+    }
+
+    /// Returns whether an entry can follow the last committed one.
+    pub(crate) fn may_commit(&self, id: EntryId) -> bool {
+        let last = self.committed.last_key_value();
+        last.is_none_or(|(index, term)| id.index > *index && id.term >= *term)
+    }
+
     /// Returns the last index that any server has said to be committed.
     pub(crate) fn committed(&self) -> Index {
         self.committed.last_key_value().map_or(0, |(index, _)| *index)

@@ -1,0 +1,195 @@
+//! Node lifecycle: joining, moving, exit after removal, and the state in which a run must end.
+
+use raftkv_storage::keyspace::FeatureLevel;
+use raftkv_storage::members::{Addresses, MemberRequest};
+use raftkv_storage::types::{Configuration, Index};
+use raftkv_test_support::disk::Survival;
+use raftkv_test_support::random::Random;
+
+use super::Step;
+use crate::check::members::is_member;
+use crate::check::violation;
+use crate::plan::{Fault, MS, Plan, SECOND};
+use crate::server::Server;
+use crate::world::{Event, World};
+
+const JOIN_RETRY: u64 = 300 * MS;
+
+/// A server's part in the membership.
+pub(crate) struct Node {
+    /// They are logged and checked, but the simulated network delivers by id.
+    pub(crate) addresses: Addresses,
+    /// It stores the recovery mark whenever it starts without a log.
+    pub(crate) starts_recovering: bool,
+    /// It does not start before a join request has succeeded.
+    pub(crate) must_join: bool,
+    /// It is never told of its removal, so it keeps campaigning.
+    pub(crate) misses_removal: bool,
+    pub(super) stays_learner: bool,
+    is_decommissioned: bool,
+}
+
+impl Node {
+    pub(crate) fn new(plan: &Plan, at: usize) -> Self {
+        Self {
+            addresses: addresses(at, 0),
+            starts_recovering: at >= plan.nodes,
+            must_join: at >= plan.nodes,
+            misses_removal: Random::for_part(plan.seed, &format!("removal {at}")).one_in(3),
+            stays_learner: false,
+            is_decommissioned: false,
+        }
+    }
+}
+
+fn addresses(at: usize, generation: u32) -> Addresses {
+    let [grpc, http, resp] = [1, 2, 3].map(|port| format!("n{}-{generation}:{port}", at + 1));
+    Addresses { grpc, http, resp }
+}
+
+impl World {
+    /// Returns the servers that have not been decommissioned.
+    pub(crate) fn present(&self) -> impl Iterator<Item = usize> {
+        (0..self.servers.len()).filter(|at| !self.servers[*at].node.is_decommissioned)
+    }
+
+    /// Returns the servers that clients use. During the faults, that includes non-members.
+    pub(crate) fn endpoints(&self) -> Vec<usize> {
+        let is_used = |at: &usize| self.chaos || is_member(&self.configuration(), self.names[*at]);
+        self.present().filter(is_used).collect()
+    }
+
+    /// Returns the first endpoint from `first` on, wrapping around.
+    pub(crate) fn endpoint_from(&self, first: usize) -> usize {
+        let endpoints = self.endpoints();
+        endpoints.iter().copied().find(|at| *at >= first).unwrap_or(endpoints[0])
+    }
+
+    /// Returns the configuration that a server's flags describe. It is never updated.
+    pub(crate) fn bootstrap(&self, at: usize) -> Configuration {
+        let range = if at < self.plan.nodes { 0..self.plan.nodes } else { at..at + 1 };
+        Configuration::bootstrap(self.names[range].iter().copied())
+    }
+
+    pub(super) fn add_node(&mut self, stays_learner: bool) {
+        let at = self.servers.len();
+        let mut server = Server::new(&self.plan, at);
+        server.settings.supported_level = FeatureLevel::LATEST;
+        server.node.stays_learner = stays_learner;
+        self.servers.push(server);
+        self.names.push(Server::name(at));
+        self.start_after(at, 0);
+    }
+
+    pub(super) fn join_request(&self, at: usize) -> MemberRequest {
+        let Node { ref addresses, stays_learner, .. } = self.servers[at].node;
+        MemberRequest::Join { id: self.names[at], addresses: addresses.clone(), stays_learner }
+    }
+
+    /// Sends a starting server's join request, and schedules its next attempt to start.
+    pub(crate) fn ask_to_join(&mut self, at: usize) {
+        let leader = self.choose_leader();
+        let stays_learner = self.servers[at].node.stays_learner;
+        let action = if stays_learner { Fault::JoinAsLearner } else { Fault::Join };
+        self.send_change(leader, self.join_request(at), action);
+        self.start_after(at, JOIN_RETRY);
+    }
+
+    /// After a final refusal, a member returns to its logged address. Any other node gives up.
+    pub(super) fn join_refused(&mut self, at: usize) {
+        if !self.servers[at].node.must_join {
+            return;
+        }
+        let (_, roster) = self.checks.members.at(Index::MAX, &self.checks.logs);
+        match roster.members.get(&self.names[at]) {
+            Some(record) => {
+                let addresses = &mut self.servers[at].node.addresses;
+                *addresses = record.addresses.or(addresses);
+            }
+            None => self.decommission(at),
+        }
+    }
+
+    /// Restarts a running server at new addresses.
+    pub(super) fn move_node(&mut self) {
+        if let Some(at) = self.choose(|world, at| world.servers[at].process.is_some()) {
+            self.crash_and_restart(at, Survival::KeepAll);
+            self.servers[at].node.addresses = addresses(at, self.servers[at].life);
+            self.count_fault(Fault::MoveNode);
+        }
+    }
+
+    /// Returns whether a server's removal is committed.
+    pub(super) fn is_removed(&self, at: usize) -> bool {
+        self.checks.members.is_removed(self.names[at], &self.checks.logs)
+    }
+
+    /// Checks a server that has just been told of its removal, and schedules its exit.
+    pub(crate) fn learn_of_removal(&mut self, at: usize) {
+        if !self.is_removed(at) {
+            violation!("tombstone", "{} is told that it was removed", self.names[at]);
+        }
+        let delay = self.member_random.below_u64(SECOND);
+        self.after(delay, Event::Membership(Step::Exit(at)));
+    }
+
+    /// Stops a removed server. A supervisor may restart it.
+    pub(super) fn exit_removed(&mut self, at: usize) {
+        if self.chaos && self.member_random.one_in(2) {
+            self.crash_and_restart(at, Survival::KeepAll);
+        } else {
+            self.decommission(at);
+        }
+    }
+
+    pub(super) fn decommission(&mut self, at: usize) {
+        self.crash(at, Survival::KeepAll);
+        self.servers[at].has_refused = true;
+        self.servers[at].node.is_decommissioned = true;
+    }
+
+    /// Waits until all membership work has ended, then stops the remaining removed servers.
+    pub(crate) fn must_settle_members(&mut self) {
+        let limit = self.now + 60 * self.plan.election() + 30 * SECOND;
+        while let Some(work) = self.unsettled() {
+            if self.now >= limit {
+                violation!("liveness", "{work}: {}", self.describe());
+            }
+            self.run_until(self.now + 50 * MS);
+        }
+        while let Some(at) = self.choose(Self::is_removed) {
+            self.decommission(at);
+        }
+    }
+
+    /// Describes the first piece of membership work that is left.
+    fn unsettled(&self) -> Option<String> {
+        let (members, logs) = (&self.checks.members, &self.checks.logs);
+        let (configuration, roster) = members.at(Index::MAX, logs);
+        if !configuration.outgoing.is_empty() || members.in_use(logs).count() > 1 {
+            return Some("a membership change does not end".into());
+        }
+        // There is no roster below feature level 3.
+        if !roster.members.is_empty() && roster.members.keys().ne(&configuration.members()) {
+            return Some("the roster does not follow the configuration".into());
+        }
+        let is_running = |id| self.servers[self.position(id)].process.is_some();
+        self.present().filter(|at| !self.servers[*at].is_lost()).find_map(|at| {
+            let (id, Server { node, process, .. }) = (self.names[at], &self.servers[at]);
+            let Some(process) = process else { return Some(format!("{id} does not start")) };
+            let work = if !process.changes.is_empty() {
+                "does not answer a membership request"
+            } else if !is_member(configuration, id) {
+                let known = &process.replica.raft().configuration().members();
+                let can_learn = (known & &configuration.members()).into_iter().any(is_running);
+                (can_learn && !node.misses_removal).then_some("does not learn of its removal")?
+            } else if !node.stays_learner && !configuration.is_voter(id) {
+                "is not promoted"
+            } else {
+                (roster.members.get(&id)?.addresses != node.addresses)
+                    .then_some("has old addresses")?
+            };
+            Some(format!("{id} {work}"))
+        })
+    }
+}
