@@ -43,7 +43,7 @@ fn directory(root: &Path) -> PathBuf {
     root.join("tests/simulation/bugs")
 }
 
-/// Reads all bugs, ordered by name.
+/// Reads all bugs, ordered by number.
 pub(crate) fn load_all(root: &Path) -> Result<Vec<Bug>> {
     let mut bugs = Vec::new();
     for entry in fs::read_dir(directory(root))? {
@@ -53,7 +53,7 @@ pub(crate) fn load_all(root: &Path) -> Result<Vec<Bug>> {
             bugs.push(Bug::parse(name, &text).with_context(|| format!("cannot parse {name}.bug"))?);
         }
     }
-    bugs.sort_by(|a, b| a.name.cmp(&b.name));
+    bugs.sort_by_key(|bug| (bug.name.find('-'), bug.name.clone()));
     Ok(bugs)
 }
 

@@ -14,8 +14,8 @@ use clap::Parser;
 use crate::bug::Bug;
 use crate::simulator::{Simulator, Violation};
 
-/// `--quick` selects the bugs whose recorded seed is at most this.
-const QUICK_SEED_MAX: u64 = 2;
+/// `--quick` selects the bugs whose recorded seed is one of these. The last changes members.
+const QUICK_SEEDS: [u64; 3] = [1, 2, 61];
 
 /// Plant bugs in a copy of the sources and check that the simulator catches each one.
 #[derive(Parser)]
@@ -29,7 +29,7 @@ struct Args {
     /// Check that every bug applies to the sources, without building
     #[arg(long)]
     check: bool,
-    /// Build all bugs without optimisation, and run those that the first few seeds catch
+    /// Build all bugs without optimisation, and run those that a few fixed seeds catch
     #[arg(long)]
     quick: bool,
     /// Number of seeds to search when the recorded seed no longer catches a bug
@@ -93,7 +93,7 @@ fn select<'a>(all: &'a [Bug], args: &Args) -> Result<Vec<&'a Bug>> {
         ensure!(all.iter().any(|bug| bug.matches(name)), "no bug matches '{name}'; see --list");
     }
     let is_selected = |bug: &&Bug| match &args.names[..] {
-        [] => !args.quick || bug.seed <= QUICK_SEED_MAX,
+        [] => !args.quick || QUICK_SEEDS.contains(&bug.seed),
         names => names.iter().any(|name| bug.matches(name)),
     };
     Ok(all.iter().filter(is_selected).collect())
