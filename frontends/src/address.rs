@@ -35,6 +35,17 @@ pub fn parse_url(text: &str) -> Result<String, String> {
     }
 }
 
+/// As [`parse_url`], and also requires ASCII, a valid host and port, and no user name.
+pub fn parse_strict_url(text: &str) -> Result<String, String> {
+    let url = parse_url(text)?;
+    let authority = url.split('/').nth(2).unwrap_or_default();
+    let is_valid = |port| parse_host_port(&format!("{authority}{port}")).is_ok();
+    if url.is_ascii() && (is_valid("") || is_valid(":80")) {
+        return Ok(url);
+    }
+    Err(format!("{text:?} is not of the form http://HOST:PORT"))
+}
+
 /// Returns whether a host is `0.0.0.0` or `::`.
 #[must_use]
 pub fn is_wildcard(host: &str) -> bool {

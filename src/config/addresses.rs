@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use raftkv_frontends::address::parse_strict_url;
 pub(crate) use raftkv_frontends::address::{is_wildcard, parse_host_port, parse_url};
 use raftkv_storage::types::NodeId;
 
@@ -42,10 +43,8 @@ pub(crate) fn parse_endpoint(text: &str) -> Result<String, String> {
         Some(_) => return Err(format!("{text:?} is not an http:// URL; use a node's HTTP port")),
         None => text,
     };
-    let authority = rest.split('/').next().unwrap_or_default();
-    let has_host = |port| parse_host_port(&format!("{authority}{port}")).is_ok();
-    let url = parse_url(&format!("http://{rest}")).ok().filter(|_| has_host("") || has_host(":80"));
-    url.ok_or_else(|| format!("{text:?} is not of the form http://HOST:PORT"))
+    parse_strict_url(&format!("http://{rest}"))
+        .map_err(|_| format!("{text:?} is not of the form http://HOST:PORT"))
 }
 
 /// Parses `--advertise-host`. An IPv6 address loses its brackets.

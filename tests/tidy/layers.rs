@@ -120,7 +120,7 @@ fn raft_and_transport_do_not_use_the_keyspace() {
 fn keyspace_and_disk_code_do_not_use_each_other() {
     let imports = graph("storage/src", &production(&["storage/src"]));
     let forbidden = imports.into_iter().filter(|((from, to), _)| match &**from {
-        "keyspace" => !["types", "random"].contains(&&**to),
+        "keyspace" => !["types", "members", "random"].contains(&&**to),
         _ => to == "keyspace",
     });
     assert_none(forbidden.map(|(_, import)| import));

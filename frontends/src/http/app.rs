@@ -53,11 +53,7 @@ impl App {
 
     /// Converts a store error. A redirect repeats `uri` at the leader.
     pub(super) fn failure(&self, error: Error, uri: &Uri) -> Failure {
-        match Failure::from_store(error, &self.kv.cluster().borrow(), uri) {
-            // The leader's address is not known yet.
-            Failure::NotLeader { http, .. } if http.is_empty() => Failure::Store(Error::NoLeader),
-            failure => failure,
-        }
+        Failure::from_store(error, &self.kv.cluster().borrow(), uri)
     }
 
     /// Reads a request body of at most `limit` bytes. A stopping server does not wait for it.

@@ -92,9 +92,9 @@ impl Failure {
     /// same request.
     pub(super) fn from_store(error: Error, cluster: &Cluster, uri: &Uri) -> Self {
         let Error::NotLeader { leader } = error else { return Self::Store(error) };
-        // A leader that is not among the members this node knows cannot be pointed to. The client
-        // tries again.
-        let Some(member) = cluster.member(leader) else { return Self::Store(Error::NoLeader) };
+        // Without the leader's address there is no redirect, and the client has to retry.
+        let member = cluster.member(leader).filter(|member| !member.http_url.is_empty());
+        let Some(member) = member else { return Self::Store(Error::NoLeader) };
         let path = uri.path_and_query().map_or("/", |path| path.as_str());
         let location = format!("{}{path}", member.http_url);
         Self::NotLeader { leader, http: member.http_url.clone(), location }

@@ -3,6 +3,7 @@
 mod api;
 mod databases;
 mod errors;
+mod members;
 mod property;
 mod rejected;
 mod server;

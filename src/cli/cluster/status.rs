@@ -50,14 +50,13 @@ fn render(status: &ClusterStatus) -> String {
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
     }
-    let mut text = format!(
-        "{}\n\ncluster {}, term {}, commit index {}, feature level {}",
-        table.trim_fmt(),
-        printable(status.cluster.as_deref().unwrap_or("unknown")),
-        status.term,
-        status.commit_index,
-        status.feature_level
-    );
+    let cluster = printable(status.cluster.as_deref().unwrap_or("unknown"));
+    let mut text = format!("{}\n\ncluster {cluster}, term {}", table.trim_fmt(), status.term);
+    // A restarted node learns these from a leader.
+    if status.leader.is_some() {
+        let (index, level) = (status.commit_index, status.feature_level);
+        text += &format!(", commit index {index}, feature level {level}");
+    }
     if status.change_in_progress {
         text += "\na membership change is in progress";
     }

@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::admin::{integer_result, refuse_browsers};
-use crate::address::{is_wildcard, parse_host_port, parse_url};
+use crate::address::{is_wildcard, parse_host_port, parse_strict_url};
 use crate::http::app::App;
 use crate::http::error::Failure;
 use crate::http::{body, params, response};
@@ -52,7 +52,7 @@ pub(crate) async fn join(
         return Err(invalid(format!("grpc: peers cannot connect to {grpc}; set --advertise-host")));
     }
     address("resp", &resp, parse_host_port)?;
-    let addresses = Addresses { grpc, http: address("http", &http, parse_url)?, resp };
+    let addresses = Addresses { grpc, http: address("http", &http, parse_strict_url)?, resp };
     // The new node needs the cluster id, so a node that lacks it must not make the change.
     let cluster = app.kv.cluster().borrow().cluster.ok_or(Failure::Store(Error::NoLeader))?;
     let stays_learner = learner.unwrap_or(false);

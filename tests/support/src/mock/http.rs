@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use raftkv_frontends::http::{Options, serve};
 use raftkv_frontends::{
-    Cluster, Error, Followers, Kv, Member, Observer, PeerStatus, Pending, Role, Routing, Status,
+    Cluster, Error, Followers, Kv, Member, MemberRequest, Observer, PeerStatus, Pending, Role,
+    Routing, Status,
 };
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::{Batch, Stamp};
@@ -209,6 +210,13 @@ impl Kv for Memory {
 
     fn status(&self, digest: bool) -> Pending<'_, Status> {
         Box::pin(self.figures(digest))
+    }
+
+    fn change_members(&self, _request: MemberRequest) -> Pending<'_, Reply> {
+        Box::pin(async {
+            let replies = self.arrive().await.transpose()?;
+            Ok(replies.map_or(Reply::Integer(1), |mut replies| replies.remove(0)))
+        })
     }
 
     fn observe(&self, _observer: Arc<dyn Observer>) {}
