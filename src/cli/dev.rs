@@ -28,6 +28,11 @@ use crate::limits::Limits;
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 /// The wait after an upgrade that failed, mostly because a node is still loading.
 const UPGRADE_RETRY: Duration = Duration::from_secs(1);
+/// After this long without a first leader, a hint is printed.
+const SLOW_START: Duration = Duration::from_secs(5);
+/// Variables that describe a single node, which the child processes must not inherit.
+const NODE_VARIABLES: [&str; 4] =
+    ["RAFTKV_CONFIG", "RAFTKV_JOIN", "RAFTKV_LEARNER", "RAFTKV_ADVERTISE_HOST"];
 
 /// The arguments of `raftkv dev`.
 #[derive(Clone, Debug, clap::Args)]
@@ -86,6 +91,7 @@ enum Event {
     Line(NodeId, String),
     Exited(NodeId, ExitStatus),
     Interrupted,
+    SlowStart,
 }
 
 struct Node {
@@ -94,6 +100,7 @@ struct Node {
     sentinel_port: Option<u16>,
     pid: Option<u32>,
     role: String,
+    is_removed: bool,
     /// A node whose standard input ends stops: when this is closed, or this process is gone.
     stdin: Option<tokio::process::ChildStdin>,
 }
@@ -101,7 +108,9 @@ struct Node {
 impl Node {
     /// Returns whether the node was restarted outside this process.
     fn is_external(&self) -> bool {
-        self.pid.is_none() && std::net::TcpStream::connect(&self.addresses[0]).is_ok()
+        self.pid.is_none()
+            && !self.is_removed
+            && std::net::TcpStream::connect(&self.addresses[0]).is_ok()
     }
 }
 
@@ -117,6 +126,11 @@ async fn run_cluster(args: &DevArgs) -> anyhow::Result<()> {
     cluster.start(&program, &sender)?;
     print_line(format_args!("{cluster}"));
     print_line(format_args!("Ctrl-C stops all nodes."));
+    let reminder = sender.clone();
+    tokio::spawn(async move {
+        tokio::time::sleep(SLOW_START).await;
+        reminder.send(Event::SlowStart).await
+    });
     tokio::spawn(async move {
         if wait_for_signal().await.is_err() || sender.send(Event::Interrupted).await.is_err() {
             return;
@@ -135,11 +149,12 @@ async fn run_cluster(args: &DevArgs) -> anyhow::Result<()> {
                 if cluster.nodes.values().any(|node| node.pid.is_some()) {
                     continue;
                 }
-                if cluster.print_external_nodes() {
+                if cluster.print_external_nodes() || !cluster.has_failures {
                     return Ok(());
                 }
                 bail!("all nodes have exited; see their errors above");
             }
+            Event::SlowStart => cluster.explain_slow_start(),
             Event::Interrupted => break,
         }
     }
@@ -192,8 +207,11 @@ struct Cluster {
     /// The leader of the newest term that any node has told of.
     leader: Option<String>,
     term: u64,
-    /// Whether the first node, which has the highest priority, has led.
+    /// Whether the `ready` line is printed. It waits for the first node, which has the highest
+    /// priority.
     is_announced: bool,
+    /// Whether a member has exited with an error or was killed.
+    has_failures: bool,
 }
 
 impl Cluster {
@@ -241,16 +259,27 @@ impl Cluster {
                 sentinel_port: args.common.sentinel_port().map(|first| first + at),
                 pid: None,
                 role,
+                is_removed: false,
                 stdin: None,
             };
             (*id, node)
         });
-        Ok(Self { nodes: nodes.collect(), leader: None, term: 0, is_announced: false })
+        Ok(Self {
+            nodes: nodes.collect(),
+            leader: None,
+            term: 0,
+            is_announced: false,
+            has_failures: false,
+        })
     }
 
     fn start(&mut self, program: &Path, events: &mpsc::Sender<Event>) -> anyhow::Result<()> {
         for (id, node) in &mut self.nodes {
-            let mut child = Command::new(program)
+            let mut command = Command::new(program);
+            for name in NODE_VARIABLES {
+                command.env_remove(name);
+            }
+            let mut child = command
                 .arg("serve")
                 .args(&node.flags)
                 .args(["--log-format", "json", "--log", "info", "--stop-on-stdin-end"])
@@ -270,6 +299,10 @@ impl Cluster {
     }
 
     fn handle_line(&mut self, id: NodeId, line: &str) {
+        if let Some(node) = self.nodes.get_mut(&id).filter(|_| line.contains("was removed from")) {
+            node.is_removed = true;
+            return;
+        }
         let Ok(parsed) = serde_json::from_str::<LogLine>(line) else {
             print_line(format_args!("{id} | {line}"));
             return;
@@ -298,11 +331,20 @@ impl Cluster {
             self.leader = leader;
             print_line(format_args!("\n{self}"));
         }
-        if let Some((first, node)) = self.nodes.first_key_value()
-            && self.leader.as_deref() == Some(first.as_str())
-            && !std::mem::replace(&mut self.is_announced, true)
+        self.announce_if_ready();
+    }
+
+    /// Announces the cluster once the first node leads, or any other if the first has exited.
+    fn announce_if_ready(&mut self) {
+        let Some(leader) = self.leader.clone().filter(|_| !self.is_announced) else { return };
+        let has_first = self.nodes.values().next().is_some_and(|node| node.pid.is_some());
+        let running = || self.nodes.iter().filter(|(_, node)| node.pid.is_some());
+        let leading = running().find(|(id, _)| id.as_str() == leader);
+        if let Some((_, node)) = leading.or(running().next())
+            && (!has_first || self.nodes.keys().next().is_some_and(|id| id.as_str() == leader))
         {
-            tokio::spawn(announce(*first, node.addresses.clone()));
+            tokio::spawn(announce(leader, node.addresses.clone()));
+            self.is_announced = true;
         }
     }
 
@@ -315,16 +357,33 @@ impl Cluster {
     fn handle_exit(&mut self, id: NodeId, status: ExitStatus) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         node.pid = None;
-        node.role = "stopped".to_owned();
-        print_line(format_args!("\nnode {id} stopped ({status}); to start it again:"));
-        let program = std::env::args().next().unwrap_or_else(|| "raftkv".to_owned());
-        let words = [program, "serve".to_owned()].into_iter().chain(node.flags.iter().cloned());
-        print_line(format_args!(
-            "  {}",
-            words.map(|word| quoted(&word)).collect::<Vec<_>>().join(" ")
-        ));
+        if node.is_removed {
+            node.role = "removed".to_owned();
+            print_line(format_args!("\nnode {id} was removed from the cluster, and has stopped"));
+        } else {
+            node.role = "stopped".to_owned();
+            self.has_failures |= !status.success();
+            print_line(format_args!("\nnode {id} stopped ({status}); to start it again:"));
+            let program = std::env::args().next().unwrap_or_else(|| "raftkv".to_owned());
+            let words = [program, "serve".to_owned()].into_iter().chain(node.flags.iter().cloned());
+            let words: Vec<_> = words.map(|word| quoted(&word)).collect();
+            print_line(format_args!("  {}", words.join(" ")));
+        }
         if self.leader.as_deref() == Some(id.as_str()) {
             self.note_leader_lost();
+        }
+        self.announce_if_ready();
+    }
+
+    /// Explains a cluster that has no leader long after its start.
+    fn explain_slow_start(&self) {
+        let running = self.nodes.values().find(|node| node.pid.is_some());
+        if let Some(node) = running.filter(|_| !self.is_announced && self.leader.is_none()) {
+            print_line(format_args!(
+                "\nno leader yet: nodes may still be loading, and any that were added with --join \
+                 must be started separately; see 'raftkv cluster status --endpoint {}'",
+                node.addresses[1]
+            ));
         }
     }
 
@@ -364,7 +423,7 @@ impl Cluster {
                     print_line(format_args!("node {id} stopped ({status})"));
                 }
                 Some(Event::Interrupted) => return false,
-                Some(Event::Line(..)) => {}
+                Some(Event::Line(..) | Event::SlowStart) => {}
                 None => return true,
             }
         }
@@ -404,12 +463,16 @@ impl fmt::Display for Cluster {
             let sentinel = sentinel.unwrap_or_default();
             write!(f, "\n{id:<5} {role:<10} {resp:<16} {sentinel}{http:<22} {grpc:<16} {pid}")?;
         }
+        let is_ours = |leader: &&str| self.nodes.keys().any(|id| id.as_str() == *leader);
+        if let Some(leader) = self.leader.as_deref().filter(|leader| !is_ours(leader)) {
+            write!(f, "\n{leader:<5} leader     (added with --join; see 'raftkv cluster status')")?;
+        }
         Ok(())
     }
 }
 
 /// Upgrades a cluster that an older version has created, then prints that it is ready.
-async fn announce(leader: NodeId, [resp, http, _]: [String; 3]) {
+async fn announce(leader: String, [resp, http, _]: [String; 3]) {
     let endpoint = http.parse().expect("a loopback address with a port is a valid endpoint");
     let upgrade = || Change::Upgrade.send(&endpoint);
     let mut upgraded = upgrade().await;
