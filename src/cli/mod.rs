@@ -3,6 +3,7 @@
 pub mod cluster;
 pub mod dev;
 pub mod inspect;
+mod invocation;
 mod log;
 mod output;
 mod remote;
@@ -31,6 +32,12 @@ pub enum Command {
     Inspect(inspect::InspectArgs),
     /// Administer a running cluster
     Cluster(cluster::ClusterArgs),
+}
+
+/// Runs the program with the process' arguments, environment and configuration file.
+#[must_use]
+pub fn main() -> std::process::ExitCode {
+    invocation::main(Cli::run)
 }
 
 impl Cli {

@@ -27,6 +27,12 @@ pub(super) struct CodedError {
     pub(super) message: String,
 }
 
+impl CodedError {
+    pub(super) fn usage(message: impl Into<String>) -> Self {
+        Self { code: "usage".to_owned(), message: message.into() }
+    }
+}
+
 /// Prints a command's report. With `--json` an error is printed too, and in any case returned.
 pub(super) fn finish(is_json: bool, result: anyhow::Result<Report>) -> anyhow::Result<()> {
     match &result {

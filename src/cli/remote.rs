@@ -33,8 +33,7 @@ impl Target {
     pub(super) fn endpoint(&self) -> Result<&Endpoint, CodedError> {
         let message = "--endpoint is required: give the HTTP address of any node, such as \
                        --endpoint http://127.0.0.1:8001, or set RAFTKV_ENDPOINT";
-        let missing = || CodedError { code: "usage".to_owned(), message: message.to_owned() };
-        self.endpoint.as_ref().ok_or_else(missing)
+        self.endpoint.as_ref().ok_or_else(|| CodedError::usage(message))
     }
 }
 

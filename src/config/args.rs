@@ -370,16 +370,6 @@ mod tests {
     }
 
     #[test]
-    fn reported_wildcard_becomes_the_grpc_host_and_flags_win() {
-        let mut reported = check("--host 0.0.0.0 --insecure-listen").unwrap().members.remove(0);
-        reported.id = "B".parse().unwrap();
-        let config = check("--grpc-peers B=[fd00::2]:9001 --resp-peers B=proxy:6379").unwrap();
-        let member = config.resolve_addresses(reported);
-        assert_eq!(member.http_url, "http://[fd00::2]:8001");
-        assert_eq!((member.resp_host.as_str(), member.resp_port), ("proxy", 6379));
-    }
-
-    #[test]
     fn advertised_host_replaces_own_addresses_except_a_proxy() {
         let flags = "--advertise-host [::1] --http-peers A=http://old:8001 --resp-peers A=proxy:1";
         let own = check(flags).unwrap().members.remove(0);

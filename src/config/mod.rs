@@ -1,5 +1,6 @@
 //! Node configuration: turns flags and environment variables ([`ServeArgs`]) into a [`Config`].
 //!
+//! A configuration file adds flags before they are parsed.
 //! Validation runs before the data directory is touched or a port is opened.
 
 pub(crate) mod addresses;
@@ -7,6 +8,7 @@ mod args;
 mod common;
 pub(crate) mod environment;
 mod error;
+pub(crate) mod file;
 mod operations;
 mod validated;
 

@@ -124,21 +124,4 @@ impl Config {
             (self.resp_port, own.resp_port) = (port, port);
         }
     }
-
-    /// Returns a peer's client addresses: those of our flags, or else those that it reported.
-    pub(crate) fn resolve_addresses(&self, mut reported: Member) -> Member {
-        if let Some(given) = self.members.iter().find(|member| member.id == reported.id) {
-            if given.resp_port != 0 {
-                reported.resp_host.clone_from(&given.resp_host);
-                reported.resp_port = given.resp_port;
-            }
-            if !given.http_url.is_empty() {
-                reported.http_url.clone_from(&given.http_url);
-            }
-        }
-        if let Some((host, _)) = self.peers.get(&reported.id).and_then(|at| at.rsplit_once(':')) {
-            reported.replace_wildcard(host);
-        }
-        reported
-    }
 }

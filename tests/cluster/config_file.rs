@@ -1,1 +1,92 @@
-//! Tests.
+//! `--config`: precedence, encodings, units, and errors that name the line.
+
+use std::process::Command;
+
+use raftkv_test_support::process::{Cluster, program, run_to_end};
+
+/// Runs `raftkv serve` with a file, and returns its error. The file is also the data directory, so
+/// that a node can never start.
+fn error_of(file: impl AsRef<[u8]>, variables: &[(&str, &str)], flags: &[&str]) -> String {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("r.toml"), file).unwrap();
+    let mut command = Command::new(program());
+    command.current_dir(&dir).args(["serve", "--node-id=A", "--data-dir=r.toml"]).args(flags);
+    let output = run_to_end(command.env("RAFTKV_CONFIG", "r.toml").envs(variables.to_vec()));
+    assert!(!output.status.success());
+    String::from_utf8(output.stderr).unwrap()
+}
+
+#[track_caller]
+fn assert_says(error: &str, expected: &str) {
+    assert!(error.contains(expected), "expected {expected:?} in {error:?}");
+}
+
+#[test]
+fn node_takes_required_flags_lists_and_units_from_the_file() {
+    let mut cluster = Cluster::stopped(1, &[]);
+    let path = cluster.dir().join("raftkv.toml");
+    let node = &mut cluster.nodes[0];
+    let file = format!(
+        "\u{feff}node-id = 'A'\r\ndata_dir = {:?}\r\nmaxmemory = '12MiB'\r\njoin = []\r\n\
+         election-timeout-ms = '1s'\r\nmax-value-bytes = 2_097_152\r\n\
+         [resp-peers]\r\nA = 'proxy:6379'\r\n",
+        node.data_dir
+    );
+    std::fs::write(&path, file).unwrap();
+    node.set_flags(&["--config", path.to_str().unwrap()]);
+    for word in ["--node-id", "A", "--data-dir", node.data_dir.clone().to_str().unwrap()] {
+        node.remove_flag(word);
+    }
+    cluster.start_all();
+    let mut client = cluster.nodes[cluster.leader()].resp();
+    assert!(client.call(&["CONFIG", "GET", "maxmemory"]).unwrap().says("12582912"));
+    assert!(client.call(&["CLUSTER", "SLOTS"]).unwrap().mentions(6379));
+}
+
+#[test]
+fn flags_win_over_the_environment_and_that_over_the_file() {
+    let (file, variable) = ("host = 'file'", [("RAFTKV_HOST", "variable")]);
+    assert_says(&error_of(file, &[], &[]), "raftkv: r.toml, line 1: --host file ");
+    assert_says(&error_of(file, &variable, &[]), "raftkv: --host variable ");
+    assert_says(&error_of(file, &variable, &["--host=flag"]), "raftkv: --host flag ");
+
+    let (file, off) = ("learner = true\nbackup-retain = 1", [("RAFTKV_LEARNER", "false")]);
+    assert_says(&error_of(file, &[], &[]), "needs --join");
+    assert_says(&error_of(file, &off, &[]), "needs --backup-dir");
+    assert_says(&error_of("learner = false", &off, &["--learner"]), "needs --join");
+}
+
+#[test]
+fn errors_name_the_file_the_line_and_the_cause() {
+    for (line, expected) in [
+        ("htp_port = 1", r#"unknown key "htp_port"; the closest known key is "http-port""#),
+        ("election-timeout = 1", r#"key is "election-timeout-ms""#),
+        ("max-memory = 1", r#"key is "maxmemory""#),
+        ("[server]", "not grouped in sections"),
+        ("config = 'r.toml'", "cannot set config"),
+        ("log-format = 'text'", "duplicate key"),
+        ("log_format = 'text'", "already set in r.toml, line 2"),
+        ("repair = 'no'", "repair: expected true or false, found string"),
+        ("host = ['a']", "found array"),
+        ("http-port = 70000", r#"http-port: invalid value "70000""#),
+        ("routing = 'proxy'", "expected redirect or forward"),
+        ("election-timeout-ms = '2h'", "must be from 100ms to 1m"),
+        ("maxmemory = 512MiB", "quote"),
+        ("grpc-peers = ['B=b:1', 'B=c:1']", "names B twice"),
+    ] {
+        let error = error_of(format!("# é\r\nlog-format = 'text'\r\n{line}\r\n"), &[], &[]);
+        assert_says(&error, "r.toml, line 3: ");
+        assert_says(&error, expected);
+    }
+}
+
+#[test]
+fn utf16_is_read_and_other_encodings_and_endless_files_are_refused() {
+    for encode in [u16::to_le_bytes, u16::to_be_bytes] {
+        let file: Vec<u8> = "\u{feff}learner = true".encode_utf16().flat_map(encode).collect();
+        assert_says(&error_of(file, &[], &[]), "needs --join");
+    }
+    assert_says(&error_of(b"\n# \xe9", &[], &[]), "line 2 is not UTF-8");
+    assert_says(&error_of("", &[], &["--config=/dev/zero"]), "larger than 1048576 bytes");
+    assert_says(&error_of("", &[], &["--config=missing"]), "cannot read missing");
+}

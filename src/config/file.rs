@@ -1,0 +1,179 @@
+//! The configuration file: TOML whose keys are the names of flags.
+//!
+//! The keys, their types and their parsers all come from the clap definition. A setting becomes a
+//! command-line argument, unless the command line or the environment already gives that flag.
+
+use std::error::Error;
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, anyhow, bail, ensure};
+use clap::builder::PossibleValue;
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, Command};
+use toml::de::{DeTable, DeValue};
+
+use super::environment::unless_empty;
+
+const FLAG: &str = "config";
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// Returns the definition of `--config`.
+pub(crate) fn flag() -> Arg {
+    Arg::new(FLAG)
+        .long(FLAG)
+        .env(unless_empty("RAFTKV_CONFIG"))
+        .value_name("FILE")
+        .value_parser(clap::value_parser!(PathBuf))
+        .help("TOML file whose keys are these flags' names. Flags and the environment override it")
+}
+
+/// One key of the file.
+#[derive(Debug)]
+pub(crate) struct Setting {
+    /// Such as `--http-port`.
+    pub(crate) flag: String,
+    /// Such as `--http-port=80`; `None` for `false` and for an empty list.
+    pub(crate) argument: Option<String>,
+    /// The file and line.
+    pub(crate) origin: String,
+    is_overridden: bool,
+}
+
+/// Checks the whole file that `given` names, if any, and returns the settings that take effect.
+pub(crate) fn load(command: &Command, given: &ArgMatches) -> anyhow::Result<Vec<Setting>> {
+    let Some(path) = given.get_one::<PathBuf>(FLAG) else { return Ok(Vec::new()) };
+    let text = read(path).with_context(|| format!("--config: cannot read {}", path.display()))?;
+    let origin = |offset| format!("{}, line {}", path.display(), line_at(text.as_bytes(), offset));
+    let table = DeTable::parse(&text).map_err(|error| {
+        let offset = error.span().map_or(0, |span| span.start);
+        let line = text.lines().nth(line_at(text.as_bytes(), offset) - 1).unwrap_or_default();
+        anyhow!("{}: invalid TOML in {:?}: {}", origin(offset), excerpt(line), error.message())
+    })?;
+    let mut entries: Vec<_> = table.get_ref().iter().collect();
+    entries.sort_by_key(|(key, _)| key.span().start);
+    let mut settings = Vec::<Setting>::new();
+    for (key, value) in entries {
+        let (origin, key, value) = (origin(key.span().start), key.get_ref(), value.get_ref());
+        let (name, arg) = find(command, key, value).with_context(|| origin.clone())?;
+        let flag = format!("--{name}");
+        if let Some(first) = settings.iter().find(|setting| setting.flag == flag) {
+            bail!("{origin}: duplicate key {key}; it is already set in {}", first.origin);
+        }
+        let argument =
+            argument(arg, &flag, value).map_err(|error| anyhow!("{origin}: {key}: {error}"))?;
+        let source = given.value_source(arg.get_id().as_str());
+        let is_overridden = source.is_some_and(|source| source != ValueSource::DefaultValue);
+        settings.push(Setting { flag, argument, origin, is_overridden });
+    }
+    settings.retain(|setting| !setting.is_overridden);
+    Ok(settings)
+}
+
+/// Reads UTF-8, or UTF-16 with a byte order mark, as Windows PowerShell writes it.
+fn read(path: &Path) -> anyhow::Result<String> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "it is larger than {FILE_BYTES_MAX} bytes");
+    let utf16 = |units: &[[u8; 2]], decode: fn([u8; 2]) -> u16| {
+        char::decode_utf16(units.iter().copied().map(decode)).collect::<Result<String, _>>()
+    };
+    Ok(match bytes.as_chunks() {
+        ([[0xff, 0xfe], units @ ..], []) => utf16(units, u16::from_le_bytes)?,
+        ([[0xfe, 0xff], units @ ..], []) => utf16(units, u16::from_be_bytes)?,
+        _ => {
+            let text = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+            let valid = text.find('\0').unwrap_or(text.len());
+            let line = line_at(&bytes, valid);
+            ensure!(valid == bytes.len(), "line {line} is not UTF-8 text; save the file as UTF-8");
+            text.trim_start_matches('\u{feff}').to_owned()
+        }
+    })
+}
+
+fn line_at(text: &[u8], offset: usize) -> usize {
+    1 + text.iter().take(offset).filter(|byte| **byte == b'\n').count()
+}
+
+fn excerpt(text: &str) -> &str {
+    &text[..text.floor_char_boundary(100)]
+}
+
+/// Returns the name and definition of the flag for a key.
+fn find<'a>(
+    command: &'a Command,
+    key: &str,
+    value: &DeValue<'_>,
+) -> anyhow::Result<(&'a str, &'a Arg)> {
+    ensure!(key != FLAG, "a configuration file cannot set {FLAG}");
+    let key = excerpt(key);
+    let wanted = key.replace('_', "-");
+    let similarity = |name| {
+        strsim::jaro_winkler(&wanted.to_lowercase(), name)
+            + strsim::sorensen_dice(&wanted.to_lowercase(), name)
+    };
+    let (name, arg) = command
+        .get_arguments()
+        .filter(|arg| !arg.is_hide_set() && arg.get_id() != FLAG)
+        .filter_map(|arg| Some((arg.get_long()?, arg)))
+        .max_by(|(left, _), (right, _)| similarity(left).total_cmp(&similarity(right)))
+        .context("this command has no settings")?;
+    let note = if value.is_table() { " (settings are not grouped in sections)" } else { "" };
+    ensure!(name == wanted, "unknown key {key:?}{note}; the closest known key is {name:?}");
+    Ok((name, arg))
+}
+
+/// Converts a value to a command-line argument, and checks it with the flag's parser.
+fn argument(arg: &Arg, flag: &str, value: &DeValue<'_>) -> anyhow::Result<Option<String>> {
+    if !arg.get_action().takes_values() {
+        let wrong_type = || format!("expected true or false, found {}", value.type_str());
+        return Ok(value.as_bool().with_context(wrong_type)?.then(|| flag.to_owned()));
+    }
+    // The syntax in the flag's help, such as `ID=URL,…`, tells lists from single values.
+    let syntax = arg.get_value_names().and_then(<[_]>::first).map_or("", |name| name.as_str());
+    let items: anyhow::Result<Vec<String>> = match value {
+        DeValue::Array(items) if syntax.ends_with(",…") => {
+            items.iter().map(|item| scalar(item.get_ref())).collect()
+        }
+        DeValue::Table(peers) if syntax.starts_with("ID=") => peers
+            .iter()
+            .map(|(id, address)| Ok(format!("{}={}", id.get_ref(), scalar(address.get_ref())?)))
+            .collect(),
+        _ => scalar(value).map(|text| vec![text]),
+    };
+    let items = items?;
+    if items.is_empty() {
+        return Ok(None);
+    }
+    let text = items.join(",");
+    let argument = format!("{flag}={text}");
+    let parser = Command::new(FLAG).no_binary_name(true).arg(arg.clone());
+    match parser.try_get_matches_from([&argument]) {
+        Ok(_) => Ok(Some(argument)),
+        Err(error) => bail!("invalid value {:?}: {}", excerpt(&text), reason(arg, &error)),
+    }
+}
+
+fn scalar(value: &DeValue<'_>) -> anyhow::Result<String> {
+    match value {
+        DeValue::String(text) if text.contains(char::is_control) => {
+            bail!("{:?} contains a control character", excerpt(text))
+        }
+        DeValue::String(text) => Ok(text.to_string()),
+        DeValue::Integer(number) => {
+            Ok(i64::from_str_radix(number.as_str(), number.radix())?.to_string())
+        }
+        _ => bail!("expected a string or a whole number, found {}", value.type_str()),
+    }
+}
+
+fn reason(arg: &Arg, error: &clap::Error) -> String {
+    let choices = arg.get_possible_values();
+    let choices: Vec<_> = choices.iter().map(PossibleValue::get_name).collect();
+    match error.source() {
+        Some(cause) => cause.to_string(),
+        None if choices.is_empty() => "a value is required".to_owned(),
+        None => format!("expected {}", choices.join(" or ")),
+    }
+}
