@@ -71,3 +71,16 @@ fn deposed_leader_disconnects_its_clients_and_then_serves_reads() {
     });
     assert_eq!(old.resp().call(&["SET", "key", "x"]).unwrap().moved_to(), Some(new));
 }
+
+#[test]
+fn failover_command_moves_the_master_to_a_voter() {
+    let mut cluster = Cluster::stopped(1, &[ONE_LEADER]);
+    let sentinel = cluster.nodes[0].add_sentinel();
+    cluster.start_all();
+    let other = cluster.join(0, &["--learner"]);
+    let failover = || Resp::connect(sentinel).unwrap().call(&["SENTINEL", "FAILOVER", "mymaster"]);
+    assert!(matches!(failover(), Ok(Value::Error(error)) if error.starts_with("NOGOODSLAVE")));
+    wait_for("the promotion", || cluster.nodes[0].cli(&["cluster", "promote", "B"]).ok());
+    assert_eq!(failover(), Ok(Value::Simple("OK".into())));
+    assert_eq!(master_port(sentinel), Some(cluster.nodes[other].resp));
+}

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftkv_frontends::resp::sentinel::{Options, PeerTable, serve};
-use raftkv_frontends::{Kv, Role, Routing, resp};
+use raftkv_frontends::{Role, Routing, resp};
 use raftkv_test_support::mock::http::{Client, Memory, node, patiently};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::net::{TcpListener, TcpStream};
@@ -16,6 +16,7 @@ const ADDRESS: &str = "SENTINEL get-master-addr-by-name main";
 /// The sentinel of node A (127.0.0.1:7001), which leads node B (`[::1]:7002`).
 struct Sentinel {
     kv: Memory,
+    peers: PeerTable,
     address: SocketAddr,
 }
 
@@ -23,11 +24,12 @@ impl Sentinel {
     async fn start(configure: impl FnOnce(&mut Options)) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, kv) = (listener.local_addr().unwrap(), Memory::new());
-        let (ports, mut options) = (PeerTable::default(), Options::new("main"));
-        ports.set_port(node("B"), Some(26_002));
+        let (peers, mut options) = (PeerTable::default(), Options::new("main"));
+        peers.set_port(node("B"), Some(26_002));
         configure(&mut options);
-        tokio::spawn(serve(listener, kv.cluster(), ports, options, std::future::pending()));
-        Self { kv, address }
+        let store = Arc::new(kv.clone());
+        tokio::spawn(serve(listener, store, peers.clone(), options, std::future::pending()));
+        Self { kv, peers, address }
     }
 
     /// Connects and sends commands that are separated by semicolons.
@@ -77,7 +79,8 @@ async fn commands_describe_the_cluster() {
         ("SENTINEL get-master-addr-by-name other", "*-1"),
         ("SENTINEL MASTER other", "-ERR No such master with that name"),
         ("SENTINEL MASTER", "-ERR wrong number of arguments for 'sentinel|master'"),
-        ("SENTINEL FAILOVER main", "-ERR 'sentinel|failover' is not supported"),
+        ("SENTINEL FAILOVER other", "-ERR No such master"),
+        ("SENTINEL RESET main", "-ERR 'sentinel|reset' is not supported"),
         ("GET key", "-ERR unknown command 'GET'"),
         ("SUBSCRIBE a;PING;ROLE", "*3 subscribe a :1 *2 pong  -ERR Can't execute 'role'"),
         ("PSUBSCRIBE a;UNSUBSCRIBE;PUNSUBSCRIBE;PING", ":1 *3 punsubscribe a :0 +PONG"),
@@ -85,6 +88,15 @@ async fn commands_describe_the_cluster() {
     ] {
         sentinel.expect(commands, part).await;
     }
+}
+
+#[tokio::test]
+async fn learner_is_no_candidate_and_does_not_count_toward_the_quorum() {
+    let sentinel = Sentinel::start(|_| ()).await;
+    sentinel.peers.set_learners([node("B")].into());
+    sentinel.expect("SENTINEL REPLICAS main", "slave-priority 0").await;
+    sentinel.expect("SENTINEL MASTER main", "quorum 1").await;
+    sentinel.expect("SENTINEL CKQUORUM main", "+OK 1 usable").await;
 }
 
 #[tokio::test]

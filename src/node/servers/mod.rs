@@ -4,10 +4,11 @@ mod connections;
 pub(super) mod grpc;
 pub(super) mod listen;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use raftkv_frontends::resp::sentinel::{self, PeerTable};
-use raftkv_frontends::{Kv, http, resp};
+use raftkv_frontends::{http, resp};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -48,7 +49,8 @@ impl Servers {
 
         if let Some(listener) = listeners.sentinel {
             let options = sentinel_options(config, &connections);
-            let server = sentinel::serve(listener, handle.cluster(), sentinels, options, stopped());
+            let kv = Arc::new(handle.clone());
+            let server = sentinel::serve(listener, kv, sentinels, options, stopped());
             tasks.spawn(vital("sentinel-server", async {
                 server.await;
                 Ok(())

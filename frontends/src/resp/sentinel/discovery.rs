@@ -4,6 +4,8 @@
 //! fields that have no counterpart in Raft are constants.
 
 use raftkv_storage::keyspace::{Reply, Scalar};
+use raftkv_storage::members::MemberRequest;
+use raftkv_storage::outcome::Error;
 
 use super::monitor::{Monitor, View};
 use super::topology::{Instance, Topology};
@@ -36,7 +38,8 @@ pub(super) async fn run(monitor: &Monitor, view: &View, typed: &[u8], args: &[&[
         "ckquorum" => (1, |_, topology| check_quorum(topology)),
         "myid" => (0, |_, topology| Reply::bulk(node_id(topology.node))),
         "help" => (0, |_, _| help(HELP)),
-        "failover" | "monitor" | "remove" | "reset" | "set" | "config" | "flushconfig" => {
+        "failover" => return failover(monitor, args).await,
+        "monitor" | "remove" | "reset" | "set" | "config" | "flushconfig" => {
             let reason = "' is not supported: Raft manages the members and elects the master";
             return Reply::error_quoting("ERR 'sentinel|", subcommand.as_bytes(), reason);
         }
@@ -46,10 +49,31 @@ pub(super) async fn run(monitor: &Monitor, view: &View, typed: &[u8], args: &[&[
         return errors::wrong_arity(&format!("sentinel|{subcommand}"));
     }
     if !args.iter().all(|name| is_monitored(monitor, name)) {
-        return Reply::error("ERR No such master with that name");
+        return no_such_master();
     }
     monitor.wait_for_election().await;
     query(&monitor.options.master_name, &view.topology())
+}
+
+/// Transfers leadership to the most up-to-date voter, and replies once that one leads.
+async fn failover(monitor: &Monitor, args: &[&[u8]]) -> Reply {
+    let [name] = args else { return errors::wrong_arity("sentinel|failover") };
+    if !is_monitored(monitor, name) {
+        return no_such_master();
+    }
+    match monitor.kv.change_members(MemberRequest::TransferLeader(None)).await {
+        Ok(Reply::Error(text)) => match text.strip_prefix(b"ERR") {
+            Some(reason) => Reply::error_quoting("NOGOODSLAVE", reason, ""),
+            None => Reply::error("INPROG an election or a membership change is in progress"),
+        },
+        Ok(_) => Reply::Ok,
+        Err(Error::NoLeader | Error::NotLeader { .. }) => no_quorum(),
+        Err(error) => errors::reply(&error, &monitor.kv.cluster().borrow(), errors::NO_KEY_SLOT),
+    }
+}
+
+fn no_such_master() -> Reply {
+    Reply::error("ERR No such master with that name")
 }
 
 fn is_monitored(monitor: &Monitor, name: &[u8]) -> bool {
@@ -176,6 +200,8 @@ const HELP: &[&str] = &[
     "SENTINEL <subcommand> [<arg> ...]. Subcommands are:",
     "CKQUORUM <master-name>",
     "    Check that this node is in contact with a leader.",
+    "FAILOVER <master-name>",
+    "    Transfer leadership to another voter.",
     "GET-MASTER-ADDR-BY-NAME <master-name>",
     "    Return the leader's host and port.",
     "MASTER <master-name>",

@@ -1,7 +1,7 @@
 //! Redis Sentinel discovery protocol, served on a port of its own.
 //!
 //! Each node acts as a sentinel that monitors one master, the Raft leader, whose replicas are the
-//! followers. It only reports the node's view of the cluster: Raft decides on failovers.
+//! followers. It reports the node's view of the cluster: Raft detects failures and elects.
 //!
 //! Each module imports only from those below it:
 //!

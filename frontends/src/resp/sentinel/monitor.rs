@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout};
 
 use super::topology::{Details, Topology, has_master};
 use crate::cluster::Cluster;
+use crate::kv::Kv;
 use crate::resp::shared::registry::Registry;
 
 /// Settings of the Sentinel server.
@@ -56,6 +57,7 @@ impl PeerTable {
 
 /// The state that all Sentinel connections share.
 pub(super) struct Monitor {
+    pub(super) kv: Arc<dyn Kv>,
     pub(super) options: Options,
     pub(super) clients: Registry,
     pub(super) started: Instant,
@@ -67,16 +69,13 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    pub(super) fn new(
-        cluster: watch::Receiver<Arc<Cluster>>,
-        peer_table: PeerTable,
-        options: Options,
-    ) -> Self {
+    pub(super) fn new(kv: Arc<dyn Kv>, peer_table: PeerTable, options: Options) -> Self {
         Self {
             options,
             clients: Registry::default(),
             started: Instant::now(),
-            cluster,
+            cluster: kv.cluster(),
+            kv,
             peer_table,
             is_election_overdue: watch::Sender::new(false),
         }

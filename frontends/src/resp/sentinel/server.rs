@@ -11,13 +11,12 @@ use bytes::{Buf, BytesMut};
 use raftkv_storage::keyspace::Reply;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::timeout;
 
 use super::monitor::{Monitor, Options, PeerTable};
 use super::session::Session;
-use crate::cluster::Cluster;
+use crate::kv::Kv;
 use crate::resp::codec::inline;
 use crate::resp::codec::scanner::{Limits, ProtocolError, Request, Scanner};
 use crate::resp::server::{back_off, report, set_socket_options};
@@ -36,16 +35,16 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 const LINGER_BYTES: u64 = 1 << 20;
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Serves Sentinel clients until `stop` is ready or the sender of `cluster` is dropped. Then it
-/// closes all connections.
+/// Serves Sentinel clients until `stop` is ready or the store stops. Then it closes all
+/// connections.
 pub async fn serve(
     listener: TcpListener,
-    cluster: watch::Receiver<Arc<Cluster>>,
+    kv: Arc<dyn Kv>,
     peer_table: PeerTable,
     options: Options,
     stop: impl Future<Output = ()>,
 ) {
-    let monitor = Arc::new(Monitor::new(cluster, peer_table, options));
+    let monitor = Arc::new(Monitor::new(kv, peer_table, options));
     tokio::select! {
         () = stop => {}
         () = monitor.time_elections() => {}
