@@ -1,1 +1,218 @@
-//! Tests.
+//! Member addresses: moved nodes, advertised hosts, and founders whose flags are out of date.
+
+use raftkv_test_support::process::client::Value;
+use raftkv_test_support::process::{Cluster, Host, Node, Port, free_port, run_to_end, wait_for};
+
+/// Returns a lone founder that holds one key, and one joined node for each list of flags.
+fn grown(joiners: &[&[&str]]) -> Cluster {
+    let mut cluster = Cluster::start(1, &[]);
+    cluster.nodes[cluster.leader()].resp().call(&["SET", "key", "kept"]).unwrap();
+    for flags in joiners {
+        cluster.add_joiner(0, flags);
+    }
+    cluster.start_all();
+    assert_settled(&cluster);
+    cluster
+}
+
+/// Kills a node, and gives it new ports and flags.
+fn relocate(node: &mut Node, flags: &[&str]) {
+    node.kill();
+    [node.grpc, node.http, node.resp] = [free_port(), free_port(), free_port()];
+    node.set_flags(flags);
+}
+
+/// Waits until the running nodes are healthy, and show clients each other's current addresses.
+fn assert_settled(cluster: &Cluster) {
+    let running = || cluster.nodes.iter().filter(|node| node.is_running());
+    for node in running() {
+        let [grpc, _, resp] = node.addresses().map(|address| address.to_string());
+        wait_for("the addresses in the status", || {
+            let at = node.wait_until_joined().addresses;
+            (at.grpc == grpc && at.http == node.endpoint() && at.resp == resp).then_some(())
+        });
+        running().for_each(|other| wait_for_listing(other, &resp));
+    }
+    cluster.leader();
+    cluster.assert_converged();
+}
+
+fn wait_for_listing(node: &Node, address: &str) {
+    wait_for(&format!("{address} in CLUSTER NODES of {}", node.id), || {
+        node.resp().call(&["CLUSTER", "NODES"]).ok()?.text()?.contains(address).then_some(())
+    });
+}
+
+fn wait_for_log(node: &Node, text: &str) {
+    wait_for(text, || node.log_of_this_run().contains(text).then_some(()));
+}
+
+fn assert_key_is_kept(node: &Node) {
+    let value = wait_for("a read", || {
+        let mut client = node.resp();
+        client.call(&["READONLY"]).ok()?;
+        client.call(&["GET", "key"]).ok().filter(|reply| !matches!(reply, Value::Error(_)))
+    });
+    assert_eq!(value.text(), Some("kept"));
+}
+
+fn wipe(node: &mut Node) {
+    node.kill();
+    std::fs::remove_dir_all(&node.data_dir).unwrap();
+}
+
+fn assert_exits_with(node: &mut Node, reason: &str) {
+    assert!(!node.end().success());
+    assert!(node.log_of_this_run().contains(reason));
+}
+
+#[test]
+fn founders_move_one_at_a_time_or_all_at_once() {
+    let mut cluster = Cluster::start(3, &[]);
+    assert_settled(&cluster);
+    let [a, b] = [0, 1].map(|at| cluster.nodes[at].address(Port::Grpc));
+    relocate(&mut cluster.nodes[2], &[&format!("--grpc-peers=A={a},B={b}")]);
+    cluster.start_all();
+    assert_settled(&cluster);
+
+    // The flags of A and B still name the first addresses of C.
+    cluster.nodes[..2].iter_mut().for_each(Node::kill);
+    cluster.start_all();
+    assert_settled(&cluster);
+
+    cluster.nodes.iter_mut().for_each(|node| relocate(node, &[]));
+    cluster.connect_directly(&[]);
+    cluster.start_all();
+    assert_settled(&cluster);
+}
+
+#[test]
+fn lone_node_moves_and_a_moved_learner_stays_a_learner() {
+    let mut cluster = grown(&[]);
+    relocate(&mut cluster.nodes[0], &[]);
+    cluster.start_all();
+    let learner = cluster.join(0, &["--learner"]);
+    relocate(&mut cluster.nodes[learner], &[]);
+    cluster.start_all();
+    assert_settled(&cluster);
+    assert!(!cluster.nodes[learner].wait_until_joined().voter);
+    assert_key_is_kept(&cluster.nodes[learner]);
+}
+
+#[test]
+fn two_voters_find_each_other_without_a_leader() {
+    let mut cluster = grown(&[&[]]);
+    relocate(&mut cluster.nodes[0], &[]);
+    cluster.start_all();
+    assert_settled(&cluster);
+
+    // When both move, --join is the only link between them.
+    relocate(&mut cluster.nodes[0], &[]);
+    let endpoint = cluster.nodes[0].endpoint();
+    relocate(&mut cluster.nodes[1], &["--join", &endpoint]);
+    cluster.start_all();
+    assert_settled(&cluster);
+}
+
+#[test]
+fn new_node_at_an_old_address_is_not_taken_for_the_old_one() {
+    let mut cluster = grown(&[&["--learner"]]);
+    cluster.add_node(Host::default(), &[]);
+    let [founder, old, new] = &mut cluster.nodes[..] else { unreachable!() };
+    old.kill();
+    new.grpc = old.grpc;
+    new.set_flags(&[]);
+    new.start();
+    wait_for("a cluster of its own", || new.cluster_status()?.cluster);
+    wait_for("B to be unreachable", || {
+        (founder.cluster_status()?.members[1].health == "unreachable").then_some(())
+    });
+    assert_eq!(new.status().unwrap()["keys"], 0);
+
+    new.stop();
+    new.set_flags(&["--join", &founder.endpoint()]);
+    new.start();
+    assert_exits_with(new, "is in another cluster");
+    std::fs::remove_dir_all(&new.data_dir).unwrap();
+    new.start();
+    assert_exits_with(new, "belongs to node B");
+    founder.cli(&["cluster", "remove", "B"]).unwrap();
+    new.start();
+    assert_settled(&cluster);
+}
+
+#[test]
+fn joiner_with_a_wrong_advertised_host_says_so_and_is_corrected_or_removed() {
+    const WRONG: &str = "--advertise-host=127.0.0.99";
+    let mut cluster = grown(&[]);
+    cluster.add_joiner(0, &[WRONG]);
+    cluster.add_joiner(0, &[WRONG]);
+    cluster.start_all();
+    let [founder, corrected, removed] = &mut cluster.nodes[..] else { unreachable!() };
+    wait_for_log(removed, "check --advertise-host");
+    founder.cli(&["cluster", "remove", "C"]).unwrap();
+    assert_exits_with(removed, "was removed from");
+
+    corrected.kill();
+    corrected.remove_flag(WRONG);
+    corrected.add_flag("--advertise-host=localhost");
+    corrected.start();
+    let addresses = corrected.wait_until_joined().addresses;
+    assert_eq!(addresses.grpc, format!("localhost:{}", corrected.grpc));
+    wait_for_listing(founder, &format!("localhost:{}", corrected.resp));
+}
+
+#[test]
+fn lone_founder_recovers_from_the_nodes_that_joined() {
+    let mut cluster = grown(&[&[], &[]]);
+    let founder = &mut cluster.nodes[0];
+    // On a loaded machine the polls can come too late. That must be logged.
+    wait_for("the founder to rejoin", || {
+        wipe(founder);
+        founder.start();
+        wait_for_log(founder, "serving");
+        let has_rejoined = founder.log_of_this_run().contains("rejoining");
+        if !has_rejoined {
+            wait_for_log(founder, "founded a second cluster");
+        }
+        has_rejoined.then_some(())
+    });
+    assert_key_is_kept(founder);
+
+    for at in [0, 1] {
+        assert_settled(&cluster);
+        let node = &mut cluster.nodes[at];
+        node.kill();
+        std::fs::remove_dir_all(node.data_dir.join("wal")).unwrap();
+        node.add_flag("--repair");
+        node.start();
+        assert_key_is_kept(node);
+    }
+}
+
+#[test]
+fn repair_without_any_peer_changes_nothing_and_a_second_cluster_is_logged() {
+    let mut cluster = grown(&[&[]]);
+    let [founder, joined] = &mut cluster.nodes[..] else { unreachable!() };
+    joined.kill();
+    wipe(founder);
+    let output = run_to_end(founder.command().arg("--repair"));
+    assert!(output.stderr.starts_with(b"raftkv: --repair: needs another node"), "{output:?}");
+    assert!(!founder.data_dir.exists());
+
+    founder.start();
+    wait_for_log(founder, "serving");
+    joined.set_flags(&[]);
+    joined.start();
+    wait_for_log(founder, "founded a second cluster");
+}
+
+#[test]
+fn empty_node_with_peer_flags_is_told_to_join() {
+    let mut cluster = grown(&[&["--learner"]]);
+    let peers = format!("--grpc-peers=A={}", cluster.nodes[0].address(Port::Grpc));
+    let stranger = cluster.add_node(Host::default(), &[&peers]);
+    cluster.start_all();
+    wait_for_log(&cluster.nodes[stranger], "--join instead of --grpc-peers");
+    assert_eq!(cluster.nodes[0].cluster_status().unwrap().members.len(), 2);
+}

@@ -126,8 +126,8 @@ fn kubernetes_service_variable_is_not_a_port() {
         command.env(name, "tcp://10.96.0.7:80");
     }
     // The start ends at a later check, so that no default port is opened.
-    let output = run_to_end(command.args(["serve", "--node-id=A", "--data-dir=d", "--repair"]));
-    assert!(output.stderr.starts_with(b"raftkv: --repair"), "{output:?}");
+    let output = run_to_end(command.args(["serve", "--node-id=A", "--data-dir=d", "--host=/"]));
+    assert!(output.stderr.starts_with(b"raftkv: --host"), "{output:?}");
 }
 
 struct Running(Child);

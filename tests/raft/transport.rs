@@ -1,44 +1,102 @@
-//! Transport failure detection: a leader is notified when a follower stops.
+//! The gRPC transport: failure detection, sender checks and changing peers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raftkv::raft::{Envelope, Message};
 use raftkv::transport::{Inbound, Transport};
-use raftkv_storage::types::{EntryId, NodeId};
+use raftkv_storage::types::{ClusterId, Configuration, EntryId, NodeId, SnapshotMeta};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::{Endpoint, Server};
 
-/// No message here is as long.
-const BYTES_MAX: usize = 1 << 20;
+const MESSAGE_BYTES_MAX: usize = 1 << 20;
+const HEARTBEAT: Message = Message::Heartbeat { commit: EntryId { term: 0, index: 0 }, round: 0 };
 
-/// A leader that waits for an answer may have nothing more to send, by which it would find out.
+/// A transport with a running server.
+struct Node {
+    id: NodeId,
+    endpoint: Endpoint,
+    transport: Transport,
+    inbound: mpsc::Receiver<Inbound>,
+    _dir: tempfile::TempDir,
+}
+
+impl Node {
+    async fn start(id: &str, cluster: Option<u128>, peers: BTreeMap<NodeId, Endpoint>) -> Self {
+        let (id, cluster) = (id.parse().unwrap(), cluster.map(ClusterId));
+        let (dir, (sender, inbound)) = (tempfile::tempdir().unwrap(), mpsc::channel(8));
+        let transport =
+            Transport::new(id, cluster, peers, dir.path().into(), MESSAGE_BYTES_MAX, sender);
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
+        let server = Server::builder().add_service(transport.service());
+        tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
+        Self { id, endpoint, transport, inbound, _dir: dir }
+    }
+
+    fn as_peer(&self) -> BTreeMap<NodeId, Endpoint> {
+        [(self.id, self.endpoint.clone())].into()
+    }
+
+    fn send(&self, to: NodeId, message: Message) {
+        self.transport.send(Envelope { from: self.id, to, term: 1, message });
+    }
+
+    async fn next(&mut self) -> Inbound {
+        tokio::time::timeout(Duration::from_secs(30), self.inbound.recv()).await.unwrap().unwrap()
+    }
+}
+
+/// A leader that waits for a response may send nothing more, so a failed send would not tell it.
 #[tokio::test]
 async fn a_leader_hears_at_once_that_a_follower_stops() {
-    let [leader, follower] = ["A", "B"].map(|name| name.parse::<NodeId>().unwrap());
-    let dir = tempfile::tempdir().unwrap();
-    let transport = |node, peers, inbound| {
-        Transport::new(node, None, peers, dir.path().into(), BYTES_MAX, inbound)
-    };
+    let mut leader = Node::start("A", None, BTreeMap::new()).await;
+    let mut follower = Node::start("B", None, leader.as_peer()).await;
+    leader.transport.set_peers(follower.as_peer());
+    leader.send(follower.id, HEARTBEAT);
+    assert!(matches!(follower.next().await, Inbound::Message(_)));
+    follower.inbound.close();
+    assert!(matches!(leader.next().await, Inbound::Unreachable(peer) if peer == follower.id));
+}
 
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let at = Endpoint::from_shared(format!("http://{}", listener.local_addr().unwrap())).unwrap();
-    let (inbound, mut received) = mpsc::channel(8);
-    let nobody = Endpoint::from_static("http://127.0.0.1:1");
-    let service = transport(follower, BTreeMap::from([(leader, nobody)]), inbound).service();
-    let incoming = TcpListenerStream::new(listener);
-    tokio::spawn(Server::builder().add_service(service).serve_with_incoming(incoming));
+#[tokio::test]
+async fn unknown_leader_needs_the_right_cluster_and_recipient_and_changing_peers() {
+    for (cluster, to, has_changing_peers, is_accepted) in [
+        (Some(1), "B", true, true),
+        (Some(1), "B", false, false),
+        (Some(1), "C", true, false),
+        (Some(2), "B", true, false),
+        (None, "B", true, false),
+    ] {
+        let mut follower = Node::start("B", Some(1), BTreeMap::new()).await;
+        if has_changing_peers {
+            follower.transport.set_peers(BTreeMap::new());
+        }
+        let to = to.parse().unwrap();
+        let mut leader = Node::start("A", cluster, [(to, follower.endpoint.clone())].into()).await;
+        leader.send(to, HEARTBEAT);
+        tokio::select! {
+            event = follower.next() => assert!(is_accepted, "{event:?}"),
+            event = leader.next() => assert!(!is_accepted, "{event:?}"),
+        }
+    }
+}
 
-    let (inbound, mut heard) = mpsc::channel(8);
-    let leading = transport(leader, BTreeMap::from([(follower, at)]), inbound);
-    let message = Message::Heartbeat { commit: EntryId::default(), round: 0 };
-    leading.send(Envelope { from: leader, to: follower, term: 1, message });
-    assert!(matches!(received.recv().await, Some(Inbound::Message(_))));
+#[tokio::test]
+async fn removed_peer_loses_its_stream_and_its_snapshot_is_reported_as_failed() {
+    let mut leader = Node::start("A", None, BTreeMap::new()).await;
+    let mut follower = Node::start("B", None, leader.as_peer()).await;
+    leader.transport.set_peers(follower.as_peer());
+    leader.send(follower.id, HEARTBEAT);
+    follower.next().await;
 
-    // The loop of the follower has ended; its process may need a while for the rest.
-    drop(received);
-    let told = tokio::time::timeout(Duration::from_secs(10), heard.recv()).await;
-    assert!(matches!(told, Ok(Some(Inbound::Unreachable(peer))) if peer == follower), "{told:?}");
+    leader.transport.set_peers(BTreeMap::new());
+    assert!(matches!(leader.next().await, Inbound::Unreachable(_)));
+    let configuration = Configuration::bootstrap([leader.id]);
+    let meta = SnapshotMeta { last: EntryId::default(), configuration };
+    leader.send(follower.id, Message::InstallSnapshot { meta });
+    assert!(matches!(leader.next().await, Inbound::SnapshotSent { delivered: false, .. }));
+    while !matches!(follower.next().await, Inbound::StreamEnded(_)) {}
 }
