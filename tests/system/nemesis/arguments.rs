@@ -19,6 +19,7 @@ usage: cargo test --test system -- nemesis [OPTIONS]
   --faults NAME,...     inject only these faults
   --forward             start the nodes with --routing forward
   --scripts             send a third of the RESP operations as Lua scripts
+  --membership          also add, promote and remove nodes, and transfer leadership
   --verbose             print every step
 ";
 
@@ -39,6 +40,8 @@ pub(crate) struct Arguments {
     pub(crate) forwards: bool,
     /// Whether RESP clients also use Lua scripts.
     pub(crate) uses_scripts: bool,
+    /// Whether the members change during the faults.
+    pub(crate) changes_members: bool,
     /// Whether every step is told.
     pub(crate) is_verbose: bool,
 }
@@ -63,6 +66,9 @@ impl Arguments {
         if self.uses_scripts {
             words += " --scripts";
         }
+        if self.changes_members {
+            words += " --membership";
+        }
         command_line::replay_command("nemesis", &words)
     }
 }
@@ -83,6 +89,7 @@ pub(crate) fn parse() -> Result<Option<Arguments>, String> {
         faults: Fault::ALL.to_vec(),
         forwards: false,
         uses_scripts: false,
+        changes_members: false,
         is_verbose: false,
     };
     // Alone, it runs beside other tests, and as anybody.
@@ -115,6 +122,7 @@ pub(crate) fn parse() -> Result<Option<Arguments>, String> {
             }
             "--forward" => arguments.forwards = true,
             "--scripts" => arguments.uses_scripts = true,
+            "--membership" => arguments.changes_members = true,
             "--verbose" => arguments.is_verbose = true,
             word if !words.libtest_argument(word)? => return Ok(None),
             _ => continue,

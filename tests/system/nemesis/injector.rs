@@ -1,7 +1,9 @@
 //! Fault injector: applies the scheduled faults and heals them.
 
-use std::time::Duration;
+use std::process::ExitStatus;
+use std::time::{Duration, Instant};
 
+use raftkv_storage::members::ClusterStatus;
 use raftkv_test_support::process::client::Http;
 use raftkv_test_support::process::shim::Shim;
 use raftkv_test_support::process::{Cluster, End, Node, Port};
@@ -9,6 +11,7 @@ use raftkv_test_support::random::Random;
 use rustix::process::Signal;
 
 use super::links::{Impairment, Links, Map};
+use super::members::Members;
 use super::plan::{Fault, Step};
 
 const LOSS: u8 = 30;
@@ -17,13 +20,18 @@ const DELAY: Duration = Duration::from_millis(60);
 const TIMEOUT: Duration = Duration::from_millis(300);
 /// The longest jump of a clock.
 const JUMP_MS: u64 = 3_600_000;
+/// The longest time from the start of a membership action to the next fault.
+const HEAD_START_MS: u64 = 200;
+/// Timeout for the membership actions of a round, once its faults are healed.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The cluster, and all that can be done to it.
 pub(crate) struct Nemesis {
     pub(crate) cluster: Cluster,
     pub(crate) links: Box<dyn Links>,
-    /// None where there can be none.
-    pub(crate) shim: Option<Shim>,
+    shim: Shim,
+    pub(crate) members: Members,
     /// Who led when last somebody was asked.
     leader: usize,
     /// What nodes have done at the end of their lives that they may not do.
@@ -40,24 +48,74 @@ struct Damage {
 }
 
 impl Nemesis {
-    pub(crate) fn new(cluster: Cluster, links: Box<dyn Links>, shim: Option<Shim>) -> Self {
-        Self { cluster, links, shim, leader: 0, wrong: Vec::new() }
+    pub(crate) fn new(
+        cluster: Cluster,
+        links: Box<dyn Links>,
+        shim: Shim,
+        members: Members,
+    ) -> Self {
+        Self { cluster, links, shim, members, leader: 0, wrong: Vec::new() }
     }
 
-    /// Returns which nodes have ended by themselves, or not as they were asked to.
+    /// Returns a message for each unexpected exit since the last call.
     pub(crate) fn ended(&mut self) -> Vec<String> {
-        let ended = |node: &mut Node| {
-            node.ended().map(|status| format!("{} ended by itself: {status}", node.id))
-        };
-        let by_themselves = self.cluster.nodes.iter_mut().filter_map(ended);
-        self.wrong.drain(..).chain(by_themselves).collect()
+        for at in 0..self.cluster.nodes.len() {
+            if self.cluster.nodes[at].ended().is_some() {
+                let status = self.cluster.nodes[at].end();
+                self.check_exit(at, status);
+            }
+        }
+        std::mem::take(&mut self.wrong)
+    }
+
+    /// Records an exit as a failure, unless the node was removed and did not crash.
+    fn check_exit(&mut self, at: usize, status: ExitStatus) {
+        if !self.members.may_exit(at) || !matches!(status.code(), Some(0 | 1)) {
+            self.wrong.push(format!("{} exited unexpectedly: {status}", self.cluster.nodes[at].id));
+        }
+    }
+
+    /// Begins a membership action shortly before the faults of a step, and describes it.
+    pub(crate) fn change_members(&mut self, step: &Step) -> Option<String> {
+        let mut random = Random::for_part(step.draws[0], "members");
+        self.members.poll();
+        let status = self.cluster_status()?;
+        let (action, at) = self.members.choose(&self.cluster, &status, &mut random)?;
+        self.members.begin(action, at, &mut self.cluster.nodes[at]);
+        std::thread::sleep(Duration::from_millis(random.below_u64(HEAD_START_MS)));
+        Some(format!("{action:?} {}", self.cluster.nodes[at].id))
+    }
+
+    /// Waits until all membership actions are complete, then kills any removed nodes that remain.
+    pub(crate) fn settle_members(&mut self) -> Result<(), String> {
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        loop {
+            self.ended().into_iter().next().map_or(Ok(()), Err)?;
+            self.members.poll();
+            let status = self.cluster_status().unwrap_or_default();
+            match self.members.check_settled(&self.cluster, &status) {
+                Ok(()) => break,
+                Err(_) if Instant::now() < deadline => std::thread::sleep(POLL_INTERVAL),
+                Err(reason) => return Err(format!("the members did not settle: {reason}")),
+            }
+        }
+        for at in (0..self.cluster.nodes.len()).filter(|at| self.members.may_exit(*at)) {
+            self.cluster.nodes[at].kill_if_running();
+        }
+        Ok(())
+    }
+
+    fn cluster_status(&mut self) -> Option<ClusterStatus> {
+        let leader = self.leader().1;
+        serde_json::from_value(get(&self.cluster.nodes[leader], "/cluster/status")?).ok()
     }
 
     /// Returns the highest term that any node knows, and who leads in it, by what they answer.
     pub(crate) fn leader(&mut self) -> (u64, usize) {
-        let mut newest = (0, self.leader);
-        for (at, node) in self.cluster.nodes.iter().enumerate() {
-            let Some(status) = status(node) else { continue };
+        let slots = self.members.slots();
+        let mut newest = (0, if slots.contains(&self.leader) { self.leader } else { slots[0] });
+        for at in slots {
+            let Some(status) = get(&self.cluster.nodes[at], "/status") else { continue };
             let term = status["term"].as_u64().unwrap_or(0);
             if status["role"] == "leader" && term >= newest.0 {
                 newest = (term, at);
@@ -83,10 +141,9 @@ impl Nemesis {
     }
 
     fn begin(&mut self, fault: Fault, random: &mut Random, damage: &mut Damage) {
-        let size = self.cluster.nodes.len();
         let leader = self.leader().1;
-        let order = shuffled(size, random);
-        let majority = size / 2 + 1;
+        let order = shuffled(self.members.slots(), random);
+        let majority = order.len() / 2 + 1;
         match fault {
             Fault::KillLeader => self.kill(&[leader], damage),
             Fault::KillNode => self.kill(&order[..1], damage),
@@ -108,7 +165,7 @@ impl Nemesis {
             Fault::SlowDisk => self.slow_disk(&order[..1], random.within(&(20..600)), damage),
             Fault::SlowDisks => self.slow_disk(&order, random.within(&(10..80)), damage),
             Fault::HungDiskOfLeader => self.slow_disk(&[leader], 60_000, damage),
-            Fault::Flapping => self.flap(&isolated(order[0], size)),
+            Fault::Flapping => self.flap(&isolated(order[0], &order)),
             _ => {
                 for (way, impairment) in impairments_of(fault, leader, &order) {
                     let known = damage.impairment.entry(way).or_default();
@@ -121,10 +178,10 @@ impl Nemesis {
 
     fn heal(&mut self, damage: Damage) {
         for at in damage.paused {
-            self.cluster.nodes[at].signal(Signal::CONT);
+            self.signal(at, Signal::CONT);
         }
         for at in damage.slow {
-            self.shim.as_ref().unwrap().set_sync(at, Duration::ZERO);
+            self.shim.set_sync(at, Duration::ZERO);
         }
         if !damage.impairment.is_empty() {
             self.links.set(&Map::new());
@@ -136,7 +193,7 @@ impl Nemesis {
 
     fn kill(&mut self, nodes: &[usize], damage: &mut Damage) {
         for at in nodes {
-            self.cluster.nodes[*at].kill();
+            self.cluster.nodes[*at].kill_if_running();
             damage.killed.push(*at);
         }
     }
@@ -144,39 +201,45 @@ impl Nemesis {
     /// Only a minority may lack its data, so the directory is kept unless every node has recovered.
     fn wipe(&mut self, at: usize, damage: &mut Damage) {
         let has_data = |node| {
-            status(node).is_some_and(|now| now["recovering"] == false && now["applied_index"] != 0)
+            get(node, "/status")
+                .is_some_and(|now| now["recovering"] == false && now["applied_index"] != 0)
         };
-        let is_safe = self.cluster.nodes.len() >= 3 && self.cluster.nodes.iter().all(has_data);
+        let is_safe = self.members.slots().iter().all(|at| has_data(&self.cluster.nodes[*at]));
         self.kill(&[at], damage);
-        if is_safe {
-            std::fs::remove_dir_all(&self.cluster.nodes[at].data_dir).unwrap();
+        if is_safe && !self.members.may_exit(at) {
+            self.cluster.nodes[at].wipe();
         }
     }
 
-    /// A node that is asked to stop closes its log, which its disk must let it.
+    /// A clean stop syncs the log, so this heals the node's disk first.
     fn stop(&mut self, at: usize, damage: &mut Damage) {
-        if let Some(shim) = &self.shim {
-            shim.set_sync(at, Duration::ZERO);
-        }
+        self.shim.set_sync(at, Duration::ZERO);
         let node = &mut self.cluster.nodes[at];
-        let status = node.stop();
-        if !status.success() {
-            self.wrong.push(format!("{} was asked to stop, and ended with {status}", node.id));
+        if let Some(status) = node.is_running().then(|| node.stop())
+            && !status.success()
+        {
+            self.check_exit(at, status);
         }
         damage.killed.push(at);
     }
 
+    /// Signals a node, unless it was removed and has exited.
+    fn signal(&self, at: usize, signal: Signal) {
+        if self.cluster.nodes[at].is_running() {
+            self.cluster.nodes[at].signal(signal);
+        }
+    }
+
     fn restart_often(&mut self, at: usize, random: &mut Random) {
         for _ in 0..4 {
-            self.cluster.nodes[at].kill();
-            self.cluster.nodes[at].start();
+            self.cluster.nodes[at].restart();
             std::thread::sleep(Duration::from_millis(random.within(&(1..400))));
         }
     }
 
     fn pause(&self, nodes: &[usize], damage: &mut Damage) {
         for at in nodes {
-            self.cluster.nodes[*at].signal(Signal::STOP);
+            self.signal(*at, Signal::STOP);
             damage.paused.push(*at);
         }
     }
@@ -184,12 +247,12 @@ impl Nemesis {
     /// A clock that has jumped stays where it is: that is a jump too, for whoever leads next.
     fn set_clock(&self, at: usize, direction: i64, random: &mut Random) {
         let jump = i64::try_from(random.below_u64(JUMP_MS)).unwrap();
-        self.shim.as_ref().unwrap().set_clock(at, direction * jump);
+        self.shim.set_clock(at, direction * jump);
     }
 
     fn slow_disk(&self, nodes: &[usize], longer_ms: u64, damage: &mut Damage) {
         for at in nodes {
-            self.shim.as_ref().unwrap().set_sync(*at, Duration::from_millis(longer_ms));
+            self.shim.set_sync(*at, Duration::from_millis(longer_ms));
             damage.slow.push(*at);
         }
     }
@@ -204,35 +267,34 @@ impl Nemesis {
     }
 }
 
-/// Returns `/status`, if the node answers promptly.
-fn status(node: &Node) -> Option<serde_json::Value> {
+/// Returns the JSON at a path, if the node answers promptly.
+fn get(node: &Node, path: &str) -> Option<serde_json::Value> {
     let mut http = Http::connect_within(node.address(Port::Http), TIMEOUT).ok()?;
-    let (200, body) = http.call("GET", "/status", &[], b"").ok()? else { return None };
+    let (200, body) = http.call("GET", path, &[], b"").ok()? else { return None };
     serde_json::from_slice(&body).ok()
 }
 
 /// Waits, and looks around ten times a second.
 fn wait(time: Duration, mut look: impl FnMut() -> bool) {
-    let end = std::time::Instant::now() + time;
-    while let Some(left) = end.checked_duration_since(std::time::Instant::now()) {
-        std::thread::sleep(left.min(Duration::from_millis(100)));
+    let end = Instant::now() + time;
+    while let Some(left) = end.checked_duration_since(Instant::now()) {
+        std::thread::sleep(left.min(POLL_INTERVAL));
         if !look() {
             return;
         }
     }
 }
 
-fn shuffled(size: usize, random: &mut Random) -> Vec<usize> {
-    let mut order: Vec<usize> = (0..size).collect();
-    for at in (1..size).rev() {
+fn shuffled(mut order: Vec<usize>, random: &mut Random) -> Vec<usize> {
+    for at in (1..order.len()).rev() {
         order.swap(at, random.below_u64(at as u64 + 1) as usize);
     }
     order
 }
 
-fn isolated(node: usize, size: usize) -> Map {
+fn isolated(node: usize, all: &[usize]) -> Map {
     let cut = Impairment { is_cut: true, ..Impairment::default() };
-    both_ways((0..size).filter(|other| *other != node).map(|other| (node, other)), cut)
+    both_ways(all.iter().filter(|other| **other != node).map(|other| (node, *other)), cut)
 }
 
 fn both_ways(pairs: impl Iterator<Item = (usize, usize)>, impairment: Impairment) -> Map {
@@ -247,23 +309,23 @@ fn clients(nodes: impl Iterator<Item = usize>, impairment: Impairment) -> Map {
 
 /// Returns the link impairments of a network fault. `order` is a random order of the nodes.
 fn impairments_of(fault: Fault, leader: usize, order: &[usize]) -> Map {
-    let size = order.len();
+    let nodes = || order.iter().copied();
     let fair = Impairment::default();
     let cut = Impairment { is_cut: true, ..fair };
     let (lossy, slow) = (Impairment { loss: LOSS, ..fair }, Impairment { delay: DELAY, ..fair });
     let reset = Impairment { is_reset: true, ..fair };
-    let pairs = || (0..size).flat_map(|a| (0..a).map(move |b| (a, b)));
-    let others = || (0..size).filter(|at| *at != leader).map(End::Node);
+    let pairs = || nodes().flat_map(|a| nodes().filter(move |b| *b < a).map(move |b| (a, b)));
+    let others = || nodes().filter(|at| *at != leader).map(End::Node);
     match fault {
-        Fault::IsolateNode => isolated(order[0], size),
-        Fault::IsolateLeader => isolated(leader, size),
+        Fault::IsolateNode => isolated(order[0], order),
+        Fault::IsolateLeader => isolated(leader, order),
         Fault::IsolateLeaderFromAll => {
-            let mut all = isolated(leader, size);
+            let mut all = isolated(leader, order);
             all.extend(clients([leader].into_iter(), cut));
             all
         }
         Fault::Split => {
-            let (few, many) = order.split_at(size / 2);
+            let (few, many) = order.split_at(order.len() / 2);
             both_ways(few.iter().flat_map(|a| many.iter().map(move |b| (*a, *b))), cut)
         }
         Fault::DeafLeader => others().map(|other| ((other, End::Node(leader)), cut)).collect(),
@@ -276,14 +338,14 @@ fn impairments_of(fault: Fault, leader: usize, order: &[usize]) -> Map {
         }
         Fault::ClientsCutOff => clients([leader].into_iter(), cut),
         Fault::Loss => both_ways(pairs(), lossy),
-        Fault::ClientLoss => clients(0..size, lossy),
+        Fault::ClientLoss => clients(nodes(), lossy),
         Fault::SlowNetwork => both_ways(pairs(), slow),
         Fault::SlowNode => {
             let from = End::Node(order[0]);
             order[1..].iter().map(|to| ((from, End::Node(*to)), slow)).collect()
         }
         Fault::Reset => both_ways(pairs(), reset),
-        Fault::ClientReset => clients(0..size, reset),
+        Fault::ClientReset => clients(nodes(), reset),
         _ => Map::new(),
     }
 }

@@ -6,13 +6,15 @@ use std::time::{Duration, Instant};
 
 use raftkv_test_support::command_line;
 use raftkv_test_support::process::shim::Shim;
-use raftkv_test_support::process::{Cluster, End, FORWARD, Port};
+use raftkv_test_support::process::{Cluster, FORWARD};
 
 use super::arguments::{self, Arguments};
-use super::clients::{Clients, Places, Round, read_all};
+use super::clients::{Clients, Round, read_all};
 use super::injector::Nemesis;
 use super::links;
-use super::plan::{self, Family, Fault};
+use super::members::{Members, SPARE_SLOTS};
+use super::places::Places;
+use super::plan::{self, Fault};
 use super::record::{Figures, Shared};
 
 /// How long the trouble of one round lasts, about.
@@ -38,7 +40,7 @@ struct Run {
 
 /// Runs what the command line asks for.
 pub(crate) fn main() -> ExitCode {
-    command_line::run(arguments::parse(), |mut arguments| match run(&mut arguments) {
+    command_line::run(arguments::parse(), |arguments| match run(&arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(message) => {
             println!("FAILED seed={}: {message}", arguments.seed);
@@ -48,19 +50,16 @@ pub(crate) fn main() -> ExitCode {
     })
 }
 
-fn run(arguments: &mut Arguments) -> Result<(), String> {
+fn run(arguments: &Arguments) -> Result<(), String> {
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let shim = Shim::new(dir.path(), arguments.nodes)
-        .inspect_err(|reason| println!("clock and disk faults are disabled: {reason}"))
-        .ok();
-    if shim.is_none() {
-        arguments.faults.retain(|fault| fault.family() != Family::Shim);
-    }
-    let none = vec![Vec::new(); arguments.nodes];
-    let variables = shim.as_ref().map_or(none, Shim::variables);
-    let (mut cluster, links) = links::build(arguments.network, variables)?;
+    let slots = arguments.nodes + if arguments.changes_members { SPARE_SLOTS } else { 0 };
+    let shim = Shim::new(dir.path(), slots)?;
+    let (mut cluster, links) = links::build(arguments.network, shim.variables())?;
     let flags: Vec<&str> = FLAGS.into_iter().chain(arguments.forwards.then_some(FORWARD)).collect();
-    cluster.connect(&flags, |from, to, port| links.route(from, to, port));
+    let spares = cluster.nodes.split_off(arguments.nodes);
+    cluster.connect(&flags, |_, to, port| links.route(to, port));
+    cluster.start_all();
+    cluster.nodes.extend(spares);
     println!(
         "nemesis: seed {}, {} nodes, {} s, {}, {} kinds of faults",
         arguments.seed,
@@ -69,14 +68,9 @@ fn run(arguments: &mut Arguments) -> Result<(), String> {
         links.describe(),
         arguments.faults.len()
     );
-    let all = || 0..arguments.nodes;
-    let places = Places {
-        resp: all().map(|to| links.route(End::Clients, to, Port::Resp)).collect(),
-        http: all().map(|to| links.route(End::Clients, to, Port::Http)).collect(),
-    };
-    cluster.nodes.iter_mut().for_each(raftkv_test_support::process::Node::start);
+    let places = Places::new(&*links, slots, arguments.nodes);
     // Dropped before the network is, whatever happens.
-    let mut nemesis = Nemesis::new(cluster, links, shim);
+    let mut nemesis = Nemesis::new(cluster, links, shim, Members::new(places.clone(), flags));
     let start = Instant::now();
     let mut run = Run {
         arguments: arguments.clone(),
@@ -105,6 +99,12 @@ impl Run {
             self.round = self.round.next();
         }
         let figures = self.record.lock().figures();
+        if self.arguments.changes_members {
+            if nemesis.members.counts.is_empty() {
+                return Err("no membership change completed".into());
+            }
+            println!("completed membership actions: {:?}", nemesis.members.counts);
+        }
         self.report(&figures, nemesis.leader().0 - term_before);
         if figures.undecided * 100 > figures.keys {
             return Err("too many linearizability checks were undecided".into());
@@ -142,6 +142,12 @@ impl Run {
             for fault in &step.faults {
                 *self.faults.entry(*fault).or_default() += 1;
             }
+            if self.arguments.changes_members
+                && let Some(change) = nemesis.change_members(step)
+                && self.arguments.is_verbose
+            {
+                println!("[{:>6.1?}] {change}", self.start.elapsed());
+            }
             if self.arguments.is_verbose {
                 let at = self.start.elapsed();
                 println!("[{at:>6.1?}] {:?} for {:?}", step.faults, step.lasts);
@@ -154,7 +160,10 @@ impl Run {
                 break;
             }
         }
-        let works = if wrong.is_none() { self.wait_for_writes(nemesis) } else { Ok(()) };
+        let mut works = if wrong.is_none() { self.wait_for_writes(nemesis) } else { Ok(()) };
+        if self.arguments.changes_members && wrong.is_none() {
+            works = works.and_then(|()| nemesis.settle_members());
+        }
         clients.stop();
         if let Some(wrong) = wrong {
             return Err(wrong);

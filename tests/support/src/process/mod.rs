@@ -366,6 +366,28 @@ impl Node {
         self.child.take().unwrap().wait().unwrap();
     }
 
+    /// Kills the process if it is running, and starts it again.
+    pub fn restart(&mut self) {
+        self.kill_if_running();
+        self.start();
+    }
+
+    /// Kills the process if it is running, and deletes the data directory if it exists.
+    pub fn wipe(&mut self) {
+        self.kill_if_running();
+        if self.data_dir.exists() {
+            std::fs::remove_dir_all(&self.data_dir).unwrap();
+        }
+    }
+
+    /// Kills the process, unless it has exited or was never started.
+    pub fn kill_if_running(&mut self) {
+        if let Some(mut child) = self.child.take() {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+
     /// Asks the process to stop, and waits until it has.
     pub fn stop(&mut self) -> ExitStatus {
         self.signal(Signal::TERM);
@@ -416,10 +438,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.kill_if_running();
         if std::thread::panicking()
             && let Ok(log) = std::fs::read_to_string(&self.log)
         {

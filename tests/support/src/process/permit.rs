@@ -32,7 +32,8 @@ impl Permit {
         Self::acquire(true)
     }
 
-    pub(super) fn shared() -> Self {
+    /// Waits for a free place. A `Cluster` takes this permit by itself.
+    pub fn shared() -> Self {
         Self::acquire(false)
     }
 

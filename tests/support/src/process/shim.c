@@ -1,13 +1,15 @@
-/* LD_PRELOAD library that skews a node's wall clock and slows its syncs.
+/* LD_PRELOAD library that skews a node's wall clock, slows its syncs and sets its source address.
  *
  * The settings come from a memory-mapped file, so reading them needs no system call. The monotonic
  * clock is left alone, because the kernel guarantees that it never jumps. */
 #define _GNU_SOURCE
+#include <arpa/inet.h>
 #include <dlfcn.h>
 #include <fcntl.h>
 #include <stdint.h>
 #include <stdlib.h>
 #include <sys/mman.h>
+#include <sys/socket.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -53,6 +55,18 @@ int msync(void *start, size_t length, int flags) {
   if (!real) real = dlsym(RTLD_NEXT, "msync");
   wait_for_disk();
   return real(start, length, flags);
+}
+
+/* Connects from the address in NEMESIS_SOURCE, by which a proxy on loopback identifies the node. */
+int connect(int file, const struct sockaddr *to, socklen_t length) {
+  static int (*real)(int, const struct sockaddr *, socklen_t);
+  if (!real) real = dlsym(RTLD_NEXT, "connect");
+  const char *source = getenv("NEMESIS_SOURCE");
+  if (source && to->sa_family == AF_INET) {
+    struct sockaddr_in from = {.sin_family = AF_INET, .sin_addr.s_addr = inet_addr(source)};
+    if (bind(file, (struct sockaddr *)&from, sizeof from) < 0) return -1;
+  }
+  return real(file, to, length);
 }
 
 int clock_gettime(clockid_t clock, struct timespec *time) {

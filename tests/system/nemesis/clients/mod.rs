@@ -10,7 +10,6 @@ mod workload;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -20,6 +19,7 @@ use raftkv_test_support::linearizability::{Op, OpId, Reply};
 use raftkv_test_support::process::client::{Http, Resp, Value, encode};
 
 use crate::nemesis::arguments::Arguments;
+use crate::nemesis::places::Places;
 use crate::nemesis::record::{Protocol, Shared};
 use workload::Workload;
 
@@ -59,13 +59,6 @@ enum Outcome {
     Unknown,
 }
 
-/// Where clients reach each node, in the order of the nodes.
-#[derive(Clone, Debug)]
-pub(crate) struct Places {
-    pub(crate) resp: Vec<SocketAddr>,
-    pub(crate) http: Vec<SocketAddr>,
-}
-
 /// All clients of a round.
 pub(crate) struct Clients {
     stop: Arc<AtomicBool>,
@@ -81,12 +74,13 @@ impl Clients {
         record: &Shared,
     ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
+        let members = places.members();
         let threads = (0..RESP + HTTP).map(|number| {
             let workload = Workload::new(arguments.seed, round, number);
             let client = Client {
                 number,
                 places: places.clone(),
-                target: number as usize % places.resp.len(),
+                target: members[number as usize % members.len()],
                 wanders: number % WANDERS_ONE_IN == 0,
                 uses_scripts: arguments.uses_scripts,
                 workload,
@@ -137,12 +131,15 @@ impl Client {
 
     /// Chooses whom to ask next; `told` is where the last answer pointed.
     fn choose(&mut self, told: Option<usize>, is_well: bool) {
-        let nodes = self.places.resp.len();
+        let members = self.places.members();
         self.target = match told {
-            _ if self.wanders => self.workload.random.below_u64(nodes as u64) as usize,
+            _ if self.wanders => self.workload.random.pick(&members),
             Some(leader) => leader,
             None if is_well => self.target,
-            None => (self.target + 1) % nodes,
+            None => {
+                let current = members.iter().position(|slot| *slot == self.target);
+                members[current.map_or(0, |at| (at + 1) % members.len())]
+            }
         };
     }
 
@@ -281,7 +278,7 @@ fn lost() -> io::Error {
     io::ErrorKind::NotConnected.into()
 }
 
-/// Returns the place of a node by its name.
+/// Returns the slot of a node, which is the first letter of its id.
 fn position(id: &str) -> Option<usize> {
     let letter = id.bytes().next()?;
     letter.checked_sub(b'A').map(usize::from)

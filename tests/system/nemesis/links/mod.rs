@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use raftkv_test_support::process::{Cluster, End, Host, Port};
+use raftkv_test_support::process::{Cluster, End, Port};
 
 /// What is wrong with one direction of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,8 +45,8 @@ pub(crate) trait Links {
     /// Says which it is, for people.
     fn describe(&self) -> &'static str;
 
-    /// Returns where a node is reached, from whom and for what.
-    fn route(&self, from: End, to: usize, port: Port) -> SocketAddr;
+    /// Returns the address that peers and clients use for a port of a node.
+    fn route(&self, to: usize, port: Port) -> SocketAddr;
 
     /// Makes the weather, and ends whatever was before.
     fn set(&mut self, impairment: &Map);
@@ -82,7 +82,7 @@ pub(crate) fn build(
     };
     let host = |(at, variables)| match &namespaces {
         Some(namespaces) => namespaces.host(at, variables),
-        None => Host { variables, ..Host::default() },
+        None => proxy::host(at, variables),
     };
     let hosts = variables.into_iter().enumerate().map(host).collect();
     let cluster = Cluster::on(hosts, tempfile::tempdir().map_err(|error| error.to_string())?);

@@ -176,7 +176,7 @@ impl Links for Netns {
         "network namespaces and a packet filter"
     }
 
-    fn route(&self, _from: End, to: usize, port: Port) -> SocketAddr {
+    fn route(&self, to: usize, port: Port) -> SocketAddr {
         self.addresses[to][port as usize]
     }
 

@@ -1,14 +1,15 @@
-//! In-process TCP proxy for each link, which can hold back data, delay it or close the connection.
+//! In-process TCP proxy for each port, which can hold back data, delay it or close the connection.
+//!
+//! A node advertises one address to all peers, so the proxy tells links apart by source address.
 //!
 //! A cut direction holds its data until it is healed, as TCP retransmission would. Packet loss
 //! appears as the delay of one retransmission.
 
-use std::collections::BTreeMap;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use raftkv_test_support::process::{End, Port};
+use raftkv_test_support::process::{End, Host, Port};
 use raftkv_test_support::random::Random;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -21,11 +22,27 @@ use super::{Links, Map};
 const RETRANSMISSION: Duration = Duration::from_millis(200);
 /// What is carried at once.
 const CHUNK_BYTES: usize = 64 << 10;
+/// Each proxy listens on this address, at the port of its target.
+const PROXY_HOST: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
+
+/// Returns the host of a node. The `LD_PRELOAD` shim applies its source address.
+pub(super) fn host(at: usize, mut variables: Vec<(String, String)>) -> Host {
+    variables.push(("NEMESIS_SOURCE".to_owned(), format!("127.0.1.{}", at + 1)));
+    Host { variables, ..Host::default() }
+}
+
+/// Returns the end that connects from an address.
+fn source(address: IpAddr) -> End {
+    match address {
+        IpAddr::V4(ip) if ip.octets()[2] == 1 => End::Node(usize::from(ip.octets()[3]) - 1),
+        _ => End::Clients,
+    }
+}
 
 /// All proxies, which run on a thread of their own until this is dropped.
 pub(crate) struct Proxies {
     impairment: watch::Sender<Map>,
-    routes: BTreeMap<(End, usize, Port), SocketAddr>,
+    targets: Vec<[SocketAddr; 3]>,
     /// Dropped, it ends the thread.
     _running: oneshot::Sender<()>,
 }
@@ -40,50 +57,39 @@ struct Link {
 }
 
 impl Proxies {
-    /// Starts a proxy between every two nodes, and two between the clients and each node.
+    /// Starts a proxy for each port of each node.
     pub(crate) fn new(addresses: &[[SocketAddr; 3]]) -> Self {
         let (impairment, seen) = watch::channel(Map::new());
-        let mut routes = BTreeMap::new();
         let mut listeners = Vec::new();
         for (to, targets) in addresses.iter().enumerate() {
-            let nodes = (0..addresses.len()).map(|from| (End::Node(from), Port::Grpc));
-            let clients = [Port::Http, Port::Resp].map(|port| (End::Clients, port));
-            for (from, port) in nodes.chain(clients) {
-                if from == End::Node(to) {
-                    // Where a node believes to be is where it listens.
-                    routes.insert((from, to, port), targets[port as usize]);
-                    continue;
-                }
-                let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+            for target in targets {
+                let listener = std::net::TcpListener::bind((PROXY_HOST, target.port())).unwrap();
                 listener.set_nonblocking(true).unwrap();
-                routes.insert((from, to, port), listener.local_addr().unwrap());
-                let target = targets[port as usize];
-                let link = Link { from, to: End::Node(to), target, impairment: seen.clone() };
-                listeners.push((listener, link));
+                listeners.push((listener, End::Node(to), *target));
             }
         }
         let (running, end) = oneshot::channel();
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             runtime.unwrap().block_on(async {
-                for (listener, link) in listeners {
+                for (listener, to, target) in listeners {
                     let listener = TcpListener::from_std(listener).unwrap();
-                    tokio::spawn(serve(listener, link));
+                    tokio::spawn(serve(listener, to, target, seen.clone()));
                 }
                 let _: Result<(), _> = end.await;
             });
         });
-        Self { impairment, routes, _running: running }
+        Self { impairment, targets: addresses.to_vec(), _running: running }
     }
 }
 
 impl Links for Proxies {
     fn describe(&self) -> &'static str {
-        "a proxy for each link"
+        "a proxy for each port"
     }
 
-    fn route(&self, from: End, to: usize, port: Port) -> SocketAddr {
-        self.routes[&(from, to, port)]
+    fn route(&self, to: usize, port: Port) -> SocketAddr {
+        (PROXY_HOST, self.targets[to][port as usize].port()).into()
     }
 
     fn set(&mut self, impairment: &Map) {
@@ -91,11 +97,12 @@ impl Links for Proxies {
     }
 }
 
-async fn serve(listener: TcpListener, link: Link) {
+async fn serve(listener: TcpListener, to: End, target: SocketAddr, map: watch::Receiver<Map>) {
     loop {
         // Out of file descriptors, mostly: whoever connects tries again.
-        let Ok((stream, _)) = listener.accept().await else { continue };
-        tokio::spawn(carry(stream, link.clone()));
+        let Ok((stream, peer)) = listener.accept().await else { continue };
+        let link = Link { from: source(peer.ip()), to, target, impairment: map.clone() };
+        tokio::spawn(carry(stream, link));
     }
 }
 

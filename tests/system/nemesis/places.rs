@@ -1,0 +1,38 @@
+//! Service discovery for the nemesis clients: the address of each slot, and which hold members.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+
+use raftkv_test_support::process::Port;
+
+use super::links::Links;
+
+/// Addresses by slot. Clones share the list of members.
+#[derive(Clone, Debug)]
+pub(crate) struct Places {
+    pub(crate) grpc: Vec<SocketAddr>,
+    pub(crate) http: Vec<SocketAddr>,
+    pub(crate) resp: Vec<SocketAddr>,
+    members: Arc<Mutex<Vec<usize>>>,
+}
+
+impl Places {
+    pub(crate) fn new(links: &dyn Links, slots: usize, founders: usize) -> Self {
+        let [grpc, http, resp] = [Port::Grpc, Port::Http, Port::Resp]
+            .map(|port| (0..slots).map(|to| links.route(to, port)).collect());
+        Self { grpc, http, resp, members: Arc::new(Mutex::new((0..founders).collect())) }
+    }
+
+    /// Returns the slots of the members, oldest first.
+    pub(crate) fn members(&self) -> Vec<usize> {
+        self.members.lock().unwrap().clone()
+    }
+
+    pub(crate) fn add_member(&self, slot: usize) {
+        self.members.lock().unwrap().push(slot);
+    }
+
+    pub(crate) fn remove_member(&self, slot: usize) {
+        self.members.lock().unwrap().retain(|member| *member != slot);
+    }
+}
