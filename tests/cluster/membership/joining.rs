@@ -1,0 +1,156 @@
+//! Joining as a voter or a read replica, and joins that are refused.
+
+use raftkv_test_support::process::client::{Value, http, http_get};
+use raftkv_test_support::process::{Cluster, FORWARD, Node, program, wait_for};
+
+use super::{
+    admin, assert_members, assert_refused, call, get, join_all, remove, set, start, start_and_exit,
+    status,
+};
+
+fn has_led(node: &Node) -> bool {
+    node.log().contains(r#"role="leader""#)
+}
+
+#[test]
+fn read_replica_stays_a_learner_until_it_is_promoted() {
+    let mut cluster = start(1, &[]);
+    let [b, c] = join_all(&mut cluster, 0, [&["--learner"], &["--learner"]]);
+    assert_refused(&cluster.nodes[b], "transfer-leader", "B", "learner");
+    assert_refused(&cluster.nodes[b], "remove", "A", "last voter");
+
+    // Learners are not needed for a quorum.
+    cluster.nodes[b].kill();
+    cluster.nodes[c].wipe();
+    cluster.nodes[0].restart();
+    set(&cluster, "key", "value");
+    assert_refused(&cluster.nodes[0], "promote", "B", "unreachable");
+    cluster.start_all();
+    for node in &cluster.nodes[1..] {
+        assert_eq!(get(node, "key"), "value");
+        assert_eq!(call(&mut node.resp(), "SET key x").moved_to(), Some(cluster.nodes[0].resp));
+    }
+    // D starts later than B and C, so they would have been promoted before it.
+    cluster.join(b, &[]);
+    assert_members(&cluster, "AD", "BC");
+
+    // B keeps its vote although it still has `--learner`.
+    admin(&cluster.nodes[c], "promote", "B");
+    cluster.nodes.iter_mut().for_each(Node::restart);
+    cluster.nodes[b].wait_until_joined();
+    assert_members(&cluster, "ABD", "C");
+    cluster.nodes[0].kill();
+    set(&cluster, "key", "written by B and D");
+    assert_eq!(get(&cluster.nodes[c], "key"), "written by B and D");
+}
+
+#[test]
+fn every_operation_works_through_a_leader_a_follower_and_a_learner() {
+    let mut cluster = start(2, &[]);
+    join_all(&mut cluster, 0, [&["--learner"], &["--learner", FORWARD]]);
+    let joiners = [0, 1, 2, 3].map(|via| cluster.add_joiner(via, &["--learner"]));
+    cluster.start_all();
+    assert_members(&cluster, "AB", "CDEFGH");
+    for (via, at) in joiners.into_iter().enumerate() {
+        let (node, joiner) = (&cluster.nodes[via], &cluster.nodes[at]);
+        joiner.wait_until_joined();
+        admin(node, "transfer-leader", "A");
+        let table = node.cli(&["cluster", "status"]).unwrap();
+        assert!(table.contains(&joiner.endpoint()), "{table}");
+        admin(node, "promote", &joiner.id);
+        assert!(joiner.wait_until_joined().voter);
+        admin(node, "transfer-leader", &joiner.id);
+        wait_for("the new leader", || has_led(joiner).then_some(()));
+        remove(&mut cluster, via, at);
+    }
+    assert_members(&cluster, "AB", "CD");
+    cluster.assert_converged();
+}
+
+/// Checks that a node without a leader acknowledges neither writes nor membership requests.
+fn assert_unavailable(node: &Node) {
+    let reply = call(&mut node.resp(), "SET key value");
+    assert!(matches!(reply, Value::Error(_)), "{reply:?}");
+    std::thread::scope(|scope| {
+        for path in ["/cluster/remove", "/cluster/promote", "/cluster/transfer-leader"] {
+            scope.spawn(move || {
+                let (status, body) = http(node.http, "POST", path, br#"{"id":"A"}"#).unwrap();
+                assert_eq!(status, 503, "{path}: {}", String::from_utf8_lossy(&body));
+            });
+        }
+    });
+    assert_eq!(node.cluster_status().and_then(|status| status.leader), None);
+    assert_eq!(http_get(node.http, "/readyz").unwrap().0, 503);
+}
+
+#[test]
+fn joiners_wait_for_a_cluster_and_never_found_one() {
+    let mut cluster = Cluster::stopped(2, &[]);
+    // C joins through a node that is down, D through one that has no leader, and E through C.
+    for via in [0, 1, 2] {
+        cluster.add_joiner(via, &[]);
+    }
+    cluster.nodes[1..].iter_mut().for_each(Node::start);
+    std::thread::scope(|scope| {
+        for node in &cluster.nodes[1..] {
+            scope.spawn(|| assert_unavailable(node));
+        }
+    });
+    assert!(cluster.nodes[2].stop().success());
+    assert!(!cluster.nodes[1..].iter().any(has_led));
+    cluster.start_all();
+    assert_members(&cluster, "ABCDE", "");
+    cluster.assert_converged();
+}
+
+#[test]
+fn ids_of_members_and_of_removed_nodes_are_refused() {
+    let mut cluster = start(1, &[]);
+    let [b, _] = join_all(&mut cluster, 0, [&[], &["--learner"]]);
+    remove(&mut cluster, b, b);
+    let (endpoint, at) = (cluster.nodes[0].endpoint(), cluster.add_joiner(0, &[]));
+    let node = &mut cluster.nodes[at];
+    for (id, reason) in [("A", "already a member"), ("C", "already a member"), ("B", "removed")] {
+        node.id = id.to_owned();
+        node.set_flags(&["--join", &endpoint]);
+        assert_eq!(start_and_exit(node, reason), Some(1));
+        node.wipe();
+    }
+    node.id = "D".to_owned();
+    node.set_flags(&["--join", &endpoint]);
+    node.start();
+    assert_members(&cluster, "AD", "C");
+    for action in ["remove", "promote", "transfer-leader"] {
+        assert_refused(&cluster.nodes[at], action, "Z", "not a member");
+    }
+}
+
+#[test]
+#[ignore = "needs RAFTKV_RELEASED"]
+fn join_is_refused_until_the_cluster_is_upgraded() {
+    let released = std::env::var("RAFTKV_RELEASED").expect("RAFTKV_RELEASED is not set");
+    let mut cluster = Cluster::stopped(3, &[]);
+    cluster.nodes.iter_mut().for_each(|node| node.program.clone_from(&released));
+    cluster.start_all();
+    set(&cluster, "key", "value");
+    cluster.assert_converged();
+    let joiner = cluster.add_joiner(0, &[]);
+    for at in 0..3 {
+        assert_eq!(start_and_exit(&mut cluster.nodes[joiner], "upgrade"), Some(1));
+        cluster.nodes[at].program = program();
+        cluster.nodes[at].restart();
+        assert_eq!(get(&cluster.nodes[at], "key"), "value");
+    }
+    assert_eq!(start_and_exit(&mut cluster.nodes[joiner], "raftkv cluster upgrade"), Some(1));
+    assert_refused(&cluster.nodes[0], "remove", "C", "raftkv cluster upgrade");
+    assert_eq!(status(&cluster.nodes[0], "feature_level"), 1);
+
+    wait_for("the upgrade", || cluster.nodes[0].cli(&["cluster", "upgrade"]).ok());
+    cluster.nodes[joiner].start();
+    assert_members(&cluster, "ABCD", "");
+    remove(&mut cluster, joiner, 0);
+    cluster.nodes[1..].iter_mut().for_each(Node::restart);
+    assert_eq!(get(&cluster.nodes[joiner], "key"), "value");
+    assert_members(&cluster, "BCD", "");
+    cluster.assert_converged();
+}
