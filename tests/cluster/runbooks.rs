@@ -1,1 +1,171 @@
-//! Tests.
+//! Runs the shell blocks of `docs/operations.md` in order, and checks the outcome of each section.
+//!
+//! The commands run as written, except that free ports replace the default ones.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io::Write as _;
+use std::net::SocketAddr;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use raftkv_storage::members::{ClusterStatus, MemberStatus};
+use raftkv_test_support::process::client::{http, http_get};
+use raftkv_test_support::process::{Permit, free_port, program, wait_for};
+use rustix::process::{Pid, Signal, kill_process_group};
+use serde_json::{Value as Json, json};
+
+const PAGE: &str = include_str!("../../docs/operations.md");
+
+/// Returns the title and the commands of each section that has shell blocks.
+fn runbooks(page: &str) -> VecDeque<(String, String)> {
+    let parse = |section: &str| {
+        let blocks = section.split("```sh\n").skip(1);
+        let commands: String = blocks.map(|block| block.split_once("```").unwrap().0).collect();
+        (!commands.is_empty()).then(|| (section.lines().next().unwrap().to_owned(), commands))
+    };
+    page.split("\n## ").filter_map(parse).collect()
+}
+
+/// A shell in a temporary directory. It leads a process group, which includes its nodes.
+struct Shell {
+    bash: Child,
+    remaining: VecDeque<(String, String)>,
+    http_port: u16,
+    dir: tempfile::TempDir,
+    _permit: Permit,
+}
+
+impl Shell {
+    fn start() -> Self {
+        let (permit, dir) = (Permit::shared(), tempfile::tempdir().unwrap());
+        let [grpc_port, http_port, resp_port] = [free_port(), free_port(), free_port()];
+        let page = PAGE.replace(":9001", &format!(":{grpc_port}"));
+        let page = page.replace(":8001", &format!(":{http_port}"));
+        let program = Path::new(&program()).canonicalize().unwrap();
+        std::os::unix::fs::symlink(program, dir.path().join("raftkv")).unwrap();
+        let output = File::create(dir.path().join("output")).unwrap();
+        let mut bash = Command::new("bash")
+            .arg("-eux")
+            .current_dir(&dir)
+            .env_clear()
+            .env("PATH", format!("{}:{}", dir.path().display(), std::env::var("PATH").unwrap()))
+            .env("RAFTKV_GRPC_PORT", grpc_port.to_string())
+            .env("RAFTKV_HTTP_PORT", http_port.to_string())
+            .env("RAFTKV_RESP_PORT", resp_port.to_string())
+            .stdin(Stdio::piped())
+            .stdout(output.try_clone().unwrap())
+            .stderr(output)
+            .process_group(0)
+            .spawn()
+            .unwrap();
+        // Stops the nodes even if the test process is killed, which ends the shell's input.
+        writeln!(bash.stdin.as_mut().unwrap(), "trap 'kill -9 -$$' EXIT").unwrap();
+        Self { bash, remaining: runbooks(&page), http_port, dir, _permit: permit }
+    }
+
+    /// Runs the next section, which must have this title. Every command must succeed.
+    fn run(&mut self, title: &str) -> &Self {
+        let (next, commands) = self.remaining.pop_front().unwrap();
+        assert_eq!(next, title);
+        writeln!(self.bash.stdin.as_mut().unwrap(), "{commands}touch finished").unwrap();
+        wait_for(title, || {
+            assert!(self.bash.try_wait().unwrap().is_none(), "a command of {title:?} failed");
+            std::fs::remove_file(self.dir.path().join("finished")).ok()
+        });
+        self
+    }
+
+    /// Returns the HTTP addresses of the hosts that the page uses.
+    fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        (1..=8).map(|host| ([127, 0, 0, host], self.http_port).into())
+    }
+
+    /// Waits until exactly these members run and are healthy, and returns the cluster id. Each is
+    /// given as its id, the last digit of its host, and `*` for a learner.
+    fn assert_members(&self, expected: &str) -> String {
+        let describe = |member: &MemberStatus| {
+            let host = member.addresses.grpc.strip_prefix("127.0.0.")?.split(':').next()?;
+            let role = if member.voter { "" } else { "*" };
+            let is_settled = member.health == "healthy" && !member.awaits_promotion;
+            is_settled.then(|| format!("{}{host}{role}", member.id))
+        };
+        wait_for(&format!("the members {expected}"), || {
+            let running: Vec<_> =
+                self.addresses().filter_map(|at| http_get(at, "/cluster/status").ok()).collect();
+            let status: ClusterStatus = serde_json::from_slice(&running.first()?.1).ok()?;
+            let members: Vec<_> = status.members.iter().map(describe).collect::<Option<_>>()?;
+            let is_replicated = status.members.iter().all(|member| member.lag == Some(0));
+            let matches = members.join(" ") == expected && running.len() == members.len();
+            status.cluster.filter(|_| matches && is_replicated && !status.change_in_progress)
+        })
+    }
+
+    /// Sends a request for the test key to each host until one serves it.
+    fn request(&self, method: &str, body: &str) -> Json {
+        let send = |at| http(at, method, "/kv/key", body.as_bytes()).ok();
+        let served = || self.addresses().filter_map(send).find(|(status, _)| *status == 200);
+        serde_json::from_slice(&wait_for("the test key", served).1).unwrap()
+    }
+
+    /// Writes the test key, and returns its version.
+    fn put(&self, value: &str) -> u64 {
+        self.request("PUT", &json!({"value": value}).to_string())["version"].as_u64().unwrap()
+    }
+}
+
+impl Drop for Shell {
+    fn drop(&mut self) {
+        if matches!(self.bash.try_wait(), Ok(None)) {
+            let _ = kill_process_group(Pid::from_child(&self.bash), Signal::KILL);
+            let _ = self.bash.wait();
+        }
+        if std::thread::panicking() {
+            eprintln!(
+                "{}",
+                std::fs::read_to_string(self.dir.path().join("output")).unwrap_or_default()
+            );
+        }
+    }
+}
+
+#[test]
+fn runbooks_work_as_written() {
+    if Command::new("curl").arg("--version").output().is_err() {
+        return println!("SKIPPED: the runbooks need curl on the PATH");
+    }
+    let mut shell = Shell::start();
+    let original = shell.run("Start a cluster").assert_members("A1 B2 C3");
+    shell.put("before the backup");
+    for (title, members) in [
+        ("Add a node", "A1 B2 C3 D4"),
+        ("Add a read replica", "A1 B2 C3 D4 E5*"),
+        ("Remove a node", "A1 B2 C3"),
+        ("Replace a live node", "A1 B2 F6"),
+        ("Replace a dead node", "A1 F6 G7"),
+        ("Move a node", "A1 F6 G8"),
+        ("Upgrade", "A1 F6 G8"),
+        ("Back up", "A1 F6 G8"),
+    ] {
+        assert_eq!(shell.run(title).assert_members(members), original);
+        assert_eq!(shell.request("GET", "")["value"], "before the backup");
+    }
+    assert!(shell.dir.path().join("backups").is_dir());
+    let lost_version = shell.put("after the backup");
+
+    shell.run("Restore");
+    assert_eq!(shell.request("GET", "")["value"], "before the backup");
+    let restored_version = shell.put("after the restore");
+    assert!(restored_version > lost_version);
+    let restored = shell.assert_members("A1 B2 C3");
+    assert_ne!(restored, original);
+
+    assert_ne!(shell.run("Quorum lost").assert_members("C3 D4 E5"), restored);
+    assert_eq!(shell.request("GET", "")["value"], "after the restore");
+    assert!(shell.put("after the recovery") > restored_version);
+
+    shell.run("Stop and restart");
+    assert!(shell.addresses().all(|at| http_get(at, "/livez").is_err()));
+    assert!(shell.remaining.is_empty(), "untested sections: {:?}", shell.remaining);
+}
