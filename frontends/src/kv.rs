@@ -108,8 +108,8 @@ pub trait Kv: Send + Sync + 'static {
         false
     }
 
-    /// Returns the feature level that this node has applied, without waiting. After a linearizable
-    /// read it is at least the level that the read saw.
+    /// Returns the feature level that this node has applied, without waiting. It is current after
+    /// an empty batch, which is a local read barrier.
     fn feature_level(&self) -> FeatureLevel {
         FeatureLevel::V1
     }

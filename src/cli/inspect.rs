@@ -1,9 +1,13 @@
-//! `raftkv inspect`: prints and verifies a write-ahead log or a snapshot without modifying it.
+//! `raftkv inspect`: prints and verifies a write-ahead log, a snapshot or a backup (read-only).
 
 use std::io::{BufWriter, ErrorKind, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use raftkv_storage::{Error, snapshot, wal};
+
+use super::backup::{summary, transfer};
+use super::output::{self, Report};
+use crate::persist::backup::Backup;
 
 /// The arguments of `raftkv inspect`.
 #[derive(Debug, clap::Args)]
@@ -25,6 +29,14 @@ enum Target {
         /// Snapshot file
         path: PathBuf,
     },
+    /// Verify a backup and print its metadata, key count and keyspace digest
+    Backup {
+        /// Backup file, or - for standard input
+        file: PathBuf,
+        /// Print the result, or the error, as JSON
+        #[arg(long)]
+        json: bool,
+    },
 }
 
 /// Prints the contents of the file. If it is corrupt, fails with the offset of the first bad byte.
@@ -33,6 +45,9 @@ pub fn run(args: &InspectArgs) -> anyhow::Result<()> {
     let result = match &args.target {
         Target::Wal { path } => wal::inspect(path, &mut out),
         Target::Snapshot { path } => inspect_snapshot(path, &mut out),
+        Target::Backup { file, json } => {
+            return output::finish(*json, transfer::block_on(inspect_backup(file)));
+        }
     };
     // Keep the output that precedes an error.
     let flushed = out.flush();
@@ -44,7 +59,22 @@ pub fn run(args: &InspectArgs) -> anyhow::Result<()> {
     }
 }
 
-fn inspect_snapshot(path: &std::path::Path, out: &mut impl Write) -> Result<(), Error> {
+async fn inspect_backup(file: &Path) -> anyhow::Result<Report> {
+    let verify = |name: &Path, input| {
+        let backup = Backup::open(name, input).map_err(summary::advise)?;
+        Ok((backup.summary().clone(), backup.verify().map_err(summary::advise)?))
+    };
+    let ((found, digest), bytes) = transfer::from_file("verified", file, verify).await?;
+    summary::warn_if_stale(&found);
+    let mut json = summary::json(file, &found, bytes);
+    json["digest"] = format!("{digest:032x}").into();
+    let fields = "format created cluster members index term log_time feature_level stale keys \
+                  bytes digest";
+    let text = format!("{}\nOK: the backup is complete and valid", summary::table(&json, fields));
+    Ok(Report { text, json })
+}
+
+fn inspect_snapshot(path: &Path, out: &mut impl Write) -> Result<(), Error> {
     snapshot::inspect(path, out)?;
     let keyspace = crate::persist::restore(&mut snapshot::SnapshotReader::open(path)?)
         .map_err(Error::reading(path))?;

@@ -1,12 +1,15 @@
 //! The command-line interface, with one module per subcommand.
 
+pub mod backup;
 pub mod cluster;
 pub mod dev;
 pub mod inspect;
 mod invocation;
 mod log;
 mod output;
+pub mod recover;
 mod remote;
+pub mod restore;
 mod runtime;
 pub mod serve;
 
@@ -28,10 +31,16 @@ pub enum Command {
     Serve(Box<crate::config::ServeArgs>),
     /// Run a local cluster for development, one process per node
     Dev(dev::DevArgs),
-    /// Print and verify a write-ahead log or a snapshot (read-only)
+    /// Print and verify a write-ahead log, a snapshot or a backup (read-only)
     Inspect(inspect::InspectArgs),
     /// Administer a running cluster
     Cluster(cluster::ClusterArgs),
+    /// Copy all data of a running cluster to a file
+    Backup(backup::BackupArgs),
+    /// Create the data directory of a new one-node cluster from a backup
+    Restore(restore::RestoreArgs),
+    /// After quorum loss, turn a stopped node into a new one-node cluster
+    Recover(recover::RecoverArgs),
 }
 
 /// Runs the program with the process' arguments, environment and configuration file.
@@ -48,6 +57,9 @@ impl Cli {
             Command::Dev(args) => dev::run(args),
             Command::Inspect(args) => inspect::run(&args),
             Command::Cluster(args) => cluster::run(&args),
+            Command::Backup(args) => backup::run(&args),
+            Command::Restore(args) => restore::run(&args),
+            Command::Recover(args) => recover::run(&args),
         }
     }
 }

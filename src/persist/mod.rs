@@ -5,7 +5,12 @@
 //! [`Queue`] decides which of them must wait, [`Writer`] makes their state durable, and [`recover`]
 //! restores it after a restart. [`crate::node`] runs the writer on its own thread; the simulator
 //! calls it directly.
+//!
+//! [`backup`] and [`forced_recovery`] turn saved state into a [`new_cluster`].
 
+pub mod backup;
+pub mod forced_recovery;
+pub mod new_cluster;
 mod received;
 mod recovery;
 mod writer;

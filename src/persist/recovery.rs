@@ -88,48 +88,64 @@ fn read(data_dir: &DataDir, options: WalOptions) -> Result<Found, Error> {
             let thread = std::thread::Builder::new().name("wal-open".into());
             let log = thread.spawn_scoped(scope, open_log);
             let log = log.map_err(Error::io("start a thread for", &wal_dir))?;
-            let snapshot = read_snapshot(data_dir);
+            let snapshot = read_snapshot(&data_dir.snapshot_dir());
             let log = log.join().unwrap_or_else(|panic| resume_unwind(panic));
             Ok((snapshot?, log?))
         })?
     } else {
-        (read_snapshot(data_dir)?, open_log()?)
+        (read_snapshot(&data_dir.snapshot_dir())?, open_log()?)
     };
     let is_known = data_dir.cluster().is_some() && !data_dir.is_recovering();
     if is_known && log == wal::Recovered::default() {
         let reason = "the log is gone, although IDENTITY shows that this node had joined a cluster";
         return Err(Error::missing(&wal_dir, reason));
     }
-    let (ends, ended) = (wal.segment(), data_dir.segment());
+    check_segments(&wal_dir, wal.segment(), data_dir.segment())?;
+    check_no_gap(&data_dir.snapshot_dir(), newest.as_ref(), &wal_dir, &log)?;
+    Ok(Found { newest, keyspace, wal, log })
+}
+
+/// Fails if the log ends before the segment that VOTE names.
+pub(super) fn check_segments(wal_dir: &Place, ends: u64, ended: u64) -> Result<(), Error> {
     if ends < ended {
         let reason = format!("log files are missing: it ends with segment {ends:x}, not {ended:x}");
-        return Err(Error::missing(&wal_dir, reason));
+        return Err(Error::missing(wal_dir, reason));
     }
-    let last = newest.as_ref().map_or(EntryId::default(), |newest| newest.meta.last);
-    if let Some(Latest { newest, .. }) = &newest
+    Ok(())
+}
+
+/// Fails if entries are in neither the newest valid snapshot nor the log.
+pub(super) fn check_no_gap(
+    snapshot_dir: &Place,
+    newest: Option<&Latest>,
+    wal_dir: &Place,
+    log: &wal::Recovered,
+) -> Result<(), Error> {
+    let last = newest.map_or(EntryId::default(), |newest| newest.meta.last);
+    if let Some(Latest { newest, .. }) = newest
         && *newest != last
         && !holds(log.base, &log.entries, *newest)
     {
-        snapshot::verify_newest(data_dir.snapshot_dir())?;
+        snapshot::verify_newest(snapshot_dir)?;
     }
     if log.base.index > last.index {
-        // It may be there and be bad; then that is what is wrong.
-        if data_dir.snapshot_dir().is_there()? {
-            snapshot::verify_newest(data_dir.snapshot_dir())?;
+        // A corrupt snapshot is the more exact error.
+        if snapshot_dir.is_there()? {
+            snapshot::verify_newest(snapshot_dir)?;
         }
         let reason = format!(
             "the log begins after entry {}, but the newest valid snapshot ends at {last}: a \
              snapshot is missing",
             log.base,
         );
-        return Err(Error::missing(&wal_dir, reason));
+        return Err(Error::missing(wal_dir, reason));
     }
-    Ok(Found { newest, keyspace, wal, log })
+    Ok(())
 }
 
 /// Reads the newest snapshot, if there is one.
-fn read_snapshot(data_dir: &DataDir) -> Result<(Option<Latest>, Keyspace), Error> {
-    let newest = snapshot::latest(data_dir.snapshot_dir())?;
+pub(super) fn read_snapshot(dir: &Place) -> Result<(Option<Latest>, Keyspace), Error> {
+    let newest = snapshot::latest(dir)?;
     let keyspace = match &newest {
         None => Keyspace::default(),
         Some(Latest { place, .. }) => {
@@ -221,7 +237,7 @@ pub fn restore(snapshot: &mut SnapshotReader) -> io::Result<Keyspace> {
 }
 
 /// Returns whether the log that follows `base` contains the entry.
-fn holds(base: EntryId, entries: &[Entry], id: EntryId) -> bool {
+pub(super) fn holds(base: EntryId, entries: &[Entry], id: EntryId) -> bool {
     let offset = usize::try_from(id.index.saturating_sub(base.index)).unwrap_or(usize::MAX);
     match offset.checked_sub(1) {
         None => base == id,

@@ -21,7 +21,7 @@ use tower::ServiceExt;
 
 use super::app::App;
 use super::error::Failure;
-use super::handlers::{admin, kv, members, status};
+use super::handlers::{admin, backup, kv, members, status};
 use super::options::Options;
 use super::response;
 use crate::client_id::ClientId;
@@ -48,6 +48,7 @@ impl Service {
             .route("/status", get(status::status))
             .route("/livez", get(status::livez))
             .route("/readyz", get(status::readyz))
+            .route("/backup", get(backup::backup))
             .route("/cluster/upgrade", post(admin::upgrade))
             .route("/cluster/reset-clock", post(admin::reset_clock))
             .route("/cluster/status", get(members::status))

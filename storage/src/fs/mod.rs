@@ -28,8 +28,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub use self::os::Os;
 pub use self::sigbus::explain_sigbus;
 use self::stream::CHUNK;
-pub(crate) use self::stream::FileWriter;
-pub use self::stream::{DirectReader, FileReader};
+pub use self::stream::{BulkWriter, DirectReader, FileReader, FileWriter};
 pub use self::watch::Check;
 use crate::background::Pace;
 use crate::error::Error;
@@ -70,6 +69,11 @@ pub trait FileSystem: fmt::Debug + Send + Sync {
 
     /// Removes the name of a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
+
+    /// Removes a file or an empty directory, and frees its space at once.
+    fn purge(&self, path: &Path) -> io::Result<()> {
+        self.remove(path)
+    }
 
     /// Returns the names in a directory that are text, in no order.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
@@ -130,6 +134,9 @@ pub trait File: fmt::Debug + Send + Sync {
 
     /// Asks the system to forget what it holds in memory of the first so many bytes. Advice.
     fn drop_cache(&self, bytes: u64);
+
+    /// Starts writing a range to the disk without waiting, so that a later sync is short. Advice.
+    fn start_write_back(&self, _offset: u64, _bytes: u64) {}
 
     /// Has bytes go past the cache from here on, or through it again. Returns whether they go past
     /// it: then offsets, lengths and the memory have to be multiples of [`PAGE`]. In any case the
@@ -295,6 +302,25 @@ impl Place {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             other => other.map_err(Error::io("remove", self)),
         }
+    }
+
+    /// Removes a file or an empty directory, if it exists, without rate limit. The caller syncs.
+    pub(crate) fn purge(&self) -> Result<(), Error> {
+        match self.system.purge(self) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            other => other.map_err(Error::io("remove", self)),
+        }
+    }
+
+    /// Durably removes the selected files of this directory, if it exists.
+    pub(crate) fn purge_files(&self, is_selected: impl Fn(&str) -> bool) -> Result<(), Error> {
+        if !self.is_there()? {
+            return Ok(());
+        }
+        for (_, file) in self.list()?.iter().filter(|(name, _)| is_selected(name)) {
+            file.purge()?;
+        }
+        self.sync_dir()
     }
 
     /// Removes a file that means nothing; one that cannot be removed is met again by

@@ -99,6 +99,15 @@ impl FileSystem for Os {
         self.removed.remove(path)
     }
 
+    fn purge(&self, path: &Path) -> io::Result<()> {
+        self.watched.forget(path);
+        if path.symlink_metadata()?.is_dir() {
+            std::fs::remove_dir(path)
+        } else {
+            std::fs::remove_file(path)
+        }
+    }
+
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for item in std::fs::read_dir(dir)? {
@@ -192,6 +201,11 @@ impl File for std::fs::File {
         let length = NonZeroU64::new(bytes).filter(|length| length.get() <= i64::MAX as u64);
         // Where it is not taken, the sync before it has still been made.
         let _ = rustix::fs::fadvise(self, 0, length, Advice::DontNeed);
+    }
+
+    fn start_write_back(&self, offset: u64, bytes: u64) {
+        // Linux starts write-back for the dirty pages in the range, and evicts only clean ones.
+        let _ = rustix::fs::fadvise(self, offset, NonZeroU64::new(bytes), Advice::DontNeed);
     }
 
     fn set_direct(&self, is_direct: bool) -> bool {

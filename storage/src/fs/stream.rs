@@ -154,12 +154,13 @@ impl io::Read for DirectReader {
 /// Writes a file from its beginning on, and keeps what waits for the disk short: left to the end, a
 /// sync would be one that every other write has to wait for.
 #[derive(Debug)]
-pub(crate) struct FileWriter {
+pub struct FileWriter {
     chunk: Chunk,
 }
 
 impl FileWriter {
-    pub(crate) fn new(file: Box<dyn File>) -> io::Result<Self> {
+    /// Starts at the beginning of the file.
+    pub fn new(file: Box<dyn File>) -> io::Result<Self> {
         Ok(Self { chunk: Chunk::new(file)? })
     }
 
@@ -169,7 +170,7 @@ impl FileWriter {
     }
 
     /// Writes all of it, sooner or later. After an error nobody knows where the file ends.
-    pub(crate) fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+    pub fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             let length = self.chunk.length;
             let (now, later) = bytes.split_at(bytes.len().min(CHUNK - length));
@@ -186,11 +187,47 @@ impl FileWriter {
     }
 
     /// Makes all of it durable.
-    pub(crate) fn finish(mut self) -> io::Result<()> {
+    pub fn finish(mut self) -> io::Result<()> {
         self.chunk.write()?;
         self.chunk.file.sync_all()?;
         self.chunk.drop_cache();
         Ok(())
+    }
+}
+
+/// Writes a file at full speed through the page cache, for commands that run outside a node.
+/// Write-back overlaps with the writes.
+#[derive(Debug)]
+pub struct BulkWriter {
+    file: Box<dyn File>,
+    offset: u64,
+    written_back: u64,
+}
+
+impl BulkWriter {
+    const WRITE_BACK_BYTES: u64 = 8 << 20;
+
+    /// Starts at the beginning of the file.
+    #[must_use]
+    pub fn new(file: Box<dyn File>) -> Self {
+        Self { file, offset: 0, written_back: 0 }
+    }
+}
+
+impl io::Write for BulkWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.file.write_all_at(bytes, self.offset)?;
+        self.offset += bytes.len() as u64;
+        while self.offset - self.written_back >= Self::WRITE_BACK_BYTES {
+            self.file.start_write_back(self.written_back, Self::WRITE_BACK_BYTES);
+            self.written_back += Self::WRITE_BACK_BYTES;
+        }
+        Ok(bytes.len())
+    }
+
+    /// Makes the file durable.
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.sync_all()
     }
 }
 

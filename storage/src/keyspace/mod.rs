@@ -39,6 +39,7 @@ pub use db::cluster_state::ClusterState;
 pub use db::database::Garbage;
 pub use db::level::FeatureLevel;
 pub use db::reader::Reader;
+pub use db::snapshot::Preamble;
 pub use db::writer::{SHARED_BYTES_MIN, Writer};
 pub use engine::cost::Cost;
 pub use engine::dry_run::Foretold;

@@ -10,7 +10,7 @@
 //!
 //! A block's checksum is seeded with the header's checksum and the block number, which detects a
 //! misplaced block or one from another snapshot. A zero length starts the footer, which must end
-//! the file.
+//! the file. A backup has the same framing, with another magic number.
 
 use std::io::{self, BufReader, Read};
 use std::path::Path;
@@ -26,9 +26,8 @@ use crate::types::SnapshotMeta;
 pub(super) const BLOCK: usize = 256 * 1024;
 
 /// The length of what stands before the bytes of a block.
-const BLOCK_HEAD: usize = 8;
+pub(super) const BLOCK_HEAD: usize = 8;
 
-const MAGIC: [u8; 8] = *b"raftkvSN";
 const END_MAGIC: [u8; 8] = *b"NSvktfar";
 const VERSION: u32 = 1;
 const HEADER_HEAD: usize = 20;
@@ -36,6 +35,16 @@ const FOOTER: usize = 36;
 
 /// The longest meta data: a configuration of many thousand servers.
 const META_MAX: usize = 1024 * 1024;
+
+/// A kind of file that uses this framing.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FileKind {
+    magic: [u8; 8],
+    name: &'static str,
+}
+
+pub(super) const SNAPSHOT: FileKind = FileKind { magic: *b"raftkvSN", name: "snapshot" };
+pub(super) const BACKUP: FileKind = FileKind { magic: *b"raftkvBK", name: "backup" };
 
 /// The checksums and counts that run along, the same for who writes and who reads.
 pub(super) struct Sums {
@@ -94,13 +103,13 @@ impl Sums {
 }
 
 /// Returns the header of a snapshot, and the sums that begin with it.
-pub(super) fn header(meta: &SnapshotMeta) -> (Vec<u8>, Sums) {
+pub(super) fn header(kind: FileKind, meta: &SnapshotMeta) -> (Vec<u8>, Sums) {
     let mut bytes = Vec::new();
     encoding::put_entry_id(&mut bytes, meta.last);
     encoding::put_configuration(&mut bytes, &meta.configuration);
     let length = u32::try_from(bytes.len()).expect("snapshot metadata is smaller than 4 GiB");
     let mut head = Vec::with_capacity(HEADER_HEAD + bytes.len());
-    head.extend_from_slice(&MAGIC);
+    head.extend_from_slice(&kind.magic);
     head.extend_from_slice(&VERSION.to_le_bytes());
     head.extend_from_slice(&length.to_le_bytes());
     let crc = header_crc(&head, &bytes);
@@ -129,27 +138,33 @@ pub(super) struct Blocks {
 impl Blocks {
     /// Opens a file and checks its header.
     pub(super) fn open(path: &Place) -> Result<Self, Error> {
-        Self::begin(path, Box::new(FileReader::new(path.open()?)))
+        Self::begin(SNAPSHOT, path, Box::new(FileReader::new(path.open()?)))
     }
 
     /// Does the same for who wants to know what the disk has.
     pub(super) fn open_direct(path: &Place) -> Result<Self, Error> {
         let file = DirectReader::new(path.open()?).map_err(Error::io("read", path))?;
-        Self::begin(path, Box::new(file))
+        Self::begin(SNAPSHOT, path, Box::new(file))
     }
 
-    fn begin(path: &Place, file: Box<dyn Read + Send>) -> Result<Self, Error> {
+    /// Checks the header of a stream. `path` names it in errors.
+    pub(super) fn begin(
+        kind: FileKind,
+        path: &Place,
+        file: Box<dyn Read + Send>,
+    ) -> Result<Self, Error> {
+        let name = kind.name;
         let mut file = BufReader::new(file);
         let mut head = [0; HEADER_HEAD];
         read(&mut file, path, 0, &mut head)?;
         let mut fields = Fields(&head);
         let (Some(magic), Some(version), Some(length), Some(crc)) =
-            (fields.bytes(MAGIC.len()), fields.u32(), fields.u32(), fields.u32())
+            (fields.bytes(kind.magic.len()), fields.u32(), fields.u32(), fields.u32())
         else {
             unreachable!("the buffer holds the fixed header fields")
         };
-        if magic != MAGIC {
-            return Err(Error::corrupt(path, 0, "bad magic number: not a raftkv snapshot"));
+        if magic != kind.magic {
+            return Err(Error::corrupt(path, 0, format!("bad magic number: not a raftkv {name}")));
         }
         if length as usize > META_MAX {
             return Err(Error::corrupt(path, 12, "metadata length exceeds 1 MiB"));
@@ -162,7 +177,7 @@ impl Blocks {
         // A header that is whole and of another version is not a damaged one.
         if version != VERSION {
             let reason =
-                format!("unsupported snapshot version {version}; this build reads {VERSION}");
+                format!("unsupported {name} version {version}; this build reads {VERSION}");
             return Err(Error::refused(path, reason));
         }
         let meta = decode_meta(&bytes)
@@ -256,6 +271,6 @@ fn decode_meta(bytes: &[u8]) -> Option<SnapshotMeta> {
 fn read(file: &mut impl Read, path: &Path, offset: u64, bytes: &mut [u8]) -> Result<(), Error> {
     file.read_exact(bytes).map_err(|error| match error.kind() {
         io::ErrorKind::UnexpectedEof => Error::corrupt(path, offset, "unexpected end of file"),
-        _ => Error::io("read", path)(error),
+        _ => Error::reading(path)(error),
     })
 }

@@ -5,16 +5,20 @@
 //! checksum, and end of file only after verifying the footer.
 //!
 //! [`SnapshotWriter`] writes local state, [`SnapshotReceiver`] stores a leader's file, and
-//! [`SnapshotReader`] reads either. The payload is opaque to this module.
+//! [`SnapshotReader`] reads either. [`Encoder`] streams a backup in the same framing.
+//! The payload is opaque to this module.
 
+mod encoder;
 mod format;
 mod reader;
 mod receiver;
+pub(crate) mod staged;
 mod writer;
 
 use std::io;
 use std::path::Path;
 
+pub use self::encoder::Encoder;
 use self::format::Blocks;
 pub use self::reader::SnapshotReader;
 pub use self::receiver::{Received, SnapshotReceiver};
@@ -133,7 +137,8 @@ fn parse_name(name: &str) -> Option<EntryId> {
 /// Returns whether a name is that of an unfinished snapshot.
 pub(crate) fn is_temporary(name: &str) -> bool {
     let stem = name.strip_prefix("snap-").and_then(|name| name.strip_suffix(fs::TEMPORARY));
-    let is_part = |part| ["written", "received"].contains(&part) || fs::is_numbered(part, "");
+    let is_part =
+        |part| ["written", "received", "staged"].contains(&part) || fs::is_numbered(part, "");
     stem.is_some_and(|stem| stem.split('-').all(is_part))
 }
 

@@ -1,8 +1,9 @@
 //! Snapshot reader: streams the payload of a snapshot file and verifies its checksums.
 
 use std::io::{self, Read};
+use std::path::Path;
 
-use super::format::Blocks;
+use super::format::{BACKUP, Blocks};
 use crate::error::Error;
 use crate::fs::Place;
 use crate::types::SnapshotMeta;
@@ -19,6 +20,12 @@ impl SnapshotReader {
     /// Opens a snapshot; its header is checked.
     pub fn open(place: impl Into<Place>) -> Result<Self, Error> {
         Ok(Self { blocks: Blocks::open(&place.into())?, block: Vec::new(), taken: 0 })
+    }
+
+    /// Reads the header of a backup from a stream. `name` stands for the stream in errors.
+    pub fn open_backup(name: &Path, input: impl Read + Send + 'static) -> Result<Self, Error> {
+        let blocks = Blocks::begin(BACKUP, &name.into(), Box::new(input))?;
+        Ok(Self { blocks, block: Vec::new(), taken: 0 })
     }
 
     /// Returns whether all of it was read, and is whole.

@@ -67,7 +67,7 @@ impl SnapshotWriter {
         let file = place.create()?;
         let temporary = Temporary::new(place);
         let mut file = FileWriter::new(file).map_err(Error::io("write", temporary.place()))?;
-        let (header, sums) = format::header(meta);
+        let (header, sums) = format::header(format::SNAPSHOT, meta);
         file.write(&header).map_err(Error::io("write", temporary.place()))?;
         Ok(Self {
             dir,

@@ -442,6 +442,32 @@ impl Wal {
     }
 }
 
+/// Reads a log without changing it. Returns its contents and the number of its last segment.
+pub fn read(dir: &Place, node: NodeId) -> Result<(Recovered, u64), Error> {
+    let segments = if dir.is_there()? { recovery::segments(dir)? } else { Vec::new() };
+    let last = segments.last().map_or(0, |(name, _)| name.sequence);
+    let (mut replay, mut buffer) = (recovery::Replay::new(Some(node)), Vec::new());
+    for (name, path) in &segments {
+        recovery::read(path, *name, &mut buffer)?;
+        replay.segment(path, &buffer, name.sequence == last, &mut |_| Ok(()))?;
+    }
+    Ok((replay.into_recovered(), last))
+}
+
+/// Durably replaces a closed log by one that is empty after `base`. Not atomic, but repeatable.
+pub(crate) fn replace(dir: &Place, node: NodeId, base: EntryId) -> Result<(), Error> {
+    dir.purge_files(|name| {
+        matches!(header::parse_name(name), Some(Ok(_))) || prepare::is_temporary(name)
+    })?;
+    // The node continues in segments of its configured size.
+    let options = WalOptions { segment_bytes: SEGMENT_BYTES_MIN, node, uses_threads: false };
+    let (mut wal, _) = Wal::open(dir, options)?;
+    let hard_state = HardState { term: base.term, vote: None };
+    wal.append(&[Record::HardState(hard_state), Record::Reset(base)])?;
+    wal.sync()?;
+    wal.mark()
+}
+
 /// Returns the entry after which the log is cut when this one is appended; `None` when it just
 /// follows.
 fn replaced(outline: &Outline, id: EntryId) -> Option<EntryId> {

@@ -54,7 +54,7 @@ pub(super) fn is_due(position: usize, length: usize) -> bool {
 }
 
 /// Returns whether a name is that of a prepared or retired segment.
-fn is_temporary(name: &str) -> bool {
+pub(super) fn is_temporary(name: &str) -> bool {
     let Some(stem) = name.strip_suffix(fs::TEMPORARY) else { return false };
     name == NEW
         || fs::is_numbered(name.strip_suffix(SPARE).unwrap_or(stem), READY_NAME)

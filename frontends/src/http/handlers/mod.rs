@@ -1,6 +1,7 @@
 //! HTTP request handlers: keys, node status and administration.
 
 pub(super) mod admin;
+pub(super) mod backup;
 mod commands;
 mod conditions;
 pub(super) mod kv;

@@ -46,21 +46,65 @@ pub(crate) struct Snapshot {
     pub(crate) applied: Index,
 }
 
+/// The part of an encoded keyspace that precedes the keys.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Preamble {
+    /// Log time, in Unix milliseconds.
+    pub time_ms: u64,
+    /// The index of the last command applied.
+    pub applied: Index,
+    /// The replicated state beside the keys.
+    pub cluster: ClusterState,
+}
+
+impl Preamble {
+    /// Decodes it, and reads no further.
+    pub fn read_from(input: &mut impl Read) -> io::Result<Self> {
+        let [version] = read_array(input)?;
+        if ![VERSION, VERSION_WITH_SECTIONS].contains(&version) {
+            return Err(invalid(format!("unsupported keyspace snapshot version {version}")));
+        }
+        let (time_ms, applied) = (read_u64(input)?, read_u64(input)?);
+        let cluster = match version {
+            VERSION_WITH_SECTIONS => ClusterState::read_from(input)?,
+            _ => ClusterState::default(),
+        };
+        Ok(Self { time_ms, applied, cluster })
+    }
+
+    /// Encodes it. The encoding of the keys does not depend on it.
+    pub fn write_to(&self, output: &mut impl Write) -> io::Result<()> {
+        let has_sections = self.cluster.is_stored();
+        output.write_all(&[if has_sections { VERSION_WITH_SECTIONS } else { VERSION }])?;
+        output.write_all(&self.time_ms.to_le_bytes())?;
+        output.write_all(&self.applied.to_le_bytes())?;
+        if has_sections { self.cluster.write_to(output, true) } else { Ok(()) }
+    }
+
+    /// Validates the keys that follow, holding one at a time. Returns their number.
+    pub fn check_keys(&self, input: &mut impl Read) -> io::Result<u64> {
+        read_keys(input, |_, _, _| ())
+    }
+
+    /// As [`Preamble::check_keys`], and also returns the keyspace digest.
+    pub fn digest_keys(&self, input: &mut impl Read) -> io::Result<(u64, u128)> {
+        let mut digest = Digest::new(&self.cluster, self.time_ms);
+        let keys = read_keys(input, |db, key, item| digest.add(&selector(db), key, &item))?;
+        Ok((keys, digest.sum))
+    }
+}
+
 pub(crate) fn write_to(snapshot: Snapshot, output: &mut impl Write) -> io::Result<()> {
     let mut output = BufWriter::with_capacity(BUFFER_BYTES, output);
-    let has_sections = snapshot.cluster.is_stored();
-    output.write_all(&[if has_sections { VERSION_WITH_SECTIONS } else { VERSION }])?;
-    output.write_all(&snapshot.now.to_le_bytes())?;
-    output.write_all(&snapshot.applied.to_le_bytes())?;
-    if has_sections {
-        snapshot.cluster.write_to(&mut output, true)?;
-    }
+    Preamble { time_ms: snapshot.now, applied: snapshot.applied, cluster: snapshot.cluster }
+        .write_to(&mut output)?;
     let count = snapshot.tables.keys() as u64;
     for (db, store) in snapshot.tables.into_stores() {
         output.write_all(&selector(db))?;
         for items in store {
             for item in &*items {
-                write_head(item, &mut output)?;
+                write_head(item.key(), &fields(item), &mut output)?;
                 item.value().write_to(&mut output)?;
             }
         }
@@ -75,27 +119,37 @@ fn selector(db: DbIndex) -> Vec<u8> {
     if db == DbIndex::ZERO { Vec::new() } else { vec![SELECT, db.get()] }
 }
 
+fn fields(item: &Item) -> Written<'_> {
+    Written { value: item.value(), version: item.version(), deadline: item.deadline() }
+}
+
 /// Writes all of an item but its value.
-fn write_head(item: &Item, output: &mut impl Write) -> io::Result<()> {
-    output.write_all(&[item.value().type_tag(), u8::from(item.deadline().is_some())])?;
-    output.write_all(&item.version().to_le_bytes())?;
-    if let Some(deadline) = item.deadline() {
+fn write_head(key: &[u8], item: &Written<'_>, output: &mut impl Write) -> io::Result<()> {
+    output.write_all(&[item.value.type_tag(), u8::from(item.deadline.is_some())])?;
+    output.write_all(&item.version.to_le_bytes())?;
+    if let Some(deadline) = item.deadline {
         output.write_all(&deadline.to_le_bytes())?;
     }
-    write_bytes(item.key(), output)
+    write_bytes(key, output)
 }
 
 /// Loads a snapshot. Returns the database, the log time and the last applied index.
 pub(crate) fn read_from(input: &mut impl Read) -> io::Result<(Database, u64, Index)> {
-    let [version] = read_array(input)?;
-    if ![VERSION, VERSION_WITH_SECTIONS].contains(&version) {
-        return Err(invalid(format!("unsupported keyspace snapshot version {version}")));
-    }
-    let (now, applied) = (read_u64(input)?, read_u64(input)?);
+    let Preamble { time_ms, applied, cluster } = Preamble::read_from(input)?;
     let mut database = Database::default();
-    if version == VERSION_WITH_SECTIONS {
-        *database.cluster_mut() = ClusterState::read_from(input)?;
-    }
+    *database.cluster_mut() = cluster;
+    read_keys(input, |db, key, item| database.put(db, key, item))?;
+    // Loading does not count as changing keys.
+    database.changes().begin_anew();
+    Ok((database, time_ms, applied))
+}
+
+/// Decodes each key and passes it to `visit`. Returns their number.
+fn read_keys(
+    input: &mut impl Read,
+    mut visit: impl FnMut(DbIndex, &[u8], Written<'_>),
+) -> io::Result<u64> {
+    let mut count = 0;
     let mut last: Option<(u64, Vec<u8>)> = None;
     let mut db = DbIndex::ZERO;
     loop {
@@ -130,36 +184,52 @@ pub(crate) fn read_from(input: &mut impl Read) -> io::Result<(Database, u64, Ind
         }
         last = place;
         let (_, key) = last.as_ref().ok_or_else(|| corrupt("no key"))?;
-        database.put(db, key, Written { value: value.as_value(), version, deadline });
+        visit(db, key, Written { value: value.as_value(), version, deadline });
+        count += 1;
     }
-    let (count, announced) = (database.tables().keys() as u64, read_u64(input)?);
+    let announced = read_u64(input)?;
     if count != announced {
         return Err(corrupt(format!("found {count} keys, expected {announced}")));
     }
-    // Loading does not count as changing keys.
-    database.changes().begin_anew();
-    Ok((database, now, applied))
+    Ok(count)
 }
 
-/// Returns the sum of the hashes of the cluster state and of each unexpired key. The layout in
-/// memory does not affect it.
-pub(crate) fn digest(snapshot: Snapshot) -> u128 {
-    let mut sum = 0u128;
-    let mut bytes = Vec::new();
-    if snapshot.cluster.is_stored() {
-        snapshot.cluster.write_to(&mut bytes, false).expect("writing to a Vec cannot fail");
-        sum = digest_of(&bytes);
+/// The sum of the hashes of the cluster state and of each unexpired key. The layout in memory does
+/// not affect it.
+struct Digest {
+    sum: u128,
+    now: u64,
+    buffer: Vec<u8>,
+}
+
+impl Digest {
+    fn new(cluster: &ClusterState, now: u64) -> Self {
+        let (mut sum, mut buffer) = (0, Vec::new());
+        if cluster.is_stored() {
+            cluster.write_to(&mut buffer, false).expect("writing to a Vec cannot fail");
+            sum = digest_of(&buffer);
+        }
+        Self { sum, now, buffer }
     }
+
+    fn add(&mut self, selector: &[u8], key: &[u8], item: &Written<'_>) {
+        if item.deadline.is_some_and(|deadline| deadline <= self.now) {
+            return;
+        }
+        selector.clone_into(&mut self.buffer);
+        write_head(key, item, &mut self.buffer).expect("writing to a Vec cannot fail");
+        self.buffer.extend_from_slice(&item.value.digest().to_le_bytes());
+        self.sum = self.sum.wrapping_add(digest_of(&self.buffer));
+    }
+}
+
+pub(crate) fn digest(snapshot: Snapshot) -> u128 {
+    let mut digest = Digest::new(&snapshot.cluster, snapshot.now);
     for (db, store) in snapshot.tables.into_stores() {
         let selector = selector(db);
         for items in store {
-            for item in items.iter().filter(|item| item.is_live(snapshot.now)) {
-                bytes.clone_from(&selector);
-                write_head(item, &mut bytes).expect("writing to a Vec cannot fail");
-                bytes.extend_from_slice(&item.value().digest().to_le_bytes());
-                sum = sum.wrapping_add(digest_of(&bytes));
-            }
+            items.iter().for_each(|item| digest.add(&selector, item.key(), &fields(item)));
         }
     }
-    sum
+    digest.sum
 }

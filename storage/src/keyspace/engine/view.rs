@@ -32,6 +32,13 @@ impl View {
         &self.state.cluster
     }
 
+    /// Returns a view of the same keys with another cluster state.
+    #[must_use]
+    pub fn with_cluster(mut self, cluster: ClusterState) -> Self {
+        self.state.cluster = cluster;
+        self
+    }
+
     /// Returns the size of each non-empty database.
     pub fn databases(&self) -> impl Iterator<Item = DatabaseSize> {
         let sizes = self.state.tables.iter().map(|(db, table)| DatabaseSize {

@@ -8,76 +8,20 @@
 //!     wal/             the write-ahead log
 //!     snapshots/       the snapshots
 //!     *.damaged-1      data quarantined by a repair
+//!     RESTORING        present during a restore
+//!     IDENTITY.new     present while a forced recovery replaces the other files
 //! ```
 
-use std::io::Read;
-use std::path::Path;
+mod identity;
+mod reseed;
 
+use self::identity::{FORMAT, FORMAT_MAX, Identity};
+pub use self::reseed::{Survivor, create_from_snapshot};
 use crate::error::Error;
-use crate::fs::{self, Check, FileReader, Guard, Place};
+use crate::fs::{Check, Guard, Place};
 use crate::snapshot;
 use crate::types::{ClusterId, HardState, NodeId};
 use crate::vote::{FIRST_SEGMENT, UNKNOWN_LEASE_GRANT, VoteFile};
-
-/// The format of a directory at feature level 1. It is recorded in IDENTITY, which is read first,
-/// so a version that does not know the format refuses the directory.
-const FORMAT: u8 = 3;
-/// The format for the highest feature level. Each level raises the format by one.
-const FORMAT_MAX: u8 = 5;
-/// The oldest format that is read. [`DataDir::record_identity`] raises it to [`FORMAT`].
-const FORMAT_MIN: u8 = 2;
-const FORMAT_LINE: &str = "raftkv data directory, format ";
-
-/// The longest identity that is read.
-const IDENTITY_BYTES_MAX: u64 = 64 * 1024;
-
-/// What a data directory says of its owner.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Identity {
-    node: NodeId,
-    /// Once known. Never changes.
-    cluster: Option<ClusterId>,
-    format: u8,
-}
-
-impl Identity {
-    /// Returns the text of the file. There is one for each identity, so reading compares with it.
-    fn to_text(self) -> String {
-        let cluster = self.cluster.map_or("-".into(), |cluster| cluster.to_string());
-        let Self { node, format, .. } = self;
-        let text = format!("{FORMAT_LINE}{format}\nnode {node}\ncluster {cluster}\n");
-        let crc = crc32fast::hash(text.as_bytes());
-        format!("{text}crc32 {crc:08x}\n")
-    }
-
-    fn read(path: &Path, text: &str) -> Result<Self, Error> {
-        let damaged = || Error::corrupt(path, 0, "checksum mismatch or malformed contents");
-        let (body, crc) = text.rsplit_once("crc32 ").ok_or_else(damaged)?;
-        if format!("{:08x}\n", crc32fast::hash(body.as_bytes())) != crc {
-            return Err(damaged());
-        }
-        // Whole, so it is what somebody has written.
-        let line = body.lines().next().ok_or_else(damaged)?;
-        let format = line.strip_prefix(FORMAT_LINE).and_then(|format| format.parse().ok());
-        match format {
-            Some(format @ FORMAT_MIN..=FORMAT_MAX) => {
-                Self::from_text(text, format).ok_or_else(damaged)
-            }
-            _ => Err(Error::refused(path, format!("written by another version: \"{line}\""))),
-        }
-    }
-
-    fn from_text(text: &str, format: u8) -> Option<Self> {
-        let mut lines = text.lines().skip(1);
-        let node = lines.next()?.strip_prefix("node ")?.parse().ok()?;
-        let cluster = match lines.next()?.strip_prefix("cluster ")? {
-            "-" => None,
-            hex => Some(ClusterId(u128::from_str_radix(hex, 16).ok()?)),
-        };
-        let identity = Self { node, cluster, format };
-        (identity.to_text() == text).then_some(identity)
-    }
-}
 
 /// A data directory, locked. Owned by the process for as long as it lives.
 #[derive(Debug)]
@@ -120,8 +64,8 @@ impl DataDir {
         on_error: impl Fn(Error) -> Result<(), Error>,
     ) -> Result<Self, Error> {
         place.create_dir()?;
-        let lock = place.join("LOCK").lock()?;
-        let lock = lock.ok_or_else(|| Error::refused(&place, "in use by another process"))?;
+        let lock = reseed::lock(&place)?;
+        reseed::resume(&place)?;
         place.join("LOCK").watch(Check::EverySync);
         place.take_over(|name| ["IDENTITY.tmp", "VOTE.tmp"].contains(&name))?;
         place.disable_copy_on_write()?;
@@ -328,16 +272,7 @@ impl DataDir {
     }
 
     fn read_identity(&self) -> Result<Identity, Error> {
-        let path = self.identity_file();
-        if !path.is_there()? {
-            return Err(Error::missing(&path, "file is missing from a non-empty data directory"));
-        }
-        let mut bytes = Vec::new();
-        let file = FileReader::new(path.open()?);
-        file.take(IDENTITY_BYTES_MAX).read_to_end(&mut bytes).map_err(Error::io("read", &path))?;
-        let text = String::from_utf8(bytes)
-            .map_err(|_| Error::corrupt(&path, 0, "contents are not valid UTF-8"))?;
-        let identity = Identity::read(&path, &text)?;
+        let identity = Identity::load(&self.identity_file())?;
         if identity.node != self.node {
             let (owner, node) = (identity.node, self.node);
             let reason =
@@ -349,12 +284,7 @@ impl DataDir {
 
     fn write(&mut self, identity: Identity) -> Result<(), Error> {
         let path = self.identity_file();
-        let temporary = self.place.join(format!("IDENTITY{}", fs::TEMPORARY));
-        let file = temporary.create()?;
-        let text = identity.to_text();
-        file.write_all_at(text.as_bytes(), 0).map_err(Error::io("write", &temporary))?;
-        file.sync_all().map_err(Error::io("sync", &temporary))?;
-        temporary.rename(&path)?;
+        identity.store(&path)?;
         path.watch(Check::EverySync);
         self.identity = Some(identity);
         Ok(())

@@ -5,11 +5,13 @@
 //! that snapshot's size, so snapshots cost no more I/O than the log does. A restarting node holds
 //! this log in memory, so the size rule is capped at [`Limits::log_bytes`], and the log never grows
 //! beyond twice that (or twice the flag, if larger). A snapshot is also due when a follower needs
-//! one.
+//! one, or a client asks with SAVE or BGSAVE; neither is throttled.
 //!
 //! The writer competes with requests for CPU and disk, so it is throttled to finish by the time the
 //! log has grown a further two thirds of the threshold. If the disk cannot keep up, writes are
 //! slowed instead: the log may grow only in proportion to the snapshot's progress.
+
+mod on_demand;
 
 use std::time::Duration;
 
@@ -25,6 +27,7 @@ use tokio::time::Instant;
 use crate::limits::Limits;
 use crate::persist;
 use crate::vital::Vital;
+pub(crate) use on_demand::{Saves, read_barrier};
 
 /// The wait after a snapshot that could not be written (a full disk, mostly).
 const RETRY_AFTER: Duration = Duration::from_secs(5);
@@ -62,6 +65,9 @@ pub(crate) struct Snapshots {
     has_failed: bool,
     not_before: Instant,
     taken: mpsc::UnboundedSender<Taken>,
+    /// The newest snapshot's file.
+    newest: Option<Place>,
+    saves: Saves,
 }
 
 impl Snapshots {
@@ -74,7 +80,7 @@ impl Snapshots {
         last: Option<&Place>,
         taken: mpsc::UnboundedSender<Taken>,
     ) -> Self {
-        let last_bytes = last.map_or(0, file_bytes);
+        let (last_bytes, newest) = (last.map_or(0, file_bytes), last.cloned());
         let (in_progress, not_before) = (false, Instant::now());
         let (due, log_bytes_max) = (Due::default(), limits.log_bytes());
         // A keyspace that is read from a snapshot begins to count there.
@@ -92,7 +98,17 @@ impl Snapshots {
             has_failed: false,
             not_before,
             taken,
+            newest,
+            saves: Saves::new(),
         }
+    }
+
+    /// Serves the requests made through `saves`.
+    pub(crate) fn with_saves(self, saves: Saves) -> Self {
+        if let Some(newest) = &self.newest {
+            saves.set_time_from(newest);
+        }
+        Self { saves, ..self }
     }
 
     /// Returns at which length of the log a snapshot is due.
@@ -118,13 +134,15 @@ impl Snapshots {
     /// follower waits for one. The one that is under way hurries as they become more.
     pub(crate) fn is_due(&self, log_bytes: usize, is_awaited: bool) -> bool {
         let (grown, allowance) = (self.grown(log_bytes), self.allowance());
-        if grown < allowance && !is_awaited {
+        let is_requested = self.saves.is_requested();
+        if grown < allowance && !is_awaited && !is_requested {
             self.due.set(grown, allowance);
         } else {
             self.due.set_all();
         }
         let is_wanted = log_bytes >= self.limit() || is_awaited;
-        !self.in_progress && is_wanted && Instant::now() >= self.not_before
+        let is_idle = !self.in_progress && !self.saves.is_running();
+        is_idle && (is_requested || is_wanted && Instant::now() >= self.not_before)
     }
 
     /// Returns the hard limit on the bytes of log since the last snapshot.
@@ -158,6 +176,7 @@ impl Snapshots {
     /// Writes a snapshot of the view on another thread. The log is so long now.
     pub(crate) fn take(&mut self, meta: SnapshotMeta, view: View, log_bytes: usize) {
         self.in_progress = true;
+        self.saves.begin();
         self.log_bytes_at_start = log_bytes;
         self.next = Content { keys: view.len(), changes: view.changed() };
         let work = SnapshotWriter::work(self.expected_bytes());
@@ -168,6 +187,7 @@ impl Snapshots {
             let (started, keys) = (std::time::Instant::now(), view.len());
             let on_progress = move |bytes| throttle.rest_after(bytes);
             let result = persist::write_snapshot_with(&dir, &meta, view, on_progress).map(|path| {
+                on_demand::touch(&path);
                 let bytes = file_bytes(&path);
                 let elapsed = started.elapsed();
                 tracing::info!(last = %meta.last, keys, bytes, ?elapsed, "wrote snapshot");
@@ -175,6 +195,19 @@ impl Snapshots {
             });
             // A driver that has ended wants to know no more.
             let _ = taken.send(result);
+        });
+    }
+
+    /// Skips a due snapshot because the newest one is current. That satisfies SAVE and BGSAVE.
+    pub(crate) fn skip(&self) {
+        if !self.saves.is_requested() {
+            return;
+        }
+        self.saves.begin();
+        let (saves, newest) = (self.saves.clone(), self.newest.clone());
+        tokio::task::spawn_blocking(move || {
+            let newest = newest.as_deref().inspect(|path| on_demand::touch(path));
+            saves.finish(newest.ok_or_else(|| "this node has applied no entries yet".to_owned()));
         });
     }
 
@@ -192,10 +225,13 @@ impl Snapshots {
         self.in_progress = false;
         self.has_failed = taken.is_err();
         match taken {
-            Ok((_, _, bytes)) => {
+            Ok((path, _, bytes)) => {
+                self.saves.finish(Ok(path));
+                self.note_file(path);
                 (self.last_bytes, self.last) = (*bytes, self.next);
             }
             Err(error) => {
+                self.saves.finish(Err(error.to_string()));
                 tracing::error!(
                     %error,
                     "no snapshot was taken; the log keeps growing; retrying in {RETRY_AFTER:?}"
@@ -205,9 +241,18 @@ impl Snapshots {
         }
     }
 
+    fn note_file(&mut self, path: &Place) {
+        // Names sort by index. A leader's snapshot can overtake the one that is being written.
+        if self.newest.as_deref() < Some(path) {
+            self.newest = Some(path.clone());
+        }
+    }
+
     /// Takes note of a snapshot that came from the leader.
     pub(crate) fn note_installed(&mut self, path: &Place) {
         (self.last_bytes, self.has_failed) = (file_bytes(path), false);
+        self.saves.set_time_from(path);
+        self.note_file(path);
         // Its keyspace counts from here; one that is under way is of the keyspace before it.
         (self.last, self.next) = (Content::default(), Content::default());
     }

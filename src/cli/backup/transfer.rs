@@ -1,0 +1,144 @@
+//! Feeds a byte stream to a blocking consumer on another thread, with progress and cancellation.
+//!
+//! SIGINT and SIGTERM end the consumer's input, so it cleans up as after a truncated stream.
+
+use std::cell::Cell;
+use std::io::{self, IsTerminal, Read};
+use std::os::fd::AsFd;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use bytes::{Buf, Bytes};
+use tokio::io::AsyncReadExt;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use crate::cli::output::Progress;
+use crate::cli::runtime;
+
+const CHUNK_BYTES: usize = 256 << 10;
+const CHUNKS_MAX: usize = 8;
+/// How long a cancelled consumer may take to clean up. It may be stuck on a full pipe.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
+const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Runs a command, and does not wait for threads that are still blocked on a pipe.
+pub(crate) fn block_on<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    let runtime = runtime::start()?;
+    let result = runtime.block_on(command);
+    runtime.shutdown_background();
+    result
+}
+
+/// Handlers for the signals that would end the process before it has cleaned up.
+pub(crate) struct Signals([Signal; 2]);
+
+impl Signals {
+    pub(crate) fn install() -> io::Result<Self> {
+        // With a handler, exceeding the file size limit is an ordinary write error.
+        drop(signal(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw()))?);
+        Ok(Self([signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?]))
+    }
+
+    /// Awaits `work`, or fails on a signal.
+    pub(crate) async fn interrupt<T>(
+        &mut self,
+        work: impl Future<Output = T>,
+    ) -> anyhow::Result<T> {
+        let [interrupt, terminate] = &mut self.0;
+        tokio::select! {
+            result = work => Ok(result),
+            _ = interrupt.recv() => bail!("interrupted by SIGINT"),
+            _ = terminate.recv() => bail!("interrupted by SIGTERM"),
+        }
+    }
+}
+
+/// The consumer's end of a stream.
+pub(crate) struct Input {
+    chunks: mpsc::Receiver<Bytes>,
+    current: Bytes,
+}
+
+impl Read for Input {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        while self.current.is_empty() {
+            let Some(next) = self.chunks.blocking_recv() else { return Ok(0) };
+            self.current = next;
+        }
+        (&mut self.current).reader().read(bytes)
+    }
+}
+
+/// Passes the chunks from `next` to `consume`, which must detect a truncated input. Returns its
+/// result and the number of bytes.
+pub(crate) async fn run<T: Send + 'static>(
+    verb: &str,
+    signals: &mut Signals,
+    mut next: impl AsyncFnMut() -> anyhow::Result<Option<Bytes>>,
+    consume: impl FnOnce(Input) -> anyhow::Result<T> + Send + 'static,
+) -> anyhow::Result<(T, u64)> {
+    let (sender, chunks) = mpsc::channel(CHUNKS_MAX);
+    let mut consumer =
+        tokio::task::spawn_blocking(|| consume(Input { chunks, current: Bytes::new() }));
+    let bytes = &Cell::new(0);
+    let feed = async move {
+        while let Some(chunk) = next().await? {
+            bytes.set(bytes.get() + chunk.len() as u64);
+            if sender.send(chunk).await.is_err() {
+                break;
+            }
+        }
+        anyhow::Ok(())
+    };
+    let transfer = async {
+        tokio::select! {
+            consumed = &mut consumer => Ok(consumed),
+            Err(error) = feed => Err(error),
+            never = show_progress(verb, bytes) => never,
+        }
+    };
+    let result = match signals.interrupt(transfer).await.flatten() {
+        Ok(consumed) => consumed??,
+        Err(error) => match timeout(CLEANUP_TIMEOUT, consumer).await {
+            // It already had all of its input.
+            Ok(Ok(Ok(result))) => result,
+            _ => return Err(error),
+        },
+    };
+    Ok((result, bytes.get()))
+}
+
+async fn show_progress(verb: &str, bytes: &Cell<u64>) -> ! {
+    let mut progress = Progress::start();
+    loop {
+        sleep(PROGRESS_POLL_INTERVAL).await;
+        progress.update(format_args!("{verb} {} MiB", bytes.get() >> 20));
+    }
+}
+
+/// As [`run`], from a file or from standard input (`-`). `consume` also gets the input's name.
+pub(crate) async fn from_file<T: Send + 'static>(
+    verb: &str,
+    path: &Path,
+    consume: impl FnOnce(&Path, Input) -> anyhow::Result<T> + Send + 'static,
+) -> anyhow::Result<(T, u64)> {
+    let (name, file) = if path == "-" {
+        ("standard input".as_ref(), io::stdin().as_fd().try_clone_to_owned().map(Into::into))
+    } else {
+        (path, std::fs::File::open(path))
+    };
+    let cannot_read = || format!("cannot read {}", name.display());
+    let file = file.with_context(cannot_read)?;
+    ensure!(!file.is_terminal(), "{} is a terminal; give a backup file", name.display());
+    let mut file = tokio::fs::File::from_std(file);
+    let next = async || {
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+        let length = file.read_buf(&mut chunk).await.with_context(cannot_read)?;
+        Ok((length > 0).then(|| chunk.into()))
+    };
+    let name = name.to_owned();
+    run(verb, &mut Signals::install()?, next, move |input| consume(&name, input)).await
+}

@@ -1,0 +1,136 @@
+//! The files of scheduled backups: names, atomic creation and retention.
+//!
+//! A name is `raftkv-TIME-NODE-CLUSTER.backup`. A schedule touches only the files with its own node
+//! and cluster id, so nodes and clusters can share a directory.
+
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use anyhow::Context;
+use bytes::Bytes;
+use raftkv_storage::fs::{DirectReader, FileWriter};
+use raftkv_storage::types::{ClusterId, NodeId};
+use tokio::sync::mpsc;
+
+use crate::persist::backup::Backup;
+
+const PREFIX: &str = "raftkv-";
+
+/// Creates the directory if it is missing.
+pub(super) fn create(dir: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)
+}
+
+/// The backups of one node of one cluster. All methods block.
+#[derive(Clone, Debug)]
+pub(super) struct Directory {
+    dir: PathBuf,
+    suffix: String,
+}
+
+impl Directory {
+    pub(super) fn new(dir: PathBuf, node: NodeId, cluster: ClusterId) -> Self {
+        Self { dir, suffix: format!("-{node}-{cluster}.backup") }
+    }
+
+    fn name(&self, time: SystemTime) -> String {
+        // Some file systems and tools reject colons.
+        let time = humantime::format_rfc3339_millis(time.max(UNIX_EPOCH)).to_string();
+        format!("{PREFIX}{}{}", time.replace(':', "-"), self.suffix)
+    }
+
+    fn time_of(&self, name: &str) -> Option<SystemTime> {
+        let (date, time) =
+            name.strip_prefix(PREFIX)?.strip_suffix(&self.suffix)?.split_once('T')?;
+        let time = humantime::parse_rfc3339(&format!("{date}T{}", time.replace('-', ":"))).ok()?;
+        (self.name(time) == name).then_some(time)
+    }
+
+    /// Returns the times of the backups, newest first.
+    pub(super) fn list(&self) -> io::Result<Vec<SystemTime>> {
+        let mut times = Vec::new();
+        for entry in fs::read_dir(&self.dir)? {
+            times.extend(entry?.file_name().to_str().and_then(|name| self.time_of(name)));
+        }
+        times.sort_unstable_by(|one, other| other.cmp(one));
+        Ok(times)
+    }
+
+    /// Stores a backup stream. The file gets its name once it is durable and has been read back.
+    pub(super) fn store(
+        &self,
+        time: SystemTime,
+        mut chunks: mpsc::Receiver<Bytes>,
+    ) -> anyhow::Result<PathBuf> {
+        create(&self.dir)?;
+        // With a fixed name, crashes leave at most one temporary file.
+        let name = format!(".partial{}.tmp", self.suffix);
+        let _ = fs::remove_file(self.dir.join(&name));
+        let mut builder = tempfile::Builder::new();
+        let temporary = builder.prefix(&name).rand_bytes(0).tempfile_in(&self.dir)?;
+        // The log may be on the same disk, so write in small synced steps.
+        let mut writer = FileWriter::new(Box::new(temporary.reopen()?))?;
+        while let Some(chunk) = chunks.blocking_recv() {
+            writer.write(&chunk)?;
+        }
+        writer.finish()?;
+        let written = DirectReader::new(Box::new(temporary.reopen()?))?;
+        Backup::open(temporary.path(), written)?.verify_checksums()?;
+        let path = self.dir.join(self.name(time));
+        temporary.persist(&path).map_err(|failed| failed.error)?;
+        File::open(&self.dir)?.sync_all()?;
+        Ok(path)
+    }
+
+    /// Deletes all but `count` backups. `latest` stays even if the clock was set back.
+    pub(super) fn retain(&self, count: usize, latest: &Path) -> anyhow::Result<()> {
+        let paths = self.list()?.into_iter().map(|time| self.dir.join(self.name(time)));
+        for path in paths.filter(|path| path != latest).skip(count.saturating_sub(1)) {
+            match fs::remove_file(&path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                removed => removed.with_context(|| format!("cannot delete {}", path.display()))?,
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn directory(dir: &Path, node: &str, cluster: u128) -> Directory {
+        Directory::new(dir.into(), node.parse().unwrap(), ClusterId(cluster))
+    }
+
+    #[test]
+    fn retention_keeps_the_latest_backup_and_all_foreign_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |seconds| UNIX_EPOCH + Duration::from_secs(seconds);
+        let [own, others @ ..] = [("A", 1), ("B", 1), ("B-A", 1), ("A", 2)]
+            .map(|(node, cluster)| directory(dir.path(), node, cluster));
+        let mut foreign = others.map(|other| other.name(at(1))).to_vec();
+        foreign.push(own.name(at(1)) + ".keep");
+        for name in (1..=4).map(|seconds| own.name(at(seconds))).chain(foreign.clone()) {
+            fs::write(dir.path().join(name), "").unwrap();
+        }
+        own.retain(2, &dir.path().join(own.name(at(2)))).unwrap();
+        assert_eq!(own.list().unwrap(), [at(4), at(2)]);
+        assert!(foreign.iter().all(|name| dir.path().join(name).exists()));
+    }
+
+    #[test]
+    fn incomplete_stream_leaves_no_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let (sender, chunks) = mpsc::channel(1);
+        sender.try_send(Bytes::from_static(b"raftkvBK")).unwrap();
+        drop(sender);
+        assert!(directory(dir.path(), "A", 1).store(UNIX_EPOCH, chunks).is_err());
+        assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
+    }
+}

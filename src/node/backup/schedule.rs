@@ -1,0 +1,108 @@
+//! Scheduled backups (`--backup-dir`): timing, retries and the `backup_failed` alarm.
+//!
+//! The interval counts from the newest file, so restarts neither delay nor repeat a backup.
+
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+
+use anyhow::Context;
+use raftkv_frontends::{Alarm, Health, Kv};
+use tokio::sync::watch;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::{Instant, sleep};
+
+use super::directory::{self, Directory};
+use crate::config::BackupSchedule;
+
+const ALARM: &str = "backup_failed";
+/// The longest wait after a failure.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a backup waits for an election or a join before it counts as failed.
+const START_TIMEOUT: Duration = Duration::from_secs(15);
+const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The schedule's alarm, raised while the last backup has failed.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Schedule(watch::Sender<Option<Alarm>>);
+
+impl Schedule {
+    /// Checks the directory, and takes backups until the result is dropped.
+    pub(crate) fn start(
+        &self,
+        config: Option<&BackupSchedule>,
+        kv: impl Kv,
+    ) -> anyhow::Result<JoinSet<()>> {
+        let mut task = JoinSet::new();
+        if let Some(config @ BackupSchedule { dir, .. }) = config {
+            directory::create(dir)
+                .and_then(|()| tempfile::tempfile_in(dir))
+                .with_context(|| format!("--backup-dir: cannot write to {}", dir.display()))?;
+            task.spawn(self.clone().run(config.clone(), Box::new(kv)));
+        }
+        Ok(task)
+    }
+
+    /// Adds the alarm, if it is raised.
+    pub(crate) fn with_alarm(&self, mut health: Health) -> Health {
+        health.alarms.extend(self.0.borrow().clone());
+        health
+    }
+
+    async fn run(self, config: BackupSchedule, kv: Box<dyn Kv>) {
+        let Some(directory) = wait_for_cluster(&config, &*kv).await else { return };
+        let age = newest_age(directory.clone()).await;
+        sleep(age.map_or(Duration::ZERO, |age| config.interval.saturating_sub(age))).await;
+        loop {
+            let started = Instant::now();
+            match take(&*kv, directory.clone(), config.retain).await {
+                Ok(path) => {
+                    let elapsed = started.elapsed();
+                    tracing::info!(path = %path.display(), ?elapsed, "wrote scheduled backup");
+                    if self.0.send_replace(None).is_some() {
+                        tracing::info!(alarm = ALARM, "alarm cleared");
+                    }
+                    sleep(config.interval.saturating_sub(elapsed)).await;
+                }
+                Err(error) => {
+                    let wait = config.interval.min(RETRY_INTERVAL);
+                    let message = format!(
+                        "the scheduled backup to {} failed: {error:#}; retrying in {wait:?}",
+                        config.dir.display()
+                    );
+                    tracing::error!(alarm = ALARM, "{message}");
+                    self.0.send_replace(Some(Alarm::new(ALARM, None, message)));
+                    sleep(wait).await;
+                }
+            }
+        }
+    }
+}
+
+/// Waits until the node has loaded its data and knows its cluster id.
+async fn wait_for_cluster(config: &BackupSchedule, kv: &dyn Kv) -> Option<Directory> {
+    let mut changes = kv.cluster();
+    let known = changes.wait_for(|known| !known.loading && known.cluster.is_some()).await.ok()?;
+    Some(Directory::new(config.dir.clone(), known.node, known.cluster?))
+}
+
+/// Returns the age of the newest backup that is not dated in the future.
+async fn newest_age(directory: Directory) -> Option<Duration> {
+    let times = spawn_blocking(move || directory.list()).await.ok()?.ok()?;
+    times.iter().find_map(|time| time.elapsed().ok())
+}
+
+async fn take(kv: &dyn Kv, directory: Directory, retain: usize) -> anyhow::Result<PathBuf> {
+    let deadline = Instant::now() + START_TIMEOUT;
+    let chunks = loop {
+        match kv.backup(false).await.unwrap_or_else(|error| Err(error.to_string())) {
+            Err(_) if Instant::now() < deadline => sleep(START_POLL_INTERVAL).await,
+            started => break started.map_err(anyhow::Error::msg)?,
+        }
+    };
+    let store = move || {
+        let path = directory.store(SystemTime::now(), chunks)?;
+        directory.retain(retain, &path)?;
+        Ok(path)
+    };
+    spawn_blocking(store).await?
+}

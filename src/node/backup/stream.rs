@@ -1,0 +1,150 @@
+//! Backup streams: a read barrier, an O(1) view of the keyspace, and a thread that encodes it.
+//!
+//! The thread runs only a few chunks ahead of the reader. The view keeps the old versions of keys
+//! that change meanwhile, so the number of streams is limited and a stalled one is dropped.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raftkv_frontends::{Error, Kv};
+use raftkv_storage::keyspace::View;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::time::{Instant, sleep};
+
+use crate::node::clock;
+use crate::node::snapshots::read_barrier;
+use crate::persist::backup::{self, Origin};
+use crate::replica::Replica;
+
+const STREAMS_MAX: usize = 8;
+/// The capacity of each of a stream's two queues.
+const CHUNKS_MAX: usize = 4;
+/// How long a reader may take for one chunk.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a backup waits for a recovering node. Every new node is recovering for a moment.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
+const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The state to back up, or the reason why this node has none.
+pub(crate) type Frozen = Result<Box<(Origin, View)>, &'static str>;
+
+const DIVERGED: &str = "this replica has diverged from the majority; back up another node";
+const RECOVERING: &str = "this node is recovering and may lack acknowledged writes; wait until it \
+                          has caught up, or back up another node";
+const NOTHING_APPLIED: &str = "this node has applied no entries since it started; back up another \
+                               node, or after quorum loss see 'raftkv recover'";
+
+/// Returns the applied state. Runs on the event loop.
+pub(crate) fn freeze(replica: &Replica) -> Frozen {
+    if replica.diverged_at().is_some() {
+        return Err(DIVERGED);
+    } else if replica.raft().is_recovering() {
+        return Err(RECOVERING);
+    } else if replica.applied() == 0 {
+        return Err(NOTHING_APPLIED);
+    }
+    let (meta, view) = replica.snapshot();
+    let unapplied = replica.raft().last().index.saturating_sub(meta.last.index);
+    Ok(Box::new((Origin { meta, created_ms: clock::wall_ms(), is_stale: false, unapplied }, view)))
+}
+
+/// The limit on concurrent backups.
+#[derive(Debug)]
+pub(crate) struct Streams(Arc<Semaphore>);
+
+impl Streams {
+    pub(crate) fn new() -> Self {
+        Self(Arc::new(Semaphore::new(STREAMS_MAX)))
+    }
+
+    /// Implements [`Kv::backup`]. `frozen` runs [`freeze`] on the event loop once it is awaited.
+    pub(crate) async fn start(
+        &self,
+        kv: &dyn Kv,
+        allows_stale: bool,
+        frozen: impl Future<Output = Result<Frozen, Error>>,
+    ) -> Result<Result<mpsc::Receiver<Bytes>, String>, Error> {
+        let Ok(slot) = Arc::clone(&self.0).try_acquire_owned() else {
+            return Ok(Err(format!(
+                "this node is at its limit of {STREAMS_MAX} concurrent backups; retry later, or \
+                 back up another node"
+            )));
+        };
+        if let Some(reason) = wait_until_healthy(kv).await? {
+            return Ok(Err(reason.to_owned()));
+        }
+        if !allows_stale {
+            read_barrier(kv).await.map_err(|error| match error {
+                Error::NotLeader { .. } => Error::NoLeader,
+                error => error,
+            })?;
+        }
+        Ok(frozen.await?.map_err(str::to_owned).and_then(|state| {
+            let (origin, view) = *state;
+            encode(Origin { is_stale: allows_stale, ..origin }, view, slot)
+                .map_err(|error| format!("cannot start the backup thread: {error}"))
+        }))
+    }
+}
+
+/// Returns the reason for a refusal, which a failed read barrier would hide.
+async fn wait_until_healthy(kv: &dyn Kv) -> Result<Option<&'static str>, Error> {
+    let deadline = Instant::now() + RECOVERY_TIMEOUT;
+    loop {
+        let health = kv.health().await?.unwrap_or_default();
+        if !health.recovering {
+            return Ok(health.diverged.then_some(DIVERGED));
+        } else if Instant::now() >= deadline {
+            return Ok(Some(RECOVERING));
+        }
+        sleep(RECOVERY_POLL_INTERVAL).await;
+    }
+}
+
+fn encode(
+    origin: Origin,
+    view: View,
+    slot: OwnedSemaphorePermit,
+) -> io::Result<mpsc::Receiver<Bytes>> {
+    let (sender, chunks) = mpsc::channel(CHUNKS_MAX);
+    // Not a worker thread: a slow reader would keep it from snapshots and slow commands.
+    std::thread::Builder::new().name("backup".into()).spawn(move || {
+        let send = |chunk: Vec<u8>| sender.blocking_send(chunk.into()).map_err(io::Error::other);
+        let (last, keys) = (origin.meta.last, view.len());
+        let written = backup::write(&origin, view, send);
+        drop(slot);
+        match written.and_then(|()| send(Vec::new())) {
+            Ok(()) => tracing::info!(%last, keys, stale = origin.is_stale, "streamed backup"),
+            Err(_) => tracing::warn!(%last, "backup aborted: its reader has stalled or gone"),
+        }
+    })?;
+    Ok(with_stall_timeout(chunks))
+}
+
+/// Relays chunks, and closes both sides if the reader stalls.
+fn with_stall_timeout(mut chunks: mpsc::Receiver<Bytes>) -> mpsc::Receiver<Bytes> {
+    let (sender, relayed) = mpsc::channel(CHUNKS_MAX);
+    tokio::spawn(async move {
+        while let Some(chunk) = chunks.recv().await
+            && sender.send_timeout(chunk, STALL_TIMEOUT).await.is_ok()
+        {}
+    });
+    relayed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_reader_releases_the_encoder_after_bounded_buffering() {
+        let (sender, chunks) = mpsc::channel(CHUNKS_MAX);
+        let (_reader, started, mut sent) = (with_stall_timeout(chunks), Instant::now(), 0);
+        while sender.send(Bytes::from_static(b"chunk")).await.is_ok() {
+            sent += 1;
+        }
+        assert_eq!((sent, started.elapsed()), (2 * CHUNKS_MAX + 1, STALL_TIMEOUT));
+    }
+}

@@ -1,0 +1,82 @@
+//! Forced recovery after quorum loss: turns one stopped node into a new one-node cluster.
+//!
+//! The node cannot know how much of its log was committed. Dropping an entry could lose an
+//! acknowledged write, while keeping one only decides an unknown outcome. So all are applied.
+
+use raftkv_storage::data_dir::Survivor;
+use raftkv_storage::keyspace::{View, command};
+use raftkv_storage::types::{Configuration, Entry, EntryId, Payload, Term};
+use raftkv_storage::{Error, wal};
+
+use super::new_cluster::{self, NewCluster};
+use super::recovery::{check_no_gap, check_segments, holds, read_snapshot};
+
+/// A survivor's state, with its whole log applied in memory.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct ForcedRecovery {
+    /// Its directory.
+    pub survivor: Survivor,
+    /// Its last entry. The best survivor has the highest term here, then the highest index.
+    pub last: EntryId,
+    /// The latest term that it has seen.
+    pub current_term: Term,
+    /// Its latest configuration, committed or not.
+    pub configuration: Configuration,
+    /// The resulting keyspace.
+    pub view: View,
+}
+
+impl ForcedRecovery {
+    /// Reads the snapshot and applies the log. Changes no file.
+    pub fn prepare(survivor: Survivor) -> Result<Self, Error> {
+        let (wal_dir, snapshot_dir) = (survivor.wal_dir(), survivor.snapshot_dir());
+        let (newest, mut keyspace) = read_snapshot(&snapshot_dir)?;
+        let (mut log, segment) = wal::read(&wal_dir, survivor.node)?;
+        check_segments(&wal_dir, segment, survivor.segment)?;
+        check_no_gap(&snapshot_dir, newest.as_ref(), &wal_dir, &log)?;
+        let (last, mut configuration) =
+            newest.map(|newest| (newest.meta.last, newest.meta.configuration)).unzip();
+        let mut last = last.unwrap_or_default();
+        // After an interrupted snapshot install, the whole log is obsolete.
+        let is_current = holds(log.base, &log.entries, last);
+        log.entries.retain(|entry| is_current && entry.id.index > last.index);
+        for Entry { id, payload } in log.entries {
+            last = id;
+            match payload {
+                Payload::Command(bytes) if command::is_valid(&bytes) => {
+                    keyspace.apply_unheard(id.index, &bytes);
+                    while keyspace.take_garbage().is_some() {}
+                }
+                Payload::Command(_) => {
+                    let reason = format!("entry {id} needs a newer version of raftkv");
+                    return Err(Error::refused(&wal_dir, reason));
+                }
+                Payload::Configuration(next) => configuration = Some(next),
+                Payload::Noop => {}
+            }
+        }
+        let Some(configuration) = configuration else {
+            return Err(Error::missing(&wal_dir, "the log is empty: there is nothing to recover"));
+        };
+        if survivor.cluster.is_some() && survivor.cluster != configuration.cluster {
+            let reason = "cluster id mismatch between the log and IDENTITY; check for files \
+                          copied from another cluster";
+            return Err(Error::refused(&wal_dir, reason));
+        }
+        let current_term = log.hard_state.term.max(last.term);
+        Ok(Self { survivor, last, current_term, configuration, view: keyspace.view() })
+    }
+
+    /// Atomically rewrites the directory. Returns the entry that the new log follows.
+    pub fn commit(self, new: NewCluster) -> Result<EntryId, Error> {
+        let dir = self.survivor.snapshot_dir();
+        let old = EntryId { term: self.current_term, ..self.last };
+        let meta = new.first_snapshot(self.survivor.node, old, &dir)?;
+        let state = new_cluster::inherit(self.view.cluster().clone());
+        let view = self.view.with_cluster(state);
+        self.survivor
+            .reseed(&meta, |mut output| view.write_to(&mut output).map_err(Error::reading(&dir)))?;
+        Ok(meta.last)
+    }
+}
