@@ -66,6 +66,8 @@ pub struct Spec {
     always_adds_if: Option<Condition>,
     pub(crate) guards_entry: bool,
     is_scripting: bool,
+    no_multi: bool,
+    no_async_loading: bool,
     /// The implementation.
     pub handler: Handler,
 }
@@ -134,6 +136,8 @@ impl Spec {
             always_adds_if: None,
             guards_entry: false,
             is_scripting: false,
+            no_multi: false,
+            no_async_loading: false,
             handler,
         }
     }
@@ -499,6 +503,28 @@ impl Spec {
     #[must_use]
     pub fn has_optional_keys(&self) -> bool {
         self.is_scripting && self.takes_keys()
+    }
+
+    pub(crate) const fn no_multi(mut self) -> Self {
+        self.no_multi = true;
+        self
+    }
+
+    /// Returns whether the command cannot be queued in a transaction.
+    #[must_use]
+    pub fn is_refused_in_multi(&self) -> bool {
+        self.no_multi
+    }
+
+    pub(crate) const fn no_async_loading(mut self) -> Self {
+        self.no_async_loading = true;
+        self
+    }
+
+    /// Returns Redis' `no_async_loading` flag, which only COMMAND INFO uses.
+    #[must_use]
+    pub fn is_refused_in_async_loading(&self) -> bool {
+        self.no_async_loading
     }
 
     /// Returns the indexes of the keys at fixed positions, for a call with `args` arguments.
