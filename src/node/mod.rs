@@ -10,6 +10,7 @@
 //! All network I/O shares one runtime thread with the event loop, because passing a request to
 //! another thread costs more than executing it.
 
+mod backup;
 mod clock;
 mod disk;
 mod driver;
@@ -79,6 +80,7 @@ pub async fn run(
     let (cluster, known) = watch::channel(Arc::new(loading(&config)));
     let shared = Arc::new(Shared::new(&config));
     let (handle, requests) = Handle::new(known, Arc::clone(&shared));
+    let _schedule = shared.backup_schedule.start(config.backups(), handle.clone())?;
     // Clients that connect while the log is replayed get an error, rather than a long wait.
     let servers = Servers::start(listeners, &handle, &config, shared.sentinels.clone())?;
     let links = Links { cluster, shared: Arc::clone(&shared), requests, reports };

@@ -11,6 +11,7 @@ use raftkv_storage::types::NodeId;
 use rustc_hash::FxBuildHasher;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
+use super::backup::Frozen;
 use crate::replica::Outcome;
 use crate::router::JobId;
 
@@ -64,6 +65,8 @@ pub(super) enum Request {
 pub(super) enum Control {
     /// Return the node's status, optionally with the keyspace digest.
     Status { digest: bool, reply: oneshot::Sender<Status> },
+    /// Return the applied state, for a backup.
+    Freeze { reply: oneshot::Sender<Frozen> },
     /// Return the node's health.
     Health { reply: oneshot::Sender<Option<Health>> },
     /// Return this node's view of the members.

@@ -12,8 +12,10 @@ use raftkv_frontends::{Observer, Routing, SessionCalls};
 use raftkv_storage::keyspace::FeatureLevel;
 use tokio::sync::watch;
 
+use super::backup;
 use super::peers::contacts::Contacts;
 use super::request::REQUEST_TIMEOUT;
+use super::snapshots::Saves;
 use crate::config::Config;
 use crate::limits::Limits;
 
@@ -34,6 +36,9 @@ pub(super) struct Shared {
     pub(super) script_monitor: Arc<ScriptMonitor>,
     pub(super) contacts: watch::Sender<Contacts>,
     pub(super) sentinels: PeerTable,
+    pub(super) saves: Saves,
+    pub(super) backup_streams: backup::Streams,
+    pub(super) backup_schedule: backup::Schedule,
     /// The RESP frontend registers these two when it starts.
     pub(super) observer: OnceLock<Arc<dyn Observer>>,
     pub(super) session_calls: OnceLock<Arc<dyn SessionCalls>>,
@@ -55,6 +60,9 @@ impl Shared {
             script_monitor: Arc::new(script_monitor),
             contacts: watch::Sender::default(),
             sentinels: PeerTable::default(),
+            saves: Saves::new(),
+            backup_streams: backup::Streams::new(),
+            backup_schedule: backup::Schedule::default(),
             observer: OnceLock::new(),
             session_calls: OnceLock::new(),
             feature_level: FeatureLevel::V1.0.into(),

@@ -35,6 +35,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinError;
 use tokio::time::{Instant, MissedTickBehavior};
 
+use super::backup;
 use super::clock;
 use super::disk::{Disk, Done};
 use super::peers::reports::ReportEvent;
@@ -326,6 +327,8 @@ impl Driver {
             // An offloaded entry may still be holding back the applied index.
             if meta.last > newest {
                 self.snapshots.take(meta, view, raft.bytes_above_snapshot());
+            } else {
+                self.snapshots.skip();
             }
         }
     }
@@ -401,7 +404,11 @@ impl Driver {
     fn handle_control(&mut self, control: Control) {
         match control {
             Control::TransferLeadership { done } => self.transfer.request_for_shutdown(done),
-            Control::Health { reply } => drop(reply.send(Some(self.replica.health()))),
+            Control::Freeze { reply } => drop(reply.send(backup::freeze(&self.replica))),
+            Control::Health { reply } => {
+                let health = self.shared.backup_schedule.with_alarm(self.replica.health());
+                let _ = reply.send(Some(health));
+            }
             Control::ClusterStatus { reply } => {
                 drop(reply.send(self.members.status(&self.replica)))
             }

@@ -8,12 +8,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use raftkv_frontends::script_monitor::ScriptMonitor;
 use raftkv_frontends::subscriptions::Directory;
 use raftkv_frontends::{
     AdminAction, ClientId, Cluster, Error, Followers, Health, Kv, Observer, Pending, Role, Routing,
     SessionCalls, Status, Unavailable,
 };
+use raftkv_storage::health::SaveStatus;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::waits::{BlockedCall, Call};
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
@@ -318,6 +320,23 @@ impl Kv for Handle {
     fn shut_down(&self) -> bool {
         self.shared.request_stop(StopRequest::Shutdown);
         true
+    }
+
+    fn backup(&self, allows_stale: bool) -> Pending<'_, Result<mpsc::Receiver<Bytes>, String>> {
+        let frozen = self.query(|reply| Request::Control(Control::Freeze { reply }));
+        Box::pin(self.shared.backup_streams.start(self, allows_stale, frozen))
+    }
+
+    fn save(&self) -> Pending<'_, Reply> {
+        Box::pin(self.shared.saves.save(self))
+    }
+
+    fn save_in_background(&self) -> Pending<'_, Reply> {
+        Box::pin(self.shared.saves.save_in_background(self))
+    }
+
+    fn save_status(&self) -> SaveStatus {
+        self.shared.saves.status()
     }
 
     fn observe(&self, observer: Arc<dyn Observer>) {

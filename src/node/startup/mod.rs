@@ -89,7 +89,8 @@ fn assemble(
     let (taken_sender, taken) = mpsc::unbounded_channel();
     let (limits, last) = (config.limits, opened.snapshot.as_ref());
     let snapshots =
-        Snapshots::new(snapshot_dir.clone(), config.snapshot_log_bytes, limits, last, taken_sender);
+        Snapshots::new(snapshot_dir.clone(), config.snapshot_log_bytes, limits, last, taken_sender)
+            .with_saves(shared.saves.clone());
     let newest = opened.snapshot.zip(opened.recovered.snapshot.clone());
     let diverged_at = diverged::open(&config.data_dir).context("cannot read the DIVERGED file")?;
     let replica =
