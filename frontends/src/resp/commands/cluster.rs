@@ -12,6 +12,7 @@ use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::random::SplitMix64;
 use raftkv_storage::types::NodeId;
 
+use super::failover;
 use super::help::help;
 use crate::cluster::{Cluster, Member};
 use crate::resp::codec::scanner;
@@ -26,13 +27,8 @@ const SLOTS: u16 = 16_384;
 /// is part of the format.
 const BUS_OFFSET: u32 = 10_000;
 
-/// Runs a CLUSTER subcommand.
-pub(super) async fn run(
-    shared: &Shared,
-    client: &Client,
-    subcommand: &str,
-    args: &[&[u8]],
-) -> Reply {
+/// Returns the cluster with the addresses at which `client` can reach its members.
+pub(super) fn seen_by(shared: &Shared, client: &Client) -> Cluster {
     let mut cluster = Cluster::clone(&shared.kv.cluster().borrow());
     // A member that has not reported its address is of no use to a client.
     cluster.members.retain(|member| member.resp_port != 0);
@@ -40,6 +36,17 @@ pub(super) async fn run(
         let host = local.ip().to_canonical().to_string();
         cluster.members.iter_mut().for_each(|member| member.replace_wildcard(&host));
     }
+    cluster
+}
+
+/// Runs a CLUSTER subcommand.
+pub(super) async fn run(
+    shared: &Shared,
+    client: &Client,
+    subcommand: &str,
+    args: &[&[u8]],
+) -> Reply {
+    let cluster = seen_by(shared, client);
     match subcommand {
         // Who loads the log knows neither who leads nor who lives. Clients ask another node then.
         "slots" | "nodes" | "shards" | "replicas" | "slaves" if cluster.loading => {
@@ -67,6 +74,7 @@ pub(super) async fn run(
             (_, None) => errors::not_an_integer(),
         },
         "replicas" | "slaves" => replicas(&cluster, args[0]),
+        "failover" => failover::to_this_node(shared, &cluster, args).await,
         "links" => Reply::Array(Vec::new()),
         "help" => help(HELP),
         _ => Reply::unknown_subcommand("cluster", subcommand.as_bytes()),
@@ -260,6 +268,8 @@ const HELP: &[&str] = &[
     "CLUSTER <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "COUNTKEYSINSLOT <slot>",
     "    Return the number of keys in <slot>. Scans the whole keyspace.",
+    "FAILOVER [FORCE|TAKEOVER]",
+    "    Transfer leadership to this node.",
     "GETKEYSINSLOT <slot> <count>",
     "    Return up to <count> keys in <slot>. Scans the whole keyspace.",
     "INFO",

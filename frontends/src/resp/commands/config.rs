@@ -138,7 +138,7 @@ const HELP: &[&str] = &[
     "RESETSTAT",
     "    Reset statistics reported by the INFO command.",
     "REWRITE",
-    "    Always fails: there is no configuration file.",
+    "    Always fails: the configuration file is never written.",
     "HELP",
     "    Prints this help.",
 ];

@@ -1,7 +1,7 @@
 //! Session commands: the connection and server commands that the frontend implements itself.
 //!
 //! They work on any node and without a leader. The exceptions call the store: CONFIG SET of a
-//! replicated setting, and the CLUSTER subcommands that count or list keys.
+//! replicated setting, the failover commands, and the CLUSTER subcommands that count or list keys.
 
 mod basic;
 mod caching;
@@ -10,10 +10,12 @@ pub(super) mod client;
 pub(super) mod cluster;
 pub(super) mod command;
 mod config;
+mod failover;
 pub(super) mod hello;
 pub(super) mod help;
 pub(super) mod info;
 pub(super) mod outcome;
+mod persistence;
 mod pubsub;
 pub(super) mod scripting;
 mod wait;
@@ -76,6 +78,11 @@ pub(super) async fn run(
         "info" => info::run(shared, client, args).await,
         "role" => info::role(shared).await,
         "cluster" => cluster::run(shared, client, subcommand, &args[1..]).await,
+        "failover" => failover::to_replica(shared, &cluster::seen_by(shared, client), args).await,
+        "save" => persistence::save(shared).await,
+        "bgsave" => persistence::save_in_background(shared, args).await,
+        "lastsave" => persistence::last_save(shared),
+        "shutdown" => return persistence::shut_down(shared, client, args).await,
         "wait" => wait::run(shared, client, args, session.in_exec.is_none()).await,
         "pubsub" => pubsub::run(shared, subcommand, args).await,
         "script" => help(scripting::SCRIPT_HELP),

@@ -13,6 +13,8 @@ pub(crate) enum Outcome {
     NoReply,
     /// A reply, after which the connection closes.
     Close(Reply),
+    /// No reply, and the connection closes.
+    Disconnect,
 }
 
 impl From<Reply> for Outcome {
@@ -27,7 +29,7 @@ impl Outcome {
     pub(crate) fn into_element(self) -> Reply {
         match self {
             Self::Reply(reply) | Self::Always(reply) | Self::Close(reply) => reply,
-            Self::NoReply => Reply::Null,
+            Self::NoReply | Self::Disconnect => Reply::Null,
         }
     }
 }

@@ -186,6 +186,7 @@ impl<'a> Dispatcher<'a> {
             Outcome::Always(reply) => (reply, false, Flow::Continue),
             Outcome::NoReply => (Reply::Ok, true, Flow::Continue),
             Outcome::Close(reply) => (reply, is_silent, Flow::Close),
+            Outcome::Disconnect => (Reply::Ok, true, Flow::Close),
         };
         // Building the reply was work, even if it is suppressed.
         socket.maybe_yield(reply.bytes()).await;

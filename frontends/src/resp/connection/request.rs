@@ -43,7 +43,8 @@ impl Call<'_> {
     }
 }
 
-/// Rejects a call that is malformed, or not allowed in subscribed mode or beside a busy script.
+/// Rejects a call that is malformed, or not allowed in a transaction, in subscribed mode or beside
+/// a busy script.
 pub(super) fn check(
     shared: &Shared,
     session: &Session,
@@ -52,6 +53,9 @@ pub(super) fn check(
 ) -> Result<(), Reply> {
     classify::check_arity(spec, args)?;
     check_limits(spec, args, &shared.options)?;
+    if spec.is_refused_in_multi() && session.transaction.queues(spec) {
+        return Err(Reply::error("ERR Command not allowed inside a transaction"));
+    }
     let resolved = || classify::resolve(spec, args).unwrap_or(spec);
     if session.is_in_subscribed_mode()
         && Verb::of(spec).is_none()

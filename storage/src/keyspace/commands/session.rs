@@ -17,6 +17,10 @@ pub(super) const SPECS: &[Spec] = &[
             F::CAT_CONNECTION,
         ])
         .doc("connection", "1.0.0"),
+    Spec::session("bgsave", -1)
+        .with(&[F::ADMIN, F::NOSCRIPT])
+        .no_async_loading()
+        .doc("server", "1.0.0"),
     Spec::session("client", -2).doc("connection", "2.4.0").contains(CLIENT),
     Spec::session("cluster", -2).doc("cluster", "3.0.0").contains(CLUSTER),
     Spec::session("command", -1)
@@ -34,6 +38,7 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::session("exec", 1)
         .with(&[F::NOSCRIPT, F::LOADING, F::STALE, F::SKIP_SLOWLOG, F::CAT_TRANSACTION])
         .doc("transactions", "1.2.0"),
+    Spec::session("failover", -1).with(&[F::ADMIN, F::NOSCRIPT, F::STALE]).doc("server", "6.2.0"),
     Spec::session("hello", -1)
         .with(&[
             F::NOSCRIPT,
@@ -49,6 +54,10 @@ pub(super) const SPECS: &[Spec] = &[
         .with(&[F::LOADING, F::STALE, F::CAT_DANGEROUS])
         .doc("server", "1.0.0")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
+    Spec::session("lastsave", 1)
+        .with(&[F::LOADING, F::STALE, F::FAST, F::CAT_ADMIN, F::CAT_DANGEROUS])
+        .doc("server", "1.0.0")
+        .tips(&["nondeterministic_output"]),
     Spec::session("lolwut", -1).with(&[F::READONLY, F::FAST]).doc("server", "5.0.0"),
     Spec::session("multi", 1)
         .with(&[F::NOSCRIPT, F::LOADING, F::STALE, F::FAST, F::ALLOW_BUSY, F::CAT_TRANSACTION])
@@ -88,9 +97,18 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::session("role", 1)
         .with(&[F::NOSCRIPT, F::LOADING, F::STALE, F::FAST, F::CAT_ADMIN, F::CAT_DANGEROUS])
         .doc("server", "2.8.12"),
+    Spec::session("save", 1)
+        .with(&[F::ADMIN, F::NOSCRIPT])
+        .no_async_loading()
+        .no_multi()
+        .doc("server", "1.0.0"),
     Spec::session("select", 2)
         .with(&[F::LOADING, F::STALE, F::FAST, F::CAT_CONNECTION])
         .doc("connection", "1.0.0"),
+    Spec::session("shutdown", -1)
+        .with(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE, F::ALLOW_BUSY])
+        .no_multi()
+        .doc("server", "1.0.0"),
     Spec::session("time", 1)
         .with(&[F::LOADING, F::STALE, F::FAST])
         .doc("server", "2.6.0")
@@ -166,6 +184,10 @@ const CLIENT: &[Spec] = &[
 
 const CLUSTER: &[Spec] = &[
     Spec::session("cluster|countkeysinslot", 3).with(&[F::STALE]).doc("cluster", "3.0.0"),
+    Spec::session("cluster|failover", -2)
+        .with(&[F::ADMIN, F::STALE])
+        .no_async_loading()
+        .doc("cluster", "3.0.0"),
     Spec::session("cluster|getkeysinslot", 4)
         .with(&[F::STALE])
         .doc("cluster", "3.0.0")

@@ -25,6 +25,11 @@ pub(super) fn entry(spec: &Spec) -> Reply {
 
 fn flags(spec: &Spec) -> Reply {
     let mut names: Vec<_> = spec.flags.names().collect();
+    names.extend(spec.is_refused_in_async_loading().then_some("no_async_loading"));
+    if spec.is_refused_in_multi() {
+        let position = names.iter().position(|name| *name == "allow_busy");
+        names.insert(position.unwrap_or(names.len()), "no_multi");
+    }
     if spec.has_optional_keys() {
         // Redis lists it before `movablekeys`, the last flag of these commands.
         names.insert(names.len().saturating_sub(1), "no_mandatory_keys");

@@ -237,13 +237,16 @@ fn cpu(_: &Sources<'_>, text: &mut String) -> fmt::Result {
 }
 
 fn persistence(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
+    let saves = sources.shared.kv.save_status();
     write!(
         text,
         "loading:{}\r\n\
          async_loading:0\r\n\
          rdb_changes_since_last_save:{}\r\n\
-         rdb_bgsave_in_progress:0\r\n\
-         rdb_last_bgsave_status:ok\r\n\
+         rdb_bgsave_in_progress:{}\r\n\
+         rdb_last_save_time:{}\r\n\
+         rdb_last_bgsave_status:{}\r\n\
+         rdb_saves:{}\r\n\
          aof_enabled:1\r\n\
          aof_rewrite_in_progress:0\r\n\
          aof_rewrite_scheduled:0\r\n\
@@ -251,6 +254,10 @@ fn persistence(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
          aof_last_write_status:ok\r\n",
         u8::from(sources.cluster.loading),
         sources.status.unsaved_changes,
+        u8::from(saves.in_progress),
+        saves.last_save_s,
+        if saves.has_failed { "err" } else { "ok" },
+        saves.saves,
     )
 }
 

@@ -1,0 +1,63 @@
+//! SAVE, BGSAVE, LASTSAVE and SHUTDOWN. Each acts on the node that receives it.
+//!
+//! Acknowledged writes are already durable in the log, so a snapshot only shortens the next start.
+
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::outcome::Error;
+
+use super::outcome::Outcome;
+use crate::resp::errors;
+use crate::resp::shared::Shared;
+use crate::resp::shared::registry::Client;
+
+fn reply(shared: &Shared, result: Result<Reply, Error>) -> Reply {
+    result.unwrap_or_else(|error| {
+        errors::reply(&error, &shared.kv.cluster().borrow(), errors::NO_KEY_SLOT)
+    })
+}
+
+pub(super) async fn save(shared: &Shared) -> Reply {
+    reply(shared, shared.kv.save().await)
+}
+
+/// `BGSAVE [SCHEDULE]`. A snapshot is always queued behind the one in progress.
+pub(super) async fn save_in_background(shared: &Shared, args: &[&[u8]]) -> Reply {
+    if args.len() > 1 || !args.iter().all(|option| option.eq_ignore_ascii_case(b"schedule")) {
+        return errors::syntax();
+    }
+    reply(shared, shared.kv.save_in_background().await)
+}
+
+pub(super) fn last_save(shared: &Shared) -> Reply {
+    Reply::Integer(i64::try_from(shared.kv.save_status().last_save_s).unwrap_or(i64::MAX))
+}
+
+/// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]`. As in Redis, success has no reply.
+pub(super) async fn shut_down(shared: &Shared, client: &Client, args: &[&[u8]]) -> Outcome {
+    const OPTIONS: [&str; 5] = ["nosave", "save", "now", "force", "abort"];
+    let is = |arg: &[u8], option: &str| arg.eq_ignore_ascii_case(option.as_bytes());
+    let [skips_save, saves, is_now, is_forced, aborts] =
+        OPTIONS.map(|option| args.iter().any(|arg| is(arg, option)));
+    if !args.iter().all(|arg| OPTIONS.iter().any(|option| is(arg, option)))
+        || skips_save && saves
+        || aborts && (skips_save || saves || is_now || is_forced)
+    {
+        return errors::syntax().into();
+    }
+    if aborts {
+        return Reply::error("ERR No shutdown in progress.").into();
+    }
+    if saves
+        && let failure @ Reply::Error(_) = save(shared).await
+        && !is_forced
+    {
+        return failure.into();
+    }
+    if !shared.kv.shut_down() {
+        return Reply::error("ERR this store cannot be shut down").into();
+    }
+    tracing::info!(client = %client.peer, "received SHUTDOWN");
+    // Clients take the disconnect for the end of the process, so it follows the drain period.
+    client.asked_to_stop().await;
+    Outcome::Disconnect
+}
