@@ -98,7 +98,7 @@ pub(crate) fn keyspace(last: EntryId) -> Keyspace {
         let spec = lookup(b"SET").unwrap();
         // Longer than a sector, so that a part of it can be missing.
         let value = format!("{last} ").repeat(150);
-        batch.push(spec, &[b"SET", b"k", value.as_bytes()]);
+        batch.push(spec, &[b"k", value.as_bytes()]);
         let (_, payload) = batch.into_parts(Stamp::new(1, 1));
         keyspace.apply(last.index, &payload.unwrap());
     }
