@@ -9,6 +9,7 @@ mod errors;
 mod install;
 mod model;
 mod recovery;
+mod reseed;
 mod runner;
 mod script;
 

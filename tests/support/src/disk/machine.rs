@@ -340,11 +340,14 @@ impl Machine {
         Ok(())
     }
 
+    /// Removes a file or an empty directory.
     pub(super) fn remove(&mut self, life: u64, path: &Path) -> io::Result<()> {
         self.change(life, None, || format!("remove {}", path.display()))?;
         let (dir, name) = self.platter.split(path)?;
         let node = self.platter.dir(dir)?.get(&name).ok_or(Errno::NOENT)?;
-        self.platter.file(node)?;
+        if !self.platter.dir(node).is_ok_and(|removed| removed.names().next().is_none()) {
+            self.platter.file(node)?;
+        }
         self.platter.dir_mut(dir)?.change(Change::Unlink(name));
         Ok(())
     }

@@ -122,6 +122,22 @@ impl Ledger {
 
     /// Checks on the leader that what was told after this position is true, and the counter.
     pub fn check_after(&self, cluster: &Cluster, position: &[usize]) {
+        self.check_keys_after(cluster, position);
+        let counter = ask_leader(cluster, &["GET".to_owned(), "counter".to_owned()]);
+        let counter: i64 = counter.text().map_or(0, |counter| counter.parse().unwrap());
+        let (least, unknown) = (self.increments, self.unknown_increments);
+        assert!(
+            (least..=least + unknown).contains(&counter),
+            "{counter} is not within {least} acknowledged and {unknown} unknown increments"
+        );
+    }
+
+    /// Checks only the keys, for a cluster that may also hold later increments.
+    pub fn check_keys(&self, cluster: &Cluster) {
+        self.check_keys_after(cluster, &vec![0; self.writes.len()]);
+    }
+
+    fn check_keys_after(&self, cluster: &Cluster, position: &[usize]) {
         for (client, (writes, from)) in self.writes.iter().zip(position).enumerate() {
             let numbers: Vec<usize> = (*from..writes.len()).collect();
             for numbers in numbers.chunks(256) {
@@ -135,13 +151,6 @@ impl Ledger {
                 }
             }
         }
-        let counter = ask_leader(cluster, &["GET".to_owned(), "counter".to_owned()]);
-        let counter: i64 = counter.text().map_or(0, |counter| counter.parse().unwrap());
-        let (least, unknown) = (self.increments, self.unknown_increments);
-        assert!(
-            (least..=least + unknown).contains(&counter),
-            "{counter} is not within {least} acknowledged and {unknown} unknown increments"
-        );
     }
 }
 
