@@ -224,7 +224,8 @@ impl Run {
         self.cluster.run(100);
         let served = self.cluster.served.contains(&ReadId(asked));
         assert!(served, "progress: the read is served");
-        for node in &self.nodes {
+        // A leader completes a joint configuration, which removes the outgoing voter.
+        for node in &self.cluster.raft(leaders[0]).configuration().members() {
             let state = &self.cluster.node(*node).state;
             assert_eq!(state.last().map(String::as_str), Some("last"), "progress: {node} follows");
         }

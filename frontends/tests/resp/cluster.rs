@@ -270,7 +270,7 @@ async fn the_rest_of_cluster() {
         ("CLUSTER GETKEYSINSLOT 1 x", "-ERR value is not an integer or out of range"),
         ("CLUSTER REPLICAS foo", "-ERR Unknown node foo"),
         ("CLUSTER LINKS", "*0"),
-        ("CLUSTER FAILOVER", "-ERR unknown subcommand 'FAILOVER'. Try CLUSTER HELP."),
+        ("CLUSTER RESET", "-ERR unknown subcommand 'RESET'. Try CLUSTER HELP."),
         ("CLUSTER", "-ERR wrong number of arguments for 'cluster' command"),
     ] {
         assert_eq!(ask(&kv, command).await, format!("{expected}\r\n"), "{command}");

@@ -17,7 +17,7 @@ use proto::admin_server::{Admin, AdminServer};
 use proto::change_request::Change;
 use proto::{Action, AdminRequest, AdminResponse, ChangeRequest, StatusRequest, StatusResponse};
 
-#[allow(unreachable_pub, reason = "generated")]
+#[allow(unreachable_pub, clippy::too_many_lines, reason = "generated")]
 mod proto {
     tonic::include_proto!("raftkv.admin.v1");
 }

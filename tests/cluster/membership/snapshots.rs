@@ -50,7 +50,7 @@ fn joiner_survives_a_second_snapshot_and_crashes_while_it_catches_up() {
     let mut cluster = start(2, &[ELECTION]);
     let (at, relay) = join_slowly(&mut cluster);
     assert_refused(&cluster.nodes[at], "promote", "C", "not caught up");
-    admin(&cluster.nodes[at], "transfer-leader", &cluster.nodes[cluster.follower()].id);
+    admin(&cluster.nodes[at], "transfer-leader", &cluster.nodes[1 - cluster.leader()].id);
     let node = &mut cluster.nodes[at];
     wait_for("the new leader's snapshot", || (transfers(node) > 1).then_some(()));
     relay.link().bits_per_second = None;
