@@ -40,8 +40,8 @@ pub enum Routing {
 ///
 /// It is used as a trait object, so that the frontends are compiled once rather than per store.
 pub trait Kv: Send + Sync + 'static {
-    /// Executes a batch and returns one reply per command, in order. For a divisible read batch
-    /// ([`Batch::divisible`]) whose replies would take too much memory, it may return only a
+    /// Executes a batch and returns one reply per command, in order. Of a batch that is
+    /// [divisible](Batch::divisible) and takes too much memory or time, it may execute only a
     /// non-empty prefix.
     ///
     /// Linearizable: reads see every write that was acknowledged before the call. An error is for

@@ -1,6 +1,7 @@
 //! The script engine: dispatches the scripting commands.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use raftkv_frontends::script_monitor::{
     DEFAULT_TIME_LIMIT_MS, REQUEST_TIME_LIMIT_MS, ScriptFigures, ScriptKind, ScriptMonitor,
@@ -15,12 +16,16 @@ use super::runtime::{Context, Failure};
 use super::scripts::{self, Scripts};
 use super::vm::meter::{Deadline, Scope};
 
+/// A pipeline starts no further command after this long, which bounds how early a TTL can start.
+const PIPELINE_TIME_SLICE: Duration = Duration::from_millis(10);
+
 /// The Lua interpreter of one node. It stays on the thread that created it.
 pub struct Engine {
     services: Services,
     scripts: Scripts,
     functions: Functions,
     request_deadline: Deadline,
+    request_started: Instant,
 }
 
 impl Engine {
@@ -31,6 +36,7 @@ impl Engine {
             scripts: Scripts::new(Arc::clone(&monitor)),
             functions: Functions::new(Arc::clone(&monitor)),
             request_deadline: request_deadline(&monitor),
+            request_started: Instant::now(),
             services: Services::new(monitor, session_call),
         }
     }
@@ -41,7 +47,7 @@ impl Engine {
         args: &[&[u8]],
         host: &mut Host<'_>,
     ) -> Result<Reply, Failure> {
-        let Self { services, scripts, functions, request_deadline } = self;
+        let Self { services, scripts, functions, request_deadline, .. } = self;
         let context = &mut Context { host, services, request_deadline: *request_deadline };
         let (first, rest) = args.split_first().ok_or_else(|| command.wrong_arity())?;
         let unknown = || Reply::unknown_subcommand(command.name, first);
@@ -79,6 +85,11 @@ impl Engine {
 impl Interpreter for Engine {
     fn begin_request(&mut self) {
         self.request_deadline = request_deadline(&self.services.monitor);
+        self.request_started = Instant::now();
+    }
+
+    fn is_request_overdue(&self) -> bool {
+        self.request_started.elapsed() >= PIPELINE_TIME_SLICE
     }
 
     fn execute(

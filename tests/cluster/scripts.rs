@@ -1,7 +1,7 @@
 //! Lua scripts in a cluster: replication of effects and source text, and runaway scripts.
 
-use raftkv_test_support::process::client::Value;
-use raftkv_test_support::process::{Cluster, ONE_LEADER};
+use raftkv_test_support::process::client::{Value, encode};
+use raftkv_test_support::process::{Cluster, FORWARD, ONE_LEADER};
 
 const RANDOM_WRITES: &str = "
     redis.call('sadd', 'set', math.random(), tostring({}), redis.call('time')[2])
@@ -59,4 +59,35 @@ fn runaway_script_writes_nothing_and_causes_no_election() {
     assert_eq!(other.call(&["GET", "lost"]), Ok(Value::Null));
     cluster.assert_converged();
     assert_eq!(leader.status().unwrap()["term"], term);
+}
+
+#[test]
+fn pipelined_scripts_do_not_share_a_timestamp_or_a_reply_limit() {
+    const SLOW: &str = "local start = os.clock() while os.clock() - start < 0.3 do end return 0";
+    const NOW_MS: &str = "redis.call('set', 'lock', 1, 'px', 100000) \
+                          return redis.call('pexpiretime', 'lock')";
+    const LARGE: &str = "return {redis.call('incr', 'n'), redis.call('get', 'large')}";
+    let cluster = Cluster::start(2, &[ONE_LEADER, FORWARD, "--node-memory=256mb"]);
+    cluster.leader();
+    for node in &cluster.nodes {
+        let (mut client, mut pipeline) = (node.resp(), Vec::new());
+        client.call(&["SELECT", "1"]).unwrap();
+        client.call(&["MSET", "large", &"x".repeat(1 << 20), "n", "0"]).unwrap();
+        for script in [NOW_MS, SLOW, NOW_MS].into_iter().chain([LARGE; 50]) {
+            encode(&["EVAL", script, "0"], &mut pipeline);
+        }
+        client.send_raw(&pipeline).unwrap();
+        let replies = [(); 3].map(|()| client.receive().unwrap());
+        let [Value::Integer(before), _, Value::Integer(after)] = replies else {
+            panic!("{replies:?}")
+        };
+        assert!(after - before >= 250, "the TTL started {} ms later", after - before);
+        for count in 1..=50 {
+            match client.receive().unwrap() {
+                Value::Array(reply) => assert_eq!(reply[0], Value::Integer(count)),
+                other => panic!("script {count}: {other:?}"),
+            }
+        }
+    }
+    cluster.assert_converged();
 }

@@ -147,6 +147,10 @@ impl Interpreter for GuardedEngine {
         self.engine.begin_request();
     }
 
+    fn is_request_overdue(&self) -> bool {
+        self.engine.is_request_overdue()
+    }
+
     fn execute(
         &mut self,
         spec: &'static Spec,

@@ -110,8 +110,8 @@ impl<'a> Executor<'a> {
         self.redirect_after_election(socket, result).await
     }
 
-    /// As [`Executor::submit`], but lets the store execute only a prefix of a read batch whose
-    /// replies are large. Then it also returns the remaining commands.
+    /// As [`Executor::submit`], but lets the store execute only a prefix of a divisible batch.
+    /// Then it also returns the remaining commands.
     pub(super) async fn submit_divisible(
         &mut self,
         socket: &mut Socket<'_>,

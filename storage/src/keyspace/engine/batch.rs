@@ -360,16 +360,20 @@ impl Batch {
         self.may_walk
     }
 
-    /// Returns the same commands once more if these are reads of which only the first may be
-    /// answered: [`Batch::skip`] leaves those out then, and the rest is to be asked for.
+    /// Returns a copy if the store may execute only a prefix of the commands: those of a pipeline
+    /// with long reads or with scripts. Use [`Batch::skip`] on the copy to submit the rest.
     #[must_use]
     pub fn divisible(&self) -> Option<Self> {
-        let is_divisible = self.may_walk && !self.is_atomic && !self.has_writes() && self.len > 1;
-        is_divisible.then(|| self.clone())
+        let may_end_early = self.has_scripts || self.may_walk && !self.has_writes();
+        (may_end_early && !self.is_atomic && self.len > 1).then(|| self.clone())
     }
 
-    /// Leaves out so many reads, from the first on.
+    /// Removes the first `count` commands of a [divisible](Batch::divisible) batch.
     pub fn skip(&mut self, count: usize) {
+        if self.has_scripts {
+            *self = self.rebuilt_from(count);
+            return;
+        }
         let mut commands = Commands::new(&self.reads);
         let mut args = Args::default();
         for _ in 0..count {
@@ -379,6 +383,23 @@ impl Batch {
         let marker = (commands.db() != DbIndex::ZERO).then(|| select_marker(commands.db()));
         self.reads.splice(..skipped, marker.into_iter().flatten());
         self.len -= count;
+    }
+
+    /// Encodes the commands from `first` on again, because they may no longer include a write.
+    fn rebuilt_from(&self, first: usize) -> Self {
+        let Self { origin, is_for_any, is_forwardable, .. } = *self;
+        let mut rest = Self { origin, is_for_any, is_forwardable, ..Self::default() };
+        let (mut args, mut position) = (Args::default(), 0);
+        for mut commands in <[_; 2]>::from(self.parts()) {
+            while let Some(spec) = commands.next(&mut args).expect("a batch decodes its encoding") {
+                if position >= first {
+                    rest.select(commands.db());
+                    rest.push(spec, args.from(0));
+                }
+                position += 1;
+            }
+        }
+        rest
     }
 
     /// Returns how many commands there are.

@@ -2,6 +2,9 @@
 //!
 //! One batch becomes at most one log entry. An aborted script is rolled back by forking again and
 //! replaying the writes before it. A savepoint per script would copy every value that it touches.
+//!
+//! The commands of a batch share a timestamp and a reply limit. A pipeline that outgrows either is
+//! evaluated only in part, and its client submits the rest as a new batch ([`Batch::divisible`]).
 
 use bytes::Bytes;
 
@@ -26,6 +29,12 @@ pub trait Interpreter {
     /// Announces the next request, which may hold many scripts, for limits on their total time.
     fn begin_request(&mut self) {}
 
+    /// Returns whether the request has run for so long that its timestamp is outdated. A pipeline
+    /// then ends before its next command.
+    fn is_request_overdue(&self) -> bool {
+        false
+    }
+
     /// Runs one command. Its arity is checked, but not that of its subcommand. As in Redis, a
     /// script that ends with an error reply keeps its earlier writes.
     ///
@@ -45,7 +54,7 @@ pub trait Interpreter {
 pub struct Evaluated {
     /// The entry to append, with the index and stamp of the evaluation. `None` if it only read.
     pub effects: Option<Batch>,
-    /// The replies for the client, in place of those of the entry.
+    /// The replies for the client, in place of those of the entry. A pipeline may get a prefix.
     pub replies: Vec<Reply>,
 }
 
@@ -173,6 +182,10 @@ impl<'a> Cursor<'a> {
             let spec = commands.next(&mut args).expect("a batch decodes its own encoding")?;
             Some((spec, commands.db()))
         }) {
+            let is_spent = self.reply_bytes_left == 0 || interpreter.is_request_overdue();
+            if is_spent && !self.batch.is_atomic() && !self.replies.is_empty() {
+                break;
+            }
             host.writer.db = db;
             let kept = host.effects.len();
             match self.command(spec, args.from(0), host, interpreter) {
