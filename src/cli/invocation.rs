@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use anyhow::anyhow;
-use clap::{Command, Parser};
+use clap::{Arg, Command, Parser};
 
 use super::output::{CodedError, error_json, print_line, print_note, with_causes};
 use crate::config::file::{self, Setting};
@@ -36,7 +36,10 @@ pub(super) fn main<C: Parser>(run: impl FnOnce(C) -> anyhow::Result<()>) -> Exit
 
 fn parse<C: Parser>(mut args: Vec<OsString>) -> anyhow::Result<(C, Vec<Setting>)> {
     let command = C::command().mut_subcommands(|command| {
-        if is_configurable(&command) { command.arg(file::flag()) } else { command }
+        if !is_configurable(&command) {
+            return command;
+        }
+        command.arg(file::flag()).mut_args(ignore_empty_variable)
     });
     move_subcommand_first(&mut args);
     let settings = load_settings(&command, &args)?;
@@ -49,6 +52,12 @@ fn parse<C: Parser>(mut args: Vec<OsString>) -> anyhow::Result<(C, Vec<Setting>)
         // --help or --version.
         Err(error) => error.exit(),
     }
+}
+
+/// Templates set a variable to nothing for "not given". That must not override the file.
+fn ignore_empty_variable(arg: Arg) -> Arg {
+    let is_empty = arg.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
+    if is_empty { arg.env(None) } else { arg }
 }
 
 fn is_configurable(command: &Command) -> bool {

@@ -53,6 +53,8 @@ fn flags_win_over_the_environment_and_that_over_the_file() {
     let (file, off) = ("learner = true\nbackup-retain = 1", [("RAFTKV_LEARNER", "false")]);
     assert_says(&error_of(file, &[], &[]), "needs --join");
     assert_says(&error_of(file, &off, &[]), "needs --backup-dir");
+    let empty = [("RAFTKV_LEARNER", ""), ("RAFTKV_PRIORITY", ""), ("RAFTKV_HTTP_PORT", "")];
+    assert_says(&error_of(file, &empty, &[]), "needs --join");
     assert_says(&error_of("learner = false", &off, &["--learner"]), "needs --join");
 }
 
