@@ -144,6 +144,7 @@ impl ServeArgs {
         let mut peers = grpc.clone();
         if let Some((_, port)) = peers.remove(&self.node_id)
             && port != self.grpc_port
+            && !self.operations.joins()
         {
             let reason = format!(
                 "names this node, {}, with another port ({port}) than --grpc-port",

@@ -53,6 +53,10 @@ pub struct OperationsArgs {
 }
 
 impl OperationsArgs {
+    pub(super) fn joins(&self) -> bool {
+        !self.join.is_empty()
+    }
+
     pub(super) fn membership(
         &self,
         own_grpc: Option<String>,

@@ -216,3 +216,87 @@ fn empty_node_with_peer_flags_is_told_to_join() {
     wait_for_log(&cluster.nodes[stranger], "--join instead of --grpc-peers");
     assert_eq!(cluster.nodes[0].cluster_status().unwrap().members.len(), 2);
 }
+
+#[test]
+fn empty_nodes_beside_a_grown_cluster_found_no_second_one() {
+    let mut cluster = grown(&[&["--learner"]]);
+    let strangers = [0, 1].map(|_| cluster.add_node(Host::default(), &[]));
+    let entry =
+        |at: usize| format!("{}={}", cluster.nodes[at].id, cluster.nodes[at].address(Port::Grpc));
+    let peers = format!("--grpc-peers={}", [0, strangers[0], strangers[1]].map(entry).join(","));
+    for at in strangers {
+        cluster.nodes[at].set_flags(&[&peers, "--routing=forward"]);
+    }
+    cluster.start_all();
+    // A forwarded write waits for a leader until its deadline.
+    let reply = wait_for("the node to load", || {
+        let reply = cluster.nodes[strangers[0]].resp().call(&["SET", "key", "split"]).unwrap();
+        reply.text().filter(|text| !text.starts_with("LOADING")).map(str::to_owned)
+    });
+    assert!(reply.starts_with("CLUSTERDOWN"), "{reply}");
+
+    let endpoint = cluster.nodes[0].endpoint();
+    for at in strangers {
+        cluster.nodes[at].set_flags(&["--join", &endpoint]);
+        cluster.nodes[at].restart();
+    }
+    assert_settled(&cluster);
+}
+
+#[test]
+fn members_restart_although_another_cluster_answers_at_their_join_url() {
+    let mut cluster = grown(&[&[], &[]]);
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    cluster.nodes[0].wipe();
+    cluster.nodes[0].start();
+    cluster.leader();
+    cluster.start_all();
+    for node in &cluster.nodes[1..] {
+        assert_key_is_kept(node);
+        wait_for_log(node, "is in another cluster");
+    }
+    wait_for_log(&cluster.nodes[0], "founded a second cluster");
+}
+
+#[test]
+fn leader_that_joined_finds_a_late_founder_and_a_moved_one() {
+    for has_moved in [false, true] {
+        let mut cluster = Cluster::stopped(3, &[]);
+        cluster.nodes[..2 + usize::from(has_moved)].iter_mut().for_each(Node::start);
+        cluster.leader();
+        if has_moved {
+            assert_settled(&cluster);
+            let [a, b] = [0, 1].map(|at| cluster.nodes[at].address(Port::Grpc));
+            relocate(&mut cluster.nodes[2], &[&format!("--grpc-peers=A={a},B={b}")]);
+        }
+        // C has never heard of D, which keeps the leadership.
+        let leader = cluster.join(0, &["--priority=1"]);
+        wait_for("D to lead", || cluster.nodes[leader].leads().then_some(()));
+        cluster.start_all();
+        assert_settled(&cluster);
+    }
+}
+
+#[test]
+fn wrong_advertised_host_of_a_member_keeps_the_working_route() {
+    let mut cluster = grown(&[&["--learner"]]);
+    cluster.nodes[1].add_flag("--advertise-host=127.0.0.99");
+    cluster.nodes[1].restart();
+    wait_for("the logged address", || {
+        let status = cluster.nodes[0].cluster_status()?;
+        status.members[1].addresses.grpc.starts_with("127.0.0.99").then_some(())
+    });
+    cluster.leader();
+    cluster.assert_converged();
+}
+
+#[test]
+fn wiped_member_whose_join_node_is_gone_is_told_where_to_join() {
+    let mut cluster = grown(&[&["--learner"]]);
+    let wiped = cluster.join(1, &["--learner"]);
+    cluster.nodes[1].kill();
+    cluster.nodes[wiped].wipe();
+    cluster.nodes[wiped].start();
+    let endpoint = cluster.nodes[0].endpoint();
+    wait_for_log(&cluster.nodes[wiped], &format!("restart it with --join {endpoint}"));
+}

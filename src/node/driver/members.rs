@@ -130,7 +130,9 @@ impl Members {
             }
             None => replica.report(),
         };
-        NodeReport { node: self.own.id, cluster: self.own.cluster, report }
+        // Founders know each other from their flags.
+        let hints = self.book.unlogged().filter(|_| self.own.is_reconfigured).collect();
+        NodeReport { node: self.own.id, cluster: self.own.cluster, report, hints }
     }
 
     /// Returns the result of a poll for the replica. Another node's answer counts as none.
@@ -138,7 +140,12 @@ impl Members {
         let (is_verified, polled) = match result {
             Ok(answer) if answer.node == peer && !self.is_foreign(answer.cluster) => {
                 self.log_missing_join(&answer);
-                (self.is_ours(answer.cluster), Polled::Report(answer.report))
+                let (is_verified, own) = (self.is_ours(answer.cluster), self.own.id);
+                for (id, at) in answer.hints.into_iter().filter(|(id, _)| is_verified && *id != own)
+                {
+                    self.book.add_hint(id, at);
+                }
+                (is_verified, Polled::Report(answer.report))
             }
             Ok(_) => (false, Polled::Unreachable),
             Err(polled) => (false, *polled),

@@ -4,7 +4,8 @@
 //! |---|---|
 //! | Peer flag | Replaces the logged address while that is unknown or still the founding one |
 //! | Roster | In all other cases. The gRPC flag then remains a fallback |
-//! | Hint, from the peer's own polls | A fallback if it differs from the logged address |
+//! | Hint, from any member's polls | A fallback if it differs from the logged address |
+//! | The route before the logged address changed | A fallback, in case the new address is wrong |
 //!
 //! A flag may name a proxy, so the address that it replaces is never tried. Fallbacks are probed
 //! only while the current route fails, and one becomes the route only after the right node has
@@ -42,7 +43,11 @@ struct Peer {
     record: MemberRecord,
     flags: Addresses,
     reported: Addresses,
+    /// Whether the last poll of the current route was answered.
+    is_reachable: bool,
     route: Route,
+    /// The last address at which it was verified.
+    last_verified: String,
 }
 
 impl Peer {
@@ -65,7 +70,8 @@ impl Peer {
         let logged = &self.record.addresses.grpc;
         let is_flag_exclusive = logged.is_empty() && !self.flags.grpc.is_empty();
         let hint = hint.filter(|hint| *hint != logged && !is_flag_exclusive);
-        let known = [&self.route.current, &self.assigned().grpc, &self.flags.grpc];
+        let known =
+            [&self.route.current, &self.assigned().grpc, &self.flags.grpc, &self.last_verified];
         let candidates = known.into_iter().chain(hint).filter(|address| !address.is_empty());
         let next = candidates.min_by_key(|address| (**address <= self.route.probe, *address));
         self.route.probe = next.cloned().unwrap_or_default();
@@ -138,7 +144,13 @@ impl AddressBook {
             Answer::Verified(at) if address == before.probe => Some(at),
             _ => None,
         };
+        if accepted.is_some() || address == before.current {
+            peer.is_reachable = accepted.is_some();
+        }
         if let Some(reported) = accepted {
+            if matches!(answer, Answer::Verified(_)) {
+                address.clone_into(&mut peer.last_verified);
+            }
             self.has_changed |= peer.reported != *reported;
             peer.reported.clone_from(reported);
             peer.set_route(address);
@@ -147,6 +159,17 @@ impl AddressBook {
         }
         self.has_changed |= peer.route != before;
         accepted.is_some()
+    }
+
+    /// Returns the reachable peers whose advertised gRPC address is not in the log. The leader may
+    /// have no other way to learn of it.
+    pub(crate) fn unlogged(&self) -> impl Iterator<Item = (NodeId, Addresses)> {
+        let is_unlogged = |peer: &Peer| {
+            let advertised = &peer.reported.grpc;
+            peer.is_reachable && !advertised.is_empty() && *advertised != peer.record.addresses.grpc
+        };
+        let peers = self.peers.iter().filter(move |(_, peer)| is_unlogged(peer));
+        peers.map(|(id, peer)| (*id, peer.reported.clone()))
     }
 
     /// Returns whether routes or addresses may have changed since the last call.

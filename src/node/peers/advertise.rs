@@ -29,11 +29,14 @@ pub(crate) fn from_flags(config: &Config) -> BTreeMap<NodeId, Addresses> {
 /// Returns this node's addresses. The gRPC address is empty if the flags name only a wildcard.
 pub(crate) fn own(config: &Config) -> Addresses {
     let membership = config.membership();
-    let listed = membership.own_grpc.as_deref().and_then(host_of);
+    // The own entry of a joining node may name a port that NAT maps to the listener.
+    let entry = membership.own_grpc.as_deref().and_then(|entry| parse_host_port(entry).ok());
+    let (listed, port) = entry.unzip();
     let hosts = [membership.advertise_host.as_ref(), listed.as_ref(), Some(&config.host)];
     let is_wildcard = |host: &str| host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
     let host = hosts.into_iter().flatten().find(|host| !is_wildcard(host));
-    let grpc = host.map(|host| host_port(host, config.grpc_port)).unwrap_or_default();
+    let grpc =
+        host.map(|host| host_port(host, port.unwrap_or(config.grpc_port))).unwrap_or_default();
     Addresses { grpc, ..from_flags(config).remove(&config.node).unwrap_or_default() }
 }
 

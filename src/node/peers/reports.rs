@@ -31,6 +31,8 @@ const POLL_TIMEOUTS: u32 = 5;
 /// Events that wait for the event loop; further polls wait for capacity.
 pub(crate) const EVENTS_MAX: usize = 64;
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
+/// This many hints of the largest size fit in a message.
+const REPORTED_HINTS_MAX: usize = 16;
 
 /// A replica's report, with the identity of its node.
 #[derive(Debug)]
@@ -38,6 +40,8 @@ pub(crate) struct NodeReport {
     pub(crate) node: NodeId,
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) report: Report,
+    /// Other members' addresses that the log lacks.
+    pub(crate) hints: Vec<(NodeId, Addresses)>,
 }
 
 /// A report, or the reason why there is none.
@@ -140,7 +144,13 @@ impl Reports for Service {
     }
 }
 
-fn encode(NodeReport { node, cluster, report }: NodeReport) -> proto::Report {
+fn encode(NodeReport { node, cluster, report, hints }: NodeReport) -> proto::Report {
+    let hint = |(id, at): (NodeId, Addresses)| proto::Hint {
+        node: id.to_string(),
+        grpc_address: at.grpc,
+        http_url: at.http,
+        resp_address: at.resp,
+    };
     let checkpoint = |&Checkpoint { index, digest }| proto::Checkpoint {
         index,
         digest_high: (digest >> 64) as u64,
@@ -168,6 +178,7 @@ fn encode(NodeReport { node, cluster, report }: NodeReport) -> proto::Report {
         recovering: report.is_recovering,
         reconfigured: report.is_reconfigured,
         recipient_removed: report.is_recipient_removed,
+        hints: hints.into_iter().take(REPORTED_HINTS_MAX).map(hint).collect(),
     }
 }
 
@@ -198,7 +209,12 @@ fn decode(wire: &proto::Report) -> Option<NodeReport> {
         is_recipient_removed: wire.recipient_removed,
     };
     let (node, cluster) = decode_identity(&wire.node, &wire.cluster)?;
-    Some(NodeReport { node, cluster, report })
+    let hint = |wire: &proto::Hint| {
+        let addresses = checked_addresses(&wire.grpc_address, &wire.http_url, &wire.resp_address);
+        Some((wire.node.parse().ok()?, addresses))
+    };
+    let hints = wire.hints.iter().take(REPORTED_HINTS_MAX).filter_map(hint).collect();
+    Some(NodeReport { node, cluster, report, hints })
 }
 
 fn encode_caller(caller: Caller, recipient: NodeId) -> proto::ReportRequest {

@@ -14,6 +14,8 @@ use tokio::sync::mpsc;
 
 use crate::config::Config;
 use crate::node::markers::removed;
+use crate::node::peers::advertise::to_member;
+use crate::node::peers::contacts::Caller;
 use crate::node::peers::reports::ReportEvent;
 use crate::node::servers::grpc::GrpcServer;
 use crate::persist;
@@ -22,6 +24,7 @@ use crate::persist;
 const FOUNDING_DELAY: Duration = Duration::from_millis(300);
 /// How long `--repair` waits for a member, if the flags name none.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(3);
+const SUGGESTION_INTERVAL: Duration = Duration::from_secs(3);
 const NO_PEER: &str = "--repair: needs another node to recover from, but --grpc-peers names none \
                        and no member has called; start the other members, or add --join";
 
@@ -75,17 +78,37 @@ async fn wait_for_member(
     known: Option<ClusterId>,
     timeout: Duration,
 ) -> Option<ClusterId> {
-    let first = async {
-        loop {
-            if let ReportEvent::Requested { caller: Some(caller), .. } = polls.recv().await?
-                && caller.is_reconfigured
-                && caller.cluster.is_some_and(|id| known.is_none_or(|known| known == id))
-            {
-                return caller.cluster;
-            }
+    tokio::time::timeout(timeout, next_member(polls, known)).await.ok()??.cluster
+}
+
+async fn next_member(
+    polls: &mut mpsc::Receiver<ReportEvent>,
+    known: Option<ClusterId>,
+) -> Option<Box<Caller>> {
+    loop {
+        if let ReportEvent::Requested { caller: Some(caller), .. } = polls.recv().await?
+            && caller.is_reconfigured
+            && caller.cluster.is_some_and(|id| known.is_none_or(|known| known == id))
+        {
+            return Some(caller);
         }
-    };
-    tokio::time::timeout(timeout, first).await.ok()?
+    }
+}
+
+/// While a join makes no progress, logs the address of a member that lists this node. The node does
+/// not follow it: after a restore, that member may be a remnant of the old cluster.
+pub(super) async fn suggest_join_address(polls: &mut mpsc::Receiver<ReportEvent>) -> ! {
+    loop {
+        tokio::time::sleep(SUGGESTION_INTERVAL).await;
+        if let Some(caller) = next_member(polls, None).await {
+            tracing::warn!(
+                peer = %caller.id,
+                "a running cluster lists this node as a member; if the --join nodes are gone, \
+                 restart it with --join {}",
+                to_member(caller.id, &caller.addresses).http_url
+            );
+        }
+    }
 }
 
 /// Makes a directory without a log part of an existing cluster. The recovery mark comes first:

@@ -1,12 +1,13 @@
 //! `--join`: asks a cluster to add this node, and checks that it is still a member there.
 //!
 //! A node that knows its cluster id never waits for the `--join` nodes, which may be long gone.
-//! Only a leader's view can make it exit, so the remains of a lost cluster cannot.
+//! Only a leader's view can make it exit, so the remains of a lost cluster cannot. Nor can another
+//! cluster at those addresses, once the node's log lists other members.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{anyhow, bail};
+use anyhow::{anyhow, ensure};
 use raftkv_frontends::Kv;
 use raftkv_storage::members::{Addresses, ClusterStatus, MemberStatus};
 use raftkv_storage::types::{ClusterId, NodeId};
@@ -36,6 +37,27 @@ pub(crate) struct Joiner {
     grpc_port: u16,
     /// The gRPC address of a wildcard host is empty until a join is accepted.
     addresses: Addresses,
+    has_logged_other_cluster: bool,
+}
+
+/// The state of this node's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Log {
+    Empty,
+    /// It lists no other member.
+    Alone,
+    WithPeers,
+}
+
+impl Log {
+    /// Classifies a log by the number of members that it lists, or `None` if it is empty.
+    pub(super) fn with_members(count: Option<usize>) -> Self {
+        match count {
+            None => Self::Empty,
+            Some(0 | 1) => Self::Alone,
+            Some(_) => Self::WithPeers,
+        }
+    }
 }
 
 impl Joiner {
@@ -49,6 +71,7 @@ impl Joiner {
             stays_learner: membership.stays_learner,
             grpc_port: config.grpc_port,
             addresses: advertise::own(config),
+            has_logged_other_cluster: false,
         };
         Ok(Some(joiner).filter(|joiner| !joiner.endpoints.is_empty()))
     }
@@ -97,12 +120,12 @@ impl Joiner {
         Ok((cluster.ok_or_else(|| to.no_answer(anyhow!("no cluster id")))?, grpc))
     }
 
-    /// Fails if the `--join` nodes lead another cluster, or refuse this node. Returns the views of
-    /// those in the same cluster.
+    /// Fails if the `--join` nodes refuse this node, or lead another cluster while this node has no
+    /// peers. Returns the views of those in the same cluster.
     pub(super) async fn check(
-        &self,
+        &mut self,
         cluster: ClusterId,
-        has_log: bool,
+        log: Log,
     ) -> anyhow::Result<Vec<ClusterStatus>> {
         let cluster_of = |view: &ClusterStatus| view.cluster.as_deref().and_then(parse_cluster_id);
         let is_leaders = |view: &ClusterStatus| view.leader.as_ref() == Some(&view.reported_by);
@@ -112,16 +135,20 @@ impl Joiner {
             && let Some((endpoint, view)) = others.iter().find(|(_, view)| is_leaders(view))
             && let Some(theirs) = cluster_of(view)
         {
-            bail!(
+            let message = format!(
                 "--join: {endpoint} is in another cluster ({theirs}) than this data directory \
-                 ({cluster}); to join it, start with an empty --data-dir; to keep this data, \
-                 correct or omit --join"
+                 ({cluster}); to keep this data, correct or omit --join; to discard it and join \
+                 that cluster, start with an empty --data-dir"
             );
+            ensure!(log == Log::WithPeers, message);
+            if !std::mem::replace(&mut self.has_logged_other_cluster, true) {
+                tracing::error!("{message}");
+            }
         }
         if let Some((endpoint, view)) = ours.iter().find(|(_, view)| is_leaders(view)) {
             // Without a log this node polls no peer, so only a join can correct its address.
             let is_misplaced =
-                |row: &MemberStatus| !has_log && row.addresses.grpc != self.addresses.grpc;
+                |row: &MemberStatus| log == Log::Empty && row.addresses.grpc != self.addresses.grpc;
             // A view may be stale, but a refusal is final.
             if self.own_row(view).is_none_or(is_misplaced)
                 && let Err(error) = self.request(endpoint).await
@@ -149,7 +176,7 @@ impl Joiner {
 
     /// Repeats the check while the node serves, until it has a log and a leader.
     pub(crate) async fn supervise(
-        self,
+        mut self,
         handle: &Handle,
         is_reconfigured: bool,
     ) -> anyhow::Result<()> {
@@ -163,7 +190,8 @@ impl Joiner {
                 return Ok(());
             }
             let Some(cluster) = local.cluster else { continue };
-            let views = self.check(cluster, has_log).await?;
+            let log = Log::with_members(has_log.then_some(local.members.len()));
+            let views = self.check(cluster, log).await?;
             for hint in views.iter().filter_map(reporter) {
                 handle.notify(Control::Hint(Box::new(hint))).await;
             }

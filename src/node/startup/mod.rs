@@ -31,6 +31,7 @@ use crate::replica::{Replica, Settings};
 use crate::router::Router;
 use crate::transport::{Timeouts, Transport};
 pub(super) use join::Joiner;
+use join::Log;
 
 /// Messages from peers that wait for the loop; when it is full, the peers' streams wait.
 const INBOUND_MAX: usize = 4096;
@@ -55,15 +56,21 @@ pub(super) struct Loaded {
 pub(super) async fn load(
     config: &Config,
     data_dir: DataDir,
-    links: Links,
+    mut links: Links,
 ) -> anyhow::Result<Loaded> {
     let mut opened = directory::recover(config, data_dir, options(config).pledge_us()).await?;
-    let logged = persist::last_configuration(&opened.recovered).and_then(|last| last.cluster);
+    let last = persist::last_configuration(&opened.recovered).filter(|last| last.cluster.is_some());
+    let log = Log::with_members(last.map(|last| last.members().len()));
+    let logged = last.and_then(|last| last.cluster);
     let mut joiner = Joiner::new(config)?;
     match (&mut joiner, opened.data_dir.cluster().or(logged)) {
-        (Some(joiner), Some(cluster)) => drop(joiner.check(cluster, logged.is_some()).await?),
+        (Some(joiner), Some(cluster)) => drop(joiner.check(cluster, log).await?),
         (Some(joiner), None) => {
-            directory::enter_cluster(&mut opened.data_dir, joiner.join().await?)?;
+            let cluster = tokio::select! {
+                joined = joiner.join() => joined?,
+                never = directory::suggest_join_address(&mut links.reports) => never,
+            };
+            directory::enter_cluster(&mut opened.data_dir, cluster)?;
             opened.recovered.is_recovering = true;
         }
         (None, None) if opened.recovered.is_recovering && config.peers.is_empty() => {

@@ -106,7 +106,9 @@ impl Planner<'_> {
         let mut voters = self.raft.configuration().voters.clone();
         voters.remove(&id);
         if voters.is_empty() {
-            return Err(Permanent(format!(
+            let is_growing = self.roster.members.values().any(|member| member.awaits_promotion);
+            let obstacle = if is_growing { Temporary } else { Permanent };
+            return Err(obstacle(format!(
                 "cannot remove node {id}: it is the last voter, so no quorum would be left; add \
                  another node first"
             )));

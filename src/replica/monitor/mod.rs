@@ -208,7 +208,11 @@ impl Monitor {
     /// Tells Raft whether it may campaign.
     fn update_candidacy(&self, raft: &mut Raft) {
         let defers = self.priority.defers_campaign(raft, &self.peers);
-        raft.set_may_campaign(self.diverged_at().is_none() && !self.is_removed && !defers);
+        // A reconfigured peer ignores strangers, so they would found a second cluster beside it.
+        let would_split =
+            raft.last().index == 0 && self.peers.reports().any(|report| report.is_reconfigured);
+        let is_fit = self.diverged_at().is_none() && !self.is_removed;
+        raft.set_may_campaign(is_fit && !defers && !would_split);
     }
 
     /// Transfers leadership to a stable peer of higher priority, if there is one.
