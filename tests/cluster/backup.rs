@@ -78,7 +78,7 @@ fn backup_from_a_follower_under_load_has_every_earlier_write() {
 
 #[test]
 fn restore_keeps_all_replicated_state_and_accepts_new_members() {
-    let old = start(1);
+    let mut old = start(1);
     let library = "#!lua name=lib\nredis.register_function('answer', function() return 42 end)";
     let sha = call(&old, &[&["SCRIPT", "LOAD", "return 7"]]);
     let state: &[&[&str]] = &[
@@ -91,6 +91,9 @@ fn restore_keeps_all_replicated_state_and_accepts_new_members() {
         &["XREADGROUP", "GROUP", "workers", "one", "STREAMS", "jobs", ">"],
     ];
     call(&old, state);
+    // The restored cluster must neither list a removed member nor refuse its id.
+    let removed = old.join(0, &["--learner"]);
+    old.nodes[0].cli(&["cluster", "remove", &old.nodes[removed].id]).unwrap();
     let file = old.dir().join("backup");
     let taken = json(old.nodes[0].cli(&["backup", text(&file), "--json"]));
     let inspected = json(cli(&["inspect", "backup", text(&file), "--json"]));
@@ -98,6 +101,8 @@ fn restore_keeps_all_replicated_state_and_accepts_new_members() {
 
     let mut new = restored(&file);
     assert_ne!(cluster_id(&new.nodes[0]), cluster_id(&old.nodes[0]));
+    new.leader();
+    new.nodes[0].restart();
     // The joined node has received all of its state in a snapshot.
     new.join(0, &[]);
     new.assert_converged();
