@@ -1,5 +1,5 @@
 //! Steady-state benchmarks: the effect on clients of large snapshots, follower catch-up and an hour
-//! of full load; also memory use and restart time.
+//! of full load; also memory use, restart time, backup and restore.
 //!
 //! See `cargo bench --bench steady -- --help`. Three nodes and the clients share this machine's
 //! cores, so one node's background work, which runs at full size, slows them all.
@@ -8,6 +8,7 @@
 
 mod common;
 mod steady {
+    pub(crate) mod backup;
     pub(crate) mod catch_up;
     pub(crate) mod footprint;
     pub(crate) mod group;
@@ -20,7 +21,7 @@ use clap::{Parser, ValueEnum};
 
 use crate::common::Fallible;
 use crate::common::machine::Machine;
-use crate::steady::{catch_up, footprint, snapshot, soak};
+use crate::steady::{backup, catch_up, footprint, snapshot, soak};
 
 /// Measures a loaded raftkv cluster during background work. Default parts: snapshot and catch-up.
 #[derive(Clone, Debug, Parser)]
@@ -32,7 +33,7 @@ struct Options {
     /// Keyspace size in gigabytes
     #[arg(long, default_value_t = 1.0)]
     gigabytes: f64,
-    /// Number of snapshots, catch-ups or restarts to measure
+    /// Number of snapshots, catch-ups, restarts or backups to measure
     #[arg(long, default_value_t = 3)]
     rounds: usize,
     /// Run the follower that catches up at the lowest CPU priority
@@ -58,6 +59,8 @@ enum Part {
     Memory,
     /// Restart time of a node
     Restart,
+    /// Backup and restore, compared with Redis' SAVE and load
+    Backup,
 }
 
 fn main() -> Fallible<()> {
@@ -75,6 +78,7 @@ fn main() -> Fallible<()> {
             Part::Soak => soak::measure_soak(options.gigabytes, options.minutes)?,
             Part::Memory => footprint::measure_memory()?,
             Part::Restart => footprint::measure_restart(options.gigabytes, options.rounds)?,
+            Part::Backup => backup::measure_backup(options.gigabytes, options.rounds)?,
         }
     }
     Ok(())

@@ -104,7 +104,7 @@ enum Processes {
 }
 
 /// A process that is killed however the measurement ends.
-struct Server(Child);
+pub(crate) struct Server(Child);
 
 impl Drop for Server {
     fn drop(&mut self) {
@@ -314,15 +314,21 @@ fn start_redis(host: &Host, flags: &[&str], replicas: usize) -> Fallible<Process
     Ok(Processes::Redis { servers, port, _dir: dir })
 }
 
-fn start_redis_server(host: &Host, port: u16, dir: &Path, flags: &[&str]) -> Fallible<Server> {
+/// Starts one Redis in a new subdirectory of `dir`, and waits until it listens.
+pub(crate) fn start_redis_server(
+    host: &Host,
+    port: u16,
+    dir: &Path,
+    flags: &[&str],
+) -> Fallible<Server> {
     let dir = dir.join(port.to_string());
     fs::create_dir(&dir)?;
     let server = Command::new("redis-server")
         .envs(host.variables.iter().cloned())
         .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""])
-        .args(flags)
         .arg("--dir")
         .arg(dir)
+        .args(flags)
         .stdout(Stdio::null())
         .spawn()?;
     let server = Server(server);
