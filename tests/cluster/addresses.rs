@@ -1,5 +1,7 @@
 //! Member addresses: moved nodes, advertised hosts, and founders whose flags are out of date.
 
+use std::process::Command;
+
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::{Cluster, Host, Node, Port, free_port, run_to_end, wait_for};
 
@@ -299,4 +301,41 @@ fn wiped_member_whose_join_node_is_gone_is_told_where_to_join() {
     cluster.nodes[wiped].start();
     let endpoint = cluster.nodes[0].endpoint();
     wait_for_log(&cluster.nodes[wiped], &format!("restart it with --join {endpoint}"));
+}
+
+#[test]
+fn all_nodes_move_at_once_behind_the_same_host_names() {
+    // Each node gets a mount namespace with its own /etc/hosts.
+    const BIND: &str = r#"mount --bind "$0" /etc/hosts && exec "$@""#;
+    let mut cluster = Cluster::stopped(1, &[]);
+    let hosts = cluster.dir().join("hosts");
+    std::fs::write(&hosts, "").unwrap();
+    let enter =
+        ["unshare", "--map-root-user", "--mount", "sh", "-c", BIND, hosts.to_str().unwrap()];
+    if !Command::new(enter[0]).args(&enter[1..]).arg("true").status().is_ok_and(|s| s.success()) {
+        return println!("SKIPPED: needs unshare and mount namespaces");
+    }
+    for _ in 0..2 {
+        cluster.add_node(Host::default(), &[]);
+    }
+    let join = format!("--join=http://node0:{}", cluster.nodes[0].http);
+    for subnet in [1, 2] {
+        let mut lines = String::new();
+        for (number, node) in (0..).zip(&mut cluster.nodes) {
+            node.kill_if_running();
+            node.host.address = [127, 0, subnet, number + 1].into();
+            node.host.enter = enter.map(String::from).into();
+            lines += &format!("{} node{number}\n", node.host.address);
+            node.set_flags(&[&format!("--advertise-host=node{number}")]);
+            if number > 0 {
+                node.add_flag(&join);
+            }
+        }
+        std::fs::write(&hosts, lines).unwrap();
+        cluster.start_all();
+        assert!(cluster.nodes.iter().all(|node| node.wait_until_joined().voter));
+        let starts = cluster.nodes[cluster.leader()].resp().call(&["INCR", "starts"]);
+        assert_eq!(starts, Ok(Value::Integer(subnet.into())));
+        cluster.assert_converged();
+    }
 }
