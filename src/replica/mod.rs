@@ -75,6 +75,7 @@ pub use lease::LeaseReads;
 pub use monitor::report::{Checkpoint, Polled, Report, Settings};
 pub use outbox::{Outcome, RequestId};
 pub use reads::HeavyReads;
+pub(crate) use scripts::QUEUE_TIMEOUT_MS as SCRIPT_QUEUE_TIMEOUT_MS;
 pub use scripts::{ScriptControl, ScriptWork, ScriptsDone};
 pub use state_machine::{Done, Work};
 pub use turn::Turn;

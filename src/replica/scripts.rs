@@ -34,7 +34,7 @@ const JOB_REQUESTS_MAX: usize = 1024;
 /// unapplied entries exceed it, which bounds both the log and the work of forking.
 const JOB_BYTES_MAX: usize = 4 << 20;
 /// A request that has not started by then is refused, before its client's own timeout.
-const QUEUE_TIMEOUT_MS: u64 = 8_000;
+pub(crate) const QUEUE_TIMEOUT_MS: u64 = 8_000;
 
 /// Access to the running script from the event loop.
 pub trait ScriptControl: fmt::Debug + Send + Sync {

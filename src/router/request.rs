@@ -10,7 +10,7 @@ use raftkv_storage::keyspace::waits::{BlockedCall, is_nothing};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{NodeId, Term};
 
-use crate::replica::Outcome;
+use crate::replica::{Outcome, SCRIPT_QUEUE_TIMEOUT_MS};
 
 /// A million members take seconds to apply.
 const TIMEOUT_MS_PER_MIB: u64 = 2_000;
@@ -110,11 +110,15 @@ impl Request {
 
     pub(super) fn is_late(&self, now_ms: u64, timeout_ms: u64) -> bool {
         let Some(since_ms) = self.since_ms else { return false };
-        let bytes = match &self.command {
-            Command::Batch(batch) => batch.size(),
-            Command::Blocking(blocked) => blocked.size(),
+        let (bytes, has_scripts) = match &self.command {
+            Command::Batch(batch) => (batch.size(), batch.has_scripts()),
+            Command::Blocking(blocked) => (blocked.size(), false),
         };
-        now_ms - since_ms > timeout_ms.saturating_add(TIMEOUT_MS_PER_MIB * (bytes >> 20) as u64)
+        // The leader may keep a script queued behind others before its own time limit starts.
+        let queue_ms =
+            if has_scripts && self.in_flight.is_some() { SCRIPT_QUEUE_TIMEOUT_MS } else { 0 };
+        let extra_ms = queue_ms + TIMEOUT_MS_PER_MIB * (bytes >> 20) as u64;
+        now_ms - since_ms > timeout_ms.saturating_add(extra_ms)
     }
 
     /// Records that the attempt in flight has found nothing. It has fenced all earlier ones.

@@ -1,6 +1,8 @@
 //! Retries, deadlines and the errors that clients see.
 
 use raftkv::replica::RequestId;
+use raftkv_storage::keyspace::command::Spec;
+use raftkv_storage::keyspace::script::{Aborted, Host, Interpreter};
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::NodeId;
@@ -76,6 +78,25 @@ fn deadline_reports_unknown_only_for_a_write_that_was_sent() {
     cluster.tick(20);
     let errors = requests.map(|request| cluster.replies[&request].clone().unwrap_err());
     assert_eq!(errors, [Error::Unknown, Error::NoLeader, Error::NoLeader]);
+}
+
+#[test]
+fn script_that_starts_late_on_a_healthy_leader_gets_its_reply() {
+    struct One;
+    impl Interpreter for One {
+        fn execute(&mut self, _: &Spec, _: &[&[u8]], _: &mut Host<'_>) -> Result<Reply, Aborted> {
+            Ok(Reply::Integer(1))
+        }
+    }
+    let (mut cluster, [leader, follower, _]) = Routed::new();
+    let script = cluster.submit(follower, "EVAL script 0");
+    // It waits 7 s for the script thread, and runs for 5 s.
+    cluster.tick(700);
+    let work = cluster.node(leader).replica.take_script_work().unwrap();
+    cluster.tick(500);
+    cluster.node(leader).replica.finish_scripts(work.run(&mut One, || false));
+    cluster.tick(10);
+    assert_eq!(cluster.replies[&script], integer(1));
 }
 
 #[test]
