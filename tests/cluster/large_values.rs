@@ -22,9 +22,14 @@ fn is_steady(cluster: &Cluster, key: &str, value: &[u8]) -> bool {
     let is_written = set == Ok(Value::Simple("OK".into()));
     let read = if is_written { resp.call(&["GET", key]) } else { set };
     cluster.assert_converged();
-    let is_steady = terms(cluster) == before;
-    assert!(!is_steady || read == Ok(Value::Bulk(value.to_vec())), "{key} has another value");
-    is_steady
+    // A leader whose disk stalls steps down in the same term, and fails its pending requests.
+    if let Ok(Value::Error(error)) = &read {
+        let is_failover = ["TIMEOUT", "CLUSTERDOWN", "TRYAGAIN", "MOVED"];
+        assert!(is_failover.iter().any(|code| error.starts_with(code)), "{error}");
+        return false;
+    }
+    assert!(read == Ok(Value::Bulk(value.to_vec())), "{key} has another value");
+    terms(cluster) == before
 }
 
 #[test]
