@@ -5,7 +5,9 @@
 //! command line is printed, and later tables probe its port to detect a manual restart.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::fmt;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -21,7 +23,7 @@ use tokio::sync::mpsc;
 use super::cluster::Change;
 use super::output::print_line;
 use crate::config::environment::port_variable;
-use crate::config::{CommonArgs, ReadMode, value_bytes};
+use crate::config::{CommonArgs, ReadMode, Secret, value_bytes};
 use crate::limits::Limits;
 
 /// How long the nodes may take to stop before they are killed.
@@ -30,9 +32,11 @@ const STOP_DEADLINE: Duration = Duration::from_secs(10);
 const UPGRADE_RETRY: Duration = Duration::from_secs(1);
 /// After this long without a first leader, a hint is printed.
 const SLOW_START: Duration = Duration::from_secs(5);
-/// Variables that describe a single node, which the child processes must not inherit.
-const NODE_VARIABLES: [&str; 4] =
-    ["RAFTKV_CONFIG", "RAFTKV_JOIN", "RAFTKV_LEARNER", "RAFTKV_ADVERTISE_HOST"];
+/// Variables that the child processes must not inherit: they describe a single node, are meant for
+/// the tools, or are passed on in another form.
+const NODE_VARIABLES: &str = "RAFTKV_CONFIG RAFTKV_JOIN RAFTKV_LEARNER RAFTKV_ADVERTISE_HOST \
+    RAFTKV_TLS_CERT_FILE RAFTKV_TLS_KEY_FILE RAFTKV_TLS_CA_CERT_FILE RAFTKV_TLS_AUTH_CLIENTS \
+    RAFTKV_TLS_MODE RAFTKV_REQUIREPASS RAFTKV_REQUIREPASS_FILE";
 
 /// The arguments of `raftkv dev`.
 #[derive(Clone, Debug, clap::Args)]
@@ -212,11 +216,18 @@ struct Cluster {
     is_announced: bool,
     /// Whether a member has exited with an error or was killed.
     has_failures: bool,
+    /// The password that the nodes get through their environment, which other users cannot read.
+    password: Option<Secret>,
 }
 
 impl Cluster {
     fn new(args: &DevArgs) -> anyhow::Result<Self> {
         check_ports(args)?;
+        let users = args.common.users.check()?;
+        let password_file = args.common.users.reusable_password_file();
+        let files =
+            [("--requirepass-file", password_file), ("--aclfile", users.acl_file.as_deref())];
+        let files = files.map(|(flag, path)| Some((flag, path?.display().to_string())));
         let ids: Vec<NodeId> = (b'A'..b'A' + args.nodes)
             .map(|letter| char::from(letter).to_string().parse())
             .collect::<Result<_, _>>()?;
@@ -251,6 +262,7 @@ impl Cluster {
                 ("--max-value-bytes", args.max_value_bytes.to_string()),
             ];
             let flags = flags.into_iter().chain(args.common.flags_for(at, args.nodes));
+            let flags = flags.chain(files.iter().flatten().cloned());
             let flags = flags.flat_map(|(flag, value)| [flag.to_owned(), value]);
             let role = "starting".to_owned();
             let node = Node {
@@ -270,14 +282,18 @@ impl Cluster {
             term: 0,
             is_announced: false,
             has_failures: false,
+            password: users.requirepass.filter(|_| password_file.is_none()),
         })
     }
 
     fn start(&mut self, program: &Path, events: &mpsc::Sender<Event>) -> anyhow::Result<()> {
         for (id, node) in &mut self.nodes {
             let mut command = Command::new(program);
-            for name in NODE_VARIABLES {
+            for name in NODE_VARIABLES.split(' ') {
                 command.env_remove(name);
+            }
+            if let Some(password) = &self.password {
+                command.env("RAFTKV_REQUIREPASS", OsStr::from_bytes(password.expose()));
             }
             let mut child = command
                 .arg("serve")

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use anyhow::anyhow;
+use clap::error::{ContextKind, ErrorKind};
 use clap::{Arg, Command, Parser};
 
 use super::output::{CodedError, error_json, print_line, print_note, with_causes};
@@ -11,6 +12,9 @@ use crate::config::file::{self, Setting};
 
 /// The subcommands that take `--config`.
 const CONFIGURABLE: [&str; 2] = ["serve", "dev"];
+/// The flags with a value that may precede their subcommand.
+const SHARED_FLAGS: &str = "--endpoint --config --user --password --password-file --cacert --cert \
+                            --key --tls-ca-cert-file --tls-cert-file --tls-key-file";
 const USAGE_EXIT_CODE: u8 = 2;
 
 /// Parses the process' arguments, and passes them to `run`.
@@ -23,7 +27,7 @@ pub(super) fn main<C: Parser>(run: impl FnOnce(C) -> anyhow::Result<()>) -> Exit
             Err(error) => (with_origin(error, &settings), ExitCode::FAILURE),
         },
         Err(error) => {
-            let error = CodedError::usage(with_causes(&error)).into();
+            let error = CodedError::usage(hide_url_credentials(&with_causes(&error))).into();
             if is_json {
                 print_line(error_json(&error));
             }
@@ -46,11 +50,36 @@ fn parse<C: Parser>(mut args: Vec<OsString>) -> anyhow::Result<(C, Vec<Setting>)
     for argument in settings.iter().filter_map(|setting| setting.argument.as_ref()) {
         args.insert(2, argument.into());
     }
+    let has_password = args.iter().any(|arg| {
+        let arg = arg.to_string_lossy();
+        matches!(arg.split('=').next(), Some("--requirepass" | "--password"))
+    });
     match command.try_get_matches_from(args).and_then(|matches| C::from_arg_matches(&matches)) {
         Ok(cli) => Ok((cli, settings)),
+        Err(error) if has_password && quotes_stray_word(&error) => Err(anyhow!(
+            "unexpected argument, not shown because it may be part of a password; put a password \
+             with spaces in quotes, and see --help"
+        )),
         Err(error) if error.use_stderr() => Err(anyhow!(one_line(&error.to_string()))),
         // --help or --version.
         Err(error) => error.exit(),
+    }
+}
+
+fn quotes_stray_word(error: &clap::Error) -> bool {
+    let is_flag = |word: &_| ToString::to_string(word).starts_with("--");
+    error.kind() == ErrorKind::InvalidSubcommand
+        || error.kind() == ErrorKind::UnknownArgument
+            && !error.get(ContextKind::InvalidArg).is_some_and(is_flag)
+}
+
+/// Removes `USER:PASSWORD` from a quoted URL, such as one that clap has refused.
+fn hide_url_credentials(message: &str) -> String {
+    match (message.find(['\'', '"']), message.rfind('@')) {
+        (Some(start), Some(end)) if start < end && message[start..end].contains(':') => {
+            format!("{}...{}", &message[..=start], &message[end..])
+        }
+        _ => message.to_owned(),
     }
 }
 
@@ -68,9 +97,11 @@ fn is_configurable(command: &Command) -> bool {
 fn move_subcommand_first(args: &mut [OsString]) {
     let mut at = 1;
     while let Some(arg) = args.get(at).and_then(|arg| arg.to_str()) {
-        at += match arg.split_inclusive('=').next() {
-            Some("--json" | "--endpoint=" | "--config=") => 1,
-            Some("--endpoint" | "--config") => 2,
+        let is_shared = |name: &str| SHARED_FLAGS.split(' ').any(|flag| flag == name);
+        at += match arg.split_once('=') {
+            Some((name, _)) if is_shared(name) => 1,
+            None if arg == "--json" => 1,
+            None if is_shared(arg) => 2,
             _ => return args[1..=at].rotate_right(1),
         };
     }

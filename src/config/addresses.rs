@@ -38,13 +38,24 @@ pub(super) fn parse_peers<T>(
 /// Parses the HTTP address of a node to connect to. The scheme may be omitted.
 pub(crate) fn parse_endpoint(text: &str) -> Result<String, String> {
     let text = text.trim();
-    let rest = match text.split_once("://") {
-        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => rest,
-        Some(_) => return Err(format!("{text:?} is not an http:// URL; use a node's HTTP port")),
-        None => text,
-    };
-    parse_strict_url(&format!("http://{rest}"))
+    let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
+    let scheme = scheme.to_ascii_lowercase();
+    if rest.contains('@') {
+        return Err("a URL cannot contain credentials; use --user and --password".to_owned());
+    }
+    if scheme != "http" && scheme != "https" {
+        return Err(format!("{text:?} is not an http:// URL; use a node's HTTP port"));
+    }
+    parse_strict_url(&format!("{scheme}://{rest}"))
         .map_err(|_| format!("{text:?} is not of the form http://HOST:PORT"))
+}
+
+/// Replaces the scheme `http` by `https` if `uses_tls`.
+pub(crate) fn with_https(url: &str, uses_tls: bool) -> String {
+    match url.strip_prefix("http://") {
+        Some(rest) if uses_tls => format!("https://{rest}"),
+        _ => url.to_owned(),
+    }
 }
 
 /// Parses `--advertise-host`. An IPv6 address loses its brackets.

@@ -1,7 +1,6 @@
 //! The flags of `raftkv serve`, their defaults and their validation.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::builder::{FalseyValueParser, TypedValueParser};
@@ -10,7 +9,7 @@ use raftkv_storage::types::NodeId;
 
 use super::addresses::{
     HostPorts, check_distinct, check_list, is_wildcard, parse_host_port, parse_peers, parse_url,
-    url_host,
+    url_host, with_https,
 };
 use super::common::CommonArgs;
 use super::environment::port_variable;
@@ -32,7 +31,7 @@ pub struct ServeArgs {
     #[arg(long, env = "RAFTKV_NODE_ID", value_name = "ID")]
     pub node_id: NodeId,
     /// IP address or host name to listen on, for all ports. Anything but loopback also needs
-    /// --insecure-listen
+    /// TLS and a password, or --insecure-listen
     #[arg(long, env = "RAFTKV_HOST", default_value = "127.0.0.1", value_name = "HOST")]
     pub host: String,
     /// Port for Raft traffic between nodes (gRPC)
@@ -66,8 +65,8 @@ pub struct ServeArgs {
     /// own, so this is needed only behind NAT or a proxy
     #[arg(long, env = "RAFTKV_RESP_PEERS", default_value = "", value_name = "ID=HOST:PORT,…")]
     pub resp_peers: String,
-    /// Allow a non-loopback --host. There is no TLS or authentication: anyone who can reach the
-    /// ports can read and write all data
+    /// Allow a non-loopback --host although peers or clients are not authenticated. Anyone who can
+    /// reach the ports can then read and write all data
     #[arg(long, env = "RAFTKV_INSECURE_LISTEN", value_parser = FalseyValueParser::new())]
     pub insecure_listen: bool,
     /// Maximum size of a value (1MiB to 256MiB). A request may be up to 52 MiB larger.
@@ -135,7 +134,8 @@ pub enum LogFormat {
 impl ServeArgs {
     /// Checks all flags, each alone and all together.
     pub fn check(mut self) -> Result<Config, ConfigError> {
-        check_exposure(&self.host, self.insecure_listen)?;
+        let mut security = self.operations.security(self.common.users.check()?)?;
+        security.check_exposure(&self.host, self.insecure_listen)?;
         let grpc = parse_peers("--grpc-peers", &self.grpc_peers, parse_host_port)?;
         let resp = parse_peers("--resp-peers", &self.resp_peers, parse_host_port)?;
         let resp_port_is_automatic;
@@ -154,13 +154,16 @@ impl ServeArgs {
         }
         let own_entry = grpc.get(&self.node_id).map(host_port);
         let (membership, backups) =
-            (self.operations.membership(own_entry)?, self.operations.backups()?);
+            (self.operations.membership(own_entry, &security)?, self.operations.backups()?);
         let own_grpc = [(self.node_id, (self.host.clone(), self.grpc_port))];
         check_distinct(
             "--grpc-peers",
             peers.iter().chain(own_grpc.iter().map(|(id, at)| (id, at))),
         )?;
-        let members = self.members(&grpc, resp)?;
+        let mut members = self.members(&grpc, resp)?;
+        for member in &mut members {
+            member.http_url = with_https(&member.http_url, security.requires_tls());
+        }
         let limits = Limits::of_values(self.max_value_bytes);
         let wal_segment_bytes = segment_bytes(self.wal_segment_bytes, limits)?;
         let limits =
@@ -177,7 +180,12 @@ impl ServeArgs {
             resp_port: self.resp_port,
             data_dir: self.data_dir,
             members,
-            clients: self.common.into_client_config(resp_port_is_automatic, membership, backups),
+            clients: self.common.into_client_config(
+                resp_port_is_automatic,
+                membership,
+                backups,
+                security,
+            ),
             priority: self.priority,
             peers: peers.iter().map(|(id, address)| (*id, host_port(address))).collect(),
             limits,
@@ -298,19 +306,6 @@ fn to_usize(flag: &'static str, bytes: u64) -> Result<usize, ConfigError> {
     usize::try_from(bytes).map_err(|_| invalid(flag, "too large for this machine"))
 }
 
-/// Refuses an address that others may reach, unless the operator says so. A name counts as loopback
-/// only if it is `localhost`: what another one resolves to can change.
-fn check_exposure(host: &str, allowed: bool) -> Result<(), ConfigError> {
-    let loopback = match host.parse::<IpAddr>() {
-        Ok(address) => address.is_loopback(),
-        Err(_) if host.is_empty() || host.contains([':', '/', ' ', '[']) => {
-            return Err(invalid("--host", format!("{host:?} is not an IP address or host name")));
-        }
-        Err(_) => host == "localhost",
-    };
-    if loopback || allowed { Ok(()) } else { Err(ConfigError::Exposed(host.to_owned())) }
-}
-
 #[cfg(test)]
 mod tests {
     use clap::Parser;
@@ -383,6 +378,48 @@ mod tests {
         assert_eq!(config.membership().join, ["http://a:1", "http://[::1]:2", "http://c"]);
     }
 
+    const TLS: &str = "--tls-cert-file c --tls-key-file k --tls-ca-cert-file ca";
+
+    #[test]
+    fn public_address_needs_authenticated_peers_and_clients() {
+        for (tls, flags, expected) in [
+            (TLS, "--requirepass p", Ok(true)),
+            (TLS, "--aclfile f", Ok(true)),
+            (TLS, "--join a:1 --password p", Ok(true)),
+            (TLS, "--tls-auth-clients yes", Ok(false)),
+            (TLS, "--requirepass p --insecure-listen", Ok(false)),
+            (TLS, "--join a:1", Err("clients are not authenticated")),
+            (TLS, "--requirepass p --tls-mode mixed", Err("peers are not authenticated")),
+            ("", "--requirepass p", Err("peers are not authenticated")),
+        ] {
+            match (check(&format!("--host 0.0.0.0 {tls} {flags}")), expected) {
+                (Ok(config), Ok(expected)) => assert_eq!(config.users().is_protected, expected),
+                (Err(error), Err(expected)) => assert!(error.contains(expected), "{error}"),
+                (other, _) => panic!("{flags}: {other:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn join_falls_back_on_requirepass_and_debug_hides_it() {
+        let config = check("--join a:1 --requirepass -hunter2").unwrap();
+        let credentials = config.join_credentials().unwrap();
+        assert_eq!(
+            (&*credentials.user, credentials.password.expose()),
+            ("default", &b"-hunter2"[..])
+        );
+        assert!(!config.users().is_protected && !format!("{config:?}").contains("hunter2"));
+    }
+
+    #[test]
+    fn urls_use_https_once_tls_is_required() {
+        for (mode, scheme) in [("required", "https://"), ("mixed", "http://")] {
+            let config = check(&format!("{THREE} {TLS} --tls-mode {mode} --join a:1")).unwrap();
+            assert!(config.members.iter().all(|member| member.http_url.starts_with(scheme)));
+            assert_eq!(config.membership().join, [format!("{scheme}a:1")]);
+        }
+    }
+
     #[test]
     fn each_contradiction_names_its_flag() {
         let cases = [
@@ -407,7 +444,14 @@ mod tests {
             ("--sentinel-master-name=", "--sentinel-master-name"),
             ("--learner", "--learner: needs --join"),
             ("--join=", "--join"),
-            ("--join https://a:1", "is not an http:// URL"),
+            ("--join ftp://a:1", "is not an http:// URL"),
+            ("--join https://a:1", "--join: an https:// URL needs --tls-cert-file"),
+            ("--join a:1 --user u", "--user: needs --password"),
+            ("--password p", "--password: is only used by --join"),
+            ("--requirepass=", "--requirepass: is empty"),
+            ("--requirepass p --requirepass-file f", "cannot be used with --requirepass-file"),
+            ("--tls-key-file k", "needs --tls-cert-file and --tls-ca-cert-file"),
+            ("--tls-auth-clients yes", "--tls-auth-clients: needs --tls-cert-file"),
             ("--join a:1,b:70000", "is not of the form http://HOST:PORT"),
             ("--advertise-host 0.0.0.0", "wildcard"),
             ("--advertise-host a:1", "without a scheme or port"),

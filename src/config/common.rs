@@ -1,8 +1,10 @@
-//! The flags that `raftkv serve` and `raftkv dev` have in common: routing, Sentinel and limits.
+//! The flags that `raftkv serve` and `raftkv dev` have in common: routing, Sentinel, limits, users.
 
 use raftkv_frontends::Routing;
 
 use super::environment::port_variable;
+use super::security::Security;
+use super::users::UsersArgs;
 use super::validated::{BackupSchedule, ClientConfig, MembershipConfig};
 use crate::limits::{Limits, MemoryArgs, ScriptArgs};
 
@@ -25,6 +27,8 @@ pub struct CommonArgs {
     #[arg(long, env = "RAFTKV_SENTINEL_MASTER_NAME", value_name = "NAME")]
     #[arg(default_value = "mymaster", value_parser = master_name)]
     sentinel_master_name: String,
+    #[command(flatten)]
+    pub(crate) users: UsersArgs,
 }
 
 #[derive(Clone, Copy, Debug, Default, clap::ValueEnum)]
@@ -51,6 +55,7 @@ impl CommonArgs {
         resp_port_is_automatic: bool,
         membership: MembershipConfig,
         backups: Option<BackupSchedule>,
+        security: Security,
     ) -> ClientConfig {
         ClientConfig {
             resp_port_is_automatic,
@@ -62,6 +67,7 @@ impl CommonArgs {
             sentinel_master_name: self.sentinel_master_name,
             membership,
             backups,
+            security,
         }
     }
 

@@ -14,7 +14,9 @@ pub enum ConfigError {
     /// The address could be reached by others, and nothing protects it.
     #[error(
         "--host {0} is not a loopback address. There is no TLS or authentication, so anyone who \
-         can reach the ports can read and write all data; pass --insecure-listen to allow this"
+         can reach the ports can read and write all data; set --tls-cert-file, --tls-key-file and \
+         --tls-ca-cert-file for peers and --requirepass or --aclfile for clients, or pass \
+         --insecure-listen to allow this"
     )]
     Exposed(String),
 }

@@ -30,7 +30,6 @@ pub(crate) fn flag() -> Arg {
 }
 
 /// One key of the file.
-#[derive(Debug)]
 pub(crate) struct Setting {
     /// Such as `--http-port`.
     pub(crate) flag: String,
@@ -48,7 +47,12 @@ pub(crate) fn load(command: &Command, given: &ArgMatches) -> anyhow::Result<Vec<
     let origin = |offset| format!("{}, line {}", path.display(), line_at(text.as_bytes(), offset));
     let table = DeTable::parse(&text).map_err(|error| {
         let offset = error.span().map_or(0, |span| span.start);
-        let line = text.lines().nth(line_at(text.as_bytes(), offset) - 1).unwrap_or_default();
+        let number = line_at(text.as_bytes(), offset);
+        // A password may begin on an earlier line, and its key may be misspelled.
+        if text.lines().take(number).any(|line| line.to_lowercase().contains("pass")) {
+            return anyhow!("{}: invalid TOML: {}", origin(offset), error.message());
+        }
+        let line = text.lines().nth(number - 1).unwrap_or_default();
         anyhow!("{}: invalid TOML in {:?}: {}", origin(offset), excerpt(line), error.message())
     })?;
     let mut entries: Vec<_> = table.get_ref().iter().collect();
@@ -129,6 +133,11 @@ fn argument(arg: &Arg, flag: &str, value: &DeValue<'_>) -> anyhow::Result<Option
     if !arg.get_action().takes_values() {
         let wrong_type = || format!("expected true or false, found {}", value.type_str());
         return Ok(value.as_bool().with_context(wrong_type)?.then(|| flag.to_owned()));
+    }
+    if arg.is_hide_env_values_set() {
+        let password =
+            scalar(value).ok().context("expected a string without control characters")?;
+        return Ok(Some(format!("{flag}={password}")));
     }
     // The syntax in the flag's help, such as `ID=URL,…`, tells lists from single values.
     let syntax = arg.get_value_names().and_then(<[_]>::first).map_or("", |name| name.as_str());

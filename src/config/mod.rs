@@ -6,10 +6,15 @@
 pub(crate) mod addresses;
 mod args;
 mod common;
+pub(crate) mod credentials;
 pub(crate) mod environment;
 mod error;
 pub(crate) mod file;
 mod operations;
+mod secret;
+mod security;
+pub(crate) mod tls;
+mod users;
 mod validated;
 
 pub(crate) use args::value_bytes;
@@ -17,4 +22,6 @@ pub use args::{LogFormat, ServeArgs};
 pub use common::CommonArgs;
 pub use error::ConfigError;
 pub use operations::OperationsArgs;
+pub use secret::Secret;
+pub use users::UsersConfig;
 pub use validated::{BackupSchedule, ClientConfig, Config, MembershipConfig, ReadMode};

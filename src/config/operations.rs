@@ -1,4 +1,4 @@
-//! The flags of `raftkv serve` for joining a cluster and for scheduled backups.
+//! The flags of `raftkv serve` for joining a cluster, scheduled backups and TLS.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,9 +7,13 @@ use clap::builder::{FalseyValueParser, RangedU64ValueParser};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
 
-use super::addresses::{parse_advertised_host, parse_endpoint};
+use super::addresses::{parse_advertised_host, parse_endpoint, with_https};
+use super::credentials::CredentialsArgs;
 use super::environment::unless_empty;
 use super::error::{ConfigError, invalid};
+use super::security::Security;
+use super::tls::TlsArgs;
+use super::users::UsersConfig;
 use super::validated::{BackupSchedule, MembershipConfig};
 use crate::limits::units::time_in;
 
@@ -50,6 +54,10 @@ pub struct OperationsArgs {
     #[arg(value_parser = RangedU64ValueParser::<usize>::from(1..=1_000_000))]
     #[arg(help_heading = "Backups")]
     backup_retain: Option<usize>,
+    #[command(flatten)]
+    tls: TlsArgs,
+    #[command(flatten)]
+    credentials: CredentialsArgs,
 }
 
 impl OperationsArgs {
@@ -57,15 +65,30 @@ impl OperationsArgs {
         !self.join.is_empty()
     }
 
+    pub(super) fn security(&self, users: UsersConfig) -> Result<Security, ConfigError> {
+        let join_credentials = match self.joins() {
+            true => self.credentials.check(users.requirepass.as_ref())?,
+            false => self.credentials.check_unused().map(|()| None)?,
+        };
+        Ok(Security { users, tls: self.tls.check()?, join_credentials })
+    }
+
     pub(super) fn membership(
         &self,
         own_grpc: Option<String>,
+        security: &Security,
     ) -> Result<MembershipConfig, ConfigError> {
         if self.learner && self.join.is_empty() {
             return Err(invalid("--learner", "needs --join: a learner cannot found a cluster"));
         }
+        if security.tls.is_none() && self.join.iter().any(|url| url.starts_with("https:")) {
+            let reason = "an https:// URL needs --tls-cert-file, --tls-key-file and \
+                          --tls-ca-cert-file";
+            return Err(invalid("--join", reason));
+        }
+        let url = |url: &String| with_https(url, security.requires_tls());
         Ok(MembershipConfig {
-            join: self.join.clone(),
+            join: self.join.iter().map(url).collect(),
             stays_learner: self.learner,
             advertise_host: self.advertise_host.clone(),
             own_grpc,

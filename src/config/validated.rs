@@ -8,6 +8,10 @@ use std::time::Duration;
 use raftkv_frontends::{Member, Routing};
 use raftkv_storage::types::NodeId;
 
+use super::credentials::Credentials;
+use super::security::Security;
+use super::tls::TlsConfig;
+use super::users::UsersConfig;
 use crate::limits::Limits;
 
 /// How a leader confirms its leadership before it serves a read.
@@ -39,6 +43,7 @@ pub struct ClientConfig {
     pub(crate) sentinel_master_name: String,
     pub(super) membership: MembershipConfig,
     pub(super) backups: Option<BackupSchedule>,
+    pub(super) security: Security,
 }
 
 /// How a node becomes a member, and the address that it advertises to its peers.
@@ -115,6 +120,20 @@ impl Config {
     #[must_use]
     pub fn backups(&self) -> Option<&BackupSchedule> {
         self.clients.backups.as_ref()
+    }
+
+    /// Returns the users that the flags define.
+    #[must_use]
+    pub fn users(&self) -> &UsersConfig {
+        &self.clients.security.users
+    }
+
+    pub(crate) fn tls(&self) -> Option<&TlsConfig> {
+        self.clients.security.tls.as_ref()
+    }
+
+    pub(crate) fn join_credentials(&self) -> Option<&Credentials> {
+        self.clients.security.join_credentials.as_ref()
     }
 
     /// Records the port that the RESP listener has got.

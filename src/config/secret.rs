@@ -1,0 +1,109 @@
+//! Passwords: a type that never prints its value, and reading one from a flag or a file.
+
+use std::ffi::OsStr;
+use std::fmt;
+use std::fs::File;
+use std::io::Read;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::Path;
+
+use clap::builder::{OsStringValueParser, TypedValueParser};
+
+use super::error::{ConfigError, invalid};
+
+const FILE_BYTES_MAX: usize = 4096;
+
+/// A password. `Debug` does not show it.
+#[derive(Clone)]
+pub struct Secret(Vec<u8>);
+
+impl Secret {
+    /// Returns the password in clear. It must not be logged.
+    #[must_use]
+    pub fn expose(&self) -> &[u8] {
+        &self.0
+    }
+
+    /// Returns the parser for a flag. It accepts any value, because clap quotes those it refuses.
+    pub(super) fn parser() -> impl TypedValueParser<Value = Self> {
+        OsStringValueParser::new().map(|text| Self(text.into_vec()))
+    }
+
+    /// Reads a file, without one trailing LF or CRLF.
+    fn read(path: &Path) -> Result<Self, String> {
+        let mut bytes = Vec::new();
+        File::open(path)
+            .and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes))
+            .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+        if bytes.len() > FILE_BYTES_MAX {
+            return Err(format!("{} is larger than {FILE_BYTES_MAX} bytes", path.display()));
+        }
+        match bytes.strip_suffix(b"\r\n").or(bytes.strip_suffix(b"\n")).unwrap_or(&bytes) {
+            [] => Err(format!("{} is empty; write the password to it", path.display())),
+            password => Ok(Self(password.to_vec())),
+        }
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("Secret(..)")
+    }
+}
+
+/// A password flag and its file variant, each with its value.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PasswordFlags<'a> {
+    pub(super) literal: (&'static str, Option<&'a Secret>),
+    pub(super) file: (&'static str, Option<&'a Path>),
+}
+
+impl PasswordFlags<'_> {
+    /// Returns the password. Either flag overrides the variable of the other.
+    pub(super) fn resolve(self) -> Result<Option<Secret>, ConfigError> {
+        let ((flag, literal), (file_flag, file)) = (self.literal, self.file);
+        let (literal, file) = match (literal, file, self.given_as_flags()) {
+            (Some(_), Some(_), [true, false]) => (literal, None),
+            (Some(_), Some(_), [false, true]) => (None, file),
+            _ => (literal, file),
+        };
+        match (literal, file) {
+            (Some(_), Some(_)) => Err(invalid(flag, format!("cannot be used with {file_flag}"))),
+            (Some(password), None) if password.0.is_empty() => Err(invalid(flag, "is empty")),
+            (None, Some(path)) => Secret::read(path).map(Some).map_err(|it| invalid(file_flag, it)),
+            _ => Ok(literal.cloned()),
+        }
+    }
+
+    /// Returns for both flags whether they have a value that is not from the environment.
+    pub(super) fn given_as_flags(self) -> [bool; 2] {
+        let literal = self.literal.1.map(|password| OsStr::from_bytes(&password.0));
+        [(self.literal.0, literal), (self.file.0, self.file.1.map(Path::as_os_str))].map(
+            |(flag, value)| {
+                let variable = format!("RAFTKV{}", flag[1..].replace('-', "_").to_uppercase());
+                value.is_some() && value != std::env::var_os(variable).as_deref()
+            },
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn password_file_loses_one_line_ending_and_must_not_be_empty() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let read = |text: &str| {
+            std::fs::write(&file, text).unwrap();
+            Secret::read(file.path()).map(|secret| String::from_utf8(secret.0).unwrap())
+        };
+        for (text, password) in [("a", "a"), (" a \n", " a "), ("a\r\n", "a"), ("a\n\n", "a\n")] {
+            assert_eq!(read(text).as_deref(), Ok(password));
+        }
+        for text in ["", "\n", "\r\n"] {
+            assert!(read(text).unwrap_err().contains("is empty"));
+        }
+        assert!(Secret::read(Path::new("/dev/zero")).unwrap_err().contains("larger"));
+    }
+}
