@@ -13,7 +13,7 @@ const LAYERS: &[(&str, &str)] = &[
         "cli node api_client transport config persist lua router replica limits raft vital \
          allocator",
     ),
-    ("storage/src/keyspace", "engine commands spec rdb db values primitives"),
+    ("storage/src/keyspace", "engine commands spec rdb db users values primitives"),
     (
         "frontends/src/resp",
         "sentinel server connection commands session shared errors options codec",

@@ -16,6 +16,7 @@
 //! | `spec` | The types that describe a command |
 //! | `rdb` | Redis' serialisation format, for DUMP and RESTORE |
 //! | `db` | [`Reader`], [`Writer`], the key trie, expiry, cluster state, snapshots |
+//! | `users` | Users and ACL rules |
 //! | `values` | Strings and collections |
 //! | `primitives` | [`Reply`], numbers, hashes, byte encodings |
 //!
@@ -32,6 +33,7 @@ mod engine;
 mod primitives;
 mod rdb;
 mod spec;
+mod users;
 mod values;
 
 pub use db::changes;
@@ -49,6 +51,19 @@ pub use primitives::db_index::DbIndex;
 pub use primitives::reply::Reply;
 pub use primitives::scalar::Scalar;
 pub use primitives::{glob, reply, reply_codec};
+
+/// Users, ACL rules and the permission check.
+pub mod acl {
+    pub use super::engine::authorize::{NO_AUTH, TRANSACTION_DENIED, users_after};
+    pub use super::spec::permission::Denial;
+    pub use super::users::caller::{Caller, Revoked};
+    pub use super::users::change::{Change, Definitions, Operation};
+    pub use super::users::password::Hash;
+    pub use super::users::rule::{CATEGORIES, NameCheck, RuleError, Rules, UNKNOWN_NAME};
+    pub use super::users::selector::Selector;
+    pub use super::users::table::{DEFAULT_USER, Users, check_name};
+    pub use super::users::user::User;
+}
 
 /// Log entries that administer the cluster.
 pub mod admin {
@@ -76,7 +91,7 @@ pub mod dedup {
 pub mod http {
     pub use super::commands::internal::http::{Condition, PAGE_BYTES, PAGE_ITEMS_MAX};
     pub use super::engine::requests::http::{
-        Found, Outcome, delete, deleted, found, get, list, listed, put, written,
+        Found, Outcome, delete, deleted, found, get, list, list_matching, listed, put, written,
     };
 }
 

@@ -9,6 +9,7 @@ use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags as F;
+use crate::keyspace::spec::permission::Channels;
 
 const COMMON: &[F] = &[F::PUBSUB, F::LOADING, F::STALE];
 
@@ -16,20 +17,25 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::write(416, "publish", 3, |writer, args| publish(writer, args, ChannelKind::Plain))
         .flags_only(COMMON)
         .with(&[F::FAST])
+        .channels(Channels::First)
         .doc("pubsub", "2.0.0")
         .gated(|_| FeatureLevel::V3),
     Spec::write(417, "spublish", 3, |writer, args| publish(writer, args, ChannelKind::Shard))
         .flags_only(COMMON)
         .with(&[F::FAST])
+        .channels(Channels::First)
         .keys_at(1, 1, 1)
         .key_flags(&["not_key"])
         .doc("pubsub", "7.0.0")
         .gated(|_| FeatureLevel::V3),
-    subscription("subscribe", -2, "2.0.0"),
+    subscription("subscribe", -2, "2.0.0").channels(Channels::All),
     subscription("unsubscribe", -1, "2.0.0"),
-    subscription("psubscribe", -2, "2.0.0"),
+    subscription("psubscribe", -2, "2.0.0").channels(Channels::Patterns),
     subscription("punsubscribe", -1, "2.0.0"),
-    subscription("ssubscribe", -2, "7.0.0").keys_at(1, -1, 1).key_flags(&["not_key"]),
+    subscription("ssubscribe", -2, "7.0.0")
+        .channels(Channels::All)
+        .keys_at(1, -1, 1)
+        .key_flags(&["not_key"]),
     subscription("sunsubscribe", -1, "7.0.0").keys_at(1, -1, 1).key_flags(&["not_key"]),
     Spec::session("pubsub", -2).doc("pubsub", "2.8.0").contains(PUBSUB),
 ];

@@ -5,6 +5,7 @@ use crate::keyspace::spec::flags::Flags as F;
 
 /// The commands of connections, nodes and the cluster. What they do is in the frontends.
 pub(super) const SPECS: &[Spec] = &[
+    Spec::session("acl", -2).doc("server", "6.0.0").contains(ACL),
     Spec::session("asking", 1).with(&[F::FAST, F::CAT_CONNECTION]).doc("cluster", "3.0.0"),
     Spec::session("auth", -2)
         .with(&[
@@ -38,7 +39,10 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::session("exec", 1)
         .with(&[F::NOSCRIPT, F::LOADING, F::STALE, F::SKIP_SLOWLOG, F::CAT_TRANSACTION])
         .doc("transactions", "1.2.0"),
-    Spec::session("failover", -1).with(&[F::ADMIN, F::NOSCRIPT, F::STALE]).doc("server", "6.2.0"),
+    Spec::session("failover", -1)
+        .audited()
+        .with(&[F::ADMIN, F::NOSCRIPT, F::STALE])
+        .doc("server", "6.2.0"),
     Spec::session("hello", -1)
         .with(&[
             F::NOSCRIPT,
@@ -106,6 +110,7 @@ pub(super) const SPECS: &[Spec] = &[
         .with(&[F::LOADING, F::STALE, F::FAST, F::CAT_CONNECTION])
         .doc("connection", "1.0.0"),
     Spec::session("shutdown", -1)
+        .audited()
         .with(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE, F::ALLOW_BUSY])
         .no_multi()
         .doc("server", "1.0.0"),
@@ -125,6 +130,26 @@ pub(super) const SPECS: &[Spec] = &[
         .keys_at(1, -1, 1)
         .doc("transactions", "2.2.0"),
 ];
+
+const ACL: &[Spec] = &[
+    acl("acl|cat", -2),
+    acl("acl|deluser", -3).with(&[F::ADMIN]),
+    acl("acl|dryrun", -4).with(&[F::ADMIN]).doc("server", "7.0.0"),
+    acl("acl|genpass", -2),
+    acl("acl|getuser", 3).with(&[F::ADMIN]),
+    acl("acl|help", 2).flags_only(&[F::LOADING, F::STALE]),
+    acl("acl|list", 2).with(&[F::ADMIN]),
+    acl("acl|load", 2).with(&[F::ADMIN]),
+    acl("acl|log", -2).with(&[F::ADMIN]),
+    acl("acl|save", 2).with(&[F::ADMIN]),
+    acl("acl|setuser", -3).with(&[F::ADMIN]),
+    acl("acl|users", 2).with(&[F::ADMIN]),
+    acl("acl|whoami", 2),
+];
+
+const fn acl(name: &'static str, arity: i16) -> Spec {
+    Spec::session(name, arity).with(&[F::NOSCRIPT, F::LOADING, F::STALE]).doc("server", "6.0.0")
+}
 
 const CLIENT: &[Spec] = &[
     Spec::session("client|caching", 3)
@@ -185,6 +210,7 @@ const CLIENT: &[Spec] = &[
 const CLUSTER: &[Spec] = &[
     Spec::session("cluster|countkeysinslot", 3).with(&[F::STALE]).doc("cluster", "3.0.0"),
     Spec::session("cluster|failover", -2)
+        .audited()
         .with(&[F::ADMIN, F::STALE])
         .no_async_loading()
         .doc("cluster", "3.0.0"),

@@ -10,6 +10,7 @@
 //! tag 6, 7 = scripts, function libraries                 see `scripts`
 //! tag 8    = deduplication table                         see `dedup`
 //! tag 9    = roster                                      see `members`
+//! tag 10   = users                                       see `users::table`
 //! ```
 //!
 //! An unknown tag is an error: a replica that skipped a section would diverge.
@@ -26,6 +27,7 @@ use crate::keyspace::primitives::encoding::{
     corrupt, invalid, read_array, read_bytes, read_u64, write_bytes,
 };
 use crate::keyspace::primitives::event_classes::EventClasses;
+use crate::keyspace::users::table::Users;
 use crate::members::Roster;
 use crate::types::Index;
 
@@ -39,6 +41,7 @@ const SCRIPTS: u8 = 6;
 const LIBRARIES: u8 = 7;
 const DEDUP: u8 = 8;
 const ROSTER: u8 = 9;
+const USERS: u8 = 10;
 
 /// Cluster-wide state that only log entries change. FLUSHALL leaves it alone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,6 +59,8 @@ pub struct ClusterState {
     pub scripts: ScriptStore,
     /// The members' addresses, and the ids of removed nodes.
     pub roster: Arc<Roster>,
+    /// The users and their permissions.
+    pub users: Arc<Users>,
     /// The index of each database's last SWAPDB, or zero. It is part of WATCH versions.
     pub(crate) swapped_at: [Index; DbIndex::COUNT as usize],
     pub(crate) dedup: DedupTable,
@@ -105,6 +110,7 @@ impl ClusterState {
         if is_snapshot && *self.roster != Roster::default() {
             write_section(ROSTER, &self.roster.encode(), output)?;
         }
+        write_section(USERS, &self.users.encode(), output)?;
         output.write_all(&[END])
     }
 
@@ -139,6 +145,10 @@ impl ClusterState {
                 ROSTER => {
                     let roster = Roster::decode(std::mem::take(section));
                     state.roster = roster.ok_or_else(|| corrupt("malformed roster"))?.into();
+                }
+                USERS => {
+                    let users = Users::decode(std::mem::take(section));
+                    state.users = users.ok_or_else(|| corrupt("malformed users"))?.into();
                 }
                 _ => return Err(invalid(format!("unknown cluster state section {tag}"))),
             }

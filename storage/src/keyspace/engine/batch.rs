@@ -3,6 +3,8 @@
 //! A [`Batch`] encodes each command as it is pushed. Reads before the first write go into a
 //! separate buffer and never reach the log, so proposing a pipeline copies it at most once.
 
+use std::sync::Arc;
+
 use bytes::{Buf, Bytes};
 
 use super::blocking::waits::{BlockedCall, Call};
@@ -16,6 +18,7 @@ use crate::keyspace::primitives::varint;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::memory::Growth;
+use crate::keyspace::users::caller::Caller;
 
 /// The bytes before the first command of an entry, and how many fewer they are without a limit.
 const HEADER_BYTES: usize = 1 + 8 + 8 + LIMIT_BYTES;
@@ -52,6 +55,7 @@ pub struct Batch {
     encoded_db: DbIndex,
     has_scripts: bool,
     is_forwardable: bool,
+    caller: Option<Arc<Caller>>,
     /// Boxed, because most batches have none and batches are moved often.
     markers: Option<Box<Markers>>,
 }
@@ -342,6 +346,25 @@ impl Batch {
         self.origin
     }
 
+    /// Sets the user whose permissions apply. Without one, everything is permitted. It is not
+    /// logged.
+    pub fn set_caller(&mut self, caller: Arc<Caller>) {
+        self.caller = Some(caller);
+    }
+
+    /// Returns the user whose permissions apply.
+    #[must_use]
+    pub fn caller(&self) -> Option<&Caller> {
+        self.caller.as_deref()
+    }
+
+    /// Returns an empty batch with the same caller and routing.
+    pub(super) fn without_commands(&self) -> Self {
+        let Self { origin, is_for_any, is_forwardable, is_atomic, .. } = *self;
+        let caller = self.caller.clone();
+        Self { origin, is_for_any, is_forwardable, is_atomic, caller, ..Self::default() }
+    }
+
     /// Allows a follower read, if the batch has no writes. It is not logged.
     pub fn set_for_any(&mut self) {
         self.is_for_any = true;
@@ -387,8 +410,7 @@ impl Batch {
 
     /// Encodes the commands from `first` on again, because they may no longer include a write.
     fn rebuilt_from(&self, first: usize) -> Self {
-        let Self { origin, is_for_any, is_forwardable, .. } = *self;
-        let mut rest = Self { origin, is_for_any, is_forwardable, ..Self::default() };
+        let mut rest = self.without_commands();
         let (mut args, mut position) = (Args::default(), 0);
         for mut commands in <[_; 2]>::from(self.parts()) {
             while let Some(spec) = commands.next(&mut args).expect("a batch decodes its encoding") {
@@ -458,7 +480,8 @@ impl Batch {
         }
         let (is_heavy, may_walk) = (self.is_heavy, self.may_walk);
         let is_atomic = self.is_atomic || self.has_writes();
-        let reads = Reads { bytes: self.reads, is_heavy, may_walk, is_atomic, seed: stamp.seed };
+        let (bytes, caller) = (self.reads, self.caller);
+        let reads = Reads { bytes, is_heavy, may_walk, is_atomic, seed: stamp.seed, caller };
         if self.entry.is_empty() {
             return (reads, None);
         }
@@ -517,9 +540,14 @@ pub struct Reads {
     /// Whether none may be answered without the others, and without what is written behind them.
     is_atomic: bool,
     seed: u64,
+    caller: Option<Arc<Caller>>,
 }
 
 impl Reads {
+    pub(super) fn caller(&self) -> Option<&Caller> {
+        self.caller.as_deref()
+    }
+
     /// Returns the random seed of the reads.
     pub(super) fn seed(&self) -> u64 {
         self.seed

@@ -5,6 +5,7 @@
 //! through [`execute`]. The engine learns how commands differ from their specs, never from their
 //! names.
 
+pub(super) mod authorize;
 pub(super) mod batch;
 pub(super) mod blocking;
 pub(super) mod cost;

@@ -1,10 +1,13 @@
 //! Wire encoding of a batch that a follower forwards to the leader.
 //!
 //! ```text
-//! batch = is_atomic u8 | length varint | leading reads | commands from the first write on
+//! batch = is_atomic u8 | length varint | caller, if any | length varint | leading reads
+//!       | commands from the first write on
 //! ```
 //!
 //! Commands are encoded as in a log entry. The deduplication ID travels beside the batch.
+
+use std::sync::Arc;
 
 use super::batch::Batch;
 use super::entry::Commands;
@@ -12,6 +15,7 @@ use crate::keyspace::commands::internal::{admin, serve};
 use crate::keyspace::commands::scripting;
 use crate::keyspace::primitives::varint;
 use crate::keyspace::spec::args::Args;
+use crate::keyspace::users::caller::Caller;
 
 /// Internal commands that only the leader itself may propose.
 const LEADER_ONLY: [u16; 6] = [
@@ -24,12 +28,14 @@ const LEADER_ONLY: [u16; 6] = [
 ];
 
 impl Batch {
-    /// Encodes the commands, their databases, and whether they are a transaction.
+    /// Encodes the commands, their databases, their caller, and whether they are a transaction.
     #[must_use]
     pub fn to_wire(&self) -> Vec<u8> {
         let (reads, written) = self.parts();
-        let mut output = Vec::with_capacity(6 + reads.rest.len() + written.rest.len());
+        let caller = self.caller().map(|it| it.to_wire(self.has_scripts())).unwrap_or_default();
+        let mut output = Vec::with_capacity(11 + caller.len() + self.size());
         output.push(self.is_atomic().into());
+        varint::put_bytes(&mut output, &caller);
         varint::put_bytes(&mut output, reads.rest);
         output.extend_from_slice(written.rest);
         output
@@ -40,10 +46,15 @@ impl Batch {
     pub fn from_wire(input: &[u8]) -> Option<Self> {
         let (is_atomic, input) = input.split_first()?;
         let (length, input) = varint::take(input).ok()?;
+        let (caller, input) = input.split_at_checked(length)?;
+        let (length, input) = varint::take(input).ok()?;
         let (reads, written) = input.split_at_checked(length)?;
         let (mut batch, mut args) = (Self::new(), Args::default());
         if *is_atomic != 0 {
             batch.set_atomic();
+        }
+        if !caller.is_empty() {
+            batch.set_caller(Arc::new(Caller::from_wire(caller)?));
         }
         for mut commands in [reads, written].map(Commands::new) {
             while let Some(spec) = commands.next(&mut args).ok()? {

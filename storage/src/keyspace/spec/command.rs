@@ -7,6 +7,7 @@ use super::args::Args;
 use super::flags::Flags;
 use super::keys::KeySpec;
 use super::memory::{Estimate, Growth, POPPED_PAIR};
+use super::permission::{Channels, Needs};
 use super::work::WorkEstimate;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
@@ -65,7 +66,13 @@ pub struct Spec {
     pub(crate) appends_to_stream: bool,
     always_adds_if: Option<Condition>,
     pub(crate) guards_entry: bool,
+    key_flags_by: Option<KeyFlags>,
+    exact_keys: Option<ExactKeys>,
+    pub(crate) reads_any_key: Option<PatternOption>,
+    pub(crate) channels: Channels,
+    pub(crate) needs: Needs,
     is_scripting: bool,
+    is_audited: bool,
     no_multi: bool,
     no_async_loading: bool,
     /// The implementation.
@@ -80,6 +87,15 @@ type Condition = fn(&[&[u8]]) -> bool;
 
 /// Returns the feature level that a call needs, by its arguments.
 type Gate = fn(&[&[u8]]) -> FeatureLevel;
+
+/// Returns the key flags of a call.
+type KeyFlags = fn(&[&[u8]]) -> &'static str;
+
+/// Returns the positions and flags of the keys that a handler will access.
+type ExactKeys = fn(&[&[u8]]) -> Vec<(usize, &'static str)>;
+
+/// Returns the option of a call that derives key names from stored data, if it has one.
+type PatternOption = fn(&[&[u8]]) -> Option<&'static str>;
 
 /// Selects every call.
 pub(crate) const ANY: Condition = |_| true;
@@ -135,7 +151,13 @@ impl Spec {
             appends_to_stream: false,
             always_adds_if: None,
             guards_entry: false,
+            key_flags_by: None,
+            exact_keys: None,
+            reads_any_key: None,
+            channels: Channels::None,
+            needs: Needs::Admin,
             is_scripting: false,
+            is_audited: false,
             no_multi: false,
             no_async_loading: false,
             handler,
@@ -205,6 +227,37 @@ impl Spec {
     /// Replaces the default key flags.
     pub(crate) const fn key_flags(mut self, flags: &'static [&'static str]) -> Self {
         self.key_flags = flags;
+        self
+    }
+
+    /// Derives the key flags of a call from its arguments.
+    pub(crate) const fn key_flags_by(mut self, flags: KeyFlags) -> Self {
+        self.key_flags_by = Some(flags);
+        self
+    }
+
+    /// Finds the keys for the permission check as the handler does. A search for a keyword is not
+    /// safe: a client can repeat the keyword, or use it as a name.
+    pub(crate) const fn exact_keys(mut self, keys: ExactKeys) -> Self {
+        self.exact_keys = Some(keys);
+        self
+    }
+
+    /// Declares options that need permission to read every key.
+    pub(crate) const fn reads_any_key(mut self, option: PatternOption) -> Self {
+        self.reads_any_key = Some(option);
+        self
+    }
+
+    /// Declares the arguments that need permission for a channel.
+    pub(crate) const fn channels(mut self, channels: Channels) -> Self {
+        self.channels = channels;
+        self
+    }
+
+    /// Sets the permission that an internal command needs.
+    pub(crate) const fn needs(mut self, needs: Needs) -> Self {
+        self.needs = needs;
         self
     }
 
@@ -480,6 +533,26 @@ impl Spec {
         spec.keys_in_range(args.len()).zip(flags).chain(more)
     }
 
+    /// Returns the key flags of a call, if they depend on its arguments.
+    #[must_use]
+    pub fn variable_key_flags(&self, args: &[&[u8]]) -> Option<&'static str> {
+        self.key_flags_by.map(|flags| flags(args))
+    }
+
+    /// Visits the position and flags of each key that needs a permission.
+    pub(crate) fn visit_accessed_keys(
+        &self,
+        args: &[&[u8]],
+        mut visit: impl FnMut(usize, &'static str),
+    ) {
+        if let Some(keys) = self.exact_keys {
+            return keys(args).into_iter().for_each(|(position, flags)| visit(position, flags));
+        }
+        let variable = self.variable_key_flags(args);
+        let keys = self.flagged_keys(args).filter(|(_, flags)| *flags != "not_key");
+        keys.for_each(|(position, flags)| visit(position, variable.unwrap_or(flags)));
+    }
+
     /// Returns the keys of a call that cause a `keymiss` notification if they are missing.
     pub(crate) fn keys_reporting_misses<'a>(
         &self,
@@ -503,6 +576,17 @@ impl Spec {
     #[must_use]
     pub fn has_optional_keys(&self) -> bool {
         self.is_scripting && self.takes_keys()
+    }
+
+    pub(crate) const fn audited(mut self) -> Self {
+        self.is_audited = true;
+        self
+    }
+
+    /// Returns whether every call is logged with its user.
+    #[must_use]
+    pub fn is_audited(&self) -> bool {
+        self.is_audited
     }
 
     pub(crate) const fn no_multi(mut self) -> Self {

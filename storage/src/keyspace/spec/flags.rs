@@ -2,6 +2,8 @@
 
 use bitflags::Flag;
 
+use crate::keyspace::users::rule::CATEGORIES;
+
 /// Facts about a command that do not depend on its arguments; the names are Redis' (`COMMAND
 /// INFO`).
 ///
@@ -114,28 +116,6 @@ impl Flags {
     /// May take long; see [`Spec::is_heavy`](super::command::Spec::is_heavy).
     pub const HEAVY: Self = Self(1 << 31);
 
-    /// The ACL categories that are one flag each, in Redis' order; those that follow from flags in
-    /// another way stand behind the first [`Self::BEFORE_SPEED`].
-    const CATEGORIES: [(Self, &'static str); 16] = [
-        (Self::CAT_KEYSPACE, "@keyspace"),
-        (Self::READONLY, "@read"),
-        (Self::WRITE, "@write"),
-        (Self::CAT_SET, "@set"),
-        (Self::CAT_SORTEDSET, "@sortedset"),
-        (Self::CAT_LIST, "@list"),
-        (Self::CAT_HASH, "@hash"),
-        (Self::CAT_STRING, "@string"),
-        (Self::CAT_BITMAP, "@bitmap"),
-        (Self::CAT_HYPERLOGLOG, "@hyperloglog"),
-        (Self::CAT_GEO, "@geo"),
-        (Self::CAT_STREAM, "@stream"),
-        (Self::PUBSUB, "@pubsub"),
-        (Self::CAT_CONNECTION, "@connection"),
-        (Self::CAT_TRANSACTION, "@transaction"),
-        (Self::CAT_SCRIPTING, "@scripting"),
-    ];
-    const BEFORE_SPEED: usize = 13;
-
     /// Returns both sets of flags together.
     #[must_use]
     pub const fn or(self, other: Self) -> Self {
@@ -153,24 +133,41 @@ impl Flags {
         bitflags::Flags::iter_names(&self).map(|(name, _)| name)
     }
 
-    /// Returns the ACL categories, with their `@`, in Redis' order. Some follow from flags.
-    pub fn categories(self) -> impl Iterator<Item = &'static str> {
-        // Read-only scripts are not in `@read`.
-        let hidden = if self.contains(Self::CAT_SCRIPTING) { Self::READONLY } else { Self::NONE };
-        let names = |categories: &'static [(Self, &'static str)]| {
-            let is_in = move |(flag, _): &&(Self, &str)| self.contains(*flag) && *flag != hidden;
-            categories.iter().filter(is_in).map(|(_, name)| *name)
-        };
+    /// Returns whether a command is in the category at a position of
+    /// [`CATEGORIES`].
+    #[must_use]
+    pub fn is_in_category(self, category: usize) -> bool {
         let has = |flag| self.contains(flag);
-        let derived = [
-            (has(Self::ADMIN) || has(Self::CAT_ADMIN), "@admin"),
-            (has(Self::FAST), "@fast"),
-            (!has(Self::FAST), "@slow"),
-            (has(Self::BLOCKING), "@blocking"),
-            (has(Self::ADMIN) || has(Self::CAT_DANGEROUS), "@dangerous"),
-        ];
-        names(&Self::CATEGORIES[..Self::BEFORE_SPEED])
-            .chain(derived.into_iter().filter_map(|(is_in, name)| is_in.then_some(name)))
-            .chain(names(&Self::CATEGORIES[Self::BEFORE_SPEED..]))
+        match category {
+            0 => has(Self::CAT_KEYSPACE),
+            // Read-only scripts are not in `@read`.
+            1 => has(Self::READONLY) && !has(Self::CAT_SCRIPTING),
+            2 => has(Self::WRITE),
+            3 => has(Self::CAT_SET),
+            4 => has(Self::CAT_SORTEDSET),
+            5 => has(Self::CAT_LIST),
+            6 => has(Self::CAT_HASH),
+            7 => has(Self::CAT_STRING),
+            8 => has(Self::CAT_BITMAP),
+            9 => has(Self::CAT_HYPERLOGLOG),
+            10 => has(Self::CAT_GEO),
+            11 => has(Self::CAT_STREAM),
+            12 => has(Self::PUBSUB),
+            13 => has(Self::ADMIN) || has(Self::CAT_ADMIN),
+            14 => has(Self::FAST),
+            15 => !has(Self::FAST),
+            16 => has(Self::BLOCKING),
+            17 => has(Self::ADMIN) || has(Self::CAT_DANGEROUS),
+            18 => has(Self::CAT_CONNECTION),
+            19 => has(Self::CAT_TRANSACTION),
+            20 => has(Self::CAT_SCRIPTING),
+            _ => false,
+        }
+    }
+
+    /// Returns the ACL categories, with their `@`, in Redis' order.
+    pub fn categories(self) -> impl Iterator<Item = &'static str> {
+        let names = CATEGORIES.into_iter().enumerate();
+        names.filter(move |(category, _)| self.is_in_category(*category)).map(|(_, name)| name)
     }
 }

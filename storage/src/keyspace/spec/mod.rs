@@ -6,4 +6,5 @@ pub(super) mod container;
 pub(super) mod flags;
 pub(super) mod keys;
 pub(super) mod memory;
+pub(super) mod permission;
 pub(super) mod work;

@@ -267,3 +267,16 @@ pub(super) fn bitfield_ro(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply,
 fn answers(operations: &[Operation], bytes: &[u8]) -> Reply {
     Reply::Array(operations.iter().map(|one| one.outcome(bytes).1).collect())
 }
+
+/// BITFIELD changes its key unless it only gets.
+pub(super) fn key_flags(args: &[&[u8]]) -> &'static str {
+    let mut operations = args.get(1..).unwrap_or_default();
+    loop {
+        operations = match operations {
+            [] => return "RO access",
+            [name, _, _, rest @ ..] if name.eq_ignore_ascii_case(b"get") => rest,
+            [name, _, rest @ ..] if name.eq_ignore_ascii_case(b"overflow") => rest,
+            _ => return "RW access update",
+        };
+    }
+}

@@ -34,6 +34,7 @@ pub(super) const SPECS: &[Spec] = &[
         .grows(Growth::Offset)
         .keys_at(1, 1, 1)
         .key_flags(&["RW access update variable_flags"])
+        .key_flags_by(field::key_flags)
         .key_notes("The key is changed only if a field is written")
         .work(|args, elements| {
             edit(elements, field::operations(args).map_or(0, |all| field::reach(&all)))

@@ -46,6 +46,7 @@ pub(super) const SPECS: &[Spec] = &[
         .keys_at(1, 1, 1)
         .key_flags(&["RO access"])
         .more_keys(&[destination_after("STORE", 6), destination_after("STOREDIST", 6)])
+        .exact_keys(|args| source_and_destinations(args, 5))
         .scratch(search::radius_cost)
         .work(WHOLE)
         .runs_alone()
@@ -61,6 +62,7 @@ pub(super) const SPECS: &[Spec] = &[
         .keys_at(1, 1, 1)
         .key_flags(&["RO access"])
         .more_keys(&[destination_after("STORE", 5), destination_after("STOREDIST", 5)])
+        .exact_keys(|args| source_and_destinations(args, 4))
         .scratch(search::by_member_cost)
         .work(WHOLE)
         .runs_alone()
@@ -89,6 +91,17 @@ pub(super) const SPECS: &[Spec] = &[
 const fn destination_after(word: &'static str, from: i16) -> KeySpec {
     let find = Find::Range { last: 0, limit: 0 };
     KeySpec { begin: Begin::Keyword(word, from), find, flags: "OW update", notes: "" }
+}
+
+/// Returns the key of GEORADIUS, and that of every STORE and STOREDIST from `options` on.
+fn source_and_destinations(args: &[&[u8]], options: usize) -> Vec<(usize, &'static str)> {
+    let (mut keys, mut words) = (vec![(0, "RO access")], args.iter().enumerate().skip(options));
+    while let Some((_, word)) = words.next() {
+        if word.eq_ignore_ascii_case(b"store") || word.eq_ignore_ascii_case(b"storedist") {
+            keys.extend(words.next().map(|(position, _)| (position, "OW update")));
+        }
+    }
+    keys
 }
 
 /// Reads the arguments of GEOADD: those of ZADD, with two coordinates for a score.

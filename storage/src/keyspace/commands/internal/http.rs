@@ -16,6 +16,8 @@ use crate::keyspace::spec::args::{Args, at};
 use crate::keyspace::spec::command::{ANY, Spec};
 use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::memory::Growth;
+use crate::keyspace::spec::permission::Needs;
+use crate::keyspace::users::selector::matches;
 use crate::keyspace::values::value::Value;
 use crate::types::Index;
 
@@ -23,16 +25,26 @@ use crate::types::Index;
 pub(crate) const SPECS: &[Spec] = &[
     Spec::write(128, "http.put", 5, put_command)
         .with(&[F::INTERNAL])
+        .needs(Needs::Command("set"))
         .grows(Growth::Arguments)
         .keys_at(1, 1, 1)
         .dry_run_if(|args| !at(args, 3).is_empty()),
-    Spec::read(129, "http.get", 2, get_command).with(&[F::INTERNAL]).keys_at(1, 1, 1),
+    Spec::read(129, "http.get", 2, get_command)
+        .with(&[F::INTERNAL])
+        .needs(Needs::Command("get"))
+        .keys_at(1, 1, 1),
     Spec::write(130, "http.delete", 3, delete_command)
         .with(&[F::INTERNAL])
+        .needs(Needs::Command("del"))
         .keys_at(1, 1, 1)
         .dry_run_if(ANY),
-    Spec::read(131, "http.list", 4, list_command).with(&[F::INTERNAL, F::HEAVY]),
+    Spec::read(131, "http.list", -4, list_command)
+        .with(&[F::INTERNAL, F::HEAVY])
+        .needs(Needs::Listing(LIST_PATTERNS)),
 ];
+
+/// The first argument of `http.list` that is a pattern. Without any, all keys are listed.
+const LIST_PATTERNS: usize = 3;
 
 /// The most items on one page.
 pub const PAGE_ITEMS_MAX: usize = 1000;
@@ -171,10 +183,12 @@ fn list_command(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let (prefix, after) = (args.at(0), args.at(1).strip_prefix(b">"));
     let limit = parse_u64(args.at(2)).ok_or(Reply::error("ERR malformed limit"))?;
     let limit = usize::try_from(limit).unwrap_or(usize::MAX).clamp(1, PAGE_ITEMS_MAX);
+    let patterns = args.from(LIST_PATTERNS);
     let is_wanted = |item: &&Item| {
         item.key().starts_with(prefix)
             && after.is_none_or(|after| item.key() > after)
             && item.is_live(reader.now)
+            && (patterns.is_empty() || patterns.iter().any(|pattern| matches(pattern, item.key())))
     };
     let mut least = BinaryHeap::with_capacity(limit + 1);
     // The least of those that have no room.

@@ -5,4 +5,5 @@ pub(crate) mod http;
 pub(super) mod locks;
 pub(crate) mod serve;
 pub(crate) mod slots;
+pub(crate) mod users;
 pub(super) mod watch;

@@ -10,12 +10,14 @@ use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::{ANY, Spec};
 use crate::keyspace::spec::flags::Flags as F;
+use crate::keyspace::spec::permission::Needs;
 
 /// The commands that only the RESP frontend calls.
 pub(crate) const SPECS: &[Spec] = &[
-    Spec::read(134, "watch.see", -2, see_command).with(&[F::INTERNAL]),
+    Spec::read(134, "watch.see", -2, see_command).with(&[F::INTERNAL]).needs(Needs::Login),
     Spec::write(135, "watch.guard", -3, guard_command)
         .with(&[F::INTERNAL])
+        .needs(Needs::Login)
         .dry_run_if(ANY)
         .guards_entry(),
 ];

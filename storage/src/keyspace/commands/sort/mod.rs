@@ -55,6 +55,7 @@ pub(super) const SPECS: &[Spec] = &[
                 )
             },
         ])
+        .reads_any_key(options::pattern_option)
         .scratch(cost::<false>)
         .work(WHOLE)
         .doc("generic", "1.0.0")
@@ -69,6 +70,7 @@ const fn read_only<const IN_SCRIPT: bool>() -> Spec {
         .with(&[F::MOVABLEKEYS, F::CAT_SET, F::CAT_SORTEDSET, F::CAT_LIST, F::CAT_DANGEROUS])
         .keys_at(1, 1, 1)
         .more_keys(&[PATTERN_KEYS])
+        .reads_any_key(options::pattern_option)
         .doc("generic", "7.0.0")
         .scratch(cost::<IN_SCRIPT>)
         .work(WHOLE)

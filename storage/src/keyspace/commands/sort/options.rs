@@ -87,3 +87,12 @@ impl<'a> Options<'a> {
         start..start.saturating_add(count).min(len)
     }
 }
+
+/// Returns the option with which a call reads other keys, if there is one.
+pub(super) fn pattern_option(args: &[&[u8]]) -> Option<&'static str> {
+    let options = Options::parse(args).ok()?;
+    if options.by.is_some_and(|pattern| pattern.contains(&b'*')) {
+        return Some("BY");
+    }
+    options.gets.iter().any(|pattern| *pattern != b"#").then_some("GET")
+}

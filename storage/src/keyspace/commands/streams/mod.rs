@@ -109,6 +109,7 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::read(324, "xread", -4, xread)
         .with(&[F::BLOCKING, F::MOVABLEKEYS, F::CAT_STREAM])
         .more_keys(&[behind_streams(1)])
+        .exact_keys(read::key_positions)
         .blocks_on(BlocksOn::Streams)
         .work(read::read_work)
         .doc("stream", "5.0.0"),
@@ -117,6 +118,7 @@ pub(super) const SPECS: &[Spec] = &[
         .grows(Growth::Bookkeeping)
         .key_flags(&["RO access"])
         .more_keys(&[behind_streams(4)])
+        .exact_keys(read::key_positions)
         .blocks_on(BlocksOn::Streams)
         .work(read::read_work)
         .runs_alone()

@@ -128,6 +128,12 @@ pub(crate) fn keys<'a>(args: &[&'a [u8]]) -> Vec<&'a [u8]> {
     read_either(args).map_or_else(Vec::new, |call| call.keys.to_vec())
 }
 
+/// Returns the positions and flags of the keys of XREAD or XREADGROUP. A malformed call has none.
+pub(super) fn key_positions(args: &[&[u8]]) -> Vec<(usize, &'static str)> {
+    let count = read_either(args).map_or(0, |call| call.keys.len());
+    (args.len() - 2 * count..args.len() - count).map(|position| (position, "RO access")).collect()
+}
+
 /// Returns the arguments of a call of XREAD with each `$` replaced by the last ID of its stream as
 /// it is now, so that the same call can be made again later.
 pub(crate) fn pinned(reader: &Reader<'_>, args: &[&[u8]]) -> Vec<Vec<u8>> {

@@ -182,3 +182,9 @@ pub(super) fn getex(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, R
     }
     Ok(Reply::Bulk(value))
 }
+
+/// SET reads its key only if the old value matters.
+pub(super) fn key_flags(args: &[&[u8]]) -> &'static str {
+    let reads = |arg: &&[u8]| arg.eq_ignore_ascii_case(b"get") || arg.eq_ignore_ascii_case(b"ifeq");
+    if args.iter().skip(2).any(reads) { "RW access update" } else { "OW update" }
+}

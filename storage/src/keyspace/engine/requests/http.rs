@@ -58,10 +58,21 @@ pub fn delete(key: &[u8], condition: Condition) -> Batch {
 /// `limit` is capped at [`PAGE_ITEMS_MAX`](crate::keyspace::http::PAGE_ITEMS_MAX).
 #[must_use]
 pub fn list(prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Batch {
+    list_matching(prefix, after, limit, &[b"*"])
+}
+
+/// As [`list`], for the keys that match one of the glob patterns, of which there must be some.
+#[must_use]
+pub fn list_matching(
+    prefix: &[u8],
+    after: Option<&[u8]>,
+    limit: usize,
+    patterns: &[&[u8]],
+) -> Batch {
     // There may be a key without a byte, and then a page begins behind it: a byte in front tells
     // that from a page that begins with the first key.
     let after = after.map(|after| [b">", after].concat()).unwrap_or_default();
-    batch("http.list", &[prefix, &after, limit.to_string().as_bytes()])
+    batch("http.list", &[&[prefix, &after, limit.to_string().as_bytes()], patterns].concat())
 }
 
 fn batch(name: &str, args: &[&[u8]]) -> Batch {

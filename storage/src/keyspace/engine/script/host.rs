@@ -18,6 +18,7 @@ use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::memory::Growth;
+use crate::keyspace::users::caller::Caller;
 
 /// The longest key, as in the frontends.
 const KEY_BYTES_MAX: usize = 64 << 10;
@@ -34,6 +35,7 @@ pub struct Host<'a> {
     pub(super) writer: Writer<'a>,
     pub(super) quota: Quota,
     pub(super) effects: Batch,
+    caller: Option<&'a Caller>,
     effects_bytes_max: usize,
     /// The elements that the effects visit.
     cost: usize,
@@ -42,13 +44,23 @@ pub struct Host<'a> {
 }
 
 impl<'a> Host<'a> {
-    pub(super) fn new(mut writer: Writer<'a>, effects_bytes_max: usize) -> Self {
+    pub(super) fn new(
+        mut writer: Writer<'a>,
+        caller: Option<&'a Caller>,
+        effects_bytes_max: usize,
+    ) -> Self {
         writer.usage.data_before = writer.used_memory();
         let mut effects = Batch::new();
         effects.set_atomic();
         effects.begin_entry();
         let (quota, read_seed) = (Quota::of(&writer), !writer.seed);
-        Self { writer, quota, effects, effects_bytes_max, cost: 0, read_seed }
+        Self { writer, quota, effects, caller, effects_bytes_max, cost: 0, read_seed }
+    }
+
+    /// Returns the user whose permissions the interpreter must check for each call.
+    #[must_use]
+    pub fn caller(&self) -> Option<&'a Caller> {
+        self.caller
     }
 
     /// Returns the cluster feature level.

@@ -136,7 +136,8 @@ impl Speculation {
         interpreter.begin_request();
         let no_payload = Bytes::new();
         let mut cursor = Cursor::new(batch, self.tip.cluster().scratch_bytes(WHOLE_BYTES));
-        let mut host = Host::new(self.tip.begin_entry(index, stamp, &no_payload), bytes_max);
+        let mut host =
+            Host::new(self.tip.begin_entry(index, stamp, &no_payload), batch.caller(), bytes_max);
         if batch.is_atomic()
             && let Admission::Refused = host.quota.admit_transaction(batch.written(), &host.writer)
         {
@@ -148,7 +149,11 @@ impl Speculation {
             for (index, payload) in &self.entries {
                 self.tip.run(*index, payload, false);
             }
-            host = Host::new(self.tip.begin_entry(index, stamp, &no_payload), bytes_max);
+            host = Host::new(
+                self.tip.begin_entry(index, stamp, &no_payload),
+                batch.caller(),
+                bytes_max,
+            );
             let (mut commands, mut args) = (effects.written(), Args::default());
             while host.effects.len() < kept
                 && let Ok(Some(spec)) = commands.next(&mut args)

@@ -1,0 +1,155 @@
+//! The permission check. Every path uses it: RESP, transactions, scripts, HTTP and forwarding.
+
+use super::command::Spec;
+use super::flags::Flags;
+use crate::keyspace::primitives::reply::{Reply, SHOWN_BYTES};
+use crate::keyspace::users::selector::Selector;
+use crate::keyspace::users::user::User;
+
+/// Which arguments of a command are channels.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Channels {
+    None,
+    First,
+    All,
+    Patterns,
+}
+
+/// The permission that an internal command needs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Needs {
+    /// That of an administrator. This is the default.
+    Admin,
+    /// Only a login: the command repeats work that a permitted one has asked for.
+    Login,
+    /// That of the public command with this name, for the first argument as its key.
+    Command(&'static str),
+    /// That to scan, and to read the keys of the patterns from this argument on.
+    Listing(usize),
+}
+
+/// Why a call is not permitted. With several selectors, the greatest denial is reported.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Denial {
+    /// The command or subcommand with this name.
+    Command(&'static str),
+    /// The position of an argument, and the key that it names.
+    Key(usize, Vec<u8>),
+    /// The position of an argument, and the channel that it names.
+    Channel(usize, Vec<u8>),
+    /// An option of SORT, which can read any key.
+    Pattern(&'static str),
+}
+
+impl Denial {
+    /// Returns the reply to a client.
+    #[must_use]
+    pub fn reply(&self) -> Reply {
+        Reply::error(match self {
+            Self::Command(name) => {
+                format!("NOPERM this user has no permissions to run the '{name}' command")
+            }
+            Self::Key(..) | Self::Channel(..) => format!(
+                "NOPERM this user has no permissions to access one of the {}s used as arguments",
+                self.reason()
+            ),
+            Self::Pattern(option) => {
+                format!("ERR {option} option of SORT denied due to insufficient ACL permissions.")
+            }
+        })
+    }
+
+    /// Returns the `reason` field of ACL LOG.
+    #[must_use]
+    pub fn reason(&self) -> &'static str {
+        match self {
+            Self::Command(_) => "command",
+            Self::Key(..) | Self::Pattern(_) => "key",
+            Self::Channel(..) => "channel",
+        }
+    }
+
+    /// Returns the name of the command, key or channel.
+    #[must_use]
+    pub fn object(&self) -> &[u8] {
+        match self {
+            Self::Command(name) => name.as_bytes(),
+            Self::Key(_, name) | Self::Channel(_, name) => name,
+            Self::Pattern(_) => b"*",
+        }
+    }
+}
+
+impl User {
+    /// Checks a call of a public command. `args` exclude the command's name.
+    ///
+    /// # Errors
+    ///
+    /// If no selector permits the whole call.
+    #[inline]
+    pub fn authorize(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Denial> {
+        if self.is_unrestricted() || spec.flags.contains(Flags::NO_AUTH) {
+            return Ok(());
+        }
+        let mut denial = None;
+        for selector in self.selectors() {
+            match check(selector, spec, args) {
+                Ok(()) => return Ok(()),
+                Err(reason) => denial = denial.max(Some(reason)),
+            }
+        }
+        denial.map_or(Ok(()), Err)
+    }
+
+    /// Returns whether a subscription may continue. `is_pattern` is true for PSUBSCRIBE.
+    #[must_use]
+    pub fn permits_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+        self.selectors().any(|selector| selector.permits_channel(name, is_pattern))
+    }
+
+    /// Returns the patterns of the keys on which a read command is permitted.
+    #[must_use]
+    pub fn readable_by(&self, spec: &Spec) -> Vec<&[u8]> {
+        let selectors = self.selectors().filter(|it| check_command(it, spec, &[]).is_ok());
+        selectors.flat_map(Selector::readable).collect()
+    }
+}
+
+fn check(selector: &Selector, spec: &Spec, args: &[&[u8]]) -> Result<(), Denial> {
+    check_command(selector, spec, args)?;
+    let shown = |name: &[u8]| name[..name.len().min(8 * SHOWN_BYTES)].to_vec();
+    if !selector.has_all_keys() {
+        let mut denied = None;
+        spec.visit_accessed_keys(args, |position, flags| {
+            if denied.is_none()
+                && let Some(key) = args.get(position)
+                && !selector.permits_key(key, flags)
+            {
+                denied = Some(Denial::Key(position, shown(key)));
+            }
+        });
+        denied.map_or(Ok(()), Err)?;
+        if let Some(option) = spec.reads_any_key.and_then(|option_of| option_of(args))
+            && !selector.readable().any(|pattern| pattern == b"*")
+        {
+            return Err(Denial::Pattern(option));
+        }
+    }
+    let channels = match spec.channels {
+        Channels::None => return Ok(()),
+        Channels::First => &args[..args.len().min(1)],
+        Channels::All | Channels::Patterns => args,
+    };
+    let is_pattern = spec.channels == Channels::Patterns;
+    let denied = channels.iter().position(|name| !selector.permits_channel(name, is_pattern));
+    denied.map_or(Ok(()), |position| Err(Denial::Channel(position, shown(channels[position]))))
+}
+
+fn check_command(selector: &Selector, spec: &Spec, args: &[&[u8]]) -> Result<(), Denial> {
+    let first = args.first().copied();
+    let leaf = first.and_then(|name| spec.subcommand(name)).unwrap_or(spec);
+    let is_in = |category| leaf.flags.is_in_category(category);
+    let is_permitted = selector.permits_command(spec.name, first, is_in);
+    if is_permitted { Ok(()) } else { Err(Denial::Command(leaf.name)) }
+}

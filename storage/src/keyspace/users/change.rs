@@ -1,0 +1,130 @@
+//! Changes to the users, and their encoding as the arguments of a log entry.
+//!
+//! ```text
+//! arguments = fingerprint | once | operation | operand*      fingerprint is empty or 32 bytes
+//! set       = name | rules                                   rules = (length varint | word)*
+//! delete    = name*
+//! merge, replace = (name | rules)*
+//! all-channels, reset-channels, nothing: no operands
+//! ```
+
+use super::password::Hash;
+use super::rule::Rules;
+use crate::keyspace::primitives::varint;
+
+/// The name and the complete rules of each user in an ACL file.
+pub type Definitions = Vec<(Vec<u8>, Rules)>;
+
+/// What a [`Change`] does.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Operation {
+    /// ACL SETUSER.
+    Set(Vec<u8>, Rules),
+    /// ACL DELUSER.
+    Delete(Vec<Vec<u8>>),
+    /// Defines these users anew, and deletes the others that came from a file.
+    Merge(Definitions),
+    /// Defines these users anew, and deletes all others except `default`.
+    Replace(Definitions),
+    /// Sets whether new selectors permit all channels (`acl-pubsub-default`).
+    AllChannelsByDefault(bool),
+    /// Changes no user.
+    Nothing,
+}
+
+/// An atomic change to the users.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Change {
+    pub(crate) operation: Operation,
+    /// Identifies the start-up configuration that counts as applied afterwards.
+    pub(crate) fingerprint: Option<Hash>,
+    /// Whether it has no effect if that configuration was applied before.
+    pub(crate) is_once: bool,
+}
+
+impl From<Operation> for Change {
+    fn from(operation: Operation) -> Self {
+        Self { operation, fingerprint: None, is_once: false }
+    }
+}
+
+impl Change {
+    /// Returns a *seed*: a change from a node's start-up configuration. A cluster applies each seed
+    /// only once, so that a restart does not undo later changes.
+    #[must_use]
+    pub fn seed(operation: Operation) -> Self {
+        let change = Self::from(operation);
+        let fingerprint = Hash::of(&pack(&change.to_args()));
+        Self { fingerprint: Some(fingerprint), is_once: true, ..change }
+    }
+
+    /// Returns a change that performs `operation`, and makes this seed count as applied.
+    #[must_use]
+    pub fn superseded_by(&self, operation: Operation) -> Self {
+        Self { operation, fingerprint: self.fingerprint, is_once: false }
+    }
+
+    pub(crate) fn to_args(&self) -> Vec<Vec<u8>> {
+        let pair = |name: &[u8], rules: &Rules| [name.to_vec(), pack(&rules.words())];
+        let pairs = |users: &Definitions| {
+            users.iter().flat_map(|(name, rules)| pair(name, rules)).collect()
+        };
+        let (name, operands) = match &self.operation {
+            Operation::Set(name, rules) => ("set", pair(name, rules).into()),
+            Operation::Delete(names) => ("delete", names.clone()),
+            Operation::Merge(users) => ("merge", pairs(users)),
+            Operation::Replace(users) => ("replace", pairs(users)),
+            Operation::AllChannelsByDefault(true) => ("all-channels", Vec::new()),
+            Operation::AllChannelsByDefault(false) => ("reset-channels", Vec::new()),
+            Operation::Nothing => ("nothing", Vec::new()),
+        };
+        let fingerprint = self.fingerprint.map(|hash| hash.0.to_vec()).unwrap_or_default();
+        [fingerprint, vec![self.is_once.into()], name.into()].into_iter().chain(operands).collect()
+    }
+
+    /// Decodes [`Change::to_args`]. Any bytes are safe.
+    pub(crate) fn from_args(args: &[&[u8]]) -> Option<Self> {
+        let [fingerprint, is_once, name, operands @ ..] = args else { return None };
+        let definitions = || {
+            let (pairs, []) = operands.as_chunks::<2>() else { return None };
+            pairs.iter().map(|[name, rules]| Some((name.to_vec(), unpack_rules(rules)?))).collect()
+        };
+        let operation = match (*name, operands) {
+            (b"set", [name, rules]) => Operation::Set(name.to_vec(), unpack_rules(rules)?),
+            (b"delete", names) => Operation::Delete(names.iter().map(|it| it.to_vec()).collect()),
+            (b"merge", _) => Operation::Merge(definitions()?),
+            (b"replace", _) => Operation::Replace(definitions()?),
+            (b"all-channels", []) => Operation::AllChannelsByDefault(true),
+            (b"reset-channels", []) => Operation::AllChannelsByDefault(false),
+            (b"nothing", []) => Operation::Nothing,
+            _ => return None,
+        };
+        let fingerprint = (*fingerprint).try_into().ok().map(Hash);
+        Some(Self { operation, fingerprint, is_once: *is_once == [1] })
+    }
+}
+
+/// Concatenates byte strings, each after its length.
+pub(crate) fn pack(fields: &[impl AsRef<[u8]>]) -> Vec<u8> {
+    let mut output = Vec::new();
+    fields.iter().for_each(|field| varint::put_bytes(&mut output, field.as_ref()));
+    output
+}
+
+/// Reverses [`pack`].
+pub(crate) fn unpack(mut input: &[u8]) -> Option<Vec<&[u8]>> {
+    let mut fields = Vec::new();
+    while !input.is_empty() {
+        let (length, rest) = varint::take(input).ok()?;
+        let (field, rest) = rest.split_at_checked(length)?;
+        fields.push(field);
+        input = rest;
+    }
+    Some(fields)
+}
+
+/// Parses packed rules. Every command name is accepted, because releases know different ones.
+pub(crate) fn unpack_rules(input: &[u8]) -> Option<Rules> {
+    Rules::parse(&unpack(input)?, &|_, _, _| Ok(())).ok()
+}

@@ -1,0 +1,174 @@
+//! Selector: a set of commands, keys and channels. A call must fit into one selector as a whole.
+
+use super::rule::{KeyPattern, Permission, Target, join};
+use crate::keyspace::primitives::glob;
+
+/// The most key patterns, channel patterns or command rules of one selector.
+const ITEMS_MAX: usize = 4096;
+
+const AFTER_ALL_KEYS: &str = "Adding a pattern after the * pattern (or the 'allkeys' flag) is not \
+    valid and does not have any effect. Try 'resetkeys' to start with an empty list of patterns";
+const AFTER_ALL_CHANNELS: &str = "Adding a pattern after the * pattern (or the 'allchannels' flag) \
+    is not valid and does not have any effect. Try 'resetchannels' to start with an empty list of \
+    channels";
+const TOO_MANY: &str = "A selector is limited to 4096 each of commands, keys and channels";
+
+/// Permissions for commands, keys and channels.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Selector {
+    /// Whether a command that no rule names is allowed.
+    all_commands: bool,
+    /// The last rule that names a command decides.
+    commands: Vec<(bool, Target)>,
+    all_keys: bool,
+    keys: Vec<KeyPattern>,
+    all_channels: bool,
+    channels: Vec<Vec<u8>>,
+}
+
+impl Selector {
+    pub(crate) fn new(all_channels: bool) -> Self {
+        Self { all_channels, ..Self::default() }
+    }
+
+    pub(crate) fn unrestricted() -> Self {
+        Self { all_commands: true, all_keys: true, ..Self::new(true) }
+    }
+
+    pub(crate) fn apply(&mut self, permission: &Permission) -> Result<(), &'static str> {
+        match permission {
+            Permission::AllKeys | Permission::ResetKeys => {
+                (self.all_keys, self.keys) = (*permission == Permission::AllKeys, Vec::new());
+            }
+            Permission::Keys(_) if self.all_keys => return Err(AFTER_ALL_KEYS),
+            Permission::Keys(new) => self.add_keys(new),
+            Permission::AllChannels | Permission::ResetChannels => {
+                self.all_channels = *permission == Permission::AllChannels;
+                self.channels.clear();
+            }
+            Permission::Channels(_) if self.all_channels => return Err(AFTER_ALL_CHANNELS),
+            Permission::Channels(glob) if self.channels.contains(glob) => {}
+            Permission::Channels(glob) => self.channels.push(glob.clone()),
+            Permission::AllCommands(allows) => {
+                (self.all_commands, self.commands) = (*allows, Vec::new());
+            }
+            Permission::Commands(allows, target) => self.add_commands(*allows, target),
+        }
+        let longest = self.commands.len().max(self.keys.len()).max(self.channels.len());
+        if longest > ITEMS_MAX { Err(TOO_MANY) } else { Ok(()) }
+    }
+
+    fn add_keys(&mut self, new: &KeyPattern) {
+        match self.keys.iter_mut().find(|known| known.glob == new.glob) {
+            Some(known) => {
+                known.reads |= new.reads;
+                known.writes |= new.writes;
+            }
+            None => self.keys.push(new.clone()),
+        }
+        // This pattern prints as `~*`, after which no other could be parsed again.
+        if self.keys.iter().any(|known| known.reads && known.writes && known.glob == b"*") {
+            (self.all_keys, self.keys) = (true, Vec::new());
+        }
+    }
+
+    /// Appends a rule, and drops those that can no longer decide anything.
+    fn add_commands(&mut self, allows: bool, target: &Target) {
+        self.commands.retain(|(_, earlier)| match (earlier, target) {
+            (Target::Command(earlier, _), Target::Command(name, None)) => earlier != name,
+            _ => earlier != target,
+        });
+        self.commands.push((allows, target.clone()));
+        let redundant = self.commands.iter().take_while(|(allows, _)| *allows == self.all_commands);
+        self.commands.drain(..redundant.count());
+    }
+
+    /// Returns whether it permits every call.
+    pub(crate) fn is_unrestricted(&self) -> bool {
+        self.all_commands && self.commands.is_empty() && self.all_keys && self.all_channels
+    }
+
+    /// Returns whether it permits a command. `is_in` tests a category by its position.
+    pub(crate) fn permits_command(
+        &self,
+        name: &str,
+        first_arg: Option<&[u8]>,
+        is_in: impl Fn(usize) -> bool,
+    ) -> bool {
+        let is_first = |first: &String| {
+            first_arg.is_some_and(|arg| arg.eq_ignore_ascii_case(first.as_bytes()))
+        };
+        let decisive = self.commands.iter().rfind(|(_, target)| match target {
+            Target::Category(category) => is_in(*category),
+            Target::Command(command, first) => {
+                command == name && first.as_ref().is_none_or(is_first)
+            }
+        });
+        decisive.map_or(self.all_commands, |(allows, _)| *allows)
+    }
+
+    pub(crate) fn has_all_keys(&self) -> bool {
+        self.all_keys
+    }
+
+    /// Returns whether one pattern grants the access that Redis' key flags describe.
+    pub(crate) fn permits_key(&self, key: &[u8], flags: &str) -> bool {
+        let writes = || ["insert", "update", "delete"].iter().any(|flag| flags.contains(flag));
+        let grants = |pattern: &KeyPattern| {
+            matches(&pattern.glob, key)
+                && (pattern.reads || !flags.contains("access"))
+                && (pattern.writes || !writes())
+        };
+        self.all_keys || self.keys.iter().any(grants)
+    }
+
+    /// Returns the patterns of the keys that may be read.
+    pub(crate) fn readable(&self) -> impl Iterator<Item = &[u8]> {
+        let patterns = self.keys.iter().filter(|pattern| pattern.reads);
+        self.all_keys.then_some(&b"*"[..]).into_iter().chain(patterns.map(|it| &it.glob[..]))
+    }
+
+    /// Returns whether it permits a channel. A subscription pattern must be listed literally.
+    pub(crate) fn permits_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+        let grants = |glob: &Vec<u8>| if is_pattern { glob == name } else { matches(glob, name) };
+        self.all_channels || self.channels.iter().any(grants)
+    }
+
+    /// Returns the rules that build it from nothing.
+    pub(crate) fn permissions(&self) -> Vec<Permission> {
+        let reset = (!self.all_channels).then_some(Permission::ResetChannels);
+        let channels = reset.into_iter().chain(self.channel_rules());
+        self.key_rules().chain(channels).chain(self.command_rules()).collect()
+    }
+
+    /// Returns the commands, keys and channels, as ACL GETUSER shows them.
+    #[must_use]
+    pub fn describe(&self) -> [(&'static str, Vec<u8>); 3] {
+        [
+            ("commands", join(&Vec::from_iter(self.command_rules()))),
+            ("keys", join(&Vec::from_iter(self.key_rules()))),
+            ("channels", join(&Vec::from_iter(self.channel_rules()))),
+        ]
+    }
+
+    fn key_rules(&self) -> impl Iterator<Item = Permission> {
+        let all = self.all_keys.then_some(Permission::AllKeys);
+        all.into_iter().chain(self.keys.iter().cloned().map(Permission::Keys))
+    }
+
+    fn channel_rules(&self) -> impl Iterator<Item = Permission> {
+        let all = self.all_channels.then_some(Permission::AllChannels);
+        all.into_iter().chain(self.channels.iter().cloned().map(Permission::Channels))
+    }
+
+    fn command_rules(&self) -> impl Iterator<Item = Permission> {
+        let rules = self.commands.iter().cloned();
+        let rules = rules.map(|(allows, target)| Permission::Commands(allows, target));
+        std::iter::once(Permission::AllCommands(self.all_commands)).chain(rules)
+    }
+}
+
+/// Matches a key or channel. A match that exhausts its step budget grants nothing.
+pub(crate) fn matches(pattern: &[u8], name: &[u8]) -> bool {
+    glob::matches(pattern, name, &mut glob::STEPS_MAX.clone())
+}

@@ -1,0 +1,266 @@
+//! The user table: replicated state that only [`Change`]s modify.
+//!
+//! ```text
+//! section = revision u64 | deletions u64 | all channels u8 | fingerprints | user*
+//! user    = name | incarnation u64 | revision u64 | from a file u8 | rules
+//! ```
+//!
+//! Every field follows its length as a varint, and integers are little-endian.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use super::change::{Change, Definitions, Operation, pack, unpack, unpack_rules};
+use super::password::Hash;
+use super::rule::{Rules, has_separator};
+use super::user::User;
+use crate::keyspace::primitives::number;
+use crate::keyspace::primitives::reply::Reply;
+
+/// The user of connections that have not authenticated. It cannot be deleted.
+pub const DEFAULT_USER: &[u8] = b"default";
+
+const NAME_BYTES_MAX: usize = 1024;
+const USERS_MAX: usize = 10_000;
+const BYTES_MAX: usize = 16 << 20;
+/// How many applied seeds are remembered.
+const FINGERPRINTS_MAX: usize = 1024;
+
+/// A user with its name and history.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Account {
+    pub(crate) name: Vec<u8>,
+    pub(crate) user: User,
+    /// Differs from that of every deleted user of the same name.
+    pub(crate) incarnation: u64,
+    /// The table's revision after the last change to this user.
+    pub(crate) revision: u64,
+    is_from_file: bool,
+    /// The size of the name and the rules.
+    bytes: usize,
+}
+
+impl Account {
+    fn new(name: &[u8], user: User, incarnation: u64, revision: u64) -> Self {
+        let bytes = name.len() + user.describe().len();
+        Self { revision, bytes, ..Self::unlisted(name, user, incarnation) }
+    }
+
+    /// Returns an account that belongs to no table.
+    pub(crate) fn unlisted(name: &[u8], user: User, incarnation: u64) -> Self {
+        Self { name: name.to_vec(), user, incarnation, revision: 0, is_from_file: false, bytes: 0 }
+    }
+}
+
+/// All users of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Users {
+    accounts: BTreeMap<Vec<u8>, Arc<Account>>,
+    revision: u64,
+    deletions: u64,
+    all_channels_by_default: bool,
+    /// The seeds that have been applied, oldest first.
+    fingerprints: VecDeque<Hash>,
+}
+
+impl Default for Users {
+    fn default() -> Self {
+        let default = Arc::new(Account::new(DEFAULT_USER, User::open(), 0, 0));
+        Self {
+            accounts: [(DEFAULT_USER.to_vec(), default)].into(),
+            revision: 0,
+            deletions: 0,
+            all_channels_by_default: false,
+            fingerprints: VecDeque::new(),
+        }
+    }
+}
+
+impl Users {
+    /// Returns the number of changes so far. Zero means that users were never configured.
+    #[must_use]
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Looks up a user.
+    #[must_use]
+    pub fn get(&self, name: &[u8]) -> Option<&User> {
+        self.account(name).map(|account| &account.user)
+    }
+
+    pub(crate) fn account(&self, name: &[u8]) -> Option<&Arc<Account>> {
+        self.accounts.get(name)
+    }
+
+    /// Returns all users, ordered by name.
+    pub fn iter(&self) -> impl Iterator<Item = (&[u8], &User)> {
+        self.accounts.iter().map(|(name, account)| (&name[..], &account.user))
+    }
+
+    /// Returns the enabled user that has a password, unless several have it.
+    #[must_use]
+    pub fn owner_of(&self, password: &Hash) -> Option<&[u8]> {
+        let owns = |user: &User| user.has_password(password) && user.accepts(Some(password));
+        let owners: Vec<_> = self.iter().filter(|(_, user)| owns(user)).collect();
+        if let [(name, _)] = owners[..] { Some(name) } else { None }
+    }
+
+    /// Returns the value of `acl-pubsub-default`.
+    #[must_use]
+    pub fn has_all_channels_by_default(&self) -> bool {
+        self.all_channels_by_default
+    }
+
+    /// Returns whether a change is a seed that has been applied.
+    #[must_use]
+    pub fn has_applied(&self, change: &Change) -> bool {
+        change.is_once && change.fingerprint.is_some_and(|hash| self.fingerprints.contains(&hash))
+    }
+
+    /// Returns the table after a change, and the reply.
+    ///
+    /// # Errors
+    ///
+    /// The reply, if a rule does not apply or a limit is exceeded.
+    pub fn with(&self, change: &Change) -> Result<(Self, Reply), Reply> {
+        if self.has_applied(change) {
+            return Ok((self.clone(), Reply::Ok));
+        }
+        let mut next = Self { revision: self.revision + 1, ..self.clone() };
+        let mut reply = Reply::Ok;
+        match &change.operation {
+            Operation::Set(name, rules) => next.set(name, rules)?,
+            Operation::Delete(names) if names.iter().any(|name| name == DEFAULT_USER) => {
+                return Err(Reply::error("ERR The 'default' user cannot be removed"));
+            }
+            Operation::Delete(names) => {
+                let names: BTreeSet<_> = names.iter().collect();
+                reply = number::reply(next.delete(|account| names.contains(&account.name)));
+            }
+            Operation::Merge(users) => next.define(users, |account| account.is_from_file)?,
+            Operation::Replace(users) => next.define(users, |_| true)?,
+            Operation::AllChannelsByDefault(all) => next.all_channels_by_default = *all,
+            Operation::Nothing => {}
+        }
+        if let Some(hash) = change.fingerprint.filter(|hash| !self.fingerprints.contains(hash)) {
+            next.fingerprints.push_back(hash);
+            next.fingerprints.drain(..next.fingerprints.len().saturating_sub(FINGERPRINTS_MAX));
+        }
+        let bytes: usize = next.accounts.values().map(|account| account.bytes).sum();
+        if next.accounts.len() > USERS_MAX || bytes > BYTES_MAX {
+            let limits = format!("{USERS_MAX} users and {BYTES_MAX} bytes of rules");
+            return Err(Reply::error(format!("ERR the ACL is limited to {limits}")));
+        }
+        Ok((next, reply))
+    }
+
+    fn set(&mut self, name: &[u8], rules: &Rules) -> Result<(), Reply> {
+        let known = self.account(name);
+        let is_from_file = known.is_some_and(|known| known.is_from_file);
+        self.put(name, known.map(|known| known.user.clone()), rules, is_from_file)
+    }
+
+    /// Defines users anew, and deletes the others that `is_outdated` selects.
+    fn define(
+        &mut self,
+        users: &Definitions,
+        is_outdated: fn(&Account) -> bool,
+    ) -> Result<(), Reply> {
+        let kept: BTreeSet<_> = users.iter().map(|(name, _)| &name[..]).collect();
+        self.delete(|account| {
+            is_outdated(account) && account.name != DEFAULT_USER && !kept.contains(&*account.name)
+        });
+        users.iter().try_for_each(|(name, rules)| self.put(name, None, rules, true))
+    }
+
+    fn put(
+        &mut self,
+        name: &[u8],
+        user: Option<User>,
+        rules: &Rules,
+        is_from_file: bool,
+    ) -> Result<(), Reply> {
+        check_name(name)?;
+        let all_channels = self.all_channels_by_default;
+        let user = user.unwrap_or_else(|| User::new(all_channels));
+        let user = user.with(rules, all_channels).map_err(|error| error.reply())?;
+        let incarnation = self.account(name).map_or(self.deletions, |known| known.incarnation);
+        let account = Account::new(name, user, incarnation, self.revision);
+        self.accounts.insert(name.to_vec(), Arc::new(Account { is_from_file, ..account }));
+        Ok(())
+    }
+
+    fn delete(&mut self, is_selected: impl Fn(&Account) -> bool) -> usize {
+        let deleted = self.accounts.extract_if(.., |_, account| is_selected(account)).count();
+        self.deletions += deleted as u64;
+        deleted
+    }
+
+    /// Returns the snapshot section, which is empty if users were never configured.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        if self.revision == 0 {
+            return Vec::new();
+        }
+        let mut output = pack(&[
+            &self.revision.to_le_bytes()[..],
+            &self.deletions.to_le_bytes(),
+            &[self.all_channels_by_default.into()],
+            &Vec::from_iter(self.fingerprints.iter().flat_map(|hash| hash.0)),
+        ]);
+        for account in self.accounts.values() {
+            output.extend(pack(&[
+                &account.name[..],
+                &account.incarnation.to_le_bytes(),
+                &account.revision.to_le_bytes(),
+                &[account.is_from_file.into()],
+                &pack(&account.user.rules().words()),
+            ]));
+        }
+        output
+    }
+
+    /// Decodes [`Users::encode`]. Any bytes are safe.
+    pub(crate) fn decode(input: &[u8]) -> Option<Self> {
+        let fields = unpack(input)?;
+        let ([revision, deletions, all_channels, fingerprints], rest) =
+            fields.split_first_chunk()?;
+        let ((records, []), (hashes, [])) = (rest.as_chunks(), fingerprints.as_chunks()) else {
+            return None;
+        };
+        let mut accounts = BTreeMap::new();
+        for [name, incarnation, revision, is_from_file, rules] in records {
+            let user = User::default().with(&unpack_rules(rules)?, false).ok()?;
+            let account = Account::new(name, user, counter(incarnation)?, counter(revision)?);
+            let is_from_file = *is_from_file == [1];
+            accounts.insert(name.to_vec(), Arc::new(Account { is_from_file, ..account }));
+        }
+        accounts.contains_key(DEFAULT_USER).then_some(Self {
+            accounts,
+            revision: counter(revision)?,
+            deletions: counter(deletions)?,
+            all_channels_by_default: *all_channels == [1],
+            fingerprints: hashes.iter().copied().map(Hash).collect(),
+        })
+    }
+}
+
+/// Refuses a user name that could not be listed in an ACL file.
+///
+/// # Errors
+///
+/// The reply to ACL SETUSER.
+pub fn check_name(name: &[u8]) -> Result<(), Reply> {
+    if has_separator(name) {
+        return Err(Reply::error("ERR Usernames can't contain spaces or null characters"));
+    }
+    if !(1..=NAME_BYTES_MAX).contains(&name.len()) {
+        return Err(Reply::error(format!("ERR Usernames must have 1 to {NAME_BYTES_MAX} bytes")));
+    }
+    Ok(())
+}
+
+/// Reads a counter that is small enough never to overflow.
+pub(crate) fn counter(field: &[u8]) -> Option<u64> {
+    field.try_into().ok().map(u64::from_le_bytes).filter(|value| *value < u64::MAX / 2)
+}
