@@ -15,6 +15,7 @@ use raftkv_storage::members::{ClusterStatus, MemberRequest};
 use raftkv_storage::outcome::Error;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::access::Access;
 use crate::client_id::ClientId;
 use crate::cluster::Cluster;
 use crate::script_monitor::ScriptMonitor;
@@ -112,6 +113,11 @@ pub trait Kv: Send + Sync + 'static {
     /// an empty batch, which is a local read barrier.
     fn feature_level(&self) -> FeatureLevel {
         FeatureLevel::V1
+    }
+
+    /// Returns the users. A store that has users returns the same value every time.
+    fn access(&self) -> Arc<Access> {
+        Arc::default()
     }
 
     /// Returns the directory of subscribers. A store that supports pub/sub returns the same one
@@ -222,4 +228,8 @@ pub trait Observer: fmt::Debug + Send + Sync {
     /// returns, and before the reply to any read that sees those entries. Runs on the store's
     /// thread and must not block.
     fn published(&self, _messages: Messages) {}
+
+    /// Tells that [`Kv::access`] has new users, before any later message is published. Runs on the
+    /// store's thread and must not block.
+    fn users_changed(&self) {}
 }

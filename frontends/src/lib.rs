@@ -4,12 +4,14 @@
 //! encodes the replies. It contains no Raft logic: leadership and linearizability are enforced
 //! behind the [`Kv`] trait, on one path for both frontends.
 
+pub mod access;
 pub mod address;
 mod client_id;
 mod cluster;
 pub mod http;
 mod kv;
 mod large;
+mod login;
 pub mod pace;
 pub mod resp;
 pub mod script_monitor;

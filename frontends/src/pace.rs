@@ -33,6 +33,12 @@ impl Pace {
         self.wait(now)
     }
 
+    /// Takes back `count` recorded units.
+    pub fn refund(&mut self, count: u32) {
+        let cost = Duration::from_secs(1) * count / self.per_second;
+        self.due = self.due.checked_sub(cost).unwrap_or(self.due);
+    }
+
     /// Returns how long to wait, if the limit is currently exceeded.
     #[must_use]
     pub fn wait(&self, now: Instant) -> Option<Duration> {

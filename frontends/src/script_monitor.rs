@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use raftkv_storage::keyspace::Reply;
+
+use crate::access::AclLog;
 
 /// The default run time after which a script is aborted.
 pub const DEFAULT_TIME_LIMIT_MS: u64 = 5_000;
@@ -93,6 +95,7 @@ pub struct ScriptMonitor {
     running: Mutex<Option<RunningScript>>,
     figures: Mutex<ScriptFigures>,
     calls: Mutex<BTreeMap<&'static str, CallCounts>>,
+    acl_log: Arc<AclLog>,
 }
 
 impl Default for ScriptMonitor {
@@ -106,11 +109,18 @@ impl Default for ScriptMonitor {
             running: Mutex::default(),
             figures: Mutex::default(),
             calls: Mutex::default(),
+            acl_log: Arc::default(),
         }
     }
 }
 
 impl ScriptMonitor {
+    /// Returns the log that records the denied calls of scripts.
+    #[must_use]
+    pub fn acl_log(&self) -> &Arc<AclLog> {
+        &self.acl_log
+    }
+
     /// Returns the run time after which other clients get BUSY. Zero means never.
     pub fn busy_threshold_ms(&self) -> u64 {
         self.busy_threshold_ms.load(Relaxed)

@@ -12,6 +12,7 @@ use super::output::{self, Report};
 use crate::config::environment::unless_empty;
 use crate::persist::backup::Backup;
 use crate::persist::new_cluster::NewCluster;
+use crate::persist::users_marker;
 
 /// The arguments of `raftkv restore`.
 #[derive(Clone, Debug, clap::Args)]
@@ -39,7 +40,10 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<Report> {
     let create = move |name: &Path, input| {
         let backup = Backup::open(name, input).map_err(summary::advise)?;
         let (source, new) = (backup.summary().clone(), new_cluster());
-        let first = backup.restore(&dir.into(), node, new).map_err(summary::advise)?;
+        let first = backup.restore(&dir.clone().into(), node, new).map_err(summary::advise)?;
+        if source.preamble.cluster.users.revision() > 0 {
+            users_marker::store(&dir);
+        }
         Ok((source, new, first))
     };
     let ((source, new, first), bytes) = transfer::from_file("restored", &args.file, create).await?;

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use raftkv_frontends::access::Event;
 use raftkv_frontends::resp::encode::Protocol;
 use raftkv_frontends::script_monitor::ScriptMonitor;
+use raftkv_storage::keyspace::acl::Denial;
 use raftkv_storage::keyspace::command::{Flags, Spec, lookup};
 use raftkv_storage::keyspace::memory::OUT_OF_MEMORY;
 use raftkv_storage::keyspace::script::{Aborted, Host};
@@ -97,7 +99,7 @@ impl<'a, 'h> Calls<'a, 'h> {
         let Some((command, leaf)) = resolve(name, args) else {
             return Ok(Reply::error("ERR Unknown Redis command called from script"));
         };
-        if let Err(error) = self.check(leaf, args) {
+        if let Err(error) = self.check(leaf, args).and_then(|()| self.authorize(command, args)) {
             self.services.monitor.count_call(leaf.name, None);
             return Ok(error);
         }
@@ -109,6 +111,25 @@ impl<'a, 'h> Calls<'a, 'h> {
         };
         self.services.monitor.count_call(leaf.name, Some(&reply));
         Ok(reply)
+    }
+
+    /// Returns whether the script's user may make a call.
+    pub(super) fn permits(&self, command: &Spec, args: &[&[u8]]) -> bool {
+        self.host.caller().is_none_or(|caller| caller.user().authorize(command, args).is_ok())
+    }
+
+    fn authorize(&self, command: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
+        let Some(caller) = self.host.caller() else { return Ok(()) };
+        let Err(denial) = caller.user().authorize(command, args) else { return Ok(()) };
+        let client = format!("user={}", String::from_utf8_lossy(caller.name()));
+        self.services.monitor.acl_log().record(Event::denied(caller, &denial, "lua"), client);
+        let action = match denial {
+            Denial::Command(_) => "run this command or subcommand",
+            Denial::Key(..) => "access at least one of the keys mentioned in the command arguments",
+            Denial::Channel(..) => "publish to the channel mentioned in the command",
+            _ => return Err(denial.reply()),
+        };
+        Err(Reply::error(format!("ERR The user executing the script can't {action}")))
     }
 
     fn check(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Reply> {

@@ -23,6 +23,7 @@ mod servers;
 mod shared;
 mod snapshots;
 mod startup;
+mod users;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,7 +79,7 @@ pub async fn run(
     config.set_resp_port(listeners.resp.local_addr()?.port());
 
     let (cluster, known) = watch::channel(Arc::new(loading(&config)));
-    let shared = Arc::new(Shared::new(&config));
+    let shared = Arc::new(Shared::new(&config)?);
     let (handle, requests) = Handle::new(known, Arc::clone(&shared));
     let _schedule = shared.backup_schedule.start(config.backups(), handle.clone())?;
     // Clients that connect while the log is replayed get an error, rather than a long wait.
@@ -90,6 +91,7 @@ pub async fn run(
         _ = shared.stop_requested() => return Ok(()),
     };
     driver.set_loaded();
+    users::start(&config, &handle);
     let services = start_peer_tasks(&config, &handle, &shared, report_events, services);
     tracing::info!(
         node = %config.node, grpc = config.grpc_port, http = config.http_port,

@@ -4,6 +4,7 @@ use std::hash::BuildHasher;
 use std::time::Duration;
 
 use raftkv_frontends::{AdminAction, ClientId, Error, Followers, Health, Status, Unavailable};
+use raftkv_storage::keyspace::acl::Users;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::members::{Addresses, ClusterStatus, MemberRequest};
@@ -67,6 +68,8 @@ pub(super) enum Control {
     Status { digest: bool, reply: oneshot::Sender<Status> },
     /// Return the applied state, for a backup.
     Freeze { reply: oneshot::Sender<Frozen> },
+    /// Return the users after the whole log, if its unapplied entries change them.
+    LoggedUsers { reply: oneshot::Sender<Option<Users>> },
     /// Return the node's health.
     Health { reply: oneshot::Sender<Option<Health>> },
     /// Return this node's view of the members.

@@ -1,10 +1,13 @@
 //! State that the node handle, the event loop and the script thread share without a queue.
 
 use std::fmt;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use raftkv_frontends::access::{self, Access};
+use raftkv_frontends::resp::check_command_name;
 use raftkv_frontends::resp::sentinel::PeerTable;
 use raftkv_frontends::script_monitor::{DEFAULT_TIME_LIMIT_MS, ScriptMonitor};
 use raftkv_frontends::subscriptions::Directory;
@@ -18,6 +21,7 @@ use super::request::REQUEST_TIMEOUT;
 use super::snapshots::Saves;
 use crate::config::Config;
 use crate::limits::Limits;
+use crate::persist::users_marker;
 
 /// A reason to stop.
 #[derive(Clone, Copy, Debug)]
@@ -32,6 +36,8 @@ pub(super) struct Shared {
     pub(super) routing: Routing,
     pub(super) has_sentinel: bool,
     pub(super) limits: Limits,
+    pub(super) access: Arc<Access>,
+    pub(super) data_dir: PathBuf,
     pub(super) subscriptions: Arc<Directory>,
     pub(super) script_monitor: Arc<ScriptMonitor>,
     pub(super) contacts: watch::Sender<Contacts>,
@@ -47,12 +53,15 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(config: &Config) -> Self {
+    pub(super) fn new(config: &Config) -> anyhow::Result<Self> {
         let limits = config.limits;
         let script_monitor = ScriptMonitor::default();
         script_monitor.set_time_limit_ms(limits.script_time_ms());
         script_monitor.set_memory_limit_bytes(limits.script_memory_bytes());
-        Self {
+        let access = Access::new(access_settings(config), Arc::clone(script_monitor.acl_log()))?;
+        Ok(Self {
+            access: Arc::new(access),
+            data_dir: config.data_dir.clone(),
             routing: config.clients.routing,
             has_sentinel: config.clients.sentinel_port.is_some(),
             limits,
@@ -67,7 +76,7 @@ impl Shared {
             session_calls: OnceLock::new(),
             feature_level: FeatureLevel::V1.0.into(),
             stop: watch::Sender::default(),
-        }
+        })
     }
 
     /// Begins a clean stop. Only the first request counts.
@@ -100,6 +109,16 @@ impl Shared {
         // The cap keeps deadlines representable, whatever CONFIG SET was given.
         REQUEST_TIMEOUT + Duration::from_millis(extra_ms.min(u32::MAX.into()))
     }
+}
+
+fn access_settings(config: &Config) -> access::Settings {
+    let (users, mut settings) = (config.users(), access::Settings::default());
+    settings.password = users.requirepass.as_ref().map(|password| password.expose().to_vec());
+    settings.file = users.acl_file.clone().map(|path| (path, check_command_name as _));
+    settings.is_protected = users.is_protected;
+    settings.has_users =
+        users_marker::is_set(&config.data_dir) || config.join_credentials().is_some();
+    settings
 }
 
 impl fmt::Debug for Shared {

@@ -13,6 +13,7 @@ pub mod forced_recovery;
 pub mod new_cluster;
 mod received;
 mod recovery;
+pub(crate) mod users_marker;
 mod writer;
 
 use raftkv_storage::fs::Place;

@@ -25,6 +25,7 @@
 //! | `monitor` | peer reports, divergence detection and leader priority |
 //! | `admin`, `memory` | administrative requests and the memory limit |
 //! | `membership` | the roster, membership requests and learners that are catching up |
+//! | `users` | changes to the users that a new leader has inherited |
 //! | `outbox` | outcomes and garbage, until the turn ends |
 
 mod admin;
@@ -39,11 +40,13 @@ mod reads;
 mod scripts;
 mod state_machine;
 mod turn;
+mod users;
 mod writes;
 
 use std::sync::Arc;
 
 use raftkv_storage::health::{AdminAction, Health};
+use raftkv_storage::keyspace::acl::Users;
 use raftkv_storage::keyspace::command::{self, Batch};
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::pubsub::{Audience, Messages};
@@ -69,6 +72,7 @@ use outbox::{Outbox, not_done};
 use reads::{PendingRead, PendingReads};
 use scripts::{ScriptResult, Scripts};
 use state_machine::{ApplyBudget, StateMachine};
+use users::InheritedUsers;
 use writes::{Applied, PendingWrites};
 
 pub use lease::LeaseReads;
@@ -95,6 +99,7 @@ pub struct Replica {
     admin: Admin,
     membership: Membership,
     memory: MemoryLimit,
+    users: InheritedUsers,
     outbox: Outbox,
     /// The term in which this node leads, as of the last [`Replica::sync_leadership`].
     leader_term: Option<Term>,
@@ -130,6 +135,7 @@ impl Replica {
             monitor,
             admin: Admin::default(),
             memory: MemoryLimit::default(),
+            users: InheritedUsers::default(),
             outbox: Outbox::default(),
             leader_term: None,
             limits: Limits::default(),
@@ -188,6 +194,13 @@ impl Replica {
     #[must_use]
     pub fn applied(&self) -> Index {
         self.machine.applied(&self.raft)
+    }
+
+    /// Returns the users after all entries of the log, if the unapplied ones change them. Those may
+    /// never commit.
+    #[must_use]
+    pub fn logged_users(&self) -> Option<Users> {
+        users::logged(&self.raft, &self.machine)
     }
 
     /// Returns the lease read counters.
@@ -300,6 +313,10 @@ impl Replica {
         let stamp = self.clock.stamp(self.limits);
         let level = self.proposal_level();
         self.machine.keyspace().log_key_misses(&mut batch);
+        // Reads are checked when they run.
+        if batch.has_writes() {
+            batch.reauthorize(self.users.current(&self.raft, &self.machine));
+        }
         if self.diverged_at().is_some() {
             self.outbox.redirect(request, self.raft.leader());
         } else if let Err(gated) = level.require(batch.required_level()) {
@@ -653,7 +670,9 @@ impl Replica {
         self.clock.set_leader(leader_term.is_some(), self.raft.applied());
         self.admin.forget_log();
         self.memory.clear_reservations();
+        self.users = InheritedUsers::default();
         if leader_term.is_some() {
+            self.users = InheritedUsers::of(&self.raft, &self.machine);
             let Self { admin, raft, machine, monitor, clock, limits, .. } = self;
             admin.become_leader(raft, machine, monitor.peers(), clock, *limits);
             let (membership, mut context, _) = self.membership();

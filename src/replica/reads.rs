@@ -150,9 +150,11 @@ impl PendingReads {
         limits: Limits,
     ) -> Option<Vec<Reply>> {
         match read {
-            PendingRead::ReadOnly(reads) => self
-                .admit_inline(request, reads, keyspace, blocked, limits)
-                .then(|| keyspace.read(reads, clock.now_ms())),
+            PendingRead::ReadOnly(reads) => {
+                reads.reauthorize(&keyspace.cluster().users);
+                self.admit_inline(request, reads, keyspace, blocked, limits)
+                    .then(|| keyspace.read(reads, clock.now_ms()))
+            }
             PendingRead::NoopWrite(batch, dry_run) => dry_run.take(keyspace).or_else(|| {
                 keyspace.read_idle(batch, clock.stamp(limits), limits.entries_on_loop())
             }),

@@ -1,22 +1,28 @@
 //! Application state that all HTTP handlers share.
 
+use std::sync::Arc;
+
 use axum::body::Body;
 use axum::http::Uri;
+use raftkv_storage::keyspace::acl::NO_AUTH;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use tokio::sync::watch;
 
+use super::auth::Requester;
 use super::body::{self, Budget, Received};
 use super::error::Failure;
 use super::options::Options;
-use crate::client_id::ClientId;
+use crate::access::Access;
 use crate::kv::Kv;
 
 /// The store and the limits, shared by all handlers.
 pub(crate) struct App {
     /// The store.
     pub(super) kv: Box<dyn Kv>,
+    /// The users.
+    pub(super) access: Arc<Access>,
     /// The limits.
     pub(super) options: Options,
     /// The bytes of bodies that may be held.
@@ -28,17 +34,25 @@ pub(crate) struct App {
 impl App {
     pub(super) fn new(kv: Box<dyn Kv>, options: &Options, stopped: watch::Receiver<()>) -> Self {
         let budget = Budget::new(options.max_buffered_bytes.max(options.max_body_bytes()));
-        Self { kv, options: options.clone(), budget, stopped }
+        Self { access: kv.access(), kv, options: options.clone(), budget, stopped }
     }
 
-    /// Executes a batch of one command in database `db`.
+    /// Executes a batch of one command in database `db`, if the user may.
     pub(super) async fn execute(
         &self,
-        client: ClientId,
+        requester: &Requester,
         db: DbIndex,
-        batch: Batch,
+        mut batch: Batch,
         uri: &Uri,
     ) -> Result<Vec<Reply>, Failure> {
+        let (client, caller) = (requester.client, requester.caller()?);
+        if caller.user().authorize_batch(&batch).is_err() {
+            // The permission may be newer than this node's replica.
+            let latest = Box::pin(requester.synced(&self.access, &*self.kv)).await;
+            latest.authorize(&self.access, |user| user.authorize_batch(&batch))?;
+            latest.login.sign(&mut batch);
+        }
+        requester.login.sign(&mut batch);
         let failure = |error| self.failure(error, uri);
         let lacks_database = || db != DbIndex::ZERO && self.kv.feature_level() < FeatureLevel::V3;
         if lacks_database() {
@@ -48,7 +62,14 @@ impl App {
                 return Err(Failure::UpgradeRequired);
             }
         }
-        self.kv.execute_for(client, batch.in_database(db)).await.map_err(failure)
+        let replies = self.kv.execute_for(client, batch.in_database(db)).await.map_err(failure)?;
+        match &replies[..] {
+            [reply] if *reply == NO_AUTH => Err(Failure::Unauthorized),
+            [Reply::Error(text)] if let Some(reason) = text.strip_prefix(b"NOPERM ") => {
+                Err(Failure::Forbidden(String::from_utf8_lossy(reason).into_owned()))
+            }
+            _ => Ok(replies),
+        }
     }
 
     /// Converts a store error. A redirect repeats `uri` at the leader.

@@ -20,6 +20,9 @@ use crate::cluster::Cluster;
 const MISDIRECTED: &str = "the Host header names none of this cluster's nodes: use an address, \
                            localhost, or a name from --http-peers";
 const CROSS_SITE: &str = "administrative requests are not accepted from web pages";
+const UNAUTHORIZED: &str = "credentials are missing or wrong: send a user and password with HTTP \
+                            Basic, or a password as a Bearer token";
+const ATTEMPTS: &str = "too many failed authentication attempts; retry later";
 const METHOD: &str = "the Allow header lists the methods this path takes";
 const MEDIA_TYPE: &str =
     "send Content-Type: application/json, or application/octet-stream for bytes";
@@ -69,6 +72,12 @@ pub(crate) enum Failure {
     MediaType,
     /// The request is meant for a host that this node is not.
     Misdirected,
+    /// The credentials are missing or wrong.
+    Unauthorized,
+    /// The user lacks this permission.
+    Forbidden(String),
+    /// The limit on failed logins is reached.
+    TooManyAttempts,
     /// An administrative request came from a web page.
     CrossSite,
     /// The body of an administrative request exceeds this many bytes.
@@ -146,6 +155,9 @@ impl Failure {
                 (S::UNSUPPORTED_MEDIA_TYPE, "unsupported_media_type", MEDIA_TYPE.into())
             }
             Self::Misdirected => (S::MISDIRECTED_REQUEST, "misdirected", MISDIRECTED.into()),
+            Self::Unauthorized => (S::UNAUTHORIZED, "unauthorized", UNAUTHORIZED.into()),
+            Self::Forbidden(reason) => (S::FORBIDDEN, "forbidden", reason.clone().into()),
+            Self::TooManyAttempts => (S::TOO_MANY_REQUESTS, "too_many_attempts", ATTEMPTS.into()),
             Self::CrossSite => (S::FORBIDDEN, "forbidden", CROSS_SITE.into()),
             Self::AdminBodyTooLarge(limit) => (
                 S::PAYLOAD_TOO_LARGE,
@@ -266,11 +278,19 @@ impl IntoResponse for Failure {
         }
         let mut response = response::json(status, text);
         let headers = response.headers_mut();
-        if status == StatusCode::SERVICE_UNAVAILABLE {
+        if status == StatusCode::UNAUTHORIZED {
+            let challenge = HeaderValue::from_static(r#"Basic realm="raftkv", charset="UTF-8""#);
+            headers.insert(header::WWW_AUTHENTICATE, challenge);
+        }
+        if matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {
             headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
         }
-        // What is left of a body that nobody will read must not be taken for the next request.
-        if matches!(self, Self::SlowBody | Self::TooLarge(_)) {
+        // An unread body must not be taken for the next request, and a client without a login must
+        // not keep its connection.
+        if matches!(
+            self,
+            Self::SlowBody | Self::TooLarge(_) | Self::Unauthorized | Self::TooManyAttempts
+        ) {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         if let Self::NotLeader { location, .. } = &self

@@ -1,7 +1,7 @@
-//! HTTP router, and the checks common to all routes: the Host header, the concurrency limit and
-//! unread bodies.
+//! HTTP router, and the checks common to all routes: the Host header, authentication, the
+//! concurrency limit and unread bodies.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,16 +10,18 @@ use std::task::{Context, Poll};
 use axum::Router;
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
+use axum::http::request::Parts;
 use axum::http::uri::Authority;
 use axum::http::{HeaderValue, Method, StatusCode, Uri, Version, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::routing::{MethodRouter, get, post};
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tower::ServiceExt;
 
 use super::app::App;
+use super::auth::{self, Needs, Requester};
 use super::error::Failure;
 use super::handlers::{admin, backup, kv, members, status};
 use super::options::Options;
@@ -27,6 +29,31 @@ use super::response;
 use crate::client_id::ClientId;
 use crate::cluster::{Cluster, Member};
 use crate::kv::Kv;
+
+/// A path, the permission that it needs, and its handler.
+type Route = (&'static str, Needs, fn() -> MethodRouter<Arc<App>>);
+
+/// All routes except those under `/kv/`.
+const ROUTES: [Route; 13] = [
+    ("/kv", Needs::Login, || get(kv::list)),
+    ("/", Needs::Login, || get(index)),
+    ("/status", Needs::Command("info", &[]), || get(status::status)),
+    ("/livez", Needs::Nothing, || get(status::livez)),
+    ("/readyz", Needs::Nothing, || get(status::readyz)),
+    ("/backup", Needs::AllData, || get(backup::backup)),
+    ("/cluster/upgrade", Needs::Admin, || post(admin::upgrade)),
+    ("/cluster/reset-clock", Needs::Admin, || post(admin::reset_clock)),
+    ("/cluster/status", Needs::Command("cluster", &[b"nodes"]), || get(members::status)),
+    ("/cluster/join", Needs::Admin, || post(members::join)),
+    ("/cluster/remove", Needs::Admin, || post(members::remove)),
+    ("/cluster/promote", Needs::Admin, || post(members::promote)),
+    ("/cluster/transfer-leader", Needs::Admin, || post(members::transfer_leader)),
+];
+
+/// Returns the paths of all routes. A key follows `/kv/`.
+pub fn paths() -> impl Iterator<Item = &'static str> {
+    ROUTES.iter().map(|(path, ..)| *path).chain(["/kv/"])
+}
 
 /// The routes and their common checks. The checks are plain calls rather than tower layers, because
 /// each layer would box the request's future again.
@@ -42,50 +69,49 @@ impl Service {
     pub(super) fn new(kv: Box<dyn Kv>, options: &Options, stopped: watch::Receiver<()>) -> Self {
         let app = Arc::new(App::new(kv, options, stopped));
         let in_flight = Semaphore::new(options.max_in_flight.min(Semaphore::MAX_PERMITS));
-        let routes = Router::new()
-            .route("/kv", get(kv::list))
-            .route("/", get(index))
-            .route("/status", get(status::status))
-            .route("/livez", get(status::livez))
-            .route("/readyz", get(status::readyz))
-            .route("/backup", get(backup::backup))
-            .route("/cluster/upgrade", post(admin::upgrade))
-            .route("/cluster/reset-clock", post(admin::reset_clock))
-            .route("/cluster/status", get(members::status))
-            .route("/cluster/join", post(members::join))
-            .route("/cluster/remove", post(members::remove))
-            .route("/cluster/promote", post(members::promote))
-            .route("/cluster/transfer-leader", post(members::transfer_leader))
+        let routes = ROUTES
+            .iter()
+            .fold(Router::new(), |routes, (path, _, handler)| routes.route(path, handler()))
             .fallback(async || Failure::UnknownRoute)
             .method_not_allowed_fallback(async || Failure::Method)
             .with_state(Arc::clone(&app));
         Self { app, routes, in_flight }
     }
 
-    /// Checks the Host header, and takes a concurrency permit for a key request.
-    fn admit(&self, request: &Request) -> Result<Option<SemaphorePermit<'_>>, Failure> {
-        check_host(request, &*self.app.kv)?;
+    /// Checks the Host header and the user, and takes a concurrency permit for a key request.
+    async fn admit(
+        &self,
+        client: ClientId,
+        head: &Parts,
+    ) -> Result<(Requester, Option<SemaphorePermit<'_>>), Failure> {
+        let (App { kv, access, .. }, path) = (&*self.app, head.uri.path());
+        check_host(head, &**kv)?;
+        let needs = match path.starts_with("/kv/") {
+            true => Needs::Key,
+            false => ROUTES.iter().find(|route| route.0 == path).map_or(Needs::Login, |it| it.1),
+        };
+        let origin = (client, head.extensions.get::<SocketAddr>().copied());
+        let requester = auth::admit(access, &**kv, origin, &head.headers, needs).await?;
         // The probes are outside the limit: an operator must see a node that is busy.
-        let path = request.uri().path();
-        if path != "/kv" && !path.starts_with("/kv/") {
-            return Ok(None);
+        if path != "/kv" && needs != Needs::Key {
+            return Ok((requester, None));
         }
-        let held = self.in_flight.try_acquire();
-        held.map(Some).map_err(|_| Failure::Busy("too many requests in flight; retry later"))
+        let busy = |_| Failure::Busy("too many requests in flight; retry later");
+        Ok((requester, Some(self.in_flight.try_acquire().map_err(busy)?)))
     }
 
     /// Calls the handler. Key requests bypass axum's router, which would decode and copy the key
     /// again and box the future three times: a tenth of the frontend's cost of a PUT.
-    async fn dispatch(&self, client: ClientId, mut request: Request) -> Response {
+    async fn dispatch(&self, requester: Requester, mut request: Request) -> Response {
         if !request.uri().path().starts_with("/kv/") {
-            request.extensions_mut().insert(client);
+            request.extensions_mut().insert(requester);
             let Ok(response) = self.routes.clone().oneshot(request).await;
             return response;
         }
         let answered = match *request.method() {
-            Method::GET | Method::HEAD => kv::get(&self.app, client, request).await,
-            Method::PUT => kv::put(&self.app, client, request).await,
-            Method::DELETE => kv::delete(&self.app, client, request).await,
+            Method::GET | Method::HEAD => kv::get(&self.app, &requester, request).await,
+            Method::PUT => kv::put(&self.app, &requester, request).await,
+            Method::DELETE => kv::delete(&self.app, &requester, request).await,
             _ => {
                 let allowed = [(header::ALLOW, HeaderValue::from_static("GET,HEAD,PUT,DELETE"))];
                 return (allowed, Failure::Method).into_response();
@@ -102,10 +128,13 @@ impl Service {
             Some(is_read) => request.map(|body| Body::new(Watched { body, is_read })),
             None => request,
         };
-        let admitted = self.admit(&request);
+        let (head, body) = request.into_parts();
+        let admitted = self.admit(client, &head).await;
         let is_rejected = matches!(admitted, Err(Failure::Rejected(..)));
         let mut response = match admitted {
-            Ok(_held) => self.dispatch(client, request).await,
+            Ok((requester, _held)) => {
+                self.dispatch(requester, Request::from_parts(head, body)).await
+            }
             Err(failure) => failure.into_response(),
         };
         let headers = response.headers_mut();
@@ -123,11 +152,11 @@ impl Service {
 
 /// Rejects a request without a Host header. Against DNS rebinding, also rejects a browser's request
 /// whose host is not a name of this cluster. Other clients may use any host name.
-fn check_host(request: &Request, kv: &dyn Kv) -> Result<(), Failure> {
-    let headers = request.headers();
+fn check_host(request: &Parts, kv: &dyn Kv) -> Result<(), Failure> {
+    let headers = &request.headers;
     // RFC 9112, section 3.2: without it nobody could say whom the request is meant for.
     let hosts = headers.get_all(header::HOST).iter().count();
-    if hosts > 1 || hosts == 0 && request.version() == Version::HTTP_11 {
+    if hosts > 1 || hosts == 0 && request.version == Version::HTTP_11 {
         let reason = "exactly one Host header is required".to_owned();
         return Err(Failure::Rejected(StatusCode::BAD_REQUEST, reason));
     }

@@ -11,6 +11,7 @@ use raftkv_storage::outcome::{Error, Unavailable};
 use redis_protocol::redis_keyslot;
 
 use crate::cluster::{Cluster, Role};
+use crate::login::LoginError;
 
 /// The slot of commands that name no key.
 pub const NO_KEY_SLOT: u16 = 0;
@@ -72,6 +73,17 @@ pub fn reply(error: &Error, cluster: &Cluster, slot: u16) -> Reply {
             "TIMEOUT The outcome is unknown: the command may have run, or may still run",
         ),
     }
+}
+
+/// Returns the reply to a failed login.
+pub(super) fn login(error: LoginError) -> Reply {
+    Reply::error(match error {
+        LoginError::Loading => "LOADING raftkv is loading its users",
+        LoginError::TooManyAttempts => "ERR too many failed authentication attempts; retry later",
+        LoginError::WrongPassword => {
+            "WRONGPASS invalid username-password pair or user is disabled."
+        }
+    })
 }
 
 /// Returns the error for a command that is not in the table, as Redis 7 words and cuts it.

@@ -28,6 +28,7 @@ mod session;
 mod shared;
 
 pub use codec::{encode, inline, scanner};
+pub use commands::acl::check_command_name;
 pub use commands::command::differences;
 pub use options::Options;
 pub use server::{Server, serve};

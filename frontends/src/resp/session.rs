@@ -1,21 +1,25 @@
-//! Session state of one connection: protocol, database, reply mode, transaction and tracking mode.
+//! Per-connection state: login, protocol, database, reply mode, transaction and tracking.
 
 pub(super) mod caching;
 pub(super) mod command_queue;
 pub(super) mod transaction;
 
-use raftkv_storage::keyspace::DbIndex;
 use raftkv_storage::keyspace::command::{self as table, Spec};
+use raftkv_storage::keyspace::{DbIndex, Reply};
 
 use caching::Caching;
 use transaction::Transaction;
 
 use super::codec::encode::Protocol;
+use super::errors;
+use super::shared::Shared;
 use super::shared::registry::Client;
+use crate::login::{self, Login, LoginError};
 
 /// The state that commands read and change on one connection.
 #[derive(Debug)]
 pub(super) struct Session {
+    pub(super) login: Login,
     pub(super) protocol: Protocol,
     pub(super) db: DbIndex,
     pub(super) is_subscribed: bool,
@@ -43,6 +47,7 @@ impl Default for Session {
     fn default() -> Self {
         let last_command = table::lookup(b"ping").expect("the table has PING");
         Self {
+            login: Login::default(),
             protocol: Protocol::default(),
             db: DbIndex::ZERO,
             is_subscribed: false,
@@ -57,6 +62,30 @@ impl Default for Session {
 }
 
 impl Session {
+    /// Takes over changes to the users.
+    #[inline]
+    pub(super) fn refresh_login(&mut self, shared: &Shared, client: &Client) {
+        if self.login.refresh(&shared.access) {
+            self.publish_login(client);
+        }
+    }
+
+    /// Waits briefly for a node that is loading its users, and fails if it still is.
+    pub(super) async fn wait_for_users(
+        &mut self,
+        shared: &Shared,
+        client: &Client,
+    ) -> Result<(), Reply> {
+        login::wait_until_unlocked(&shared.access).await;
+        self.refresh_login(shared, client);
+        if shared.access.is_locked() { Err(errors::login(LoginError::Loading)) } else { Ok(()) }
+    }
+
+    /// Copies the login to the client registry. Needed after every change, for revocation.
+    pub(super) fn publish_login(&self, client: &Client) {
+        client.info().caller = self.login.caller().cloned();
+    }
+
     /// Returns whether the connection is a RESP2 subscriber, which may send only a few commands.
     pub(super) fn is_in_subscribed_mode(&self) -> bool {
         self.is_subscribed && self.protocol == Protocol::Resp2

@@ -158,10 +158,14 @@ fn set_repl(stack: &mut Stack<'_>) -> NativeResult {
     Err(raise(stack, problem))
 }
 
-/// There are no ACLs, so every known command is permitted.
+/// `redis.acl_check_cmd`.
 fn acl_check_command(stack: &mut Stack<'_>) -> NativeResult {
-    match with_command(stack, resolve) {
-        Ok(Some(_)) => return_boolean(stack, true),
+    let permits = |name: &[u8], args: &[&[u8]]| {
+        let (command, _) = resolve(name, args)?;
+        stack.with_calls(|calls| calls.permits(command, args))
+    };
+    match with_command(stack, permits) {
+        Ok(Some(is_permitted)) => return_boolean(stack, is_permitted),
         Ok(None) => Err(raise(stack, "Invalid command passed to redis.acl_check_cmd()")),
         Err(problem) => Err(raise(stack, problem)),
     }

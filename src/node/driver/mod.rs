@@ -20,6 +20,7 @@ mod scripts;
 mod status;
 mod timer;
 mod transfer;
+mod users;
 mod workers;
 
 use std::mem::ManuallyDrop;
@@ -55,6 +56,7 @@ use removal::Removal;
 use scripts::ScriptThread;
 use timer::Timer;
 use transfer::LeadershipTransfer;
+use users::UsersView;
 use workers::Workers;
 
 /// The unit of Raft's timeouts.
@@ -102,6 +104,7 @@ pub(super) struct Driver {
     cluster: ClusterView,
     members: Members,
     removal: Removal,
+    users: UsersView,
     shared: Arc<Shared>,
     transfer: LeadershipTransfer,
     monitor: Monitor,
@@ -130,6 +133,7 @@ impl Driver {
         replica.set_audience(shared.subscriptions.clone());
         shared.set_feature_level(replica.keyspace().cluster().level);
         Self {
+            users: UsersView::new(&replica, &shared),
             scripts: ScriptThread::new(Arc::clone(&shared), &mut replica),
             replica: ManuallyDrop::new(replica),
             disk: parts.disk,
@@ -405,6 +409,7 @@ impl Driver {
         match control {
             Control::TransferLeadership { done } => self.transfer.request_for_shutdown(done),
             Control::Freeze { reply } => drop(reply.send(backup::freeze(&self.replica))),
+            Control::LoggedUsers { reply } => drop(reply.send(self.replica.logged_users())),
             Control::Health { reply } => {
                 let health = self.shared.backup_schedule.with_alarm(self.replica.health());
                 let _ = reply.send(Some(health));
@@ -452,6 +457,7 @@ impl Driver {
         if let Some(observer) = observer.filter(|_| is_watching && !output.changes.is_empty()) {
             observer.changed(&output.changes);
         }
+        self.users.publish(&self.replica, &self.shared);
         let messages = self.replica.take_messages();
         if let Some(observer) = observer.filter(|_| !messages.list.is_empty() || messages.has_gap) {
             observer.published(messages);

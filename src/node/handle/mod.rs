@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftkv_frontends::access::Access;
 use raftkv_frontends::script_monitor::ScriptMonitor;
 use raftkv_frontends::subscriptions::Directory;
 use raftkv_frontends::{
@@ -16,6 +17,7 @@ use raftkv_frontends::{
     SessionCalls, Status, Unavailable,
 };
 use raftkv_storage::health::SaveStatus;
+use raftkv_storage::keyspace::acl::Users;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::waits::{BlockedCall, Call};
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
@@ -90,6 +92,11 @@ impl Handle {
         let _ = self.query(|done| Request::Control(Control::TransferLeadership { done })).await;
         let cluster = self.cluster.borrow();
         was_leader && cluster.leader.is_some_and(|leader| leader != cluster.node)
+    }
+
+    /// See [`Replica::logged_users`](crate::replica::Replica::logged_users).
+    pub(super) async fn logged_users(&self) -> Result<Option<Users>, Error> {
+        self.query(|reply| Request::Control(Control::LoggedUsers { reply })).await
     }
 
     /// Waits until the event loop has ended.
@@ -264,6 +271,10 @@ impl Kv for Handle {
 
     fn feature_level(&self) -> FeatureLevel {
         self.shared.feature_level()
+    }
+
+    fn access(&self) -> Arc<Access> {
+        Arc::clone(&self.shared.access)
     }
 
     fn subscriptions(&self) -> Arc<Directory> {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::Response;
 use raftkv_storage::health::AdminAction;
@@ -10,29 +10,33 @@ use raftkv_storage::keyspace::Reply;
 use serde_json::json;
 
 use crate::http::app::App;
+use crate::http::auth::Requester;
 use crate::http::error::Failure;
 use crate::http::{params, response};
 
 /// `POST /cluster/upgrade`.
 pub(crate) async fn upgrade(
     State(app): State<Arc<App>>,
+    Extension(requester): Extension<Requester>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Failure> {
-    run(&app, &uri, &headers, AdminAction::Upgrade, "feature_level").await
+    run(&app, &requester, &uri, &headers, AdminAction::Upgrade, "feature_level").await
 }
 
 /// `POST /cluster/reset-clock`.
 pub(crate) async fn reset_clock(
     State(app): State<Arc<App>>,
+    Extension(requester): Extension<Requester>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Failure> {
-    run(&app, &uri, &headers, AdminAction::ResetClock, "moved_back_ms").await
+    run(&app, &requester, &uri, &headers, AdminAction::ResetClock, "moved_back_ms").await
 }
 
 async fn run(
     app: &App,
+    requester: &Requester,
     uri: &Uri,
     headers: &HeaderMap,
     action: AdminAction,
@@ -40,6 +44,7 @@ async fn run(
 ) -> Result<Response, Failure> {
     let [] = params::query(uri, [])?;
     refuse_browsers(headers)?;
+    requester.login.audit(uri.path().trim_start_matches("/cluster/"));
     let reply = app.kv.administer(action).await.map_err(|error| app.failure(error, uri))?;
     Ok(response::json(StatusCode::OK, json!({ result_field: integer_result(reply)? }).to_string()))
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use axum::body::{Body, HttpBody};
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;
 use bytes::Bytes;
@@ -15,12 +15,14 @@ use tokio::sync::mpsc;
 
 use super::admin::refuse_browsers;
 use crate::http::app::App;
+use crate::http::auth::Requester;
 use crate::http::error::Failure;
 use crate::http::{params, response};
 
 /// `GET /backup?stale=`.
 pub(crate) async fn backup(
     State(app): State<Arc<App>>,
+    Extension(requester): Extension<Requester>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Failure> {
@@ -33,6 +35,7 @@ pub(crate) async fn backup(
             return Err(Failure::Invalid("invalid_query", "stale must be true or false".into()));
         }
     };
+    requester.login.audit("backup");
     let started = app.kv.backup(allows_stale).await.map_err(Failure::Store)?;
     let body = Body::new(BackupBody(started.map_err(Failure::Refused)?));
     Ok(response::with_type(StatusCode::OK, body, "application/octet-stream"))

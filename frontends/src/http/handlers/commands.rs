@@ -27,9 +27,14 @@ pub(super) struct Listed {
     pub(super) next: Option<Bytes>,
 }
 
-/// Asks for up to `limit` keys with a prefix, in order, from behind a key on.
-pub(super) fn list(prefix: &[u8], after: Option<&[u8]>, limit: u64) -> Batch {
-    http::list(prefix, after, usize::try_from(limit).unwrap_or(http::PAGE_ITEMS_MAX))
+/// Asks for up to `limit` keys after `after` that have the prefix and match one of the patterns.
+pub(super) fn list(prefix: &[u8], after: Option<&[u8]>, limit: u64, patterns: &[&[u8]]) -> Batch {
+    http::list_matching(
+        prefix,
+        after,
+        usize::try_from(limit).unwrap_or(http::PAGE_ITEMS_MAX),
+        patterns,
+    )
 }
 
 /// Returns the version that was written.

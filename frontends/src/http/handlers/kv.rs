@@ -11,12 +11,13 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use raftkv_storage::keyspace::DbIndex;
+use raftkv_storage::keyspace::acl::Denial;
 use raftkv_storage::types::Index;
 
 use super::commands::{self, Listed};
 use super::conditions::Preconditions;
-use crate::client_id::ClientId;
 use crate::http::app::App;
+use crate::http::auth::Requester;
 use crate::http::body::{self, Budget, Deleted, Item, MAX_TTL_MS, Put, WholeNumber};
 use crate::http::error::Failure;
 use crate::http::params::{self, Form};
@@ -42,7 +43,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 /// `PUT /kv/{key}`.
 pub(crate) async fn put(
     app: &App,
-    client: ClientId,
+    requester: &Requester,
     request: Request,
 ) -> Result<Response, Failure> {
     let (head, content) = request.into_parts();
@@ -78,7 +79,7 @@ pub(crate) async fn put(
             let bytes = value.len();
             let encode = move || Ok(commands::put(&key, &value, ttl_ms, condition));
             let batch = body::offload_if_large(bytes, &app.budget, encode).await?;
-            commands::read_put(&app.execute(client, db, batch, uri).await?)
+            commands::read_put(&app.execute(requester, db, batch, uri).await?)
         }
     };
     let version = conditions.write(attempt).await?;
@@ -118,7 +119,7 @@ fn parse_ttl(ttl_ms: &[u8]) -> Result<u64, Failure> {
 /// `GET /kv/{key}`.
 pub(crate) async fn get(
     app: &App,
-    client: ClientId,
+    requester: &Requester,
     request: Request,
 ) -> Result<Response, Failure> {
     let (uri, headers) = (request.uri(), request.headers());
@@ -126,7 +127,7 @@ pub(crate) async fn get(
     let [db] = params::query(uri, ["db"])?;
     let db = params::database(db.as_deref())?;
     let conditions = Preconditions::parse(headers)?;
-    let reply = commands::read_get(&app.execute(client, db, commands::get(&key), uri).await?)?;
+    let reply = commands::read_get(&app.execute(requester, db, commands::get(&key), uri).await?)?;
     let Some(found) = reply else { return Err(Failure::NotFound(key)) };
     let Some(value) = found.value else { return Err(Failure::WrongType) };
     if !conditions.admit(found.version) {
@@ -147,7 +148,7 @@ pub(crate) async fn get(
 /// needs no body, and so no content type.
 pub(crate) async fn delete(
     app: &App,
-    client: ClientId,
+    requester: &Requester,
     request: Request,
 ) -> Result<Response, Failure> {
     let uri = request.uri();
@@ -158,17 +159,17 @@ pub(crate) async fn delete(
     let conditions = Preconditions::parse_for_write(request.headers())?;
     let attempt = |condition| {
         let batch = commands::delete(&key, condition);
-        async move { commands::read_delete(&app.execute(client, db, batch, uri).await?) }
+        async move { commands::read_delete(&app.execute(requester, db, batch, uri).await?) }
     };
     let deleted = conditions.write(attempt).await?;
     Ok(response::json(StatusCode::OK, body::text(&Deleted { key: &key, deleted })?))
 }
 
-/// `GET /kv?prefix=&after=&limit=`: keys in the order of their bytes, each page from one moment of
-/// the store.
+/// `GET /kv?prefix=&after=&limit=`: the keys that the user may read, in byte order. Each page is
+/// read at one moment.
 pub(crate) async fn list(
     State(app): State<Arc<App>>,
-    Extension(client): Extension<ClientId>,
+    Extension(requester): Extension<Requester>,
     uri: Uri,
 ) -> Result<Response, Failure> {
     let [prefix, after, limit, db] = params::query(&uri, ["prefix", "after", "limit", "db"])?;
@@ -184,8 +185,12 @@ pub(crate) async fn list(
             Failure::Invalid("invalid_query", message)
         })?,
     };
-    let reply =
-        app.execute(client, db, commands::list(&prefix, after.as_deref(), limit), &uri).await?;
+    let readable = requester.caller()?.user().readable();
+    if readable.is_empty() {
+        requester.authorize(&app.access, |_| Err(Denial::Command("get")))?;
+    }
+    let batch = commands::list(&prefix, after.as_deref(), limit, &readable);
+    let reply = app.execute(&requester, db, batch, &uri).await?;
     let listed = commands::read_list(&reply)?;
     let of_item = |found: &commands::Found| {
         ITEM_BYTES + found.key.len() + found.value.as_ref().map_or(0, Bytes::len)

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{Request, State};
+use axum::extract::{Extension, Request, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
 use raftkv_storage::members::{Addresses, MemberRequest};
@@ -16,6 +16,7 @@ use serde_json::json;
 use super::admin::{integer_result, refuse_browsers};
 use crate::address::{is_wildcard, parse_host_port, parse_strict_url};
 use crate::http::app::App;
+use crate::http::auth::Requester;
 use crate::http::error::Failure;
 use crate::http::{body, params, response};
 
@@ -43,6 +44,7 @@ struct Join {
 /// `POST /cluster/join`.
 pub(crate) async fn join(
     State(app): State<Arc<App>>,
+    Extension(requester): Extension<Requester>,
     request: Request,
 ) -> Result<Response, Failure> {
     let Join { id, grpc, http, resp, learner } = read(&app, request).await?;
@@ -56,7 +58,8 @@ pub(crate) async fn join(
     // The new node needs the cluster id, so a node that lacks it must not make the change.
     let cluster = app.kv.cluster().borrow().cluster.ok_or(Failure::Store(Error::NoLeader))?;
     let stays_learner = learner.unwrap_or(false);
-    let changed = change(&app, MemberRequest::Join { id, addresses, stays_learner }).await?;
+    let changed =
+        change(&app, &requester, MemberRequest::Join { id, addresses, stays_learner }).await?;
     Ok(ok(&json!({ "cluster": cluster.to_string(), "changed": changed })))
 }
 
@@ -69,29 +72,32 @@ struct Named<T> {
 /// `POST /cluster/remove`.
 pub(crate) async fn remove(
     State(app): State<Arc<App>>,
+    Extension(requester): Extension<Requester>,
     request: Request,
 ) -> Result<Response, Failure> {
-    change_named(&app, request, MemberRequest::Remove).await
+    change_named(&app, &requester, request, MemberRequest::Remove).await
 }
 
 /// `POST /cluster/promote`.
 pub(crate) async fn promote(
     State(app): State<Arc<App>>,
+    Extension(requester): Extension<Requester>,
     request: Request,
 ) -> Result<Response, Failure> {
-    change_named(&app, request, MemberRequest::Promote).await
+    change_named(&app, &requester, request, MemberRequest::Promote).await
 }
 
 /// `POST /cluster/transfer-leader`.
 pub(crate) async fn transfer_leader(
     State(app): State<Arc<App>>,
+    Extension(requester): Extension<Requester>,
     request: Request,
 ) -> Result<Response, Failure> {
     let Named::<Option<String>> { id } = read(&app, request).await?;
     let mut leader = id.as_deref().map(node_id).transpose()?;
     let mut cluster = app.kv.cluster();
     let term = cluster.borrow().term;
-    let changed = change(&app, MemberRequest::TransferLeader(leader)).await?;
+    let changed = change(&app, &requester, MemberRequest::TransferLeader(leader)).await?;
     if changed {
         let elected = cluster.wait_for(|cluster| cluster.term > term && cluster.leader.is_some());
         if let Ok(Ok(cluster)) = tokio::time::timeout(NEW_LEADER_TIMEOUT, elected).await {
@@ -103,16 +109,24 @@ pub(crate) async fn transfer_leader(
 
 async fn change_named(
     app: &App,
+    requester: &Requester,
     request: Request,
     kind: fn(NodeId) -> MemberRequest,
 ) -> Result<Response, Failure> {
     let Named::<String> { id } = read(app, request).await?;
-    let changed = change(app, kind(node_id(&id)?)).await?;
+    let changed = change(app, requester, kind(node_id(&id)?)).await?;
     Ok(ok(&json!({ "id": id, "changed": changed })))
 }
 
 /// Carries out a request, and returns whether there was anything to do.
-async fn change(app: &App, request: MemberRequest) -> Result<bool, Failure> {
+async fn change(app: &App, requester: &Requester, request: MemberRequest) -> Result<bool, Failure> {
+    requester.login.audit(&match &request {
+        MemberRequest::Join { id, .. } => format!("join {id}"),
+        MemberRequest::Remove(id) => format!("remove {id}"),
+        MemberRequest::Promote(id) => format!("promote {id}"),
+        MemberRequest::TransferLeader(Some(id)) => format!("transfer-leader {id}"),
+        _ => "transfer-leader".to_owned(),
+    });
     let reply = app.kv.change_members(request).await.map_err(Failure::Store)?;
     Ok(integer_result(reply)? != 0)
 }

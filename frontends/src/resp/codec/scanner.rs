@@ -95,7 +95,13 @@ pub struct Scanner {
     arguments: Vec<Range<u32>>,
     /// The argument count or length that exceeded its limit.
     excess: Option<usize>,
+    /// The usual limits, while those for a client without a login apply.
+    suspended: Option<Limits>,
 }
+
+/// The limits before authentication, as in Redis.
+const ANONYMOUS: Limits =
+    Limits { args: 10, bulk_bytes: 16 << 10, request_bytes: 64 << 10, inline_bytes: 16 << 10 };
 
 /// The encoded size of an empty argument.
 pub(crate) const ARGUMENT_BYTES_MIN: usize = b"$0\r\n\r\n".len();
@@ -127,6 +133,17 @@ impl Scanner {
             state: State::Start,
             arguments: Vec::new(),
             excess: None,
+            suspended: None,
+        }
+    }
+
+    /// Sets whether the small limits for a client without a login apply.
+    #[inline]
+    pub(crate) fn set_anonymous(&mut self, is_anonymous: bool) {
+        if is_anonymous != self.suspended.is_some() {
+            let limits = self.suspended.take().unwrap_or(ANONYMOUS);
+            self.suspended =
+                Some(std::mem::replace(&mut self.limits, limits)).filter(|_| is_anonymous);
         }
     }
 
@@ -214,7 +231,16 @@ impl Scanner {
     /// Returns the reply for the error of the last scan: Redis' text, then the exceeded limit.
     pub(crate) fn explain(&self, error: ProtocolError) -> Reply {
         let Limits { args, bulk_bytes, request_bytes, inline_bytes } = self.limits;
+        let is_anonymous = self.suspended.is_some();
         let limit = match (error, self.excess) {
+            (ProtocolError::InvalidCount, Some(_)) if is_anonymous => {
+                return Reply::error("ERR Protocol error: unauthenticated multibulk length");
+            }
+            (ProtocolError::InvalidLength, Some(_)) | (ProtocolError::RequestTooBig, _)
+                if is_anonymous =>
+            {
+                return Reply::error("ERR Protocol error: unauthenticated bulk length");
+            }
             (ProtocolError::InvalidCount, Some(_)) => {
                 format!("{args} arguments (grows with --max-value-bytes)")
             }
@@ -234,8 +260,9 @@ impl Scanner {
 
     /// Returns whether the last scan failed on a size that a real Redis client may send.
     pub(crate) fn is_oversized(&self, error: ProtocolError) -> bool {
-        error == ProtocolError::RequestTooBig
-            || self.excess.is_some_and(|size| size <= REDIS_BULK_BYTES_MAX)
+        self.suspended.is_none()
+            && (error == ProtocolError::RequestTooBig
+                || self.excess.is_some_and(|size| size <= REDIS_BULK_BYTES_MAX))
     }
 
     /// Returns whether the next argument is the payload of `RESTORE key ttl payload`. It holds a

@@ -25,6 +25,8 @@ pub(super) async fn reset(session: &mut Session, shared: &Shared, client: &Clien
         shared.directory.synced().await;
     }
     session.db = DbIndex::ZERO;
+    session.login.reset();
+    session.refresh_login(shared, client);
     caching::stop(session, shared, client);
     (session.transaction, session.is_readonly) = (Transaction::default(), false);
     let was_off = session.reply_mode == ReplyMode::Off;

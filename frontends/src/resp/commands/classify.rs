@@ -40,7 +40,6 @@ pub(crate) fn is_independent(spec: &Spec) -> bool {
         "ping"
             | "echo"
             | "select"
-            | "auth"
             | "asking"
             | "command"
             | "object"

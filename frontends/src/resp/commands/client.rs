@@ -185,6 +185,7 @@ struct Filter<'a> {
     peer: Option<&'a [u8]>,
     local: Option<&'a [u8]>,
     kind: Option<fn(&ClientInfo) -> bool>,
+    user: Option<&'a [u8]>,
     with_me: bool,
 }
 
@@ -201,13 +202,14 @@ fn kill(shared: &Shared, me: &Client, args: &[&[u8]]) -> Outcome {
             }
         };
     }
-    let filter = match kill_filter(args) {
+    let filter = match kill_filter(shared, args) {
         Ok(filter) => filter,
         Err(error) => return error.into(),
     };
     let (mut killed, mut also_me) = (0, false);
     for client in shared.clients.all() {
         let fits = filter.kind.is_none_or(|is_of_type| is_of_type(&client.info()))
+            && filter.user.is_none_or(|user| client.info().user() == user)
             && filter.id.is_none_or(|id| client.id == id)
             && filter.peer.is_none_or(|peer| client.peer.as_bytes() == peer)
             && filter.local.is_none_or(|local| client.local.as_bytes() == local)
@@ -226,7 +228,7 @@ fn kill(shared: &Shared, me: &Client, args: &[&[u8]]) -> Outcome {
     if also_me { Outcome::Close(reply) } else { reply.into() }
 }
 
-fn kill_filter<'a>(args: &[&'a [u8]]) -> Result<Filter<'a>, Reply> {
+fn kill_filter<'a>(shared: &Shared, args: &[&'a [u8]]) -> Result<Filter<'a>, Reply> {
     let mut filter = Filter::default();
     if !args.len().is_multiple_of(2) {
         return Err(errors::syntax());
@@ -241,7 +243,9 @@ fn kill_filter<'a>(args: &[&'a [u8]]) -> Result<Filter<'a>, Reply> {
             b"addr" => filter.peer = Some(value),
             b"laddr" => filter.local = Some(value),
             b"type" => filter.kind = Some(client_type(value)?),
-            b"user" if value == b"default" => {}
+            b"user" if shared.access.in_force().is_some_and(|it| it.users.get(value).is_some()) => {
+                filter.user = Some(value);
+            }
             b"user" => {
                 return Err(Reply::error_quoting("ERR No such user '", value, "'"));
             }
@@ -264,7 +268,7 @@ fn client_type(kind: &[u8]) -> Result<fn(&ClientInfo) -> bool, Reply> {
 }
 
 /// Returns a client's line in CLIENT LIST, without its end.
-fn describe(shared: &Shared, client: &Client) -> String {
+pub(crate) fn describe(shared: &Shared, client: &Client) -> String {
     let tracking = shared.tracking.mode(client.id);
     let info = client.info().clone();
     let (flags, redirect) = (flags(&info, &tracking), caching::redirect(&tracking));
@@ -282,13 +286,14 @@ fn describe(shared: &Shared, client: &Client) -> String {
         "id={} addr={} laddr={} fd=0 name={} age={age} idle={idle} flags={flags} db={db} \
          sub={sub} psub={psub} ssub={ssub} multi={multi} qbuf=0 qbuf-free=0 argv-mem=0 \
          multi-mem=0 rbs=0 rbp=0 obl=0 oll={messages} omem={bytes} \
-         tot-mem={bytes} events=r cmd={} user=default redir={redirect} resp={resp} \
+         tot-mem={bytes} events=r cmd={} user={} redir={redirect} resp={resp} \
          lib-name={} lib-ver={}",
         client.id,
         client.peer,
         client.local,
         info.name,
         info.last_command,
+        String::from_utf8_lossy(info.user()),
         info.library,
         info.library_version,
     )

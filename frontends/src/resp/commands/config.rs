@@ -1,34 +1,37 @@
 //! CONFIG subcommands, mainly for tools that check or set parameters when they connect.
 //!
 //! raftkv is configured by flags. CONFIG GET reports the equivalent Redis parameters. CONFIG SET
-//! records some common ones without effect, and rejects unknown ones. `maxmemory` and
-//! `notify-keyspace-events` are replicated. The limits for tracking, subscribers and scripts apply
-//! to this node.
+//! records some common ones without effect, and rejects unknown ones. `maxmemory`,
+//! `notify-keyspace-events`, `requirepass` and `acl-pubsub-default` are replicated. The limits for
+//! tracking, subscribers, scripts and the ACL log apply to this node.
 
+use raftkv_storage::keyspace::acl::{DEFAULT_USER, User};
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::pubsub::EventClasses;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::outcome::Error;
 
+use super::acl::Acl;
 use super::help::help;
 use crate::resp::errors;
-use crate::resp::shared::parameters::{self, EVENTS, MAXMEMORY, is_pattern};
+use crate::resp::shared::parameters::{
+    self, CHANNELS_DEFAULT, EVENTS, MAXMEMORY, PASSWORD, REDACTED, is_pattern,
+};
 use crate::resp::shared::registry::Client;
 use crate::resp::shared::{Shared, barrier};
 
-pub(super) async fn run(
-    shared: &Shared,
-    client: &Client,
-    subcommand: &str,
-    args: &[&[u8]],
-) -> Reply {
+pub(super) async fn run(acl: Acl<'_>, subcommand: &str, args: &[&[u8]]) -> Reply {
+    let Acl { shared, client, .. } = acl;
     let names = |name: &str| args.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
     if names(EVENTS) || names(MAXMEMORY) || args.iter().any(|arg| is_pattern(arg)) {
         refresh_replicated(shared, client, names(EVENTS)).await;
     }
     match subcommand {
-        "get" => shared.parameters.get(args),
-        "set" => set(shared, client, args).await.err().unwrap_or(Reply::Ok),
+        "get" => {
+            refresh_user_settings(acl);
+            shared.parameters.get(args)
+        }
+        "set" => set(acl, args).await.err().unwrap_or(Reply::Ok),
         "resetstat" => {
             shared.stats.collect_script_calls(&shared.scripts);
             shared.stats.reset();
@@ -52,6 +55,16 @@ async fn refresh_replicated(shared: &Shared, client: &Client, waits_for_leader: 
     let health = health.unwrap_or_default();
     shared.parameters.show_maxmemory(health.maxmemory);
     shared.parameters.store(vec![(EVENTS, health.notify_keyspace_events)], |_, _| {});
+}
+
+fn refresh_user_settings(acl: Acl<'_>) {
+    let Ok(users) = acl.users() else { return };
+    let password =
+        if users.get(DEFAULT_USER).is_some_and(User::needs_no_password) { "" } else { REDACTED };
+    let channels =
+        if users.has_all_channels_by_default() { "allchannels" } else { "resetchannels" };
+    let values = vec![(PASSWORD, password.to_owned()), (CHANNELS_DEFAULT, channels.to_owned())];
+    acl.shared.parameters.store(values, |_, _| {});
 }
 
 /// Commits a setting from any node.
@@ -100,9 +113,20 @@ async fn set_maxmemory(shared: &Shared, client: &Client, bytes: Option<u64>) -> 
 }
 
 /// CONFIG SET. Only the replicated settings can fail after validation, so they go first, starting
-/// with the one that needs the higher feature level.
-async fn set(shared: &Shared, client: &Client, args: &[&[u8]]) -> Result<(), Reply> {
+/// with those that need the higher feature level.
+async fn set(acl: Acl<'_>, args: &[&[u8]]) -> Result<(), Reply> {
+    let Acl { shared, client, .. } = acl;
     let mut changes = shared.parameters.validate(args)?;
+    if let Some((_, value)) = changes.iter().find(|(name, _)| *name == CHANNELS_DEFAULT) {
+        acl.set_all_channels_by_default(value == "allchannels").await?;
+    }
+    // Tools write back the value that they have read.
+    let sets_password = |[name, value]: &&[&[u8]; 2]| {
+        name.eq_ignore_ascii_case(PASSWORD.as_bytes()) && *value != REDACTED.as_bytes()
+    };
+    if let Some([_, password]) = args.as_chunks().0.iter().find(sets_password) {
+        acl.set_password(password).await?;
+    }
     if let Some((_, value)) = changes.iter().find(|(name, _)| *name == EVENTS) {
         set_events(shared, client, value).await?;
     }
@@ -117,6 +141,7 @@ async fn set(shared: &Shared, client: &Client, args: &[&[u8]]) -> Result<(), Rep
 fn apply_locally(shared: &Shared, name: &str, value: &str) {
     match (name, value.parse::<usize>()) {
         (parameters::TRACKING, Ok(keys)) => shared.tracking.set_keys_max(keys),
+        (parameters::ACL_LOG_LENGTH, Ok(length)) => shared.access.log.set_capacity(length),
         (parameters::BUSY_THRESHOLD, Ok(ms)) => shared.scripts.set_busy_threshold_ms(ms as u64),
         (parameters::SCRIPT_TIME, Ok(ms)) => shared.scripts.set_time_limit_ms(ms as u64),
         (parameters::SCRIPT_MEMORY, Ok(bytes)) => shared.scripts.set_memory_limit_bytes(bytes),

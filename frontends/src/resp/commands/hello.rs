@@ -1,8 +1,12 @@
 //! Connection handshake: HELLO and AUTH.
 
 use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::acl::{DEFAULT_USER, User};
 
 use super::{client, info};
+use crate::access::Access;
+use crate::kv::Kv;
+use crate::login::{self, Credentials, Login, LoginError};
 use crate::resp::codec::encode::Protocol;
 use crate::resp::codec::scanner;
 use crate::resp::errors;
@@ -10,65 +14,126 @@ use crate::resp::session::Session;
 use crate::resp::shared::Shared;
 use crate::resp::shared::registry::Client;
 
-/// HELLO [version [AUTH user password] [SETNAME name]]: all or nothing.
-pub(super) fn hello(
+const NO_PASSWORD: &str = "ERR AUTH <password> called without any password configured for the \
+                           default user. Are you sure your configuration is correct?";
+const NO_AUTH: &str = "NOAUTH HELLO must be called with the client already authenticated, \
+    otherwise the HELLO AUTH <user> <pass> option can be used to authenticate the client and \
+    select the RESP protocol version at the same time";
+
+/// Runs AUTH or HELLO on the RESP port.
+pub(super) async fn run(
     session: &mut Session,
     shared: &Shared,
     client: &Client,
+    command: &str,
     args: &[&[u8]],
 ) -> Reply {
-    match negotiate(client, args) {
-        Ok(protocol) => {
+    let describe = || client::describe(shared, client);
+    let (access, kv, login) = (&*shared.access, &*shared.kv, &mut session.login);
+    let handshake = Handshake { access, kv, client, login, describe: &describe };
+    let result = match command {
+        "auth" => handshake.auth(args).await.map(|()| Reply::Ok),
+        _ => handshake.hello(args).await.map(|protocol| {
             session.protocol = protocol;
             greeting(shared, client, protocol)
-        }
-        Err(error) => error,
-    }
+        }),
+    };
+    session.publish_login(client);
+    result.unwrap_or_else(|error| error)
 }
 
-/// Parses the arguments of HELLO, and records the client's protocol and name.
-pub(crate) fn negotiate(client: &Client, args: &[&[u8]]) -> Result<Protocol, Reply> {
-    let mut protocol = client.info().protocol;
-    let mut options = args;
-    if let Some((version, rest)) = args.split_first() {
-        protocol = match scanner::integer(version) {
-            Some(2) => Protocol::Resp2,
-            Some(3) => Protocol::Resp3,
-            Some(_) => return Err(Reply::error("NOPROTO unsupported protocol version")),
-            None => {
+/// The handshake of one connection, on the RESP or the Sentinel port.
+pub(crate) struct Handshake<'a> {
+    pub(crate) access: &'a Access,
+    pub(crate) kv: &'a dyn Kv,
+    pub(crate) client: &'a Client,
+    pub(crate) login: &'a mut Login,
+    /// Describes the connection for ACL LOG.
+    pub(crate) describe: &'a (dyn Fn() -> String + Sync),
+}
+
+impl Handshake<'_> {
+    /// `AUTH [user] password`.
+    pub(crate) async fn auth(mut self, args: &[&[u8]]) -> Result<(), Reply> {
+        match args {
+            [user, password] => self.log_in(user, password).await,
+            [password] => {
+                let fresh = Login::new(self.login.peer());
+                let before = std::mem::replace(self.login, fresh);
+                let result = self.log_in(DEFAULT_USER, password).await;
+                let is_open = self.access.in_force().is_some_and(|in_force| {
+                    in_force.users.get(DEFAULT_USER).is_some_and(User::needs_no_password)
+                });
+                if is_open || result.is_err() {
+                    *self.login = before;
+                }
+                if is_open { Err(Reply::error(NO_PASSWORD)) } else { result }
+            }
+            _ => Err(errors::syntax()),
+        }
+    }
+
+    /// `HELLO [version [AUTH user password] [SETNAME name]]`: all or nothing. Records the client's
+    /// name, and returns its protocol.
+    pub(crate) async fn hello(mut self, args: &[&[u8]]) -> Result<Protocol, Reply> {
+        let protocol = match args.first().map(|version| scanner::integer(version)) {
+            None => self.client.info().protocol,
+            Some(Some(2)) => Protocol::Resp2,
+            Some(Some(3)) => Protocol::Resp3,
+            Some(Some(_)) => return Err(Reply::error("NOPROTO unsupported protocol version")),
+            Some(None) => {
                 return Err(Reply::error("ERR Protocol version is not an integer or out of range"));
             }
         };
-        options = rest;
-    }
-    let mut name = None;
-    while let [option, rest @ ..] = options {
-        options = match rest {
-            [user, _password, rest @ ..] if option.eq_ignore_ascii_case(b"auth") => {
-                if let Some(refused) = refuse(user) {
-                    return Err(refused);
+        let (mut options, mut credentials, mut name) =
+            (args.get(1..).unwrap_or_default(), None, None);
+        while let [option, rest @ ..] = options {
+            options = match rest {
+                [user, password, rest @ ..] if option.eq_ignore_ascii_case(b"auth") => {
+                    credentials = Some((user, password));
+                    rest
                 }
-                rest
-            }
-            [wanted, rest @ ..] if option.eq_ignore_ascii_case(b"setname") => {
-                name = Some(client::checked_name(wanted)?);
-                rest
-            }
-            _ => {
-                return Err(Reply::error_quoting(
-                    "ERR Syntax error in HELLO option '",
-                    option,
-                    "'",
-                ));
-            }
-        };
+                [wanted, rest @ ..] if option.eq_ignore_ascii_case(b"setname") => {
+                    name = Some(client::checked_name(wanted)?);
+                    rest
+                }
+                _ => {
+                    return Err(Reply::error_quoting(
+                        "ERR Syntax error in HELLO option '",
+                        option,
+                        "'",
+                    ));
+                }
+            };
+        }
+        match credentials {
+            Some((user, password)) => self.log_in(user, password).await?,
+            None => self.require_login().await?,
+        }
+        let mut info = self.client.info();
+        info.protocol = protocol;
+        if let Some(name) = name {
+            info.name = name;
+        }
+        Ok(protocol)
     }
-    let mut info = client.info();
-    info.protocol = protocol;
-    if let Some(name) = name {
-        info.name = name;
+
+    async fn require_login(&mut self) -> Result<(), Reply> {
+        login::wait_until_unlocked(self.access).await;
+        self.login.refresh(self.access);
+        match self.login.caller() {
+            Some(_) => Ok(()),
+            None if self.access.is_locked() => Err(errors::login(LoginError::Loading)),
+            None => Err(Reply::error(NO_AUTH)),
+        }
     }
-    Ok(protocol)
+
+    async fn log_in(&mut self, user: &[u8], password: &[u8]) -> Result<(), Reply> {
+        let (access, kv, describe) = (self.access, self.kv, self.describe);
+        let credentials = Credentials::Password { user, password };
+        let result = self.login.authenticate_connection(access, kv, credentials, describe).await;
+        result.map_err(errors::login)
+    }
 }
 
 fn greeting(shared: &Shared, client: &Client, protocol: Protocol) -> Reply {
@@ -88,22 +153,4 @@ fn greeting(shared: &Shared, client: &Client, protocol: Protocol) -> Reply {
         (Reply::bulk("role"), Reply::bulk(role)),
         (Reply::bulk("modules"), Reply::Array(Vec::new())),
     ])
-}
-
-/// `AUTH [user] password`. No password is configured, so, as in Redis, the default user is accepted
-/// with any.
-pub(crate) fn auth(args: &[&[u8]]) -> Reply {
-    match args {
-        [_password] => Reply::error(
-            "ERR AUTH <password> called without any password configured for the default user. \
-             Are you sure your configuration is correct?",
-        ),
-        [user, _password] => refuse(user).unwrap_or(Reply::Ok),
-        _ => errors::syntax(),
-    }
-}
-
-fn refuse(user: &[u8]) -> Option<Reply> {
-    let text = "WRONGPASS invalid username-password pair or user is disabled.";
-    (user != b"default").then(|| Reply::error(text))
 }

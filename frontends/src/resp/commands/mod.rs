@@ -1,8 +1,10 @@
 //! Session commands: the connection and server commands that the frontend implements itself.
 //!
-//! They work on any node and without a leader. The exceptions call the store: CONFIG SET of a
-//! replicated setting, the failover commands, and the CLUSTER subcommands that count or list keys.
+//! They work on any node and without a leader. The exceptions call the store: changes to the users
+//! and other replicated settings, the failover commands, and the CLUSTER subcommands that count or
+//! list keys.
 
+pub(super) mod acl;
 mod basic;
 mod caching;
 pub(super) mod classify;
@@ -23,6 +25,7 @@ mod wait;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Flags, Spec};
 
+use acl::Acl;
 use help::{MEMORY_HELP, OBJECT_HELP, XGROUP_HELP, XINFO_HELP, help};
 use outcome::Outcome;
 
@@ -44,12 +47,18 @@ pub(super) async fn run(
         session.last_command = resolved;
     }
     let subcommand = resolved.short_name();
+    if resolved.is_audited() {
+        session.login.audit(&resolved.name.replace('|', " ").to_ascii_uppercase());
+    }
     match spec.name {
         "ping" => basic::ping(session, args),
         "echo" => Reply::bulk(args[0]),
         "select" => basic::select(session, args[0]),
-        "auth" => hello::auth(args),
-        "hello" => hello::hello(session, shared, client, args),
+        "auth" | "hello" => Box::pin(hello::run(session, shared, client, spec.name, args)).await,
+        "acl" => {
+            let acl = Acl { shared, client, login: &session.login };
+            Box::pin(acl.run(subcommand, args)).await.unwrap_or_else(|error| error)
+        }
         "cluster" | "readonly" | "readwrite" | "asking" if shared.is_standalone() => {
             Reply::error("ERR This instance has cluster support disabled")
         }
@@ -74,7 +83,10 @@ pub(super) async fn run(
             return client::run(session, shared, client, subcommand, args);
         }
         "command" => command::run(args.first().map(|_| subcommand), args),
-        "config" => config::run(shared, client, subcommand, &args[1..]).await,
+        "config" => {
+            let acl = Acl { shared, client, login: &session.login };
+            Box::pin(config::run(acl, subcommand, &args[1..])).await
+        }
         "info" => info::run(shared, client, args).await,
         "role" => info::role(shared).await,
         "cluster" => cluster::run(shared, client, subcommand, &args[1..]).await,

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::context::Context;
 use super::executor::Executor;
+use super::gate::Gate;
 use super::socket::{STALL_TIME, Socket};
 use crate::resp::session::Session;
 use crate::resp::shared::registry::{Client, Unblock};
@@ -34,6 +35,8 @@ struct Wakeup {
     result: Result<Reply, Error>,
     /// Set if CLIENT UNBLOCK interrupted the wait.
     unblocked: Option<Unblock>,
+    /// Set if the permission was revoked during the wait.
+    denial: Option<Reply>,
 }
 
 /// Marks a client as blocked in CLIENT LIST until it is dropped.
@@ -56,7 +59,8 @@ impl Drop for BlockedGuard<'_> {
 /// pipeline must be empty.
 pub(super) async fn run(
     context: Context<'_>,
-    session: &Session,
+    session: &mut Session,
+    gate: &Gate<'_>,
     executor: &mut Executor<'_>,
     socket: &mut Socket<'_>,
     BlockingCall { call, timeout_ms, slot }: BlockingCall,
@@ -69,8 +73,8 @@ pub(super) async fn run(
     }
     executor.expire_barrier();
     session.publish(context.client);
-    let wakeup = wait(context, session, socket, call, timeout_ms).await?;
-    let Some(Wakeup { result, unblocked }) = wakeup else { return Ok(None) };
+    let wakeup = wait(context, session, gate, socket, call, timeout_ms).await?;
+    let Some(Wakeup { result, unblocked, denial }) = wakeup else { return Ok(None) };
     socket.release(call_bytes);
     if socket.has_overflowed() && result.as_ref().is_ok_and(is_nothing) {
         return Ok(None);
@@ -79,6 +83,8 @@ pub(super) async fn run(
     let status = result.as_ref().err().map(CallStatus::of_error);
     let reply = match result {
         Ok(reply) if !is_nothing(&reply) => reply,
+        Ok(_) if session.login.is_deleted() => return Ok(None),
+        Ok(_) if let Some(denial) = denial => denial,
         Ok(_) if unblocked == Some(Unblock::Error) => {
             Reply::error("UNBLOCKED client unblocked via CLIENT UNBLOCK")
         }
@@ -99,7 +105,8 @@ pub(super) async fn run(
 /// have been popped already.
 async fn wait(
     Context { shared, client }: Context<'_>,
-    session: &Session,
+    session: &mut Session,
+    gate: &Gate<'_>,
     socket: &mut Socket<'_>,
     call: Call,
     timeout_ms: u64,
@@ -111,14 +118,14 @@ async fn wait(
     let (cancel, cancelled) = oneshot::channel::<()>();
     // A shutdown that has already been signalled is not signalled again.
     let mut cancel = Some(cancel).filter(|_| !client.is_stopping());
-    let is_write = call.spec.is_write();
+    let (is_write, db, copy) = (call.spec.is_write(), session.db, call.clone());
     let result = async {
         shared.pause.wait(|| is_write).await;
-        let call = BlockedCall { call, db: session.db, dedup_id: None };
+        let call = BlockedCall { call, db, dedup_id: None };
         shared.kv.block(client.global_id, call, client.id, on_blocked, cancelled).await
     };
     tokio::pin!(result);
-    let mut unblocked = None;
+    let (mut unblocked, mut denial) = (None, None);
     loop {
         // A half-closed client still gets an element that is available at once.
         if socket.is_at_eof() && guard.is_some() {
@@ -132,7 +139,7 @@ async fn wait(
         let has_deadline = deadline.is_some() && cancel.is_some();
         tokio::select! {
             biased;
-            result = &mut result => return Ok(Some(Wakeup { result, unblocked })),
+            result = &mut result => return Ok(Some(Wakeup { result, unblocked, denial })),
             has_blocked = &mut blocked, if may_block => {
                 may_block = false;
                 guard = has_blocked.ok().map(|()| BlockedGuard::new(client));
@@ -142,7 +149,8 @@ async fn wait(
             }
             () = client.notified() => {
                 unblocked = unblocked.or(client.take_unblock());
-                if unblocked.is_some() || client.is_stopping() {
+                denial = denial.or_else(|| gate.reauthorize(session, copy.spec, &copy.args()).err());
+                if unblocked.is_some() || denial.is_some() || client.is_stopping() {
                     cancel = None;
                 }
                 if socket.send_pushes(session.protocol).await? {

@@ -9,15 +9,18 @@ use std::io;
 use raftkv_storage::keyspace::command::{self, Flags, Spec};
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply, waits};
 use raftkv_storage::outcome::Error;
+use tokio::time::Instant;
 
 use super::blocking::{self, BlockingCall};
 use super::context::Context;
 use super::executor::Executor;
+use super::gate::Gate;
 use super::pipeline::{Batched, Pipeline};
 use super::request::{self, Call, is_cross_protocol};
 use super::socket::{REQUEST_COST_BYTES, Socket};
 use super::subscription::Verb;
 use super::transaction;
+use crate::login::Login;
 use crate::resp::codec::encode::Protocol;
 use crate::resp::commands::outcome::Outcome;
 use crate::resp::commands::{self, classify, scripting};
@@ -50,12 +53,23 @@ struct CallFlags {
 pub(super) struct Dispatcher<'a> {
     context: Context<'a>,
     session: Session,
+    gate: Gate<'a>,
     executor: Executor<'a>,
 }
 
 impl<'a> Dispatcher<'a> {
     pub(super) fn new(context: Context<'a>) -> Self {
-        Self { context, session: Session::default(), executor: Executor::new(context) }
+        let login = Login::new(context.client.peer.parse().ok());
+        let mut session = Session { login, ..Session::default() };
+        let gate = Gate::new(context, &mut session);
+        Self { context, session, gate, executor: Executor::new(context) }
+    }
+
+    /// Returns when the connection must close, if the client has no login.
+    #[inline]
+    pub(super) fn login_deadline(&mut self) -> Option<Instant> {
+        self.session.refresh_login(self.context.shared, self.context.client);
+        self.session.login.deadline()
     }
 
     pub(super) fn protocol(&self) -> Protocol {
@@ -69,6 +83,7 @@ impl<'a> Dispatcher<'a> {
 
     /// Prepares for the requests of one socket read.
     pub(super) fn begin_requests(&mut self) {
+        self.gate.begin_requests();
         self.executor.refresh_cluster();
         self.executor.expire_barrier();
     }
@@ -104,6 +119,9 @@ impl<'a> Dispatcher<'a> {
         call: &Call<'_>,
     ) -> io::Result<Flow> {
         let Some((name, args)) = call.args.split_first() else { return Ok(Flow::Continue) };
+        if !self.gate.admit(&mut self.session) {
+            return Ok(Flow::Malformed);
+        }
         let is_silent = self.session.is_silent_next();
         let spec = command::lookup(name);
         let is_tracked = self.session.caching.tracks_next(spec, &self.session.transaction);
@@ -131,7 +149,13 @@ impl<'a> Dispatcher<'a> {
         let CallFlags { is_silent, is_tracked } = flags;
         self.session.last_command = spec;
         let options = &self.context.shared.options;
-        let mut checked = request::check(self.context.shared, &self.session, spec, args);
+        let mut checked = classify::check_arity(spec, args);
+        if checked.is_ok() && !self.gate.permits(&self.session, spec, args) {
+            checked = Box::pin(self.gate.authorize(&mut self.session, spec, args)).await;
+        }
+        if checked.is_ok() {
+            checked = request::check(self.context.shared, &self.session, spec, args);
+        }
         let is_queued = self.session.transaction.queues(spec);
         if checked.is_ok() && (is_queued || spec.is_session()) {
             checked = self.check_level(spec, args).await;
@@ -238,9 +262,8 @@ impl<'a> Dispatcher<'a> {
             self.execute(socket, pipeline).await?;
             let slot = key.slot(pipeline.input());
             let call = BlockingCall { call: waits::Call::new(spec, args), timeout_ms, slot };
-            let reply =
-                blocking::run(self.context, &self.session, &mut self.executor, socket, call)
-                    .await?;
+            let Self { context, session, gate, executor } = self;
+            let reply = blocking::run(*context, session, gate, executor, socket, call).await?;
             let Some(reply) = reply else { return Ok(Flow::Close) };
             return self.send_reply(socket, reply, is_silent).await;
         }
@@ -254,7 +277,7 @@ impl<'a> Dispatcher<'a> {
         if is_tracked {
             shared.tracking.track_keys(client.id, spec, args).await;
         }
-        pipeline.set_target(self.session.db, is_forwarded);
+        pipeline.set_target(&self.session, is_forwarded);
         pipeline.add_command(spec, args, Batched { spec: resolved, key, is_silent }).await;
         if is_alone {
             self.execute(socket, pipeline).await?;
@@ -288,7 +311,12 @@ impl<'a> Dispatcher<'a> {
         exec: &'static Spec,
         is_silent: bool,
     ) -> io::Result<Flow> {
-        let Self { context, session, executor } = self;
+        let Self { context, session, gate, executor } = self;
+        if let Err(error) = gate.authorize_queue(session, socket).await {
+            session.transaction.discard();
+            executor.count(exec, CallStatus::Rejected);
+            return self.send_reply(socket, error, is_silent).await;
+        }
         let stays_open =
             transaction::exec(*context, session, executor, socket, exec, is_silent).await?;
         // No message may follow the end of the last subscription.

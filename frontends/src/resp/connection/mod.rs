@@ -9,6 +9,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | `dispatch` | Owns the session, and decides where each command runs |
+//! | `gate` | Checks the login and its permissions |
 //! | `request` | Checks a parsed request |
 //! | `pipeline`, `transaction`, `blocking` | The three ways to run data commands |
 //! | `subscription` | SUBSCRIBE and its relatives |
@@ -19,6 +20,7 @@ mod blocking;
 mod context;
 mod dispatch;
 mod executor;
+mod gate;
 mod pipeline;
 mod request;
 pub(super) mod socket;
@@ -28,6 +30,8 @@ mod transaction;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+
+use tokio::time::{Instant, timeout_at};
 
 use context::Context;
 use dispatch::{Dispatcher, Flow};
@@ -41,7 +45,7 @@ use super::codec::inline;
 use super::codec::scanner::{ProtocolError, Request};
 use super::shared::Shared;
 use super::shared::registry::Client;
-use crate::large;
+use crate::{large, login};
 
 /// Requests with up to this many arguments are dispatched without an allocation.
 const STACK_ARGS_MAX: usize = 12;
@@ -69,7 +73,7 @@ impl<'a> Connection<'a> {
     /// server stops.
     pub(super) async fn run(mut self) -> io::Result<()> {
         let mut flow = Flow::Continue;
-        while flow == Flow::Continue && self.socket.fill(self.dispatcher.protocol()).await? {
+        while flow == Flow::Continue && self.fill().await? {
             if self.socket.has_overflowed() || self.socket.grew_past_limit() {
                 self.socket.overflow();
                 break;
@@ -92,8 +96,26 @@ impl<'a> Connection<'a> {
         self.socket.close(linger).await
     }
 
+    /// Waits for input. Returns false at its end, or if the client takes too long to authenticate.
+    async fn fill(&mut self) -> io::Result<bool> {
+        let protocol = self.dispatcher.protocol();
+        while let Some(deadline) = self.dispatcher.login_deadline() {
+            if deadline <= Instant::now() {
+                return Ok(false);
+            }
+            if let Ok(filled) = timeout_at(deadline, Box::pin(self.socket.fill(protocol))).await {
+                return filled;
+            }
+        }
+        self.socket.fill(protocol).await
+    }
+
     /// Runs every complete request in the input buffer, and flushes the replies.
     async fn drain(&mut self) -> io::Result<Flow> {
+        if self.dispatcher.login_deadline().is_some() {
+            // The limits for parsing depend on the users.
+            Box::pin(login::wait_until_unlocked(&self.context.shared.access)).await;
+        }
         let input = self.socket.take_input();
         let mut pipeline = Pipeline::new(&input);
         let (flow, consumed) = self.run_requests(&mut pipeline).await?;
@@ -109,6 +131,7 @@ impl<'a> Connection<'a> {
         self.dispatcher.begin_requests();
         let flow = loop {
             let frame = &pipeline.input()[start..];
+            self.socket.scanner().set_anonymous(self.dispatcher.login_deadline().is_some());
             let (flow, length) = match self.socket.scanner().scan(frame) {
                 Ok(None) => break Flow::Continue,
                 Ok(Some(Request::Array(length))) => {

@@ -12,8 +12,8 @@ use std::io;
 use std::ops::Range;
 
 use bytes::BytesMut;
+use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Batch, Spec};
-use raftkv_storage::keyspace::{DbIndex, Reply};
 
 use super::context::Context;
 use super::executor::Executor;
@@ -122,9 +122,10 @@ impl<'a> Pipeline<'a> {
         self.batch.is_forwardable()
     }
 
-    /// Sets where the next command runs.
-    pub(super) fn set_target(&mut self, db: DbIndex, is_forwarded: bool) {
-        self.batch.select(db);
+    /// Sets where and as which user the next command runs.
+    pub(super) fn set_target(&mut self, session: &Session, is_forwarded: bool) {
+        session.login.sign(&mut self.batch);
+        self.batch.select(session.db);
         if is_forwarded {
             self.batch.set_forwardable();
         }
@@ -204,7 +205,10 @@ impl<'a> Pipeline<'a> {
                     batch.set_for_any();
                 }
                 match executor.submit_divisible(socket, batch).await {
-                    Ok((first, others)) => (replies, remaining) = (first.into(), others),
+                    Ok((first, others)) => {
+                        session.login.note_replies(&first);
+                        (replies, remaining) = (first.into(), others);
+                    }
                     Err(failure) => error = Some(failure),
                 }
             }

@@ -1,4 +1,4 @@
-//! Parsed requests, and the checks before dispatch: arity, size limits, connection state and
+//! Parsed requests, and the checks before dispatch: size limits, connection state and
 //! cross-protocol attacks.
 
 use std::ops::Range;
@@ -43,7 +43,7 @@ impl Call<'_> {
     }
 }
 
-/// Rejects a call that is malformed, or not allowed in a transaction, in subscribed mode or beside
+/// Rejects a call that is too large, or not allowed in a transaction, in subscribed mode or beside
 /// a busy script.
 pub(super) fn check(
     shared: &Shared,
@@ -51,7 +51,6 @@ pub(super) fn check(
     spec: &'static Spec,
     args: &[&[u8]],
 ) -> Result<(), Reply> {
-    classify::check_arity(spec, args)?;
     check_limits(spec, args, &shared.options)?;
     if spec.is_refused_in_multi() && session.transaction.queues(spec) {
         return Err(Reply::error("ERR Command not allowed inside a transaction"));

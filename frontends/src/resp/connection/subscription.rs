@@ -5,6 +5,7 @@
 //! include it. The commands of one socket read share both waits.
 
 use bytes::{Bytes, BytesMut};
+use raftkv_storage::keyspace::acl::Denial;
 use raftkv_storage::keyspace::command::{Flags, Spec};
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 
@@ -87,8 +88,18 @@ impl Verb {
         session: &mut Session,
         name: Option<Bytes>,
     ) -> Result<BytesMut, Reply> {
+        session.refresh_login(shared, client);
+        let user = session.login.caller().map(|caller| caller.user());
+        let permits = |name: &[u8]| {
+            user.is_some_and(|it| it.permits_channel(name, self.topic == Topic::Pattern))
+        };
         shared.broker.with_table(|table| {
             match &name {
+                // The permission was revoked while the command waited.
+                Some(name) if self.subscribes && !permits(name) => {
+                    table.remove(client.id, self.topic, name);
+                    return Err(Denial::Channel(0, Vec::new()).reply());
+                }
                 Some(name) if self.subscribes => {
                     table.add(client, self.topic, name)?;
                     table.confirm(client.id, self.topic, name);

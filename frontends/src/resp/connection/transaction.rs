@@ -2,6 +2,7 @@
 
 use std::io;
 
+use raftkv_storage::keyspace::acl::TRANSACTION_DENIED;
 use raftkv_storage::keyspace::command::{Batch, Pieces, Spec};
 use raftkv_storage::keyspace::memory::TRANSACTION_OUT_OF_MEMORY;
 use raftkv_storage::keyspace::{DbIndex, Reply, watch};
@@ -22,7 +23,7 @@ use crate::resp::shared::stats::CallStatus;
 /// WATCH: records the current version of each key, with a linearizable read.
 pub(super) async fn watch(
     context: Context<'_>,
-    Session { transaction, db, .. }: &mut Session,
+    Session { transaction, db, login, .. }: &mut Session,
     executor: &mut Executor<'_>,
     socket: &mut Socket<'_>,
     keys: &[&[u8]],
@@ -34,7 +35,9 @@ pub(super) async fn watch(
         return error;
     }
     let slot = keys.first().map_or(errors::NO_KEY_SLOT, |key| errors::slot(key));
-    let replies = match executor.submit(socket, watch::see(keys).in_database(*db)).await {
+    let mut batch = watch::see(keys).in_database(*db);
+    login.sign(&mut batch);
+    let replies = match executor.submit(socket, batch).await {
         Ok(replies) => replies,
         Err(error) => return executor.error_reply(&error, slot),
     };
@@ -149,15 +152,19 @@ async fn commit(
     let (queue, watched) = ended.map_err(|error| (error, CallStatus::Failed))?;
     let started = subscriptions.start(context, executor, socket, &queue).await;
     started.map_err(|error| (error, CallStatus::Rejected))?;
-    let (batch, slot) = build_batch(context, session.db, &queue, &watched).await;
+    let (mut batch, slot) = build_batch(context, session.db, &queue, &watched).await;
+    session.login.sign(&mut batch);
     let mut replies = Vec::new();
     if !batch.is_empty() {
         let result = executor.submit(socket, batch).await;
         replies = result
             .map_err(|error| (executor.error_reply(&error, slot), CallStatus::of_error(&error)))?;
     }
-    if replies.last() == Some(&TRANSACTION_OUT_OF_MEMORY) {
-        return Err((TRANSACTION_OUT_OF_MEMORY, CallStatus::Failed));
+    session.login.note_replies(&replies);
+    let is_refusal =
+        |reply: &mut Reply| [TRANSACTION_OUT_OF_MEMORY, TRANSACTION_DENIED].contains(reply);
+    if let Some(refusal) = replies.pop_if(is_refusal) {
+        return Err((refusal, CallStatus::Failed));
     }
     let mut replies = Replies::from(replies);
     for _ in watched.keys() {

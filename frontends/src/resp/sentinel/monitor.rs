@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::topology::{Details, Topology, has_master};
+use crate::access::Access;
 use crate::cluster::Cluster;
 use crate::kv::Kv;
 use crate::resp::shared::registry::Registry;
@@ -58,6 +59,7 @@ impl PeerTable {
 /// The state that all Sentinel connections share.
 pub(super) struct Monitor {
     pub(super) kv: Arc<dyn Kv>,
+    pub(super) access: Arc<Access>,
     pub(super) options: Options,
     pub(super) clients: Registry,
     pub(super) started: Instant,
@@ -75,6 +77,7 @@ impl Monitor {
             clients: Registry::default(),
             started: Instant::now(),
             cluster: kv.cluster(),
+            access: kv.access(),
             kv,
             peer_table,
             is_election_overdue: watch::Sender::new(false),

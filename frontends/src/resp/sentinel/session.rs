@@ -5,20 +5,27 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::acl::NO_AUTH;
+use raftkv_storage::keyspace::command::lookup;
+use tokio::time::{Instant, sleep_until};
 
 use super::monitor::{Monitor, View};
 use super::subscriber::{Kind, Push, Subscriber};
 use super::topology::Topology;
 use super::{discovery, events};
+use crate::access::Event;
+use crate::login::{self, Login, LoginError};
 use crate::resp::codec::encode::{self, Protocol};
+use crate::resp::commands::client;
+use crate::resp::commands::hello::Handshake;
 use crate::resp::commands::info::REDIS_VERSION;
-use crate::resp::commands::{client, hello};
 use crate::resp::errors;
 use crate::resp::shared::registry::Client;
 
 pub(super) struct Session<'a> {
     monitor: &'a Monitor,
     client: Arc<Client>,
+    login: Login,
     port: u16,
     view: View,
     protocol: Protocol,
@@ -37,6 +44,7 @@ impl<'a> Session<'a> {
         Self {
             monitor,
             client: monitor.clients.register(peer.to_string(), local.to_string()),
+            login: Login::new(Some(peer)),
             port: local.port(),
             announced: view.topology(),
             view,
@@ -51,6 +59,9 @@ impl<'a> Session<'a> {
     pub(super) async fn execute(&mut self, request: &[&[u8]]) {
         let Some((typed, args)) = request.split_first() else { return };
         let name = String::from_utf8_lossy(typed).to_ascii_lowercase();
+        if let Err(error) = self.authorize(&name, args).await {
+            return self.reply(error);
+        }
         let is_restricted = self.protocol == Protocol::Resp2 && self.subscriber.is_subscribed();
         let reply = match (&*name, args) {
             ("subscribe" | "psubscribe" | "sentinel" | "client" | "auth", [])
@@ -79,19 +90,63 @@ impl<'a> Session<'a> {
                 let masters = vec![Reply::bulk(&self.monitor.options.master_name)];
                 Reply::Array(vec![Reply::bulk("sentinel"), Reply::Array(masters)])
             }
-            ("hello", _) => self.hello(args).unwrap_or_else(|error| error),
-            ("auth", _) => hello::auth(args),
+            ("hello" | "auth", _) => self.handshake(&name, args).await.unwrap_or_else(|it| it),
             _ => errors::unknown_command(typed, args),
         };
         self.reply(reply);
     }
 
-    /// Waits for a change of the topology, and encodes the subscribed events. Cancel safe.
-    pub(super) async fn next_events(&mut self) {
-        if !self.subscriber.is_subscribed() {
-            return std::future::pending().await;
+    /// Every user may discover the nodes. A failover needs the permission for FAILOVER.
+    async fn authorize(&mut self, name: &str, args: &[&[u8]]) -> Result<(), Reply> {
+        let access = &self.monitor.access;
+        let is_failover = name == "sentinel"
+            && args.first().is_some_and(|it| it.eq_ignore_ascii_case(b"failover"));
+        if matches!(name, "auth" | "hello" | "quit") {
+            self.refresh_login();
+            return Ok(());
         }
-        self.view.changed().await;
+        login::wait_until_unlocked(access).await;
+        self.refresh_login();
+        if is_failover && self.login.caller().is_some() {
+            self.login.sync(access, &*self.monitor.kv).await;
+        }
+        let loading = access.is_locked().then(|| errors::login(LoginError::Loading));
+        let caller = self.login.caller().ok_or(loading.unwrap_or(NO_AUTH))?;
+        if is_failover {
+            let spec = lookup(b"failover").expect("the command is in the table");
+            caller.user().authorize(spec, &[]).map_err(|denial| {
+                access
+                    .log
+                    .record(Event::denied(caller, &denial, "toplevel"), describe(&self.client));
+                denial.reply()
+            })?;
+            self.login.audit("SENTINEL FAILOVER");
+        }
+        Ok(())
+    }
+
+    /// Closes the connection if its user was deleted, or if it is too late to authenticate.
+    fn refresh_login(&mut self) {
+        self.login.refresh(&self.monitor.access);
+        let is_late = self.login.deadline().is_some_and(|deadline| deadline <= Instant::now());
+        let is_listening = self.login.caller().is_none() && self.subscriber.is_subscribed();
+        self.is_closing |= self.login.is_deleted() || is_late || is_listening;
+    }
+
+    /// Waits for a change of the login or the topology, and encodes the subscribed events. Cancel
+    /// safe.
+    pub(super) async fn next_events(&mut self) {
+        let access = &self.monitor.access;
+        let seen = access.generation();
+        self.refresh_login();
+        let deadline = self.login.deadline();
+        tokio::select! {
+            biased;
+            () = std::future::ready(()), if self.is_closing => return,
+            () = access.wait_for(|generation, _| generation != seen) => return,
+            () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => return,
+            () = self.view.changed(), if self.subscriber.is_subscribed() => {}
+        }
         let current = self.view.topology();
         // The switch is announced once the new leader's address is known.
         if current.master.is_some() {
@@ -123,8 +178,15 @@ impl<'a> Session<'a> {
         self.push(confirmations);
     }
 
-    fn hello(&mut self, args: &[&[u8]]) -> Result<Reply, Reply> {
-        self.protocol = hello::negotiate(&self.client, args)?;
+    /// AUTH or HELLO.
+    async fn handshake(&mut self, name: &str, args: &[&[u8]]) -> Result<Reply, Reply> {
+        let (Monitor { access, kv, .. }, client) = (self.monitor, &*self.client);
+        let (login, describe) = (&mut self.login, &|| describe(client));
+        let handshake = Handshake { access, kv: &**kv, client, login, describe };
+        if name == "auth" {
+            return handshake.auth(args).await.map(|()| Reply::Ok);
+        }
+        self.protocol = handshake.hello(args).await?;
         let fields = [
             ("server", Reply::bulk("redis")),
             ("version", Reply::bulk(REDIS_VERSION)),
@@ -167,6 +229,11 @@ impl<'a> Session<'a> {
             elements.into_iter().for_each(|element| self.reply(element));
         }
     }
+}
+
+/// Returns the `client-info` of ACL LOG.
+fn describe(client: &Client) -> String {
+    format!("addr={} laddr={}", client.peer, client.local)
 }
 
 impl Drop for Session<'_> {

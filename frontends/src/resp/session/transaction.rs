@@ -1,7 +1,8 @@
 //! Transaction state: the commands queued since MULTI, and the watched keys.
 //!
-//! Queueing checks only a command's name, arity, size and feature level. So MULTI, queued commands
-//! and DISCARD work without a leader. An EXEC that is rejected for lack of one has no effect.
+//! Queueing checks only a command's name, arity, size, permissions and feature level. So MULTI,
+//! queued commands and DISCARD work without a leader. An EXEC that is rejected for lack of one has
+//! no effect.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -34,6 +35,11 @@ impl Transaction {
     /// Returns how many commands wait, if MULTI was said.
     pub(crate) fn queued(&self) -> Option<usize> {
         self.queue.as_ref().map(CommandQueue::len)
+    }
+
+    /// Returns the commands since MULTI, if there was one.
+    pub(crate) fn commands(&self) -> Option<&CommandQueue> {
+        self.queue.as_ref()
     }
 
     /// Returns how many keys are watched.

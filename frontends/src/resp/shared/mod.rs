@@ -33,6 +33,7 @@ use tracking::Tracking;
 
 use super::errors;
 use super::options::Options;
+use crate::access::Access;
 use crate::cluster::Cluster;
 use crate::kv::{Kv, Routing};
 use crate::script_monitor::ScriptMonitor;
@@ -41,6 +42,7 @@ use crate::subscriptions::Directory;
 /// The store and the state of one RESP server. Each part does its own synchronisation.
 pub(super) struct Shared {
     pub(super) kv: Box<dyn Kv>,
+    pub(super) access: Arc<Access>,
     routing: Routing,
     pub(super) options: Options,
     pub(super) stats: Stats,
@@ -67,12 +69,13 @@ impl Shared {
         let clients = Arc::<Registry>::default();
         let tracking = Arc::new(Tracking::new(Arc::clone(&clients)));
         let (directory, scripts) = (kv.subscriptions(), kv.script_monitor().unwrap_or_default());
-        let routing = kv.routing();
+        let (routing, access) = (kv.routing(), kv.access());
         let shared = Self {
             rediscovery: kv.has_sentinel().then(|| Rediscovery::new(Arc::clone(&clients))),
             kv,
             routing,
-            parameters: Parameters::new(&options, port, routing, &scripts),
+            parameters: Parameters::new(&options, port, routing, &scripts, access.file_path()),
+            access,
             broker: Arc::new(Broker::new(Arc::clone(&directory), &options)),
             directory,
             scripts,
@@ -113,6 +116,11 @@ impl Shared {
     }
 
     fn notifier(&self) -> Notifier {
-        Notifier { tracking: Arc::clone(&self.tracking), broker: Arc::clone(&self.broker) }
+        Notifier {
+            tracking: Arc::clone(&self.tracking),
+            broker: Arc::clone(&self.broker),
+            clients: Arc::clone(&self.clients),
+            access: Arc::clone(&self.access),
+        }
     }
 }

@@ -1,8 +1,9 @@
 //! Passes the store's events to tracking clients and subscribers, and tells them when this node is
-//! cut off from those events.
+//! cut off from those events. Also applies a change of the users to idle connections.
 
 use std::sync::Arc;
 
+use raftkv_storage::keyspace::acl::{Revoked, User};
 use raftkv_storage::keyspace::changes::{Change, NOBODY};
 use raftkv_storage::keyspace::pubsub::Messages;
 use tokio::sync::watch;
@@ -10,15 +11,20 @@ use tokio::time::timeout;
 
 use super::barrier::DEADLINE;
 use super::pubsub::Broker;
+use super::registry::{Client, Registry};
 use super::tracking::Tracking;
+use crate::access::{Access, InForce};
 use crate::cluster::Cluster;
 use crate::kv::{Observer, Routing};
+use crate::subscriptions::Topic;
 
 /// The RESP server's observer of the store.
 #[derive(Clone, Debug)]
 pub(crate) struct Notifier {
     pub(crate) tracking: Arc<Tracking>,
     pub(crate) broker: Arc<Broker>,
+    pub(crate) clients: Arc<Registry>,
+    pub(crate) access: Arc<Access>,
 }
 
 impl Notifier {
@@ -41,6 +47,13 @@ impl Notifier {
             }
         }
     }
+
+    fn permits_subscriptions(&self, client: &Client, user: &User) -> bool {
+        Topic::ALL.into_iter().all(|topic| {
+            let names = self.broker.with_table(|table| table.names_of(client.id, topic));
+            names.iter().all(|name| user.permits_channel(name, topic == Topic::Pattern))
+        })
+    }
 }
 
 impl Observer for Notifier {
@@ -54,5 +67,25 @@ impl Observer for Notifier {
 
     fn published(&self, messages: Messages) {
         self.broker.publish(messages);
+    }
+
+    fn users_changed(&self) {
+        let Some(InForce { users, revision }) = self.access.in_force() else { return };
+        for client in self.clients.all() {
+            let info = client.info();
+            let Some(caller) = info.caller.as_ref().filter(|it| it.is_outdated(&users)) else {
+                continue;
+            };
+            let (refreshed, is_subscribed) =
+                (caller.refreshed(&users, revision), info.is_subscribed());
+            drop(info);
+            match refreshed {
+                Ok(caller) if self.permits_subscriptions(&client, caller.user()) => client.wake(),
+                _ if is_subscribed => _ = client.drop_subscriber(),
+                // A request in flight still gets its reply.
+                Err(Revoked::Deleted) => client.ask_to_stop(),
+                _ => client.wake(),
+            }
+        }
     }
 }

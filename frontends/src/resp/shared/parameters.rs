@@ -1,6 +1,7 @@
 //! CONFIG parameter table: names, aliases, current values, and validation as in Redis.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use raftkv_storage::keyspace::Reply;
@@ -39,9 +40,16 @@ enum Kind {
     SavePoints,
     /// Groups of a client class, a hard limit, a soft limit and its seconds.
     OutputLimits,
+    /// Any bytes, which are not stored here.
+    Password,
 }
 
 pub(crate) const MAXMEMORY: &str = "maxmemory";
+pub(crate) const PASSWORD: &str = "requirepass";
+/// The value of [`PASSWORD`] if there is one. Only its hash is known.
+pub(crate) const REDACTED: &str = "(redacted)";
+pub(crate) const CHANNELS_DEFAULT: &str = "acl-pubsub-default";
+pub(crate) const ACL_LOG_LENGTH: &str = "acllog-max-len";
 pub(crate) const TRACKING: &str = "tracking-table-max-keys";
 pub(crate) const EVENTS: &str = "notify-keyspace-events";
 pub(crate) const OUTPUT_LIMIT: &str = "client-output-buffer-limit";
@@ -64,6 +72,7 @@ impl Kind {
     /// Returns the new value in canonical form, or Redis' text for the error.
     fn check(self, value: &[u8], current: &str) -> Result<String, String> {
         match self {
+            Self::Password => Ok(REDACTED.to_owned()),
             Self::YesNo => one_of(&["yes", "no"], value)
                 .ok_or_else(|| "argument must be 'yes' or 'no'".to_owned()),
             Self::OneOf(names) => one_of(names, value).ok_or_else(|| {
@@ -151,7 +160,10 @@ fn save_points(value: &[u8]) -> Option<String> {
 
 /// Settable parameters and their defaults. Those without a named constant are only recorded.
 const SETTABLE: &[(&str, &str, Kind)] = &[
+    (ACL_LOG_LENGTH, "128", Kind::Integer(0, 100_000)),
     (BUSY_THRESHOLD, "", COUNT),
+    (CHANNELS_DEFAULT, "resetchannels", Kind::OneOf(&["allchannels", "resetchannels"])),
+    (PASSWORD, "", Kind::Password),
     (OUTPUT_LIMIT, "", Kind::OutputLimits),
     ("client-query-buffer-limit", "16777216", Kind::Memory(1 << 20)),
     ("hash-max-listpack-entries", "512", COUNT),
@@ -182,6 +194,7 @@ const SETTABLE: &[(&str, &str, Kind)] = &[
 
 /// Immutable parameters: the log is synced before a write is acknowledged, and no key is evicted.
 const FIXED: &[(&str, &str)] = &[
+    ("aclfile", ""),
     ("appendfsync", "always"),
     ("appendonly", "yes"),
     ("cluster-enabled", ""),
@@ -222,6 +235,7 @@ impl Parameters {
         port: u16,
         routing: Routing,
         scripts: &ScriptMonitor,
+        acl_file: Option<&Path>,
     ) -> Self {
         let settable = |(name, value, kind): &(&'static str, &str, Kind)| {
             (*name, Parameter { value: (*value).to_owned(), kind: Some(*kind) })
@@ -234,6 +248,7 @@ impl Parameters {
         let own = [("maxclients", options.max_connections.to_string()), ("port", port.to_string())];
         all.extend(own.map(|(name, value)| (name, Parameter { value, kind: None })));
         let defaults = [
+            ("aclfile", acl_file.map(|path| path.display().to_string()).unwrap_or_default()),
             ("client-query-buffer-limit", options.max_request_bytes.to_string()),
             ("proto-max-bulk-len", options.max_bulk_bytes.to_string()),
             (TRACKING, KEYS_MAX.to_string()),

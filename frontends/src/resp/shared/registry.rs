@@ -12,6 +12,7 @@ use std::time::Instant;
 
 use atomic_waker::AtomicWaker;
 use raftkv_storage::keyspace::DbIndex;
+use raftkv_storage::keyspace::acl::{Caller, DEFAULT_USER};
 
 use super::mailbox::{Frame, Mailbox, OutputLimit};
 use super::push::Pushes;
@@ -113,11 +114,18 @@ pub(crate) struct ClientInfo {
     /// Whether READONLY is in effect.
     pub(crate) is_readonly: bool,
     pub(crate) db: DbIndex,
+    /// The login, if any. It names the current user.
+    pub(crate) caller: Option<Arc<Caller>>,
     /// The number of confirmed subscriptions by [`Topic`]. It is always current.
     pub(crate) subscriptions: [usize; Topic::ALL.len()],
 }
 
 impl ClientInfo {
+    /// Returns the user's name. As in Redis, a client without a login is shown as `default`.
+    pub(crate) fn user(&self) -> &[u8] {
+        self.caller.as_deref().map_or(DEFAULT_USER, Caller::name)
+    }
+
     pub(crate) fn is_subscribed(&self) -> bool {
         self.subscriptions.iter().any(|count| *count > 0)
     }
@@ -137,6 +145,7 @@ impl Default for ClientInfo {
             is_blocked: false,
             is_readonly: false,
             db: DbIndex::ZERO,
+            caller: None,
             subscriptions: Default::default(),
         }
     }
@@ -169,6 +178,11 @@ impl Client {
     /// Ends the connection wherever it is.
     pub(crate) fn kill(&self) {
         self.signal(&self.is_killed);
+    }
+
+    /// Makes a blocked client check its permissions again.
+    pub(super) fn wake(&self) {
+        self.signal(&self.is_notified);
     }
 
     fn signal(&self, flag: &AtomicBool) {

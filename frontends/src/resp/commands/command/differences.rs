@@ -50,6 +50,12 @@ pub fn all() -> Differences {
     all
 }
 
+/// Returns whether Redis has a command or subcommand of this name, and raftkv does not.
+pub(crate) fn is_absent(name: &str) -> bool {
+    static ABSENT: LazyLock<Vec<Remark>> = LazyLock::new(|| all().absent);
+    ABSENT.iter().any(|remark| remark.names.contains(&name))
+}
+
 /// Returns the remarks on a supported command, joined by semicolons.
 pub(super) fn of(name: &str) -> Option<&'static str> {
     static BY_NAME: LazyLock<HashMap<&str, String>> = LazyLock::new(|| {

@@ -105,13 +105,7 @@ fn with_keys(call: &[&[u8]], show: impl Fn(&[u8], &'static str) -> Reply) -> Rep
     let shown: Vec<Reply> = resolved
         .flagged_keys(args)
         .filter_map(|(position, flags)| {
-            let flags = match resolved.name {
-                "set" => set_flags(args),
-                "bitfield" => bitfield_flags(args),
-                "delex" if args.len() == 1 => "RM delete",
-                "delex" => "RW access delete",
-                _ => flags,
-            };
+            let flags = resolved.variable_key_flags(args).unwrap_or(flags);
             Some(show(args.get(position)?, flags))
         })
         .collect();
@@ -122,25 +116,6 @@ fn with_keys(call: &[&[u8]], show: impl Fn(&[u8], &'static str) -> Reply) -> Rep
         return Reply::error("ERR Invalid arguments specified for command");
     }
     Reply::Array(shown)
-}
-
-/// What SET does to its key depends on whether the old value matters.
-fn set_flags(args: &[&[u8]]) -> &'static str {
-    let reads = |arg: &&[u8]| arg.eq_ignore_ascii_case(b"get") || arg.eq_ignore_ascii_case(b"ifeq");
-    if args.iter().skip(2).any(reads) { "RW access update" } else { "OW update" }
-}
-
-/// BITFIELD changes its key unless it only gets.
-fn bitfield_flags(args: &[&[u8]]) -> &'static str {
-    let mut operations = args.get(1..).unwrap_or_default();
-    loop {
-        operations = match operations {
-            [] => return "RO access",
-            [name, _, _, rest @ ..] if name.eq_ignore_ascii_case(b"get") => rest,
-            [name, _, rest @ ..] if name.eq_ignore_ascii_case(b"overflow") => rest,
-            _ => return "RW access update",
-        };
-    }
 }
 
 const HELP: &[&str] = &[

@@ -1,0 +1,196 @@
+//! Access control on one node: the users in force, the ACL log and the limit on failed logins.
+//!
+//! The users in force are those that the node has applied, plus its *seeds*: the changes from
+//! `--requirepass` and `--aclfile` that the cluster has not applied yet. A node that may have users
+//! starts *locked*, and lets nobody in until it knows them.
+
+mod file;
+mod log;
+mod throttle;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use raftkv_storage::keyspace::acl::{Change, DEFAULT_USER, Definitions, Operation, Rules, Users};
+use tokio::sync::watch;
+
+pub(crate) use file::line;
+pub use file::{FileError, NameCheck};
+pub use log::{AclLog, Event};
+pub(crate) use throttle::Throttle;
+
+/// A node's own settings for users.
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub struct Settings {
+    /// `--requirepass`.
+    pub password: Option<Vec<u8>>,
+    /// `--aclfile`, and the check of its command names.
+    pub file: Option<(PathBuf, NameCheck)>,
+    /// Whether only loopback clients may use a `default` user that needs no password.
+    pub is_protected: bool,
+    /// Whether the cluster is known to have users.
+    pub has_users: bool,
+}
+
+/// The access control state that all frontends of a node share. The default value has only the
+/// unrestricted `default` user, for a store without users.
+#[derive(Debug)]
+pub struct Access {
+    state: watch::Sender<State>,
+    /// Increases with every change of `state`, so that a request needs no lock to notice one.
+    generation: AtomicU64,
+    seeds: Vec<Change>,
+    file: Option<(PathBuf, NameCheck)>,
+    /// The rules of `--requirepass`.
+    password: Option<Rules>,
+    is_replicated: bool,
+    pub(crate) is_protected: bool,
+    pub(crate) log: Arc<AclLog>,
+    pub(crate) throttle: Throttle,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    applied: Arc<Users>,
+    /// The users after the whole log, while a node has no leader to tell what is committed.
+    logged: Option<Arc<Users>>,
+    in_force: Arc<Users>,
+    is_locked: bool,
+}
+
+/// The users in force at one moment.
+#[derive(Clone, Debug)]
+pub(crate) struct InForce {
+    pub(crate) users: Arc<Users>,
+    /// The revision of the applied users.
+    pub(crate) revision: u64,
+}
+
+impl Default for Access {
+    fn default() -> Self {
+        Self {
+            state: watch::Sender::default(),
+            generation: AtomicU64::new(1),
+            seeds: Vec::new(),
+            file: None,
+            password: None,
+            is_replicated: false,
+            is_protected: false,
+            log: Arc::default(),
+            throttle: Throttle::default(),
+        }
+    }
+}
+
+impl Access {
+    /// Creates the state of a store that replicates its users.
+    ///
+    /// # Errors
+    ///
+    /// If the ACL file cannot be read or is invalid.
+    pub fn new(settings: Settings, log: Arc<AclLog>) -> Result<Self, FileError> {
+        let Settings { password, file, is_protected, has_users } = settings;
+        let password = password.as_deref().map(Rules::only_password);
+        let mut access =
+            Self { file, password, is_protected, log, is_replicated: true, ..Self::default() };
+        let definitions = access.read_file().transpose()?;
+        let defines_default = definitions.iter().flatten().any(|(name, _)| name == DEFAULT_USER);
+        let password = access.password.clone().filter(|_| !defines_default);
+        let operations = [
+            definitions.map(Operation::Merge),
+            password.map(|rules| Operation::Set(DEFAULT_USER.to_vec(), rules)),
+        ];
+        access.seeds = operations.into_iter().flatten().map(Change::seed).collect();
+        access.update(|state| state.is_locked = has_users || !access.seeds.is_empty());
+        Ok(access)
+    }
+
+    /// Takes the users that the node has applied.
+    pub fn set_applied(&self, users: Arc<Users>) {
+        self.update(|state| state.applied = users);
+    }
+
+    /// Lets nobody in until [`Access::unlock`].
+    pub fn lock(&self) {
+        self.update(|state| state.is_locked = true);
+    }
+
+    /// Admits clients. Until the next call, `logged` stands in for the applied users.
+    pub fn unlock(&self, logged: Option<Users>) {
+        self.update(|state| (state.is_locked, state.logged) = (false, logged.map(Arc::new)));
+    }
+
+    /// Returns whether the node lets nobody in.
+    #[must_use]
+    pub fn is_locked(&self) -> bool {
+        self.state.borrow().is_locked
+    }
+
+    /// Returns the seeds that the cluster has not applied, as far as this node knows.
+    #[must_use]
+    pub fn pending_seeds(&self) -> Vec<Change> {
+        let applied = Arc::clone(&self.state.borrow().applied);
+        self.seeds.iter().filter(|seed| !applied.has_applied(seed)).cloned().collect()
+    }
+
+    fn update(&self, change: impl FnOnce(&mut State)) {
+        self.state.send_modify(|state| {
+            change(state);
+            state.in_force = Arc::clone(state.logged.as_ref().unwrap_or(&state.applied));
+            for seed in &self.seeds {
+                if !state.in_force.has_applied(seed)
+                    && let Ok((users, _)) = state.in_force.with(seed)
+                {
+                    state.in_force = Arc::new(users);
+                }
+            }
+            self.generation.fetch_add(1, Ordering::Release);
+        });
+    }
+
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
+    }
+
+    /// Returns the users in force, unless the node is locked.
+    pub(crate) fn in_force(&self) -> Option<InForce> {
+        let state = self.state.borrow();
+        let revision = state.applied.revision();
+        (!state.is_locked).then(|| InForce { users: Arc::clone(&state.in_force), revision })
+    }
+
+    /// Returns whether other nodes can change the users.
+    pub(crate) fn is_replicated(&self) -> bool {
+        self.is_replicated
+    }
+
+    /// Waits until `is_ready` holds after a change. It gets the generation, and whether the node is
+    /// locked.
+    pub(crate) async fn wait_for(&self, is_ready: impl Fn(u64, bool) -> bool) {
+        let mut states = self.state.subscribe();
+        let _ = states.wait_for(|state| is_ready(self.generation(), state.is_locked)).await;
+    }
+
+    pub(crate) fn file_path(&self) -> Option<&Path> {
+        self.file.as_ref().map(|(path, _)| path.as_path())
+    }
+
+    /// Reads the ACL file, if there is one. `--requirepass` overrides its password of `default`.
+    pub(crate) fn read_file(&self) -> Option<Result<Definitions, FileError>> {
+        let (path, check) = self.file.as_ref()?;
+        Some(file::read(path, *check).map(|mut definitions| {
+            let default = definitions.iter_mut().find(|(name, _)| name == DEFAULT_USER);
+            if let Some(((_, rules), password)) = default.zip(self.password.clone()) {
+                rules.extend(password);
+            }
+            definitions
+        }))
+    }
+
+    /// Replaces the ACL file, if there is one, by these users.
+    pub(crate) fn write_file(&self, users: &Users) -> Option<Result<(), FileError>> {
+        self.file_path().map(|path| file::write(path, users))
+    }
+}

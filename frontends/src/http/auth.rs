@@ -1,0 +1,168 @@
+//! HTTP authentication (Basic and Bearer), and the permission that each route needs.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::http::{HeaderMap, header};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use raftkv_storage::keyspace::acl::{Caller, DEFAULT_USER, Denial, User};
+use raftkv_storage::keyspace::command::lookup;
+use raftkv_storage::outcome::{Error, Unavailable};
+
+use super::error::Failure;
+use crate::access::{Access, Event};
+use crate::client_id::ClientId;
+use crate::cluster::Role;
+use crate::kv::Kv;
+use crate::login::{self, Credentials, Login, LoginError};
+
+const LOADING: Failure = Failure::Store(Error::Unavailable(Unavailable::Loading));
+
+/// What a route needs of its caller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Needs {
+    /// Nothing.
+    Nothing,
+    /// A login. The store checks the permission for each key.
+    Key,
+    /// A login.
+    Login,
+    /// Permission for this Redis command and these arguments.
+    Command(&'static str, &'static [&'static [u8]]),
+    /// An administrator.
+    Admin,
+    /// An administrator who may read every key.
+    AllData,
+}
+
+/// The origin of a request.
+#[derive(Clone, Debug)]
+pub(crate) struct Requester {
+    pub(super) client: ClientId,
+    pub(super) login: Arc<Login>,
+}
+
+impl Requester {
+    pub(super) fn caller(&self) -> Result<&Arc<Caller>, Failure> {
+        self.login.caller().ok_or(Failure::Unauthorized)
+    }
+
+    /// Returns the requester with the latest permissions.
+    pub(super) async fn synced(&self, access: &Access, kv: &dyn Kv) -> Self {
+        let mut login = self.login.duplicate();
+        login.sync(access, kv).await;
+        Self { client: self.client, login: login.into() }
+    }
+
+    /// Runs a permission check, and records a denial for ACL LOG.
+    pub(super) fn authorize(
+        &self,
+        access: &Access,
+        check: impl FnOnce(&User) -> Result<(), Denial>,
+    ) -> Result<(), Failure> {
+        let caller = self.caller()?;
+        check(caller.user()).map_err(|denial| {
+            access.log.record(Event::denied(caller, &denial, "toplevel"), describe(&self.login));
+            let (kind, name) = (denial.reason(), denial.object().escape_ascii());
+            let user = caller.name().escape_ascii();
+            Failure::Forbidden(format!("user {user} has no permission for the {kind} '{name}'"))
+        })
+    }
+}
+
+/// Authenticates a request, and checks what its route needs.
+pub(super) async fn admit(
+    access: &Access,
+    kv: &dyn Kv,
+    (client, peer): (ClientId, Option<SocketAddr>),
+    headers: &HeaderMap,
+    needs: Needs,
+) -> Result<Requester, Failure> {
+    let mut login = Login::new(peer);
+    if needs == Needs::Nothing {
+        return Ok(Requester { client, login: login.into() });
+    }
+    login.refresh(access);
+    let has_users = || access.in_force().is_none_or(|it| it.users.revision() > 0);
+    // The first user may be newer than this node's replica.
+    let is_sensitive = matches!(needs, Needs::Admin | Needs::AllData)
+        || headers.contains_key(header::AUTHORIZATION)
+            && kv.cluster().borrow().role != Role::Leader;
+    if is_sensitive && !has_users() {
+        Box::pin(login.sync(access, kv)).await;
+    }
+    // Without users the header is ignored: it may be meant for a proxy.
+    if has_users() {
+        Box::pin(authenticate(&mut login, access, kv, headers, needs)).await?;
+    }
+    let requester = Requester { client, login: login.into() };
+    requester.authorize(access, |user| match needs {
+        Needs::Nothing | Needs::Key | Needs::Login => Ok(()),
+        Needs::Command(name, args) => {
+            user.authorize(lookup(name.as_bytes()).expect("the command is in the table"), args)
+        }
+        Needs::Admin => user.authorize_admin(),
+        Needs::AllData => user.authorize_admin().and_then(|()| {
+            let reads_all = user.readable().contains(&&b"*"[..]);
+            if reads_all { Ok(()) } else { Err(Denial::Key(0, b"*".to_vec())) }
+        }),
+    })?;
+    Ok(requester)
+}
+
+async fn authenticate(
+    login: &mut Login,
+    access: &Access,
+    kv: &dyn Kv,
+    headers: &HeaderMap,
+    needs: Needs,
+) -> Result<(), Failure> {
+    let Some(header) = headers.get(header::AUTHORIZATION) else {
+        login::wait_until_unlocked(access).await;
+        login.refresh(access);
+        if access.is_locked() {
+            return Err(LOADING);
+        }
+        if needs != Needs::Key && login.caller().is_some() {
+            login.sync(access, kv).await;
+        }
+        return Ok(());
+    };
+    let (is_basic, secret) = parse(header.as_bytes()).ok_or(Failure::Unauthorized)?;
+    let credentials = match secret.iter().position(|byte| *byte == b':') {
+        _ if !is_basic => Credentials::Token(&secret),
+        Some(0) => Credentials::Password { user: DEFAULT_USER, password: &secret[1..] },
+        Some(at) => Credentials::Password { user: &secret[..at], password: &secret[at + 1..] },
+        None => return Err(Failure::Unauthorized),
+    };
+    let client = describe(login);
+    let result = match needs {
+        // The store verifies the login, at no extra cost.
+        Needs::Key => login.authenticate(access, kv, credentials, || client).await,
+        _ => login.authenticate_connection(access, kv, credentials, || client.clone()).await,
+    };
+    result.map_err(|error| match error {
+        LoginError::Loading => LOADING,
+        LoginError::TooManyAttempts => Failure::TooManyAttempts,
+        LoginError::WrongPassword => Failure::Unauthorized,
+    })
+}
+
+/// Returns whether the scheme is Basic rather than Bearer, and the decoded credentials.
+fn parse(header: &[u8]) -> Option<(bool, Vec<u8>)> {
+    let (scheme, rest) = header.split_at(header.iter().position(|byte| *byte == b' ')?);
+    match &scheme.to_ascii_lowercase()[..] {
+        b"basic" => {
+            let unpadded = str::from_utf8(rest.trim_ascii()).ok()?.trim_end_matches('=');
+            Some((true, STANDARD_NO_PAD.decode(unpadded).ok()?))
+        }
+        b"bearer" => Some((false, rest.trim_ascii().to_vec())),
+        _ => None,
+    }
+}
+
+/// Returns the `client-info` of ACL LOG.
+fn describe(login: &Login) -> String {
+    format!("addr={} cmd=http", login.peer().map(|peer| peer.to_string()).unwrap_or_default())
+}

@@ -1,0 +1,284 @@
+//! Authentication state of a connection or an HTTP request.
+//!
+//! A client that has not authenticated is the `default` user for as long as that needs no password.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::acl::{
+    Caller, DEFAULT_USER, Hash, NO_AUTH, Revoked, TRANSACTION_DENIED, Users,
+};
+use raftkv_storage::keyspace::command::Batch;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::field::display;
+
+use crate::access::{Access, Event, InForce};
+use crate::kv::Kv;
+
+/// How long a connection may stay without a login.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a client waits for a locked node, which most often is about to catch up.
+const UNLOCK_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// How long a client waits for the node to apply the latest users, before it uses the known ones.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Why a login failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LoginError {
+    Loading,
+    TooManyAttempts,
+    WrongPassword,
+}
+
+/// What a client presents.
+#[derive(Clone, Copy)]
+pub(crate) enum Credentials<'a> {
+    Password {
+        user: &'a [u8],
+        password: &'a [u8],
+    },
+    /// The password of `default`, a password that only one user has, or `user:password`.
+    Token(&'a [u8]),
+}
+
+impl Credentials<'_> {
+    fn resolve(self, users: &Users) -> (Vec<u8>, Hash) {
+        let token = match self {
+            Self::Password { user, password } => return (user.to_vec(), Hash::of(password)),
+            Self::Token(token) => token,
+        };
+        let hash = Hash::of(token);
+        let is_default = users.get(DEFAULT_USER).is_some_and(|it| it.passwords().contains(&hash));
+        let owner = if is_default { Some(DEFAULT_USER) } else { users.owner_of(&hash) };
+        let colon = token.iter().position(|byte| *byte == b':');
+        match (owner, colon.filter(|colon| users.get(&token[..*colon]).is_some())) {
+            (None, Some(colon)) => (token[..colon].to_vec(), Hash::of(&token[colon + 1..])),
+            (owner, _) => (owner.unwrap_or(DEFAULT_USER).to_vec(), hash),
+        }
+    }
+}
+
+/// Who a client is.
+#[derive(Debug, Default)]
+pub(crate) struct Login {
+    peer: Option<SocketAddr>,
+    caller: Option<Arc<Caller>>,
+    /// The [`Access::generation`] that `caller` reflects.
+    generation: u64,
+    /// Set once the store has accepted the caller, which confirms the login.
+    is_accepted: AtomicBool,
+    is_deleted: bool,
+    /// When a client without a login is disconnected.
+    deadline: Option<Instant>,
+}
+
+impl Login {
+    /// Returns the state of a new client. Call [`Login::refresh`] before each use.
+    pub(crate) fn new(peer: Option<SocketAddr>) -> Self {
+        Self { peer, ..Self::default() }
+    }
+
+    /// Returns a copy, to be refreshed on its own.
+    pub(crate) fn duplicate(&self) -> Self {
+        Self { caller: self.caller.clone(), is_accepted: false.into(), ..*self }
+    }
+
+    /// Forgets the login.
+    pub(crate) fn reset(&mut self) {
+        *self = Self { deadline: self.deadline, ..Self::new(self.peer) };
+    }
+
+    pub(crate) fn caller(&self) -> Option<&Arc<Caller>> {
+        self.caller.as_ref()
+    }
+
+    pub(crate) fn peer(&self) -> Option<SocketAddr> {
+        self.peer
+    }
+
+    /// Returns whether the user was deleted, so that the connection must close.
+    pub(crate) fn is_deleted(&self) -> bool {
+        self.is_deleted
+    }
+
+    /// Returns when the connection must close, if the client has no login.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.deadline
+    }
+
+    /// Takes over changes to the users, and returns whether there were any.
+    #[inline]
+    pub(crate) fn refresh(&mut self, access: &Access) -> bool {
+        let is_outdated = self.generation != access.generation();
+        if is_outdated {
+            self.reload(access);
+        }
+        is_outdated
+    }
+
+    #[cold]
+    fn reload(&mut self, access: &Access) {
+        self.generation = access.generation();
+        if std::mem::take(self.is_accepted.get_mut()) {
+            self.confirm();
+        }
+        let caller = access.in_force().and_then(|in_force| {
+            let known = self.caller.as_ref();
+            let refreshed = known.map(|it| it.refreshed(&in_force.users, in_force.revision));
+            self.is_deleted |= refreshed == Some(Err(Revoked::Deleted));
+            let anonymous = || self.attempt(access, &in_force, DEFAULT_USER, None);
+            refreshed.and_then(Result::ok).or_else(anonymous).filter(|_| !self.is_deleted)
+        });
+        self.set_caller(caller);
+    }
+
+    fn set_caller(&mut self, caller: Option<Caller>) {
+        let deadline = || self.deadline.unwrap_or_else(|| Instant::now() + LOGIN_TIMEOUT);
+        self.deadline = caller.is_none().then(deadline);
+        (self.caller, self.is_accepted) = (caller.map(Arc::new), false.into());
+    }
+
+    fn attempt(
+        &self,
+        access: &Access,
+        InForce { users, revision }: &InForce,
+        user: &[u8],
+        password: Option<Hash>,
+    ) -> Option<Caller> {
+        let is_remote = self.source().is_some_and(|source| !source.is_loopback());
+        let is_exposed = |caller: &Caller| {
+            access.is_protected && is_remote && user == DEFAULT_USER && caller.user().accepts(None)
+        };
+        Caller::log_in(users, *revision, user, password).filter(|caller| !is_exposed(caller))
+    }
+
+    fn source(&self) -> Option<IpAddr> {
+        self.peer.map(|peer| peer.ip().to_canonical())
+    }
+
+    /// Makes the login outlive a change of the password.
+    pub(crate) fn confirm(&mut self) {
+        if let Some(caller) = self.caller.as_mut().filter(|caller| !caller.is_confirmed()) {
+            *caller = Arc::new(caller.confirmed());
+        }
+    }
+
+    /// Names the caller in a batch, unless the batch has one. That one has checked its first
+    /// command, and so is the oldest.
+    pub(crate) fn sign(&self, batch: &mut Batch) {
+        if let (None, Some(caller)) = (batch.caller(), &self.caller) {
+            batch.set_caller(Arc::clone(caller));
+        }
+    }
+
+    /// Takes the replies to a signed batch.
+    pub(crate) fn note_replies(&self, replies: &[Reply]) {
+        if replies.first().is_some_and(|it| *it != NO_AUTH && *it != TRANSACTION_DENIED) {
+            self.is_accepted.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// As [`Login::refresh`], after waiting briefly for this node to apply the latest users.
+    pub(crate) async fn sync(&mut self, access: &Access, kv: &dyn Kv) {
+        let is_current = catch_up(access, kv).await;
+        self.refresh(access);
+        if is_current {
+            self.confirm();
+        }
+    }
+
+    /// Logs in against the users that this node knows. A failure leaves the login as it was.
+    /// `client` describes the connection for ACL LOG.
+    pub(crate) async fn authenticate(
+        &mut self,
+        access: &Access,
+        kv: &dyn Kv,
+        credentials: Credentials<'_>,
+        client: impl FnOnce() -> String,
+    ) -> Result<(), LoginError> {
+        let attempt = |login: &Self| {
+            let (generation, in_force) = (access.generation(), access.in_force()?);
+            let (user, hash) = credentials.resolve(&in_force.users);
+            let caller = login.attempt(access, &in_force, &user, Some(hash));
+            Some((generation, caller.ok_or((in_force.users.get(&user).is_some(), user))))
+        };
+        wait_until_unlocked(access).await;
+        let (mut generation, mut result) = attempt(self).ok_or(LoginError::Loading)?;
+        let name = match (credentials, &result) {
+            // Which user a token names depends on whether it is right.
+            (Credentials::Token(_), _) | (_, Err((false, _))) => None,
+            (Credentials::Password { user, .. }, _) => Some(user),
+        };
+        let bucket = access.throttle.bucket(self.source(), name);
+        if result.is_err() || access.throttle.is_limited(bucket) {
+            sleep(access.throttle.charge(bucket).map_err(|_| LoginError::TooManyAttempts)?).await;
+            // The user may be newer than this node's replica.
+            catch_up(access, kv).await;
+            (generation, result) = attempt(self).ok_or(LoginError::Loading)?;
+            if result.is_ok() {
+                access.throttle.refund(bucket);
+            }
+        }
+        let caller = result.map_err(|(exists, user)| self.fail(access, &user, exists, client()))?;
+        self.generation = generation;
+        self.set_caller(Some(caller));
+        Ok(())
+    }
+
+    /// As [`Login::authenticate`], but against the latest users, and the login is confirmed.
+    pub(crate) async fn authenticate_connection(
+        &mut self,
+        access: &Access,
+        kv: &dyn Kv,
+        credentials: Credentials<'_>,
+        client: impl Fn() -> String,
+    ) -> Result<(), LoginError> {
+        let mut next = Self::new(self.peer);
+        next.authenticate(access, kv, credentials, &client).await?;
+        let is_current = catch_up(access, kv).await;
+        if next.generation != access.generation() {
+            next.authenticate(access, kv, credentials, &client).await?;
+        }
+        if is_current {
+            next.confirm();
+        }
+        *self = next;
+        Ok(())
+    }
+
+    fn fail(&self, access: &Access, user: &[u8], exists: bool, client: String) -> LoginError {
+        access.log.record(Event::failed_login(user), client);
+        if access.throttle.may_warn() {
+            // A name that does not exist may be a password in the wrong place.
+            let user = if exists { user.escape_ascii().to_string() } else { "(unknown)".into() };
+            tracing::warn!(%user, client = self.peer.map(display), "authentication failed");
+        }
+        LoginError::WrongPassword
+    }
+
+    /// Logs an administrative action, and who asked for it.
+    pub(crate) fn audit(&self, action: &str) {
+        let user = self.caller.as_ref().map(|caller| display(caller.name().escape_ascii()));
+        tracing::info!(user, client = self.peer.map(display), action, "administrative request");
+    }
+}
+
+/// Waits briefly while the node is locked.
+pub(crate) async fn wait_until_unlocked(access: &Access) {
+    if access.is_locked() {
+        let _ = timeout(UNLOCK_TIMEOUT, access.wait_for(|_, is_locked| !is_locked)).await;
+    }
+}
+
+/// Passes a read barrier if that is quick. Returns whether this node has the latest users.
+async fn catch_up(access: &Access, kv: &dyn Kv) -> bool {
+    if !access.is_replicated() || kv.cluster().borrow().leader.is_none() {
+        return !access.is_replicated();
+    }
+    let mut barrier = Batch::new();
+    barrier.set_for_any();
+    matches!(timeout(SYNC_TIMEOUT, kv.execute(barrier)).await, Ok(Ok(_)))
+}

@@ -1,0 +1,302 @@
+//! ACL subcommands, and the CONFIG parameters that belong to the users.
+//!
+//! A change is parsed here, which replaces its passwords by hashes, and is then committed through
+//! the log from any node.
+
+use std::sync::Arc;
+
+use raftkv_storage::keyspace::acl::{
+    CATEGORIES, Change, DEFAULT_USER, Denial, Hash, NO_AUTH, Operation, Rules, Selector,
+    UNKNOWN_NAME, User, Users, check_name,
+};
+use raftkv_storage::keyspace::command::{self as table, Batch};
+use raftkv_storage::keyspace::{FeatureLevel, Reply};
+use raftkv_storage::outcome::{Error, Unavailable};
+use ring::rand::{SecureRandom, SystemRandom};
+
+use super::classify;
+use super::command::differences;
+use super::help::help;
+use crate::access::{self, Access, FileError};
+use crate::login::Login;
+use crate::resp::codec::scanner;
+use crate::resp::errors;
+use crate::resp::shared::registry::Client;
+use crate::resp::shared::{Shared, barrier};
+
+/// The most bytes of arguments of one ACL SETUSER.
+const RULES_BYTES_MAX: usize = 1 << 20;
+const GENPASS_BITS_MAX: i64 = 4096;
+const NO_FILE: &str = "ERR This Redis instance is not configured to use an ACL file. Start the \
+                       node with --aclfile. Users are replicated and need no file to persist.";
+
+/// A client's view of the users.
+#[derive(Clone, Copy)]
+pub(super) struct Acl<'a> {
+    pub(super) shared: &'a Shared,
+    pub(super) client: &'a Client,
+    pub(super) login: &'a Login,
+}
+
+impl Acl<'_> {
+    /// `args` begin with the name of the subcommand as the client wrote it.
+    pub(super) async fn run(self, subcommand: &str, args: &[&[u8]]) -> Result<Reply, Reply> {
+        let log = &self.shared.access.log;
+        Ok(match (subcommand, &args[1..]) {
+            ("setuser", [name, rules @ ..]) => self.set_user(name, rules).await?,
+            ("deluser", names) => {
+                let names = names.iter().filter(|name| check_name(name).is_ok());
+                let names: Vec<_> = names.map(|name| name.to_vec()).collect();
+                let action = format!("ACL DELUSER {}", shown(&names.join(&b' ')));
+                self.commit(Operation::Delete(names).into(), &action).await?
+            }
+            ("getuser", [name]) => self.users()?.get(name).map_or(Reply::Null, describe),
+            ("list", []) => {
+                let users = self.users()?;
+                strings(users.iter().map(|(name, user)| access::line(name, user)))
+            }
+            ("users", []) => strings(self.users()?.iter().map(|(name, _)| name)),
+            ("whoami", []) => Reply::bulk(self.login.caller().ok_or(NO_AUTH)?.name()),
+            ("cat", []) => strings(CATEGORIES.iter().map(|name| &name[1..])),
+            ("cat", [category]) => commands_in(category)?,
+            ("genpass", []) => generate_password(Some(256))?,
+            ("genpass", [bits]) => generate_password(scanner::integer(bits))?,
+            ("dryrun", [user, name, args @ ..]) => dry_run(&*self.users()?, user, name, args)?,
+            ("log", []) => log.reply(10),
+            ("log", [word]) if word.eq_ignore_ascii_case(b"reset") => {
+                log.clear();
+                Reply::Ok
+            }
+            ("log", [count]) => {
+                let count = scanner::integer(count).ok_or_else(errors::not_an_integer)?;
+                log.reply(count.try_into().unwrap_or(0))
+            }
+            ("load", []) => self.load().await?,
+            ("save", []) => self.save().await?,
+            ("help", []) => help(HELP),
+            _ => Reply::unknown_subcommand_or_arity("acl", args[0]),
+        })
+    }
+
+    pub(super) fn users(self) -> Result<Arc<Users>, Reply> {
+        let in_force = self.shared.access.in_force();
+        in_force
+            .map(|it| it.users)
+            .ok_or_else(|| self.failed(Error::Unavailable(Unavailable::Loading)))
+    }
+
+    /// `CONFIG SET requirepass`.
+    pub(super) async fn set_password(self, password: &[u8]) -> Result<(), Reply> {
+        let is_open = self.users()?.get(DEFAULT_USER).is_some_and(User::needs_no_password);
+        if password.is_empty() && is_open {
+            return Ok(());
+        }
+        let operation = Operation::Set(DEFAULT_USER.to_vec(), Rules::only_password(password));
+        self.commit(operation.into(), "CONFIG SET requirepass").await.map(drop)
+    }
+
+    /// `CONFIG SET acl-pubsub-default`.
+    pub(super) async fn set_all_channels_by_default(self, all: bool) -> Result<(), Reply> {
+        if self.users()?.has_all_channels_by_default() != all {
+            let change = Operation::AllChannelsByDefault(all).into();
+            self.commit(change, "CONFIG SET acl-pubsub-default").await?;
+        }
+        Ok(())
+    }
+
+    async fn set_user(self, name: &[u8], rules: &[&[u8]]) -> Result<Reply, Reply> {
+        check_name(name)?;
+        if rules.iter().map(|rule| rule.len()).sum::<usize>() > RULES_BYTES_MAX {
+            return Err(Reply::error(format!("ERR the rules exceed {RULES_BYTES_MAX} bytes")));
+        }
+        let rules = Rules::parse(rules, &check_command_name).map_err(|error| error.reply())?;
+        let action = format!("ACL SETUSER {}", shown(name));
+        self.commit(Operation::Set(name.to_vec(), rules).into(), &action).await
+    }
+
+    async fn load(self) -> Result<Reply, Reply> {
+        let users = self.with_file(Access::read_file).await?;
+        let seed = Change::seed(Operation::Merge(users.clone()));
+        self.commit(seed.superseded_by(Operation::Replace(users)), "ACL LOAD").await
+    }
+
+    /// Also marks the new file as applied, or the next start would undo all later changes.
+    async fn save(self) -> Result<Reply, Reply> {
+        self.shared.access.file_path().ok_or(Reply::error(NO_FILE))?;
+        self.prepare().await?;
+        let users = self.users()?;
+        self.with_file(move |access| access.write_file(&users)).await?;
+        let seed = Change::seed(Operation::Merge(self.with_file(Access::read_file).await?));
+        self.commit(seed.superseded_by(Operation::Nothing), "ACL SAVE").await
+    }
+
+    async fn with_file<T: Send + 'static>(
+        self,
+        work: impl FnOnce(&Access) -> Option<Result<T, FileError>> + Send + 'static,
+    ) -> Result<T, Reply> {
+        let access = Arc::clone(&self.shared.access);
+        let done = tokio::task::spawn_blocking(move || work(&access)).await;
+        let done = done.map_err(|_| self.failed(Error::Unknown))?.ok_or(Reply::error(NO_FILE))?;
+        done.map_err(|error| Reply::error(format!("ERR {error}")))
+    }
+
+    /// Waits for a leader, and commits this node's seeds, which would otherwise override a change.
+    async fn prepare(self) -> Result<(), Reply> {
+        let Shared { kv, access, .. } = self.shared;
+        let passed = barrier::pass(&**kv, self.client, barrier::DEADLINE).await;
+        passed.map_err(|error| self.failed(error))?;
+        kv.feature_level().require(FeatureLevel::V3)?;
+        for seed in access.pending_seeds() {
+            self.execute(Batch::changing_users(&seed)).await?;
+        }
+        Ok(())
+    }
+
+    /// Commits a change, and returns its reply once this node has applied it.
+    async fn commit(self, change: Change, action: &str) -> Result<Reply, Reply> {
+        self.prepare().await?;
+        self.login.audit(action);
+        let mut batch = Batch::changing_users(&change);
+        self.login.sign(&mut batch);
+        let reply = self.execute(batch).await?;
+        barrier::catch_up(&*self.shared.kv, self.client).await;
+        Ok(reply)
+    }
+
+    async fn execute(self, mut batch: Batch) -> Result<Reply, Reply> {
+        batch.set_forwardable();
+        let outcome = self.shared.kv.execute_for(self.client.global_id, batch).await;
+        match outcome.map_err(|error| self.failed(error))?.pop().unwrap_or(Reply::Ok) {
+            error @ Reply::Error(_) => Err(error),
+            reply => Ok(reply),
+        }
+    }
+
+    fn failed(self, error: Error) -> Reply {
+        self.shared.error_reply(&error, &self.shared.kv.cluster().borrow(), errors::NO_KEY_SLOT)
+    }
+}
+
+/// Checks the command of an ACL rule. The Redis commands that raftkv lacks are accepted, so that
+/// existing rules such as `-debug` load.
+///
+/// # Errors
+///
+/// Redis' explanation.
+pub fn check_command_name(
+    allows: bool,
+    command: &str,
+    first: Option<&str>,
+) -> Result<(), &'static str> {
+    let is_absent = |name: &str| name == "sentinel" || differences::is_absent(name);
+    let Some(spec) = table::lookup(command.as_bytes()) else {
+        return if is_absent(command) { Ok(()) } else { Err(UNKNOWN_NAME) };
+    };
+    let Some(first) = first else { return Ok(()) };
+    let is_subcommand = |name: &str| {
+        spec.subcommand(name.as_bytes()).is_some() || is_absent(&format!("{command}|{name}"))
+    };
+    match first.split_once('|') {
+        Some((subcommand, _)) if is_subcommand(subcommand) => {
+            Err("Allowing first-arg of a subcommand is not supported")
+        }
+        None if is_subcommand(first) || allows && spec.subcommands.is_empty() => Ok(()),
+        _ => Err(UNKNOWN_NAME),
+    }
+}
+
+fn shown(name: &[u8]) -> String {
+    name[..name.len().min(1024)].escape_ascii().to_string()
+}
+
+fn strings(items: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Reply {
+    Reply::Array(items.into_iter().map(Reply::bulk).collect())
+}
+
+/// ACL GETUSER.
+fn describe(user: &User) -> Reply {
+    let fields = |selector: &Selector| {
+        selector.describe().map(|(name, rules)| (Reply::bulk(name), Reply::bulk(rules)))
+    };
+    let others = user.selectors().skip(1).map(|selector| Reply::Map(fields(selector).into()));
+    let mut all = vec![
+        (Reply::bulk("flags"), Reply::Set(user.flags().iter().map(Reply::bulk).collect())),
+        (Reply::bulk("passwords"), strings(user.passwords().iter().copied().map(Hash::to_hex))),
+    ];
+    all.extend(user.selectors().take(1).flat_map(fields));
+    all.push((Reply::bulk("selectors"), Reply::Array(others.collect())));
+    Reply::Map(all)
+}
+
+/// ACL CAT with a category.
+fn commands_in(name: &[u8]) -> Result<Reply, Reply> {
+    let is_meant = |known: &&str| known.as_bytes()[1..].eq_ignore_ascii_case(name);
+    let unknown =
+        || Reply::error_quoting("ERR Unknown category '", &name[..name.len().min(128)], "'");
+    let category = CATEGORIES.iter().position(is_meant).ok_or_else(unknown)?;
+    let specs = table::all().iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
+    Ok(strings(specs.filter(|spec| spec.flags.is_in_category(category)).map(|spec| spec.name)))
+}
+
+/// ACL GENPASS.
+fn generate_password(bits: Option<i64>) -> Result<Reply, Reply> {
+    let bits = bits.ok_or_else(errors::not_an_integer)?;
+    if !(1..=GENPASS_BITS_MAX).contains(&bits) {
+        return Err(Reply::error(format!(
+            "ERR ACL GENPASS argument must be the number of bits for the output password, a \
+             positive number up to {GENPASS_BITS_MAX}"
+        )));
+    }
+    let mut digits = vec![0; (bits as usize).div_ceil(4)];
+    let filled = SystemRandom::new().fill(&mut digits);
+    filled.map_err(|_| Reply::error("ERR the operating system provides no random bytes"))?;
+    digits.iter_mut().for_each(|digit| *digit = b"0123456789abcdef"[usize::from(*digit & 15)]);
+    Ok(Reply::bulk(digits))
+}
+
+/// ACL DRYRUN.
+fn dry_run(users: &Users, user: &[u8], name: &[u8], args: &[&[u8]]) -> Result<Reply, Reply> {
+    let not_found = |kind: &str, name| Reply::error_quoting(kind, name, "' not found");
+    let user = users.get(user).ok_or_else(|| not_found("ERR User '", user))?;
+    let spec = table::lookup(name).filter(|spec| classify::resolve(spec, args).is_some());
+    let spec = spec.ok_or_else(|| not_found("ERR Command '", name))?;
+    classify::check_arity(spec, args)?;
+    // As in Redis, a script with a wrong key count is a syntax error, not a denial.
+    let args = if spec.has_optional_keys() && !spec.has_its_keys(args) { &args[..1] } else { args };
+    let Err(denial) = user.authorize(spec, args) else { return Ok(Reply::Ok) };
+    let verb = if matches!(denial, Denial::Command(_)) { "run" } else { "access" };
+    let before = format!("This user has no permissions to {verb} the '");
+    Ok(Reply::bulk(
+        [before.as_bytes(), denial.object(), b"' ", denial.reason().as_bytes()].concat(),
+    ))
+}
+
+const HELP: &[&str] = &[
+    "ACL <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "CAT [<category>]",
+    "    List the categories, or the commands of one.",
+    "DELUSER <username> [<username> ...]",
+    "    Delete users on all nodes, and close their connections.",
+    "DRYRUN <username> <command> [<arg> ...]",
+    "    Check whether a user may make a call, without running it.",
+    "GENPASS [<bits>]",
+    "    Return a random password, of 256 bits by default.",
+    "GETUSER <username>",
+    "    Return a user's flags, password hashes and permissions.",
+    "LIST",
+    "    Return all users as lines of an ACL file.",
+    "LOAD",
+    "    Replace the cluster's users by those in this node's ACL file.",
+    "LOG [<count> | RESET]",
+    "    Show or clear this node's recent denials and failed logins.",
+    "SAVE",
+    "    Write the users to this node's ACL file.",
+    "SETUSER <username> [<rule> ...]",
+    "    Create or change a user on all nodes.",
+    "USERS",
+    "    Return the names of all users.",
+    "WHOAMI",
+    "    Return the user of this connection.",
+    "HELP",
+    "    Prints this help.",
+];

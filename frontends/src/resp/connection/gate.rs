@@ -1,0 +1,145 @@
+//! Authentication and permission checks before dispatch.
+//!
+//! The store checks a batch again if its user has changed. Other commands are checked only here, so
+//! the sensitive ones first wait for this node to apply the latest users.
+
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::acl::{Denial, NO_AUTH};
+use raftkv_storage::keyspace::command::{Flags, Spec};
+
+use super::context::Context;
+use super::socket::{REQUEST_COST_BYTES, Socket};
+use super::subscription::Verb;
+use crate::access::Event;
+use crate::cluster::Role;
+use crate::resp::commands::{classify, client};
+use crate::resp::session::Session;
+
+/// How many requests a connection may send without a login. Their replies then fit into the socket.
+const ANONYMOUS_REQUESTS_MAX: u32 = 256;
+
+/// One connection's checks.
+pub(super) struct Gate<'a> {
+    context: Context<'a>,
+    /// Whether this node has caught up since the current requests arrived.
+    is_synced: bool,
+    anonymous_requests: u32,
+}
+
+impl<'a> Gate<'a> {
+    pub(super) fn new(context: Context<'a>, session: &mut Session) -> Self {
+        session.refresh_login(context.shared, context.client);
+        // A follower cannot tell yet whether a password has just been set.
+        if context.shared.kv.cluster().borrow().role == Role::Leader {
+            session.login.confirm();
+        }
+        Self { context, is_synced: false, anonymous_requests: 0 }
+    }
+
+    pub(super) fn begin_requests(&mut self) {
+        self.is_synced = false;
+    }
+
+    /// Counts a request. Returns false if the connection must close instead.
+    pub(super) fn admit(&mut self, session: &mut Session) -> bool {
+        session.refresh_login(self.context.shared, self.context.client);
+        if session.login.caller().is_some() {
+            self.anonymous_requests = 0;
+            return true;
+        }
+        self.anonymous_requests += 1;
+        self.anonymous_requests <= ANONYMOUS_REQUESTS_MAX && !session.login.is_deleted()
+    }
+
+    /// Returns whether a call is permitted, and needs no further check.
+    #[inline]
+    pub(super) fn permits(&self, session: &Session, spec: &'static Spec, args: &[&[u8]]) -> bool {
+        session.login.caller().is_some_and(|caller| caller.user().authorize(spec, args).is_ok())
+            && (self.is_synced || !self.is_sensitive(spec, args))
+    }
+
+    fn is_sensitive(&self, spec: &'static Spec, args: &[&[u8]]) -> bool {
+        if spec.is_session() {
+            let flags = classify::resolve(spec, args).unwrap_or(spec).flags;
+            return flags.contains(Flags::ADMIN) || Verb::of(spec).is_some_and(|it| it.subscribes);
+        }
+        let shared = self.context.shared;
+        spec.flags.contains(Flags::BLOCKING)
+            && shared.access.in_force().is_some_and(|in_force| in_force.revision > 0)
+            && shared.kv.cluster().borrow().role != Role::Leader
+    }
+
+    /// Checks a call against the latest users. A denial may be outdated, too.
+    pub(super) async fn authorize(
+        &mut self,
+        session: &mut Session,
+        spec: &'static Spec,
+        args: &[&[u8]],
+    ) -> Result<(), Reply> {
+        let Context { shared, client } = self.context;
+        if spec.flags.contains(Flags::NO_AUTH) {
+            return Ok(());
+        }
+        if session.login.caller().is_none() {
+            session.wait_for_users(shared, client).await?;
+        }
+        if session.login.caller().is_some() && !std::mem::replace(&mut self.is_synced, true) {
+            session.login.sync(&shared.access, &*shared.kv).await;
+            session.publish_login(client);
+        }
+        let context = if session.transaction.queued().is_some() { "multi" } else { "toplevel" };
+        self.check(session, spec, args, context)?.map_or(Ok(()), |denial| Err(denial.reply()))
+    }
+
+    /// Checks a blocking command again while it waits.
+    pub(super) fn reauthorize(
+        &self,
+        session: &mut Session,
+        spec: &'static Spec,
+        args: &[&[u8]],
+    ) -> Result<(), Reply> {
+        session.refresh_login(self.context.shared, self.context.client);
+        self.check(session, spec, args, "toplevel")?.map_or(Ok(()), |denial| Err(denial.reply()))
+    }
+
+    /// Checks the queued commands again at EXEC, because the user may have changed.
+    pub(super) async fn authorize_queue(
+        &self,
+        session: &Session,
+        socket: &mut Socket<'_>,
+    ) -> Result<(), Reply> {
+        let is_restricted = session.login.caller().is_none_or(|it| !it.user().is_unrestricted());
+        let Some(queue) = session.transaction.commands().filter(|_| is_restricted) else {
+            return Ok(());
+        };
+        for queued in queue.iter() {
+            socket.maybe_yield(REQUEST_COST_BYTES).await;
+            if let Some(denial) = self.check(session, queued.spec, &queued.args, "multi")? {
+                return Err(Reply::error(format!(
+                    "NOPERM ACLs rules changed between the moment the transaction was accumulated \
+                     and the EXEC call. This command is no longer allowed for the following \
+                     reason: no permission for the {}",
+                    denial.reason()
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the denial of a call, and records it for ACL LOG. Fails without a login.
+    fn check(
+        &self,
+        session: &Session,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        context: &'static str,
+    ) -> Result<Option<Denial>, Reply> {
+        let Context { shared, client } = self.context;
+        let caller = session.login.caller().ok_or(NO_AUTH)?;
+        Ok(caller.user().authorize(spec, args).err().inspect(|denial| {
+            session.publish(client);
+            let event = Event::denied(caller, denial, context);
+            shared.access.log.record(event, client::describe(shared, client));
+        }))
+    }
+}

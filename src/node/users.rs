@@ -1,0 +1,89 @@
+//! Start-up of access control: unlocks the node once it knows the users, and replicates the users
+//! from its flags.
+
+use std::time::Duration;
+
+use raftkv_frontends::Kv;
+use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::keyspace::{FeatureLevel, Reply};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::handle::Handle;
+use crate::config::Config;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+const SEED_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// The least time without a leader after which a node trusts its own log.
+const LEADER_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
+/// Starts the background task, which ends with the event loop at the latest.
+pub(super) fn start(config: &Config, handle: &Handle) {
+    let election_timeout = Duration::from_millis(config.election_timeout_ms.into());
+    let leader_timeout = LEADER_TIMEOUT_MIN.max(3 * election_timeout);
+    let has_flags = config.users().requirepass.is_some() || config.users().acl_file.is_some();
+    let handle = handle.clone();
+    tokio::spawn(async move {
+        let work = async {
+            if handle.access().is_locked() {
+                unlock(&handle, leader_timeout).await;
+            }
+            if has_flags {
+                replicate_seeds(&handle).await;
+            }
+        };
+        tokio::select! {
+            () = work => {}
+            () = handle.closed() => {}
+        }
+    });
+}
+
+/// Unlocks the node after a read barrier. Without a leader that would never happen, so the users in
+/// the node's own log then let an operator in. Requests for keys still need a quorum.
+async fn unlock(handle: &Handle, leader_timeout: Duration) {
+    let (access, mut cluster) = (handle.access(), handle.cluster());
+    let mut leader_seen = Instant::now();
+    loop {
+        if cluster.borrow().leader.is_some() {
+            let mut barrier = Batch::new();
+            barrier.set_for_any();
+            if let Ok(Ok(_)) = timeout(leader_timeout, handle.execute(barrier)).await {
+                return access.unlock(None);
+            }
+            leader_seen = Instant::now();
+        } else if access.is_locked()
+            && leader_seen.elapsed() > leader_timeout
+            && let Ok(logged) = handle.logged_users().await
+        {
+            tracing::warn!("no leader; clients authenticate against the users in this node's log");
+            access.unlock(logged);
+        }
+        let _ = timeout(RETRY_INTERVAL, cluster.changed()).await;
+    }
+}
+
+/// Commits the users from `--requirepass` and `--aclfile`, unless the cluster has had them before.
+async fn replicate_seeds(handle: &Handle) {
+    let access = handle.access();
+    if access.pending_seeds().is_empty() {
+        return tracing::info!(
+            "the cluster has applied this --requirepass or --aclfile before; later changes to the \
+             users stay in force"
+        );
+    }
+    while let Some(seed) = access.pending_seeds().first() {
+        if handle.feature_level() >= FeatureLevel::V3 {
+            let mut batch = Batch::changing_users(seed);
+            batch.set_forwardable();
+            match handle.execute(batch).await.as_deref() {
+                Ok([Reply::Error(text)]) => {
+                    let error = String::from_utf8_lossy(text);
+                    return tracing::error!(%error, "cannot apply --requirepass or --aclfile");
+                }
+                Ok(_) => tracing::info!("replicated the users from --requirepass or --aclfile"),
+                Err(_) => {}
+            }
+        }
+        sleep(SEED_RETRY_INTERVAL).await;
+    }
+}

@@ -1,0 +1,19 @@
+//! The `USERS` file: an empty marker in the data directory of a cluster that has users.
+//!
+//! It tells a starting node to let nobody in while it loads its snapshot and log. After that they
+//! decide, so the file is not synced.
+
+use std::fs;
+use std::path::Path;
+
+const FILE_NAME: &str = "USERS";
+
+pub(crate) fn store(data_dir: &Path) {
+    if let Err(error) = fs::write(data_dir.join(FILE_NAME), "") {
+        tracing::warn!(%error, "cannot write the {FILE_NAME} file");
+    }
+}
+
+pub(crate) fn is_set(data_dir: &Path) -> bool {
+    data_dir.join(FILE_NAME).exists()
+}
