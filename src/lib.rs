@@ -26,5 +26,6 @@ pub mod persist;
 pub mod raft;
 pub mod replica;
 pub mod router;
+mod tls;
 pub mod transport;
 mod vital;

@@ -15,6 +15,7 @@ pub mod resp;
 pub mod script_monitor;
 mod status;
 pub mod subscriptions;
+pub mod tls;
 
 pub use raftkv_storage::health::{AdminAction, Alarm, Health, PeerHealth};
 pub use raftkv_storage::members::{Addresses, ClusterStatus, MemberRequest, MemberStatus};

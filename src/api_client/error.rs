@@ -13,6 +13,9 @@ pub(crate) enum Error {
          address of another one"
     )]
     Connect { node: String, cause: anyhow::Error },
+    /// One side has refused the other's certificate, or does not use TLS. Nothing was done.
+    #[error("TLS with {node} failed: {cause}")]
+    Tls { node: String, cause: String },
     /// The request may have arrived.
     #[error(
         "no valid answer from {node} ({cause:#}); check that this is a node's HTTP port, or use \
@@ -46,15 +49,21 @@ impl Error {
     pub(crate) fn is_refusal(&self) -> bool {
         match self {
             Self::Connect { .. } | Self::NoAnswer { .. } => false,
-            Self::TooOld { .. } => true,
+            Self::TooOld { .. } | Self::Tls { .. } => true,
+            Self::Response { status: StatusCode::TOO_MANY_REQUESTS, .. } => false,
             Self::Response { status, leader, .. } => status.is_client_error() && leader.is_none(),
         }
+    }
+
+    /// Returns whether the call failed because of its credentials or certificates.
+    pub(crate) fn is_about_access(&self) -> bool {
+        matches!(self.code(), "unauthorized" | "forbidden" | "too_many_attempts" | "tls_failed")
     }
 
     /// Returns whether the request may have taken effect.
     pub(crate) fn is_outcome_unknown(&self) -> bool {
         match self {
-            Self::Connect { .. } | Self::TooOld { .. } => false,
+            Self::Connect { .. } | Self::Tls { .. } | Self::TooOld { .. } => false,
             Self::NoAnswer { .. } => true,
             Self::Response { status, .. } => matches!(status.as_u16(), 500 | 502 | 504),
         }
@@ -64,6 +73,7 @@ impl Error {
     pub(crate) fn code(&self) -> &str {
         match self {
             Self::Connect { .. } => "unreachable",
+            Self::Tls { .. } => "tls_failed",
             Self::NoAnswer { .. } => "no_answer",
             Self::TooOld { .. } => "upgrade_required",
             Self::Response { code, .. } => code,

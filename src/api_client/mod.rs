@@ -2,9 +2,11 @@
 //!
 //! Each call opens one connection and is not retried. Every wait and every buffer is bounded.
 
+mod access;
 mod error;
 
 use std::fmt;
+use std::io::{self, ErrorKind};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -14,13 +16,16 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response, StatusCode, Uri, header};
 use hyper_util::rt::TokioIo;
+use raftkv_frontends::tls::{Stream, explain_io};
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+pub(crate) use access::{Access, Trust};
 pub(crate) use error::{Error, printable};
 
-use crate::config::addresses::parse_endpoint;
+use crate::config::addresses::{parse_endpoint, with_https};
+use crate::tls::client;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// For routes that do not wait for a leader.
@@ -29,25 +34,48 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const JSON_BYTES_MAX: usize = 1 << 20;
 
-/// The HTTP address of a node. It is parsed from `http://HOST:PORT` or `HOST:PORT`.
+/// The HTTP address of a node, parsed from a URL or `HOST:PORT`, and the means to call it.
 #[derive(Clone, Debug)]
-pub(crate) struct Endpoint(Uri);
+pub(crate) struct Endpoint {
+    uri: Uri,
+    has_scheme: bool,
+    access: Access,
+}
 
 impl FromStr for Endpoint {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        parse_endpoint(text)?.parse().map(Self).map_err(|error| error.to_string())
+        let uri = parse_endpoint(text)?.parse::<Uri>().map_err(|error| error.to_string())?;
+        Ok(Self { uri, has_scheme: text.contains("://"), access: Access::default() })
     }
 }
 
 impl fmt::Display for Endpoint {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(self.0.to_string().trim_end_matches('/'))
+        formatter.write_str(self.uri.to_string().trim_end_matches('/'))
     }
 }
 
 impl Endpoint {
+    /// Sets the credentials and TLS settings. With the latter, a missing scheme means `https`.
+    pub(crate) fn with_access(mut self, access: Access) -> Self {
+        let url = with_https(&self.uri.to_string(), !self.has_scheme && access.trust.is_some());
+        self.uri = url.parse().expect("another scheme keeps a URL valid");
+        Self { access, ..self }
+    }
+
+    /// Returns the target of a redirect. It never leads from TLS to plaintext: a node that is being
+    /// moved to TLS advertises `http` and accepts both.
+    pub(crate) fn redirect(&self, url: &str) -> Option<Self> {
+        let url = with_https(&parse_endpoint(url).ok()?, self.uses_tls());
+        Some(url.parse::<Self>().ok()?.with_access(self.access.clone()))
+    }
+
+    fn uses_tls(&self) -> bool {
+        self.uri.scheme_str() == Some("https")
+    }
+
     /// Reads a status route.
     pub(crate) async fn get(&self, path: &str) -> Result<Value, Error> {
         let response = self.send(Method::GET, path, Bytes::new(), STATUS_TIMEOUT).await?;
@@ -69,10 +97,41 @@ impl Endpoint {
 
     /// Opens a TCP connection to the node.
     pub(crate) async fn connect(&self) -> Result<TcpStream, Error> {
-        let host = self.0.host().unwrap_or_default();
-        let address = format!("{host}:{}", self.0.port_u16().unwrap_or(80));
+        let host = self.uri.host().unwrap_or_default();
+        let port = self.uri.port_u16().unwrap_or(if self.uses_tls() { 443 } else { 80 });
+        let address = format!("{host}:{port}");
         let connected = within(CONNECT_TIMEOUT, async { Ok(TcpStream::connect(address).await?) });
         connected.await.map_err(|cause| Error::Connect { node: self.to_string(), cause })
+    }
+
+    /// Opens a connection, with TLS for an `https` URL.
+    async fn open(&self) -> Result<Stream, Error> {
+        if !self.uses_tls() {
+            return self.connect().await.map(Stream::plain);
+        }
+        let node = self.to_string();
+        let Some(config) = self.access.tls() else {
+            let cause = "give the CA's certificate with --cacert (--tls-ca-cert-file)".to_owned();
+            return Err(Error::Tls { node, cause });
+        };
+        let socket = self.connect().await?;
+        let handshake = client::connect(config, self.uri.host().unwrap_or_default(), socket);
+        within(CONNECT_TIMEOUT, async { Ok(handshake.await?) }).await.map_err(|cause| {
+            match cause.downcast_ref().and_then(explain_io) {
+                Some(cause) => Error::Tls { node, cause },
+                None => Error::Connect { node, cause: cause.context("no TLS handshake") },
+            }
+        })
+    }
+
+    /// In TLS 1.3, a client learns that its certificate was refused only when it reads the answer.
+    fn failed_exchange(&self, cause: anyhow::Error) -> Error {
+        match cause.chain().find_map(|error| error.downcast_ref::<io::Error>()) {
+            Some(error) if error.kind() == ErrorKind::PermissionDenied => {
+                Error::Tls { node: self.to_string(), cause: error.to_string() }
+            }
+            _ => self.no_answer(cause),
+        }
     }
 
     /// Returns the response if its status is 200.
@@ -83,24 +142,32 @@ impl Endpoint {
         body: Bytes,
         time_limit: Duration,
     ) -> Result<Response<Incoming>, Error> {
-        let stream = TokioIo::new(self.connect().await?);
+        let stream = TokioIo::new(self.open().await?);
         let exchange = async {
-            let request = Request::builder()
+            let mut request = Request::builder()
                 .method(method)
-                .uri(format!("{}{path}", self.0.path().trim_end_matches('/')))
-                .header(header::HOST, self.0.authority().map_or("", |host| host.as_str()))
+                .uri(format!("{}{path}", self.uri.path().trim_end_matches('/')))
+                .header(header::HOST, self.uri.authority().map_or("", |host| host.as_str()))
                 .header(header::CONTENT_TYPE, "application/json")
                 .body(Full::new(body))?;
+            let authorization = self.access.authorization();
+            request.headers_mut().extend(authorization.map(|it| (header::AUTHORIZATION, it)));
             let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
             tokio::spawn(connection);
             Ok(sender.send_request(request).await?)
         };
-        let response = within(time_limit, exchange).await.map_err(|cause| self.no_answer(cause))?;
+        let response = within(time_limit, exchange).await.map_err(|it| self.failed_exchange(it))?;
         match response.status() {
             StatusCode::OK => Ok(response),
             status => {
                 let body = self.read_json(response).await?;
-                Err(Error::from_response(self.to_string(), status, &body))
+                let mut error = Error::from_response(self.to_string(), status, &body);
+                if let Error::Response { code, message, .. } = &mut error
+                    && let Some(advice) = self.access.advice(code)
+                {
+                    *message += &format!("; {advice}");
+                }
+                Err(error)
             }
         }
     }

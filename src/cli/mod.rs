@@ -1,6 +1,7 @@
 //! The command-line interface, with one module per subcommand.
 
 pub mod backup;
+pub mod certs;
 pub mod cluster;
 pub mod dev;
 pub mod inspect;
@@ -31,6 +32,8 @@ pub enum Command {
     Serve(Box<crate::config::ServeArgs>),
     /// Run a local cluster for development, one process per node
     Dev(dev::DevArgs),
+    /// Create TLS certificates for nodes and clients, and their CA
+    Certs(certs::CertsArgs),
     /// Print and verify a write-ahead log, a snapshot or a backup (read-only)
     Inspect(inspect::InspectArgs),
     /// Administer a running cluster
@@ -55,6 +58,7 @@ impl Cli {
         match self.command {
             Command::Serve(args) => serve::run(*args),
             Command::Dev(args) => dev::run(args),
+            Command::Certs(args) => certs::run(&args),
             Command::Inspect(args) => inspect::run(&args),
             Command::Cluster(args) => cluster::run(&args),
             Command::Backup(args) => backup::run(&args),

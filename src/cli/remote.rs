@@ -1,5 +1,6 @@
-//! What the commands that talk to a running cluster share: `--endpoint`, `--json` and retries.
+//! What the commands that talk to a running cluster share: their flags, and retries.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use hyper::StatusCode;
@@ -7,8 +8,10 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::output::CodedError;
-use crate::api_client::{Endpoint, Error, printable};
+use crate::api_client::{Access, Endpoint, Error, Trust, printable};
+use crate::config::credentials::CredentialsArgs;
 use crate::config::environment::unless_empty;
+use crate::tls::client;
 
 /// How long a cluster that is temporarily unavailable is retried, and how often.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,14 +29,41 @@ pub(super) struct Target {
     /// Print the result, or the error, as JSON
     #[arg(long, global = true)]
     pub(super) json: bool,
+    #[command(flatten)]
+    credentials: CredentialsArgs,
+    /// CA certificates (PEM) that verify an https:// endpoint
+    #[arg(long, visible_alias = "cacert", env = unless_empty("RAFTKV_TLS_CA_CERT_FILE"))]
+    #[arg(global = true, value_name = "FILE", help_heading = "TLS")]
+    tls_ca_cert_file: Option<PathBuf>,
+    /// Client certificate (PEM), if the nodes require one
+    #[arg(long, visible_alias = "cert", env = unless_empty("RAFTKV_TLS_CERT_FILE"))]
+    #[arg(global = true, value_name = "FILE", help_heading = "TLS")]
+    tls_cert_file: Option<PathBuf>,
+    /// Private key (PEM) of the client certificate
+    #[arg(long, visible_alias = "key", env = unless_empty("RAFTKV_TLS_KEY_FILE"))]
+    #[arg(global = true, value_name = "FILE", help_heading = "TLS")]
+    tls_key_file: Option<PathBuf>,
 }
 
 impl Target {
     /// Returns `--endpoint`. Clap cannot require a flag that may precede its subcommand.
-    pub(super) fn endpoint(&self) -> Result<&Endpoint, CodedError> {
+    pub(super) fn endpoint(&self) -> Result<Endpoint, CodedError> {
         let message = "--endpoint is required: give the HTTP address of any node, such as \
                        --endpoint http://127.0.0.1:8001, or set RAFTKV_ENDPOINT";
-        self.endpoint.as_ref().ok_or_else(|| CodedError::usage(message))
+        let endpoint = self.endpoint.clone().ok_or_else(|| CodedError::usage(message))?;
+        let access = self.access().map_err(|error| CodedError::usage(format!("{error:#}")))?;
+        Ok(endpoint.with_access(access))
+    }
+
+    fn access(&self) -> anyhow::Result<Access> {
+        let identity = match (self.tls_cert_file.as_deref(), self.tls_key_file.as_deref()) {
+            (Some(_), None) => anyhow::bail!("--tls-cert-file: needs --tls-key-file"),
+            (None, Some(_)) => anyhow::bail!("--tls-key-file: needs --tls-cert-file"),
+            (certificate, key) => certificate.zip(key),
+        };
+        let tls =
+            self.tls_ca_cert_file.as_ref().map(|ca| client::load(ca, identity)).transpose()?;
+        Ok(Access { credentials: self.credentials.check(None)?, trust: tls.map(Trust::Fixed) })
     }
 }
 
@@ -50,7 +80,7 @@ pub(super) async fn retry<T, F: Future<Output = Result<T, Error>>>(
             Err(error) => error,
         };
         let next = match &error {
-            Error::Response { leader: Some(leader), .. } => leader.parse().ok(),
+            Error::Response { leader: Some(leader), .. } => node.redirect(leader),
             Error::Response { status: StatusCode::SERVICE_UNAVAILABLE, .. } => Some(node.clone()),
             _ => None,
         };
@@ -75,7 +105,7 @@ async fn explain(mut error: Error, endpoint: &Endpoint) -> Error {
             "loading" | "stopping" | "busy" => *message += "; retry later, or use another node",
             _ => {}
         },
-        Error::Connect { .. } | Error::NoAnswer { .. } => {}
+        Error::Connect { .. } | Error::Tls { .. } | Error::NoAnswer { .. } => {}
     }
     error
 }

@@ -14,7 +14,7 @@ mod operations;
 mod secret;
 mod security;
 pub(crate) mod tls;
-mod users;
+pub(crate) mod users;
 mod validated;
 
 pub(crate) use args::value_bytes;

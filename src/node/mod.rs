@@ -33,6 +33,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tonic::service::Routes;
 
 use crate::config::Config;
+use crate::tls::reload;
 use crate::transport::Timeouts;
 use crate::vital::vital;
 use handle::Handle;
@@ -65,10 +66,13 @@ pub async fn run(
     // A caller may have lowered the segment size of a checked configuration.
     config.limits = config.limits.within_segment(config.wal_segment_bytes);
     startup::check_peers(&config)?;
+    let loaded = config.tls().map(|files| reload::start(config.node, files));
+    let (tls, _reloading) = loaded.transpose()?.unzip();
     let mut stop = Box::pin(stop);
     let (report_events, mut reports) = mpsc::channel(reports::EVENTS_MAX);
     let opening = async {
-        let opened = directory::open(&config, report_events.clone(), &mut reports).await?;
+        let opened =
+            directory::open(&config, tls.as_ref(), report_events.clone(), &mut reports).await?;
         anyhow::Ok((opened, listen::for_clients(&config).await?))
     };
     let ((data_dir, mut grpc), listeners) = tokio::select! {
@@ -78,11 +82,11 @@ pub async fn run(
     config.set_resp_port(listeners.resp.local_addr()?.port());
 
     let (cluster, known) = watch::channel(Arc::new(loading(&config)));
-    let shared = Arc::new(Shared::new(&config));
+    let shared = Arc::new(Shared::new(&config, tls));
     let (handle, requests) = Handle::new(known, Arc::clone(&shared));
     let _schedule = shared.backup_schedule.start(config.backups(), handle.clone())?;
     // Clients that connect while the log is replayed get an error, rather than a long wait.
-    let servers = Servers::start(listeners, &handle, &config, shared.sentinels.clone())?;
+    let servers = Servers::start(listeners, &handle, &config, &shared)?;
     let links = Links { cluster, shared: Arc::clone(&shared), requests, reports };
     let Loaded { mut driver, sources, services, joiner } = tokio::select! {
         loaded = startup::load(&config, data_dir, links) => loaded?,
@@ -133,7 +137,7 @@ fn start_peer_tasks(
 ) -> Routes {
     let contacts = shared.contacts.subscribe();
     let election_timeout = Duration::from_millis(config.election_timeout_ms.into());
-    reports::start_polling(contacts.clone(), election_timeout, report_events);
+    reports::start_polling(contacts.clone(), election_timeout, shared.tls.clone(), report_events);
     if contacts.borrow().caller.as_ref().is_some_and(|own| own.addresses.grpc.is_empty()) {
         let discovery =
             advertise::discover(config.host.clone(), config.grpc_port, contacts.clone());
@@ -147,7 +151,8 @@ fn start_peer_tasks(
     }
     let timeouts = Timeouts::from_election_ms(config.election_timeout_ms);
     let (port, sentinels) = (config.clients.sentinel_port, shared.sentinels.clone());
-    let subscriptions = subscriptions::start(handle, contacts, timeouts, port, sentinels);
+    let subscriptions =
+        subscriptions::start(handle, contacts, timeouts, shared.tls.clone(), port, sentinels);
     services.add_service(subscriptions).add_service(handle.admin_service())
 }
 

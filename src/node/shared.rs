@@ -18,6 +18,7 @@ use super::request::REQUEST_TIMEOUT;
 use super::snapshots::Saves;
 use crate::config::Config;
 use crate::limits::Limits;
+use crate::tls::node::NodeTls;
 
 /// A reason to stop.
 #[derive(Clone, Copy, Debug)]
@@ -32,6 +33,7 @@ pub(super) struct Shared {
     pub(super) routing: Routing,
     pub(super) has_sentinel: bool,
     pub(super) limits: Limits,
+    pub(super) tls: Option<Arc<NodeTls>>,
     pub(super) subscriptions: Arc<Directory>,
     pub(super) script_monitor: Arc<ScriptMonitor>,
     pub(super) contacts: watch::Sender<Contacts>,
@@ -47,7 +49,7 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(config: &Config) -> Self {
+    pub(super) fn new(config: &Config, tls: Option<Arc<NodeTls>>) -> Self {
         let limits = config.limits;
         let script_monitor = ScriptMonitor::default();
         script_monitor.set_time_limit_ms(limits.script_time_ms());
@@ -56,6 +58,7 @@ impl Shared {
             routing: config.clients.routing,
             has_sentinel: config.clients.sentinel_port.is_some(),
             limits,
+            tls,
             subscriptions: Arc::default(),
             script_monitor: Arc::new(script_monitor),
             contacts: watch::Sender::default(),

@@ -10,8 +10,10 @@
 //! | Their responses | The same stream in reverse, as Raft releases them |
 //! | InstallSnapshot and its response | One `InstallSnapshot` call on a separate connection |
 
+pub(crate) mod dialer;
 mod events;
 pub(crate) mod forward;
+pub(crate) mod identity;
 mod incoming;
 pub(crate) mod listener;
 mod parts;
@@ -26,7 +28,7 @@ pub mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
 use raftkv_storage::fs::Place;
 use raftkv_storage::types::{ClusterId, NodeId, SnapshotMeta};
@@ -35,6 +37,7 @@ use tonic::transport::Endpoint;
 
 pub use crate::persist::ReceivedSnapshot;
 use crate::raft::{Envelope, Message};
+use crate::tls::node::NodeTls;
 pub use events::Inbound;
 use peer::Peer;
 use responses::Responses;
@@ -97,6 +100,7 @@ impl Transport {
             message_bytes_max,
             runtime: tokio::runtime::Handle::current(),
             timeouts,
+            tls: OnceLock::new(),
             log_bytes: AtomicUsize::new(0),
             has_quorum: AtomicBool::new(false),
             snapshot: Mutex::new(None),
@@ -105,9 +109,18 @@ impl Transport {
         Self { peers: Arc::new(peers.into_iter().map(start).collect()), shared }
     }
 
+    /// Makes connections use TLS. It must precede the first peer.
+    pub(crate) fn set_tls(&self, tls: Arc<NodeTls>) {
+        assert!(self.peers.is_empty(), "a peer has a connection without TLS");
+        self.shared.tls.get_or_init(|| tls);
+    }
+
     /// Replaces the peers of this handle; earlier clones must not send any more. From now on,
     /// messages from unknown nodes of the same cluster are accepted too.
     pub fn set_peers(&mut self, endpoints: BTreeMap<NodeId, Endpoint>) {
+        if let Some(tls) = self.shared.tls.get() {
+            tls.members.add(endpoints.keys().copied());
+        }
         let peers = Arc::make_mut(&mut self.peers);
         let is_kept = |id: &NodeId, peer: &Peer| endpoints.get(id).is_some_and(|at| peer.is_at(at));
         for (id, peer) in peers.extract_if(.., |id, peer| !is_kept(id, peer)) {

@@ -93,7 +93,7 @@ impl Peer {
         let _context = shared.runtime.enter();
         let link = Arc::new(Link {
             id,
-            channel: socket::channel(endpoint.clone(), shared.timeouts),
+            channel: socket::channel(endpoint.clone(), shared.dialer(id), shared.timeouts),
             endpoint,
             stream: Mutex::new(Stream::Closed),
             sent: Mutex::default(),
@@ -350,7 +350,8 @@ impl Link {
     ) -> Result<proto::InstallSnapshotResponse, Status> {
         let (path, meta) =
             shared.snapshot().ok_or_else(|| Status::not_found("there is no snapshot yet"))?;
-        let channel = socket::channel(self.endpoint.clone(), shared.timeouts);
+        let channel =
+            socket::channel(self.endpoint.clone(), shared.dialer(self.id), shared.timeouts);
         tracing::info!(peer = %self.id, snapshot = %meta.last, "sending snapshot");
         let header = Header::of(envelope, shared.cluster());
         let (sender, receiver) = mpsc::channel(PREFETCH_CHUNKS);

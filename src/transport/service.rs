@@ -11,6 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::events::Inbound;
+use super::identity::Identity;
 use super::incoming::{Event, Incoming};
 use super::parts::Assembly;
 use super::responses::{AppendResponse, lock};
@@ -53,10 +54,12 @@ pub(super) fn server(shared: Arc<Shared>) -> Server {
 /// register it again if needed: a delayed older stream may have replaced it and then ended.
 fn admit(
     shared: &Shared,
+    identity: &Identity,
     header: Header,
     responses: &mpsc::Sender<AppendResponse>,
     leader: &mut Option<NodeId>,
 ) -> Result<(), Status> {
+    identity.check_sender(header.from)?;
     shared.check(header)?;
     if leader.is_some_and(|leader| leader != header.from) {
         return Err(Status::invalid_argument("the sender of a stream cannot change"));
@@ -69,6 +72,7 @@ fn admit(
 /// Delivers a leader's stream to the event loop until it ends or a message is invalid.
 async fn receive_appends(
     shared: &Shared,
+    identity: &Identity,
     mut inbound: Incoming<proto::AppendEntriesRequest>,
     responses: &mpsc::Sender<AppendResponse>,
     leader: &mut Option<NodeId>,
@@ -91,7 +95,7 @@ async fn receive_appends(
         }
         if let Some(proto::append_entries_request::Message::Part(part)) = request.message {
             let header = Header::decode(request.header.clone()).map_err(malformed)?;
-            admit(shared, header, responses, leader)?;
+            admit(shared, identity, header, responses, leader)?;
             latest = Some(header);
             request.message = assembly.add(part).map_err(malformed)?;
             if request.message.is_none() {
@@ -100,7 +104,7 @@ async fn receive_appends(
             }
         }
         let (header, envelope, silent) = wire::decode_append_entries(request).map_err(malformed)?;
-        admit(shared, header, responses, leader)?;
+        admit(shared, identity, header, responses, leader)?;
         latest = Some(header);
         shared.deliver(Inbound::Message(envelope)).await?;
         // Sent after the heartbeat, from which Raft learns who the leader is.
@@ -150,9 +154,10 @@ impl Raft for Service {
         &self,
         request: Request<proto::RequestVoteRequest>,
     ) -> Result<Response<proto::RequestVoteResponse>, Status> {
-        let request = request.into_inner();
+        let (identity, request) = (Identity::of(&request), request.into_inner());
         let pre = request.pre;
         let (header, envelope) = wire::decode_request_vote(request).map_err(malformed)?;
+        identity.check_sender(header.from)?;
         self.shared.check(header)?;
         let response = self.shared.responses.expect_vote(header.from, pre);
         self.shared.deliver(Inbound::Message(envelope)).await?;
@@ -165,6 +170,7 @@ impl Raft for Service {
         &self,
         request: Request<Streaming<proto::AppendEntriesRequest>>,
     ) -> Result<Response<Self::AppendEntriesStream>, Status> {
+        let identity = Identity::of(&request);
         let inbound = Incoming::new(request, self.shared.timeouts.progress());
         let (sender, receiver) = mpsc::channel(RESPONSES_MAX);
         let shared = Arc::clone(&self.shared);
@@ -173,7 +179,7 @@ impl Raft for Service {
         tokio::spawn(async move {
             let mut leader = None;
             let received = tokio::select! {
-                received = receive_appends(&shared, inbound, &sender, &mut leader) => received,
+                ended = receive_appends(&shared, &identity, inbound, &sender, &mut leader) => ended,
                 // The loop has ended. A leader that waits for an answer may have nothing more to
                 // send, by which it would find out.
                 () = shared.inbound.closed() => Err(stopping()),
@@ -196,10 +202,12 @@ impl Raft for Service {
         &self,
         request: Request<Streaming<proto::InstallSnapshotRequest>>,
     ) -> Result<Response<proto::InstallSnapshotResponse>, Status> {
+        let identity = Identity::of(&request);
         let mut inbound = Incoming::new(request, self.shared.timeouts.progress());
         let first = next_chunk(&self.shared, &mut inbound, None).await?;
         let first = first.ok_or_else(|| malformed(Malformed("no chunk")))?;
         let header = Header::decode(first.header.clone()).map_err(malformed)?;
+        identity.check_sender(header.from)?;
         self.shared.check(header)?;
         let meta = wire::decode_snapshot_meta(first.meta.clone()).map_err(malformed)?;
         let (permit, superseded) = self.begin_transfer(header.term).await?;

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
 use raftkv_storage::fs::Place;
 use raftkv_storage::types::{ClusterId, NodeId, SnapshotMeta};
@@ -12,11 +12,13 @@ use tokio::sync::{Notify, mpsc};
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
+use super::dialer::Dialer;
 use super::events::Inbound;
 use super::responses::Responses;
 use super::timeouts::Timeouts;
 use super::wire::Header;
 use crate::raft::Envelope;
+use crate::tls::node::NodeTls;
 
 /// The gRPC metadata key under which a node gives its cluster id when it rejects another cluster.
 pub(super) const CLUSTER_METADATA: &str = "raftkv-cluster";
@@ -41,6 +43,7 @@ pub(super) struct Shared {
     pub(super) message_bytes_max: usize,
     pub(super) runtime: Handle,
     pub(super) timeouts: Timeouts,
+    pub(super) tls: OnceLock<Arc<NodeTls>>,
     /// Total bytes appended to the log, including compacted entries.
     pub(super) log_bytes: AtomicUsize,
     /// Whether writes can commit without the followers that are receiving a snapshot.
@@ -56,6 +59,10 @@ impl Shared {
 
     pub(super) fn peers(&self) -> RwLockReadGuard<'_, BTreeMap<NodeId, Endpoint>> {
         self.peers.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn dialer(&self, peer: NodeId) -> Dialer {
+        Dialer::new(peer, self.tls.get().cloned())
     }
 
     pub(super) fn silent(&self) -> BTreeSet<NodeId> {

@@ -1,4 +1,4 @@
-//! A TCP connection between nodes, with an inactivity timeout.
+//! A connection between nodes, with an inactivity timeout.
 //!
 //! Any received byte shows that the peer is alive. An idle connection carries HTTP/2 pings. During
 //! a one-way transfer, where pings queue behind the data, the listener sends progress frames back.
@@ -8,24 +8,22 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
+use raftkv_frontends::tls::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
 use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt;
 
+use super::dialer::Dialer;
 use super::timeouts::Timeouts;
 
 /// Returns a channel to a peer. It connects on first use, and again after a failure.
-pub(crate) fn channel(endpoint: Endpoint, timeouts: Timeouts) -> Channel {
-    let mut connector = HttpConnector::new();
-    connector.set_nodelay(true);
-    connector.set_connect_timeout(Some(timeouts.call()));
-    let connector = connector.map_response(move |stream: TokioIo<TcpStream>| {
-        TokioIo::new(Socket::new(stream.into_inner(), timeouts.silence()))
-    });
+pub(crate) fn channel(endpoint: Endpoint, dialer: Dialer, timeouts: Timeouts) -> Channel {
+    let connector =
+        dialer.connector(timeouts.call()).map_response(move |stream: TokioIo<Stream>| {
+            TokioIo::new(Socket::new(stream.into_inner(), timeouts.silence()))
+        });
     endpoint
         .initial_stream_window_size(8 << 20)
         .initial_connection_window_size(16 << 20)
@@ -37,7 +35,7 @@ pub(crate) fn channel(endpoint: Endpoint, timeouts: Timeouts) -> Channel {
 
 /// A stream whose blocked reads and writes fail once nothing has arrived for `silence`.
 pub(crate) struct Socket {
-    stream: TcpStream,
+    stream: Stream,
     silence: Duration,
     heard: Instant,
     /// The bytes in the kernel's receive queue when the timer last fired.
@@ -47,7 +45,7 @@ pub(crate) struct Socket {
 }
 
 impl Socket {
-    pub(crate) fn new(stream: TcpStream, silence: Duration) -> Self {
+    pub(crate) fn new(stream: Stream, silence: Duration) -> Self {
         let timer = Box::pin(tokio::time::sleep(silence));
         Self { stream, silence, heard: Instant::now(), queued: 0, timer }
     }
@@ -64,7 +62,7 @@ impl Socket {
             ready!(self.timer.as_mut().poll(context));
             // Bytes may have arrived unread: HTTP/2 stops reading while it cannot write a control
             // frame, and this process may have been paused.
-            let queued = rustix::io::ioctl_fionread(&self.stream)?;
+            let queued = rustix::io::ioctl_fionread(self.stream.tcp())?;
             if queued > std::mem::replace(&mut self.queued, queued) {
                 self.heard = Instant::now();
             }
@@ -116,10 +114,12 @@ impl AsyncWrite for Socket {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
+        let flushed = Pin::new(&mut self.stream).poll_flush(context);
+        self.or_timeout(context, flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+        let closed = Pin::new(&mut self.stream).poll_shutdown(context);
+        self.or_timeout(context, closed)
     }
 }

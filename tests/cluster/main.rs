@@ -26,4 +26,5 @@ mod repair;
 mod runbooks;
 mod scripts;
 mod sentinel;
+mod tls;
 mod tracking;

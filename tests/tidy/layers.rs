@@ -10,7 +10,7 @@ use crate::sources::{assert_none, production};
 const LAYERS: &[(&str, &str)] = &[
     (
         "src",
-        "cli node api_client transport config persist lua router replica limits raft vital \
+        "cli node api_client transport tls config persist lua router replica limits raft vital \
          allocator",
     ),
     ("storage/src/keyspace", "engine commands spec rdb db values primitives"),

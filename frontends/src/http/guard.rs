@@ -333,9 +333,12 @@ impl AsyncWrite for Guard {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // The HTTP machinery flushes us when it has nothing left to write.
-        self.phases.settle();
-        Pin::new(&mut self.stream).poll_flush(context)
+        // The HTTP machinery flushes us when it has nothing left to write. TLS may still have.
+        let flushed = Pin::new(&mut self.stream).poll_flush(context);
+        if flushed.is_ready() {
+            self.phases.settle();
+        }
+        self.watch_write(context, flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -35,4 +35,4 @@ mod router;
 mod server;
 
 pub use options::Options;
-pub use server::{REFUSALS, serve, serve_connection};
+pub use server::{REFUSALS, serve, serve_connection, serve_with_tls};

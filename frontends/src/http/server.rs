@@ -7,6 +7,7 @@
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +31,7 @@ use super::options::Options;
 use super::router::Service;
 use crate::client_id::ClientId;
 use crate::kv::Kv;
+use crate::tls::{Acceptor, Port};
 
 /// The delay after an accept error, such as running out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -57,6 +59,22 @@ pub async fn serve(
     options: Options,
     stop: impl Future<Output = ()>,
 ) -> io::Result<()> {
+    serve_with_tls(listener, None, kv, options, stop).await
+}
+
+/// As [`serve`], with TLS if `tls` is set. A handshake counts as a connection.
+///
+/// # Errors
+///
+/// As [`serve`].
+pub async fn serve_with_tls(
+    listener: TcpListener,
+    tls: Option<Acceptor>,
+    kv: impl Kv,
+    options: Options,
+    stop: impl Future<Output = ()>,
+) -> io::Result<()> {
+    let port = Port::new("HTTP", encode_tls_error, tls);
     let (stopping, stopped) = watch::channel(());
     let routes = Arc::new(Service::new(Box::new(kv), &options, stopped.clone()));
     let slots = Slots::new(options.max_connections);
@@ -64,9 +82,9 @@ pub async fn serve(
     let mut connections = JoinSet::new();
     let mut stop = pin!(stop);
     loop {
-        let stream = tokio::select! {
+        let (stream, peer) = tokio::select! {
             () = &mut stop => break,
-            stream = accept(&listener) => stream,
+            accepted = accept(&listener) => accepted,
             Some(ended) = connections.join_next() => {
                 report(ended);
                 continue;
@@ -78,14 +96,16 @@ pub async fn serve(
                 // acknowledgement.
                 let _ = stream.set_nodelay(true);
                 let (routes, options) = (routes.clone(), options.clone());
-                let connection = serve_boxed(Box::new(stream), routes, options, stopped.clone());
+                let (port, mut stopped) = (port.clone(), stopped.clone());
                 connections.spawn(async move {
-                    connection.await;
+                    if let Some(stream) = open(&port, stream, &mut stopped).await {
+                        serve_boxed(stream, Some(peer), routes, options, stopped).await;
+                    }
                     drop(held);
                 });
             }
             Slot::Refusal(held) => {
-                connections.spawn(refuse(stream, stopped.clone(), held));
+                connections.spawn(refuse(port.clone(), stream, stopped.clone(), held));
             }
             Slot::None => {}
         }
@@ -109,7 +129,28 @@ pub async fn serve_connection(
 ) {
     let (_stopping, stopped) = watch::channel(());
     let routes = Arc::new(Service::new(Box::new(kv), &options, stopped.clone()));
-    serve_boxed(Box::new(stream), routes, Arc::new(options), stopped).await;
+    serve_boxed(Box::new(stream), None, routes, Arc::new(options), stopped).await;
+}
+
+/// Runs the TLS handshake, if the port has one, unless the server stops first.
+async fn open(port: &Port, stream: TcpStream, stopped: &mut watch::Receiver<()>) -> Option<Stream> {
+    tokio::select! {
+        biased;
+        opened = port.open(stream) => Some(Box::new(opened?)),
+        _ = stopped.changed() => None,
+    }
+}
+
+/// Encodes the response to plaintext on a TLS port. A TLS client on a plaintext port gets it too,
+/// and sees only that it is not TLS.
+fn encode_tls_error(reason: &str) -> String {
+    let message = format!("{reason}; use an https:// URL");
+    let body = format!("{}\n", serde_json::json!({ "error": "tls_required", "message": message }));
+    format!(
+        "HTTP/1.1 400 Bad Request\r\ncontent-type: application/json\r\nconnection: close\r\n\
+         content-length: {}\r\n\r\n{body}",
+        body.len()
+    )
 }
 
 fn report(ended: Result<(), tokio::task::JoinError>) {
@@ -119,10 +160,10 @@ fn report(ended: Result<(), tokio::task::JoinError>) {
 }
 
 /// Accepts one connection, however often it takes.
-async fn accept(listener: &TcpListener) -> TcpStream {
+async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => return stream,
+            Ok(accepted) => return accepted,
             // These are about the one connection, which is gone.
             Err(error)
                 if matches!(
@@ -169,15 +210,17 @@ impl Slots {
 /// again.
 fn serve_boxed(
     stream: Stream,
+    peer: Option<SocketAddr>,
     routes: Arc<Service>,
     options: Arc<Options>,
     stopped: watch::Receiver<()>,
 ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-    Box::pin(serve_requests(stream, routes, options, stopped))
+    Box::pin(serve_requests(stream, peer, routes, options, stopped))
 }
 
 async fn serve_requests(
     stream: Stream,
+    peer: Option<SocketAddr>,
     routes: Arc<Service>,
     options: Arc<Options>,
     mut stopped: watch::Receiver<()>,
@@ -187,7 +230,10 @@ async fn serve_requests(
     let guard = Guard::new(stream, head, stall, phases.clone());
     let client = ClientId::unique();
     let service_phases = phases.clone();
-    let service = service_fn(move |request: Request<Incoming>| {
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        if let Some(peer) = peer {
+            request.extensions_mut().insert(peer);
+        }
         let (routes, active) = (Arc::clone(&routes), service_phases.begin());
         Box::pin(async move {
             let response = routes.answer(client, request.map(Body::new)).await;
@@ -221,7 +267,7 @@ async fn serve_requests(
     let (mut stream, end) = parts.io.into_inner().into_parts(&parts.read_buf);
     if let Some(failure) = last_failure(&end, ended.err(), phases.is_settled()) {
         let response = failure.closing_response(end.is_head);
-        let _ = timeout(LINGER_TIME, stream.write_all(&response)).await;
+        let _ = timeout(LINGER_TIME, send(&mut stream, &response)).await;
     }
     // A server that stops finished what it had begun, and keeps nobody waiting.
     if !is_stopping {
@@ -245,11 +291,25 @@ fn last_failure(end: &End, error: Option<hyper::Error>, is_settled: bool) -> Opt
 }
 
 /// Sends 503 to a connection over the limit.
-async fn refuse(mut stream: TcpStream, stopped: watch::Receiver<()>, _held: OwnedSemaphorePermit) {
+async fn refuse(
+    port: Port,
+    stream: TcpStream,
+    mut stopped: watch::Receiver<()>,
+    _held: OwnedSemaphorePermit,
+) {
     let response = Failure::Busy("too many open connections; retry later").closing_response(false);
-    if let Ok(Ok(())) = timeout(LINGER_TIME, stream.write_all(&response)).await {
-        linger(Box::new(stream), stopped).await;
+    let tell = async {
+        let mut stream = open(&port, stream, &mut stopped).await?;
+        send(&mut stream, &response).await.ok().map(|()| stream)
+    };
+    if let Ok(Some(stream)) = timeout(LINGER_TIME, tell).await {
+        linger(stream, stopped).await;
     }
+}
+
+async fn send(stream: &mut Stream, response: &[u8]) -> io::Result<()> {
+    stream.write_all(response).await?;
+    stream.flush().await
 }
 
 /// Closes a connection so that the client can still read what it was sent: says that nothing more

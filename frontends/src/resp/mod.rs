@@ -30,4 +30,4 @@ mod shared;
 pub use codec::{encode, inline, scanner};
 pub use commands::command::differences;
 pub use options::Options;
-pub use server::{Server, serve};
+pub use server::{Server, serve, serve_with_tls};

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::commands;
@@ -20,6 +21,13 @@ use super::options::Options;
 use super::shared::Shared;
 use super::shared::registry::Client;
 use crate::kv::{Kv, SessionCalls};
+use crate::tls::{Acceptor, Port};
+
+const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
+/// TLS clients over the connection limit that get a handshake and an error, at one time, and how
+/// long each may take. Further ones are just closed.
+const TLS_REFUSALS: usize = 8;
+const TLS_REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A RESP server for streams that the caller accepts. [`serve`] adds the TCP accept loop.
 pub struct Server {
@@ -128,9 +136,27 @@ pub async fn serve(
     options: Options,
     stop: impl Future<Output = ()>,
 ) -> io::Result<()> {
+    serve_with_tls(listener, None, kv, options, stop).await
+}
+
+/// As [`serve`], with TLS if `tls` is set. A handshake counts as a connection.
+///
+/// # Errors
+///
+/// As [`serve`].
+pub async fn serve_with_tls(
+    listener: TcpListener,
+    tls: Option<Acceptor>,
+    kv: impl Kv,
+    options: Options,
+    stop: impl Future<Output = ()>,
+) -> io::Result<()> {
     let local = listener.local_addr()?;
     let server = Server::new(kv, options, local.port());
-    let mut connections = JoinSet::new();
+    let port = Port::new("RESP", encode_error, tls);
+    let (mut connections, mut refusals) = (JoinSet::new(), JoinSet::new());
+    // Dropping the sender cancels the handshakes.
+    let (accepting, _) = watch::channel(());
     tokio::pin!(stop);
     loop {
         tokio::select! {
@@ -139,7 +165,13 @@ pub async fn serve(
             Some(ended) = connections.join_next(), if !connections.is_empty() => report(ended),
             accepted = listener.accept() => match accepted {
                 Ok((stream, peer)) => {
-                    accept(&server, &mut connections, stream, peer, local);
+                    if connections.len() < server.shared.options.max_connections {
+                        let (server, stopped) = (Arc::clone(&server), accepting.subscribe());
+                        connections.spawn(accept(server, port.clone(), stream, peer, stopped));
+                    } else {
+                        server.shared.stats.connections_rejected.add(1);
+                        refuse(&port, stream, &mut refusals);
+                    }
                     // A flood of new connections must not starve existing ones.
                     tokio::task::yield_now().await;
                 }
@@ -147,7 +179,7 @@ pub async fn serve(
             },
         }
     }
-    drop(listener);
+    drop((listener, accepting));
     server.stop();
     let finish = async {
         while let Some(ended) = connections.join_next().await {
@@ -161,29 +193,47 @@ pub async fn serve(
     Ok(())
 }
 
-fn accept(
-    server: &Arc<Server>,
-    connections: &mut JoinSet<io::Result<()>>,
+async fn accept(
+    server: Arc<Server>,
+    port: Port,
     stream: TcpStream,
     peer: SocketAddr,
-    local: SocketAddr,
-) {
-    if connections.len() >= server.shared.options.max_connections {
-        server.shared.stats.connections_rejected.add(1);
+    mut stopped: watch::Receiver<()>,
+) -> io::Result<()> {
+    set_socket_options(&stream)?;
+    let local = stream.local_addr()?.to_string();
+    let opened = tokio::select! {
+        biased;
+        opened = port.open(stream) => opened,
+        _ = stopped.changed() => None,
+    };
+    let Some(stream) = opened else { return Ok(()) };
+    let (reader, writer) = stream.split();
+    server.serve_boxed(reader, writer, peer.to_string(), local).await
+}
+
+/// Sends an error to a client over the connection limit.
+fn refuse(port: &Port, stream: TcpStream, refusals: &mut JoinSet<()>) {
+    while refusals.try_join_next().is_some() {}
+    if port.requires_tls() && refusals.len() < TLS_REFUSALS {
+        let port = port.clone();
+        let tell = async move {
+            let mut stream = port.open(stream).await?;
+            stream.write_all(TOO_MANY_CLIENTS).await.ok()?;
+            stream.shutdown().await.ok()
+        };
+        refusals.spawn(async move {
+            let _ = tokio::time::timeout(TLS_REFUSAL_TIMEOUT, tell).await;
+        });
+    } else if let Ok(mut stream) = stream.into_std() {
         // The socket is new: its send buffer takes so short a line at once, or the client is gone.
-        if let Ok(mut stream) = stream.into_std() {
-            let _ = stream.write(b"-ERR max number of clients reached\r\n");
-        }
-        return;
+        let _ = stream.write(TOO_MANY_CLIENTS);
     }
-    if let Err(error) = set_socket_options(&stream) {
-        tracing::debug!(%peer, %error, "cannot set socket options; dropping the RESP connection");
-        return;
-    }
-    let server = Arc::clone(server);
-    let local = stream.local_addr().unwrap_or(local).to_string();
-    let (reader, writer) = stream.into_split();
-    connections.spawn(server.converse(reader, writer, peer.to_string(), local));
+}
+
+/// Encodes the error for a client that uses TLS on a plaintext port, or the reverse.
+pub(super) fn encode_error(reason: &str) -> String {
+    format!("-ERR {reason}\r\n")
 }
 
 /// Disables Nagle's algorithm, and enables TCP keepalive to detect dead peers.

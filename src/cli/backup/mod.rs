@@ -40,7 +40,7 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<()> {
 }
 
 async fn back_up(args: &BackupArgs) -> anyhow::Result<Report> {
-    let endpoint = args.target.endpoint()?;
+    let endpoint = &args.target.endpoint()?;
     let mut signals = transfer::Signals::install()?;
     let file = args.file.clone();
     // Opening a named pipe waits for its reader.

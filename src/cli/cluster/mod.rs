@@ -66,7 +66,7 @@ pub fn run(args: &ClusterArgs) -> anyhow::Result<()> {
 
 impl Change {
     async fn run(self, target: &Target) -> anyhow::Result<Report> {
-        let endpoint = target.endpoint()?;
+        let endpoint = &target.endpoint()?;
         let state = format!("waiting for {endpoint} to confirm the change");
         let json = Progress::start().during(&state, self.send(endpoint)).await?;
         Ok(Report { text: printable(&self.describe(&json)), json })

@@ -35,7 +35,7 @@ fn has_reachable_leader(status: &ClusterStatus) -> bool {
 }
 
 async fn fetch(target: &Target) -> anyhow::Result<ClusterStatus> {
-    let endpoint = target.endpoint()?;
+    let endpoint = &target.endpoint()?;
     let call = remote::retry(endpoint, |node| async move { node.get("/cluster/status").await });
     let answer = Progress::start().during(&format!("waiting for {endpoint}"), call).await?;
     let status = serde_json::from_value(answer);

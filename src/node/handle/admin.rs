@@ -2,6 +2,7 @@
 //!
 //! They are rare, so each is a single call on a new connection that bypasses the router.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use raftkv_frontends::{AdminAction, Error, Kv};
@@ -12,6 +13,8 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
 use crate::node::peers::reports::checked_addresses;
+use crate::tls::node::NodeTls;
+use crate::transport::dialer::Dialer;
 use proto::admin_client::AdminClient;
 use proto::admin_server::{Admin, AdminServer};
 use proto::change_request::Change;
@@ -40,12 +43,18 @@ pub(super) struct Leader {
 }
 
 impl Leader {
-    pub(super) async fn connect(kv: &dyn Kv, id: NodeId, at: Endpoint) -> Result<Self, Error> {
+    pub(super) async fn connect(
+        kv: &dyn Kv,
+        id: NodeId,
+        at: Endpoint,
+        tls: Option<Arc<NodeTls>>,
+    ) -> Result<Self, Error> {
         let at = at
             .connect_timeout(SILENCE_TIMEOUT)
             .http2_keep_alive_interval(PING_INTERVAL)
             .keep_alive_timeout(SILENCE_TIMEOUT);
-        let channel = at.connect().await.map_err(|_| Error::NoLeader)?;
+        let connector = Dialer::new(id, tls).connector(SILENCE_TIMEOUT);
+        let channel = at.connect_with_connector(connector).await.map_err(|_| Error::NoLeader)?;
         Ok(Self { id, cluster: cluster_id(kv), client: AdminClient::new(channel) })
     }
 

@@ -157,7 +157,8 @@ impl Handle {
 
     async fn connect(&self, leader: NodeId) -> Result<admin::Leader, Error> {
         let endpoint = self.shared.contacts.borrow().endpoints().remove(&leader);
-        admin::Leader::connect(self, leader, endpoint.ok_or(Error::NoLeader)?).await
+        let tls = self.shared.tls.clone();
+        admin::Leader::connect(self, leader, endpoint.ok_or(Error::NoLeader)?, tls).await
     }
 
     /// Makes one attempt at a membership request, here or on the leader.

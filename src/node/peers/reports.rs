@@ -3,6 +3,7 @@
 //!
 //! Polls use a connection of their own, so that a clock sample never queues behind log entries.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use raftkv_storage::keyspace::FeatureLevel;
@@ -16,6 +17,9 @@ use super::contacts::{Caller, Contacts, endpoint, spawn_per_peer};
 use crate::config::addresses::{parse_host_port, parse_url};
 use crate::node::clock;
 use crate::replica::{Checkpoint, Polled, Report, Settings};
+use crate::tls::node::NodeTls;
+use crate::transport::dialer::Dialer;
+use crate::transport::identity::Identity;
 use proto::reports_client::ReportsClient;
 use proto::reports_server::{Reports, ReportsServer};
 
@@ -60,16 +64,19 @@ pub(crate) enum ReportEvent {
 pub(crate) fn start_polling(
     contacts: watch::Receiver<Contacts>,
     election_timeout: Duration,
+    tls: Option<Arc<NodeTls>>,
     events: mpsc::Sender<ReportEvent>,
 ) {
+    let timeout = election_timeout * POLL_TIMEOUTS;
     spawn_per_peer("report-poller", contacts.clone(), move |peer, _| {
-        let poller = Poller { peer, timeout: election_timeout * POLL_TIMEOUTS, connection: None };
+        let poller = Poller { peer, tls: tls.clone(), timeout, connection: None };
         poller.run(contacts.clone(), events.clone())
     });
 }
 
 struct Poller {
     peer: NodeId,
+    tls: Option<Arc<NodeTls>>,
     timeout: Duration,
     /// The connection of the last poll, and its address.
     connection: Option<(String, Channel)>,
@@ -82,9 +89,20 @@ impl Poller {
             if let Some((address, request)) = next {
                 let (peer, sent_us) = (self.peer, clock::now_us());
                 let result = self.poll(&address, request).await;
+                self.trust_members(&contacts.borrow(), &result);
                 let _ = events.send(ReportEvent::Polled { peer, address, sent_us, result }).await;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Lets the peer's members connect. This node's log may lag, and not name the leader yet.
+    fn trust_members(&self, contacts: &Contacts, result: &PollResult) {
+        let ours = contacts.caller.as_ref().and_then(|own| own.cluster);
+        if let (Some(tls), Ok(answer)) = (&self.tls, result)
+            && ours.is_none_or(|ours| answer.cluster == Some(ours))
+        {
+            tls.members.add(answer.report.members.iter().copied());
         }
     }
 
@@ -99,7 +117,8 @@ impl Poller {
             Some((connected, channel)) if connected == address => channel,
             _ => {
                 let endpoint = endpoint(address).ok_or_else(unreachable)?;
-                endpoint.tcp_nodelay(true).connect_timeout(self.timeout).connect_lazy()
+                let dialer = Dialer::new(self.peer, self.tls.clone());
+                endpoint.connect_with_connector_lazy(dialer.connector(self.timeout))
             }
         };
         let mut client =
@@ -133,7 +152,10 @@ impl Reports for Service {
         &self,
         request: Request<proto::ReportRequest>,
     ) -> Result<Response<proto::Report>, Status> {
-        let request = request.into_inner();
+        let (identity, request) = (Identity::of(&request), request.into_inner());
+        if let Ok(sender) = request.node.parse() {
+            identity.check_sender(sender)?;
+        }
         let caller = decode_caller(&request).filter(|_| request.recipient == self.node.as_str());
         let (reply, report) = oneshot::channel();
         // If the event loop has ended, the sender is dropped, and the next line fails.

@@ -22,6 +22,9 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::contacts::{Contacts, endpoint, spawn_per_peer};
+use crate::tls::node::NodeTls;
+use crate::transport::dialer::Dialer;
+use crate::transport::identity::Identity;
 use crate::transport::{Timeouts, socket};
 use proto::Acknowledgement;
 use proto::subscriptions_client::SubscriptionsClient;
@@ -46,12 +49,13 @@ pub(crate) fn start(
     kv: &dyn Kv,
     contacts: watch::Receiver<Contacts>,
     timeouts: Timeouts,
+    tls: Option<Arc<NodeTls>>,
     sentinel_port: Option<u16>,
     peer_table: PeerTable,
 ) -> SubscriptionsServer<Service> {
     let sender = Sender { directory: kv.subscriptions(), cluster: kv.cluster(), sentinel_port };
     spawn_per_peer("subscription-sender", contacts, move |peer, address| {
-        sender.clone().run(peer, address, timeouts)
+        sender.clone().run(peer, address, Dialer::new(peer, tls.clone()), timeouts)
     });
     let service = Service { directory: kv.subscriptions(), cluster: kv.cluster(), peer_table };
     SubscriptionsServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -67,9 +71,9 @@ struct Sender {
 
 impl Sender {
     /// Keeps a stream open until the event loop ends.
-    async fn run(mut self, peer: NodeId, address: String, timeouts: Timeouts) {
+    async fn run(mut self, peer: NodeId, address: String, dialer: Dialer, timeouts: Timeouts) {
         let Some(endpoint) = endpoint(&address) else { return };
-        let channel = socket::channel(endpoint, timeouts);
+        let channel = socket::channel(endpoint, dialer, timeouts);
         while self.cluster.has_changed().is_ok() {
             let Err(status) = self.stream(channel.clone()).await;
             tracing::trace!(%peer, %status, "subscription stream ended");
@@ -159,9 +163,9 @@ impl Subscriptions for Service {
         request: Request<Streaming<proto::Update>>,
     ) -> Result<Response<Self::ShareStream>, Status> {
         let (responses, stream) = mpsc::channel(1);
-        let service = self.clone();
+        let (service, identity) = (self.clone(), Identity::of(&request));
         tokio::spawn(async move {
-            let Err(status) = service.receive(request.into_inner(), &responses).await;
+            let Err(status) = service.receive(&identity, request.into_inner(), &responses).await;
             let _ = responses.send(Err(status)).await;
         });
         Ok(Response::new(ReceiverStream::new(stream)))
@@ -171,12 +175,14 @@ impl Subscriptions for Service {
 impl Service {
     async fn receive(
         mut self,
+        identity: &Identity,
         mut updates: Streaming<proto::Update>,
         responses: &mpsc::Sender<Result<Acknowledgement, Status>>,
     ) -> Result<Infallible, Status> {
         let mut update = updates.message().await?.ok_or_else(closed)?;
         let mut sender = update.sender.take().unwrap_or_default();
         let peer = check_sender(&sender, &self.cluster.borrow())?;
+        identity.check_sender(peer)?;
         self.peer_table.set_port(peer, sender.sentinel_port.and_then(|port| port.try_into().ok()));
         let mirror = self.directory.mirror(peer);
         let mut has_warned = false;
@@ -198,7 +204,7 @@ impl Service {
                 found = foreign => return Err(found.map_or_else(|_| stopping(), |_| not_a_peer())),
             };
             if let Some(changed) = update.sender.take() {
-                check_sender(&changed, &self.cluster.borrow())?;
+                identity.check_sender(check_sender(&changed, &self.cluster.borrow())?)?;
                 sender = changed;
             }
         }

@@ -8,7 +8,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::transport::listener;
 
-/// The log, snapshots, listeners, and the connections that are made to peers.
+/// The log, snapshots, listeners, connections to peers, and TLS clients that are being refused.
 const OWN: usize = 64;
 /// Descriptors that no client gets to keep: our own, the connections of peers, and those of HTTP
 /// clients that are being told that they are too many.

@@ -1,6 +1,8 @@
 //! The gRPC server for peers. It starts before the log is loaded, so that start-up can see polls.
 //! Calls to the other services wait until those exist.
 
+use std::sync::Arc;
+
 use anyhow::anyhow;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -11,6 +13,7 @@ use tower::{ServiceExt, service_fn};
 use super::listen;
 use crate::config::Config;
 use crate::node::peers::reports::{self, ReportEvent};
+use crate::tls::node::NodeTls;
 use crate::transport::{Timeouts, listener};
 
 /// The running server. Dropping it closes the listener.
@@ -22,6 +25,7 @@ pub(crate) struct GrpcServer {
 impl GrpcServer {
     pub(crate) async fn start(
         config: &Config,
+        tls: Option<Arc<NodeTls>>,
         polls: mpsc::Sender<ReportEvent>,
     ) -> anyhow::Result<Self> {
         let listener = listen::for_peers(config).await?;
@@ -40,7 +44,7 @@ impl GrpcServer {
         let early = Routes::new(reports::service(config.node, polls)).into_axum_router();
         let routes = early.fallback_service(when_loaded).into();
         let mut task = JoinSet::new();
-        task.spawn(listener::serve_grpc(listener, routes, timeouts));
+        task.spawn(listener::serve_grpc(listener, tls, routes, timeouts));
         Ok(Self { services, task })
     }
 

@@ -7,12 +7,13 @@ pub(super) mod listen;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftkv_frontends::resp::sentinel::{self, PeerTable};
+use raftkv_frontends::resp::sentinel;
 use raftkv_frontends::{http, resp};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::handle::Handle;
+use super::shared::Shared;
 use crate::config::Config;
 use crate::vital::vital;
 use listen::Listeners;
@@ -33,24 +34,26 @@ impl Servers {
         listeners: Listeners,
         handle: &Handle,
         config: &Config,
-        sentinels: PeerTable,
+        shared: &Shared,
     ) -> anyhow::Result<Self> {
         let connections = connections::limits(listeners.sentinel.is_some())?;
         let (mut tasks, stop) = (JoinSet::new(), watch::Sender::new(false));
         let stopped = || stopped(stop.subscribe());
+        let tls = || shared.tls.as_ref().map(|tls| tls.clients.clone());
 
         let options = resp_options(config, &connections);
-        let resp = resp::serve(listeners.resp, handle.clone(), options, stopped());
+        let resp = resp::serve_with_tls(listeners.resp, tls(), handle.clone(), options, stopped());
         tasks.spawn(vital("resp-server", resp));
 
         let options = http_options(config, &connections);
-        let http = http::serve(listeners.http, handle.clone(), options, stopped());
+        let http = http::serve_with_tls(listeners.http, tls(), handle.clone(), options, stopped());
         tasks.spawn(vital("http-server", http));
 
         if let Some(listener) = listeners.sentinel {
             let options = sentinel_options(config, &connections);
-            let kv = Arc::new(handle.clone());
-            let server = sentinel::serve(listener, kv, sentinels, options, stopped());
+            let (kv, sentinels) = (Arc::new(handle.clone()), shared.sentinels.clone());
+            let server =
+                sentinel::serve_with_tls(listener, tls(), kv, sentinels, options, stopped());
             tasks.spawn(vital("sentinel-server", async {
                 server.await;
                 Ok(())

@@ -4,6 +4,7 @@
 //! A founder's flags do not name the nodes that joined later. If it has lost its log, their polls
 //! are its only evidence of them.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -19,6 +20,7 @@ use crate::node::peers::contacts::Caller;
 use crate::node::peers::reports::ReportEvent;
 use crate::node::servers::grpc::GrpcServer;
 use crate::persist;
+use crate::tls::node::NodeTls;
 
 /// How long an empty founder listens for an existing cluster: three poll intervals.
 const FOUNDING_DELAY: Duration = Duration::from_millis(300);
@@ -31,6 +33,7 @@ const NO_PEER: &str = "--repair: needs another node to recover from, but --grpc-
 /// Locks the data directory and starts the gRPC server, which sends its polls to `events`.
 pub(crate) async fn open(
     config: &Config,
+    tls: Option<&Arc<NodeTls>>,
     events: mpsc::Sender<ReportEvent>,
     polls: &mut mpsc::Receiver<ReportEvent>,
 ) -> anyhow::Result<(DataDir, GrpcServer)> {
@@ -39,13 +42,16 @@ pub(crate) async fn open(
     // A refused repair must not create the directory.
     let is_deferred = needs_peer && !config.data_dir.join("IDENTITY").exists();
     let locked = (!is_deferred).then(|| lock(config)).transpose()?;
-    let grpc = GrpcServer::start(config, events).await;
+    if let Some(tls) = tls {
+        tls.members.add(config.peers.keys().copied());
+    }
+    let grpc = GrpcServer::start(config, tls.cloned(), events).await;
     let grpc = if needs_peer { grpc.context("--repair")? } else { grpc? };
     let found = if needs_peer {
         let known = locked.as_ref().and_then(DataDir::cluster);
-        Some(wait_for_member(polls, known, REPAIR_TIMEOUT).await.context(NO_PEER)?)
+        Some(wait_for_member(polls, tls, known, REPAIR_TIMEOUT).await.context(NO_PEER)?)
     } else if is_founder && config.peers.len() < 2 && locked.as_ref().is_some_and(is_new) {
-        wait_for_member(polls, None, FOUNDING_DELAY).await
+        wait_for_member(polls, tls, None, FOUNDING_DELAY).await
     } else {
         None
     };
@@ -75,10 +81,19 @@ fn is_new(data_dir: &DataDir) -> bool {
 /// Waits for a poll from a reconfigured cluster that lists this node, and returns its id.
 async fn wait_for_member(
     polls: &mut mpsc::Receiver<ReportEvent>,
+    tls: Option<&Arc<NodeTls>>,
     known: Option<ClusterId>,
     timeout: Duration,
 ) -> Option<ClusterId> {
-    tokio::time::timeout(timeout, next_member(polls, known)).await.ok()??.cluster
+    if let Some(tls) = tls {
+        tls.members.set_discovering(true);
+    }
+    let caller = tokio::time::timeout(timeout, next_member(polls, known)).await.ok().flatten();
+    if let Some(tls) = tls {
+        tls.members.add(caller.iter().map(|caller| caller.id));
+        tls.members.set_discovering(false);
+    }
+    caller?.cluster
 }
 
 async fn next_member(

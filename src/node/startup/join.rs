@@ -5,6 +5,7 @@
 //! cluster at those addresses, once the node's log lists other members.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{anyhow, ensure};
@@ -15,12 +16,13 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::api_client::{self, Endpoint};
+use crate::api_client::{self, Access, Endpoint, Trust};
 use crate::config::Config;
 use crate::node::handle::Handle;
 use crate::node::peers::advertise;
 use crate::node::peers::reports::{checked_addresses, parse_cluster_id};
 use crate::node::request::Control;
+use crate::tls::node::NodeTls;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -33,6 +35,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(3);
 pub(crate) struct Joiner {
     node: NodeId,
     endpoints: Vec<Endpoint>,
+    tls: Option<Arc<NodeTls>>,
     stays_learner: bool,
     grpc_port: u16,
     /// The gRPC address of a wildcard host is empty until a join is accepted.
@@ -62,12 +65,17 @@ impl Log {
 
 impl Joiner {
     /// Returns `None` without `--join`.
-    pub(super) fn new(config: &Config) -> anyhow::Result<Option<Self>> {
+    pub(super) fn new(config: &Config, tls: Option<Arc<NodeTls>>) -> anyhow::Result<Option<Self>> {
         let membership = config.membership();
-        let endpoints: Result<_, _> = membership.join.iter().map(|url| url.parse()).collect();
+        let credentials = config.join_credentials().cloned();
+        let access = Access { credentials, trust: tls.clone().map(Trust::Node) };
+        let endpoint =
+            |url: &String| url.parse().map(|it: Endpoint| it.with_access(access.clone()));
+        let endpoints: Result<_, _> = membership.join.iter().map(endpoint).collect();
         let joiner = Self {
             node: config.node,
             endpoints: endpoints.map_err(|reason| anyhow!("--join: {reason}"))?,
+            tls,
             stays_learner: membership.stays_learner,
             grpc_port: config.grpc_port,
             addresses: advertise::own(config),
@@ -91,6 +99,9 @@ impl Joiner {
                     Ok((cluster, address)) => {
                         tracing::info!(%cluster, via = %endpoint, address, "joined the cluster");
                         self.addresses.grpc = address;
+                        if self.tls.is_some() {
+                            self.trust_members(Self::view(endpoint.clone()).await.iter());
+                        }
                         return Ok(cluster);
                     }
                     Err(error) if error.is_refusal() => return Err(refusal(endpoint, &error)),
@@ -131,6 +142,7 @@ impl Joiner {
         let is_leaders = |view: &ClusterStatus| view.leader.as_ref() == Some(&view.reported_by);
         let (ours, others): (Vec<_>, Vec<_>) =
             self.views().await.into_iter().partition(|(_, view)| cluster_of(view) == Some(cluster));
+        self.trust_members(ours.iter());
         if ours.iter().all(|(_, view)| view.reported_by == self.node.as_str())
             && let Some((endpoint, view)) = others.iter().find(|(_, view)| is_leaders(view))
             && let Some(theirs) = cluster_of(view)
@@ -149,10 +161,12 @@ impl Joiner {
             // Without a log this node polls no peer, so only a join can correct its address.
             let is_misplaced =
                 |row: &MemberStatus| log == Log::Empty && row.addresses.grpc != self.addresses.grpc;
-            // A view may be stale, but a refusal is final.
+            // A view may be stale, but a refusal is final. Outdated credentials are no refusal: a
+            // member does not need them.
             if self.own_row(view).is_none_or(is_misplaced)
                 && let Err(error) = self.request(endpoint).await
                 && error.is_refusal()
+                && !error.is_about_access()
             {
                 return Err(refusal(endpoint, &error));
             }
@@ -162,12 +176,21 @@ impl Joiner {
 
     /// Asks all nodes at once, and returns the views that arrive in time.
     async fn views(&self) -> Vec<(Endpoint, ClusterStatus)> {
-        let ask = |endpoint: Endpoint| async move {
-            let view = timeout(CHECK_TIMEOUT, endpoint.get("/cluster/status")).await.ok()?.ok()?;
-            Some((endpoint, serde_json::from_value(view).ok()?))
-        };
-        let calls: JoinSet<_> = self.endpoints.iter().cloned().map(ask).collect();
+        let calls: JoinSet<_> = self.endpoints.iter().cloned().map(Self::view).collect();
         calls.join_all().await.into_iter().flatten().collect()
+    }
+
+    async fn view(endpoint: Endpoint) -> Option<(Endpoint, ClusterStatus)> {
+        let view = timeout(CHECK_TIMEOUT, endpoint.get("/cluster/status")).await.ok()?.ok()?;
+        Some((endpoint, serde_json::from_value(view).ok()?))
+    }
+
+    /// Lets the members in these views connect, before the log names them.
+    fn trust_members<'a>(&self, views: impl Iterator<Item = &'a (Endpoint, ClusterStatus)>) {
+        if let Some(tls) = &self.tls {
+            let rows = views.flat_map(|(_, view)| &view.members);
+            tls.members.add(rows.filter_map(|row| row.id.parse().ok()));
+        }
     }
 
     fn own_row<'a>(&self, view: &'a ClusterStatus) -> Option<&'a MemberStatus> {
@@ -217,5 +240,8 @@ fn reporter(view: &ClusterStatus) -> Option<(NodeId, Addresses)> {
 }
 
 fn refusal(endpoint: &Endpoint, error: &api_client::Error) -> anyhow::Error {
+    if matches!(error, api_client::Error::Tls { .. }) {
+        return anyhow!("--join: {error}");
+    }
     anyhow!("--join: {endpoint} refused this node: {error}")
 }

@@ -62,7 +62,7 @@ pub(super) async fn load(
     let last = persist::last_configuration(&opened.recovered).filter(|last| last.cluster.is_some());
     let log = Log::with_members(last.map(|last| last.members().len()));
     let logged = last.and_then(|last| last.cluster);
-    let mut joiner = Joiner::new(config)?;
+    let mut joiner = Joiner::new(config, links.shared.tls.clone())?;
     match (&mut joiner, opened.data_dir.cluster().or(logged)) {
         (Some(joiner), Some(cluster)) => drop(joiner.check(cluster, log).await?),
         (Some(joiner), None) => {
@@ -122,6 +122,11 @@ fn assemble(
         inbound_sender,
         Timeouts::from_election_ms(config.election_timeout_ms),
     );
+    if let Some(tls) = &shared.tls {
+        tls.members.add(replica.raft().configuration().members());
+        tls.members.set_roster(Arc::clone(replica.roster()));
+        transport.set_tls(Arc::clone(tls));
+    }
     if let Some((path, meta)) = newest {
         transport.set_snapshot(path, meta);
     }

@@ -38,7 +38,8 @@ impl Client {
     pub(super) fn open(peer: NodeId, shared: &Shared, events: Events) -> Self {
         let (queue, queued) = mpsc::unbounded_channel();
         let endpoint = shared.peers().get(&peer).cloned();
-        let channel = endpoint.map(|endpoint| socket::channel(endpoint, shared.timeouts));
+        let channel = endpoint
+            .map(|endpoint| socket::channel(endpoint, shared.dialer(peer), shared.timeouts));
         let header = Header { cluster: shared.cluster(), from: shared.node, to: peer, term: 0 };
         tokio::spawn(vital("forwarding-client", async move {
             let event = match run(channel, header, queued, &events).await {

@@ -13,6 +13,7 @@ use super::codec::proto::Packet;
 use super::codec::proto::forwarding_server::{Forwarding, ForwardingServer};
 use super::events::{Event, Events};
 use super::packets::{self, PACKET_BYTES_MAX, PACKETS_QUEUED, Reader};
+use crate::transport::identity::Identity;
 use crate::transport::shared::{Shared, stopping};
 use crate::transport::wire::Header;
 
@@ -36,8 +37,10 @@ impl Forwarding for Service {
         &self,
         request: Request<Streaming<Packet>>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
+        let identity = Identity::of(&request);
         let mut incoming = request.into_inner();
         let peer = self.identify(&mut incoming).await?;
+        identity.check_sender(peer)?;
         let (outgoing, body) = mpsc::channel(PACKETS_QUEUED);
         let service = self.clone();
         tokio::spawn(async move {

@@ -1,4 +1,7 @@
-//! The gRPC listener: connection limit, liveness and fairness.
+//! The gRPC listener: authentication, connection limit, liveness and fairness.
+//!
+//! With TLS, a connection reaches the services only after it has shown a peer's certificate. Each
+//! request carries that [`Identity`], against which a service checks the sender of a message.
 //!
 //! A connection must send the HTTP/2 preface soon, and is closed when it goes silent ([`Socket`]).
 //! A busy connection yields to other tasks, and control frames are rate-limited ([`Frames`]).
@@ -13,18 +16,23 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use raftkv_frontends::pace::Pace;
+use raftkv_frontends::tls::{Port, log_failure};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::service::Routes;
+use tonic::Request;
+use tonic::service::{InterceptorLayer, Routes};
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
 
+use super::identity::Identity;
 use super::incoming::BulkBytes;
 use super::socket::Socket;
 use super::timeouts::Timeouts;
+use crate::tls::client::READ_AHEAD_BYTES;
+use crate::tls::node::NodeTls;
 use frames::Frames;
 
 /// The most connections from peers; a peer needs five, and one more while a broken one is found
@@ -49,17 +57,19 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// Serves peers until it is dropped, or fails.
 pub(crate) async fn serve_grpc(
     listener: TcpListener,
+    tls: Option<Arc<NodeTls>>,
     services: Routes,
     timeouts: Timeouts,
 ) -> anyhow::Error {
     let (sender, connections) = mpsc::channel(1);
-    let accepting = accept(listener, sender, timeouts);
+    let accepting = accept(listener, tls, sender, timeouts);
     let serving = Server::builder()
         .initial_stream_window_size(8 << 20)
         .initial_connection_window_size(16 << 20)
         .http2_keepalive_interval(Some(timeouts.ping()))
         .http2_keepalive_timeout(Some(Timeouts::PING_REPLY))
         .max_concurrent_streams(Some(32))
+        .layer(InterceptorLayer::new(admit))
         .add_routes(services)
         .serve_with_incoming(ReceiverStream::new(connections));
     tokio::select! {
@@ -71,8 +81,19 @@ pub(crate) async fn serve_grpc(
     }
 }
 
+/// Runs before every call: checks that its connection is still a peer's, and tells the service.
+fn admit(mut request: Request<()>) -> Result<Request<()>, tonic::Status> {
+    let info = request.extensions_mut().remove::<(Identity, BulkBytes)>();
+    let (identity, bulk_bytes) = info.ok_or_else(|| tonic::Status::internal("no identity"))?;
+    identity.check_peer()?;
+    request.extensions_mut().insert(identity);
+    request.extensions_mut().insert(bulk_bytes);
+    Ok(request)
+}
+
 async fn accept(
     listener: TcpListener,
+    tls: Option<Arc<NodeTls>>,
     sender: mpsc::Sender<io::Result<Connection>>,
     timeouts: Timeouts,
 ) {
@@ -81,10 +102,10 @@ async fn accept(
         let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };
         match listener.accept().await {
             Ok((stream, _)) => {
-                let sender = sender.clone();
+                let (sender, tls) = (sender.clone(), tls.clone());
                 tokio::spawn(async move {
                     let connection =
-                        tokio::time::timeout(timeouts.stall(), check(stream, slot, timeouts));
+                        tokio::time::timeout(timeouts.stall(), check(stream, tls, slot, timeouts));
                     if let Ok(Ok(Some(connection))) = connection.await {
                         let _ = sender.send(Ok(connection)).await;
                     }
@@ -98,16 +119,30 @@ async fn accept(
     }
 }
 
-/// Returns the connection if it begins as HTTP/2 does.
+/// Returns the connection if it is a peer's and begins as HTTP/2 does.
 async fn check(
-    mut stream: TcpStream,
+    stream: TcpStream,
+    tls: Option<Arc<NodeTls>>,
     slot: OwnedSemaphorePermit,
     timeouts: Timeouts,
 ) -> io::Result<Option<Connection>> {
     stream.set_nodelay(true)?;
+    let address = stream.peer_addr()?;
+    let port = Port::new("gRPC", |_| String::new(), tls.as_ref().map(|tls| tls.peers.clone()));
+    let Some(mut stream) = port.with_read_ahead(READ_AHEAD_BYTES).open(stream).await else {
+        return Ok(None);
+    };
+    // The handshake requires a certificate, so only plaintext has none.
+    let identity = match stream.certificate().zip(tls.as_ref()) {
+        Some((certificate, tls)) => Identity::from_certificate(certificate, tls)
+            .inspect_err(|it| log_failure("refused a connection to the gRPC port", address, it))
+            .map_err(io::Error::other)?,
+        None => Identity::default(),
+    };
     let mut begin = [0; PREFACE.len()];
     stream.read_exact(&mut begin).await?;
     let connection = Connection {
+        identity,
         unread: PREFACE,
         stream: Socket::new(stream, timeouts.silence()),
         timeouts,
@@ -127,6 +162,7 @@ async fn check(
 
 /// A connection whose preface was looked at, and that gives its place back when it is dropped.
 struct Connection {
+    identity: Identity,
     /// What is read before the rest of the stream: the preface, or what is left of it.
     unread: &'static [u8],
     stream: Socket,
@@ -157,7 +193,9 @@ impl Connection {
             (self.unsent, self.sent_at) = (PROGRESS_FRAME, now);
         }
         // The next write retries it, and reports any error.
-        let _ = self.poll_unsent(context);
+        if !self.unsent.is_empty() && self.poll_unsent(context).is_ready() {
+            let _ = Pin::new(&mut self.stream).poll_flush(context);
+        }
     }
 
     fn poll_unsent(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -170,10 +208,10 @@ impl Connection {
 }
 
 impl Connected for Connection {
-    type ConnectInfo = BulkBytes;
+    type ConnectInfo = (Identity, BulkBytes);
 
-    fn connect_info(&self) -> BulkBytes {
-        self.bulk_bytes.clone()
+    fn connect_info(&self) -> Self::ConnectInfo {
+        (self.identity.clone(), self.bulk_bytes.clone())
     }
 }
 
@@ -278,7 +316,7 @@ mod tests {
         peer.write_all(PREFACE).await?;
         peer.write_all(&sent).await?;
         let connection =
-            check(stream, slot, Timeouts::default()).await?.expect("the preface is valid");
+            check(stream, None, slot, Timeouts::default()).await?.expect("the preface is valid");
         Ok((peer, connection))
     }
 

@@ -23,4 +23,4 @@ mod subscriber;
 mod topology;
 
 pub use monitor::{Options, PeerTable};
-pub use server::serve;
+pub use server::{serve, serve_with_tls};

@@ -19,7 +19,8 @@ use super::session::Session;
 use crate::kv::Kv;
 use crate::resp::codec::inline;
 use crate::resp::codec::scanner::{Limits, ProtocolError, Request, Scanner};
-use crate::resp::server::{back_off, report, set_socket_options};
+use crate::resp::server::{back_off, encode_error, report, set_socket_options};
+use crate::tls::{Acceptor, Port};
 
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 const LIMITS: Limits = Limits {
@@ -44,22 +45,35 @@ pub async fn serve(
     options: Options,
     stop: impl Future<Output = ()>,
 ) {
+    serve_with_tls(listener, None, kv, peer_table, options, stop).await;
+}
+
+/// As [`serve`], with TLS if `tls` is set. A handshake counts as a connection.
+pub async fn serve_with_tls(
+    listener: TcpListener,
+    tls: Option<Acceptor>,
+    kv: Arc<dyn Kv>,
+    peer_table: PeerTable,
+    options: Options,
+    stop: impl Future<Output = ()>,
+) {
+    let port = Port::new("Sentinel", encode_error, tls);
     let monitor = Arc::new(Monitor::new(kv, peer_table, options));
     tokio::select! {
         () = stop => {}
         () = monitor.time_elections() => {}
-        () = accept(listener, &monitor) => {}
+        () = accept(listener, port, &monitor) => {}
     }
 }
 
-async fn accept(listener: TcpListener, monitor: &Arc<Monitor>) {
+async fn accept(listener: TcpListener, port: Port, monitor: &Arc<Monitor>) {
     let mut connections = JoinSet::new();
     loop {
         let accepted = listener.accept().await;
         std::iter::from_fn(|| connections.try_join_next()).for_each(report);
         match accepted {
             Ok((stream, _)) if connections.len() < monitor.options.max_connections => {
-                connections.spawn(converse(Arc::clone(monitor), stream));
+                connections.spawn(converse(Arc::clone(monitor), port.clone(), stream));
             }
             Ok((stream, _)) => {
                 let refusal = b"-ERR max number of clients reached\r\n";
@@ -71,9 +85,11 @@ async fn accept(listener: TcpListener, monitor: &Arc<Monitor>) {
     }
 }
 
-async fn converse(monitor: Arc<Monitor>, mut stream: TcpStream) -> io::Result<()> {
+async fn converse(monitor: Arc<Monitor>, port: Port, stream: TcpStream) -> io::Result<()> {
     set_socket_options(&stream)?;
-    let mut session = Session::new(&monitor, stream.peer_addr()?, stream.local_addr()?);
+    let (peer, local) = (stream.peer_addr()?, stream.local_addr()?);
+    let Some(mut stream) = port.open(stream).await else { return Ok(()) };
+    let mut session = Session::new(&monitor, peer, local);
     let (mut scanner, mut input) = (Scanner::new(LIMITS), BytesMut::new());
     while !session.is_closing {
         match take_request(&mut scanner, &mut input) {
@@ -90,10 +106,11 @@ async fn converse(monitor: Arc<Monitor>, mut stream: TcpStream) -> io::Result<()
             Err(error) => session.close_with(explain(&scanner, error)),
         }
         timeout(WRITE_TIMEOUT, stream.write_all(&std::mem::take(&mut session.output))).await??;
+        timeout(WRITE_TIMEOUT, stream.flush()).await??;
         // The Raft event loop shares this thread.
         yield_now().await;
     }
-    stream.shutdown().await?;
+    timeout(WRITE_TIMEOUT, stream.shutdown()).await??;
     let (mut unread, mut sink) = (stream.take(LINGER_BYTES), tokio::io::sink());
     let _ = timeout(LINGER_TIMEOUT, tokio::io::copy(&mut unread, &mut sink)).await;
     Ok(())

@@ -47,8 +47,8 @@ pub enum Value {
 
 /// A connection that speaks RESP2, or what is needed of RESP3.
 #[derive(Debug)]
-pub struct Resp {
-    stream: BufReader<TcpStream>,
+pub struct Resp<S = TcpStream> {
+    stream: BufReader<S>,
 }
 
 impl Resp {
@@ -59,6 +59,13 @@ impl Resp {
     /// Connects; neither that nor an answer may take longer than `timeout`.
     pub fn connect_within(at: impl Address, timeout: Duration) -> io::Result<Self> {
         Ok(Self { stream: open(at, timeout)? })
+    }
+}
+
+impl<S: Read + Write> Resp<S> {
+    /// Uses a stream that is open already, such as one with TLS.
+    pub fn over(stream: S) -> Self {
+        Self { stream: BufReader::new(stream) }
     }
 
     /// Sends a command and returns its reply. An error is of the connection: the outcome is unknown

@@ -32,6 +32,8 @@ pub(super) struct Output {
     quantum_bytes: usize,
     /// Replies that precede `buffer`.
     unsent: Unsent,
+    /// False while the writer holds bytes that it has accepted, as TLS does on a full socket.
+    is_flushed: bool,
 }
 
 impl Output {
@@ -43,6 +45,7 @@ impl Output {
             limit_bytes,
             quantum_bytes: WRITE_BYTES_MAX,
             unsent: Unsent::default(),
+            is_flushed: true,
         }
     }
 
@@ -56,8 +59,9 @@ impl Output {
         self.buffer.len()
     }
 
+    /// Returns the queued bytes. Any that the writer holds count as one.
     pub(super) fn unsent_bytes(&self) -> usize {
-        self.unsent.bytes()
+        self.unsent.bytes() + usize::from(!self.is_flushed)
     }
 
     /// Returns the bytes that count against the client buffer limit.
@@ -111,16 +115,30 @@ impl Output {
             self.unsent.push(Bytes::copy_from_slice(&self.buffer[written..]));
         }
         self.buffer.clear();
+        self.try_flush().await;
     }
 
-    /// Makes one write from the queue, which must not be empty. Cancel safe.
+    /// Makes one write from the queue, or flushes the writer if the queue is empty. Cancel safe.
     pub(super) async fn write_queued(&mut self) -> io::Result<()> {
+        if self.unsent.bytes() == 0 {
+            self.writer.flush().await?;
+            self.is_flushed = true;
+            return Ok(());
+        }
         let written = self.writer.write(self.unsent.front(self.quantum_bytes)).await?;
         if written == 0 {
             return Err(io::ErrorKind::WriteZero.into());
         }
         self.unsent.advance(written);
+        self.try_flush().await;
         Ok(())
+    }
+
+    /// Flushes the writer without waiting. An error recurs in [`Output::write_queued`].
+    async fn try_flush(&mut self) {
+        let mut writer = Pin::new(&mut self.writer);
+        let flushed = poll_fn(|context| Poll::Ready(writer.as_mut().poll_flush(context))).await;
+        self.is_flushed = matches!(flushed, Poll::Ready(Ok(())));
     }
 
     /// Frees the buffer, which must be empty, if a large reply has grown it.

@@ -4,15 +4,16 @@
 //! status table is built from the nodes' JSON log lines. A node that exits is not restarted: its
 //! command line is printed, and later tables probe its port to detect a manual restart.
 
+mod security;
+
 use std::collections::BTreeMap;
-use std::ffi::OsStr;
 use std::fmt;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use clap::builder::FalseyValueParser;
 use raftkv_storage::types::NodeId;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
@@ -21,10 +22,12 @@ use tokio::process::{Child, ChildStderr, Command};
 use tokio::sync::mpsc;
 
 use super::cluster::Change;
-use super::output::print_line;
+use super::output::{print_line, quoted};
+use crate::api_client::{self, Endpoint};
 use crate::config::environment::port_variable;
-use crate::config::{CommonArgs, ReadMode, Secret, value_bytes};
+use crate::config::{CommonArgs, ReadMode, value_bytes};
 use crate::limits::Limits;
+use security::Security;
 
 /// How long the nodes may take to stop before they are killed.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
@@ -70,6 +73,9 @@ pub struct DevArgs {
     #[arg(long, env = "RAFTKV_MAX_VALUE_BYTES", value_name = "BYTES")]
     #[arg(default_value_t = Limits::default().value_bytes(), value_parser = value_bytes())]
     max_value_bytes: u32,
+    /// Use TLS on all ports, with certificates that are created in the data directory's tls folder
+    #[arg(long, env = "RAFTKV_DEV_TLS", value_parser = FalseyValueParser::new())]
+    tls: bool,
     #[command(flatten)]
     common: CommonArgs,
 }
@@ -216,24 +222,20 @@ struct Cluster {
     is_announced: bool,
     /// Whether a member has exited with an error or was killed.
     has_failures: bool,
-    /// The password that the nodes get through their environment, which other users cannot read.
-    password: Option<Secret>,
+    security: Security,
 }
 
 impl Cluster {
     fn new(args: &DevArgs) -> anyhow::Result<Self> {
         check_ports(args)?;
-        let users = args.common.users.check()?;
-        let password_file = args.common.users.reusable_password_file();
-        let files =
-            [("--requirepass-file", password_file), ("--aclfile", users.acl_file.as_deref())];
-        let files = files.map(|(flag, path)| Some((flag, path?.display().to_string())));
         let ids: Vec<NodeId> = (b'A'..b'A' + args.nodes)
             .map(|letter| char::from(letter).to_string().parse())
             .collect::<Result<_, _>>()?;
+        let tls_dir = args.tls.then(|| args.data_dir.join("tls"));
+        let security = Security::prepare(&args.common.users, tls_dir, &ids)?;
         let addresses = (0..).zip(&ids).map(|(at, id)| {
             let resp = format!("127.0.0.1:{}", args.resp_port + at);
-            let http = format!("http://127.0.0.1:{}", args.http_port + at);
+            let http = format!("{}://127.0.0.1:{}", security.scheme(), args.http_port + at);
             let grpc = format!("127.0.0.1:{}", args.grpc_port + at);
             (*id, [resp, http, grpc])
         });
@@ -262,7 +264,7 @@ impl Cluster {
                 ("--max-value-bytes", args.max_value_bytes.to_string()),
             ];
             let flags = flags.into_iter().chain(args.common.flags_for(at, args.nodes));
-            let flags = flags.chain(files.iter().flatten().cloned());
+            let flags = flags.chain(security.flags_for(*id));
             let flags = flags.flat_map(|(flag, value)| [flag.to_owned(), value]);
             let role = "starting".to_owned();
             let node = Node {
@@ -282,7 +284,7 @@ impl Cluster {
             term: 0,
             is_announced: false,
             has_failures: false,
-            password: users.requirepass.filter(|_| password_file.is_none()),
+            security,
         })
     }
 
@@ -292,9 +294,7 @@ impl Cluster {
             for name in NODE_VARIABLES.split(' ') {
                 command.env_remove(name);
             }
-            if let Some(password) = &self.password {
-                command.env("RAFTKV_REQUIREPASS", OsStr::from_bytes(password.expose()));
-            }
+            self.security.pass_password(&mut command);
             let mut child = command
                 .arg("serve")
                 .args(&node.flags)
@@ -359,7 +359,7 @@ impl Cluster {
         if let Some((_, node)) = leading.or(running().next())
             && (!has_first || self.nodes.keys().next().is_some_and(|id| id.as_str() == leader))
         {
-            tokio::spawn(announce(leader, node.addresses.clone()));
+            tokio::spawn(announce(leader, node.addresses.clone(), self.security.clone()));
             self.is_announced = true;
         }
     }
@@ -379,7 +379,9 @@ impl Cluster {
         } else {
             node.role = "stopped".to_owned();
             self.has_failures |= !status.success();
-            print_line(format_args!("\nnode {id} stopped ({status}); to start it again:"));
+            let needs_password = self.security.needs_password_variable();
+            let note = if needs_password { ", with RAFTKV_REQUIREPASS set" } else { "" };
+            print_line(format_args!("\nnode {id} stopped ({status}); to start it again{note}:"));
             let program = std::env::args().next().unwrap_or_else(|| "raftkv".to_owned());
             let words = [program, "serve".to_owned()].into_iter().chain(node.flags.iter().cloned());
             let words: Vec<_> = words.map(|word| quoted(&word)).collect();
@@ -462,8 +464,9 @@ impl fmt::Display for Cluster {
         let line = ["node", "role", "redis-cli -p", "curl", "peers", "pid"];
         let [node, role, resp, http, grpc, pid] = line;
         let has_sentinel = self.nodes.values().any(|node| node.sentinel_port.is_some());
+        let width = self.security.scheme().len() + 18;
         let sentinel = if has_sentinel { "sentinel         " } else { "" };
-        write!(f, "{node:<5} {role:<10} {resp:<16} {sentinel}{http:<22} {grpc:<16} {pid}")?;
+        write!(f, "{node:<5} {role:<10} {resp:<16} {sentinel}{http:<width$} {grpc:<16} {pid}")?;
         for (id, node) in &self.nodes {
             let is_external = node.is_external();
             let is_running = node.pid.is_some() || is_external;
@@ -477,7 +480,7 @@ impl fmt::Display for Cluster {
             let pid = node.pid.map_or_else(|| absent.to_owned(), |pid| pid.to_string());
             let sentinel = node.sentinel_port.map(|port| format!("127.0.0.1:{port:<7}"));
             let sentinel = sentinel.unwrap_or_default();
-            write!(f, "\n{id:<5} {role:<10} {resp:<16} {sentinel}{http:<22} {grpc:<16} {pid}")?;
+            write!(f, "\n{id:<5} {role:<10} {resp:<16} {sentinel}{http:<width$} {grpc:<16} {pid}")?;
         }
         let is_ours = |leader: &&str| self.nodes.keys().any(|id| id.as_str() == *leader);
         if let Some(leader) = self.leader.as_deref().filter(|leader| !is_ours(leader)) {
@@ -488,27 +491,29 @@ impl fmt::Display for Cluster {
 }
 
 /// Upgrades a cluster that an older version has created, then prints that it is ready.
-async fn announce(leader: String, [resp, http, _]: [String; 3]) {
-    let endpoint = http.parse().expect("a loopback address with a port is a valid endpoint");
+async fn announce(leader: String, [resp, http, _]: [String; 3], security: Security) {
+    let endpoint: Endpoint = http.parse().expect("a loopback address is a valid endpoint");
+    let endpoint = endpoint.with_access(security.access.clone());
     let upgrade = || Change::Upgrade.send(&endpoint);
+    let is_denied = |error: &anyhow::Error| {
+        error.downcast_ref().is_some_and(api_client::Error::is_about_access)
+    };
     let mut upgraded = upgrade().await;
-    print_line(format_args!("\nready: {leader} leads; Redis at {resp}, HTTP at {http}"));
-    if let Err(error) = &upgraded {
-        print_line(format_args!("the upgrade will be retried: {error:#}"));
+    if let Some(usage) = security.usage(&resp, &http) {
+        print_line(format_args!("\n{usage}"));
     }
-    while upgraded.is_err() {
+    print_line(format_args!("\nready: {leader} leads; Redis at {resp}, HTTP at {http}"));
+    match &upgraded {
+        Err(error) if is_denied(error) => print_line(
+            "if an older version created this data, run 'raftkv cluster upgrade' as an admin user",
+        ),
+        Err(error) => print_line(format_args!("the upgrade will be retried: {error:#}")),
+        Ok(_) => {}
+    }
+    while upgraded.is_err_and(|error| !is_denied(&error)) {
         tokio::time::sleep(UPGRADE_RETRY).await;
         upgraded = upgrade().await;
     }
-}
-
-/// Writes a word as a shell takes it.
-fn quoted(word: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:=,+@%".contains(&byte);
-    if !word.is_empty() && word.bytes().all(plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 /// Hands on a node's log lines, and then how it ended.

@@ -1,0 +1,13 @@
+//! TLS for listeners: the server's side of the handshake, and a stream with or without TLS.
+//!
+//! The caller provides the rustls configuration; nothing here reads a file.
+
+mod acceptor;
+mod errors;
+mod port;
+mod stream;
+
+pub use acceptor::Acceptor;
+pub use errors::{explain, explain_io, log_failure};
+pub use port::Port;
+pub use stream::Stream;

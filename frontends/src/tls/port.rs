@@ -1,0 +1,102 @@
+//! The start of a connection: tells TLS from plaintext, and explains a mismatch to the client.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::acceptor::Acceptor;
+use super::errors::{explain_io, log_failure};
+use super::stream::{HANDSHAKE_RECORD, Protocol, Stream};
+
+/// From the accept to the end of the handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Closing a socket with unread input could destroy the error, so some is discarded first.
+const LINGER_BYTES: u64 = 1 << 20;
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How a listener opens its connections.
+#[derive(Clone, Debug)]
+pub struct Port {
+    protocol: Protocol,
+    tls: Option<Acceptor>,
+    read_ahead_bytes: usize,
+}
+
+impl Port {
+    /// Describes a port. `name` is for the log, and `encode_error` makes a plaintext error reply.
+    #[must_use]
+    pub fn new(
+        name: &'static str,
+        encode_error: fn(&str) -> String,
+        tls: Option<Acceptor>,
+    ) -> Self {
+        Self { protocol: Protocol { name, encode_error }, tls, read_ahead_bytes: 0 }
+    }
+
+    /// Gives each TLS connection a read buffer. Without one, a system call reads 4 KiB at most.
+    #[must_use]
+    pub fn with_read_ahead(self, read_ahead_bytes: usize) -> Self {
+        Self { read_ahead_bytes, ..self }
+    }
+
+    /// Returns whether the port accepts only TLS.
+    #[must_use]
+    pub fn requires_tls(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| !tls.allows_plaintext())
+    }
+
+    /// Opens an accepted connection, or logs why not. Without TLS it returns at once; with TLS it
+    /// may take ten seconds, so call it in the connection's own task.
+    pub async fn open(&self, socket: TcpStream) -> Option<Stream> {
+        let Some(tls) = &self.tls else { return Some(Stream::expecting(socket, self.protocol)) };
+        let (address, deadline) = (socket.peer_addr().ok()?, Instant::now() + HANDSHAKE_TIMEOUT);
+        let mut first = [0];
+        match timeout_at(deadline, socket.peek(&mut first)).await {
+            Ok(Ok(1..)) if first == [HANDSHAKE_RECORD] => {}
+            // A connection pool opens connections long before it uses them.
+            Ok(Ok(1..)) | Err(_) if tls.allows_plaintext() => return Some(Stream::plain(socket)),
+            Ok(Ok(1..)) => {
+                self.log(address, "plaintext was sent to a TLS port");
+                let reply = (self.protocol.encode_error)("this port requires TLS, not plaintext");
+                close(socket, reply.as_bytes()).await;
+                return None;
+            }
+            // A TCP health check.
+            _ => return None,
+        }
+        let socket = BufReader::with_capacity(self.read_ahead_bytes, socket);
+        match timeout_at(deadline, tls.handshake(socket)).await {
+            Ok(Ok(stream)) => return Some(stream),
+            Ok(Err((error, socket))) => {
+                let cause = explain_io(&error).unwrap_or_else(|| {
+                    format!("the client gave up ({error}); it may not accept our certificate")
+                });
+                self.log(address, &format!("the TLS handshake failed: {cause}"));
+                close(socket, &[]).await;
+            }
+            Err(_) => self.log(address, "the TLS handshake timed out"),
+        }
+        None
+    }
+
+    fn log(&self, address: SocketAddr, cause: &str) {
+        log_failure(
+            &format!("refused a connection to the {} port", self.protocol.name),
+            address,
+            cause,
+        );
+    }
+}
+
+async fn close(mut socket: TcpStream, reply: &[u8]) {
+    let linger = async {
+        socket.write_all(reply).await?;
+        socket.shutdown().await?;
+        tokio::io::copy(&mut socket.take(LINGER_BYTES), &mut tokio::io::sink()).await
+    };
+    let _: Result<io::Result<u64>, _> = timeout(LINGER_TIMEOUT, linger).await;
+}

@@ -1,0 +1,50 @@
+//! The authenticated identity of the peer at the other end of an incoming connection.
+
+use std::sync::Arc;
+
+use raftkv_storage::types::NodeId;
+use tonic::{Request, Status};
+
+use crate::tls::certificate::Certificate;
+use crate::tls::node::NodeTls;
+
+/// The nodes as which a connection may speak. One without TLS may speak as any node.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Identity(Option<(Arc<Certificate>, Arc<NodeTls>)>);
+
+impl Identity {
+    /// Returns the identity in a verified certificate, unless it is not a peer's.
+    pub(super) fn from_certificate(der: &[u8], tls: &Arc<NodeTls>) -> Result<Self, String> {
+        let identity = Self(Some((Arc::new(Certificate::parse(der)?), Arc::clone(tls))));
+        identity.check_peer().map_err(|status| status.message().to_owned())?;
+        Ok(identity)
+    }
+
+    /// Returns the identity that the listener has attached to a request.
+    pub(crate) fn of<T>(request: &Request<T>) -> Self {
+        request.extensions().get::<Self>().cloned().unwrap_or_default()
+    }
+
+    /// Fails unless the connection may speak as some node.
+    pub(crate) fn check_peer(&self) -> Result<(), Status> {
+        match &self.0 {
+            Some((it, _)) if !it.nodes().iter().any(|id| self.check_sender(*id).is_ok()) => {
+                Err(Status::permission_denied(format!(
+                    "the certificate names {}, not a member of this cluster",
+                    it.describe_nodes()
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails unless the connection may speak as the node that a message gives as its sender.
+    pub(crate) fn check_sender(&self, id: NodeId) -> Result<(), Status> {
+        let Some((certificate, tls)) = &self.0 else { return Ok(()) };
+        certificate.check_node(id).map_err(Status::permission_denied)?;
+        if certificate.declares_node || tls.members.contains(id) {
+            return Ok(());
+        }
+        Err(Status::permission_denied(format!("{id} is not a member of this cluster")))
+    }
+}

@@ -1,0 +1,38 @@
+//! Moving a running plaintext cluster to TLS, one node at a time.
+
+use raftkv_test_support::process::{Cluster, FORWARD};
+
+use super::{Pki, wait_for_log, write};
+
+const MIXED: &str = "--tls-mode=mixed";
+
+#[test]
+fn cluster_moves_to_tls_without_losing_its_quorum() {
+    let pki = Pki::new("A B");
+    // With two nodes, every write shows that they can reach each other.
+    let mut cluster = Cluster::start(2, &[FORWARD, "--election-timeout-ms=200"]);
+    cluster.leader();
+    let plain = &cluster.nodes[0];
+    assert!(pki.resp(plain.resp, None).unwrap().call(&["PING"]).is_err());
+    wait_for_log(plain, "RESP port: TLS was sent to a plaintext port");
+    for at in 0..2 {
+        let node = &mut cluster.nodes[at];
+        pki.configure(node);
+        node.add_flag(MIXED);
+        node.restart();
+        write(&pki, node);
+        cluster.leader();
+    }
+    for node in &mut cluster.nodes {
+        node.remove_flag(MIXED);
+        node.restart();
+        write(&pki, node);
+    }
+
+    // The final mode never falls back.
+    let [first, second] = &mut cluster.nodes[..] else { unreachable!() };
+    pki.flags("B").iter().for_each(|flag| second.remove_flag(flag));
+    second.restart();
+    wait_for_log(second, "gRPC port: TLS was sent to a plaintext port");
+    wait_for_log(first, "handshake with node B failed");
+}

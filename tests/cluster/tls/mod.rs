@@ -1,0 +1,37 @@
+//! TLS: certificate files, client ports, peers, rotation, migration and the command-line tools.
+
+mod clients;
+mod files;
+mod migration;
+mod peers;
+mod pki;
+mod tools;
+
+use raftkv_test_support::process::{Cluster, Node, wait_for};
+
+use pki::Pki;
+
+#[track_caller]
+fn assert_says(text: &str, expected: &str) {
+    assert!(text.contains(expected), "expected {expected:?} in {text:?}");
+}
+
+fn wait_for_log(node: &Node, text: &str) {
+    wait_for(text, || node.log_of_this_run().contains(text).then_some(()));
+}
+
+/// Starts a cluster whose nodes use their files in `pki`.
+fn start(pki: &Pki, size: usize, flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::stopped(size, flags);
+    cluster.nodes.iter_mut().for_each(|node| pki.configure(node));
+    cluster.start_all();
+    cluster
+}
+
+/// Waits until the node accepts a write over TLS.
+fn write(pki: &Pki, node: &Node) {
+    wait_for("a write over TLS", || {
+        let reply = pki.resp(node.resp, None).ok()?.call(&["SET", "k", "v"]).ok()?;
+        (reply.text() == Some("OK")).then_some(())
+    });
+}

@@ -1,0 +1,142 @@
+//! Mutual TLS between nodes: every gRPC call refuses callers that are not the peer they claim.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
+use hyper_util::rt::TokioIo;
+use raftkv_test_support::process::{Cluster, FORWARD, TIMEOUT, wait_for};
+use rustls::ClientConfig;
+use tokio::net::TcpStream;
+use tonic::transport::Endpoint;
+use tower::{ServiceExt, service_fn};
+
+use super::{Pki, start, wait_for_log, write};
+
+const PERMISSION_DENIED: &str = "7";
+
+/// Returns the path of every rpc in `proto/`.
+fn all_calls() -> Vec<String> {
+    let mut paths = Vec::new();
+    for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/proto")).unwrap() {
+        let text = std::fs::read_to_string(file.unwrap().path()).unwrap();
+        let (mut package, mut service) = ("", "");
+        for line in text.lines() {
+            match line.trim().split([' ', ';', '(']).collect::<Vec<_>>()[..] {
+                ["package", name, ..] => package = name,
+                ["service", name, ..] => service = name,
+                ["rpc", name, ..] => paths.push(format!("/{package}.{service}/{name}")),
+                _ => {}
+            }
+        }
+    }
+    assert!(paths.len() >= 9, "{paths:?}");
+    paths
+}
+
+/// Encodes a short protobuf field with a length.
+fn field(number: u8, content: &[u8]) -> Vec<u8> {
+    [&[number << 3 | 2, u8::try_from(content.len()).unwrap()], content].concat()
+}
+
+/// Returns a message from C to A, or `None` if the call's messages name no sender.
+fn message_from_c(path: &str) -> Option<Vec<u8>> {
+    let header = field(1, &[field(2, b"C"), field(3, b"A")].concat());
+    Some(match path.rsplit('/').next().unwrap() {
+        "RequestVote" => [header, field(3, &[])].concat(),
+        "AppendEntries" => [header, field(5, &[])].concat(),
+        "InstallSnapshot" | "Forward" => header,
+        "GetReport" => field(1, b"C"),
+        "Share" => field(1, &field(1, b"C")),
+        "Administer" | "ChangeMembers" | "GetStatus" => return None,
+        _ => panic!("{path} is new: check its sender with Identity, and add its message here"),
+    })
+}
+
+/// Makes a call, and returns its gRPC status, or `None` if the connection is refused.
+async fn call(port: u16, tls: Option<Arc<ClientConfig>>, path: &str) -> Option<String> {
+    let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{port}")).unwrap();
+    let channel = match tls.map(tokio_rustls::TlsConnector::from) {
+        None => endpoint.connect_lazy(),
+        Some(tls) => endpoint.connect_with_connector_lazy(service_fn(move |_| {
+            let tls = tls.clone();
+            async move {
+                let socket = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
+                tls.connect(Ipv4Addr::LOCALHOST.into(), socket).await.map(TokioIo::new)
+            }
+        })),
+    };
+    let message = message_from_c(path).unwrap_or_default();
+    let frame = [&[0, 0, 0, 0, u8::try_from(message.len()).unwrap()], &message[..]].concat();
+    let body = tonic::body::Body::new(Full::new(Bytes::from(frame)));
+    let request = hyper::Request::post(path).header("content-type", "application/grpc").body(body);
+    let response = tokio::time::timeout(TIMEOUT, channel.oneshot(request.unwrap())).await.unwrap();
+    let (head, body) = response.ok()?.into_parts();
+    let trailers = body.collect().await.ok().and_then(|body| body.trailers().cloned());
+    let status = trailers.as_ref().unwrap_or(&head.headers).get("grpc-status");
+    Some(status.map_or("", |status| status.to_str().unwrap()).to_owned())
+}
+
+#[tokio::test]
+async fn every_rpc_refuses_strangers_clients_and_other_nodes_names() {
+    let (pki, foreign) = (Pki::new("A B=C --client C"), Pki::new("C"));
+    pki.issue("no-usage", "app", "ca", "basicConstraints=CA:FALSE");
+    pki.issue("both-usages", "app", "ca", "extendedKeyUsage=serverAuth,clientAuth");
+    pki.issue("real", "C", "ca", "basicConstraints=CA:FALSE");
+    let mut cluster = Cluster::stopped(3, &[]);
+    let node = &mut cluster.nodes[0];
+    pki.configure(node);
+    node.start();
+    wait_for_log(node, "serving");
+    let client = |pki_of, name| Some(pki.client(Some((pki_of, name))));
+    for path in all_calls() {
+        for (caller, tls) in [
+            ("plaintext", None),
+            ("no certificate", Some(pki.client(None))),
+            ("a foreign CA", client(&foreign, "C")),
+            ("a client with a node's name", client(&pki, "C")),
+            ("a client without key usages", client(&pki, "no-usage")),
+            ("a client that is also a server", client(&pki, "both-usages")),
+        ] {
+            assert_eq!(call(node.grpc, tls, &path).await, None, "{path} by {caller}");
+        }
+        let as_b = call(node.grpc, client(&pki, "B"), &path).await.unwrap();
+        assert_eq!(as_b == PERMISSION_DENIED, message_from_c(&path).is_some(), "{path}: {as_b}");
+    }
+    let path = "/raftkv.report.v1.Reports/GetReport";
+    assert_eq!(call(node.grpc, client(&pki, "real"), path).await.unwrap(), "0");
+    wait_for_log(node, "gRPC port: plaintext was sent to a TLS port");
+    wait_for_log(node, "names app, not a member");
+
+    // In the other direction: B listens at C's address.
+    let port = cluster.nodes[2].grpc;
+    let impostor = &mut cluster.nodes[1];
+    impostor.grpc = port;
+    impostor.set_flags(&[]);
+    pki.configure(impostor);
+    impostor.start();
+    wait_for_log(&cluster.nodes[0], "does not name node C, but B");
+}
+
+#[test]
+fn node_with_an_openssl_certificate_joins_by_snapshot_and_forwards() {
+    let pki = Pki::new("--client app");
+    for id in ["A", "B"] {
+        pki.issue(id, id, "ca", "subjectAltName=IP:127.0.0.1");
+    }
+    let mut cluster = start(&pki, 1, &[FORWARD, "--snapshot-log-bytes=64KiB"]);
+    write(&pki, &cluster.nodes[0]);
+    let mut client = pki.resp(cluster.nodes[0].resp, None).unwrap();
+    client.call(&["SET", "big", &"x".repeat(1 << 20)]).unwrap();
+    assert_eq!(client.call(&["SAVE"]).unwrap().text(), Some("OK"));
+    let joiner = cluster.add_joiner(0, &[]);
+    let node = &mut cluster.nodes[joiner];
+    pki.configure(node);
+    node.start();
+    write(&pki, node);
+    wait_for("a transfer", || pki.cli(node, &["cluster", "transfer-leader", "B"]).ok());
+    assert!(pki.cli(node, &["backup", &pki.path("backup")]).is_ok());
+    let status = pki.cli(node, &["cluster", "status"]).unwrap();
+    assert_eq!(status.matches("https://").count(), 2, "{status}");
+}

@@ -1,0 +1,86 @@
+//! Credentials of the command-line tools, and `raftkv dev --tls`.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::process::{Command, Stdio};
+
+use raftkv_test_support::process::{Cluster, Permit, cli, free_port, program, run_to_end};
+
+use super::assert_says;
+
+/// Answers one request with 401. Returns the server's URL, and its thread, which returns the head.
+fn refusing_server() -> (String, std::thread::JoinHandle<String>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let serve = move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        let lines = BufReader::new(&stream).lines().map(Result::unwrap);
+        let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+        let body = r#"{"error":"unauthorized","message":"no"}"#;
+        write!(stream, "HTTP/1.1 401 No\r\ncontent-length: {}\r\n\r\n{body}", body.len()).unwrap();
+        let _ = std::io::copy(&mut stream, &mut std::io::sink());
+        head.join("\n")
+    };
+    (url, std::thread::spawn(serve))
+}
+
+#[test]
+fn tools_and_join_send_basic_credentials_and_fail_fast() {
+    let (url, server) = refusing_server();
+    let error = cli(&["--user", "u", "cluster", "status", "--password=p", "--endpoint", &url]);
+    assert_says(&error.unwrap_err(), "check --user");
+    assert_says(&server.join().unwrap(), "authorization: Basic dTpw");
+
+    let (url, server) = refusing_server();
+    let cluster = Cluster::stopped(1, &["--join", &url, "--requirepass=p"]);
+    let output = run_to_end(cluster.nodes[0].command());
+    assert_says(&String::from_utf8_lossy(&output.stderr), "refused this node");
+    assert_says(&server.join().unwrap(), "authorization: Basic ZGVmYXVsdDpw");
+}
+
+#[test]
+fn errors_and_help_never_show_a_password() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let config = format!("serve --config={}", file.path().display());
+    for (args, toml) in [
+        ("serve --help", ""),
+        ("cluster status --help", ""),
+        ("dev --requirepass my hunter2", ""),
+        ("cluster --password my hunter2 status", ""),
+        ("cluster status --endpoint=https://u:hunter2@a", ""),
+        (&config, "requirepass = hunter2"),
+        (&config, "requirepass = '''\nhunter2"),
+        (&config, "requirepass = \"hunter2\\n\""),
+        (&config, "join = 'u:hunter2@a'"),
+    ] {
+        std::fs::write(&file, toml).unwrap();
+        let mut command = Command::new(program());
+        command.envs([("RAFTKV_REQUIREPASS", "hunter2"), ("RAFTKV_PASSWORD", "hunter2")]);
+        let output = run_to_end(command.args(args.split(' ')));
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(!text.is_empty() && !text.contains("hunter2"), "{args} {toml}: {text}");
+    }
+}
+
+#[test]
+fn dev_creates_certificates_and_says_how_to_connect() {
+    let (_permit, dir) = (Permit::shared(), tempfile::tempdir().unwrap());
+    let ports = ["grpc", "http", "resp"].map(|kind| format!("--{kind}-port={}", free_port()));
+    // The time limit ends the output if the cluster never gets ready.
+    let mut command = Command::new("timeout");
+    command.args(["60", &program(), "dev", "--tls", "--nodes=1", "--requirepass=hunter2"]);
+    let mut dev = command.args(ports).current_dir(&dir).stdout(Stdio::piped()).spawn().unwrap();
+    let lines = BufReader::new(dev.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let lines: Vec<_> = lines.take_while(|line| !line.starts_with("ready")).collect();
+    let curl = lines.iter().find_map(|line| line.strip_prefix("  curl ")).map(|args| {
+        let args = args.replace("default", "default:hunter2");
+        run_to_end(Command::new("curl").arg("-f").args(args.split(' ')).current_dir(&dir))
+    });
+    let pid = lines.iter().find(|line| line.starts_with("A ")).and_then(|it| it.rsplit(' ').next());
+    let node_args = std::fs::read_to_string(format!("/proc/{}/cmdline", pid.unwrap_or_default()));
+    let pid = rustix::process::Pid::from_child(&dev);
+    rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
+    dev.wait().unwrap();
+    assert!(curl.is_some_and(|output| output.status.success()), "{lines:?}");
+    assert!(!node_args.unwrap().contains("hunter2") && !lines.concat().contains("hunter2"));
+}
