@@ -22,6 +22,7 @@ use super::snapshots::Saves;
 use crate::config::Config;
 use crate::limits::Limits;
 use crate::persist::users_marker;
+use crate::tls::node::NodeTls;
 
 /// A reason to stop.
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +39,7 @@ pub(super) struct Shared {
     pub(super) limits: Limits,
     pub(super) access: Arc<Access>,
     pub(super) data_dir: PathBuf,
+    pub(super) tls: Option<Arc<NodeTls>>,
     pub(super) subscriptions: Arc<Directory>,
     pub(super) script_monitor: Arc<ScriptMonitor>,
     pub(super) contacts: watch::Sender<Contacts>,
@@ -53,7 +55,7 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(config: &Config) -> anyhow::Result<Self> {
+    pub(super) fn new(config: &Config, tls: Option<Arc<NodeTls>>) -> anyhow::Result<Self> {
         let limits = config.limits;
         let script_monitor = ScriptMonitor::default();
         script_monitor.set_time_limit_ms(limits.script_time_ms());
@@ -65,6 +67,7 @@ impl Shared {
             routing: config.clients.routing,
             has_sentinel: config.clients.sentinel_port.is_some(),
             limits,
+            tls,
             subscriptions: Arc::default(),
             script_monitor: Arc::new(script_monitor),
             contacts: watch::Sender::default(),

@@ -37,4 +37,4 @@ mod server;
 
 pub use options::Options;
 pub use router::paths;
-pub use server::{REFUSALS, serve, serve_connection};
+pub use server::{REFUSALS, serve, serve_connection, serve_with_tls};

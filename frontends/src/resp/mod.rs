@@ -31,4 +31,4 @@ pub use codec::{encode, inline, scanner};
 pub use commands::acl::check_command_name;
 pub use commands::command::differences;
 pub use options::Options;
-pub use server::{Server, serve};
+pub use server::{Server, serve, serve_with_tls};
