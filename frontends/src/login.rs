@@ -19,7 +19,7 @@ use crate::access::{Access, Event, InForce};
 use crate::kv::Kv;
 
 /// How long a connection may stay without a login.
-const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client waits for a locked node, which most often is about to catch up.
 const UNLOCK_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How long a client waits for the node to apply the latest users, before it uses the known ones.

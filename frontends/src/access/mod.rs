@@ -161,6 +161,12 @@ impl Access {
         (!state.is_locked).then(|| InForce { users: Arc::clone(&state.in_force), revision })
     }
 
+    /// Returns whether users have been configured, or may have been.
+    pub(crate) fn has_users(&self) -> bool {
+        let state = self.state.borrow();
+        state.is_locked || state.in_force.revision() > 0
+    }
+
     /// Returns whether other nodes can change the users.
     pub(crate) fn is_replicated(&self) -> bool {
         self.is_replicated

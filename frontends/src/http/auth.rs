@@ -84,16 +84,15 @@ pub(super) async fn admit(
         return Ok(Requester { client, login: login.into() });
     }
     login.refresh(access);
-    let has_users = || access.in_force().is_none_or(|it| it.users.revision() > 0);
     // The first user may be newer than this node's replica.
     let is_sensitive = matches!(needs, Needs::Admin | Needs::AllData)
         || headers.contains_key(header::AUTHORIZATION)
             && kv.cluster().borrow().role != Role::Leader;
-    if is_sensitive && !has_users() {
+    if is_sensitive && !access.has_users() {
         Box::pin(login.sync(access, kv)).await;
     }
     // Without users the header is ignored: it may be meant for a proxy.
-    if has_users() {
+    if access.has_users() {
         Box::pin(authenticate(&mut login, access, kv, headers, needs)).await?;
     }
     let requester = Requester { client, login: login.into() };

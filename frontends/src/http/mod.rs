@@ -20,8 +20,8 @@
 //! Cross-site requests cannot write: forms cannot send `PUT` or `DELETE`, scripts need a CORS
 //! preflight, which is never granted, and a browser's `PUT` must also name its content type.
 //!
-//! Each layer imports only from later ones: `server`, `router`, `handlers`, `app`, then `auth`, `body`
-//! and `params`, then `error`, then `response`, `guard` and `options`.
+//! Each layer imports only from later ones: `server`, `router`, `handlers`, `app`, then `auth`,
+//! `body` and `params`, then `error`, then `response`, `guard` and `options`.
 
 mod app;
 mod auth;

@@ -78,6 +78,11 @@ impl Service {
         Self { app, routes, in_flight }
     }
 
+    /// Returns whether a connection may stay open only for a user.
+    pub(super) fn has_users(&self) -> bool {
+        self.app.access.has_users()
+    }
+
     /// Checks the Host header and the user, and takes a concurrency permit for a key request.
     async fn admit(
         &self,
@@ -121,7 +126,7 @@ impl Service {
     }
 
     /// Handles a request and adds the common headers. The connection closes after a malformed
-    /// request or an unread body.
+    /// request, an unread body, or a probe on a node that has users.
     pub(super) async fn answer(&self, client: ClientId, request: Request) -> Response {
         let is_read = (!request.body().is_end_stream()).then(Arc::<AtomicBool>::default);
         let request = match is_read.clone() {
@@ -130,7 +135,11 @@ impl Service {
         };
         let (head, body) = request.into_parts();
         let admitted = self.admit(client, &head).await;
-        let is_rejected = matches!(admitted, Err(Failure::Rejected(..)));
+        let closes = match &admitted {
+            Ok((requester, _)) => requester.caller().is_err() && self.has_users(),
+            Err(Failure::Misdirected) => self.has_users(),
+            Err(failure) => matches!(failure, Failure::Rejected(..)),
+        };
         let mut response = match admitted {
             Ok((requester, _held)) => {
                 self.dispatch(requester, Request::from_parts(head, body)).await
@@ -141,7 +150,7 @@ impl Service {
         // The length comes last, wherever a response is made.
         let length = headers.remove(header::CONTENT_LENGTH);
         let is_unread = is_read.is_some_and(|is_read| !is_read.load(Ordering::Relaxed));
-        if is_unread || is_rejected {
+        if is_unread || closes {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         response::add_common_headers(headers);

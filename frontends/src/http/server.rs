@@ -10,6 +10,7 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -31,6 +32,7 @@ use super::options::Options;
 use super::router::Service;
 use crate::client_id::ClientId;
 use crate::kv::Kv;
+use crate::login::LOGIN_TIMEOUT;
 use crate::tls::{Acceptor, Port};
 
 /// The delay after an accept error, such as running out of file descriptors.
@@ -230,7 +232,10 @@ async fn serve_requests(
     let guard = Guard::new(stream, head, stall, phases.clone());
     let client = ClientId::unique();
     let service_phases = phases.clone();
+    let has_request = Arc::new(AtomicBool::new(false));
+    let mut silence = pin!(silence(Arc::clone(&routes), Arc::clone(&has_request)));
     let service = service_fn(move |mut request: Request<Incoming>| {
+        has_request.store(true, Ordering::Relaxed);
         if let Some(peer) = peer {
             request.extensions_mut().insert(peer);
         }
@@ -250,6 +255,7 @@ async fn serve_requests(
     let ended = loop {
         tokio::select! {
             ended = poll_fn(|context| connection.poll_without_shutdown(context)) => break ended,
+            () = &mut silence => break Ok(()),
             _ = stopped.changed(), if !is_stopping => {
                 is_stopping = true;
                 // All that may have come is a part of a request.
@@ -272,6 +278,14 @@ async fn serve_requests(
     // A server that stops finished what it had begun, and keeps nobody waiting.
     if !is_stopping {
         linger(stream, stopped).await;
+    }
+}
+
+/// Resolves if a node has users, and a new connection sends no request within the login timeout.
+async fn silence(routes: Arc<Service>, has_request: Arc<AtomicBool>) {
+    sleep(LOGIN_TIMEOUT).await;
+    if has_request.load(Ordering::Relaxed) || !routes.has_users() {
+        std::future::pending().await
     }
 }
 

@@ -182,6 +182,9 @@ pub(crate) async fn readyz(State(app): State<Arc<App>>) -> Result<Response, Fail
     }
     let leader = leader(&cluster).filter(|leader| forwards || !leader.http_url.is_empty());
     let Some(leader) = leader else { return Err(Failure::Store(Error::NoLeader)) };
+    if app.access.is_locked() {
+        return Err(Failure::Store(Error::Unavailable(Unavailable::Loading)));
+    }
     // A node id is made of letters, digits, and `_.-`: nothing in it needs an escape.
     let ready = format!(r#"{{"status":"ready","leader":"{}"}}"#, leader.id);
     Ok(response::json(StatusCode::OK, ready))

@@ -149,7 +149,9 @@ async fn wait(
             }
             () = client.notified() => {
                 unblocked = unblocked.or(client.take_unblock());
-                denial = denial.or_else(|| gate.reauthorize(session, copy.spec, &copy.args()).err());
+                if denial.is_none() {
+                    denial = gate.reauthorize(session, copy.spec, &copy.args()).err();
+                }
                 if unblocked.is_some() || denial.is_some() || client.is_stopping() {
                     cancel = None;
                 }

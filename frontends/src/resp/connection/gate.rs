@@ -65,7 +65,7 @@ impl<'a> Gate<'a> {
         }
         let shared = self.context.shared;
         spec.flags.contains(Flags::BLOCKING)
-            && shared.access.in_force().is_some_and(|in_force| in_force.revision > 0)
+            && shared.access.has_users()
             && shared.kv.cluster().borrow().role != Role::Leader
     }
 

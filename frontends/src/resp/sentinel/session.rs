@@ -140,11 +140,12 @@ impl<'a> Session<'a> {
         let seen = access.generation();
         self.refresh_login();
         let deadline = self.login.deadline();
+        let late = sleep_until(deadline.unwrap_or_else(Instant::now));
         tokio::select! {
             biased;
             () = std::future::ready(()), if self.is_closing => return,
             () = access.wait_for(|generation, _| generation != seen) => return,
-            () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => return,
+            () = late, if deadline.is_some() => return,
             () = self.view.changed(), if self.subscriber.is_subscribed() => {}
         }
         let current = self.view.topology();

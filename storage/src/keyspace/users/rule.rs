@@ -241,6 +241,8 @@ impl Permission {
             Self::AllKeys => "~*".into(),
             Self::ResetKeys => "resetkeys".into(),
             Self::Keys(KeyPattern { glob, reads, writes }) => match (reads, writes) {
+                // `~*` would be read as `allkeys`, which no pattern may follow.
+                (true, true) if glob == b"*" => "%RW~*".into(),
                 (true, true) => [b"~", &glob[..]].concat(),
                 (true, false) => [b"%R~", &glob[..]].concat(),
                 (false, _) => [b"%W~", &glob[..]].concat(),

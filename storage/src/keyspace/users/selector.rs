@@ -66,10 +66,6 @@ impl Selector {
             }
             None => self.keys.push(new.clone()),
         }
-        // This pattern prints as `~*`, after which no other could be parsed again.
-        if self.keys.iter().any(|known| known.reads && known.writes && known.glob == b"*") {
-            (self.all_keys, self.keys) = (true, Vec::new());
-        }
     }
 
     /// Appends a rule, and drops those that can no longer decide anything.

@@ -36,8 +36,11 @@ impl User {
     /// Returns the user after applying all rules in order.
     pub(crate) fn with(mut self, rules: &Rules, all_channels: bool) -> Result<Self, RuleError> {
         for rule in &rules.0 {
-            self.apply(rule, all_channels)
-                .map_err(|reason| RuleError::new(&rule.word(), reason))?;
+            self.apply(rule, all_channels).map_err(|reason| match rule {
+                // The entry has only the hash, and clients usually name the password.
+                Rule::RemovePassword(_) => RuleError::new(b"<", reason),
+                _ => RuleError::new(&rule.word(), reason),
+            })?;
         }
         Ok(self)
     }
