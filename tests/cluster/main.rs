@@ -28,3 +28,4 @@ mod scripts;
 mod sentinel;
 mod tls;
 mod tracking;
+mod users;

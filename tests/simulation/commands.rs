@@ -2,7 +2,9 @@
 //! linearizability history; each workload checks its own.
 
 use std::fmt;
+use std::sync::Arc;
 
+use raftkv_storage::keyspace::acl::{Caller, Change};
 use raftkv_storage::keyspace::command::{Batch, Spec, lookup};
 use raftkv_storage::keyspace::waits::Call;
 use raftkv_storage::keyspace::{DbIndex, watch};
@@ -21,6 +23,10 @@ pub(crate) enum Commands {
     Transaction { seen: Vec<Vec<u8>>, commands: Vec<Command> },
     /// Keys that are watched from now on.
     Watch(Vec<Vec<u8>>),
+    /// A change to the users.
+    ChangeUsers(Change),
+    /// Commands of a user. A follower may serve reads.
+    As(Arc<Caller>, Box<Self>),
 }
 
 /// Splits a line into words.
@@ -43,7 +49,8 @@ impl Commands {
     pub(crate) fn len(&self) -> usize {
         match self {
             Self::Pipeline(commands) | Self::Transaction { commands, .. } => commands.len(),
-            Self::Watch(_) => 1,
+            Self::Watch(_) | Self::ChangeUsers(_) => 1,
+            Self::As(_, commands) => commands.len(),
         }
     }
 
@@ -51,6 +58,13 @@ impl Commands {
     pub(crate) fn batch(&self, encoder: &mut Encoder) -> Batch {
         let (seen, commands) = match self {
             Self::Watch(keys) => return watch::see(&slices(keys)),
+            Self::ChangeUsers(change) => return Batch::changing_users(change),
+            Self::As(caller, commands) => {
+                let mut batch = commands.batch(encoder);
+                batch.set_caller(Arc::clone(caller));
+                batch.set_for_any();
+                return batch;
+            }
             Self::Pipeline(commands) => (None, commands),
             Self::Transaction { seen, commands } => (Some(seen), commands),
         };
@@ -93,6 +107,10 @@ impl fmt::Debug for Commands {
             Self::Pipeline(commands) => ("RESP", &commands[..]),
             Self::Transaction { seen, commands } if seen.is_empty() => ("MULTI", &commands[..]),
             Self::Transaction { commands, .. } => ("MULTI if as seen", &commands[..]),
+            Self::ChangeUsers(change) => return change.fmt(formatter),
+            Self::As(caller, commands) => {
+                return write!(formatter, "{commands:?} as {}", caller.name().escape_ascii());
+            }
             Self::Watch(keys) => ("WATCH", std::slice::from_ref(keys)),
         };
         formatter.write_str(how)?;

@@ -31,6 +31,7 @@ mod sort;
 mod streams;
 mod strings;
 mod table;
+mod users;
 mod zsets;
 mod zsets_redis;
 

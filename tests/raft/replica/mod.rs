@@ -13,3 +13,4 @@ mod noop_writes;
 mod reports;
 mod requests;
 mod scripts;
+mod users;

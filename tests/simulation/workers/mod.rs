@@ -5,6 +5,7 @@ pub(crate) mod pubsub;
 pub(crate) mod queues;
 mod transactions;
 mod types;
+mod users;
 
 use std::fmt;
 
@@ -22,6 +23,11 @@ use pubsub::Publisher;
 use queues::Queues;
 use transactions::Transactions;
 use types::Types;
+use users::Revoker;
+
+/// The remainders modulo 100 of the seeds with access control. All are application runs. A change
+/// invalidates the recorded seeds of planted bugs.
+const REVOKER_SEEDS: [u64; 4] = [37, 57, 77, 96];
 
 /// What such clients do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,11 +42,19 @@ pub(crate) enum Work {
     Publisher,
     /// Move keys between databases.
     Databases,
+    /// Grant and revoke permissions.
+    Revoker,
 }
 
 impl Work {
-    pub(crate) const ALL: [Self; 5] =
-        [Self::Types, Self::Queues, Self::Transactions, Self::Publisher, Self::Databases];
+    pub(crate) const ALL: [Self; 6] = [
+        Self::Types,
+        Self::Queues,
+        Self::Transactions,
+        Self::Publisher,
+        Self::Databases,
+        Self::Revoker,
+    ];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -49,6 +63,7 @@ impl Work {
             Self::Transactions => "Transactions",
             Self::Publisher => "Publisher",
             Self::Databases => "Databases",
+            Self::Revoker => "Revoker",
         }
     }
 
@@ -67,6 +82,9 @@ impl Work {
                     drawn.extend([work; 2]);
                 }
             }
+        }
+        if REVOKER_SEEDS.contains(&(seed % 100)) {
+            drawn.extend([Self::Revoker; 3]);
         }
         drawn
     }
@@ -95,6 +113,7 @@ pub(crate) enum Worker {
     Transactions(Transactions),
     Publisher(Publisher),
     Databases(Databases),
+    Revoker(Revoker),
 }
 
 impl Worker {
@@ -106,6 +125,7 @@ impl Worker {
             Work::Transactions => Self::Transactions(Transactions::new(random)),
             Work::Publisher => Self::Publisher(Publisher::new(random, at)),
             Work::Databases => Self::Databases(Databases::new(random)),
+            Work::Revoker => Self::Revoker(Revoker::new(random)),
         }
     }
 
@@ -117,6 +137,7 @@ impl Worker {
             Self::Transactions(transactions) => transactions.next(),
             Self::Publisher(publisher) => publisher.next(),
             Self::Databases(databases) => databases.next(),
+            Self::Revoker(revoker) => revoker.next(),
         }
     }
 
@@ -124,9 +145,11 @@ impl Worker {
     pub(crate) fn hears(&mut self, checks: &mut Checks, heard: &Heard<'_>) {
         match self {
             Self::Types(types) => types.hears(heard),
-            Self::Publisher(_) | Self::Databases(_) if heard.needs_upgrade() => {}
+            Self::Publisher(_) | Self::Databases(_) | Self::Revoker(_) if heard.needs_upgrade() => {
+            }
             Self::Publisher(publisher) => publisher.hears(heard),
             Self::Databases(databases) => databases.hears(heard),
+            Self::Revoker(revoker) => revoker.hears(heard),
             Self::Queues(queues) => queues.hears(&mut checks.queues, heard),
             Self::Transactions(transactions) => {
                 transactions.hears(&mut checks.transactions, heard);
@@ -136,7 +159,9 @@ impl Worker {
 
     pub(crate) fn tally(&self) -> Tally {
         match self {
-            Self::Types(_) | Self::Publisher(_) | Self::Databases(_) => Tally::default(),
+            Self::Types(_) | Self::Publisher(_) | Self::Databases(_) | Self::Revoker(_) => {
+                Tally::default()
+            }
             Self::Queues(queues) => queues.tally,
             Self::Transactions(transactions) => transactions.tally,
         }

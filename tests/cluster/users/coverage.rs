@@ -1,0 +1,86 @@
+//! Walks the command table and the HTTP routes, so that no new entry is left open by accident.
+
+use raftkv_frontends::http;
+use raftkv_storage::keyspace::command::{self, Spec};
+use raftkv_test_support::process::Cluster;
+use raftkv_test_support::process::client::Resp;
+
+use super::{PASSWORD, REQUIREPASS, basic, converse, leader, log_in, request, say};
+
+const OPEN_COMMANDS: [&str; 4] = ["auth", "hello", "quit", "reset"];
+
+/// Returns a call with enough arguments for every command and subcommand.
+fn calls() -> impl Iterator<Item = (&'static Spec, String)> {
+    let specs = command::all().iter().filter(|spec| !OPEN_COMMANDS.contains(&spec.name));
+    let specs = specs.flat_map(|spec| {
+        let is_callable = spec.subcommands.is_empty() || spec.accepts(0);
+        is_callable.then_some(spec).into_iter().chain(spec.subcommands)
+    });
+    specs.map(|spec| {
+        let mut words: Vec<_> = spec.name.split('|').collect();
+        words.resize(spec.arity.unsigned_abs().into(), "1");
+        (spec, words.join(" "))
+    })
+}
+
+#[test]
+fn every_command_and_route_refuses_a_caller_without_the_right() {
+    let mut cluster = Cluster::stopped(1, &[REQUIREPASS]);
+    let sentinel = cluster.nodes[0].add_sentinel();
+    cluster.start_all();
+    let node = &cluster.nodes[leader(&cluster, PASSWORD)];
+    converse(
+        &mut log_in(node, PASSWORD),
+        "ACL SETUSER nobody on >n ~* &* => OK
+         ACL SETUSER keyless on >k +@all => OK
+         ACL SETUSER scripter on >s ~* &* +eval +multi +discard => OK
+         ACL SETUSER app on >a ~* &* +@all -@admin => OK",
+    );
+    let [mut nobody, mut keyless, mut scripter] =
+        ["nobody n", "keyless k", "scripter s"].map(|credentials| log_in(node, credentials));
+    for (spec, call) in calls() {
+        let reply = say(&mut node.resp(), &call);
+        assert!(reply.contains("NOAUTH"), "{call}: {reply}");
+        let denial = format!("NOPERM this user has no permissions to run the '{}'", spec.name);
+        assert!(say(&mut nobody, &call).contains(&denial), "{call}");
+        if spec.first_key > 0 && spec.name != "sunsubscribe" {
+            assert!(say(&mut keyless, &call).starts_with("NOPERM"), "{call}");
+        }
+        let reply = say(&mut scripter, &format!("EVAL return(redis.call(unpack(ARGV))) 0 {call}"));
+        assert!(reply.contains("can't run") || reply.contains("not allowed"), "{call}: {reply}");
+        if !["eval", "multi", "discard"].contains(&spec.name) {
+            say(&mut scripter, "MULTI");
+            assert!(say(&mut scripter, &call).contains(&denial), "{call} in a transaction");
+            say(&mut scripter, "DISCARD");
+        }
+    }
+
+    for path in http::paths().map(|path| path.replace("/kv/", "/kv/k")) {
+        for method in ["GET", "PUT", "POST", "DELETE"] {
+            let line = format!(r#"{method} {path} {{"value":"v"}}"#);
+            let [anonymous, nobody, app] = ["", &basic("nobody:n"), &basic("app:a")]
+                .map(|authorization| request(node, authorization, &line).0);
+            let is_probe = ["/livez", "/readyz"].contains(&&*path);
+            assert_eq!(anonymous == 401, !is_probe, "{line}");
+            assert!(is_probe || path == "/" || [403, 405].contains(&nobody), "{line}: {nobody}");
+            let is_admin =
+                path == "/backup" || path.starts_with("/cluster/") && path != "/cluster/status";
+            assert_eq!(app == 403, is_admin, "{line}");
+        }
+    }
+    assert_eq!(request(node, "", "GET /unknown").0, 401);
+    assert_eq!(request(node, &basic("keyless:k"), "GET /backup").0, 403);
+
+    converse(
+        &mut Resp::connect(sentinel).unwrap(),
+        "SENTINEL MASTERS => NOAUTH
+         SUBSCRIBE +switch-master => NOAUTH
+         INFO => NOAUTH
+         PING => NOAUTH
+         HELLO 3 => NOAUTH
+         AUTH app wrong => WRONGPASS
+         HELLO 2 AUTH app a => [server
+         SENTINEL GET-MASTER-ADDR-BY-NAME mymaster => [127.0.0.1
+         SENTINEL FAILOVER mymaster => NOPERM",
+    );
+}

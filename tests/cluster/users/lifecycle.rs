@@ -1,0 +1,108 @@
+//! Users through restarts, a lost disk, a lost quorum and a restore.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use raftkv_test_support::process::{Cluster, FORWARD, Node, cli, run_to_end, wait_for};
+
+use super::{PASSWORD, REQUIREPASS, basic, converse, leader, log_in, request, say};
+
+/// Starts a node, and repeats a command until the reply is no longer LOADING.
+fn first_answer(node: &mut Node, command: &str) -> String {
+    node.start();
+    let loaded = |reply: &String| !reply.starts_with("LOADING");
+    wait_for("a loaded node", || Some(say(&mut node.resp(), command)).filter(loaded))
+}
+
+fn assert_nowhere(secret: &str, dir: &Path) {
+    let mut grep = std::process::Command::new("grep");
+    let output = run_to_end(grep.args(["--recursive", "--files-with-matches", secret]).arg(dir));
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+}
+
+#[test]
+fn a_changed_password_outlives_restarts_with_the_old_flag() {
+    let mut cluster = Cluster::start(3, &[REQUIREPASS, FORWARD]);
+    let first = leader(&cluster, PASSWORD);
+    let (away, wiped) = ((first + 1) % 3, (first + 2) % 3);
+    cluster.nodes[away].kill();
+    converse(
+        &mut log_in(&cluster.nodes[wiped], PASSWORD),
+        "ACL SETUSER default resetpass >s3same-2 => OK
+         ACL SETUSER bad (>s3same-3) => ERR Error in ACL SETUSER modifier '(>...': Syntax error
+         AUTH s3same-4 x => WRONGPASS",
+    );
+    let old = format!("AUTH {PASSWORD}");
+    assert!(first_answer(&mut cluster.nodes[away], &old).starts_with("WRONGPASS"));
+    cluster.nodes[wiped].kill();
+    cluster.nodes[wiped].wipe();
+    assert!(first_answer(&mut cluster.nodes[wiped], &old).starts_with("WRONGPASS"));
+    wait_for("the recovery", || {
+        let status = request(&cluster.nodes[wiped], "Bearer s3same-2", "GET /status").1;
+        status.contains(r#""recovering":false"#).then_some(())
+    });
+
+    // Without the flag and without a quorum, the node's own log decides.
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    cluster.nodes[first].remove_flag(REQUIREPASS);
+    assert!(first_answer(&mut cluster.nodes[first], "PING").starts_with("NOAUTH"));
+    let status = request(&cluster.nodes[first], &basic("default:s3same-2"), "GET /cluster/status");
+    assert_eq!(status.0, 200);
+
+    // A new flag is a new password, also for an operator who has lost the old one.
+    cluster.nodes[away].remove_flag(REQUIREPASS);
+    cluster.nodes[away].add_flag("--requirepass=s3same-5");
+    cluster.nodes[away].start();
+    let accepts = || say(&mut cluster.nodes[first].resp(), "AUTH s3same-5") == "OK";
+    wait_for("the new password on another node", || accepts().then_some(()));
+    assert_nowhere("s3same", cluster.dir());
+}
+
+#[test]
+fn acl_file_is_loaded_saved_and_part_of_a_backup() {
+    let dir = tempfile::tempdir().unwrap();
+    let (file, backup) = (dir.path().join("users.acl"), dir.path().join("backup"));
+    let mut cluster = Cluster::stopped(1, &[&format!("--aclfile={}", file.display())]);
+    fs::write(&file, "user default off\nuser admin on >a ~* +@al\n").unwrap();
+    let refusal = String::from_utf8(run_to_end(cluster.nodes[0].command()).stderr).unwrap();
+    assert!(refusal.contains("users.acl: line 2: Unknown command or category"), "{refusal}");
+
+    let admin = "user default off\r\nuser admin on >a ~* &* +@all -debug -slowlog|reset\r\n";
+    fs::write(&file, format!("{admin}user old on >o +ping\r\n")).unwrap();
+    let node = &mut cluster.nodes[0];
+    assert!(first_answer(node, "PING").starts_with("NOAUTH"));
+    let mut resp = log_in(node, "admin a");
+    converse(&mut resp, "ACL SETUSER extra on => OK\n ACL USERS => [admin default extra old]");
+    fs::write(&file, format!("{admin}user new on >n +ping")).unwrap();
+    converse(
+        &mut resp,
+        "ACL LOAD => OK
+         ACL USERS => [admin default new]
+         ACL SETUSER saved on >s => OK
+         ACL SAVE => OK
+         ACL DELUSER new => 1",
+    );
+    assert!(fs::read_to_string(&file).unwrap().contains("user saved on #"));
+    assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+    node.restart();
+    converse(&mut log_in(node, "admin a"), "ACL USERS => [admin default saved]");
+
+    let backup = backup.to_str().unwrap();
+    assert!(node.cli(&["backup", backup]).unwrap_err().contains("--password"));
+    node.cli(&["backup", backup, "--user=admin", "--password=a"]).unwrap();
+    let mut restored = Cluster::stopped(1, &[]);
+    let node = &mut restored.nodes[0];
+    cli(&["restore", backup, "--node-id=A", "--data-dir", node.data_dir.to_str().unwrap()])
+        .unwrap();
+    assert!(first_answer(node, "PING").starts_with("NOAUTH"));
+    converse(&mut log_in(node, "admin a"), "ACL USERS => [admin default saved]");
+
+    let joiner = restored.add_joiner(0, &["--user=saved", "--password=s"]);
+    let refusal = run_to_end(restored.nodes[joiner].command());
+    assert!(String::from_utf8_lossy(&refusal.stderr).contains("no permission"), "{refusal:?}");
+    let joiner = restored.add_joiner(0, &["--user=admin", "--password=a"]);
+    assert!(first_answer(&mut restored.nodes[joiner], "PING").starts_with("NOAUTH"));
+    log_in(&restored.nodes[joiner], "saved s");
+    assert!(restored.nodes[0].log().contains("user=admin"));
+}

@@ -1,0 +1,117 @@
+//! Each way into the store: HTTP, scripts, transactions, and connections without a login.
+
+use std::time::{Duration, Instant};
+
+use raftkv_test_support::process::client::{Resp, encode};
+use raftkv_test_support::process::{Cluster, FORWARD, ONE_LEADER, Port, TIMEOUT, wait_for};
+
+use super::{PASSWORD, REQUIREPASS, basic, converse, leader, log_in, request, say, show};
+
+#[test]
+fn key_patterns_hold_on_every_path_through_a_follower() {
+    let cluster = Cluster::start(2, &[REQUIREPASS, FORWARD, ONE_LEADER]);
+    let node = &cluster.nodes[1 - leader(&cluster, PASSWORD)];
+    let mut admin = log_in(node, PASSWORD);
+    converse(
+        &mut admin,
+        "ACL SETUSER app on >pass:word ~app:* %R~shared:* %W~drop:* &news +@all -@admin => OK
+         MSET app:1 1 app:2 2 drop:1 3 secret 4 shared:1 5 => OK
+         RPUSH app:list secret => 1",
+    );
+    converse(
+        &mut log_in(node, "app pass:word"),
+        "ACL WHOAMI => app
+         SET drop:1 x => OK
+         SET drop:1 x GET => NOPERM
+         COPY shared:1 app:3 => 1
+         COPY app:3 shared:2 => NOPERM
+         BLPOP app:none secret 1 => NOPERM
+         WATCH secret => NOPERM
+         SORT app:list BY nosort GET * => ERR GET option of SORT denied
+         EVAL return(redis.call('get','shared:1')) 0 => 5
+         EVAL return(redis.call('get','secret')) 0 => ERR The user executing the script can't access
+         EVAL return(redis.call('sort','app:list','by','*')) 0 => ERR BY option of SORT denied
+         EVAL return(redis.call('publish','other','x')) 0 => ERR The user executing the script
+         EVAL return({redis.acl_check_cmd('get','app:1')}) 0 => [1]
+         EVAL return({redis.acl_check_cmd('del','x')}) 0 => [nil]
+         MULTI => OK
+         DEL app:3 => QUEUED
+         DEL secret => NOPERM
+         EXEC => EXECABORT
+         DEL app:3 app:list => 2
+         PSUBSCRIBE new* => NOPERM
+         RESET => RESET
+         GET app:1 => NOAUTH",
+    );
+
+    for authorization in [&basic("app:pass:word"), "Bearer pass:word", "bearer app:pass:word"] {
+        let status = |line| request(node, authorization, line).0;
+        assert_eq!(
+            ["GET /kv/shared:1", "GET /kv/drop:1", "DELETE /kv/shared:1"].map(status),
+            [200, 403, 403]
+        );
+    }
+    let (_, page) = request(node, &basic("app:pass:word"), "GET /kv?limit=2");
+    assert!(page.contains("app:2") && page.contains("after=app%3A2"), "{page}");
+    let (_, page) = request(node, &basic("app:pass:word"), "GET /kv?after=app:2&limit=1");
+    assert!(page.contains("shared:1") && !page.contains("after="), "{page}");
+    assert_eq!(request(node, &format!("Bearer {PASSWORD}"), "GET /kv/secret").0, 200);
+    for authorization in [&basic("app:wrong"), &basic("app"), "Bearer wrong", "Basic !", "Digest x"]
+    {
+        assert_eq!(request(node, authorization, "GET /kv/app:1").0, 401, "{authorization}");
+    }
+    assert!(say(&mut admin, "ACL LOG 100").contains("object shared:1 username app"));
+
+    let transfer = request(node, &basic(&format!(":{PASSWORD}")), "POST /cluster/transfer-leader");
+    assert_eq!(transfer.0, 200, "{transfer:?}");
+    let is_audit = |line: &str| line.contains("user=default") && line.contains("transfer-leader");
+    wait_for("the audit line", || node.log().lines().find(|line| is_audit(line)).map(drop));
+}
+
+#[test]
+fn clients_without_a_login_are_limited_in_size_time_and_attempts() {
+    let mut cluster = Cluster::stopped(1, &[REQUIREPASS]);
+    let sentinel = cluster.nodes[0].add_sentinel();
+    cluster.start_all();
+    let node = &cluster.nodes[leader(&cluster, PASSWORD)];
+    let mut patient = log_in(node, PASSWORD);
+    let ports = [node.address(Port::Resp).port(), sentinel, node.address(Port::Http).port()];
+    let (idle, opened) =
+        (ports.map(|port| Resp::connect_within(port, TIMEOUT).unwrap()), Instant::now());
+
+    for (request, error) in [("*11\r\n", "multibulk length"), ("*1\r\n$16385\r\n", "bulk length")] {
+        let mut resp = node.resp();
+        resp.send_raw(request.as_bytes()).unwrap();
+        assert_eq!(
+            show(&resp.receive().unwrap()),
+            format!("ERR Protocol error: unauthenticated {error}")
+        );
+    }
+    let (mut resp, mut pipeline) = (node.resp(), Vec::new());
+    encode(&["AUTH", PASSWORD], &mut pipeline);
+    encode(&["SET", "k", &"v".repeat(100_000)], &mut pipeline);
+    resp.send_raw(&pipeline).unwrap();
+    assert_eq!([(); 2].map(|()| show(&resp.receive().unwrap())), ["OK", "OK"]);
+    let mut resp = node.resp();
+    assert_eq!(
+        (0..1_000).take_while(|_| say(&mut resp, "PING").starts_with("NOAUTH")).count(),
+        256
+    );
+
+    let started = Instant::now();
+    for _ in 0..10 {
+        converse(&mut node.resp(), "AUTH guess => WRONGPASS");
+        assert_eq!(request(node, &basic("default:guess"), "GET /status").0, 401);
+    }
+    assert!(
+        started.elapsed() >= Duration::from_secs(1),
+        "ten attempts are free, then ten a second"
+    );
+    log_in(node, PASSWORD);
+
+    for mut connection in idle {
+        while connection.receive().is_ok() {}
+    }
+    assert!(opened.elapsed() < TIMEOUT / 2, "the server closes them, not the client's timeout");
+    converse(&mut patient, "PING => PONG");
+}

@@ -1,0 +1,56 @@
+//! A change on one node reaches the open connections of the others.
+
+use raftkv_test_support::process::{Cluster, FORWARD, ONE_LEADER, wait_for};
+
+use super::{converse, log_in, request, say, show};
+
+#[test]
+fn an_acknowledged_change_is_in_force_on_every_node() {
+    let cluster = Cluster::start(3, &[FORWARD, ONE_LEADER]);
+    let leader = cluster.leader();
+    let mut admin = cluster.nodes[leader].resp();
+    for round in 0..12 {
+        let node = &cluster.nodes[round % 3];
+        converse(&mut admin, &format!("ACL SETUSER app reset on >p{round} ~* +@all => OK"));
+        converse(&mut node.resp(), &format!("AUTH app p{} => WRONGPASS", round as i32 - 1));
+        let mut app = log_in(node, &format!("app p{round}"));
+        for command in ["SET k v", "GET k", "BLPOP list 0.001", "EVAL return(1) 0", "ACL USERS"] {
+            converse(&mut admin, "ACL SETUSER app -@all => OK");
+            converse(&mut app, &format!("{command} => NOPERM"));
+            converse(&mut admin, "ACL SETUSER app +@all => OK");
+            assert!(!say(&mut app, command).starts_with("NOPERM"), "{command}");
+        }
+        converse(&mut app, "MULTI => OK\n INCR a => QUEUED\n SET k w => QUEUED");
+        converse(&mut admin, "ACL SETUSER app -set => OK");
+        converse(&mut app, "EXEC => NOPERM\n GET a => nil");
+    }
+
+    let node = &cluster.nodes[(leader + 1) % 3];
+    converse(&mut admin, "ACL SETUSER app reset on >p ~* &a &b +@all => OK");
+    let [mut on_a, mut on_b, mut blocked, mut idle] = [(); 4].map(|()| log_in(node, "app p"));
+    converse(&mut on_a, "SUBSCRIBE a => [subscribe");
+    converse(&mut on_b, "SUBSCRIBE b => [subscribe");
+    blocked.send(&["BLPOP", "list", "0"]).unwrap();
+    wait_for("the blocked client", || {
+        say(&mut idle, "CLIENT LIST").contains("flags=b").then_some(())
+    });
+    converse(&mut admin, "ACL SETUSER app resetchannels &b -blpop => OK");
+    for channel in ["a", "b"] {
+        say(&mut admin, &format!("PUBLISH {channel} hello"));
+    }
+    assert!(on_a.receive().is_err(), "the subscriber is closed before the message");
+    assert_eq!(show(&on_b.receive().unwrap()), "[message b hello]");
+    assert!(show(&blocked.receive().unwrap()).starts_with("NOPERM"));
+    converse(&mut admin, "ACL DELUSER app => 1\n ACL SETUSER app on >p ~* &* +@all => OK");
+    for mut connection in [on_b, blocked, idle] {
+        assert_eq!(connection.receive().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
+    }
+
+    // As in Redis, a connection from before the password keeps its login.
+    let mut earlier = node.resp();
+    converse(&mut earlier, "GET k => v");
+    converse(&mut admin, "CONFIG SET requirepass first => OK");
+    converse(&mut node.resp(), "GET k => NOAUTH");
+    assert_eq!(request(&cluster.nodes[(leader + 2) % 3], "", "GET /kv/k").0, 401);
+    converse(&mut earlier, "GET k => v\n CONFIG GET requirepass => [requirepass (redacted)]");
+}
