@@ -18,6 +18,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const LINGER_BYTES: u64 = 1 << 20;
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The smallest buffer that `BufReader` allows. Every read bypasses it.
+const NO_READ_AHEAD: usize = 1;
+
 /// How a listener opens its connections.
 #[derive(Clone, Debug)]
 pub struct Port {
@@ -34,13 +37,13 @@ impl Port {
         encode_error: fn(&str) -> String,
         tls: Option<Acceptor>,
     ) -> Self {
-        Self { protocol: Protocol { name, encode_error }, tls, read_ahead_bytes: 0 }
+        Self { protocol: Protocol { name, encode_error }, tls, read_ahead_bytes: NO_READ_AHEAD }
     }
 
     /// Gives each TLS connection a read buffer. Without one, a system call reads 4 KiB at most.
     #[must_use]
     pub fn with_read_ahead(self, read_ahead_bytes: usize) -> Self {
-        Self { read_ahead_bytes, ..self }
+        Self { read_ahead_bytes: read_ahead_bytes.max(NO_READ_AHEAD), ..self }
     }
 
     /// Returns whether the port accepts only TLS.

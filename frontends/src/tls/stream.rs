@@ -38,8 +38,8 @@ impl Protocol {
 }
 
 /// A connection. With TLS, a write may stay buffered until a flush. The end of the stream needs no
-/// `close_notify`: many clients send none, and every protocol here delimits its own messages. A read
-/// reports an alert about our certificate as [`ErrorKind::PermissionDenied`].
+/// `close_notify`: many clients send none, and every protocol here delimits its own messages.
+/// A read reports an alert about our certificate as [`ErrorKind::PermissionDenied`].
 #[derive(Debug)]
 pub struct Stream(Inner);
 

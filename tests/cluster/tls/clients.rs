@@ -27,7 +27,8 @@ fn client_ports_serve_tls_and_explain_plaintext() {
         assert!(ping(None).is_ok() && ping(Some((&pki, "app"))).is_ok());
         assert!(ping(Some((&foreign, "app"))).is_err());
         for _ in 0..3 {
-            assert!(Resp::connect(port).unwrap().call(&["PING"]).unwrap().says("requires TLS"));
+            let reply = Resp::connect(port).unwrap().call(&["PING"]).unwrap();
+            assert_says(&format!("{reply:?}"), "ERR this port requires TLS");
         }
     }
     let (status, body) = http_get(node.http, "/livez").unwrap();

@@ -82,6 +82,7 @@ impl Pki {
         let certificates = |path| CertificateDer::pem_file_iter(path).unwrap().map(Result::unwrap);
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates(self.path("ca.pem")));
+        #[allow(deprecated, reason = "ring is the only provider")]
         let builder = ClientConfig::builder().with_root_certificates(roots);
         let Some((pki, name)) = identity else { return builder.with_no_client_auth().into() };
         let key = PrivateKeyDer::from_pem_file(pki.path(&format!("{name}.key"))).unwrap();
