@@ -28,7 +28,7 @@ pub(crate) struct Authority(Issuer<'static, KeyPair>);
 
 impl Authority {
     pub(crate) fn create() -> anyhow::Result<(Self, Issued)> {
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         // The old and the new CA in one bundle need different names.
         let id = CertificateParams::default().key_identifier(&key);
         let id: String = id.iter().take(4).map(|byte| format!("{byte:02x}")).collect();
@@ -81,7 +81,7 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
         params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         Ok(Issued { certificate: params.signed_by(&key, &self.0)?.pem(), key: key.serialize_pem() })
     }
 }
@@ -94,4 +94,9 @@ fn params(common_name: &str, hosts: Vec<String>, days: u32) -> anyhow::Result<Ce
     // Valid at once on a machine whose clock is behind.
     (params.not_before, params.not_after) = (now - DAY, now + DAY * days);
     Ok(params)
+}
+
+/// The default, P-384, makes each handshake many times slower.
+fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }

@@ -31,6 +31,7 @@ fn certs_adds_nodes_and_replaces_only_with_renew() {
         pki.openssl(&format!("verify -x509_strict -CAfile ca.pem -verify_{check} A.pem"));
     }
     pki.openssl("verify -x509_strict -CAfile ca.pem -purpose sslserver D.pem");
+    assert_says(&pki.openssl("x509 -in D.pem -text"), "P-256");
     pki.openssl("verify -x509_strict -CAfile ca.pem -purpose sslclient app.pem");
     assert_says(&load(&pki, "A", "b.1"), "does not name node A, but b.1");
     for (args, expected) in [("ca=x", "taken"), ("../x=y", "1 to 32"), ("F=f:1", "port")] {
