@@ -22,6 +22,7 @@ use std::collections::BTreeSet;
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::ops::Bound;
 
+use raftkv_storage::keyspace::acl::Users;
 use raftkv_storage::keyspace::changes::Change;
 use raftkv_storage::keyspace::command::{Args, Batch, Spec};
 use raftkv_storage::keyspace::waits::{BlockedCall, WaitQueue, is_nothing};
@@ -63,6 +64,8 @@ pub(super) struct BlockedClients {
     ready: BTreeSet<WaitQueue>,
     /// The clients whose first attempt found nothing in this turn.
     newly_blocked: Vec<RequestId>,
+    /// The revision of the users against which all clients were last checked.
+    users_revision: u64,
 }
 
 /// The clients that one entry is to serve.
@@ -84,7 +87,7 @@ impl BlockedClients {
 
     /// Returns whether any of the indexes is non-empty. Tests use this to detect leaks.
     pub(super) fn holds_state(&self) -> bool {
-        let Self { clients, lanes, speculative, ready, newly_blocked } = self;
+        let Self { clients, lanes, speculative, ready, newly_blocked, .. } = self;
         !(clients.is_empty()
             && lanes.is_empty()
             && speculative.is_empty()
@@ -142,6 +145,25 @@ impl BlockedClients {
         for request in self.queued_in(lane) {
             self.remove(request);
             outbox.respond(request, Ok(vec![error.clone()]));
+        }
+    }
+
+    /// Unblocks the clients that have lost their permission. One with an attempt in flight is
+    /// checked again in the next turn.
+    pub(super) fn revoke(&mut self, users: &Users, outbox: &mut Outbox) {
+        if self.users_revision == users.revision() {
+            return;
+        }
+        let denied = self.clients.iter().filter_map(|(request, client)| {
+            Some((*request, client.is_in_flight, client.call.denial(users)?))
+        });
+        let (in_flight, queued): (Vec<_>, Vec<_>) = denied.partition(|client| client.1);
+        for (request, _, error) in queued {
+            self.remove(request);
+            outbox.respond(request, Ok(vec![error]));
+        }
+        if in_flight.is_empty() {
+            self.users_revision = users.revision();
         }
     }
 

@@ -633,6 +633,7 @@ impl Replica {
         let changes = self.machine.take_changes();
         self.blocked.mark_ready(&changes);
         self.blocked.finish_attempts(self.machine.keyspace(), &mut self.outbox);
+        self.blocked.revoke(&self.machine.keyspace().cluster().users, &mut self.outbox);
         if self.leader_term.is_none() {
             // An attempt may have ended in the turn in which leadership was lost.
             self.blocked.redirect_queued(self.raft.leader(), &mut self.outbox);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raftkv_storage::keyspace::acl::Caller;
 use raftkv_storage::keyspace::command::{self, Batch};
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::waits::{BlockedCall, Call};
@@ -81,9 +82,19 @@ impl Message for ToLeader {
                 let (dedup_id, batch) = (dedup_id.map(encode_id), batch.to_wire().into());
                 (tag, Wire::Execute(proto::Execute { client, dedup_id, batch }))
             }
-            Self::Block { tag, client, call: BlockedCall { call, db, dedup_id } } => {
+            Self::Block { tag, client, call: BlockedCall { call, db, dedup_id, caller } } => {
+                let caller = caller.map(|it| it.to_wire(false)).unwrap_or_default().into();
                 let (dedup_id, call) = (dedup_id.map(encode_id), Some(encode_call(call)));
-                (tag, Wire::Block(proto::Block { client, dedup_id, db: db.get().into(), call }))
+                (
+                    tag,
+                    Wire::Block(proto::Block {
+                        client,
+                        dedup_id,
+                        db: db.get().into(),
+                        call,
+                        caller,
+                    }),
+                )
             }
             Self::Cancel(tag) => (tag, Wire::Cancel(proto::Empty {})),
         }
@@ -98,10 +109,12 @@ impl Message for ToLeader {
                 let batch = Arc::new(Batch::from_wire(&batch)?);
                 Self::Execute { tag, client, dedup_id: optional(dedup_id, decode_id)?, batch }
             }
-            Wire::Block(proto::Block { client, dedup_id, db, call }) => {
+            Wire::Block(proto::Block { client, dedup_id, db, call, caller }) => {
+                let caller = Some(caller).filter(|caller| !caller.is_empty());
+                let caller = optional(caller, |it| Caller::from_wire(&it).map(Arc::new))?;
                 let (call, db) = (decode_call(call?)?, DbIndex::new(db)?);
                 let dedup_id = optional(dedup_id, decode_id)?.filter(|_| call.spec.is_write());
-                Self::Block { tag, client, call: BlockedCall { call, db, dedup_id } }
+                Self::Block { tag, client, call: BlockedCall { call, db, dedup_id, caller } }
             }
             Wire::Cancel(_) => Self::Cancel(tag),
             _ => return None,

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use raftkv::replica::{Outcome, Replica};
+use raftkv::replica::{Outcome, Replica, RequestId};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::acl::{Caller, Hash, NO_AUTH, Operation, Rules, TRANSACTION_DENIED};
-use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::keyspace::command::{Batch, lookup};
 use raftkv_storage::keyspace::dedup::DedupId;
+use raftkv_storage::keyspace::waits::{BlockedCall, Call};
 use raftkv_storage::types::NodeId;
-use raftkv_test_support::replicas::{Cluster, batch, bulk, upgraded};
+use raftkv_test_support::replicas::{Cluster, batch, bulk, pair, upgraded};
 
 fn change(rules: &str) -> Batch {
     let rules: Vec<_> = rules.split(' ').map(str::as_bytes).collect();
@@ -109,4 +110,26 @@ fn a_new_leader_enforces_a_revocation_that_it_has_not_applied_yet() {
     cluster.holds_work = false;
     cluster.tick(20);
     assert_eq!(denials(cluster.outcome(request).unwrap()), [true]);
+}
+
+#[test]
+fn a_blocked_client_gets_no_element_after_its_revocation() {
+    let (mut cluster, leader, caller) = with_user();
+    let block = |cluster: &mut Cluster, id, key: &str| {
+        let call = Call::new(lookup(b"blpop").unwrap(), &[key.as_bytes(), b"0"]);
+        let call = BlockedCall { caller: Some(Arc::new(caller.clone())), ..call.into() };
+        cluster.replica(leader).block(RequestId(id), call, 0);
+        cluster.settle();
+        RequestId(id)
+    };
+    let (kept, revoked) = (block(&mut cluster, 100, "a"), block(&mut cluster, 101, "b"));
+    cluster.run_batch(leader, change("resetkeys ~a")).unwrap();
+    let late = block(&mut cluster, 102, "b");
+    cluster.run(leader, "RPUSH a x; RPUSH b y z").unwrap();
+    assert_eq!(cluster.outcome(kept), Some(&pair("a", "x")));
+    for request in [revoked, late] {
+        assert_eq!(denials(cluster.outcome(request).unwrap()), [true]);
+    }
+    assert_eq!(cluster.run(leader, "LLEN b"), Ok(vec![Reply::Integer(2)]));
+    assert!(!cluster.replicas[&leader].remembers_waiters());
 }

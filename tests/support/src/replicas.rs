@@ -325,7 +325,7 @@ impl Cluster {
         let words: Vec<&[u8]> = command.split_whitespace().map(str::as_bytes).collect();
         let call = Call::new(command::lookup(words[0]).unwrap(), &words[1..]);
         let db = DbIndex::new(db).unwrap();
-        self.replica(at).block(request, BlockedCall { call, db, dedup_id }, 0);
+        self.replica(at).block(request, BlockedCall { call, db, dedup_id, caller: None }, 0);
         request
     }
 

@@ -8,6 +8,7 @@ use std::io;
 use std::time::Duration;
 
 use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::acl::NO_AUTH;
 use raftkv_storage::keyspace::waits::{BlockedCall, Call, is_nothing};
 use raftkv_storage::outcome::{Error, Unavailable};
 use tokio::sync::oneshot;
@@ -15,7 +16,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::context::Context;
 use super::executor::Executor;
-use super::gate::Gate;
 use super::socket::{STALL_TIME, Socket};
 use crate::resp::session::Session;
 use crate::resp::shared::registry::{Client, Unblock};
@@ -35,8 +35,6 @@ struct Wakeup {
     result: Result<Reply, Error>,
     /// Set if CLIENT UNBLOCK interrupted the wait.
     unblocked: Option<Unblock>,
-    /// Set if the permission was revoked during the wait.
-    denial: Option<Reply>,
 }
 
 /// Marks a client as blocked in CLIENT LIST until it is dropped.
@@ -60,7 +58,6 @@ impl Drop for BlockedGuard<'_> {
 pub(super) async fn run(
     context: Context<'_>,
     session: &mut Session,
-    gate: &Gate<'_>,
     executor: &mut Executor<'_>,
     socket: &mut Socket<'_>,
     BlockingCall { call, timeout_ms, slot }: BlockingCall,
@@ -73,9 +70,14 @@ pub(super) async fn run(
     }
     executor.expire_barrier();
     session.publish(context.client);
-    let wakeup = wait(context, session, gate, socket, call, timeout_ms).await?;
-    let Some(Wakeup { result, unblocked, denial }) = wakeup else { return Ok(None) };
+    let wakeup = wait(context, session, socket, call, timeout_ms).await?;
+    let Some(Wakeup { result, unblocked }) = wakeup else { return Ok(None) };
     socket.release(call_bytes);
+    session.refresh_login(context.shared, context.client);
+    let is_empty = result.as_ref().is_ok_and(|reply| is_nothing(reply) || *reply == NO_AUTH);
+    if session.login.is_deleted() && is_empty {
+        return Ok(None);
+    }
     if socket.has_overflowed() && result.as_ref().is_ok_and(is_nothing) {
         return Ok(None);
     }
@@ -83,8 +85,6 @@ pub(super) async fn run(
     let status = result.as_ref().err().map(CallStatus::of_error);
     let reply = match result {
         Ok(reply) if !is_nothing(&reply) => reply,
-        Ok(_) if session.login.is_deleted() => return Ok(None),
-        Ok(_) if let Some(denial) = denial => denial,
         Ok(_) if unblocked == Some(Unblock::Error) => {
             Reply::error("UNBLOCKED client unblocked via CLIENT UNBLOCK")
         }
@@ -95,6 +95,9 @@ pub(super) async fn run(
         Ok(_) => Reply::NullArray,
         Err(error) => executor.error_reply(&error, slot),
     };
+    if status.is_none() {
+        session.login.note_replies(std::slice::from_ref(&reply));
+    }
     executor.count(spec, status.unwrap_or_else(|| CallStatus::of(&reply)));
     Ok(Some(reply))
 }
@@ -105,8 +108,7 @@ pub(super) async fn run(
 /// have been popped already.
 async fn wait(
     Context { shared, client }: Context<'_>,
-    session: &mut Session,
-    gate: &Gate<'_>,
+    session: &Session,
     socket: &mut Socket<'_>,
     call: Call,
     timeout_ms: u64,
@@ -118,14 +120,15 @@ async fn wait(
     let (cancel, cancelled) = oneshot::channel::<()>();
     // A shutdown that has already been signalled is not signalled again.
     let mut cancel = Some(cancel).filter(|_| !client.is_stopping());
-    let (is_write, db, copy) = (call.spec.is_write(), session.db, call.clone());
+    let is_write = call.spec.is_write();
     let result = async {
         shared.pause.wait(|| is_write).await;
-        let call = BlockedCall { call, db, dedup_id: None };
+        let caller = session.login.caller().cloned();
+        let call = BlockedCall { call, db: session.db, dedup_id: None, caller };
         shared.kv.block(client.global_id, call, client.id, on_blocked, cancelled).await
     };
     tokio::pin!(result);
-    let (mut unblocked, mut denial) = (None, None);
+    let mut unblocked = None;
     loop {
         // A half-closed client still gets an element that is available at once.
         if socket.is_at_eof() && guard.is_some() {
@@ -139,7 +142,7 @@ async fn wait(
         let has_deadline = deadline.is_some() && cancel.is_some();
         tokio::select! {
             biased;
-            result = &mut result => return Ok(Some(Wakeup { result, unblocked, denial })),
+            result = &mut result => return Ok(Some(Wakeup { result, unblocked })),
             has_blocked = &mut blocked, if may_block => {
                 may_block = false;
                 guard = has_blocked.ok().map(|()| BlockedGuard::new(client));
@@ -149,10 +152,7 @@ async fn wait(
             }
             () = client.notified() => {
                 unblocked = unblocked.or(client.take_unblock());
-                if denial.is_none() {
-                    denial = gate.reauthorize(session, copy.spec, &copy.args()).err();
-                }
-                if unblocked.is_some() || denial.is_some() || client.is_stopping() {
+                if unblocked.is_some() || client.is_stopping() {
                     cancel = None;
                 }
                 if socket.send_pushes(session.protocol).await? {

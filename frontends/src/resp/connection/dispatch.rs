@@ -262,8 +262,8 @@ impl<'a> Dispatcher<'a> {
             self.execute(socket, pipeline).await?;
             let slot = key.slot(pipeline.input());
             let call = BlockingCall { call: waits::Call::new(spec, args), timeout_ms, slot };
-            let Self { context, session, gate, executor } = self;
-            let reply = blocking::run(*context, session, gate, executor, socket, call).await?;
+            let Self { context, session, executor, .. } = self;
+            let reply = blocking::run(*context, session, executor, socket, call).await?;
             let Some(reply) = reply else { return Ok(Flow::Close) };
             return self.send_reply(socket, reply, is_silent).await;
         }

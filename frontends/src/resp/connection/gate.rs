@@ -1,7 +1,7 @@
 //! Authentication and permission checks before dispatch.
 //!
-//! The store checks a batch again if its user has changed. Other commands are checked only here, so
-//! the sensitive ones first wait for this node to apply the latest users.
+//! The store checks a data command again if its user has changed. Session commands are checked only
+//! here, so the sensitive ones first wait for this node to apply the latest users.
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::acl::{Denial, NO_AUTH};
@@ -55,18 +55,7 @@ impl<'a> Gate<'a> {
     #[inline]
     pub(super) fn permits(&self, session: &Session, spec: &'static Spec, args: &[&[u8]]) -> bool {
         session.login.caller().is_some_and(|caller| caller.user().authorize(spec, args).is_ok())
-            && (self.is_synced || !self.is_sensitive(spec, args))
-    }
-
-    fn is_sensitive(&self, spec: &'static Spec, args: &[&[u8]]) -> bool {
-        if spec.is_session() {
-            let flags = classify::resolve(spec, args).unwrap_or(spec).flags;
-            return flags.contains(Flags::ADMIN) || Verb::of(spec).is_some_and(|it| it.subscribes);
-        }
-        let shared = self.context.shared;
-        spec.flags.contains(Flags::BLOCKING)
-            && shared.access.has_users()
-            && shared.kv.cluster().borrow().role != Role::Leader
+            && (self.is_synced || !is_sensitive(spec, args))
     }
 
     /// Checks a call against the latest users. A denial may be outdated, too.
@@ -89,17 +78,6 @@ impl<'a> Gate<'a> {
         }
         let context = if session.transaction.queued().is_some() { "multi" } else { "toplevel" };
         self.check(session, spec, args, context)?.map_or(Ok(()), |denial| Err(denial.reply()))
-    }
-
-    /// Checks a blocking command again while it waits.
-    pub(super) fn reauthorize(
-        &self,
-        session: &mut Session,
-        spec: &'static Spec,
-        args: &[&[u8]],
-    ) -> Result<(), Reply> {
-        session.refresh_login(self.context.shared, self.context.client);
-        self.check(session, spec, args, "toplevel")?.map_or(Ok(()), |denial| Err(denial.reply()))
     }
 
     /// Checks the queued commands again at EXEC, because the user may have changed.
@@ -142,4 +120,10 @@ impl<'a> Gate<'a> {
             shared.access.log.record(event, client::describe(shared, client));
         }))
     }
+}
+
+fn is_sensitive(spec: &'static Spec, args: &[&[u8]]) -> bool {
+    spec.is_session()
+        && (classify::resolve(spec, args).unwrap_or(spec).flags.contains(Flags::ADMIN)
+            || Verb::of(spec).is_some_and(|verb| verb.subscribes))
 }

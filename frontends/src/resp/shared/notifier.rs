@@ -80,11 +80,11 @@ impl Observer for Notifier {
                 (caller.refreshed(&users, revision), info.is_subscribed());
             drop(info);
             match refreshed {
-                Ok(caller) if self.permits_subscriptions(&client, caller.user()) => client.wake(),
+                Ok(caller) if self.permits_subscriptions(&client, caller.user()) => {}
                 _ if is_subscribed => _ = client.drop_subscriber(),
                 // A request in flight still gets its reply.
                 Err(Revoked::Deleted) => client.ask_to_stop(),
-                _ => client.wake(),
+                _ => {}
             }
         }
     }

@@ -180,11 +180,6 @@ impl Client {
         self.signal(&self.is_killed);
     }
 
-    /// Makes a blocked client check its permissions again.
-    pub(super) fn wake(&self) {
-        self.signal(&self.is_notified);
-    }
-
     fn signal(&self, flag: &AtomicBool) {
         flag.store(true, Ordering::SeqCst);
         self.task.wake();

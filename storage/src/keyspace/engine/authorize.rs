@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use super::batch::{Batch, Reads};
+use super::blocking::waits::BlockedCall;
 use super::entry::{Commands, Stamp, decode};
 use crate::keyspace::commands::internal::users::{CHANGE_USERS, DENY_READ, DENY_WRITE};
 use crate::keyspace::commands::table::{by_id, lookup};
@@ -104,9 +105,7 @@ impl Batch {
         if let Some(caller) = self.caller().filter(|caller| caller.is_outdated(users)) {
             let mut checked = self.without_commands();
             copy_permitted(self.parts().into(), caller, users, &mut checked);
-            if let Some(id) = self.dedup_id() {
-                checked.set_dedup_id(id);
-            }
+            checked.inherit_dedup_id(self);
             *self = checked;
         }
     }
@@ -127,13 +126,25 @@ impl Reads {
     }
 }
 
+impl BlockedCall {
+    /// Returns the error for a call whose user has lost the permission since it was checked.
+    #[must_use]
+    pub fn denial(&self, users: &Users) -> Option<Reply> {
+        let caller = self.caller.as_ref().filter(|caller| caller.is_outdated(users))?;
+        let refreshed = caller.refreshed(users, users.revision()).ok();
+        error_for(refreshed.as_ref(), self.call.spec, &self.call.args())
+    }
+}
+
+fn error_for(caller: Option<&Caller>, spec: &Spec, args: &[&[u8]]) -> Option<Reply> {
+    let Some(caller) = caller else { return Some(NO_AUTH) };
+    caller.user().authorize_any(spec, args).err().map(|denial| denial.reply())
+}
+
 /// Copies commands to an empty batch, with the error in place of each that is denied.
 fn copy_permitted(commands: [Commands<'_>; 2], caller: &Caller, users: &Users, output: &mut Batch) {
     let refreshed = caller.refreshed(users, users.revision()).ok();
-    let error_of = |spec: &Spec, args: &[&[u8]]| match &refreshed {
-        Some(caller) => caller.user().authorize_any(spec, args).err().map(|it| it.reply()),
-        None => Some(NO_AUTH),
-    };
+    let error_of = |spec: &Spec, args: &[&[u8]]| error_for(refreshed.as_ref(), spec, args);
     let mut aborts = false;
     if output.is_atomic() {
         visit(commands.clone(), |_, spec, args| aborts |= error_of(spec, args).is_some());

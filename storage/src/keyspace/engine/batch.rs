@@ -207,7 +207,7 @@ impl Batch {
     /// Returns a batch that makes one attempt at a blocking command.
     #[must_use]
     pub fn attempt(blocked: &BlockedCall) -> Self {
-        let mut batch = Self { db: blocked.db, ..Self::default() };
+        let mut batch = Self { db: blocked.db, caller: blocked.caller.clone(), ..Self::default() };
         batch.push(blocked.call.spec, &blocked.call.args());
         if let Some(id) = blocked.dedup_id {
             batch.set_dedup_id(id);
@@ -319,7 +319,7 @@ impl Batch {
         let commands = std::mem::take(&mut self.entry);
         let selection = (std::mem::take(&mut self.db), self.encoded_db);
         announce_blocked_calls(self, calls.len(), self.is_atomic);
-        for BlockedCall { call, db, dedup_id } in calls {
+        for BlockedCall { call, db, dedup_id, .. } in calls {
             let prelude = Prelude { dedup_id: *dedup_id, is_blocking: true, ..Prelude::default() };
             prelude.encode(&mut self.entry);
             self.select(*db);
@@ -363,6 +363,14 @@ impl Batch {
         let Self { origin, is_for_any, is_forwardable, is_atomic, .. } = *self;
         let caller = self.caller.clone();
         Self { origin, is_for_any, is_forwardable, is_atomic, caller, ..Self::default() }
+    }
+
+    /// Gives a complete batch the deduplication ID of the one that it replaces.
+    pub(super) fn inherit_dedup_id(&mut self, original: &Self) {
+        if let Some(id) = original.dedup_id() {
+            self.set_dedup_id(id);
+            self.markers.clone_from(&original.markers);
+        }
     }
 
     /// Allows a follower read, if the batch has no writes. It is not logged.

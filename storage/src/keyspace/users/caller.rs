@@ -99,7 +99,8 @@ impl Caller {
 
     /// Encodes the caller for the leader. Only scripts need the permissions: the frontend has
     /// checked all other commands.
-    pub(crate) fn to_wire(&self, with_permissions: bool) -> Vec<u8> {
+    #[must_use]
+    pub fn to_wire(&self, with_permissions: bool) -> Vec<u8> {
         let login: &[u8] = match &self.login {
             Login::Confirmed => &[1],
             Login::Unconfirmed(None) => &[],
@@ -112,7 +113,8 @@ impl Caller {
     }
 
     /// Decodes [`Caller::to_wire`]. Any bytes are safe.
-    pub(crate) fn from_wire(input: &[u8]) -> Option<Self> {
+    #[must_use]
+    pub fn from_wire(input: &[u8]) -> Option<Self> {
         let [name, incarnation, revision, login, rules] = unpack(input)?[..] else { return None };
         let login = match login {
             [1] => Login::Confirmed,

@@ -55,8 +55,12 @@ impl BlockedCalls {
         for _ in 0..count {
             let dedup_id = commands.prelude()?.dedup_id;
             let Some(spec) = commands.next(&mut args)? else { break };
-            let call =
-                BlockedCall { call: Call::new(spec, args.from(0)), db: commands.db(), dedup_id };
+            let call = BlockedCall {
+                call: Call::new(spec, args.from(0)),
+                db: commands.db(),
+                dedup_id,
+                caller: None,
+            };
             for lane in call.queues() {
                 blocked.lanes.entry(lane).or_default().push_back(blocked.calls.len());
             }

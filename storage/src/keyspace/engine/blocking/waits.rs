@@ -4,6 +4,8 @@
 //! The handler of a blocking command makes one attempt and never waits. The leader tracks blocked
 //! clients, and adds their calls to the log entries that can [`serve`](super::serve) them.
 
+use std::sync::Arc;
+
 use crate::keyspace::commands::streams::read;
 use crate::keyspace::db::dedup::DedupId;
 use crate::keyspace::db::reader::Reader;
@@ -14,6 +16,7 @@ use crate::keyspace::primitives::timeout::timeout_ms;
 use crate::keyspace::primitives::varint;
 use crate::keyspace::spec::command::{BlocksOn, Spec};
 use crate::keyspace::spec::flags::Flags;
+use crate::keyspace::users::caller::Caller;
 use crate::keyspace::values::stream::Stream;
 use crate::keyspace::values::value::Value;
 
@@ -179,11 +182,13 @@ pub struct BlockedCall {
     pub db: DbIndex,
     /// Makes the call safe to retry: it takes data at most once.
     pub dedup_id: Option<DedupId>,
+    /// The user whose permissions apply, also while the call waits. It is not logged.
+    pub caller: Option<Arc<Caller>>,
 }
 
 impl From<Call> for BlockedCall {
     fn from(call: Call) -> Self {
-        Self { call, db: DbIndex::ZERO, dedup_id: None }
+        Self { call, db: DbIndex::ZERO, dedup_id: None, caller: None }
     }
 }
 
@@ -191,7 +196,7 @@ impl BlockedCall {
     /// Returns another call in the same context.
     #[must_use]
     pub fn with_call(&self, call: Call) -> Self {
-        Self { call, ..*self }
+        Self { call, caller: self.caller.clone(), ..*self }
     }
 
     /// Returns its wait queues.
