@@ -1,4 +1,4 @@
-//! The cipher suites and signature algorithms.
+//! The cipher suites, key exchanges and signature algorithms.
 
 use std::sync::{Arc, LazyLock};
 
@@ -16,6 +16,9 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
         #[allow(deprecated, reason = "ring lacks post-quantum key exchange, but builds quickly")]
         let mut provider = ring::default_provider();
         provider.cipher_suites.sort_by_key(|suite| !preferred.contains(&suite.suite()));
+        // rustls would choose P-384 whenever a client supports it, which costs another round trip
+        // and milliseconds of the event loop's thread. Every client has P-256 (RFC 8446, 9.1).
+        provider.kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1];
         Arc::new(provider)
     });
     Arc::clone(&PROVIDER)

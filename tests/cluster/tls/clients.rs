@@ -51,6 +51,8 @@ fn client_ports_serve_tls_and_explain_plaintext() {
     // A client that ends its stream without close_notify still gets its reply.
     let mut stream = pki.connect(node.resp, None).unwrap();
     stream.write_all(b"PING\r\n").unwrap();
+    let group = stream.conn.negotiated_key_exchange_group().unwrap().name();
+    assert_ne!(group, rustls::NamedGroup::secp384r1, "it makes handshakes slow");
     stream.sock.shutdown(std::net::Shutdown::Write).unwrap();
     assert_eq!(std::io::read_to_string(stream).unwrap(), "+PONG\r\n");
 
