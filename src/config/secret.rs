@@ -29,7 +29,7 @@ impl Secret {
         OsStringValueParser::new().map(|text| Self(text.into_vec()))
     }
 
-    /// Reads a file, without one trailing LF or CRLF.
+    /// Reads a file, without a byte order mark and without white space around the password.
     fn read(path: &Path) -> Result<Self, String> {
         let mut bytes = Vec::new();
         File::open(path)
@@ -38,8 +38,11 @@ impl Secret {
         if bytes.len() > FILE_BYTES_MAX {
             return Err(format!("{} is larger than {FILE_BYTES_MAX} bytes", path.display()));
         }
-        match bytes.strip_suffix(b"\r\n").or(bytes.strip_suffix(b"\n")).unwrap_or(&bytes) {
+        match bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).trim_ascii() {
             [] => Err(format!("{} is empty; write the password to it", path.display())),
+            text if text.contains(&b'\n') || text.contains(&0) => {
+                Err(format!("{} must have one line of text: the password", path.display()))
+            }
             password => Ok(Self(password.to_vec())),
         }
     }
@@ -92,15 +95,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn password_file_loses_one_line_ending_and_must_not_be_empty() {
+    fn password_file_has_one_line_and_white_space_around_it_is_ignored() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let read = |text: &str| {
             std::fs::write(&file, text).unwrap();
             Secret::read(file.path()).map(|secret| String::from_utf8(secret.0).unwrap())
         };
-        for (text, password) in [("a", "a"), (" a \n", " a "), ("a\r\n", "a"), ("a\n\n", "a\n")] {
-            assert_eq!(read(text).as_deref(), Ok(password));
+        for text in ["a b", " a b \n", "a b\r\n", "a b\r", "a b\n \n", "\u{feff}a b\n"] {
+            assert_eq!(read(text).as_deref(), Ok("a b"));
         }
+        assert!(read("a\nb").unwrap_err().contains("one line"));
         for text in ["", "\n", "\r\n"] {
             assert!(read(text).unwrap_err().contains("is empty"));
         }
