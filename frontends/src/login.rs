@@ -12,18 +12,20 @@ use raftkv_storage::keyspace::acl::{
     Caller, DEFAULT_USER, Hash, NO_AUTH, Revoked, TRANSACTION_DENIED, Users,
 };
 use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::outcome::Error;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::field::display;
 
 use crate::access::{Access, Event, InForce};
+use crate::freshness::{Freshness, catch_up};
 use crate::kv::Kv;
 
 /// How long a connection may stay without a login.
 pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client waits for a locked node, which most often is about to catch up.
 const UNLOCK_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// How long a client waits for the node to apply the latest users, before it uses the known ones.
-const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
+/// How many requests a connection may send without a login. Their replies then fit into the socket.
+const ANONYMOUS_REQUESTS_MAX: u32 = 256;
 
 /// Why a login failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +75,7 @@ pub(crate) struct Login {
     is_deleted: bool,
     /// When a client without a login is disconnected.
     deadline: Option<Instant>,
+    anonymous_requests: u32,
 }
 
 impl Login {
@@ -88,7 +91,7 @@ impl Login {
 
     /// Forgets the login.
     pub(crate) fn reset(&mut self) {
-        *self = Self { deadline: self.deadline, ..Self::new(self.peer) };
+        *self = Self { caller: None, generation: 0, is_accepted: false.into(), ..*self };
     }
 
     pub(crate) fn caller(&self) -> Option<&Arc<Caller>> {
@@ -102,6 +105,14 @@ impl Login {
     /// Returns whether the user was deleted, so that the connection must close.
     pub(crate) fn is_deleted(&self) -> bool {
         self.is_deleted
+    }
+
+    /// Counts a request. Returns false if the connection must close instead.
+    #[inline]
+    pub(crate) fn admit(&mut self) -> bool {
+        self.anonymous_requests =
+            if self.caller.is_some() { 0 } else { self.anonymous_requests + 1 };
+        self.anonymous_requests <= ANONYMOUS_REQUESTS_MAX && !self.is_deleted
     }
 
     /// Returns when the connection must close, if the client has no login.
@@ -181,13 +192,19 @@ impl Login {
         }
     }
 
-    /// As [`Login::refresh`], after waiting briefly for this node to apply the latest users.
-    pub(crate) async fn sync(&mut self, access: &Access, kv: &dyn Kv) {
-        let is_current = catch_up(access, kv).await;
+    /// As [`Login::refresh`], after waiting for this node to apply the latest users.
+    pub(crate) async fn sync(
+        &mut self,
+        access: &Access,
+        kv: &dyn Kv,
+        freshness: Freshness,
+    ) -> Result<(), Error> {
+        let is_current = catch_up(access, kv, freshness).await;
         self.refresh(access);
-        if is_current {
+        if is_current? {
             self.confirm();
         }
+        Ok(())
     }
 
     /// Logs in against the users that this node knows. A failure leaves the login as it was.
@@ -203,26 +220,29 @@ impl Login {
             let (generation, in_force) = (access.generation(), access.in_force()?);
             let (user, hash) = credentials.resolve(&in_force.users);
             let caller = login.attempt(access, &in_force, &user, Some(hash));
-            Some((generation, caller.ok_or((in_force.users.get(&user).is_some(), user))))
+            Some((generation, caller.ok_or((in_force.users.get(&user).is_some(), user, hash))))
         };
         wait_until_unlocked(access).await;
         let (mut generation, mut result) = attempt(self).ok_or(LoginError::Loading)?;
         let name = match (credentials, &result) {
             // Which user a token names depends on whether it is right.
-            (Credentials::Token(_), _) | (_, Err((false, _))) => None,
+            (Credentials::Token(_), _) | (_, Err((false, ..))) => None,
             (Credentials::Password { user, .. }, _) => Some(user),
         };
         let bucket = access.throttle.bucket(self.source(), name);
-        if result.is_err() || access.throttle.is_limited(bucket) {
-            sleep(access.throttle.charge(bucket).map_err(|_| LoginError::TooManyAttempts)?).await;
-            // The user may be newer than this node's replica.
-            catch_up(access, kv).await;
-            (generation, result) = attempt(self).ok_or(LoginError::Loading)?;
-            if result.is_ok() {
-                access.throttle.refund(bucket);
-            }
+        let wrong = result.as_ref().err().map(|(_, user, hash)| (&user[..], hash));
+        let turn = access.throttle.admit(bucket, wrong).map_err(|_| LoginError::TooManyAttempts)?;
+        if !turn.wait.is_zero() {
+            sleep(turn.wait).await;
         }
-        let caller = result.map_err(|(exists, user)| self.fail(access, &user, exists, client()))?;
+        if result.is_err() || !turn.wait.is_zero() {
+            // The user may be newer than this node's replica.
+            let _ = catch_up(access, kv, Freshness::Preferred).await;
+            (generation, result) = attempt(self).ok_or(LoginError::Loading)?;
+        }
+        let caller =
+            result.map_err(|(exists, user, _)| self.fail(access, &user, exists, client()))?;
+        access.throttle.refund(turn);
         self.generation = generation;
         self.set_caller(Some(caller));
         Ok(())
@@ -234,11 +254,12 @@ impl Login {
         access: &Access,
         kv: &dyn Kv,
         credentials: Credentials<'_>,
+        freshness: Freshness,
         client: impl Fn() -> String,
     ) -> Result<(), LoginError> {
         let mut next = Self::new(self.peer);
         next.authenticate(access, kv, credentials, &client).await?;
-        let is_current = catch_up(access, kv).await;
+        let is_current = catch_up(access, kv, freshness).await.map_err(|_| LoginError::Loading)?;
         if next.generation != access.generation() {
             next.authenticate(access, kv, credentials, &client).await?;
         }
@@ -271,14 +292,4 @@ pub(crate) async fn wait_until_unlocked(access: &Access) {
     if access.is_locked() {
         let _ = timeout(UNLOCK_TIMEOUT, access.wait_for(|_, is_locked| !is_locked)).await;
     }
-}
-
-/// Passes a read barrier if that is quick. Returns whether this node has the latest users.
-async fn catch_up(access: &Access, kv: &dyn Kv) -> bool {
-    if !access.is_replicated() || kv.cluster().borrow().leader.is_none() {
-        return !access.is_replicated();
-    }
-    let mut barrier = Batch::new();
-    barrier.set_for_any();
-    matches!(timeout(SYNC_TIMEOUT, kv.execute(barrier)).await, Ok(Ok(_)))
 }

@@ -50,12 +50,18 @@ async fn unlock(handle: &Handle, leader_timeout: Duration) {
             if let Ok(Ok(_)) = timeout(leader_timeout, handle.execute(barrier)).await {
                 return access.unlock(None);
             }
-            leader_seen = Instant::now();
-        } else if access.is_locked()
+            // A diverged node never passes a barrier, and an operator must be able to inspect it.
+            if !handle.health().await.is_ok_and(|health| health.is_some_and(|it| it.diverged)) {
+                leader_seen = Instant::now();
+            }
+        }
+        if access.is_locked()
             && leader_seen.elapsed() > leader_timeout
             && let Ok(logged) = handle.logged_users().await
         {
-            tracing::warn!("no leader; clients authenticate against the users in this node's log");
+            tracing::warn!(
+                "cannot catch up; clients authenticate against the users in the local log"
+            );
             access.unlock(logged);
         }
         let _ = timeout(RETRY_INTERVAL, cluster.changed()).await;

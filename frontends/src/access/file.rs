@@ -65,7 +65,10 @@ fn parse_user(name: &[u8], words: &[&[u8]], check: NameCheck) -> Result<(Vec<u8>
         UNKNOWN_NAME => format!("{UNKNOWN_NAME}: '{}'", error.rule.escape_ascii()),
         // A word that is no rule may be part of a password.
         reason => {
-            let is_culprit = |word: &&[u8]| Rules::parse(&[word], &check) == Err(error.clone());
+            let is_culprit = |word: &&[u8]| {
+                !word.starts_with(b"(")
+                    && Rules::parse(&[word], &check).is_err_and(|it| it.reason == reason)
+            };
             let word = words.iter().position(is_culprit).map(|at| format!(" in word {}", at + 3));
             format!("{reason}{}", word.unwrap_or_default())
         }

@@ -43,8 +43,8 @@ pub struct Access {
     generation: AtomicU64,
     seeds: Vec<Change>,
     file: Option<(PathBuf, NameCheck)>,
-    /// The rules of `--requirepass`.
-    password: Option<Rules>,
+    /// Whether `--requirepass` is set. The ACL file then does not change that password.
+    has_password: bool,
     is_replicated: bool,
     pub(crate) is_protected: bool,
     pub(crate) log: Arc<AclLog>,
@@ -75,7 +75,7 @@ impl Default for Access {
             generation: AtomicU64::new(1),
             seeds: Vec::new(),
             file: None,
-            password: None,
+            has_password: false,
             is_replicated: false,
             is_protected: false,
             log: Arc::default(),
@@ -92,17 +92,14 @@ impl Access {
     /// If the ACL file cannot be read or is invalid.
     pub fn new(settings: Settings, log: Arc<AclLog>) -> Result<Self, FileError> {
         let Settings { password, file, is_protected, has_users } = settings;
-        let password = password.as_deref().map(Rules::only_password);
+        let has_password = password.is_some();
         let mut access =
-            Self { file, password, is_protected, log, is_replicated: true, ..Self::default() };
-        let definitions = access.read_file().transpose()?;
-        let defines_default = definitions.iter().flatten().any(|(name, _)| name == DEFAULT_USER);
-        let password = access.password.clone().filter(|_| !defines_default);
-        let operations = [
-            definitions.map(Operation::Merge),
-            password.map(|rules| Operation::Set(DEFAULT_USER.to_vec(), rules)),
-        ];
-        access.seeds = operations.into_iter().flatten().map(Change::seed).collect();
+            Self { file, has_password, is_protected, log, is_replicated: true, ..Self::default() };
+        let password = password.map(|password| {
+            Change::seed(Operation::Set(DEFAULT_USER.to_vec(), Rules::only_password(&password)))
+        });
+        let file = access.read_file().transpose()?.map(|users| access.file_seed(users));
+        access.seeds = password.into_iter().chain(file).collect();
         access.update(|state| state.is_locked = has_users || !access.seeds.is_empty());
         Ok(access)
     }
@@ -183,16 +180,14 @@ impl Access {
         self.file.as_ref().map(|(path, _)| path.as_path())
     }
 
-    /// Reads the ACL file, if there is one. `--requirepass` overrides its password of `default`.
+    /// Reads the ACL file, if there is one.
     pub(crate) fn read_file(&self) -> Option<Result<Definitions, FileError>> {
-        let (path, check) = self.file.as_ref()?;
-        Some(file::read(path, *check).map(|mut definitions| {
-            let default = definitions.iter_mut().find(|(name, _)| name == DEFAULT_USER);
-            if let Some(((_, rules), password)) = default.zip(self.password.clone()) {
-                rules.extend(password);
-            }
-            definitions
-        }))
+        self.file.as_ref().map(|(path, check)| file::read(path, *check))
+    }
+
+    /// Returns the seed of an ACL file with these users.
+    pub(crate) fn file_seed(&self, users: Definitions) -> Change {
+        Change::seed(Operation::Merge(users)).keeping_default_passwords(self.has_password)
     }
 
     /// Replaces the ACL file, if there is one, by these users.

@@ -2,6 +2,8 @@
 //!
 //! Once the limit is reached, every attempt waits for its turn, also one with the right password.
 //! Otherwise the delay itself would tell that a guess is wrong, and a client could move on at once.
+//! A wrong password that was tried just before is no new guess. It has a limit of its own, so that
+//! clients with an outdated password do not lock out the others.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -9,6 +11,7 @@ use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use raftkv_storage::keyspace::acl::Hash;
 use tokio::time::Instant;
 
 use crate::pace::Pace;
@@ -18,7 +21,9 @@ const FAILURES_AT_ONCE: u32 = 10;
 /// An attempt that would wait longer is refused.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// Sources are hashed to this many limiters, which bounds the memory.
-const BUCKETS: u64 = 1 << 16;
+const BUCKETS: u64 = 1 << 14;
+/// How many wrong passwords a limiter remembers.
+const REMEMBERED: usize = 4;
 
 /// The limiter of one source and user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -28,10 +33,33 @@ pub(crate) struct Bucket(u64);
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct TooManyAttempts;
 
+/// An admitted attempt.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Turn {
+    pub(crate) wait: Duration,
+    /// The limiter that has counted it as a failure, and whether as a repeated one.
+    charged: Option<(Bucket, bool)>,
+}
+
+#[derive(Debug)]
+struct Limiter {
+    /// The rates of new and of repeated failures.
+    rates: [Pace; 2],
+    /// Keyed hashes of the last wrong credentials.
+    recent: [u64; REMEMBERED],
+}
+
+impl Default for Limiter {
+    fn default() -> Self {
+        let rates = [(); 2].map(|()| Pace::new(FAILURES_PER_SECOND, FAILURES_AT_ONCE));
+        Self { rates, recent: [0; REMEMBERED] }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Throttle {
     hasher: RandomState,
-    buckets: Mutex<HashMap<Bucket, Pace>>,
+    buckets: Mutex<HashMap<Bucket, Limiter>>,
     warnings: Mutex<Pace>,
 }
 
@@ -53,25 +81,37 @@ impl Throttle {
         Bucket(self.hasher.hash_one((network, user)) % BUCKETS)
     }
 
-    /// Returns whether attempts have to wait.
-    pub(crate) fn is_limited(&self, bucket: Bucket) -> bool {
-        lock(&self.buckets).get(&bucket).is_some_and(|pace| pace.wait(Instant::now()).is_some())
-    }
-
-    /// Counts an attempt as failed, and returns how long it must wait.
-    pub(crate) fn charge(&self, bucket: Bucket) -> Result<Duration, TooManyAttempts> {
-        let (mut buckets, now) = (lock(&self.buckets), Instant::now());
-        let new = || Pace::new(FAILURES_PER_SECOND, FAILURES_AT_ONCE);
-        let pace = buckets.entry(bucket).or_insert_with(new);
-        if pace.wait(now).is_some_and(|wait| wait >= WAIT_MAX) {
+    /// Admits an attempt. `wrong` has its user and password if they are wrong.
+    pub(crate) fn admit(
+        &self,
+        bucket: Bucket,
+        wrong: Option<(&[u8], &Hash)>,
+    ) -> Result<Turn, TooManyAttempts> {
+        let mut buckets = lock(&self.buckets);
+        if wrong.is_none() && !buckets.contains_key(&bucket) {
+            return Ok(Turn { wait: Duration::ZERO, charged: None });
+        }
+        let (Limiter { rates, recent }, now) = (buckets.entry(bucket).or_default(), Instant::now());
+        let wrong = wrong.map(|(user, hash)| self.hasher.hash_one((user, hash.to_hex())));
+        let is_repeated = wrong.is_some_and(|wrong| recent.contains(&wrong));
+        let rate = &mut rates[usize::from(is_repeated)];
+        if rate.wait(now).is_some_and(|wait| wait >= WAIT_MAX) {
             return Err(TooManyAttempts);
         }
-        Ok(pace.note(1, now).unwrap_or_default())
+        if let Some(new) = wrong.filter(|_| !is_repeated) {
+            recent.rotate_right(1);
+            recent[0] = new;
+        }
+        let wait = rate.note(wrong.is_some().into(), now).unwrap_or_default();
+        Ok(Turn { wait, charged: wrong.map(|_| (bucket, is_repeated)) })
     }
 
-    /// Takes back the charge for an attempt that has succeeded.
-    pub(crate) fn refund(&self, bucket: Bucket) {
-        lock(&self.buckets).entry(bucket).and_modify(|pace| pace.refund(1));
+    /// Takes back the charge for an attempt that has succeeded after all.
+    pub(crate) fn refund(&self, turn: Turn) {
+        if let Some((bucket, is_repeated)) = turn.charged {
+            lock(&self.buckets).entry(bucket).or_default().rates[usize::from(is_repeated)]
+                .refund(1);
+        }
     }
 
     /// Returns whether another failure may be logged.
@@ -95,13 +135,18 @@ mod tests {
         let bucket = |source: &str| throttle.bucket(source.parse().ok(), Some(b"app"));
         let host = bucket("2001:db8::1");
         assert_eq!(host, bucket("2001:db8::2"));
-        let waits: Vec<_> = (0..31).map(|_| throttle.charge(host)).collect();
+        let attempt = |wrong: Option<u8>| {
+            let hash = wrong.map(|guess| Hash::of(&[guess]));
+            throttle.admit(host, hash.as_ref().map(|hash| (&b"app"[..], hash))).map(|it| it.wait)
+        };
+        let waits: Vec<_> = (0..31).map(|guess| attempt(Some(guess))).collect();
         assert_eq!(waits[9..11], [Ok(Duration::ZERO), Ok(Duration::from_millis(100))]);
         assert_eq!(waits[29..], [Ok(WAIT_MAX), Err(TooManyAttempts)]);
-        throttle.refund(host);
-        assert_eq!(throttle.charge(host), Ok(WAIT_MAX));
-        assert!(throttle.is_limited(host));
-        tokio::time::advance(WAIT_MAX).await;
-        assert!(!throttle.is_limited(host));
+        assert_eq!(attempt(None), Err(TooManyAttempts), "a right guess looks like a wrong one");
+        tokio::time::advance(WAIT_MAX / 2).await;
+        assert_eq!([attempt(None), attempt(None)], [Ok(WAIT_MAX / 2), Ok(WAIT_MAX / 2)]);
+        tokio::time::advance(WAIT_MAX / 2).await;
+        assert_eq!((0..40).map(|_| attempt(Some(29))).last(), Some(Err(TooManyAttempts)));
+        assert_eq!(attempt(None), Ok(Duration::ZERO));
     }
 }

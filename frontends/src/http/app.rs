@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::Uri;
-use raftkv_storage::keyspace::acl::NO_AUTH;
+use raftkv_storage::keyspace::acl::{NO_AUTH, User};
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use tokio::sync::watch;
 
-use super::auth::Requester;
+use super::auth::{Requester, authorize_command};
 use super::body::{self, Budget, Received};
 use super::error::Failure;
 use super::options::Options;
@@ -46,10 +46,15 @@ impl App {
         uri: &Uri,
     ) -> Result<Vec<Reply>, Failure> {
         let (client, caller) = (requester.client, requester.caller()?);
-        if caller.user().authorize_batch(&batch).is_err() {
+        let check = |user: &User, batch: &Batch| match db {
+            DbIndex::ZERO => user.authorize_batch(batch),
+            _ => authorize_command(user, "select", &[db.to_string().as_bytes()])
+                .and_then(|()| user.authorize_batch(batch)),
+        };
+        if check(caller.user(), &batch).is_err() {
             // The permission may be newer than this node's replica.
             let latest = Box::pin(requester.synced(&self.access, &*self.kv)).await;
-            latest.authorize(&self.access, |user| user.authorize_batch(&batch))?;
+            latest.authorize(&self.access, |user| check(user, &batch))?;
             latest.login.sign(&mut batch);
         }
         requester.login.sign(&mut batch);

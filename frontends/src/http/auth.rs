@@ -14,6 +14,7 @@ use super::error::Failure;
 use crate::access::{Access, Event};
 use crate::client_id::ClientId;
 use crate::cluster::Role;
+use crate::freshness::Freshness;
 use crate::kv::Kv;
 use crate::login::{self, Credentials, Login, LoginError};
 
@@ -36,6 +37,23 @@ pub(super) enum Needs {
     AllData,
 }
 
+impl Needs {
+    fn check(self, user: &User) -> Result<(), Denial> {
+        match self {
+            Self::Nothing | Self::Key | Self::Login => Ok(()),
+            Self::Command(name, args) => authorize_command(user, name, args),
+            Self::Admin => user.authorize_admin(),
+            Self::AllData if user.readable().contains(&&b"*"[..]) => user.authorize_admin(),
+            Self::AllData => user.authorize_admin().and(Err(Denial::Key(0, b"*".to_vec()))),
+        }
+    }
+}
+
+/// Checks the permission for the Redis command that a request stands for.
+pub(super) fn authorize_command(user: &User, name: &str, args: &[&[u8]]) -> Result<(), Denial> {
+    user.authorize(lookup(name.as_bytes()).expect("the command is in the table"), args)
+}
+
 /// The origin of a request.
 #[derive(Clone, Debug)]
 pub(crate) struct Requester {
@@ -51,8 +69,16 @@ impl Requester {
     /// Returns the requester with the latest permissions.
     pub(super) async fn synced(&self, access: &Access, kv: &dyn Kv) -> Self {
         let mut login = self.login.duplicate();
-        login.sync(access, kv).await;
+        let _ = login.sync(access, kv, Freshness::Preferred).await;
         Self { client: self.client, login: login.into() }
+    }
+
+    /// Checks again, against the users that this node has applied since the request arrived.
+    pub(super) fn reauthorize(&self, access: &Access, needs: Needs) -> Result<(), Failure> {
+        let mut login = self.login.duplicate();
+        login.refresh(access);
+        Self { client: self.client, login: login.into() }
+            .authorize(access, |user| needs.check(user))
     }
 
     /// Runs a permission check, and records a denial for ACL LOG.
@@ -85,28 +111,25 @@ pub(super) async fn admit(
     }
     login.refresh(access);
     // The first user may be newer than this node's replica.
-    let is_sensitive = matches!(needs, Needs::Admin | Needs::AllData)
-        || headers.contains_key(header::AUTHORIZATION)
-            && kv.cluster().borrow().role != Role::Leader;
-    if is_sensitive && !access.has_users() {
-        Box::pin(login.sync(access, kv)).await;
+    if headers.contains_key(header::AUTHORIZATION)
+        && !access.has_users()
+        && kv.cluster().borrow().role != Role::Leader
+    {
+        let _ = Box::pin(login.sync(access, kv, Freshness::Preferred)).await;
     }
     // Without users the header is ignored: it may be meant for a proxy.
-    if access.has_users() {
+    let had_users = access.has_users();
+    if had_users {
         Box::pin(authenticate(&mut login, access, kv, headers, needs)).await?;
     }
-    let requester = Requester { client, login: login.into() };
-    requester.authorize(access, |user| match needs {
-        Needs::Nothing | Needs::Key | Needs::Login => Ok(()),
-        Needs::Command(name, args) => {
-            user.authorize(lookup(name.as_bytes()).expect("the command is in the table"), args)
+    if needs == Needs::Admin && login.caller().is_some() {
+        Box::pin(login.sync(access, kv, Freshness::Required)).await.map_err(Failure::Store)?;
+        if !had_users && access.has_users() {
+            Box::pin(authenticate(&mut login, access, kv, headers, needs)).await?;
         }
-        Needs::Admin => user.authorize_admin(),
-        Needs::AllData => user.authorize_admin().and_then(|()| {
-            let reads_all = user.readable().contains(&&b"*"[..]);
-            if reads_all { Ok(()) } else { Err(Denial::Key(0, b"*".to_vec())) }
-        }),
-    })?;
+    }
+    let requester = Requester { client, login: login.into() };
+    requester.authorize(access, |user| needs.check(user))?;
     Ok(requester)
 }
 
@@ -124,7 +147,7 @@ async fn authenticate(
             return Err(LOADING);
         }
         if needs != Needs::Key && login.caller().is_some() {
-            login.sync(access, kv).await;
+            let _ = login.sync(access, kv, Freshness::Preferred).await;
         }
         return Ok(());
     };
@@ -139,7 +162,13 @@ async fn authenticate(
     let result = match needs {
         // The store verifies the login, at no extra cost.
         Needs::Key => login.authenticate(access, kv, credentials, || client).await,
-        _ => login.authenticate_connection(access, kv, credentials, || client.clone()).await,
+        _ => {
+            login
+                .authenticate_connection(access, kv, credentials, Freshness::Preferred, || {
+                    client.clone()
+                })
+                .await
+        }
     };
     result.map_err(|error| match error {
         LoginError::Loading => LOADING,

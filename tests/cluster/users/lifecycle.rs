@@ -106,3 +106,25 @@ fn acl_file_is_loaded_saved_and_part_of_a_backup() {
     log_in(&restored.nodes[joiner], "saved s");
     assert!(restored.nodes[0].log().contains("user=admin"));
 }
+
+#[test]
+fn acl_file_and_password_flag_are_applied_independently() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("users.acl");
+    let users = "user default on nopass ~* &* +@all\nuser app on >a +ping\n";
+    fs::write(&file, users).unwrap();
+    let mut cluster = Cluster::start(1, &[REQUIREPASS, &format!("--aclfile={}", file.display())]);
+    let node = &mut cluster.nodes[0];
+    converse(&mut log_in(node, PASSWORD), "ACL DELUSER app => 1");
+    node.remove_flag(REQUIREPASS);
+    node.add_flag("--requirepass=second");
+    node.restart();
+    converse(
+        &mut log_in(node, "second"),
+        "ACL USERS => [default]\n CONFIG SET requirepass third => OK",
+    );
+    fs::write(&file, format!("{users}user more on")).unwrap();
+    node.restart();
+    converse(&mut log_in(node, "third"), "ACL USERS => [app default more]\n ACL LOAD => OK");
+    converse(&mut node.resp(), "PING => NOAUTH\n AUTH second => WRONGPASS\n AUTH third => OK");
+}

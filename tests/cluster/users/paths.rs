@@ -60,6 +60,12 @@ fn key_patterns_hold_on_every_path_through_a_follower() {
     {
         assert_eq!(request(node, authorization, "GET /kv/app:1").0, 401, "{authorization}");
     }
+    converse(&mut admin, "ACL SETUSER app -select +select|2 => OK");
+    for (db, expected) in [(0, 200), (1, 403), (2, 200)] {
+        for line in [format!("GET /kv?db={db}"), format!("DELETE /kv/app:none?db={db}")] {
+            assert_eq!(request(node, &basic("app:pass:word"), &line).0, expected, "{line}");
+        }
+    }
     assert!(say(&mut admin, "ACL LOG 100").contains("object shared:1 username app"));
 
     let transfer = request(node, &basic(&format!(":{PASSWORD}")), "POST /cluster/transfer-leader");
@@ -92,22 +98,36 @@ fn clients_without_a_login_are_limited_in_size_time_and_attempts() {
     encode(&["SET", "k", &"v".repeat(100_000)], &mut pipeline);
     resp.send_raw(&pipeline).unwrap();
     assert_eq!([(); 2].map(|()| show(&resp.receive().unwrap())), ["OK", "OK"]);
-    let mut resp = node.resp();
-    assert_eq!(
-        (0..1_000).take_while(|_| say(&mut resp, "PING").starts_with("NOAUTH")).count(),
-        256
-    );
+    for mut resp in [node.resp(), Resp::connect(sentinel).unwrap()] {
+        let refused = (0..1_000).take_while(|_| say(&mut resp, "PING").starts_with("NOAUTH"));
+        assert_eq!(refused.count(), 256);
+    }
 
     let started = Instant::now();
-    for _ in 0..10 {
-        converse(&mut node.resp(), "AUTH guess => WRONGPASS");
-        assert_eq!(request(node, &basic("default:guess"), "GET /status").0, 401);
+    for guess in 0..10 {
+        converse(&mut node.resp(), &format!("AUTH guess{guess} => WRONGPASS"));
+        assert_eq!(request(node, &basic(&format!("default:other{guess}")), "GET /status").0, 401);
     }
     assert!(
         started.elapsed() >= Duration::from_secs(1),
         "ten attempts are free, then ten a second"
     );
-    log_in(node, PASSWORD);
+    // Clients that repeat an outdated password do not lock the others out.
+    let attempts = [("outdated", 60), (PASSWORD, 60)].map(|(password, clients)| {
+        let connect = |_| {
+            let mut resp = node.resp();
+            resp.send(&["AUTH", password]).unwrap();
+            resp
+        };
+        (0..clients).map(connect).collect::<Vec<_>>()
+    });
+    let accepted = |mut resp: Resp| show(&resp.receive().unwrap()) == "OK";
+    assert_eq!(attempts.map(|all| all.into_iter().map(accepted).filter(|it| *it).count()), [0, 60]);
+    converse(
+        &mut patient,
+        "ACL SETUSER x >open sesame => ERR Error in ACL SETUSER modifier '...'
+         HELLO 2 AUTH x open sesame => ERR Syntax error in HELLO option '...'",
+    );
 
     for mut connection in idle {
         while connection.receive().is_ok() {}

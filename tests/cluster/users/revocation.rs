@@ -1,8 +1,10 @@
 //! A change on one node reaches the open connections of the others.
 
+use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::{Cluster, FORWARD, ONE_LEADER, wait_for};
+use rustix::process::Signal;
 
-use super::{converse, log_in, request, say, show};
+use super::{basic, converse, log_in, request, say, show};
 
 #[test]
 fn an_acknowledged_change_is_in_force_on_every_node() {
@@ -53,4 +55,36 @@ fn an_acknowledged_change_is_in_force_on_every_node() {
     converse(&mut node.resp(), "GET k => NOAUTH");
     assert_eq!(request(&cluster.nodes[(leader + 2) % 3], "", "GET /kv/k").0, 401);
     converse(&mut earlier, "GET k => v\n CONFIG GET requirepass => [requirepass (redacted)]");
+}
+
+#[test]
+fn a_follower_that_has_missed_a_deletion_does_nothing_for_that_user() {
+    let cluster = Cluster::start(3, &[FORWARD, ONE_LEADER]);
+    let leader = cluster.leader();
+    let (mut admin, node) = (cluster.nodes[leader].resp(), &cluster.nodes[(leader + 1) % 3]);
+    converse(&mut admin, "ACL SETUSER ops on >o ~* &* +@all => OK");
+    let commands = ["BLPOP q 1", "CONFIG SET maxmemory 9gb", "FAILOVER"];
+    let mut connections = commands.map(|_| log_in(node, "ops o"));
+    node.signal(Signal::STOP);
+    for _ in 0..6 {
+        admin.call(&["SET", "large", &"x".repeat(4 << 20)]).unwrap();
+    }
+    converse(&mut admin, "ACL DELUSER ops => 1\n RPUSH q secret => 1");
+    for (connection, command) in connections.iter_mut().zip(commands) {
+        connection.send(&command.split(' ').collect::<Vec<_>>()).unwrap();
+    }
+    std::thread::scope(|scope| {
+        let remove = format!(r#"POST /cluster/remove {{"id":"{}"}}"#, node.id);
+        let requests = [remove, "GET /backup".into()]
+            .map(|line| scope.spawn(move || request(node, &basic("ops:o"), &line).0));
+        node.signal(Signal::CONT);
+        assert_ne!(say(&mut node.resp(), "AUTH ops o"), "OK");
+        assert_eq!(requests.map(|request| request.join().unwrap()), [401; 2]);
+    });
+    for (connection, command) in connections.iter_mut().zip(commands) {
+        let reply = connection.receive();
+        assert!(matches!(reply, Err(_) | Ok(Value::Error(_))), "{command}: {reply:?}");
+    }
+    converse(&mut admin, "LLEN q => 1");
+    assert!(cluster.nodes[leader].leads());
 }

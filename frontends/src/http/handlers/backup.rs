@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 
 use super::admin::refuse_browsers;
 use crate::http::app::App;
-use crate::http::auth::Requester;
+use crate::http::auth::{Needs, Requester};
 use crate::http::error::Failure;
 use crate::http::{params, response};
 
@@ -37,6 +37,8 @@ pub(crate) async fn backup(
     };
     requester.login.audit("backup");
     let started = app.kv.backup(allows_stale).await.map_err(Failure::Store)?;
+    // The node may have caught up meanwhile, and the backup has everything that it has applied.
+    requester.reauthorize(&app.access, Needs::AllData)?;
     let body = Body::new(BackupBody(started.map_err(Failure::Refused)?));
     Ok(response::with_type(StatusCode::OK, body, "application/octet-stream"))
 }

@@ -116,7 +116,7 @@ impl Acl<'_> {
 
     async fn load(self) -> Result<Reply, Reply> {
         let users = self.with_file(Access::read_file).await?;
-        let seed = Change::seed(Operation::Merge(users.clone()));
+        let seed = self.shared.access.file_seed(users.clone());
         self.commit(seed.superseded_by(Operation::Replace(users)), "ACL LOAD").await
     }
 
@@ -126,7 +126,7 @@ impl Acl<'_> {
         self.prepare().await?;
         let users = self.users()?;
         self.with_file(move |access| access.write_file(&users)).await?;
-        let seed = Change::seed(Operation::Merge(self.with_file(Access::read_file).await?));
+        let seed = self.shared.access.file_seed(self.with_file(Access::read_file).await?);
         self.commit(seed.superseded_by(Operation::Nothing), "ACL SAVE").await
     }
 

@@ -15,6 +15,7 @@ use raftkv_storage::types::NodeId;
 use super::failover;
 use super::help::help;
 use crate::cluster::{Cluster, Member};
+use crate::login::Login;
 use crate::resp::codec::scanner;
 use crate::resp::errors;
 use crate::resp::shared::Shared;
@@ -43,6 +44,7 @@ pub(super) fn seen_by(shared: &Shared, client: &Client) -> Cluster {
 pub(super) async fn run(
     shared: &Shared,
     client: &Client,
+    login: &Login,
     subcommand: &str,
     args: &[&[u8]],
 ) -> Reply {
@@ -60,14 +62,14 @@ pub(super) async fn run(
         "myshardid" => Reply::bulk(shard_id(&cluster)),
         "keyslot" => Reply::Integer(errors::slot(args[0]).into()),
         "countkeysinslot" => match slot(args[0]) {
-            Ok(Some(slot)) => query_slot(shared, client, slot, slots::count(slot)).await,
+            Ok(Some(slot)) => query_slot(shared, client, login, slot, slots::count(slot)).await,
             Ok(None) => Reply::error("ERR Invalid slot"),
             Err(error) => error,
         },
         "getkeysinslot" => match (slot(args[0]), scanner::integer(args[1])) {
             (Ok(Some(slot)), Some(count @ 0..)) => {
                 let limit = usize::try_from(count).unwrap_or(usize::MAX);
-                query_slot(shared, client, slot, slots::keys(slot, limit)).await
+                query_slot(shared, client, login, slot, slots::keys(slot, limit)).await
             }
             (Ok(_), Some(_)) => Reply::error("ERR Invalid slot or number of keys"),
             (Err(error), _) => error,
@@ -87,7 +89,14 @@ fn slot(text: &[u8]) -> Result<Option<u16>, Reply> {
 }
 
 /// Runs a query on the keys of a slot. The keyspace has no slot index, so this scans all keys.
-async fn query_slot(shared: &Shared, client: &Client, slot: u16, mut batch: Batch) -> Reply {
+async fn query_slot(
+    shared: &Shared,
+    client: &Client,
+    login: &Login,
+    slot: u16,
+    mut batch: Batch,
+) -> Reply {
+    login.sign(&mut batch);
     batch.set_for_any();
     match shared.kv.execute_for(client.global_id, batch).await {
         Ok(mut replies) => replies.pop().unwrap_or(Reply::Null),

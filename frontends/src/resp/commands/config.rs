@@ -68,8 +68,9 @@ fn refresh_user_settings(acl: Acl<'_>) {
 }
 
 /// Commits a setting from any node.
-async fn replicate(shared: &Shared, client: &Client, entry: AdminEntry) -> Result<Reply, Error> {
-    let mut batch = entry.batch();
+async fn replicate(acl: Acl<'_>, entry: AdminEntry) -> Result<Reply, Error> {
+    let (Acl { shared, client, login }, mut batch) = (acl, entry.batch());
+    login.sign(&mut batch);
     batch.set_forwardable();
     Ok(shared.kv.execute_for(client.global_id, batch).await?.pop().unwrap_or(Reply::Ok))
 }
@@ -79,7 +80,8 @@ fn error_reply(shared: &Shared, error: &Error) -> Reply {
 }
 
 /// Replicates `notify-keyspace-events`. The current value is accepted at any feature level.
-async fn set_events(shared: &Shared, client: &Client, value: &str) -> Result<(), Reply> {
+async fn set_events(acl: Acl<'_>, value: &str) -> Result<(), Reply> {
+    let Acl { shared, client, .. } = acl;
     let failed = |error| error_reply(shared, &error);
     barrier::pass(&*shared.kv, client, barrier::DEADLINE).await.map_err(failed)?;
     let health = shared.kv.health().await.map_err(failed)?;
@@ -88,19 +90,20 @@ async fn set_events(shared: &Shared, client: &Client, value: &str) -> Result<(),
     }
     shared.kv.feature_level().require(FeatureLevel::V3)?;
     let classes = EventClasses::parse(value.as_bytes()).ok_or_else(errors::syntax)?;
-    match replicate(shared, client, AdminEntry::SetNotifiedEvents(classes)).await.map_err(failed)? {
+    match replicate(acl, AdminEntry::SetNotifiedEvents(classes)).await.map_err(failed)? {
         error @ Reply::Error(_) => Err(error),
         _ => Ok(()),
     }
 }
 
 /// Replicates a new limit; `None` returns to the default.
-async fn set_maxmemory(shared: &Shared, client: &Client, bytes: Option<u64>) -> Result<(), Reply> {
+async fn set_maxmemory(acl: Acl<'_>, bytes: Option<u64>) -> Result<(), Reply> {
+    let shared = acl.shared;
     // Like any other write, it waits briefly for an election.
     let mut cluster = shared.kv.cluster();
     let elected = cluster.wait_for(|cluster| cluster.leader.is_some());
     drop(tokio::time::timeout(shared.options.leader_patience, elected).await);
-    let outcome = replicate(shared, client, AdminEntry::SetMaxmemory(bytes)).await;
+    let outcome = replicate(acl, AdminEntry::SetMaxmemory(bytes)).await;
     // Tools write back the value they have read, and cluster clients send it to every node.
     let health = shared.kv.health().await.unwrap_or_default();
     let in_force = health.filter(|health| Some(health.maxmemory) == bytes);
@@ -115,7 +118,7 @@ async fn set_maxmemory(shared: &Shared, client: &Client, bytes: Option<u64>) -> 
 /// CONFIG SET. Only the replicated settings can fail after validation, so they go first, starting
 /// with those that need the higher feature level.
 async fn set(acl: Acl<'_>, args: &[&[u8]]) -> Result<(), Reply> {
-    let Acl { shared, client, .. } = acl;
+    let shared = acl.shared;
     let mut changes = shared.parameters.validate(args)?;
     if let Some((_, value)) = changes.iter().find(|(name, _)| *name == CHANNELS_DEFAULT) {
         acl.set_all_channels_by_default(value == "allchannels").await?;
@@ -128,10 +131,10 @@ async fn set(acl: Acl<'_>, args: &[&[u8]]) -> Result<(), Reply> {
         acl.set_password(password).await?;
     }
     if let Some((_, value)) = changes.iter().find(|(name, _)| *name == EVENTS) {
-        set_events(shared, client, value).await?;
+        set_events(acl, value).await?;
     }
     if let Some(at) = changes.iter().position(|(name, _)| *name == MAXMEMORY) {
-        set_maxmemory(shared, client, changes.remove(at).1.parse().ok()).await?;
+        set_maxmemory(acl, changes.remove(at).1.parse().ok()).await?;
     }
     shared.parameters.store(changes, |name, value| apply_locally(shared, name, value));
     Ok(())

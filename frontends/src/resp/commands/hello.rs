@@ -5,6 +5,7 @@ use raftkv_storage::keyspace::acl::{DEFAULT_USER, User};
 
 use super::{client, info};
 use crate::access::Access;
+use crate::freshness::Freshness;
 use crate::kv::Kv;
 use crate::login::{self, Credentials, Login, LoginError};
 use crate::resp::codec::encode::Protocol;
@@ -98,9 +99,11 @@ impl Handshake<'_> {
                     rest
                 }
                 _ => {
+                    // It may be the rest of a password.
+                    let shown = if credentials.is_some() { &b"..."[..] } else { option };
                     return Err(Reply::error_quoting(
                         "ERR Syntax error in HELLO option '",
-                        option,
+                        shown,
                         "'",
                     ));
                 }
@@ -131,7 +134,10 @@ impl Handshake<'_> {
     async fn log_in(&mut self, user: &[u8], password: &[u8]) -> Result<(), Reply> {
         let (access, kv, describe) = (self.access, self.kv, self.describe);
         let credentials = Credentials::Password { user, password };
-        let result = self.login.authenticate_connection(access, kv, credentials, describe).await;
+        let result = self
+            .login
+            .authenticate_connection(access, kv, credentials, Freshness::IfPossible, describe)
+            .await;
         result.map_err(errors::login)
     }
 }

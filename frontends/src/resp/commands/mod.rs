@@ -89,7 +89,7 @@ pub(super) async fn run(
         }
         "info" => info::run(shared, client, args).await,
         "role" => info::role(shared).await,
-        "cluster" => cluster::run(shared, client, subcommand, &args[1..]).await,
+        "cluster" => cluster::run(shared, client, &session.login, subcommand, &args[1..]).await,
         "failover" => failover::to_replica(shared, &cluster::seen_by(shared, client), args).await,
         "save" => persistence::save(shared).await,
         "bgsave" => persistence::save_in_background(shared, args).await,

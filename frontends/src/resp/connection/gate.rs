@@ -12,18 +12,16 @@ use super::socket::{REQUEST_COST_BYTES, Socket};
 use super::subscription::Verb;
 use crate::access::Event;
 use crate::cluster::Role;
+use crate::freshness::Freshness;
 use crate::resp::commands::{classify, client};
+use crate::resp::errors;
 use crate::resp::session::Session;
-
-/// How many requests a connection may send without a login. Their replies then fit into the socket.
-const ANONYMOUS_REQUESTS_MAX: u32 = 256;
 
 /// One connection's checks.
 pub(super) struct Gate<'a> {
     context: Context<'a>,
-    /// Whether this node has caught up since the current requests arrived.
+    /// Whether the users have been brought up to date since the current requests arrived.
     is_synced: bool,
-    anonymous_requests: u32,
 }
 
 impl<'a> Gate<'a> {
@@ -33,7 +31,7 @@ impl<'a> Gate<'a> {
         if context.shared.kv.cluster().borrow().role == Role::Leader {
             session.login.confirm();
         }
-        Self { context, is_synced: false, anonymous_requests: 0 }
+        Self { context, is_synced: false }
     }
 
     pub(super) fn begin_requests(&mut self) {
@@ -43,19 +41,14 @@ impl<'a> Gate<'a> {
     /// Counts a request. Returns false if the connection must close instead.
     pub(super) fn admit(&mut self, session: &mut Session) -> bool {
         session.refresh_login(self.context.shared, self.context.client);
-        if session.login.caller().is_some() {
-            self.anonymous_requests = 0;
-            return true;
-        }
-        self.anonymous_requests += 1;
-        self.anonymous_requests <= ANONYMOUS_REQUESTS_MAX && !session.login.is_deleted()
+        session.login.admit()
     }
 
     /// Returns whether a call is permitted, and needs no further check.
     #[inline]
     pub(super) fn permits(&self, session: &Session, spec: &'static Spec, args: &[&[u8]]) -> bool {
         session.login.caller().is_some_and(|caller| caller.user().authorize(spec, args).is_ok())
-            && (self.is_synced || !is_sensitive(spec, args))
+            && !is_sensitive(spec, args)
     }
 
     /// Checks a call against the latest users. A denial may be outdated, too.
@@ -72,12 +65,28 @@ impl<'a> Gate<'a> {
         if session.login.caller().is_none() {
             session.wait_for_users(shared, client).await?;
         }
-        if session.login.caller().is_some() && !std::mem::replace(&mut self.is_synced, true) {
-            session.login.sync(&shared.access, &*shared.kv).await;
+        if let Some(freshness) =
+            self.freshness(spec, args).filter(|_| session.login.caller().is_some())
+        {
+            let synced = session.login.sync(&shared.access, &*shared.kv, freshness).await;
             session.publish_login(client);
+            let cluster = || shared.kv.cluster().borrow().clone();
+            synced.map_err(|error| shared.error_reply(&error, &cluster(), errors::NO_KEY_SLOT))?;
+            self.is_synced = true;
         }
         let context = if session.transaction.queued().is_some() { "multi" } else { "toplevel" };
         self.check(session, spec, args, context)?.map_or(Ok(()), |denial| Err(denial.reply()))
+    }
+
+    /// Returns how current the users must be for a call, or `None` if they are current enough.
+    fn freshness(&self, spec: &'static Spec, args: &[&[u8]]) -> Option<Freshness> {
+        let shared = self.context.shared;
+        if classify::resolve(spec, args).is_some_and(Spec::is_cluster_action) {
+            return Some(Freshness::Required);
+        }
+        let is_open =
+            !shared.access.has_users() && shared.kv.cluster().borrow().role == Role::Leader;
+        (!self.is_synced && !is_open).then_some(Freshness::IfPossible)
     }
 
     /// Checks the queued commands again at EXEC, because the user may have changed.

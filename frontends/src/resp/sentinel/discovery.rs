@@ -67,8 +67,14 @@ async fn failover(monitor: &Monitor, args: &[&[u8]]) -> Reply {
             None => Reply::error("INPROG an election or a membership change is in progress"),
         },
         Ok(_) => Reply::Ok,
-        Err(Error::NoLeader | Error::NotLeader { .. }) => no_quorum(),
-        Err(error) => errors::reply(&error, &monitor.kv.cluster().borrow(), errors::NO_KEY_SLOT),
+        Err(error) => failover_error(monitor, &error),
+    }
+}
+
+pub(super) fn failover_error(monitor: &Monitor, error: &Error) -> Reply {
+    match error {
+        Error::NoLeader | Error::NotLeader { .. } => no_quorum(),
+        error => errors::reply(error, &monitor.kv.cluster().borrow(), errors::NO_KEY_SLOT),
     }
 }
 

@@ -14,6 +14,7 @@ use super::subscriber::{Kind, Push, Subscriber};
 use super::topology::Topology;
 use super::{discovery, events};
 use crate::access::Event;
+use crate::freshness::Freshness;
 use crate::login::{self, Login, LoginError};
 use crate::resp::codec::encode::{self, Protocol};
 use crate::resp::commands::client;
@@ -59,6 +60,11 @@ impl<'a> Session<'a> {
     pub(super) async fn execute(&mut self, request: &[&[u8]]) {
         let Some((typed, args)) = request.split_first() else { return };
         let name = String::from_utf8_lossy(typed).to_ascii_lowercase();
+        self.refresh_login();
+        self.is_closing |= !self.login.admit();
+        if self.is_closing {
+            return;
+        }
         if let Err(error) = self.authorize(&name, args).await {
             return self.reply(error);
         }
@@ -102,13 +108,13 @@ impl<'a> Session<'a> {
         let is_failover = name == "sentinel"
             && args.first().is_some_and(|it| it.eq_ignore_ascii_case(b"failover"));
         if matches!(name, "auth" | "hello" | "quit") {
-            self.refresh_login();
             return Ok(());
         }
         login::wait_until_unlocked(access).await;
         self.refresh_login();
         if is_failover && self.login.caller().is_some() {
-            self.login.sync(access, &*self.monitor.kv).await;
+            let synced = self.login.sync(access, &*self.monitor.kv, Freshness::Required).await;
+            synced.map_err(|error| discovery::failover_error(self.monitor, &error))?;
         }
         let loading = access.is_locked().then(|| errors::login(LoginError::Loading));
         let caller = self.login.caller().ok_or(loading.unwrap_or(NO_AUTH))?;

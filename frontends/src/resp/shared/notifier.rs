@@ -84,6 +84,9 @@ impl Observer for Notifier {
                 _ if is_subscribed => _ = client.drop_subscriber(),
                 // A request in flight still gets its reply.
                 Err(Revoked::Deleted) => client.ask_to_stop(),
+                Err(Revoked::LoggedOut) if self.tracking.mode(client.id).is_some() => {
+                    client.ask_to_stop()
+                }
                 _ => {}
             }
         }

@@ -40,7 +40,7 @@ pub(super) const SPECS: &[Spec] = &[
         .with(&[F::NOSCRIPT, F::LOADING, F::STALE, F::SKIP_SLOWLOG, F::CAT_TRANSACTION])
         .doc("transactions", "1.2.0"),
     Spec::session("failover", -1)
-        .audited()
+        .cluster_action()
         .with(&[F::ADMIN, F::NOSCRIPT, F::STALE])
         .doc("server", "6.2.0"),
     Spec::session("hello", -1)
@@ -210,7 +210,7 @@ const CLIENT: &[Spec] = &[
 const CLUSTER: &[Spec] = &[
     Spec::session("cluster|countkeysinslot", 3).with(&[F::STALE]).doc("cluster", "3.0.0"),
     Spec::session("cluster|failover", -2)
-        .audited()
+        .cluster_action()
         .with(&[F::ADMIN, F::STALE])
         .no_async_loading()
         .doc("cluster", "3.0.0"),

@@ -78,6 +78,7 @@ impl User {
             Needs::Admin => self.authorize_admin(),
             Needs::Login => Ok(()),
             Needs::Command(name) => self.authorize(public(name), &args[..args.len().min(1)]),
+            Needs::Subcommand(name, sub) => self.authorize(public(name), &[sub.as_bytes()]),
             Needs::Listing(first) => {
                 self.authorize(public("scan"), &[])?;
                 let readable = self.readable();

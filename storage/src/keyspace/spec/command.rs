@@ -73,6 +73,7 @@ pub struct Spec {
     pub(crate) needs: Needs,
     is_scripting: bool,
     is_audited: bool,
+    is_cluster_action: bool,
     no_multi: bool,
     no_async_loading: bool,
     /// The implementation.
@@ -158,6 +159,7 @@ impl Spec {
             needs: Needs::Admin,
             is_scripting: false,
             is_audited: false,
+            is_cluster_action: false,
             no_multi: false,
             no_async_loading: false,
             handler,
@@ -587,6 +589,18 @@ impl Spec {
     #[must_use]
     pub fn is_audited(&self) -> bool {
         self.is_audited
+    }
+
+    pub(crate) const fn cluster_action(mut self) -> Self {
+        self.is_cluster_action = true;
+        self.audited()
+    }
+
+    /// Returns whether the command acts on the cluster outside a batch, so that only the frontend
+    /// checks its permission.
+    #[must_use]
+    pub fn is_cluster_action(&self) -> bool {
+        self.is_cluster_action
     }
 
     pub(crate) const fn no_multi(mut self) -> Self {

@@ -1,7 +1,8 @@
 //! Changes to the users, and their encoding as the arguments of a log entry.
 //!
 //! ```text
-//! arguments = fingerprint | once | operation | operand*      fingerprint is empty or 32 bytes
+//! arguments = fingerprint | flags | operation | operand*     fingerprint is empty or 32 bytes
+//! flags     = u8: 1 to apply only once, 2 to keep the passwords of `default`
 //! set       = name | rules                                   rules = (length varint | word)*
 //! delete    = name*
 //! merge, replace = (name | rules)*
@@ -41,11 +42,12 @@ pub struct Change {
     pub(crate) fingerprint: Option<Hash>,
     /// Whether it has no effect if that configuration was applied before.
     pub(crate) is_once: bool,
+    pub(crate) keeps_default_passwords: bool,
 }
 
 impl From<Operation> for Change {
     fn from(operation: Operation) -> Self {
-        Self { operation, fingerprint: None, is_once: false }
+        Self { operation, fingerprint: None, is_once: false, keeps_default_passwords: false }
     }
 }
 
@@ -62,7 +64,13 @@ impl Change {
     /// Returns a change that performs `operation`, and makes this seed count as applied.
     #[must_use]
     pub fn superseded_by(&self, operation: Operation) -> Self {
-        Self { operation, fingerprint: self.fingerprint, is_once: false }
+        Self { operation, is_once: false, ..*self }
+    }
+
+    /// Sets whether the passwords of `default` stay as they are. The fingerprint does not cover it.
+    #[must_use]
+    pub fn keeping_default_passwords(self, keeps_default_passwords: bool) -> Self {
+        Self { keeps_default_passwords, ..self }
     }
 
     pub(crate) fn to_args(&self) -> Vec<Vec<u8>> {
@@ -80,12 +88,13 @@ impl Change {
             Operation::Nothing => ("nothing", Vec::new()),
         };
         let fingerprint = self.fingerprint.map(|hash| hash.0.to_vec()).unwrap_or_default();
-        [fingerprint, vec![self.is_once.into()], name.into()].into_iter().chain(operands).collect()
+        let flags = u8::from(self.is_once) | u8::from(self.keeps_default_passwords) << 1;
+        [fingerprint, vec![flags], name.into()].into_iter().chain(operands).collect()
     }
 
     /// Decodes [`Change::to_args`]. Any bytes are safe.
     pub(crate) fn from_args(args: &[&[u8]]) -> Option<Self> {
-        let [fingerprint, is_once, name, operands @ ..] = args else { return None };
+        let [fingerprint, [flags @ 0..4], name, operands @ ..] = args else { return None };
         let definitions = || {
             let (pairs, []) = operands.as_chunks::<2>() else { return None };
             pairs.iter().map(|[name, rules]| Some((name.to_vec(), unpack_rules(rules)?))).collect()
@@ -101,7 +110,12 @@ impl Change {
             _ => return None,
         };
         let fingerprint = (*fingerprint).try_into().ok().map(Hash);
-        Some(Self { operation, fingerprint, is_once: *is_once == [1] })
+        Some(Self {
+            operation,
+            fingerprint,
+            is_once: flags & 1 != 0,
+            keeps_default_passwords: flags & 2 != 0,
+        })
     }
 }
 

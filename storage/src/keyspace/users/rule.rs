@@ -142,7 +142,13 @@ impl Rules {
             }
             if !text.is_empty() {
                 let rule = Rule::parse(&text, check);
-                rules.push(rule.map_err(|reason| RuleError::new(&text, reason))?);
+                // A word that is no rule may be the rest of a password.
+                let follows_password =
+                    matches!(rules.last(), Some(Rule::AddPassword(_) | Rule::RemovePassword(_)));
+                let is_hidden =
+                    |reason| follows_password && reason == SYNTAX && !b"(~%&+-".contains(&text[0]);
+                let shown = |reason| if is_hidden(reason) { &b"..."[..] } else { &text };
+                rules.push(rule.map_err(|reason| RuleError::new(shown(reason), reason))?);
             }
         }
         Ok(Self(rules))
@@ -155,11 +161,6 @@ impl Rules {
             [] => vec![Rule::NoPassword],
             _ => vec![Rule::ResetPasswords, Rule::AddPassword(Hash::of(password))],
         })
-    }
-
-    /// Appends further rules.
-    pub fn extend(&mut self, more: Self) {
-        self.0.extend(more.0);
     }
 
     /// Returns one canonical word per rule.

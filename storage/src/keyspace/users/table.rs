@@ -143,6 +143,9 @@ impl Users {
             Operation::AllChannelsByDefault(all) => next.all_channels_by_default = *all,
             Operation::Nothing => {}
         }
+        if let Some(before) = self.get(DEFAULT_USER).filter(|_| change.keeps_default_passwords) {
+            next.set(DEFAULT_USER, &before.password_rules())?;
+        }
         if let Some(hash) = change.fingerprint.filter(|hash| !self.fingerprints.contains(hash)) {
             next.fingerprints.push_back(hash);
             next.fingerprints.drain(..next.fingerprints.len().saturating_sub(FINGERPRINTS_MAX));

@@ -126,6 +126,17 @@ impl User {
         Rules(self.flag_rules().chain(passwords).chain(self.permission_rules().0).collect())
     }
 
+    /// Returns the rules that give another user these passwords.
+    pub(crate) fn password_rules(&self) -> Rules {
+        let reset = if self.needs_no_password { Rule::NoPassword } else { Rule::ResetPasswords };
+        Rules(
+            [reset]
+                .into_iter()
+                .chain(self.passwords.iter().copied().map(Rule::AddPassword))
+                .collect(),
+        )
+    }
+
     pub(crate) fn permission_rules(&self) -> Rules {
         let root = self.root.permissions().into_iter().map(Rule::Root);
         let others = self.selectors.iter().map(|other| Rule::AddSelector(other.permissions()));

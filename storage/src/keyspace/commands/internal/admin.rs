@@ -7,6 +7,7 @@ use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags as F;
+use crate::keyspace::spec::permission::Needs;
 use crate::members::Roster;
 
 pub(crate) const UPGRADE: u16 = 400;
@@ -27,9 +28,11 @@ pub(crate) const SPECS: &[Spec] = &[
         .with(&[F::INTERNAL])
         .gated(|_| FeatureLevel::V2),
     Spec::write(SET_MAXMEMORY, "cluster.set-maxmemory", 2, set_maxmemory)
+        .needs(Needs::Subcommand("config", "set"))
         .with(&[F::INTERNAL])
         .gated(|_| FeatureLevel::V2),
     Spec::write(SET_NOTIFIED_EVENTS, "cluster.set-notified-events", 2, set_notified_events)
+        .needs(Needs::Subcommand("config", "set"))
         .with(&[F::INTERNAL])
         .gated(|_| FeatureLevel::V3),
     Spec::write(SET_ROSTER, "cluster.set-roster", 2, set_roster)

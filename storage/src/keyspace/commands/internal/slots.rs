@@ -11,11 +11,16 @@ use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags as F;
+use crate::keyspace::spec::permission::Needs;
 
 /// The commands that only the RESP frontend calls.
 pub(crate) const SPECS: &[Spec] = &[
-    Spec::read(132, "slot.count", 2, count_command).with(&[F::INTERNAL, F::HEAVY]),
-    Spec::read(133, "slot.keys", 3, keys_command).with(&[F::INTERNAL, F::HEAVY]),
+    Spec::read(132, "slot.count", 2, count_command)
+        .with(&[F::INTERNAL, F::HEAVY])
+        .needs(Needs::Subcommand("cluster", "countkeysinslot")),
+    Spec::read(133, "slot.keys", 3, keys_command)
+        .with(&[F::INTERNAL, F::HEAVY])
+        .needs(Needs::Subcommand("cluster", "getkeysinslot")),
 ];
 
 /// How many slots a Redis cluster has.
