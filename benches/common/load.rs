@@ -23,7 +23,7 @@ use crate::common::Fallible;
 use crate::common::clients::grpc::EtcdGrpc;
 use crate::common::clients::http::Http;
 use crate::common::clients::resp::Resp;
-use crate::common::clients::{ANSWER_DEADLINE, Client, Request, Target, value_of};
+use crate::common::clients::{ANSWER_DEADLINE, Client, Request, Target};
 use crate::common::pacer::{Due, as_nanos, pace};
 use crate::common::peers::{Peer, Protocol, cpu_of};
 use crate::common::report::Figures;
@@ -94,7 +94,7 @@ pub(crate) async fn measure_at<C: Client>(
     address: SocketAddr,
     load: Load,
 ) -> Fallible<Figures> {
-    let target = Target { address, protocol: load.protocol, value: value_of(load.value_bytes) };
+    let target = Target::of(peer, address, load.protocol, load.value_bytes);
     Ok(run::<C>(peer, load, &target, None).await?.0)
 }
 
@@ -109,8 +109,7 @@ fn measure_with(peer: &Peer, load: &Load, answers: Answers) -> Fallible<(Figures
 /// Writes each key from `from` up to `until` once. Returns the longest time without an answer.
 pub(crate) fn fill(peer: &Peer, value_bytes: usize, from: u64, until: u64) -> Fallible<Duration> {
     let protocol = peer.own_protocol();
-    let target =
-        Target { address: peer.address(protocol)?, protocol, value: value_of(value_bytes) };
+    let target = Target::of(peer, peer.address(protocol)?, protocol, value_bytes);
     match protocol {
         Protocol::Resp => block_on(fill_with::<Resp>(&target, from, until)),
         Protocol::Http | Protocol::EtcdJson => block_on(fill_with::<Http>(&target, from, until)),
@@ -129,8 +128,7 @@ fn with_client<C: Client>(
     answers: Answers,
 ) -> Fallible<(Figures, Vec<Answer>)> {
     let address = peer.address(load.protocol)?;
-    let value = value_of(load.value_bytes);
-    let target = Target { address, protocol: load.protocol, value };
+    let target = Target::of(peer, address, load.protocol, load.value_bytes);
     let ended = block_on(run::<C>(peer, load.clone(), &target, answers));
     ended.map_err(|error| format!("{} under {load:?}: {error}", peer.system.name()).into())
 }

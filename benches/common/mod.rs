@@ -2,6 +2,7 @@
 
 #![allow(dead_code, reason = "each benchmark uses a subset")]
 
+pub(crate) mod certificates;
 pub(crate) mod clients;
 pub(crate) mod load;
 pub(crate) mod machine;

@@ -13,10 +13,14 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use raftkv_test_support::process::client::{Resp, Value, http};
-use raftkv_test_support::process::{Cluster, Host, Node, free_port, program, wait_for};
+use raftkv_test_support::process::{Cluster, Host, Node, Port, free_port, program, wait_for};
 use serde_json::Value as Json;
+use tokio::time::timeout;
 
 use crate::common::Fallible;
+use crate::common::certificates::Certificates;
+use crate::common::clients::{ANSWER_DEADLINE, Access, Socket};
+use crate::common::load::block_on;
 
 /// A system, in the way it is set up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -94,6 +98,8 @@ pub(crate) enum Protocol {
 /// A system that runs, and ends when this is dropped.
 pub(crate) struct Peer {
     pub(crate) system: System,
+    /// How the load generator connects.
+    pub(crate) access: Access,
     processes: Processes,
 }
 
@@ -137,14 +143,42 @@ impl Peer {
             System::RedisMemory => start_redis(host, &["--appendonly", "no"], 0),
             System::Etcd => start_etcd(nodes),
         }?;
-        Ok(Some(Self { system, processes }))
+        Ok(Some(Self { system, access: Access::default(), processes }))
     }
 
     /// Starts raftkv with `--routing forward`.
     pub(crate) fn start_forwarding(nodes: usize) -> Fallible<Self> {
         let processes =
             start_raftkv(&Host::default(), nodes, &["--routing", "forward"], program())?;
-        Ok(Self { system: System::Raftkv, processes })
+        Ok(Self { system: System::Raftkv, access: Access::default(), processes })
+    }
+
+    /// Starts raftkv with TLS for clients, and mutual TLS between its nodes.
+    pub(crate) fn start_raftkv_with_tls(nodes: usize, files: &Certificates) -> Fallible<Self> {
+        let mut cluster = Cluster::stopped(nodes, &[SEGMENTS, READ_INDEX].concat());
+        for node in &mut cluster.nodes {
+            files.flags(&node.id).as_flattened().iter().for_each(|word| node.add_flag(word));
+        }
+        cluster.start_all();
+        let access = files.access()?;
+        let leader = leader_of(&cluster, &access);
+        Ok(Self {
+            system: System::Raftkv,
+            access,
+            processes: Processes::Raftkv { cluster, leader },
+        })
+    }
+
+    /// Starts a Redis that syncs every write, with TLS and the certificate of node A.
+    pub(crate) fn start_redis_with_tls(files: &Certificates) -> Fallible<Self> {
+        let (dir, port) = (tempfile::tempdir()?, free_port());
+        let (tls_port, paths) = (port.to_string(), files.flags("A"));
+        let mut flags = vec!["--port", "0", "--tls-port", &tls_port, "--tls-auth-clients", "no"];
+        flags.extend(SYNCED);
+        flags.extend(paths.as_flattened().iter().map(String::as_str));
+        let servers = vec![start_redis_server(&Host::default(), port, dir.path(), &flags)?];
+        let processes = Processes::Redis { servers, port, _dir: dir };
+        Ok(Self { system: System::RedisAlways, access: files.access()?, processes })
     }
 
     /// Starts those of the systems that are installed, with three nodes where there can be more
@@ -194,7 +228,9 @@ impl Peer {
     /// Fails if the leader is not the one that was there at the start.
     pub(crate) fn check_leader(&self) -> Fallible<()> {
         match &self.processes {
-            Processes::Raftkv { cluster, leader } if cluster.leader() != *leader => {
+            Processes::Raftkv { cluster, leader }
+                if leader_of(cluster, &self.access) != *leader =>
+            {
                 Err("the leader changed during the run".into())
             }
             _ => Ok(()),
@@ -280,7 +316,7 @@ pub(crate) fn cpu_of(pid: u32) -> Fallible<Duration> {
 }
 
 fn start_raftkv(host: &Host, nodes: usize, flags: &[&str], program: String) -> Fallible<Processes> {
-    let flags = [&["--wal-segment-bytes", "67108864"], flags].concat();
+    let flags = [SEGMENTS, flags].concat();
     let mut cluster = Cluster::on(vec![host.clone(); nodes], tempfile::tempdir()?);
     cluster.nodes.iter_mut().for_each(|node| node.program.clone_from(&program));
     cluster.connect_directly(&flags);
@@ -289,8 +325,22 @@ fn start_raftkv(host: &Host, nodes: usize, flags: &[&str], program: String) -> F
     Ok(Processes::Raftkv { cluster, leader })
 }
 
+/// Waits until a node takes writes. With TLS, the cluster must be in redirect mode.
+fn leader_of(cluster: &Cluster, access: &Access) -> usize {
+    if access.tls.is_none() {
+        return cluster.leader();
+    }
+    let write = async |node: &Node| {
+        let mut socket = Socket::connect_with(node.address(Port::Resp), access).await?;
+        socket.send(&["SET", "leader?", "yes"]).await?;
+        timeout(ANSWER_DEADLINE, socket.line()).await?
+    };
+    wait_for("a leader", || cluster.nodes.iter().position(|node| block_on(write(node)).is_ok()))
+}
+
 /// The environment variable that names another build.
 const OTHER_PROGRAM: &str = "RAFTKV_OTHER_PROGRAM";
+const SEGMENTS: &[&str] = &["--wal-segment-bytes", "67108864"];
 const READ_INDEX: &[&str] = &["--read-mode", "read-index"];
 /// The flags of a Redis that syncs every write.
 const SYNCED: &[&str] = &["--appendonly", "yes", "--appendfsync", "always"];

@@ -120,9 +120,18 @@ impl Row {
 
     /// Returns our figure as a multiple of the peer's, from runs that followed each other.
     pub(crate) fn ratio(&self, peer: &str, value: fn(&Figures) -> f64) -> Option<f64> {
-        let ours = self.runs_of(System::Raftkv.name())?;
-        let pairs = ours.iter().zip(self.runs_of(peer)?);
-        let ratios = pairs.map(|(ours, theirs)| value(ours) / value(theirs));
+        self.ratio_of(System::Raftkv.name(), peer, value)
+    }
+
+    /// Returns the median of the per-round ratios of one peer's figure to that of `base`.
+    pub(crate) fn ratio_of(
+        &self,
+        peer: &str,
+        base: &str,
+        value: fn(&Figures) -> f64,
+    ) -> Option<f64> {
+        let pairs = self.runs_of(peer)?.iter().zip(self.runs_of(base)?);
+        let ratios = pairs.map(|(figures, base)| value(figures) / value(base));
         Some(median(ratios.collect()))
     }
 

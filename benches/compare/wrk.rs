@@ -9,7 +9,7 @@ use raftkv_test_support::random::Random;
 use super::tables::VALUE_BYTES;
 use crate::common::Fallible;
 use crate::common::clients::http::Wording;
-use crate::common::clients::{Request, Target, value_of};
+use crate::common::clients::{Request, Target};
 use crate::common::load::fill;
 use crate::common::peers::{Peer, Protocol, System, settle};
 use crate::common::report::{Figures, Ratio, Row, Table};
@@ -64,8 +64,7 @@ fn run(peer: &Peer, is_write: bool, keys: u64, seconds: f64) -> Fallible<Figures
         System::Etcd => Protocol::EtcdJson,
         _ => Protocol::Http,
     };
-    let target =
-        Target { address: peer.address(protocol)?, protocol, value: value_of(VALUE_BYTES) };
+    let target = Target::of(peer, peer.address(protocol)?, protocol, VALUE_BYTES);
     let requests = write_requests(&target, is_write, keys)?;
     let before = peer.cpu()?;
     let output = Command::new("wrk")

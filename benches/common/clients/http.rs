@@ -3,7 +3,6 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Buf;
-use tokio::io::AsyncWriteExt;
 
 use super::{Client, Request, Socket, Target, key_name};
 use crate::common::Fallible;
@@ -35,7 +34,7 @@ impl Client for Http {
         let mut errors = 0;
         for request in requests {
             let text = self.wording.text(*request);
-            self.socket.stream.write_all(text.as_bytes()).await?;
+            self.socket.write(text.as_bytes()).await?;
             errors += usize::from(!self.receive_answer().await?);
         }
         Ok(errors)

@@ -7,18 +7,22 @@ pub(crate) mod grpc;
 pub(crate) mod http;
 pub(crate) mod resp;
 
+use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use raftkv_test_support::process::client::encode;
 use raftkv_test_support::random::Random;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use rustls::ClientConfig;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
 
 use crate::common::Fallible;
-use crate::common::peers::Protocol;
+use crate::common::peers::{Peer, Protocol};
 
 /// No answer takes longer; a server that needs more is taken for one that hangs.
 pub(crate) const ANSWER_DEADLINE: Duration = Duration::from_secs(20);
@@ -36,6 +40,26 @@ pub(crate) struct Target {
     pub(crate) address: SocketAddr,
     pub(crate) protocol: Protocol,
     pub(crate) value: Rc<str>,
+    pub(crate) access: Access,
+}
+
+impl Target {
+    pub(crate) fn of(
+        peer: &Peer,
+        address: SocketAddr,
+        protocol: Protocol,
+        value_bytes: usize,
+    ) -> Self {
+        Self { address, protocol, value: value_of(value_bytes), access: peer.access.clone() }
+    }
+}
+
+/// How a RESP client gets in. The default is plaintext, without a login.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Access {
+    pub(crate) tls: Option<Arc<ClientConfig>>,
+    /// A user and its password.
+    pub(crate) login: Option<(&'static str, &'static str)>,
 }
 
 /// A connection to a server.
@@ -60,25 +84,48 @@ pub(crate) fn value_of(bytes: usize) -> Rc<str> {
     (0..bytes).map(letter).collect::<String>().into()
 }
 
+trait Stream: AsyncRead + AsyncWrite + Debug + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Debug + Unpin> Stream for S {}
+
 /// A socket and its unparsed input.
 #[derive(Debug)]
 pub(crate) struct Socket {
-    stream: TcpStream,
+    stream: Box<dyn Stream>,
     pub(crate) received: BytesMut,
 }
 
 impl Socket {
     pub(crate) async fn connect(address: SocketAddr) -> Fallible<Self> {
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
-        Ok(Self { stream, received: BytesMut::with_capacity(16 << 10) })
+        Self::connect_with(address, &Access::default()).await
+    }
+
+    /// Connects, and completes the TLS handshake and the login that `access` asks for.
+    pub(crate) async fn connect_with(address: SocketAddr, access: &Access) -> Fallible<Self> {
+        let tcp = TcpStream::connect(address).await?;
+        tcp.set_nodelay(true)?;
+        let stream: Box<dyn Stream> = match access.tls.clone().map(TlsConnector::from) {
+            Some(tls) => Box::new(tls.connect(address.ip().into(), tcp).await?),
+            None => Box::new(tcp),
+        };
+        let mut socket = Self { stream, received: BytesMut::with_capacity(16 << 10) };
+        if let Some((user, password)) = access.login {
+            socket.send(&["AUTH", user, password]).await?;
+            socket.line().await?;
+        }
+        Ok(socket)
+    }
+
+    async fn write(&mut self, bytes: &[u8]) -> Fallible<()> {
+        self.stream.write_all(bytes).await?;
+        Ok(self.stream.flush().await?)
     }
 
     /// Sends one RESP command.
     pub(crate) async fn send(&mut self, args: &[&str]) -> Fallible<()> {
         let mut request = Vec::with_capacity(256);
         encode(args, &mut request);
-        Ok(self.stream.write_all(&request).await?)
+        self.write(&request).await
     }
 
     /// Waits for one line, and returns it without the line break. A RESP error fails.

@@ -1,7 +1,6 @@
 //! RESP client: pipelined SET and GET.
 
 use bytes::{Buf, BytesMut};
-use tokio::io::AsyncWriteExt;
 
 use super::{Client, Request, Socket, Target, key_name};
 use crate::common::Fallible;
@@ -19,7 +18,7 @@ impl Client for Resp {
     async fn connect(target: &Target) -> Fallible<Self> {
         let value = &target.value;
         let value = format!("\r\n${}\r\n{value}\r\n", value.len()).into_bytes();
-        let socket = Socket::connect(target.address).await?;
+        let socket = Socket::connect_with(target.address, &target.access).await?;
         Ok(Self { socket, value, request: Vec::new() })
     }
 
@@ -37,7 +36,7 @@ impl Client for Resp {
                 self.request.extend_from_slice(b"\r\n");
             }
         }
-        self.socket.stream.write_all(&self.request).await?;
+        self.socket.write(&self.request).await?;
         let (mut answers, mut errors) = (0, 0);
         loop {
             while let Some(is_error) = take_answer(&mut self.socket.received)? {
