@@ -18,6 +18,7 @@
 mod known;
 mod report;
 mod run;
+mod servers;
 mod source;
 
 use std::collections::BTreeSet;
@@ -35,7 +36,7 @@ use source::{Protocol, Source};
 
 /// The files of the suite that are about what raftkv has, and whether a plain `cargo test` runs
 /// them. Those that take longest come first: several may run at once.
-const FILES: [(&str, bool); 28] = [
+const FILES: [(&str, bool); 31] = [
     ("unit/hyperloglog", false),
     ("unit/type/zset", false),
     ("unit/type/list-3", false),
@@ -52,6 +53,9 @@ const FILES: [(&str, bool); 28] = [
     ("unit/type/list", false),
     ("unit/dump", false),
     ("unit/other", false),
+    ("unit/acl", false),
+    ("unit/acl-v2", false),
+    ("unit/auth", false),
     ("unit/printver", true),
     ("unit/quit", true),
     ("unit/type/incr", true),
@@ -147,6 +151,7 @@ pub(crate) fn main() -> ExitCode {
 fn run(source: Source, arguments: &Arguments) -> ExitCode {
     let Arguments { in_resp3, is_forwarded, is_verbose, .. } = *arguments;
     let mut lists = vec![include_str!("skip.txt"), include_str!("skip_scripting.txt")];
+    lists.push(include_str!("skip_acl.txt"));
     lists.extend(in_resp3.then_some(include_str!("skip_resp3.txt")));
     lists.extend(is_forwarded.then_some(include_str!("skip_forward.txt")));
     let known = Known::read(&lists).unwrap();

@@ -15,7 +15,11 @@ rename redis redis_in_resp2
 proc redis {args} {
     set client [redis_in_resp2 {*}$args]
     if {[llength $args] < 6 || ![lindex $args 5]} {
-        $client hello 3
+        if {[catch {$client hello 3} error]} {
+            # A connection that must authenticate first stays in RESP2.
+            if {[string match NOAUTH* $error]} {return $client}
+            error $error
+        }
         if {[llength $args] > 2 && [lindex $args 2]} {$client read}
         set ::redis::sees_resp3($::redis::id) 0
     }

@@ -7,13 +7,14 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
-use raftkv_storage::keyspace::FeatureLevel;
-use raftkv_test_support::process::{Cluster, Node, ONE_LEADER, free_port, wait_for};
+use raftkv_test_support::process::client::http_get;
+use raftkv_test_support::process::free_port;
 use rustix::io::retry_on_intr;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 
 use super::known::Known;
 use super::report::{End, Report, Verdict};
+use super::servers::Servers;
 use super::source::{Protocol, Source};
 
 /// For so long a test may do nothing that can be seen. Some write 60,000 times, one sync after the
@@ -67,19 +68,16 @@ fn run(runner: &Runner, file: &str, skipped: &[&str]) -> Report {
     runner.source.link_into(dir.path(), runner.protocol);
     let skip_file = dir.path().join("skip.txt");
     std::fs::write(&skip_file, skipped.join("\n")).unwrap();
-    let (cluster, role) = match runner.is_forwarded {
-        true => (Cluster::start(3, &["--routing", "forward", ONE_LEADER]), "follower"),
-        false => (Cluster::start(1, &[]), "leader"),
-    };
-    let node = wait_for(role, || cluster.nodes.iter().find(|node| is_ready_as(node, role)));
+    let servers = Servers::start(runner.is_forwarded);
     let mut command = Command::new("tclsh");
     command.arg("tests/test_helper.tcl").args(["--host", "127.0.0.1"]).args(OPTIONS);
-    command.args(["--port", &node.resp.to_string()]).args(["--tags", TAGS]);
+    command.args(["--port", &servers.first_port.to_string()]).args(["--tags", TAGS]);
     // Where the suite listens itself: 32 ports below, of which it takes the first that is free.
     let base_port = u32::from(free_port()) + 32;
     command.args(["--baseport", &base_port.to_string()]);
     command.args(["--timeout", &SILENCE.as_secs().to_string()]);
     command.arg("--skipfile").arg(&skip_file).args(["--single", file]);
+    command.env("RAFTKV_CONTROL_PORT", servers.control_port.to_string());
     let output = output(command.current_dir(dir.path()), dir.path());
     if runner.is_verbose {
         println!("{output}");
@@ -90,19 +88,13 @@ fn run(runner: &Runner, file: &str, skipped: &[&str]) -> Report {
         let tail: String = tail.into_iter().rev().map(|line| format!("{line}\n")).collect();
         report.push("the suite's final output", Verdict::Failed(tail));
     }
-    for node in &cluster.nodes {
+    for node in servers.finish().iter().flat_map(|cluster| &cluster.nodes) {
         let log = node.log();
-        if log.contains("panicked") || node.status().is_none() {
+        if log.contains("panicked") || http_get(node.http, "/livez").is_err() {
             report.push(&format!("node {} is not running", node.id), Verdict::Failed(log));
         }
     }
     report
-}
-
-/// Returns whether a node has this role and has applied the latest feature level.
-fn is_ready_as(node: &Node, role: &str) -> bool {
-    let Some(status) = node.status() else { return false };
-    status["role"] == role && status["feature_level"] == FeatureLevel::LATEST.0
 }
 
 /// Returns what a command has said when it has ended, or its time.

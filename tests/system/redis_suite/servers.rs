@@ -1,0 +1,64 @@
+//! The clusters of one test file: one from the start, and one for each request of `servers.tcl`.
+//!
+//! A request is a connection to the control port with one line: the path of an ACL file, or
+//! nothing. The reply is a line with the RESP port to test.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::thread::JoinHandle;
+
+use raftkv_storage::keyspace::FeatureLevel;
+use raftkv_test_support::process::{Cluster, FORWARD, Node, ONE_LEADER, wait_for};
+
+pub(super) struct Servers {
+    /// The RESP port of the first cluster.
+    pub(super) first_port: u16,
+    pub(super) control_port: u16,
+    clusters: JoinHandle<Vec<Cluster>>,
+}
+
+impl Servers {
+    pub(super) fn start(is_forwarded: bool) -> Self {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let control_port = listener.local_addr().unwrap().port();
+        let (first, first_port) = start_cluster(is_forwarded, "");
+        let clusters = std::thread::spawn(move || {
+            let mut clusters = vec![first];
+            for stream in listener.incoming().map(Result::unwrap) {
+                let Some(Ok(acl_file)) = BufReader::new(&stream).lines().next() else { break };
+                let (cluster, port) = start_cluster(is_forwarded, &acl_file);
+                clusters.push(cluster);
+                writeln!(&stream, "{port}").unwrap();
+            }
+            clusters
+        });
+        Self { first_port, control_port, clusters }
+    }
+
+    /// Stops taking requests, and returns the running clusters.
+    pub(super) fn finish(self) -> Vec<Cluster> {
+        // A connection without a request ends the thread, unless it has panicked.
+        let _ = TcpStream::connect((Ipv4Addr::LOCALHOST, self.control_port));
+        self.clusters.join().unwrap()
+    }
+}
+
+/// Returns a new cluster, and the port of its only node or of a forwarding follower.
+fn start_cluster(is_forwarded: bool, acl_file: &str) -> (Cluster, u16) {
+    let (size, mut flags, role) = match is_forwarded {
+        true => (3, vec![FORWARD, ONE_LEADER], "follower"),
+        false => (1, vec![], "leader"),
+    };
+    if !acl_file.is_empty() {
+        flags.extend(["--aclfile", acl_file]);
+    }
+    let cluster = Cluster::start(size, &flags);
+    let port = wait_for(role, || cluster.nodes.iter().find(|node| is_ready_as(node, role))).resp;
+    (cluster, port)
+}
+
+/// Returns whether a node has this role and has applied the latest feature level.
+fn is_ready_as(node: &Node, role: &str) -> bool {
+    let Some(status) = node.status() else { return false };
+    status["role"] == role && status["feature_level"] == FeatureLevel::LATEST.0
+}
