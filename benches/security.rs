@@ -17,7 +17,7 @@ use crate::common::Fallible;
 use crate::common::certificates::Certificates;
 use crate::common::load::{Load, Pace, fill, measure};
 use crate::common::machine::Machine;
-use crate::common::peers::{Peer, Protocol, System, settle};
+use crate::common::peers::{Peer, Protocol, System, settle_within};
 use crate::common::report::{Figures, Row};
 
 const CONNECTIONS: usize = 50;
@@ -29,6 +29,8 @@ const LOADS: [(&str, u64, usize); 4] =
 /// The rules of the restricted user. They permit the generator's keys.
 const RULES: [&str; 3] = ["+@all", "-@dangerous", "~key:*"];
 const ACL_TARGET_RATIO: f64 = 0.97;
+/// The longest wait for idle servers after a measurement. It bounds the total time.
+const SETTLE_MAX: Duration = Duration::from_millis(200);
 /// The two sides of a pair.
 const SIDES: [&str; 2] = ["without", "with"];
 
@@ -41,7 +43,7 @@ struct Options {
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
     /// Duration of one measurement
-    #[arg(long, default_value_t = 0.8)]
+    #[arg(long, default_value_t = 0.7)]
     seconds: f64,
     /// Passed by cargo
     #[arg(long, hide = true)]
@@ -146,7 +148,7 @@ fn compare(pairs: &[Pair], options: &Options) -> Fallible<[Vec<Row>; LOADS.len()
                         return Err(format!("{} refused {}", pair.name, row.load).into());
                     }
                     row.add(SIDES[side], figures);
-                    settle(&pair.peers)?;
+                    settle_within(&pair.peers, SETTLE_MAX)?;
                 }
             }
         }

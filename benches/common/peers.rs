@@ -282,11 +282,15 @@ impl fmt::Debug for Peer {
 /// Waits until none of the systems has work to do, but not for long, and what they have written is
 /// on the disk: the next one is not to wait for that.
 pub(crate) fn settle(peers: &[Peer]) -> Fallible<()> {
+    settle_within(peers, Duration::from_secs(5))
+}
+
+/// Like [`settle`], with a limit on the wait for idle systems.
+pub(crate) fn settle_within(peers: &[Peer], limit: Duration) -> Fallible<()> {
     const STEP: Duration = Duration::from_millis(100);
-    const TIMEOUT: Duration = Duration::from_secs(5);
     let used = || peers.iter().map(Peer::cpu).sum::<Fallible<Duration>>();
     rustix::fs::sync();
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + limit;
     let mut before = used()?;
     while Instant::now() < deadline {
         std::thread::sleep(STEP);
