@@ -20,6 +20,7 @@ use std::process::ExitCode;
 
 use raftkv_test_support::command_line::{self, Parser};
 
+use applications::tls;
 use language::Language;
 
 /// The client that a plain `cargo test` runs.
@@ -28,7 +29,9 @@ const SHORT: &str = "redis-py-cluster";
 /// Returns the name and language of every library client and application.
 fn clients() -> impl Iterator<Item = (&'static str, Language)> {
     let libraries = libraries::ALL.iter().map(|client| (client.name, client.library.language));
-    libraries.chain(applications::ALL.iter().map(|client| (client.name, client.language)))
+    let applications = applications::ALL.iter().map(|client| (client.name, client.language));
+    let tls = tls::LIBRARIES.iter().map(|library| (tls::NAME, library.language));
+    libraries.chain(applications).chain(tls)
 }
 
 struct Arguments {
@@ -63,7 +66,9 @@ usage: cargo test --test system -- clients [OPTIONS]
 ";
 
 fn arguments() -> Result<Option<Arguments>, String> {
-    let names = clients().map(|(name, _)| name).collect::<Vec<_>>().join(", ");
+    let mut names: Vec<_> = clients().map(|(name, _)| name).collect();
+    names.dedup();
+    let names = names.join(", ");
     let mut words = Parser::new("clients", format!("{USAGE}\nclients: {names}"));
     let mut arguments =
         Arguments { all: false, only: Vec::new(), kills: 0, installs: false, is_verbose: false };
@@ -107,6 +112,9 @@ pub(crate) fn main() -> ExitCode {
         if failures.is_empty() && !arguments.installs {
             failures.extend(test_libraries(&arguments));
             failures.extend(test_applications(&arguments));
+            if arguments.wants(tls::NAME) {
+                failures.extend(test_tls());
+            }
         }
         failures.iter().for_each(|failure| println!("FAILED {failure}"));
         if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
@@ -126,7 +134,7 @@ fn test_libraries(arguments: &Arguments) -> Vec<String> {
 
 fn test_applications(arguments: &Arguments) -> Vec<String> {
     let wanted: Vec<_> = applications::ALL.iter().filter(|one| arguments.wants(one.name)).collect();
-    if !wanted.is_empty() {
+    if !wanted.is_empty() || arguments.wants(tls::NAME) {
         println!("\n{}", applications::TABLE_HEAD);
     }
     let mut failures = Vec::new();
@@ -140,6 +148,19 @@ fn test_applications(arguments: &Arguments) -> Vec<String> {
         }
     }
     failures
+}
+
+/// Tests both routing modes at once, because each spends much of its time waiting.
+fn test_tls() -> Vec<String> {
+    let test = |routing| {
+        let failure = failure_of(tls::NAME, || tls::run(routing))?;
+        Some(format!("in {routing} mode: {failure}"))
+    };
+    std::thread::scope(|scope| {
+        let spawn = |routing| scope.spawn(move || test(routing));
+        let threads: Vec<_> = applications::ROUTINGS.iter().copied().map(spawn).collect();
+        threads.into_iter().filter_map(|thread| thread.join().unwrap()).collect()
+    })
 }
 
 /// Runs a test and returns its failure. A panic does not stop the remaining tests.

@@ -8,6 +8,7 @@
 //! log an error, except that Sentinel clients lose their connection to the killed node.
 
 mod journal;
+pub(super) mod tls;
 
 use raftkv_test_support::process::{Cluster, FORWARD, Node, ONE_LEADER};
 

@@ -33,6 +33,18 @@ def execute(number):
     return result_of(number)
 
 
+def retry(errors, command, *arguments):
+    """Repeats a command while it raises one of `errors`. Any other error ends the program."""
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while True:
+        try:
+            return command(*arguments)
+        except errors:
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(PAUSE_SECONDS)
+
+
 @contextlib.contextmanager
 def worker(module, *arguments):
     """Runs a library's own worker command, and shuts it down gracefully."""
