@@ -96,6 +96,12 @@ pub fn run(args: &CertsArgs) -> anyhow::Result<()> {
         ensure!(names.insert(name), "{name} is given twice; write its hosts as {name}=HOST,HOST");
         let [certificate, key] = directory.paths(name.as_str());
         if args.renew {
+            let is_node = directory.read(&subject).is_some_and(|old| old.declares_node);
+            ensure!(
+                subject.is_node || !is_node,
+                "{} belongs to a node; give the client another name",
+                certificate.display()
+            );
             if let Some(old) = directory.read(&subject).filter(|_| subject.hosts.is_empty()) {
                 subject.hosts = old.hosts;
             }
@@ -181,6 +187,7 @@ impl Directory<'_> {
                 |path| PemFile::read("--out", path).context("issuing needs both ca.pem and ca.key");
             Authority::load(&read(&bundle)?, &read(&key)?)?
         } else {
+            self.check_no_other_nodes(subjects)?;
             let (authority, issued) = Authority::create()?;
             written.push(self.write(CA, &issued)?);
             authority
@@ -193,6 +200,23 @@ impl Directory<'_> {
             written.push(self.write(subject.name.as_str(), &issued)?);
         }
         Ok(written)
+    }
+
+    /// Refuses a new CA beside the certificates of nodes that would not trust it.
+    fn check_no_other_nodes(&self, subjects: &[Subject]) -> anyhow::Result<()> {
+        for entry in std::fs::read_dir(self.0)? {
+            let file = entry?.file_name();
+            let name = file.to_str().and_then(|file| parse_client(file.strip_suffix(".pem")?).ok());
+            let other = name.filter(|other| subjects.iter().all(|it| it.name != other.name));
+            ensure!(
+                !other.and_then(|other| self.read(&other)).is_some_and(|it| it.declares_node),
+                "{} has {}, but no ca.pem and ca.key; restore them, or use an empty directory for \
+                 a new CA",
+                self.0.display(),
+                file.display()
+            );
+        }
+        Ok(())
     }
 
     fn write(&self, name: &str, issued: &Issued) -> anyhow::Result<[PathBuf; 2]> {

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use raftkv_test_support::process::{Cluster, Permit, cli, free_port, program, run_to_end};
 
-use super::assert_says;
+use super::{Pki, assert_says};
 
 /// Answers one request with 401. Returns the server's URL, and its thread, which returns the head.
 fn refusing_server() -> (String, std::thread::JoinHandle<String>) {
@@ -83,4 +83,14 @@ fn dev_creates_certificates_and_says_how_to_connect() {
     dev.wait().unwrap();
     assert!(curl.is_some_and(|output| output.status.success()), "{lines:?}");
     assert!(!node_args.unwrap().contains("hunter2") && !lines.concat().contains("hunter2"));
+}
+
+#[test]
+fn certs_refuses_a_second_ca_and_a_client_in_place_of_a_node() {
+    let pki = Pki::new("A");
+    assert_says(&pki.certs("--renew --client A").unwrap_err(), "belongs to a node");
+    for file in ["ca.pem", "ca.key"] {
+        std::fs::remove_file(pki.path(file)).unwrap();
+    }
+    assert_says(&pki.certs("B").unwrap_err(), "but no ca.pem");
 }
