@@ -163,7 +163,15 @@ impl Login {
         let is_exposed = |caller: &Caller| {
             access.is_protected && is_remote && user == DEFAULT_USER && caller.user().accepts(None)
         };
-        Caller::log_in(users, *revision, user, password).filter(|caller| !is_exposed(caller))
+        let caller = Caller::log_in(users, *revision, user, password)?;
+        if is_exposed(&caller) && access.throttle.may_warn() {
+            tracing::warn!(
+                client = self.peer.map(display),
+                "the user default has no password, so only loopback clients may use it; set one, \
+                 or pass --insecure-listen"
+            );
+        }
+        Some(caller).filter(|caller| !is_exposed(caller))
     }
 
     fn source(&self) -> Option<IpAddr> {

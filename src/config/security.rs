@@ -31,6 +31,7 @@ impl Security {
     /// the operator allows it. Notes whether the node is protected.
     pub(super) fn check_exposure(&mut self, host: &str, allowed: bool) -> Result<(), ConfigError> {
         if is_loopback(host)? || allowed {
+            self.tls.iter_mut().for_each(|tls| tls.may_transition = !tls.allows_plaintext);
             return Ok(());
         }
         let needs_certificates =

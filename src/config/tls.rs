@@ -34,12 +34,15 @@ pub(crate) struct TlsConfig {
     pub(crate) auth_clients: AuthClients,
     /// `--tls-mode mixed`.
     pub(crate) allows_plaintext: bool,
+    /// Whether the node could also run without TLS, and so may wait for its peers to get it.
+    pub(crate) may_transition: bool,
 }
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct TlsArgs {
-    /// This node's certificate and any intermediates (PEM), which must name its node id. Turns on
-    /// TLS on all ports. The files are reloaded when they change; `raftkv certs` creates them
+    /// This node's certificate and any intermediates (PEM, X.509 v3), which must name its node id.
+    /// Turns on TLS on all ports; a running cluster moves with one restart per node. The files are
+    /// reloaded when they change; `raftkv certs` creates them
     #[arg(long, env = unless_empty("RAFTKV_TLS_CERT_FILE"), value_name = "FILE")]
     #[arg(help_heading = "TLS")]
     tls_cert_file: Option<PathBuf>,
@@ -55,8 +58,8 @@ pub(super) struct TlsArgs {
     #[arg(long, env = unless_empty("RAFTKV_TLS_AUTH_CLIENTS"), value_enum, value_name = "WHEN")]
     #[arg(help_heading = "TLS")]
     tls_auth_clients: Option<AuthClients>,
-    /// To move a running plaintext cluster to TLS, restart each node with "mixed", then each with
-    /// "required" [default: required]
+    /// With "mixed", all ports also accept plaintext, so that clients can move to TLS one by one
+    /// [default: required]
     #[arg(long, env = unless_empty("RAFTKV_TLS_MODE"), value_enum, value_name = "MODE")]
     #[arg(help_heading = "TLS")]
     tls_mode: Option<Mode>,
@@ -73,7 +76,14 @@ impl TlsArgs {
         if let [Some(cert_file), Some(key_file), Some(ca_file)] = files.map(|it| it.1.clone()) {
             let auth_clients = self.tls_auth_clients.unwrap_or_default();
             let allows_plaintext = self.tls_mode == Some(Mode::Mixed);
-            let config = TlsConfig { cert_file, key_file, ca_file, auth_clients, allows_plaintext };
+            let config = TlsConfig {
+                cert_file,
+                key_file,
+                ca_file,
+                auth_clients,
+                allows_plaintext,
+                may_transition: false,
+            };
             return Ok(Some(config));
         }
         let given = (files.iter().find(|(_, path)| path.is_some()).map(|(flag, _)| *flag))

@@ -23,6 +23,7 @@ mod servers;
 mod shared;
 mod snapshots;
 mod startup;
+mod tls_transition;
 mod users;
 
 use std::sync::Arc;
@@ -69,6 +70,10 @@ pub async fn run(
     startup::check_peers(&config)?;
     let loaded = config.tls().map(|files| reload::start(config.node, files));
     let (tls, _reloading) = loaded.transpose()?.unzip();
+    if let Some(tls) = &tls {
+        tls_transition::begin(&config, tls);
+        advertise::use_certified_host(&mut config, tls);
+    }
     let mut stop = Box::pin(stop);
     let (report_events, mut reports) = mpsc::channel(reports::EVENTS_MAX);
     let opening = async {
@@ -85,6 +90,7 @@ pub async fn run(
     let (cluster, known) = watch::channel(Arc::new(loading(&config)));
     let shared = Arc::new(Shared::new(&config, tls)?);
     let (handle, requests) = Handle::new(known, Arc::clone(&shared));
+    tls_transition::follow(&config, shared.tls.as_ref(), &handle)?;
     let _schedule = shared.backup_schedule.start(config.backups(), handle.clone())?;
     // Clients that connect while the log is replayed get an error, rather than a long wait.
     let servers = Servers::start(listeners, &handle, &config, &shared)?;

@@ -21,6 +21,8 @@ pub(crate) struct Certificate {
     pub(crate) declares_node: bool,
     /// The DNS names and IP addresses.
     pub(crate) hosts: Vec<String>,
+    /// Whether it has an extended key usage, without which it allows every use.
+    pub(crate) states_usage: bool,
     pub(crate) allows_server_auth: bool,
     pub(crate) allows_client_auth: bool,
     pub(crate) not_after: SystemTime,
@@ -54,6 +56,7 @@ impl Certificate {
             nodes,
             declares_node,
             hosts,
+            states_usage: usage.is_some(),
             allows_server_auth: usage.is_none_or(|usage| usage.server_auth),
             allows_client_auth: usage.is_none_or(|usage| usage.client_auth),
             not_after: system_time(x509.validity().not_after),
@@ -63,6 +66,16 @@ impl Certificate {
     /// Returns the node ids that the certificate names.
     pub(crate) fn nodes(&self) -> &[NodeId] {
         &self.nodes
+    }
+
+    /// Returns the first host at which other machines can reach the node.
+    pub(crate) fn public_host(&self) -> Option<&str> {
+        self.hosts.iter().map(String::as_str).find(|host| {
+            let is_local =
+                host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback() || ip.is_unspecified());
+            let is_id = self.nodes.iter().any(|id| id.as_str() == *host) && self.declares_node;
+            !(is_local || is_id || *host == "localhost" || host.starts_with('*'))
+        })
     }
 
     /// Fails unless the certificate names this node.

@@ -1,7 +1,8 @@
 //! A node's TLS state: the rustls configurations for clients, peers and `--join`, which are built
 //! from its three files and replaced together.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::SystemTime;
 
 use raftkv_frontends::tls::{Acceptor, explain};
@@ -45,7 +46,7 @@ impl Files {
 /// Everything that is built from the files.
 #[derive(Debug)]
 pub(crate) struct Loaded {
-    pub(super) certificate: Certificate,
+    pub(crate) certificate: Certificate,
     from_clients: Arc<ServerConfig>,
     from_peers: Arc<ServerConfig>,
     pub(crate) to_peers: Arc<ClientConfig>,
@@ -134,6 +135,8 @@ pub(crate) struct NodeTls {
     /// For the gRPC port. Its handshakes do not queue behind those of clients.
     pub(crate) peers: Acceptor,
     pub(crate) members: KnownMembers,
+    /// The peers that this node has reached over TLS.
+    reached: Mutex<BTreeSet<NodeId>>,
     loaded: RwLock<Arc<Loaded>>,
 }
 
@@ -146,12 +149,35 @@ impl NodeTls {
             peers: Acceptor::new(Arc::clone(&loaded.from_peers), config.allows_plaintext),
             config,
             members: KnownMembers::default(),
+            reached: Mutex::default(),
             loaded: RwLock::new(Arc::new(loaded)),
         })
     }
 
     pub(crate) fn current(&self) -> Arc<Loaded> {
         Arc::clone(&self.loaded.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Sets whether the peers that have no TLS yet may use plaintext.
+    pub(crate) fn set_in_transition(&self, is_in_transition: bool) {
+        self.peers.set_allows_plaintext(is_in_transition || self.config.allows_plaintext);
+    }
+
+    pub(crate) fn is_in_transition(&self) -> bool {
+        self.peers.allows_plaintext() && !self.config.allows_plaintext
+    }
+
+    /// Returns whether a peer that refuses TLS may be called in plaintext.
+    pub(crate) fn may_fall_back(&self, peer: NodeId) -> bool {
+        self.config.allows_plaintext || self.is_in_transition() && !self.has_reached(peer)
+    }
+
+    pub(crate) fn note_reached(&self, peer: NodeId) {
+        self.reached.lock().unwrap_or_else(PoisonError::into_inner).insert(peer);
+    }
+
+    pub(crate) fn has_reached(&self, peer: NodeId) -> bool {
+        self.reached.lock().unwrap_or_else(PoisonError::into_inner).contains(&peer)
     }
 
     /// Uses other files for new connections. An error changes nothing.

@@ -46,12 +46,15 @@ impl Dialer {
         let handshake = client::connect(config, uri.host().unwrap_or_default(), socket);
         let cause = match tokio::time::timeout(timeout, handshake).await {
             Ok(Ok(stream)) => match self.check(&stream) {
-                Ok(()) => return Ok(stream),
+                Ok(()) => {
+                    tls.note_reached(self.peer);
+                    return Ok(stream);
+                }
                 Err(cause) => cause,
             },
             // A bad certificate is never a reason to fall back: it must be fixed before the end of
-            // the mixed mode.
-            Ok(Err(error)) if is_closed(&error) && tls.config.allows_plaintext => {
+            // the move to TLS.
+            Ok(Err(error)) if is_closed(&error) && tls.may_fall_back(self.peer) => {
                 return Ok(Stream::plain(connect_tcp(&uri, timeout).await?));
             }
             Ok(Err(error)) if is_closed(&error) => {

@@ -15,7 +15,14 @@ pub(crate) struct Identity(Option<(Arc<Certificate>, Arc<NodeTls>)>);
 impl Identity {
     /// Returns the identity in a verified certificate, unless it is not a peer's.
     pub(super) fn from_certificate(der: &[u8], tls: &Arc<NodeTls>) -> Result<Self, String> {
-        let identity = Self(Some((Arc::new(Certificate::parse(der)?), Arc::clone(tls))));
+        let certificate = Certificate::parse(der)?;
+        // This CA marks its nodes, so a certificate without any mark is an application's.
+        if tls.current().certificate.declares_node
+            && !(certificate.declares_node || certificate.states_usage)
+        {
+            return Err("the certificate has neither a node URI nor the usage serverAuth".into());
+        }
+        let identity = Self(Some((Arc::new(certificate), Arc::clone(tls))));
         identity.check_peer().map_err(|status| status.message().to_owned())?;
         Ok(identity)
     }

@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::task::Poll;
 
@@ -25,7 +26,7 @@ pub struct Acceptor(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     config: RwLock<Arc<ServerConfig>>,
-    allows_plaintext: bool,
+    allows_plaintext: AtomicBool,
     steps: Semaphore,
 }
 
@@ -34,7 +35,7 @@ impl Acceptor {
     #[must_use]
     pub fn new(config: Arc<ServerConfig>, allows_plaintext: bool) -> Self {
         let (config, steps) = (RwLock::new(config), Semaphore::new(STEPS_AT_ONCE));
-        Self(Arc::new(Shared { config, allows_plaintext, steps }))
+        Self(Arc::new(Shared { config, allows_plaintext: allows_plaintext.into(), steps }))
     }
 
     /// Replaces the configuration for new connections.
@@ -42,8 +43,15 @@ impl Acceptor {
         *self.0.config.write().unwrap_or_else(PoisonError::into_inner) = config;
     }
 
-    pub(super) fn allows_plaintext(&self) -> bool {
-        self.0.allows_plaintext
+    /// Sets whether new connections may be without TLS.
+    pub fn set_allows_plaintext(&self, allows_plaintext: bool) {
+        self.0.allows_plaintext.store(allows_plaintext, Ordering::Relaxed);
+    }
+
+    /// Returns whether new connections may be without TLS.
+    #[must_use]
+    pub fn allows_plaintext(&self) -> bool {
+        self.0.allows_plaintext.load(Ordering::Relaxed)
     }
 
     /// Runs a handshake, without a time limit. A failure returns the socket too.

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use raftkv_frontends::Member;
+use raftkv_frontends::address::is_wildcard;
 use raftkv_storage::members::Addresses;
 use raftkv_storage::types::NodeId;
 use tokio::net::{UdpSocket, lookup_host};
@@ -13,6 +14,7 @@ use tokio::sync::watch;
 use super::contacts::Contacts;
 use crate::config::Config;
 use crate::config::addresses::{parse_host_port, url_host};
+use crate::tls::node::NodeTls;
 
 /// The wait before peers' names that did not resolve are tried again.
 const DISCOVERY_RETRY: Duration = Duration::from_secs(1);
@@ -33,11 +35,27 @@ pub(crate) fn own(config: &Config) -> Addresses {
     let entry = membership.own_grpc.as_deref().and_then(|entry| parse_host_port(entry).ok());
     let (listed, port) = entry.unzip();
     let hosts = [membership.advertise_host.as_ref(), listed.as_ref(), Some(&config.host)];
-    let is_wildcard = |host: &str| host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
     let host = hosts.into_iter().flatten().find(|host| !is_wildcard(host));
     let grpc =
         host.map(|host| host_port(host, port.unwrap_or(config.grpc_port))).unwrap_or_default();
     Addresses { grpc, ..from_flags(config).remove(&config.node).unwrap_or_default() }
+}
+
+/// Makes a joining node on a wildcard address refer clients to the host in its certificate. Its
+/// peers would otherwise advertise its IP address, which clients could not verify.
+pub(crate) fn use_certified_host(config: &mut Config, tls: &NodeTls) {
+    let (loaded, node) = (tls.current(), config.node);
+    let is_joiner = !config.membership().join.is_empty();
+    let Some(host) = loaded.certificate.public_host().filter(|_| is_joiner) else { return };
+    let Some(own) = config.members.iter_mut().find(|member| member.id == node) else { return };
+    if is_wildcard(&config.host) {
+        let [old, new] =
+            [&*config.host, host].map(|it| format!("//{}", host_port(it, config.http_port)));
+        own.http_url = own.http_url.replace(&old, &new);
+    }
+    if is_wildcard(&own.resp_host) {
+        host.clone_into(&mut own.resp_host);
+    }
 }
 
 /// Finds the gRPC address of a node that listens on a wildcard, once it has a peer. Returns `None`

@@ -31,8 +31,28 @@ fn cluster_moves_to_tls_without_losing_its_quorum() {
 
     // The final mode never falls back.
     let [first, second] = &mut cluster.nodes[..] else { unreachable!() };
+    wait_for_log(first, "all members use TLS");
     pki.flags("B").iter().for_each(|flag| second.remove_flag(flag));
     second.restart();
     wait_for_log(second, "gRPC port: TLS was sent to a plaintext port");
     wait_for_log(first, "handshake with node B failed");
+}
+
+#[test]
+fn one_restart_per_node_with_the_three_files_is_enough() {
+    let pki = Pki::new("A B");
+    let mut cluster = Cluster::start(2, &[FORWARD, "--election-timeout-ms=200"]);
+    cluster.leader();
+    for node in &mut cluster.nodes {
+        pki.configure(node);
+        node.restart();
+        write(&pki, node);
+    }
+    let [first, second] = &mut cluster.nodes[..] else { unreachable!() };
+    wait_for_log(first, "all members use TLS");
+    pki.flags("B").iter().for_each(|flag| second.remove_flag(flag));
+    second.restart();
+    first.restart();
+    wait_for_log(first, "handshake with node B failed");
+    assert!(!first.log_of_this_run().contains("peers may use plaintext"));
 }

@@ -83,7 +83,8 @@ async fn every_rpc_refuses_strangers_clients_and_other_nodes_names() {
     let (pki, foreign) = (Pki::new("A B=C --client C"), Pki::new("C"));
     pki.issue("no-usage", "app", "ca", "basicConstraints=CA:FALSE");
     pki.issue("both-usages", "app", "ca", "extendedKeyUsage=serverAuth,clientAuth");
-    pki.issue("real", "C", "ca", "basicConstraints=CA:FALSE");
+    pki.issue("namesake", "C", "ca", "basicConstraints=CA:FALSE");
+    pki.issue("real", "C", "ca", "extendedKeyUsage=serverAuth,clientAuth");
     let mut cluster = Cluster::stopped(3, &[]);
     let node = &mut cluster.nodes[0];
     pki.configure(node);
@@ -97,6 +98,7 @@ async fn every_rpc_refuses_strangers_clients_and_other_nodes_names() {
             ("a foreign CA", client(&foreign, "C")),
             ("a client with a node's name", client(&pki, "C")),
             ("a client without key usages", client(&pki, "no-usage")),
+            ("the same with a node's name", client(&pki, "namesake")),
             ("a client that is also a server", client(&pki, "both-usages")),
         ] {
             assert_eq!(call(node.grpc, tls, &path).await, None, "{path} by {caller}");

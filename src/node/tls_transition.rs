@@ -1,0 +1,77 @@
+//! The move of a plaintext cluster to TLS, one restart per node.
+//!
+//! A node whose data directory last ran without TLS keeps using plaintext with the peers that have
+//! no TLS yet. Once it has reached every member over TLS it refuses plaintext, and writes the `TLS`
+//! file so that it does so after a restart too. Only a node that could also run without TLS makes
+//! this transition: one on loopback, or with `--insecure-listen`.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use raftkv_frontends::Kv;
+use tokio::time::timeout;
+
+use super::handle::Handle;
+use crate::config::Config;
+use crate::tls::node::NodeTls;
+
+const FILE_NAME: &str = "TLS";
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Begins the transition if it is due. Call it before the gRPC port opens.
+pub(super) fn begin(config: &Config, tls: &NodeTls) {
+    let has = |name| config.data_dir.join(name).exists();
+    if tls.config.may_transition && has("IDENTITY") && !has(FILE_NAME) {
+        tracing::warn!("peers may use plaintext until this node has reached all members over TLS");
+        tls.set_in_transition(true);
+    }
+}
+
+/// Records whether the node requires TLS of its peers, now or at the end of its transition. The
+/// data directory must be locked.
+pub(super) fn follow(
+    config: &Config,
+    tls: Option<&Arc<NodeTls>>,
+    handle: &Handle,
+) -> anyhow::Result<()> {
+    let data_dir = config.data_dir.clone();
+    let Some(tls) = tls.filter(|tls| !tls.config.allows_plaintext).cloned() else {
+        // A file that remains only makes the next transition need --tls-mode mixed.
+        let _ = fs::remove_file(data_dir.join(FILE_NAME));
+        return Ok(());
+    };
+    if !tls.is_in_transition() {
+        return store(&data_dir);
+    }
+    let handle = handle.clone();
+    tokio::spawn(async move {
+        let is_complete = || {
+            let cluster = handle.cluster().borrow().clone();
+            let mut peers = cluster.members.iter().filter(|member| member.id != cluster.node);
+            !cluster.loading && peers.all(|peer| tls.has_reached(peer.id))
+        };
+        while !is_complete() {
+            if timeout(CHECK_INTERVAL, handle.closed()).await.is_ok() {
+                return;
+            }
+        }
+        tls.set_in_transition(false);
+        match tokio::task::spawn_blocking(move || store(&data_dir)).await {
+            Ok(Err(error)) => tracing::error!("{error:#}"),
+            _ => tracing::info!("all members use TLS; peers can no longer use plaintext"),
+        }
+    });
+    Ok(())
+}
+
+fn store(data_dir: &Path) -> anyhow::Result<()> {
+    let path = data_dir.join(FILE_NAME);
+    if path.exists() {
+        return Ok(());
+    }
+    let stored = File::create(&path).and_then(|_| File::open(data_dir)?.sync_all());
+    stored.with_context(|| format!("cannot write {}", path.display()))
+}
