@@ -172,6 +172,22 @@ fn a_denied_category_denies_exactly_its_commands() {
 }
 
 #[test]
+fn a_prefix_pattern_matches_like_any_other() {
+    for (pattern, key, is_permitted) in [
+        ("app:*", "app:", true),
+        ("app:*", "app", false),
+        ("a?p:*", "app:1", true),
+        ("a*:*", "app:1", true),
+        ("[ab]*", "[ab]", false),
+        ("app\\*", "app\\1", false),
+        ("app\\*", "app*", true),
+    ] {
+        let result = check(&user(&format!("+get ~{pattern}")), &["GET".into(), key.into()]);
+        assert_eq!(result.is_ok(), is_permitted, "{pattern} {key}");
+    }
+}
+
+#[test]
 fn repeated_or_misplaced_keywords_hide_no_key() {
     let user = user("+@all ~ok* ~STREAMS ~streams");
     for line in [

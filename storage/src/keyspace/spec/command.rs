@@ -551,6 +551,12 @@ impl Spec {
             return keys(args).into_iter().for_each(|(position, flags)| visit(position, flags));
         }
         let variable = self.variable_key_flags(args);
+        // The common case of one key costs a fraction of the general search.
+        if let (1, 1, [flags], []) = (self.first_key, self.last_key, self.key_flags, self.more_keys)
+            && *flags != "not_key"
+        {
+            return visit(0, variable.unwrap_or(flags));
+        }
         let keys = self.flagged_keys(args).filter(|(_, flags)| *flags != "not_key");
         keys.for_each(|(position, flags)| visit(position, variable.unwrap_or(flags)));
     }

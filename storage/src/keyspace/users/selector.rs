@@ -166,5 +166,11 @@ impl Selector {
 
 /// Matches a key or channel. A match that exhausts its step budget grants nothing.
 pub(crate) fn matches(pattern: &[u8], name: &[u8]) -> bool {
+    // Most patterns are a literal prefix and a star, which need no matcher.
+    if let [prefix @ .., b'*'] = pattern
+        && !prefix.iter().any(|byte| matches!(byte, b'*' | b'?' | b'[' | b'\\'))
+    {
+        return name.starts_with(prefix);
+    }
     glob::matches(pattern, name, &mut glob::STEPS_MAX.clone())
 }
