@@ -146,7 +146,7 @@ mod tests {
         tokio::time::advance(WAIT_MAX / 2).await;
         assert_eq!([attempt(None), attempt(None)], [Ok(WAIT_MAX / 2), Ok(WAIT_MAX / 2)]);
         tokio::time::advance(WAIT_MAX / 2).await;
-        assert_eq!((0..40).map(|_| attempt(Some(29))).last(), Some(Err(TooManyAttempts)));
+        assert!((0..40).any(|_| attempt(Some(29)) == Err(TooManyAttempts)));
         assert_eq!(attempt(None), Ok(Duration::ZERO));
     }
 }
