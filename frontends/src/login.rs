@@ -112,7 +112,8 @@ impl Login {
     pub(crate) fn admit(&mut self) -> bool {
         self.anonymous_requests =
             if self.caller.is_some() { 0 } else { self.anonymous_requests + 1 };
-        self.anonymous_requests <= ANONYMOUS_REQUESTS_MAX && !self.is_deleted
+        let is_late = self.deadline.is_some_and(|deadline| deadline <= Instant::now());
+        self.anonymous_requests <= ANONYMOUS_REQUESTS_MAX && !is_late && !self.is_deleted
     }
 
     /// Returns when the connection must close, if the client has no login.
