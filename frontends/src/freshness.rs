@@ -7,6 +7,7 @@ use raftkv_storage::outcome::{Error, Unavailable};
 use tokio::time::{sleep, timeout};
 
 use crate::access::Access;
+use crate::cluster::Role;
 use crate::kv::Kv;
 
 const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -39,6 +40,9 @@ pub(crate) async fn catch_up(
     }
     let (loading, mut cluster) = (Error::Unavailable(Unavailable::Loading), kv.cluster());
     let is_required = freshness == Freshness::Required;
+    if is_required && matches_leader(access, kv).await {
+        return Ok(true);
+    }
     let attempts = async {
         loop {
             let mut barrier = Batch::new();
@@ -67,6 +71,16 @@ pub(crate) async fn catch_up(
         Err(_) if !is_required && is_diverged(kv).await => Ok(false),
         Err(_) => Err(loading),
     }
+}
+
+/// Returns whether a follower has the leader's users. One that lags in other entries, such as a
+/// node that is joining, can then still serve an operator.
+async fn matches_leader(access: &Access, kv: &dyn Kv) -> bool {
+    if kv.cluster().borrow().role == Role::Leader {
+        return false;
+    }
+    let theirs = kv.cluster_status().await.ok().and_then(|status| status.users_revision);
+    theirs.is_some() && theirs == access.in_force().map(|in_force| in_force.revision)
 }
 
 async fn is_diverged(kv: &dyn Kv) -> bool {

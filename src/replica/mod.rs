@@ -950,7 +950,11 @@ impl Replica {
     #[must_use]
     pub fn cluster_status(&self) -> ClusterStatus {
         let (peers, level) = (self.monitor.peers(), self.keyspace().cluster().level);
-        membership::cluster_status(&self.raft, self.roster(), peers, &self.report(), level)
+        let mut status =
+            membership::cluster_status(&self.raft, self.roster(), peers, &self.report(), level);
+        let users = self.users.current(&self.raft, &self.machine);
+        status.users_revision = self.leader_term.map(|_| users.revision());
+        status
     }
 
     fn membership(&mut self) -> (&mut Membership, membership::Context<'_>, &mut Outbox) {

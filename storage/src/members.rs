@@ -186,6 +186,9 @@ pub struct ClusterStatus {
     pub feature_level: u32,
     /// Whether a membership change has begun and is not committed yet.
     pub change_in_progress: bool,
+    /// The number of changes to the users so far. Only the leader reports it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub users_revision: Option<u64>,
     /// The members, ordered by id.
     pub members: Vec<MemberStatus>,
 }
