@@ -137,8 +137,9 @@ fn assert_told(before: &mut [Vec<Reply>], db: &mut Db, what: &str) -> usize {
 fn no_change_is_left_out() {
     let mut random = Random(seed());
     let rows = (0..=u16::MAX).filter_map(by_id);
+    let has_no_keys = |name: &str| name.starts_with("cluster.") || name.starts_with("acl.");
     let rows: Vec<_> =
-        rows.filter(|spec| !spec.name.starts_with("cluster.") && !spec.is_scripting()).collect();
+        rows.filter(|spec| !has_no_keys(spec.name) && !spec.is_scripting()).collect();
     let mut db = Db::upgraded();
     db.keyspace.changes().want(true);
     let mut changing = BTreeSet::new();
