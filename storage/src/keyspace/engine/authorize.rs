@@ -7,9 +7,10 @@
 
 use std::sync::Arc;
 
-use super::batch::{Batch, Reads};
+use super::batch::Batch;
 use super::blocking::waits::BlockedCall;
 use super::entry::{Commands, Stamp, decode};
+use super::reads::Reads;
 use crate::keyspace::commands::internal::users::{CHANGE_USERS, DENY_READ, DENY_WRITE};
 use crate::keyspace::commands::table::{by_id, lookup};
 use crate::keyspace::primitives::reply::Reply;

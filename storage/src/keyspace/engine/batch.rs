@@ -9,6 +9,7 @@ use bytes::{Buf, Bytes};
 
 use super::blocking::waits::{BlockedCall, Call};
 use super::entry::{Commands, Prelude, Stamp, VERSION, VERSION_WITH_LIMIT, select_marker};
+use super::reads::Reads;
 use crate::keyspace::commands::internal::serve;
 use crate::keyspace::commands::table::internal;
 use crate::keyspace::db::dedup::DedupId;
@@ -536,57 +537,6 @@ impl Iterator for Pieces<'_> {
             }
         }
         None
-    }
-}
-
-/// Reads that go together, in order.
-#[derive(Clone, Debug, Default)]
-pub struct Reads {
-    bytes: Vec<u8>,
-    is_heavy: bool,
-    may_walk: bool,
-    /// Whether none may be answered without the others, and without what is written behind them.
-    is_atomic: bool,
-    seed: u64,
-    caller: Option<Arc<Caller>>,
-}
-
-impl Reads {
-    pub(super) fn caller(&self) -> Option<&Caller> {
-        self.caller.as_deref()
-    }
-
-    /// Returns the random seed of the reads.
-    pub(super) fn seed(&self) -> u64 {
-        self.seed
-    }
-
-    /// Returns whether there are none.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.bytes.is_empty()
-    }
-
-    /// Returns whether none may be answered without the others.
-    pub(super) fn is_atomic(&self) -> bool {
-        self.is_atomic
-    }
-
-    /// Returns whether one of them may walk over much, if there is much.
-    pub(super) fn may_walk(&self) -> bool {
-        self.may_walk
-    }
-
-    /// Returns whether one of them may take long (`KEYS`, `LCS`, a listing): it runs on a view,
-    /// away from the loop.
-    #[must_use]
-    pub fn is_heavy(&self) -> bool {
-        self.is_heavy
-    }
-
-    /// Returns the commands.
-    pub(super) fn commands(&self) -> Commands<'_> {
-        Commands::new(&self.bytes)
     }
 }
 

@@ -2,8 +2,8 @@
 //!
 //! The estimate uses the commands' arguments and the sizes of their keys. It never affects results.
 
-use super::batch::Reads;
 use super::entry::Commands;
+use super::reads::Reads;
 use crate::keyspace::commands::table;
 use crate::keyspace::db::messages::MessageLog;
 use crate::keyspace::db::reader::Reader;

@@ -4,12 +4,12 @@
 //! times. Once the budget is spent, a pipeline's remaining reads are left for the caller to
 //! resubmit. A transaction cannot be split, so its remaining large reads get an error.
 
-use super::batch::Reads;
 use super::blocking::serve::BlockedCalls;
 use super::blocking::waits::is_nothing;
 use super::entry::{Commands, DecodeError};
 use super::memory::{Admission, OUT_OF_MEMORY, Quota, TRANSACTION_OUT_OF_MEMORY};
 use super::prefetch::Prefetcher;
+use super::reads::Reads;
 use super::{dedup, key_miss};
 use crate::keyspace::commands::internal::serve;
 use crate::keyspace::db::reader::Reader;

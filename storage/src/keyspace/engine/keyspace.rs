@@ -4,10 +4,11 @@ use std::io;
 
 use bytes::Bytes;
 
-use super::batch::{Batch, Reads};
+use super::batch::Batch;
 use super::blocking::waits::{BlockedCall, Call, Lane, WaitQueue};
 use super::cost::{self, Cost};
 use super::entry::{DecodeError, Stamp, decode};
+use super::reads::Reads;
 use super::requests::admin::AdminEntry;
 use super::view::View;
 use super::{execute, key_miss, memory};

@@ -17,6 +17,7 @@ mod key_miss;
 pub(super) mod keyspace;
 pub(super) mod memory;
 mod prefetch;
+pub(super) mod reads;
 pub(super) mod requests;
 pub(super) mod script;
 pub(super) mod view;

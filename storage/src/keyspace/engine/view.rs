@@ -2,8 +2,8 @@
 
 use std::io;
 
-use super::batch::Reads;
 use super::execute;
+use super::reads::Reads;
 use crate::keyspace::db::cluster_state::ClusterState;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::snapshot::{self, Snapshot};

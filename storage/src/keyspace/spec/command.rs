@@ -3,6 +3,8 @@
 //! Anything that the engine does differently for a command is a field of [`Spec`], set by the
 //! builder method that documents it. The public fields match `COMMAND INFO` in Redis 7.0.
 
+mod builder;
+
 use super::args::Args;
 use super::flags::Flags;
 use super::keys::KeySpec;
@@ -113,303 +115,6 @@ pub enum Handler {
     Read(fn(&Reader<'_>, &Args<'_>) -> Result<Reply, Reply>),
     /// Changes the keyspace when its log entry is applied.
     Write(fn(&mut Writer<'_>, &Args<'_>) -> Result<Reply, Reply>),
-}
-
-/// The builder. Start with `read`, `write` or `session`, and set what differs from the defaults.
-impl Spec {
-    const fn new(id: u16, name: &'static str, arity: i16, handler: Handler) -> Self {
-        Self {
-            id,
-            name,
-            arity,
-            flags: Flags::NONE,
-            first_key: 0,
-            last_key: 0,
-            key_step: 0,
-            key_flags: &["RO"],
-            key_notes: "",
-            more_keys: &[],
-            group: "",
-            since: "",
-            tips: &[],
-            subcommands: &[],
-            validator: None,
-            blocks_on: None,
-            work: None,
-            counted_by: None,
-            reads_as: None,
-            script_variant: None,
-            dry_run_if: None,
-            reports_misses_if: None,
-            gate: None,
-            grows: Growth::None,
-            scratch: None,
-            delivery_scratch: None,
-            runs_alone: false,
-            copies_value: false,
-            returns_string_if: None,
-            returns_slice: false,
-            appends_to_stream: false,
-            always_adds_if: None,
-            guards_entry: false,
-            key_flags_by: None,
-            exact_keys: None,
-            reads_any_key: None,
-            channels: Channels::None,
-            needs: Needs::Admin,
-            is_scripting: false,
-            is_audited: false,
-            is_cluster_action: false,
-            no_multi: false,
-            no_async_loading: false,
-            handler,
-        }
-    }
-
-    /// A command that reads.
-    pub(crate) const fn read(
-        id: u16,
-        name: &'static str,
-        arity: i16,
-        handler: fn(&Reader<'_>, &Args<'_>) -> Result<Reply, Reply>,
-    ) -> Self {
-        Self::new(id, name, arity, Handler::Read(handler))
-            .with(&[Flags::READONLY])
-            .key_flags(&["RO access"])
-    }
-
-    /// A command that writes.
-    pub(crate) const fn write(
-        id: u16,
-        name: &'static str,
-        arity: i16,
-        handler: fn(&mut Writer<'_>, &Args<'_>) -> Result<Reply, Reply>,
-    ) -> Self {
-        Self::new(id, name, arity, Handler::Write(handler))
-            .with(&[Flags::WRITE])
-            .key_flags(&["RW update"])
-    }
-
-    /// A command that the leader's script interpreter runs. It is routed like a write, but only its
-    /// effects are logged.
-    pub(crate) const fn scripting(id: u16, name: &'static str, arity: i16) -> Self {
-        let handler = Handler::Write(|_, _| Err(Reply::error("ERR this store cannot run scripts")));
-        Self { is_scripting: true, ..Self::new(id, name, arity, handler) }
-    }
-
-    /// A session command, or a subcommand.
-    pub(crate) const fn session(name: &'static str, arity: i16) -> Self {
-        Self::new(0, name, arity, Handler::Session)
-    }
-
-    /// Adds flags.
-    pub(crate) const fn with(mut self, flags: &[Flags]) -> Self {
-        let mut i = 0;
-        while i < flags.len() {
-            self.flags = self.flags.or(flags[i]);
-            i += 1;
-        }
-        self
-    }
-
-    /// Replaces the flags.
-    pub(crate) const fn flags_only(mut self, flags: &[Flags]) -> Self {
-        self.flags = Flags::NONE;
-        self.with(flags)
-    }
-
-    /// Sets the fixed key positions. Position 0 is the name, and -1 the last argument.
-    pub(crate) const fn keys_at(mut self, first: i16, last: i16, step: i16) -> Self {
-        self.first_key = first;
-        self.last_key = last;
-        self.key_step = step;
-        self
-    }
-
-    /// Replaces the default key flags.
-    pub(crate) const fn key_flags(mut self, flags: &'static [&'static str]) -> Self {
-        self.key_flags = flags;
-        self
-    }
-
-    /// Derives the key flags of a call from its arguments.
-    pub(crate) const fn key_flags_by(mut self, flags: KeyFlags) -> Self {
-        self.key_flags_by = Some(flags);
-        self
-    }
-
-    /// Finds the keys for the permission check as the handler does. A search for a keyword is not
-    /// safe: a client can repeat the keyword, or use it as a name.
-    pub(crate) const fn exact_keys(mut self, keys: ExactKeys) -> Self {
-        self.exact_keys = Some(keys);
-        self
-    }
-
-    /// Declares options that need permission to read every key.
-    pub(crate) const fn reads_any_key(mut self, option: PatternOption) -> Self {
-        self.reads_any_key = Some(option);
-        self
-    }
-
-    /// Declares the arguments that need permission for a channel.
-    pub(crate) const fn channels(mut self, channels: Channels) -> Self {
-        self.channels = channels;
-        self
-    }
-
-    /// Sets the permission that an internal command needs.
-    pub(crate) const fn needs(mut self, needs: Needs) -> Self {
-        self.needs = needs;
-        self
-    }
-
-    /// Explains the key flags.
-    pub(crate) const fn key_notes(mut self, notes: &'static str) -> Self {
-        self.key_notes = notes;
-        self
-    }
-
-    /// Adds keys whose positions depend on the arguments.
-    pub(crate) const fn more_keys(mut self, keys: &'static [KeySpec]) -> Self {
-        self.more_keys = keys;
-        self
-    }
-
-    /// Sets the Redis command group, and the Redis version that introduced the command.
-    pub(crate) const fn doc(mut self, group: &'static str, since: &'static str) -> Self {
-        self.group = group;
-        self.since = since;
-        self
-    }
-
-    /// Rejects invalid arguments before they cost a log entry; see [`Spec::validate`].
-    pub(crate) const fn validated_by(mut self, validator: Validator) -> Self {
-        self.validator = Some(validator);
-        self
-    }
-
-    /// Makes it a blocking command.
-    pub(crate) const fn blocks_on(mut self, blocks_on: BlocksOn) -> Self {
-        self.blocks_on = Some(blocks_on);
-        self
-    }
-
-    /// Sets the work estimate of a command whose run time depends on the size of its keys.
-    pub(crate) const fn work(mut self, work: WorkEstimate) -> Self {
-        self.work = Some(work);
-        self
-    }
-
-    /// Refines the work estimate with a read that counts the elements for the same arguments.
-    pub(crate) const fn counted_by(mut self, id: u16) -> Self {
-        self.counted_by = Some(id);
-        self
-    }
-
-    /// Runs the selected calls as the read with this ID, which needs no log entry.
-    pub(crate) const fn reads_as(mut self, id: u16, is_read: Condition) -> Self {
-        self.reads_as = Some((id, is_read));
-        self
-    }
-
-    /// Sets the read that scripts run instead of this one; see [`Spec::in_script`].
-    pub(crate) const fn script_variant(mut self, variant: &'static Spec) -> Self {
-        self.script_variant = Some(variant);
-        self
-    }
-
-    /// Selects calls that are often no-op writes, so that the leader tries a dry run first.
-    pub(crate) const fn dry_run_if(mut self, condition: Condition) -> Self {
-        self.dry_run_if = Some(condition);
-        self
-    }
-
-    /// Selects the calls that publish `keymiss` for each missing key. By default a read does so for
-    /// all its keys, and a write for those flagged `RO`.
-    pub(crate) const fn reports_misses_if(mut self, condition: Condition) -> Self {
-        self.reports_misses_if = Some(condition);
-        self
-    }
-
-    /// Puts the command, or some of its options, behind a feature level.
-    pub(crate) const fn gated(mut self, gate: Gate) -> Self {
-        self.gate = Some(gate);
-        self
-    }
-
-    /// Sets how the memory limit treats the command.
-    pub(crate) const fn grows(mut self, growth: Growth) -> Self {
-        self.grows = growth;
-        self
-    }
-
-    /// Sets the estimate of its working memory.
-    pub(crate) const fn scratch(mut self, estimate: Estimate) -> Self {
-        self.scratch = Some(estimate);
-        self
-    }
-
-    /// Estimates the working memory of a command that delivers fewer stream entries when memory is
-    /// short. At feature level 1 it cannot do that, so the leader uses this to refuse the call.
-    pub(crate) const fn delivery_scratch(mut self, estimate: Estimate) -> Self {
-        self.delivery_scratch = Some(estimate);
-        self
-    }
-
-    /// Gives the command a batch of its own in a pipeline; see [`Spec::is_alone`].
-    pub(crate) const fn runs_alone(mut self) -> Self {
-        self.runs_alone = true;
-        self
-    }
-
-    /// Declares that a short call can copy a large stored value. [`Growth::Offset`] and
-    /// [`Growth::Derived`] imply this.
-    pub(crate) const fn copies_value(mut self) -> Self {
-        self.copies_value = true;
-        self
-    }
-
-    /// Selects the calls whose reply shares the memory of a stored string.
-    pub(crate) const fn returns_string_if(mut self, condition: Condition) -> Self {
-        self.returns_string_if = Some(condition);
-        self
-    }
-
-    /// Declares that the reply is a slice of a stored string, and so keeps all of it alive.
-    pub(crate) const fn returns_slice(mut self) -> Self {
-        self.returns_slice = true;
-        self
-    }
-
-    /// Declares that a call adds one stream entry, which can unblock a client.
-    pub(crate) const fn appends_to_stream(mut self) -> Self {
-        self.appends_to_stream = true;
-        self
-    }
-
-    /// Selects the calls that always add their elements; see [`Spec::surely_brings`].
-    pub(crate) const fn always_adds_if(mut self, condition: Condition) -> Self {
-        self.always_adds_if = Some(condition);
-        self
-    }
-
-    /// Declares that any reply except OK skips the remaining commands of the log entry.
-    pub(crate) const fn guards_entry(mut self) -> Self {
-        self.guards_entry = true;
-        self
-    }
-
-    /// Adds hints for clients.
-    pub(crate) const fn tips(mut self, tips: &'static [&'static str]) -> Self {
-        self.tips = tips;
-        self
-    }
-
-    /// Makes it a container.
-    pub(crate) const fn contains(mut self, subcommands: &'static [Spec]) -> Self {
-        self.subcommands = subcommands;
-        self
-    }
 }
 
 impl Spec {
@@ -586,20 +291,10 @@ impl Spec {
         self.is_scripting && self.takes_keys()
     }
 
-    pub(crate) const fn audited(mut self) -> Self {
-        self.is_audited = true;
-        self
-    }
-
     /// Returns whether every call is logged with its user.
     #[must_use]
     pub fn is_audited(&self) -> bool {
         self.is_audited
-    }
-
-    pub(crate) const fn cluster_action(mut self) -> Self {
-        self.is_cluster_action = true;
-        self.audited()
     }
 
     /// Returns whether the command acts on the cluster outside a batch, so that only the frontend
@@ -609,20 +304,10 @@ impl Spec {
         self.is_cluster_action
     }
 
-    pub(crate) const fn no_multi(mut self) -> Self {
-        self.no_multi = true;
-        self
-    }
-
     /// Returns whether the command cannot be queued in a transaction.
     #[must_use]
     pub fn is_refused_in_multi(&self) -> bool {
         self.no_multi
-    }
-
-    pub(crate) const fn no_async_loading(mut self) -> Self {
-        self.no_async_loading = true;
-        self
     }
 
     /// Returns Redis' `no_async_loading` flag, which only COMMAND INFO uses.

@@ -1,0 +1,57 @@
+//! The leading reads of a batch, which never reach the log.
+
+use std::sync::Arc;
+
+use super::entry::Commands;
+use crate::keyspace::users::caller::Caller;
+
+/// Encoded read commands, in order.
+#[derive(Clone, Debug, Default)]
+pub struct Reads {
+    pub(super) bytes: Vec<u8>,
+    pub(super) is_heavy: bool,
+    pub(super) may_walk: bool,
+    /// Whether they must run together, and with the writes that follow them.
+    pub(super) is_atomic: bool,
+    pub(super) seed: u64,
+    pub(super) caller: Option<Arc<Caller>>,
+}
+
+impl Reads {
+    pub(super) fn caller(&self) -> Option<&Caller> {
+        self.caller.as_deref()
+    }
+
+    /// Returns the random seed of the reads.
+    pub(super) fn seed(&self) -> u64 {
+        self.seed
+    }
+
+    /// Returns whether there are none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.bytes.is_empty()
+    }
+
+    /// Returns whether they must run together.
+    pub(super) fn is_atomic(&self) -> bool {
+        self.is_atomic
+    }
+
+    /// Returns whether one of them may iterate over a large value.
+    pub(super) fn may_walk(&self) -> bool {
+        self.may_walk
+    }
+
+    /// Returns whether one of them may take long (`KEYS`, `LCS`, a listing): it runs on a view,
+    /// away from the loop.
+    #[must_use]
+    pub fn is_heavy(&self) -> bool {
+        self.is_heavy
+    }
+
+    /// Returns the commands.
+    pub(super) fn commands(&self) -> Commands<'_> {
+        Commands::new(&self.bytes)
+    }
+}
