@@ -72,7 +72,7 @@ pub async fn run(
     let (tls, _reloading) = loaded.transpose()?.unzip();
     if let Some(tls) = &tls {
         tls_transition::begin(&config, tls);
-        advertise::use_certified_host(&mut config, tls);
+        advertise::use_certified_host(&mut config, &tls.current().certificate);
     }
     let mut stop = Box::pin(stop);
     let (report_events, mut reports) = mpsc::channel(reports::EVENTS_MAX);

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use super::contacts::Contacts;
 use crate::config::Config;
 use crate::config::addresses::{parse_host_port, url_host};
-use crate::tls::node::NodeTls;
+use crate::tls::certificate::Certificate;
 
 /// The wait before peers' names that did not resolve are tried again.
 const DISCOVERY_RETRY: Duration = Duration::from_secs(1);
@@ -43,10 +43,9 @@ pub(crate) fn own(config: &Config) -> Addresses {
 
 /// Makes a joining node on a wildcard address refer clients to the host in its certificate. Its
 /// peers would otherwise advertise its IP address, which clients could not verify.
-pub(crate) fn use_certified_host(config: &mut Config, tls: &NodeTls) {
-    let (loaded, node) = (tls.current(), config.node);
-    let is_joiner = !config.membership().join.is_empty();
-    let Some(host) = loaded.certificate.public_host().filter(|_| is_joiner) else { return };
+pub(crate) fn use_certified_host(config: &mut Config, certificate: &Certificate) {
+    let (node, is_joiner) = (config.node, !config.membership().join.is_empty());
+    let Some(host) = certificate.public_host().filter(|_| is_joiner) else { return };
     let Some(own) = config.members.iter_mut().find(|member| member.id == node) else { return };
     if is_wildcard(&config.host) {
         let [old, new] =
@@ -118,4 +117,41 @@ fn host_of(address: &str) -> Option<String> {
 
 fn host_port(host: &str, port: u16) -> String {
     format!("{}:{port}", url_host(host))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+    use rustls::pki_types::CertificateDer;
+    use rustls::pki_types::pem::PemObject;
+
+    use super::*;
+    use crate::config::ServeArgs;
+    use crate::tls::issue::Authority;
+
+    #[derive(Parser)]
+    struct Command {
+        #[command(flatten)]
+        args: ServeArgs,
+    }
+
+    #[test]
+    fn joiner_on_a_wildcard_advertises_the_host_in_its_certificate() {
+        let hosts = ["localhost", "D", "host-d"].map(str::to_owned).into();
+        let issued = Authority::create().unwrap().0.issue_node("D".parse().unwrap(), hosts, 1);
+        let der = CertificateDer::from_pem_slice(issued.unwrap().certificate.as_bytes()).unwrap();
+        let certificate = Certificate::parse(&der).unwrap();
+        for (flags, expected) in [
+            ("--host 0.0.0.0 --join a:1", "host-d"),
+            ("--host 0.0.0.0 --join a:1 --advertise-host other", "other"),
+            ("--host 10.0.0.4 --join a:1", "10.0.0.4"),
+        ] {
+            let line = format!("raftkv --node-id D --data-dir d --insecure-listen {flags}");
+            let mut config = Command::parse_from(line.split(' ')).args.check().unwrap();
+            use_certified_host(&mut config, &certificate);
+            let own = &config.members[0];
+            assert_eq!(own.resp_host, expected, "{flags}");
+            assert_eq!(own.http_url, format!("http://{expected}:{}", config.http_port), "{flags}");
+        }
+    }
 }
