@@ -35,7 +35,7 @@ pub(crate) enum LoginError {
     WrongPassword,
 }
 
-/// What a client presents.
+/// The credentials that a client presents.
 #[derive(Clone, Copy)]
 pub(crate) enum Credentials<'a> {
     Password {
@@ -58,12 +58,13 @@ impl Credentials<'_> {
         let colon = token.iter().position(|byte| *byte == b':');
         match (owner, colon.filter(|colon| users.get(&token[..*colon]).is_some())) {
             (None, Some(colon)) => (token[..colon].to_vec(), Hash::of(&token[colon + 1..])),
-            (owner, _) => (owner.unwrap_or(DEFAULT_USER).to_vec(), hash),
+            // An unknown token names no user. A `default` without a password would accept it.
+            (owner, _) => (owner.unwrap_or_default().to_vec(), hash),
         }
     }
 }
 
-/// Who a client is.
+/// The authentication state of one client.
 #[derive(Debug, Default)]
 pub(crate) struct Login {
     peer: Option<SocketAddr>,
@@ -186,15 +187,15 @@ impl Login {
         }
     }
 
-    /// Names the caller in a batch, unless the batch has one. That one has checked its first
-    /// command, and so is the oldest.
-    pub(crate) fn sign(&self, batch: &mut Batch) {
+    /// Sets the caller of a batch, unless it has one. That caller authorized the first command, so
+    /// it has the oldest revision.
+    pub(crate) fn attach_caller(&self, batch: &mut Batch) {
         if let (None, Some(caller)) = (batch.caller(), &self.caller) {
             batch.set_caller(Arc::clone(caller));
         }
     }
 
-    /// Takes the replies to a signed batch.
+    /// Records whether the store accepted the caller, given the replies to its batch.
     pub(crate) fn note_replies(&self, replies: &[Reply]) {
         if replies.first().is_some_and(|it| *it != NO_AUTH && *it != TRANSACTION_DENIED) {
             self.is_accepted.store(true, Ordering::Relaxed);
@@ -240,18 +241,19 @@ impl Login {
         };
         let bucket = access.throttle.bucket(self.source(), name);
         let wrong = result.as_ref().err().map(|(_, user, hash)| (&user[..], hash));
-        let turn = access.throttle.admit(bucket, wrong).map_err(|_| LoginError::TooManyAttempts)?;
-        if !turn.wait.is_zero() {
-            sleep(turn.wait).await;
+        let admission =
+            access.throttle.admit(bucket, wrong).map_err(|_| LoginError::TooManyAttempts)?;
+        if !admission.wait.is_zero() {
+            sleep(admission.wait).await;
         }
-        if result.is_err() || !turn.wait.is_zero() {
+        if result.is_err() || !admission.wait.is_zero() {
             // The user may be newer than this node's replica.
             let _ = catch_up(access, kv, Freshness::Preferred).await;
             (generation, result) = attempt(self).ok_or(LoginError::Loading)?;
         }
         let caller =
             result.map_err(|(exists, user, _)| self.fail(access, &user, exists, client()))?;
-        access.throttle.refund(turn);
+        access.throttle.refund(admission);
         self.generation = generation;
         self.set_caller(Some(caller));
         Ok(())

@@ -2,7 +2,7 @@
 //!
 //! The users in force are those that the node has applied, plus its *seeds*: the changes from
 //! `--requirepass` and `--aclfile` that the cluster has not applied yet. A node that may have users
-//! starts *locked*, and lets nobody in until it knows them.
+//! starts *locked*, and refuses all clients until it has loaded them.
 
 mod file;
 mod log;
@@ -109,7 +109,7 @@ impl Access {
         self.update(|state| state.applied = users);
     }
 
-    /// Lets nobody in until [`Access::unlock`].
+    /// Refuses all clients until [`Access::unlock`].
     pub fn lock(&self) {
         self.update(|state| state.is_locked = true);
     }
@@ -119,7 +119,7 @@ impl Access {
         self.update(|state| (state.is_locked, state.logged) = (false, logged.map(Arc::new)));
     }
 
-    /// Returns whether the node lets nobody in.
+    /// Returns whether the node refuses all clients.
     #[must_use]
     pub fn is_locked(&self) -> bool {
         self.state.borrow().is_locked

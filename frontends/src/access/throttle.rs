@@ -1,6 +1,6 @@
 //! Rate limit on failed logins, per source address and user.
 //!
-//! Once the limit is reached, every attempt waits for its turn, also one with the right password.
+//! Once the limit is reached, every attempt is delayed, also one with the right password.
 //! Otherwise the delay itself would tell that a guess is wrong, and a client could move on at once.
 //! A wrong password that was tried just before is no new guess. It has a limit of its own, so that
 //! clients with an outdated password do not lock out the others.
@@ -35,7 +35,7 @@ pub(crate) struct TooManyAttempts;
 
 /// An admitted attempt.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Turn {
+pub(crate) struct Admission {
     pub(crate) wait: Duration,
     /// The limiter that has counted it as a failure, and whether as a repeated one.
     charged: Option<(Bucket, bool)>,
@@ -86,10 +86,10 @@ impl Throttle {
         &self,
         bucket: Bucket,
         wrong: Option<(&[u8], &Hash)>,
-    ) -> Result<Turn, TooManyAttempts> {
+    ) -> Result<Admission, TooManyAttempts> {
         let mut buckets = lock(&self.buckets);
         if wrong.is_none() && !buckets.contains_key(&bucket) {
-            return Ok(Turn { wait: Duration::ZERO, charged: None });
+            return Ok(Admission { wait: Duration::ZERO, charged: None });
         }
         let (Limiter { rates, recent }, now) = (buckets.entry(bucket).or_default(), Instant::now());
         let wrong = wrong.map(|(user, hash)| self.hasher.hash_one((user, hash.to_hex())));
@@ -103,12 +103,12 @@ impl Throttle {
             recent[0] = new;
         }
         let wait = rate.note(wrong.is_some().into(), now).unwrap_or_default();
-        Ok(Turn { wait, charged: wrong.map(|_| (bucket, is_repeated)) })
+        Ok(Admission { wait, charged: wrong.map(|_| (bucket, is_repeated)) })
     }
 
     /// Takes back the charge for an attempt that has succeeded after all.
-    pub(crate) fn refund(&self, turn: Turn) {
-        if let Some((bucket, is_repeated)) = turn.charged {
+    pub(crate) fn refund(&self, admission: Admission) {
+        if let Some((bucket, is_repeated)) = admission.charged {
             lock(&self.buckets).entry(bucket).or_default().rates[usize::from(is_repeated)]
                 .refund(1);
         }

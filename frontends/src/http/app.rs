@@ -55,9 +55,9 @@ impl App {
             // The permission may be newer than this node's replica.
             let latest = Box::pin(requester.synced(&self.access, &*self.kv)).await;
             latest.authorize(&self.access, |user| check(user, &batch))?;
-            latest.login.sign(&mut batch);
+            latest.login.attach_caller(&mut batch);
         }
-        requester.login.sign(&mut batch);
+        requester.login.attach_caller(&mut batch);
         let failure = |error| self.failure(error, uri);
         let lacks_database = || db != DbIndex::ZERO && self.kv.feature_level() < FeatureLevel::V3;
         if lacks_database() {

@@ -20,7 +20,7 @@ use crate::login::{self, Credentials, Login, LoginError};
 
 const LOADING: Failure = Failure::Store(Error::Unavailable(Unavailable::Loading));
 
-/// What a route needs of its caller.
+/// The permission that a route requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Needs {
     /// Nothing.
@@ -89,7 +89,8 @@ impl Requester {
     ) -> Result<(), Failure> {
         let caller = self.caller()?;
         check(caller.user()).map_err(|denial| {
-            access.log.record(Event::denied(caller, &denial, "toplevel"), describe(&self.login));
+            let client = describe(self.login.peer());
+            access.log.record(Event::denied(caller, &denial, "toplevel"), client);
             let (kind, name) = (denial.reason(), denial.object().escape_ascii());
             let user = caller.name().escape_ascii();
             Failure::Forbidden(format!("user {user} has no permission for the {kind} '{name}'"))
@@ -158,15 +159,14 @@ async fn authenticate(
         Some(at) => Credentials::Password { user: &secret[..at], password: &secret[at + 1..] },
         None => return Err(Failure::Unauthorized),
     };
-    let client = describe(login);
+    let peer = login.peer();
+    let client = move || describe(peer);
     let result = match needs {
         // The store verifies the login, at no extra cost.
-        Needs::Key => login.authenticate(access, kv, credentials, || client).await,
+        Needs::Key => login.authenticate(access, kv, credentials, client).await,
         _ => {
             login
-                .authenticate_connection(access, kv, credentials, Freshness::Preferred, || {
-                    client.clone()
-                })
+                .authenticate_connection(access, kv, credentials, Freshness::Preferred, client)
                 .await
         }
     };
@@ -191,6 +191,6 @@ fn parse(header: &[u8]) -> Option<(bool, Vec<u8>)> {
 }
 
 /// Returns the `client-info` of ACL LOG.
-fn describe(login: &Login) -> String {
-    format!("addr={} cmd=http", login.peer().map(|peer| peer.to_string()).unwrap_or_default())
+fn describe(peer: Option<SocketAddr>) -> String {
+    format!("addr={} cmd=http", peer.map(|peer| peer.to_string()).unwrap_or_default())
 }

@@ -78,7 +78,7 @@ impl Service {
         Self { app, routes, in_flight }
     }
 
-    /// Returns whether a connection may stay open only for a user.
+    /// Returns whether the cluster has users, so that idle connections must authenticate.
     pub(super) fn has_users(&self) -> bool {
         self.app.access.has_users()
     }

@@ -75,6 +75,22 @@ fn key_patterns_hold_on_every_path_through_a_follower() {
 }
 
 #[test]
+fn wrong_token_is_refused_although_default_needs_no_password() {
+    let cluster = Cluster::start(1, &[]);
+    cluster.leader();
+    let node = &cluster.nodes[0];
+    converse(
+        &mut node.resp(),
+        "ACL SETUSER root on >r00t ~* +@all => OK
+         SET k v => OK
+         ACL SETUSER default -@all +get => OK",
+    );
+    let status = |authorization| request(node, authorization, "GET /kv/k").0;
+    assert_eq!(["", "Bearer r00t"].map(status), [200, 200]);
+    assert_eq!(["Bearer wrong", "Bearer x:wrong", "Bearer root:wrong"].map(status), [401; 3]);
+}
+
+#[test]
 fn clients_without_a_login_are_limited_in_size_time_and_attempts() {
     let mut cluster = Cluster::stopped(1, &[REQUIREPASS]);
     let sentinel = cluster.nodes[0].add_sentinel();

@@ -30,7 +30,7 @@ const GENPASS_BITS_MAX: i64 = 4096;
 const NO_FILE: &str = "ERR This Redis instance is not configured to use an ACL file. Start the \
                        node with --aclfile. Users are replicated and need no file to persist.";
 
-/// A client's view of the users.
+/// The context in which one connection runs ACL commands.
 #[derive(Clone, Copy)]
 pub(super) struct Acl<'a> {
     pub(super) shared: &'a Shared,
@@ -157,7 +157,7 @@ impl Acl<'_> {
         self.prepare().await?;
         self.login.audit(action);
         let mut batch = Batch::changing_users(&change);
-        self.login.sign(&mut batch);
+        self.login.attach_caller(&mut batch);
         let reply = self.execute(batch).await?;
         barrier::catch_up(&*self.shared.kv, self.client).await;
         Ok(reply)

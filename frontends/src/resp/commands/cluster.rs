@@ -96,7 +96,7 @@ async fn query_slot(
     slot: u16,
     mut batch: Batch,
 ) -> Reply {
-    login.sign(&mut batch);
+    login.attach_caller(&mut batch);
     batch.set_for_any();
     match shared.kv.execute_for(client.global_id, batch).await {
         Ok(mut replies) => replies.pop().unwrap_or(Reply::Null),

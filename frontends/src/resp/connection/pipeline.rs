@@ -124,7 +124,7 @@ impl<'a> Pipeline<'a> {
 
     /// Sets where and as which user the next command runs.
     pub(super) fn set_target(&mut self, session: &Session, is_forwarded: bool) {
-        session.login.sign(&mut self.batch);
+        session.login.attach_caller(&mut self.batch);
         self.batch.select(session.db);
         if is_forwarded {
             self.batch.set_forwardable();

@@ -36,7 +36,7 @@ pub(super) async fn watch(
     }
     let slot = keys.first().map_or(errors::NO_KEY_SLOT, |key| errors::slot(key));
     let mut batch = watch::see(keys).in_database(*db);
-    login.sign(&mut batch);
+    login.attach_caller(&mut batch);
     let replies = match executor.submit(socket, batch).await {
         Ok(replies) => replies,
         Err(error) => return executor.error_reply(&error, slot),
@@ -153,7 +153,7 @@ async fn commit(
     let started = subscriptions.start(context, executor, socket, &queue).await;
     started.map_err(|error| (error, CallStatus::Rejected))?;
     let (mut batch, slot) = build_batch(context, session.db, &queue, &watched).await;
-    session.login.sign(&mut batch);
+    session.login.attach_caller(&mut batch);
     let mut replies = Vec::new();
     if !batch.is_empty() {
         let result = executor.submit(socket, batch).await;
