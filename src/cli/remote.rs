@@ -1,4 +1,4 @@
-//! What the commands that talk to a running cluster share: their flags, and retries.
+//! Shared flags and retry logic of the commands that call a running cluster.
 
 use std::path::PathBuf;
 use std::time::Duration;

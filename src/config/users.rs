@@ -14,7 +14,7 @@ pub struct UsersConfig {
     pub requirepass: Option<Secret>,
     /// A Redis ACL file. It has not been read yet.
     pub acl_file: Option<PathBuf>,
-    /// Whether only passwords keep strangers out: the node listens beyond loopback, without
+    /// Whether passwords are the only access control: the node listens beyond loopback, without
     /// `--insecure-listen` and without requiring client certificates.
     pub is_protected: bool,
 }

@@ -38,8 +38,8 @@ pub(super) fn start(config: &Config, handle: &Handle) {
     });
 }
 
-/// Unlocks the node after a read barrier. Without a leader that would never happen, so the users in
-/// the node's own log then let an operator in. Requests for keys still need a quorum.
+/// Unlocks the node after a read barrier. Without a leader that would never happen, so clients then
+/// authenticate against the users in the node's own log. Requests for keys still need a quorum.
 async fn unlock(handle: &Handle, leader_timeout: Duration) {
     let (access, mut cluster) = (handle.access(), handle.cluster());
     let mut leader_seen = Instant::now();

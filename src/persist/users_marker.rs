@@ -1,7 +1,7 @@
 //! The `USERS` file: an empty marker in the data directory of a cluster that has users.
 //!
-//! It tells a starting node to let nobody in while it loads its snapshot and log. After that they
-//! decide, so the file is not synced.
+//! It tells a starting node to refuse all clients while it loads its snapshot and log. Those are
+//! authoritative, so the file is not synced.
 
 use std::fs;
 use std::path::Path;

@@ -16,7 +16,7 @@ use crate::keyspace::primitives::varint;
 /// The name and the complete rules of each user in an ACL file.
 pub type Definitions = Vec<(Vec<u8>, Rules)>;
 
-/// What a [`Change`] does.
+/// The operation of a [`Change`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Operation {
