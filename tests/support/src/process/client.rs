@@ -192,7 +192,14 @@ pub fn http(at: impl Address, method: &str, path: &str, body: &[u8]) -> io::Resu
 /// A connection that speaks HTTP/1.1.
 #[derive(Debug)]
 pub struct Http {
-    stream: BufReader<TcpStream>,
+    pub(super) stream: BufReader<TcpStream>,
+}
+
+/// The status of a response, and the framing of its body.
+pub(super) struct Head {
+    pub(super) status: u16,
+    length: Option<usize>,
+    pub(super) is_chunked: bool,
 }
 
 impl Http {
@@ -209,6 +216,18 @@ impl Http {
         headers: &[&str],
         body: &[u8],
     ) -> io::Result<(u16, Vec<u8>)> {
+        let head = self.request(method, path, headers, body)?;
+        Ok((head.status, self.receive_body(&head)?))
+    }
+
+    /// Sends a request, and reads the response up to its body.
+    pub(super) fn request(
+        &mut self,
+        method: &str,
+        path: &str,
+        headers: &[&str],
+        body: &[u8],
+    ) -> io::Result<Head> {
         let mut request = format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\n");
         for header in headers {
             request.push_str(header);
@@ -221,10 +240,10 @@ impl Http {
         let mut request = request.into_bytes();
         request.extend(body);
         self.stream.get_mut().write_all(&request)?;
-        self.receive()
+        self.receive_head()
     }
 
-    fn receive(&mut self) -> io::Result<(u16, Vec<u8>)> {
+    fn receive_head(&mut self) -> io::Result<Head> {
         let mut line = String::new();
         self.stream.read_line(&mut line)?;
         let status = line.split(' ').nth(1).and_then(|status| status.parse().ok());
@@ -244,12 +263,16 @@ impl Http {
             }
             is_chunked |= header == "transfer-encoding: chunked";
         }
-        if is_chunked {
-            return Ok((status, self.receive_chunks()?));
+        Ok(Head { status, length, is_chunked })
+    }
+
+    pub(super) fn receive_body(&mut self, head: &Head) -> io::Result<Vec<u8>> {
+        if head.is_chunked {
+            return self.receive_chunks();
         }
-        let mut body = vec![0; length.unwrap_or(0)];
+        let mut body = vec![0; head.length.unwrap_or(0)];
         self.stream.read_exact(&mut body)?;
-        Ok((status, body))
+        Ok(body)
     }
 
     fn receive_chunks(&mut self) -> io::Result<Vec<u8>> {

@@ -4,6 +4,7 @@
 
 mod admin;
 pub mod client;
+pub mod events;
 pub mod load;
 mod permit;
 mod ports;
