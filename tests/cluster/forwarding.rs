@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 
+use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_test_support::process::client::{Resp, Value, encode, http, http_get};
 use raftkv_test_support::process::{Cluster, FORWARD, Node, ONE_LEADER, Permit, wait_for};
 use raftkv_test_support::random::Random;
@@ -22,8 +23,9 @@ fn start(flags: &[&str]) -> Cluster {
     cluster.nodes[..FORWARDER].iter_mut().for_each(|node| node.add_flag("--priority=1"));
     cluster.start_all();
     remote_leader(&cluster);
-    wait_for("level 4", || {
-        (cluster.nodes[FORWARDER].status()?["feature_level"] == 4).then_some(())
+    wait_for("the latest feature level", || {
+        (cluster.nodes[FORWARDER].status()?["feature_level"] == FeatureLevel::LATEST.0)
+            .then_some(())
     });
     cluster.assert_converged();
     cluster

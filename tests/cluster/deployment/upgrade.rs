@@ -7,6 +7,7 @@
 use std::process::Command;
 use std::time::Duration;
 
+use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::load::{Load, Mix};
 use raftkv_test_support::process::{Cluster, FORWARD, Host, Node, program, run_to_end, wait_for};
@@ -181,7 +182,9 @@ fn rolling_upgrade_and_rollback_under_load_lose_nothing() {
     assert!(refusal.text().unwrap().contains("raftkv cluster upgrade"), "{refusal:?}");
     wait_for("the upgrade", || admin(&cluster.nodes[cluster.follower()], "upgrade").ok());
     for node in &cluster.nodes {
-        wait_for("level 4", || (status(node, "feature_level") == 4).then_some(()));
+        wait_for("the latest feature level", || {
+            (status(node, "feature_level") == FeatureLevel::LATEST.0).then_some(())
+        });
     }
     call(&cluster.nodes[cluster.leader()], "", "CONFIG SET maxmemory 100mb");
     load.wait_for_progress();

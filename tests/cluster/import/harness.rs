@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_test_support::keyspace::{redis, split};
 use raftkv_test_support::process::client::{Resp, Value};
 use raftkv_test_support::process::{Cluster, Node, free_port, program, wait_for};
@@ -33,7 +34,9 @@ pub(super) fn start_cluster(size: usize, flags: &[&str]) -> (Cluster, usize) {
     let cluster = Cluster::start(size, flags);
     let at = cluster.leader();
     let leader = &cluster.nodes[at];
-    wait_for("level 4", || (leader.status()?["feature_level"] == 4).then_some(()));
+    wait_for("the latest feature level", || {
+        (leader.status()?["feature_level"] == FeatureLevel::LATEST.0).then_some(())
+    });
     call(&mut leader.resp(), "FLUSHALL");
     (cluster, at)
 }

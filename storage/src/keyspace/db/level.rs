@@ -22,8 +22,10 @@ impl FeatureLevel {
     pub const V3: Self = Self(3);
     /// Adds the commands and the apply behaviour of Redis 7.2 to 8.4, and imports.
     pub const V4: Self = Self(4);
+    /// Adds idempotency keys and the transactions of the HTTP API.
+    pub const V5: Self = Self(5);
     /// The highest level that this build can apply.
-    pub const LATEST: Self = Self::V4;
+    pub const LATEST: Self = Self::V5;
 
     /// Returns the Redis version whose commands a cluster at this level has.
     #[must_use]
