@@ -126,13 +126,42 @@ impl App {
         db: DbIndex,
         uri: &Uri,
     ) -> Result<(), Failure> {
-        let is_missing = || db != DbIndex::ZERO && self.kv.feature_level() < FeatureLevel::V3;
-        if is_missing() {
+        if db == DbIndex::ZERO || self.has_level(requester, FeatureLevel::V3, uri).await? {
+            return Ok(());
+        }
+        Err(Failure::UpgradeRequired)
+    }
+
+    /// Fails if the cluster is below the level that `feature` needs.
+    pub(super) async fn require_level(
+        &self,
+        requester: &Requester,
+        level: FeatureLevel,
+        feature: &str,
+        uri: &Uri,
+    ) -> Result<(), Failure> {
+        if self.has_level(requester, level, uri).await? {
+            return Ok(());
+        }
+        let message = format!(
+            "{feature} needs cluster feature level {level}: update every node, then run \
+             'raftkv cluster upgrade --endpoint URL'"
+        );
+        Err(Failure::Invalid("upgrade_required", message))
+    }
+
+    async fn has_level(
+        &self,
+        requester: &Requester,
+        level: FeatureLevel,
+        uri: &Uri,
+    ) -> Result<bool, Failure> {
+        if self.kv.feature_level() < level {
             // This node may be behind. An empty batch is a read barrier on the local replica.
             let barrier = self.kv.execute_for(requester.client, Batch::new()).await;
             barrier.map_err(|error| self.failure(error, uri))?;
         }
-        if is_missing() { Err(Failure::UpgradeRequired) } else { Ok(()) }
+        Ok(self.kv.feature_level() >= level)
     }
 
     /// Converts a store error. A redirect repeats `uri` at the leader.

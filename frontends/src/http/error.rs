@@ -27,6 +27,10 @@ const METHOD: &str = "the Allow header lists the methods this path takes";
 const MEDIA_TYPE: &str =
     "send Content-Type: application/json, or application/octet-stream for bytes";
 const OUT_OF_MEMORY: &str = "used memory exceeds maxmemory: delete keys or raise the limit";
+const KEY_REUSED: &str = "this Idempotency-Key was used for a request with a different method, \
+                          URL, condition or body; use a new key for each request";
+const REPLY_GONE: &str = "the first request with this Idempotency-Key was applied, but its reply \
+                          was too large to keep; it was not applied again";
 const UPGRADE: &str = "databases other than 0 need cluster feature level 3: update every node, \
                        then run 'raftkv cluster upgrade --endpoint URL'";
 
@@ -53,6 +57,10 @@ pub(crate) enum Failure {
     OutOfMemory,
     /// The cluster's feature level has only database 0.
     UpgradeRequired,
+    /// The idempotency key belongs to a different request.
+    KeyReused,
+    /// The request was applied before, and its reply is no longer stored.
+    ReplyGone,
     /// Another node leads.
     NotLeader {
         /// Who leads.
@@ -134,6 +142,10 @@ impl Failure {
             }
             Self::OutOfMemory => (S::INSUFFICIENT_STORAGE, "out_of_memory", OUT_OF_MEMORY.into()),
             Self::UpgradeRequired => (S::BAD_REQUEST, "upgrade_required", UPGRADE.into()),
+            Self::KeyReused => {
+                (S::UNPROCESSABLE_ENTITY, "idempotency_key_reused", KEY_REUSED.into())
+            }
+            Self::ReplyGone => (S::GONE, "reply_gone", REPLY_GONE.into()),
             Self::NotLeader { leader, .. } => {
                 let message = format!("node {leader} is the leader; retry there");
                 (S::CONFLICT, "not_leader", message.into())

@@ -23,7 +23,7 @@
 //! preflight, which is never granted, and a browser's `PUT` must also name its content type.
 //!
 //! Each layer imports only from later ones: `server`, `router` and `playground`, `handlers` and
-//! `console`, `app`, then `auth`, `body`, `host` and `params`, then `error`, then `response`,
+//! `console`, `idempotency`, `app`, then `auth`, `body`, `host` and `params`, then `error`, then `response`,
 //! `guard` and `options`.
 
 mod app;
@@ -34,6 +34,7 @@ mod error;
 mod guard;
 mod handlers;
 mod host;
+mod idempotency;
 mod options;
 mod params;
 mod playground;

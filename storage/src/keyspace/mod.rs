@@ -87,13 +87,16 @@ pub mod command {
 /// Exactly-once execution of retried requests.
 pub mod dedup {
     pub use super::db::dedup::{DedupId, REPLIES_UNAVAILABLE};
+    pub use super::db::idempotency::{IdempotencyKey, KEY_REUSED, REPLIES_DROPPED, TOO_MANY_KEYS};
 }
 
 /// Requests of the HTTP API, and decoders for their replies.
 pub mod http {
     pub use super::commands::internal::http::{Condition, PAGE_BYTES, PAGE_ITEMS_MAX};
+    pub use super::commands::internal::versions::Versions;
     pub use super::engine::requests::http::{
-        Found, Outcome, delete, deleted, found, get, list, list_matching, listed, put, written,
+        Found, Outcome, delete, delete_if, deleted, found, get, list, list_matching, listed, put,
+        put_if, written,
     };
 }
 

@@ -7,7 +7,8 @@ use raftkv_storage::keyspace::{Reply, http};
 use raftkv_storage::types::Index;
 
 use crate::http::error::Failure;
-pub(super) use http::{Condition, Found, delete, get, put};
+use crate::http::idempotency;
+pub(super) use http::{Condition, Found, Versions, delete_if, get, put_if};
 
 /// What became of a write with a condition.
 #[derive(Debug)]
@@ -68,6 +69,7 @@ const UNEXPECTED_REPLY: Failure = Failure::Internal("unexpected reply from the s
 
 /// Returns the reply to the one command of a batch.
 fn one(replies: &[Reply]) -> Result<&Reply, Failure> {
+    idempotency::check(replies)?;
     match replies {
         [reply] if *reply == OUT_OF_MEMORY => Err(Failure::OutOfMemory),
         [reply] => Ok(reply),

@@ -1,14 +1,15 @@
 //! Conditional requests: `If-Match` and `If-None-Match` (RFC 9110, section 13).
 //!
-//! The log has conditions on one version only. A write with any other condition is a
-//! compare-and-set loop: each attempt carries a log condition that implies the request's, and a
-//! refusal reports the current version. So both 200 and 412 are decided in one atomic step.
+//! Below feature level 5 the log has conditions on one version only. A write with any other
+//! condition is a compare-and-set loop: each attempt carries a log condition that implies the
+//! request's, and a refusal reports the current version. So both 200 and 412 are decided in one
+//! atomic step. A write with an idempotency key must be one entry, and carries its whole condition.
 
 use axum::http::HeaderMap;
 use axum::http::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
 use raftkv_storage::types::Index;
 
-use super::commands::{Condition, Outcome};
+use super::commands::{Condition, Outcome, Versions};
 use crate::http::error::Failure;
 use crate::http::params::number;
 
@@ -60,17 +61,22 @@ impl Preconditions {
         Ok(conditions)
     }
 
-    /// Performs a write if the conditions hold. `attempt` submits it under one log condition.
-    pub(super) async fn write<T, F>(&self, attempt: impl Fn(Condition) -> F) -> Result<T, Failure>
+    /// Performs a write if the conditions hold. `attempt` submits it under one log condition, and
+    /// is called only once if the write `is_keyed`.
+    pub(super) async fn write<T, F>(
+        &self,
+        is_keyed: bool,
+        attempt: impl Fn(Versions) -> F,
+    ) -> Result<T, Failure>
     where
         F: Future<Output = Result<Outcome<T>, Failure>>,
     {
-        let mut condition = self.first_condition();
+        let mut versions = if is_keyed { self.versions() } else { self.first_condition().into() };
         for _ in 0..ATTEMPTS_MAX {
-            match attempt(condition).await? {
+            match attempt(versions).await? {
                 Outcome::Done(done) => return Ok(done),
-                Outcome::Refused(current) if self.hold(current) => {
-                    condition = current.map_or(Condition::Absent, Condition::Version);
+                Outcome::Refused(current) if self.versions().contains(current.unwrap_or(0)) => {
+                    versions = Versions::OneOf(vec![current.unwrap_or(0)]);
                 }
                 Outcome::Refused(current) => return Err(Failure::Precondition(current)),
             }
@@ -95,11 +101,24 @@ impl Preconditions {
         }
     }
 
-    /// Returns whether a key with this version, or a missing key, may be written.
-    fn hold(&self, current: Option<Index>) -> bool {
-        match current {
-            Some(version) => self.admit(version) && !self.has(version),
-            None => self.if_match.is_none(),
+    /// Returns the versions that may be written. Zero stands for a missing key.
+    fn versions(&self) -> Versions {
+        let listed = |tags: &Option<Tags>| match tags {
+            Some(Tags::List(tags)) => tags.iter().filter_map(|(_, version)| *version).collect(),
+            _ => Vec::new(),
+        };
+        let mut excluded: Vec<Index> = listed(&self.if_none_match);
+        match (&self.if_match, &self.if_none_match) {
+            (None, Some(Tags::Any)) => Versions::OneOf(vec![0]),
+            (Some(_), Some(Tags::Any)) => Versions::OneOf(Vec::new()),
+            (None, _) => Versions::NoneOf(excluded),
+            (Some(Tags::Any), _) => Versions::NoneOf([excluded, vec![0]].concat()),
+            (Some(Tags::List(tags)), _) => {
+                excluded.sort_unstable();
+                let strong = tags.iter().filter(|(strength, _)| *strength == Strength::Strong);
+                let versions = strong.filter_map(|(_, version)| *version);
+                Versions::OneOf(versions.filter(|it| excluded.binary_search(it).is_err()).collect())
+            }
         }
     }
 

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use raftkv_storage::keyspace::DbIndex;
 use raftkv_storage::keyspace::acl::Denial;
+use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::types::Index;
 
 use super::commands::{self, Listed};
@@ -20,6 +21,7 @@ use crate::http::app::App;
 use crate::http::auth::Requester;
 use crate::http::body::{self, Budget, Deleted, Item, MAX_TTL_MS, Put, WholeNumber};
 use crate::http::error::Failure;
+use crate::http::idempotency::Idempotency;
 use crate::http::params::{self, Form};
 use crate::http::response;
 
@@ -73,16 +75,18 @@ pub(crate) async fn put(
         put.check(max_value_bytes)
     })
     .await?;
-    let attempt = |condition| {
+    let idempotency = Idempotency::of(app, requester, &head, &received.bytes).await?;
+    let attempt = |versions| {
         let (key, value, ttl_ms, uri) = (key.clone(), put.value.clone(), put.ttl_ms, &head.uri);
         async move {
             let bytes = value.len();
-            let encode = move || Ok(commands::put(&key, &value, ttl_ms, condition));
+            let encode = move || Ok(commands::put_if(&key, &value, ttl_ms, &versions));
             let batch = body::offload_if_large(bytes, &app.budget, encode).await?;
+            let batch = keyed(batch, idempotency);
             commands::read_put(&app.execute(requester, db, batch, uri).await?)
         }
     };
-    let version = conditions.write(attempt).await?;
+    let version = conditions.write(idempotency.is_some(), attempt).await?;
     let text = text(key.clone(), put.value, version, put.ttl_ms, &app.budget).await?;
     let response = body::respond("application/json", text, &app.budget);
     // The write is done, whatever becomes of its echo: what cannot be repeated back is left out.
@@ -91,6 +95,14 @@ pub(crate) async fn put(
         Ok(response::json(StatusCode::OK, body::text(&short)?))
     })?;
     Ok(tagged(response, version))
+}
+
+/// Returns the only batch of a request, with the request's idempotency key if it has one.
+pub(super) fn keyed(mut batch: Batch, idempotency: Option<Idempotency>) -> Batch {
+    if let Some(idempotency) = idempotency {
+        idempotency.attach(&mut batch, 0);
+    }
+    batch
 }
 
 /// Returns a key with its value as JSON.
@@ -151,17 +163,19 @@ pub(crate) async fn delete(
     requester: &Requester,
     request: Request,
 ) -> Result<Response, Failure> {
-    let uri = request.uri();
+    let (head, _) = request.into_parts();
+    let uri = &head.uri;
     let key = params::key(uri)?;
     let [db] = params::query(uri, ["db"])?;
     let db = params::database(db.as_deref())?;
-    params::check_write(request.headers())?;
-    let conditions = Preconditions::parse_for_write(request.headers())?;
-    let attempt = |condition| {
-        let batch = commands::delete(&key, condition);
+    params::check_write(&head.headers)?;
+    let conditions = Preconditions::parse_for_write(&head.headers)?;
+    let idempotency = Idempotency::of(app, requester, &head, &[]).await?;
+    let attempt = |versions| {
+        let batch = keyed(commands::delete_if(&key, &versions), idempotency);
         async move { commands::read_delete(&app.execute(requester, db, batch, uri).await?) }
     };
-    let deleted = conditions.write(attempt).await?;
+    let deleted = conditions.write(idempotency.is_some(), attempt).await?;
     Ok(response::json(StatusCode::OK, body::text(&Deleted { key: &key, deleted })?))
 }
 

@@ -12,6 +12,7 @@
 //! tag 9    = roster                                      see `members`
 //! tag 10   = users                                       see `users::table`
 //! tag 11   = unfinished imports                          see `imports`
+//! tag 12   = idempotency table                           see `idempotency`
 //! ```
 //!
 //! An unknown tag is an error: a replica that skipped a section would diverge.
@@ -20,6 +21,7 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use super::dedup::DedupTable;
+use super::idempotency::{Bounds, IdempotencyTable};
 use super::imports::Imports;
 use super::level::FeatureLevel;
 use super::scratch::budget;
@@ -45,6 +47,7 @@ const DEDUP: u8 = 8;
 const ROSTER: u8 = 9;
 const USERS: u8 = 10;
 const IMPORTS: u8 = 11;
+const IDEMPOTENCY: u8 = 12;
 
 /// Cluster-wide state that only log entries change. FLUSHALL leaves it alone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -68,6 +71,7 @@ pub struct ClusterState {
     pub(crate) swapped_at: [Index; DbIndex::COUNT as usize],
     pub(crate) dedup: DedupTable,
     pub(crate) imports: Imports,
+    pub(crate) idempotency: Arc<IdempotencyTable>,
 }
 
 impl ClusterState {
@@ -79,11 +83,28 @@ impl ClusterState {
 
     /// Scales down a budget for the temporary memory of one request if the nodes are small.
     pub(crate) fn scratch_bytes(&self, unscaled: usize) -> usize {
-        if self.default_maxmemory == 0 || self.maxmemory() == 0 {
-            return unscaled;
+        let Some(capacity) = self.capacity() else { return unscaled };
+        (capacity / 2).max(32 << 20).min(unscaled as u64) as usize
+    }
+
+    /// Returns the bytes of data that the nodes can hold, if they have a limit.
+    fn capacity(&self) -> Option<u64> {
+        let (default, limit) = (self.default_maxmemory, self.maxmemory());
+        (default > 0 && limit > 0).then_some(default.max(limit))
+    }
+
+    pub(crate) fn idempotency_bounds(&self) -> Bounds {
+        Bounds::for_capacity(self.capacity().unwrap_or(u64::MAX))
+    }
+
+    /// Removes some of the idempotency records that are due. Every log entry ends with this.
+    pub(crate) fn expire_idempotency_keys(&mut self, now: u64) {
+        if !self.idempotency.is_empty()
+            && let bounds = self.idempotency_bounds()
+            && self.idempotency.is_due(now, bounds)
+        {
+            Arc::make_mut(&mut self.idempotency).expire(now, bounds);
         }
-        let scaled = (self.default_maxmemory.max(self.maxmemory()) / 2).max(32 << 20);
-        scaled.min(unscaled as u64) as usize
     }
 
     /// Returns whether snapshots and the digest include the sections. At level 1 both stay as the
@@ -92,7 +113,7 @@ impl ClusterState {
         self.level > FeatureLevel::V1
     }
 
-    /// Writes the sections. The digest omits the replies in the deduplication table. It also omits
+    /// Writes the sections. The digest omits the recorded replies of requests. It also omits
     /// the roster, so that a restored cluster has the digest of its backup.
     pub(crate) fn write_to(&self, output: &mut impl Write, is_snapshot: bool) -> io::Result<()> {
         write_section(LEVEL, &self.level.0.to_le_bytes(), output)?;
@@ -116,6 +137,7 @@ impl ClusterState {
         }
         write_section(USERS, &self.users.encode(), output)?;
         write_section(IMPORTS, &self.imports.encode(), output)?;
+        write_section(IDEMPOTENCY, &self.idempotency.encode(is_snapshot)?, output)?;
         output.write_all(&[END])
     }
 
@@ -156,6 +178,7 @@ impl ClusterState {
                     state.users = users.ok_or_else(|| corrupt("malformed users"))?.into();
                 }
                 IMPORTS => state.imports = Imports::decode(section)?,
+                IDEMPOTENCY => state.idempotency = IdempotencyTable::decode(section)?.into(),
                 _ => return Err(invalid(format!("unknown cluster state section {tag}"))),
             }
             if !section.is_empty() {
@@ -170,10 +193,7 @@ impl ClusterState {
 
     /// Returns the budget of one log entry. There is no limit at level 1.
     pub(crate) fn working_memory(&self) -> usize {
-        match (self.default_maxmemory, self.maxmemory()) {
-            (0, _) | (_, 0) => usize::MAX,
-            (default, limit) => budget(default.max(limit)),
-        }
+        self.capacity().map_or(usize::MAX, budget)
     }
 }
 

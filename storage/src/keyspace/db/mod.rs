@@ -6,6 +6,7 @@ pub mod changes;
 pub(super) mod cluster_state;
 pub(super) mod database;
 pub(super) mod dedup;
+pub(super) mod idempotency;
 pub(super) mod imports;
 pub(super) mod item;
 pub(super) mod level;

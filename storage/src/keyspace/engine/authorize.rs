@@ -4,6 +4,9 @@
 //! The second check replaces each denied command by one that only returns the error. The batch
 //! stays a write if it was one, so a retry of a request that was already executed is still
 //! deduplicated, and gets its first replies.
+//!
+//! A batch with an idempotency key is denied as a whole, and loses its key. It then neither reads
+//! the recorded replies nor records its own, and repeats no command of an earlier execution.
 
 use std::sync::Arc;
 
@@ -106,7 +109,12 @@ impl Batch {
     pub fn reauthorize(&mut self, users: &Users) {
         if let Some(caller) = self.caller().filter(|caller| caller.is_outdated(users)) {
             let mut checked = self.without_commands();
-            copy_permitted(self.parts().into(), caller, users, &mut checked);
+            let key = self.idempotency_key();
+            let is_denied =
+                copy_permitted(self.parts().into(), caller, users, key.is_some(), &mut checked);
+            if let Some(key) = key.filter(|_| !is_denied) {
+                checked.set_idempotency_key(key);
+            }
             checked.inherit_dedup_id(self);
             *self = checked;
         }
@@ -122,7 +130,8 @@ impl Reads {
             if self.is_atomic() {
                 checked.set_atomic();
             }
-            copy_permitted([self.commands(), Commands::new(&[])], caller, users, &mut checked);
+            let commands = [self.commands(), Commands::new(&[])];
+            copy_permitted(commands, caller, users, false, &mut checked);
             *self = checked.into_parts(Stamp::new(0, self.seed())).0;
         }
     }
@@ -143,17 +152,27 @@ fn error_for(caller: Option<&Caller>, spec: &Spec, args: &[&[u8]]) -> Option<Rep
     caller.user().authorize_any(spec, args).err().map(|denial| denial.reply_to(caller.name()))
 }
 
-/// Copies commands to an empty batch, with the error in place of each that is denied.
-fn copy_permitted(commands: [Commands<'_>; 2], caller: &Caller, users: &Users, output: &mut Batch) {
+/// Copies commands to an empty batch, with the error in place of each that is denied. One
+/// denial denies all commands of a transaction or a keyed batch. Returns whether that has happened.
+fn copy_permitted(
+    commands: [Commands<'_>; 2],
+    caller: &Caller,
+    users: &Users,
+    is_keyed: bool,
+    output: &mut Batch,
+) -> bool {
     let refreshed = caller.refreshed(users, users.revision()).ok();
     let error_of = |spec: &Spec, args: &[&[u8]]| error_for(refreshed.as_ref(), spec, args);
-    let mut aborts = false;
-    if output.is_atomic() {
-        visit(commands.clone(), |_, spec, args| aborts |= error_of(spec, args).is_some());
+    let mut abort = None;
+    if output.is_atomic() || is_keyed {
+        visit(commands.clone(), |_, spec, args| {
+            abort = abort.take().or_else(|| error_of(spec, args))
+        });
     }
+    let abort = abort.map(|error| if output.is_atomic() { TRANSACTION_DENIED } else { error });
     visit(commands, |commands, spec, args| {
         output.select(commands.db());
-        match if aborts { Some(TRANSACTION_DENIED) } else { error_of(spec, args) } {
+        match abort.clone().or_else(|| error_of(spec, args)) {
             Some(Reply::Error(text)) => {
                 let deny = by_id(if spec.is_write() { DENY_WRITE } else { DENY_READ });
                 output.push(deny.expect("internal commands are in the table"), &[&text]);
@@ -164,6 +183,7 @@ fn copy_permitted(commands: [Commands<'_>; 2], caller: &Caller, users: &Users, o
     if let Some(caller) = refreshed {
         output.set_caller(Arc::new(caller));
     }
+    abort.is_some()
 }
 
 fn visit(parts: [Commands<'_>; 2], mut each: impl FnMut(&Commands<'_>, &'static Spec, &[&[u8]])) {

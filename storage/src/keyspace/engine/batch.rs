@@ -13,6 +13,7 @@ use super::reads::Reads;
 use crate::keyspace::commands::internal::serve;
 use crate::keyspace::commands::table::internal;
 use crate::keyspace::db::dedup::DedupId;
+use crate::keyspace::db::idempotency::IdempotencyKey;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::varint;
@@ -65,6 +66,7 @@ pub struct Batch {
 #[derive(Clone, Debug, Default)]
 struct Markers {
     dedup_id: Option<DedupId>,
+    idempotency_key: Option<IdempotencyKey>,
     is_blocking: bool,
     effects: Option<Bytes>,
     cost: Option<u32>,
@@ -176,10 +178,13 @@ impl Batch {
         if reads.is_empty() {
             return;
         }
-        if self.has_writes() {
-            reads.extend(select_marker(DbIndex::ZERO));
-        } else {
+        let mut commands = Commands::new(&reads);
+        while let Ok(Some(_)) = commands.skip() {}
+        if !self.has_writes() {
             self.entry.resize(HEADER_BYTES, 0);
+        } else if commands.db() != DbIndex::ZERO {
+            // A needless marker would undo a later `in_database`.
+            reads.extend(select_marker(DbIndex::ZERO));
         }
         self.entry.splice(HEADER_BYTES..HEADER_BYTES, reads);
         (self.is_heavy, self.may_walk) = (false, false);
@@ -198,6 +203,23 @@ impl Batch {
     #[must_use]
     pub fn dedup_id(&self) -> Option<DedupId> {
         self.prelude().dedup_id
+    }
+
+    /// Makes a complete batch safe for its client to repeat, from feature level 5 on. All of it is
+    /// logged, even if it only reads. A repeat gets the first replies, or a single refusal such as
+    /// [`KEY_REUSED`](crate::keyspace::dedup::KEY_REUSED).
+    pub fn set_idempotency_key(&mut self, key: IdempotencyKey) {
+        self.log_reads();
+        if self.has_writes() {
+            self.required_level = self.required_level.max(FeatureLevel::V5);
+            self.markers.get_or_insert_default().idempotency_key = Some(key);
+        }
+    }
+
+    /// Returns the key by which the client may repeat the batch.
+    #[must_use]
+    pub fn idempotency_key(&self) -> Option<IdempotencyKey> {
+        self.prelude().idempotency_key
     }
 
     /// Returns whether an earlier attempt may be in the log. Only a log entry can answer a retry.
@@ -229,8 +251,8 @@ impl Batch {
 
     fn prelude(&self) -> Prelude<'_> {
         let Some(markers) = &self.markers else { return Prelude::default() };
-        let Markers { dedup_id, is_blocking, ref effects, cost } = **markers;
-        Prelude { dedup_id, is_blocking, effects: effects.as_deref(), cost }
+        let Markers { dedup_id, idempotency_key, is_blocking, ref effects, cost } = **markers;
+        Prelude { dedup_id, idempotency_key, is_blocking, effects: effects.as_deref(), cost }
     }
 
     /// Returns whether a command needs the script interpreter. Only the effects of such a batch
@@ -377,8 +399,9 @@ impl Batch {
     /// Gives a complete batch the deduplication ID of the one that it replaces.
     pub(super) fn inherit_dedup_id(&mut self, original: &Self) {
         if let Some(id) = original.dedup_id() {
+            self.log_reads();
             self.set_dedup_id(id);
-            self.markers.clone_from(&original.markers);
+            self.markers.get_or_insert_default().is_blocking = original.prelude().is_blocking;
         }
     }
 
@@ -437,6 +460,10 @@ impl Batch {
                 }
                 position += 1;
             }
+        }
+        if let Some(key) = self.idempotency_key() {
+            let part = key.part.saturating_add(first.try_into().unwrap_or(u32::MAX));
+            rest.set_idempotency_key(IdempotencyKey { part, ..key });
         }
         rest
     }

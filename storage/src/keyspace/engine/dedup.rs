@@ -1,32 +1,106 @@
-//! Request deduplication at apply: looks up and records requests in the deduplication table.
+//! Request deduplication at apply: looks up and records requests by their [`RequestIds`].
+//!
+//! A forwarding node identifies its transmissions by a [`DedupId`], and a client its requests by an
+//! [`IdempotencyKey`]. A request may have both. Each kind of ID has a table with its own lifetimes.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::entry::Commands;
+use super::memory::is_out_of_memory;
+use crate::keyspace::db::cluster_state::ClusterState;
 use crate::keyspace::db::dedup::{DedupId, REPLY_BYTES_MAX};
+use crate::keyspace::db::idempotency::IdempotencyKey;
+use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::scratch;
-use crate::keyspace::db::writer::Writer;
+use crate::keyspace::db::writer::{Access, Writer};
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::primitives::reply_codec;
+use crate::types::Index;
 
-/// Returns the replies of a request that must not be executed again.
+/// The IDs under which a request is recorded.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct RequestIds {
+    pub(super) dedup_id: Option<DedupId>,
+    pub(super) key: Option<IdempotencyKey>,
+}
+
+impl From<Option<DedupId>> for RequestIds {
+    fn from(dedup_id: Option<DedupId>) -> Self {
+        Self { dedup_id, key: None }
+    }
+}
+
+impl RequestIds {
+    pub(super) fn is_empty(self) -> bool {
+        self.dedup_id.is_none() && self.key.is_none()
+    }
+
+    /// Returns the replies of a request that must not be executed, and drops the IDs under which
+    /// they must not be recorded.
+    pub(super) fn replay(&mut self, cluster: &ClusterState, now: u64) -> Option<Vec<Reply>> {
+        if let Some(replies) = self.dedup_id.and_then(|id| cluster.dedup.replay(id)) {
+            *self = Self::default();
+            return Some(replies);
+        }
+        let key = self.key.take().filter(|_| cluster.level >= FeatureLevel::V5)?;
+        let replies = cluster.idempotency.replay(key, now, cluster.idempotency_bounds());
+        self.key = replies.is_none().then_some(key);
+        replies
+    }
+
+    /// Leaves the idempotency key unused if the memory limit has refused every write.
+    pub(super) fn release_key_if_refused(&mut self, mut commands: Commands<'_>, replies: &[Reply]) {
+        let mut is_write = || matches!(commands.skip(), Ok(Some((spec, _))) if spec.is_write());
+        let mut writes = replies.iter().filter(|_| is_write()).peekable();
+        self.key.take_if(|_| writes.peek().is_some() && writes.all(is_out_of_memory));
+    }
+
+    /// Records a request with its encoded replies, or with `None` if it stays blocked.
+    pub(super) fn record(
+        self,
+        cluster: &mut ClusterState,
+        (index, now): (Index, u64),
+        replies: Option<Bytes>,
+    ) {
+        if let (Some(key), Some(replies)) = (self.key, &replies) {
+            let bounds = cluster.idempotency_bounds();
+            Arc::make_mut(&mut cluster.idempotency).record(key, replies, now, bounds);
+        }
+        if let Some(id) = self.dedup_id {
+            cluster.dedup.record(id, index, replies);
+        }
+    }
+}
+
+/// Returns the replies of a blocked call that must not be executed again.
 pub(super) fn replay(writer: &Writer<'_>, id: Option<DedupId>) -> Option<Vec<Reply>> {
-    writer.database.cluster().dedup.replay(id?)
+    RequestIds::from(id).replay(writer.database.cluster(), writer.now)
 }
 
 /// Records a request if it has an ID. `replies` returns `None` if the request stays blocked.
 pub(super) fn record(
     writer: &mut Writer<'_>,
-    id: Option<DedupId>,
+    ids: impl Into<RequestIds>,
     replies: impl FnOnce() -> Option<Bytes>,
 ) {
-    if let Some(id) = id
+    let ids = ids.into();
+    if !ids.is_empty()
         && let Some(database) = writer.database.change()
     {
-        database.cluster_mut().dedup.record(id, writer.index, replies());
+        ids.record(database.cluster_mut(), (writer.index, writer.now), replies());
     }
 }
 
-/// Encodes replies for the table. The result is empty if they are too large to keep.
+/// Removes old idempotency records at the end of a log entry. A dry run ignores them.
+pub(super) fn end_entry(writer: &mut Writer<'_>) {
+    if let Access::Apply(database) = &mut writer.database {
+        database.cluster_mut().expire_idempotency_keys(writer.now);
+    }
+}
+
+/// Encodes replies for the tables. The result is empty if they are too large to keep.
 pub(super) fn encode(replies: &[Reply]) -> Bytes {
     if replies.iter().map(scratch::weight).sum::<usize>() > REPLY_BYTES_MAX {
         return Bytes::new();

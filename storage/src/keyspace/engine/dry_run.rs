@@ -90,6 +90,7 @@ impl Keyspace {
         if !(batch.may_be_no_op() || self.is_full())
             || is_due()
             || batch.is_retry()
+            || batch.idempotency_key().is_some()
             || batch.has_scripts()
         {
             return None;

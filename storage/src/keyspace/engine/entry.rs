@@ -15,12 +15,14 @@
 //! | 411 | [`DedupId`], is_blocking u8 | Identifies the entry's request, or the next blocked call |
 //! | 412 | length varint, replies | The commands are a script's effects; see [`Prelude::effects`] |
 //! | 413 | elements u32 | The work of the effects, as the leader measured it |
+//! | 414 | [`IdempotencyKey`] | Identifies the request for its client; from feature level 5 |
 //!
 //! The decoder accepts any bytes, and allocates nothing for a length that the input does not
 //! contain.
 
 use crate::keyspace::commands::table;
 use crate::keyspace::db::dedup::DedupId;
+use crate::keyspace::db::idempotency::IdempotencyKey;
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::varint;
 use crate::keyspace::spec::args::Args;
@@ -34,6 +36,7 @@ const SELECT: u16 = 410;
 const DEDUP_ID: u16 = 411;
 const EFFECTS: u16 = 412;
 const COST: u16 = 413;
+const IDEMPOTENCY_KEY: u16 = 414;
 
 /// Returns the marker that selects a database.
 pub(super) fn select_marker(db: DbIndex) -> [u8; 3] {
@@ -45,10 +48,11 @@ pub(super) fn select_marker(db: DbIndex) -> [u8; 3] {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Prelude<'a> {
     pub(super) dedup_id: Option<DedupId>,
+    pub(super) idempotency_key: Option<IdempotencyKey>,
     /// Whether the request is a blocking command, which is not done while it finds nothing.
     pub(super) is_blocking: bool,
     /// Present if the leader has already run the commands and checked the memory limit. It holds
-    /// the request's encoded replies if the deduplication table is to keep them.
+    /// the request's encoded replies if they are to be recorded.
     pub(super) effects: Option<&'a [u8]>,
     /// The elements that the commands visit, if that is many. It only decides which thread applies
     /// the entry: an estimate would miss the keys that the entry itself creates.
@@ -60,6 +64,7 @@ impl Prelude<'_> {
         self.dedup_id.map_or(0, |_| 2 + DedupId::BYTES + 1)
             + self.effects.map_or(0, |replies| 2 + varint::len(replies.len()) + replies.len())
             + self.cost.map_or(0, |_| 2 + 4)
+            + self.idempotency_key.map_or(0, |_| 2 + IdempotencyKey::BYTES)
     }
 
     pub(super) fn encode(self, output: &mut Vec<u8>) {
@@ -75,6 +80,10 @@ impl Prelude<'_> {
         if let Some(cost) = self.cost {
             output.extend(COST.to_le_bytes());
             output.extend(cost.to_le_bytes());
+        }
+        if let Some(key) = self.idempotency_key {
+            output.extend(IDEMPOTENCY_KEY.to_le_bytes());
+            key.encode(output);
         }
     }
 }
@@ -165,7 +174,7 @@ impl<'a> Commands<'a> {
     /// Takes the markers before the next command.
     pub(super) fn prelude(&mut self) -> Result<Prelude<'a>, DecodeError> {
         let mut prelude = Prelude::default();
-        while let Some(marker @ SELECT..=COST) = self.peek_id() {
+        while let Some(marker @ SELECT..=IDEMPOTENCY_KEY) = self.peek_id() {
             self.array::<2>()?;
             match marker {
                 SELECT => {
@@ -177,7 +186,11 @@ impl<'a> Commands<'a> {
                     (prelude.dedup_id, prelude.is_blocking) = (Some(id), self.array()? != [0]);
                 }
                 EFFECTS => prelude.effects = Some(self.arg()?),
-                _ => prelude.cost = Some(u32::from_le_bytes(self.array()?)),
+                COST => prelude.cost = Some(u32::from_le_bytes(self.array()?)),
+                _ => {
+                    let key = IdempotencyKey::decode(&mut self.rest);
+                    prelude.idempotency_key = Some(key.map_err(|_| DecodeError::Short)?);
+                }
             }
         }
         Ok(prelude)
@@ -213,7 +226,7 @@ impl<'a> Commands<'a> {
 
     /// Takes the markers, the ID and the argument count of a command.
     fn head(&mut self) -> Result<Option<(&'static Spec, usize)>, DecodeError> {
-        if let Some(SELECT..=COST) = self.peek_id() {
+        if let Some(SELECT..=IDEMPOTENCY_KEY) = self.peek_id() {
             self.prelude()?;
         }
         if self.rest.is_empty() {

@@ -6,6 +6,7 @@
 
 use super::blocking::serve::BlockedCalls;
 use super::blocking::waits::is_nothing;
+use super::dedup::RequestIds;
 use super::entry::{Commands, DecodeError};
 use super::memory::{Admission, OUT_OF_MEMORY, Quota, TRANSACTION_OUT_OF_MEMORY};
 use super::prefetch::Prefetcher;
@@ -40,7 +41,8 @@ pub(super) fn entry(
     let replies = Replies::new(writer.database.cluster().scratch_bytes(WHOLE_BYTES));
     writer.usage = Usage { data_before: writer.used_memory(), replies: 0 };
     let prelude = commands.prelude()?;
-    let records_replies = prelude.dedup_id.is_some() && prelude.effects.is_none();
+    let mut ids = RequestIds { dedup_id: prelude.dedup_id, key: prelude.idempotency_key };
+    let records_replies = !ids.is_empty() && prelude.effects.is_none();
     let mut run = Run {
         replies,
         blocked: None,
@@ -54,9 +56,8 @@ pub(super) fn entry(
         is_transaction = blocked.is_transaction();
         run.blocked = Some(blocked);
     }
-    let replayed = dedup::replay(writer, prelude.dedup_id);
-    let executed_id = prelude.dedup_id.filter(|_| replayed.is_none());
-    let end = if let Some(replies) = replayed {
+    let request = commands.clone();
+    let end = if let Some(replies) = ids.replay(writer.database.cluster(), writer.now) {
         run.replies.all = replies;
         End::Done
     } else if prelude.effects.is_some() {
@@ -67,7 +68,10 @@ pub(super) fn entry(
         run.commands(writer, commands, Check::EachCommand)?
     };
     import::leave(writer);
-    dedup::record(writer, executed_id, || match (prelude.effects, &run.replies.all[..]) {
+    if records_replies {
+        ids.release_key_if_refused(request, &run.replies.all);
+    }
+    dedup::record(writer, ids, || match (prelude.effects, &run.replies.all[..]) {
         (Some(replies), _) => Some(replies.to_vec().into()),
         (None, [reply]) if prelude.is_blocking && is_nothing(reply) => None,
         (None, replies) => Some(dedup::encode(replies)),
@@ -81,6 +85,7 @@ pub(super) fn entry(
             run.replies.all.extend(served);
         }
     }
+    dedup::end_entry(writer);
     Ok(run.replies.all)
 }
 

@@ -32,6 +32,12 @@ pub const TRANSACTION_OUT_OF_MEMORY: Reply = Reply::Error(Cow::Borrowed(
       OOM command not allowed when used memory > 'maxmemory'.",
 ));
 
+/// Returns whether a reply says that the memory limit has refused a command.
+pub(super) fn is_out_of_memory(reply: &Reply) -> bool {
+    *reply == TRANSACTION_OUT_OF_MEMORY
+        || matches!(reply, Reply::Error(text) if text.starts_with(b"OOM "))
+}
+
 /// Parses a size in Redis' units: `k`, `m` and `g` are powers of 1000; `kb`, `mb` and `gb` of 1024.
 /// As in Redis, a missing number is zero and an overflow saturates.
 #[must_use]

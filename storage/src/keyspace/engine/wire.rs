@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! batch = is_atomic u8 | length varint | caller, if any | length varint | leading reads
-//!       | commands from the first write on
+//!       | idempotency key marker, if any | commands from the first write on
 //! ```
 //!
 //! Commands are encoded as in a log entry. The deduplication ID travels beside the batch.
@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use super::batch::Batch;
-use super::entry::Commands;
+use super::entry::{Commands, Prelude};
 use crate::keyspace::commands::internal::{admin, serve};
 use crate::keyspace::commands::scripting;
 use crate::keyspace::primitives::varint;
@@ -28,7 +28,8 @@ const LEADER_ONLY: [u16; 6] = [
 ];
 
 impl Batch {
-    /// Encodes the commands, their databases, their caller, and whether they are a transaction.
+    /// Encodes the commands, their databases, their caller, their idempotency key, and whether they
+    /// are a transaction.
     #[must_use]
     pub fn to_wire(&self) -> Vec<u8> {
         let (reads, written) = self.parts();
@@ -37,6 +38,8 @@ impl Batch {
         output.push(self.is_atomic().into());
         varint::put_bytes(&mut output, &caller);
         varint::put_bytes(&mut output, reads.rest);
+        Prelude { idempotency_key: self.idempotency_key(), ..Prelude::default() }
+            .encode(&mut output);
         output.extend_from_slice(written.rest);
         output
     }
@@ -64,6 +67,9 @@ impl Batch {
                 batch.select(commands.db());
                 batch.push(spec, args.from(0));
             }
+        }
+        if let Some(key) = Commands::new(written).prelude().ok()?.idempotency_key {
+            batch.set_idempotency_key(key);
         }
         Some(batch)
     }

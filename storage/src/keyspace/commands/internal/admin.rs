@@ -1,5 +1,7 @@
 //! Internal commands that administer the cluster. Each is the only command of its log entry.
 
+use std::sync::Arc;
+
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::event_classes::EventClasses;
@@ -59,6 +61,7 @@ fn reset_clock(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply>
         let database = writer.database.change().ok_or(Reply::Null)?;
         database.shift_deadlines(writer.now, back_ms, writer.index);
         database.cluster_mut().imports.fail_all("the cluster's clock was reset");
+        Arc::make_mut(&mut database.cluster_mut().idempotency).follow_clock_reset(back_ms);
         writer.now -= back_ms;
     }
     Ok(Reply::Integer(i64::try_from(back_ms).unwrap_or(i64::MAX)))

@@ -6,6 +6,7 @@
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
+use super::versions::Versions;
 use crate::keyspace::commands::events;
 use crate::keyspace::db::item::Item;
 use crate::keyspace::db::reader::Reader;
@@ -28,6 +29,7 @@ pub(crate) const SPECS: &[Spec] = &[
         .needs(Needs::Command("set"))
         .grows(Growth::Arguments)
         .keys_at(1, 1, 1)
+        .gated(|args| Versions::required_level(at(args, 3)))
         .dry_run_if(|args| !at(args, 3).is_empty()),
     Spec::read(129, "http.get", 2, get_command)
         .with(&[F::INTERNAL])
@@ -38,6 +40,7 @@ pub(crate) const SPECS: &[Spec] = &[
         .with(&[F::INTERNAL])
         .needs(Needs::Command("del"))
         .keys_at(1, 1, 1)
+        .gated(|args| Versions::required_level(at(args, 1)))
         .dry_run_if(ANY),
     Spec::read(131, "http.list", -4, list_command)
         .with(&[F::INTERNAL, F::HEAVY])
@@ -65,32 +68,13 @@ pub enum Condition {
     Version(Index),
 }
 
-impl Condition {
-    pub(crate) fn to_arg(self) -> Vec<u8> {
-        match self {
-            Self::None => Vec::new(),
-            Self::Absent => b"*".to_vec(),
-            Self::Present => b"+".to_vec(),
-            Self::Version(version) => version.to_string().into_bytes(),
-        }
-    }
-
-    fn from_arg(arg: &[u8]) -> Option<Self> {
-        match arg {
-            b"" => Some(Self::None),
-            b"*" => Some(Self::Absent),
-            b"+" => Some(Self::Present),
-            version => parse_u64(version).map(Self::Version),
-        }
-    }
-
-    /// Returns whether it holds for a key with this version, `None` for no key.
-    fn holds(self, current: Option<Index>) -> bool {
-        match self {
-            Self::None => true,
-            Self::Absent => current.is_none(),
-            Self::Present => current.is_some(),
-            Self::Version(version) => current == Some(version),
+impl From<Condition> for Versions {
+    fn from(condition: Condition) -> Self {
+        match condition {
+            Condition::None => Self::NoneOf(Vec::new()),
+            Condition::Absent => Self::OneOf(vec![0]),
+            Condition::Present => Self::NoneOf(vec![0]),
+            Condition::Version(version) => Self::exactly(version),
         }
     }
 }
@@ -124,16 +108,17 @@ fn delete_command(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Rep
     ]))
 }
 
-/// Answers the error if a condition does not hold, with the version there is; zero, which no entry
-/// has, for no key.
+/// Fails with the key's version, which is zero for a missing key, if a condition does not hold.
 fn check(writer: &Writer<'_>, key: &[u8], condition: &[u8]) -> Result<(), Reply> {
-    let condition =
-        Condition::from_arg(condition).ok_or(Reply::error("ERR malformed condition"))?;
-    let current = writer.get(key).map(|item| item.version());
-    if condition.holds(current) {
+    if condition.is_empty() {
         return Ok(());
     }
-    Err(Reply::error(format!("PRECONDITION {}", current.unwrap_or(0))))
+    let versions = Versions::from_arg(condition).ok_or(Reply::error("ERR malformed condition"))?;
+    let current = writer.get(key).map_or(0, Item::version);
+    if versions.contains(current) {
+        return Ok(());
+    }
+    Err(Reply::error(format!("PRECONDITION {current}")))
 }
 
 fn get_command(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {

@@ -8,4 +8,5 @@ pub(crate) mod part;
 pub(crate) mod serve;
 pub(crate) mod slots;
 pub(crate) mod users;
+pub(crate) mod versions;
 pub(super) mod watch;

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::keyspace::commands::internal::http::Condition;
+use crate::keyspace::commands::internal::versions::Versions;
 use crate::keyspace::commands::table::internal;
 use crate::keyspace::engine::batch::Batch;
 use crate::keyspace::primitives::reply::Reply;
@@ -38,8 +39,14 @@ pub struct Found {
 /// Builds the batch that writes a value; without `ttl_ms` the key loses its deadline.
 #[must_use]
 pub fn put(key: &[u8], value: &[u8], ttl_ms: Option<u64>, condition: Condition) -> Batch {
+    put_if(key, value, ttl_ms, &condition.into())
+}
+
+/// As [`put`], if the key has one of a set of versions.
+#[must_use]
+pub fn put_if(key: &[u8], value: &[u8], ttl_ms: Option<u64>, versions: &Versions) -> Batch {
     let ttl_ms = ttl_ms.map(|ttl_ms| ttl_ms.to_string()).unwrap_or_default();
-    batch("http.put", &[key, value, ttl_ms.as_bytes(), &condition.to_arg()])
+    batch("http.put", &[key, value, ttl_ms.as_bytes(), &versions.to_arg()])
 }
 
 /// Builds the batch that reads a key.
@@ -51,7 +58,13 @@ pub fn get(key: &[u8]) -> Batch {
 /// Builds the batch that deletes a key.
 #[must_use]
 pub fn delete(key: &[u8], condition: Condition) -> Batch {
-    batch("http.delete", &[key, &condition.to_arg()])
+    delete_if(key, &condition.into())
+}
+
+/// As [`delete`], if the key has one of a set of versions.
+#[must_use]
+pub fn delete_if(key: &[u8], versions: &Versions) -> Batch {
+    batch("http.delete", &[key, &versions.to_arg()])
 }
 
 /// Builds the batch that lists the keys with a prefix in byte order, starting after `after`.

@@ -12,8 +12,8 @@ use super::host::{Aborted, Host};
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::lookups::Lookups;
 use crate::keyspace::engine::batch::Batch;
-use crate::keyspace::engine::dedup;
-use crate::keyspace::engine::entry::{Commands, Stamp};
+use crate::keyspace::engine::dedup::{self, RequestIds};
+use crate::keyspace::engine::entry::{Commands, Prelude, Stamp};
 use crate::keyspace::engine::execute::{WHOLE_BYTES, replies_too_large};
 use crate::keyspace::engine::keyspace::Keyspace;
 use crate::keyspace::engine::memory::{Admission, OUT_OF_MEMORY, TRANSACTION_OUT_OF_MEMORY};
@@ -103,25 +103,40 @@ impl Speculation {
         entry_bytes_max: usize,
         interpreter: &mut dyn Interpreter,
     ) -> Evaluated {
-        if let Some(replies) = batch.dedup_id().and_then(|id| self.tip.cluster().dedup.replay(id)) {
-            return Evaluated { effects: None, replies };
-        }
         let time_before = self.tip.now;
-        // A script that has seen a key expire must log that, or a later read could see the key.
         let now = time_before.max(stamp.time_ms);
+        let mut ids = RequestIds { dedup_id: batch.dedup_id(), key: batch.idempotency_key() };
+        let key_bytes = Prelude { idempotency_key: ids.key, ..Prelude::default() }.size();
+        let bytes_max = entry_bytes_max.saturating_sub(MARKER_BYTES + key_bytes);
+        let mut cursor = Cursor::new(batch, self.tip.cluster().scratch_bytes(WHOLE_BYTES));
+        if let Some(replies) = ids.replay(self.tip.cluster(), now) {
+            if ids.is_empty() {
+                return Evaluated { effects: None, replies };
+            }
+            cursor.end_with(replies);
+        }
+        // A script that has seen a key expire must log that, or a later read could see the key.
         let expires_keys = self.tip.has_deadline_by(now);
-        let bytes_max = entry_bytes_max.saturating_sub(MARKER_BYTES);
-        let (mut effects, replies) = self.run(batch, index, stamp, bytes_max, interpreter);
-        if effects.is_empty() && !expires_keys && !batch.is_retry() {
+        let (mut effects, replies) = self.run(cursor, index, stamp, bytes_max, interpreter);
+        if effects.is_empty() {
+            ids.release_key_if_refused(batch.written(), &replies);
+        }
+        if effects.is_empty() && !expires_keys && !batch.is_retry() && ids.key.is_none() {
             self.tip.now = time_before;
             return Evaluated { effects: None, replies };
         }
         let mut recorded = Bytes::new();
-        if let Some(id) = batch.dedup_id() {
+        if !ids.is_empty() {
             let fits = |replies: &Bytes| effects.size() + replies.len() <= bytes_max;
             recorded = Some(dedup::encode(&replies)).filter(fits).unwrap_or_default();
-            self.tip.database.cluster_mut().dedup.record(id, index, Some(recorded.clone()));
+            ids.record(self.tip.database.cluster_mut(), (index, now), Some(recorded.clone()));
+        }
+        self.tip.database.cluster_mut().expire_idempotency_keys(now);
+        if let Some(id) = ids.dedup_id {
             effects.set_dedup_id(id);
+        }
+        if let Some(key) = ids.key {
+            effects.set_idempotency_key(key);
         }
         if self.tip.cluster().level >= FeatureLevel::V3 {
             effects.set_effects(recorded);
@@ -132,22 +147,22 @@ impl Speculation {
         Evaluated { effects: Some(effects), replies }
     }
 
-    /// Runs all commands of a batch on the tip. Returns their effects and replies.
+    /// Runs the remaining commands of a batch on the tip. Returns their effects and all replies.
     fn run(
         &mut self,
-        batch: &Batch,
+        mut cursor: Cursor<'_>,
         index: Index,
         stamp: Stamp,
         bytes_max: usize,
         interpreter: &mut dyn Interpreter,
     ) -> (Batch, Vec<Reply>) {
         interpreter.begin_request();
-        let no_payload = Bytes::new();
-        let mut cursor = Cursor::new(batch, self.tip.cluster().scratch_bytes(WHOLE_BYTES));
+        let (batch, no_payload) = (cursor.batch, Bytes::new());
         let mut host =
             Host::new(self.tip.begin_entry(index, stamp, &no_payload), batch.caller(), bytes_max);
         host.writer.lookups = Some(self.lookups);
         if batch.is_atomic()
+            && cursor.replies.is_empty()
             && let Admission::Refused = host.quota.admit_transaction(batch.written(), &host.writer)
         {
             cursor.refuse_transaction();
@@ -252,7 +267,12 @@ impl<'a> Cursor<'a> {
     }
 
     fn refuse_transaction(&mut self) {
-        self.replies = vec![TRANSACTION_OUT_OF_MEMORY; self.batch.len()];
+        self.end_with(vec![TRANSACTION_OUT_OF_MEMORY; self.batch.len()]);
+    }
+
+    /// Answers the batch without running any further command.
+    fn end_with(&mut self, replies: Vec<Reply>) {
+        self.replies = replies;
         self.remaining = [Commands::new(&[]), Commands::new(&[])];
     }
 }
