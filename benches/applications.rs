@@ -24,12 +24,14 @@ use crate::applications::fan_out::{self, SUBSCRIBERS};
 use crate::applications::rate_limiter::RateLimiter;
 use crate::common::Fallible;
 use crate::common::clients::resp::Resp;
+use crate::common::comparison::{Comparison, NODES};
 use crate::common::load::{Load, Pace, block_on, measure_at};
 use crate::common::machine::Machine;
-use crate::common::peers::{Peer, Protocol, System, settle};
-use crate::common::report::{Figures, Ratio, Row, Table};
+use crate::common::pairs::start;
+use crate::common::peers::{Peer, Protocol, System};
+use crate::common::report::Ratio::RateAtLeast;
+use crate::common::report::Table;
 
-const NODES: usize = 3;
 const CONNECTIONS: usize = 50;
 
 /// Measures application workloads on raftkv and on Redis.
@@ -83,9 +85,13 @@ fn main() -> Fallible<()> {
 }
 
 fn evalsha(load: &Load, rounds: u16) -> Fallible<Table> {
-    let row = Comparison::with_redis(rounds)?.row("EVALSHA", 0.5, |peer| {
-        block_on(measure_at::<RateLimiter>(peer, peer.address(Protocol::Resp)?, load.clone()))
-    })?;
+    let row = Comparison::with(System::RedisAlways, rounds)?.row(
+        "EVALSHA",
+        RateAtLeast(0.5),
+        |peer| {
+            block_on(measure_at::<RateLimiter>(peer, peer.address(Protocol::Resp)?, load.clone()))
+        },
+    )?;
     let title = format!("Rate limiter script: {CONNECTIONS} connections");
     Ok(Table { name: "evalsha", title, axis: None, rows: vec![row] })
 }
@@ -93,18 +99,19 @@ fn evalsha(load: &Load, rounds: u16) -> Fallible<Table> {
 fn bullmq(time: Duration, rounds: u16) -> Fallible<Table> {
     let bullmq = BullMq::install()?;
     let row =
-        Comparison::with_redis(rounds)?.row("jobs", 0.5, |peer| bullmq.measure(peer, time))?;
+        Comparison::with(System::RedisAlways, rounds)?
+            .row("jobs", RateAtLeast(0.5), |peer| bullmq.measure(peer, time))?;
     let title = "BullMQ: jobs added and completed".to_owned();
     Ok(Table { name: "bullmq", title, axis: None, rows: vec![row] })
 }
 
 fn publish(load: &Load, rounds: u16) -> Fallible<Table> {
-    let comparison = Comparison::with_redis(rounds)?;
+    let comparison = Comparison::with(System::RedisAlways, rounds)?;
     let mut rows = Vec::new();
     for (placement, nodes) in [("the leader", 1), ("all nodes", NODES)] {
         for connections in [1, CONNECTIONS] {
             let label = format!("{connections} publishing, subscribers on {placement}");
-            rows.push(comparison.row(&label, 0.7, |peer| {
+            rows.push(comparison.row(&label, RateAtLeast(0.7), |peer| {
                 block_on(fan_out::measure(peer, nodes, Load { connections, ..load.clone() }))
             })?);
         }
@@ -114,52 +121,13 @@ fn publish(load: &Load, rounds: u16) -> Fallible<Table> {
 }
 
 fn forward(load: &Load, rounds: u16) -> Fallible<Table> {
-    let peers = [Peer::start_forwarding(NODES)?, start(System::Raftkv)?];
+    let peers = [Peer::start_forwarding(NODES)?, start(System::Raftkv, NODES)?];
     let comparison = Comparison { peers, baseline: "raftkv, direct", rounds };
-    let row = comparison.row("SET", 0.6, |peer| {
+    let row = comparison.row("SET", RateAtLeast(0.6), |peer| {
         let is_forwarding = std::ptr::eq(peer, &comparison.peers[0]);
         let address = peer.resp_addresses()?[usize::from(is_forwarding)];
         block_on(measure_at::<Resp>(peer, address, load.clone()))
     })?;
     let title = format!("SET through a forwarding follower: {CONNECTIONS} connections");
     Ok(Table { name: "forward", title, axis: None, rows: vec![row] })
-}
-
-fn start(system: System) -> Fallible<Peer> {
-    Peer::start(system, NODES)?.ok_or_else(|| format!("needs {}", system.name()).into())
-}
-
-/// Two running systems: raftkv, and its baseline.
-struct Comparison {
-    peers: [Peer; 2],
-    baseline: &'static str,
-    rounds: u16,
-}
-
-impl Comparison {
-    fn with_redis(rounds: u16) -> Fallible<Self> {
-        let peers = [start(System::Raftkv)?, start(System::RedisAlways)?];
-        Ok(Self { peers, baseline: System::RedisAlways.name(), rounds })
-    }
-
-    /// Measures both systems in each round, and alternates which one goes first.
-    fn row(
-        &self,
-        label: &str,
-        target_ratio: f64,
-        measure: impl Fn(&Peer) -> Fallible<Figures>,
-    ) -> Fallible<Row> {
-        let mut row = Row::new(label);
-        (row.base, row.target) = (Some(self.baseline), Some(Ratio::RateAtLeast(target_ratio)));
-        let mut order = [(System::Raftkv.name(), &self.peers[0]), (self.baseline, &self.peers[1])];
-        for _ in 0..self.rounds {
-            for (name, peer) in order {
-                settle(&self.peers)?;
-                row.add(name, measure(peer).map_err(|error| format!("{label}, {name}: {error}"))?);
-                peer.check_leader()?;
-            }
-            order.reverse();
-        }
-        Ok(row)
-    }
 }

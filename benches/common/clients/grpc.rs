@@ -1,54 +1,24 @@
 //! gRPC client for etcd.
-//!
-//! The two calls and their messages are declared here, matching etcd's `rpc.proto`. The etcd-client
-//! crate also uses tonic, but needs `protoc` to build.
 
 use bytes::Bytes;
+use prost::Message;
 use tokio::task::JoinSet;
+use tokio_stream::StreamExt;
+use tonic::Streaming;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
+use super::etcd_messages::{
+    PutRequest, PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse, WatchRequest,
+    WatchResponse,
+};
 use super::{ANSWER_DEADLINE, Client, Request, Target, key_name};
 use crate::common::Fallible;
 
-/// What is of `PutRequest` here.
-#[derive(Clone, PartialEq, prost::Message)]
-struct Put {
-    #[prost(bytes = "bytes", tag = "1")]
-    key: Bytes,
-    #[prost(bytes = "bytes", tag = "2")]
-    value: Bytes,
-}
-
-/// What is of `PutResponse` here: that it came.
-#[derive(Clone, PartialEq, prost::Message)]
-struct PutDone {}
-
-/// What is of `RangeRequest` here. Without `serializable` the read is linearizable.
-#[derive(Clone, PartialEq, prost::Message)]
-struct Range {
-    #[prost(bytes = "bytes", tag = "1")]
-    key: Bytes,
-}
-
-/// What is of `RangeResponse` here.
-#[derive(Clone, PartialEq, prost::Message)]
-struct RangeDone {
-    #[prost(message, repeated, tag = "2")]
-    kvs: Vec<KeyValue>,
-}
-
-/// What is of `KeyValue` here.
-#[derive(Clone, PartialEq, prost::Message)]
-struct KeyValue {
-    #[prost(bytes = "bytes", tag = "5")]
-    value: Bytes,
-}
-
 /// A connection of its own, not one that others share.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct EtcdGrpc {
     grpc: Grpc<Channel>,
     value: Bytes,
@@ -67,38 +37,65 @@ impl Client for EtcdGrpc {
     /// Requests that are sent together are streams of one connection.
     async fn call(&mut self, requests: &[Request]) -> Fallible<usize> {
         if let [request] = requests {
-            return call(&mut self.grpc, *request, self.value.clone()).await.map(usize::from);
+            return Ok(self.is_refused(*request).await.into());
         }
         let mut streams = JoinSet::new();
         for request in requests {
-            let (mut grpc, request, value) = (self.grpc.clone(), *request, self.value.clone());
-            streams.spawn_local(async move {
-                call(&mut grpc, request, value).await.map_err(|error| error.to_string())
-            });
+            let (mut client, request) = (self.clone(), *request);
+            streams.spawn_local(async move { client.is_refused(request).await });
         }
         let mut errors = 0;
         while let Some(answer) = streams.join_next().await {
-            errors += usize::from(answer??);
+            errors += usize::from(answer?);
         }
         Ok(errors)
     }
 }
 
-/// Returns whether the answer is an error or no value.
-async fn call(grpc: &mut Grpc<Channel>, request: Request, value: Bytes) -> Fallible<bool> {
-    const PUT: &str = "/etcdserverpb.KV/Put";
-    const RANGE: &str = "/etcdserverpb.KV/Range";
-    grpc.ready().await?;
-    let key = Bytes::from(key_name(request.key));
-    let is_good = if request.is_write {
-        let put = tonic::Request::new(Put { key, value });
-        let codec: ProstCodec<Put, PutDone> = ProstCodec::default();
-        grpc.unary(put, PathAndQuery::from_static(PUT), codec).await.is_ok()
-    } else {
-        let range = tonic::Request::new(Range { key });
-        let codec: ProstCodec<Range, RangeDone> = ProstCodec::default();
-        let done = grpc.unary(range, PathAndQuery::from_static(RANGE), codec).await;
-        done.is_ok_and(|done| !done.get_ref().kvs.is_empty())
-    };
-    Ok(!is_good)
+impl EtcdGrpc {
+    /// Returns a write of the target's value.
+    pub(crate) fn put_request(&self, key: String) -> PutRequest {
+        PutRequest { key: key.into(), value: self.value.clone() }
+    }
+
+    pub(crate) async fn range(&mut self, request: RangeRequest) -> Fallible<RangeResponse> {
+        self.unary("/etcdserverpb.KV/Range", request).await
+    }
+
+    pub(crate) async fn txn(&mut self, request: TxnRequest) -> Fallible<TxnResponse> {
+        self.unary("/etcdserverpb.KV/Txn", request).await
+    }
+
+    /// Opens a watch stream with one request.
+    pub(crate) async fn watch(
+        &mut self,
+        request: WatchRequest,
+    ) -> Fallible<Streaming<WatchResponse>> {
+        self.grpc.ready().await?;
+        let requests =
+            tonic::Request::new(tokio_stream::once(request).chain(tokio_stream::pending()));
+        let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
+        Ok(self.grpc.streaming(requests, path, ProstCodec::default()).await?.into_inner())
+    }
+
+    async fn unary<Q, A>(&mut self, path: &'static str, request: Q) -> Fallible<A>
+    where
+        Q: Message + 'static,
+        A: Message + Default + 'static,
+    {
+        self.grpc.ready().await?;
+        let (request, path) = (tonic::Request::new(request), PathAndQuery::from_static(path));
+        Ok(self.grpc.unary(request, path, ProstCodec::default()).await?.into_inner())
+    }
+
+    /// Returns whether the response is an error or has no value.
+    async fn is_refused(&mut self, request: Request) -> bool {
+        let key = key_name(request.key);
+        if request.is_write {
+            let put = self.put_request(key);
+            return self.unary::<_, PutResponse>("/etcdserverpb.KV/Put", put).await.is_err();
+        }
+        let range = self.range(RangeRequest { key: key.into(), ..RangeRequest::default() }).await;
+        !range.is_ok_and(|range| !range.kvs.is_empty())
+    }
 }

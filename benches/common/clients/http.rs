@@ -2,7 +2,8 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use bytes::Buf;
+use bytes::{Buf, BytesMut};
+use serde_json::Value as Json;
 
 use super::{Client, Request, Socket, Target, key_name};
 use crate::common::Fallible;
@@ -34,8 +35,7 @@ impl Client for Http {
         let mut errors = 0;
         for request in requests {
             let text = self.wording.text(*request);
-            self.socket.write(text.as_bytes()).await?;
-            errors += usize::from(!self.receive_answer().await?);
+            errors += usize::from(!self.exchange(&text).await?.0);
         }
         Ok(errors)
     }
@@ -68,36 +68,52 @@ impl Wording {
                 }
             }
             (_, true) => (format!("PUT /kv/{key}"), format!("{{\"value\":\"{value}\"}}")),
-            (_, false) => {
-                return format!("GET /kv/{key} HTTP/1.1\r\nHost: localhost\r\n\r\n");
-            }
+            (_, false) => return get(&format!("/kv/{key}")),
         };
-        let length = body.len();
-        format!(
-            "{line} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n\
-             Content-Length: {length}\r\n\r\n{body}"
-        )
+        with_body(&line, &body)
     }
 }
 
+/// Returns the text of a GET request.
+pub(crate) fn get(path: &str) -> String {
+    format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n")
+}
+
+/// Returns the text of a request with a JSON body. `line` has the method and the path.
+pub(crate) fn with_body(line: &str, body: &str) -> String {
+    let length = body.len();
+    format!(
+        "{line} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n\
+         Content-Length: {length}\r\n\r\n{body}"
+    )
+}
+
 impl Http {
-    /// Waits for an answer, and returns whether it is a good one.
-    async fn receive_answer(&mut self) -> Fallible<bool> {
+    /// Sends a request, and returns its JSON response. Any status but 200 fails.
+    pub(crate) async fn json(&mut self, request: &str) -> Fallible<Json> {
+        match self.exchange(request).await? {
+            (true, body) => Ok(serde_json::from_slice(&body)?),
+            (false, body) => Err(String::from_utf8_lossy(&body).into()),
+        }
+    }
+
+    /// Sends a request. Returns whether the status is 200, and the body.
+    async fn exchange(&mut self, request: &str) -> Fallible<(bool, BytesMut)> {
+        self.socket.write(request.as_bytes()).await?;
         loop {
-            if let Some((is_good, length)) = head_and_length(&self.socket.received)?
-                && self.socket.received.len() >= length
+            if let Some((is_good, head, body)) = status_and_lengths(&self.socket.received)?
+                && self.socket.received.len() >= head + body
             {
-                self.socket.received.advance(length);
-                return Ok(is_good);
+                self.socket.received.advance(head);
+                return Ok((is_good, self.socket.received.split_to(body)));
             }
             self.socket.receive().await?;
         }
     }
 }
 
-/// Returns whether the answer is a good one, and how long it is with its body, when its head is
-/// there.
-fn head_and_length(received: &[u8]) -> Fallible<Option<(bool, usize)>> {
+/// Returns whether the status is 200, and the lengths of head and body, once the head is complete.
+fn status_and_lengths(received: &[u8]) -> Fallible<Option<(bool, usize, usize)>> {
     let Some(end) = received.windows(4).position(|bytes| bytes == b"\r\n\r\n") else {
         return Ok(None);
     };
@@ -109,5 +125,5 @@ fn head_and_length(received: &[u8]) -> Fallible<Option<(bool, usize)>> {
     });
     // A gateway that writes in chunks does so for long answers only, and none is asked for.
     let length = length.ok_or("an answer that does not say how long it is")?;
-    Ok(Some((is_good, end + 4 + length.parse::<usize>()?)))
+    Ok(Some((is_good, end + 4, length.parse::<usize>()?)))
 }

@@ -3,6 +3,7 @@
 //! They are minimal, to leave the CPU to the servers: RESP and HTTP/1.1 requests are written
 //! directly to the socket. The gRPC client is heavier, because it needs a full HTTP/2 stack.
 
+pub(crate) mod etcd_messages;
 pub(crate) mod grpc;
 pub(crate) mod http;
 pub(crate) mod resp;
@@ -71,9 +72,12 @@ pub(crate) trait Client: Sized + 'static {
     async fn call(&mut self, requests: &[Request]) -> Fallible<usize>;
 }
 
+/// The prefix of every [`key_name`].
+pub(crate) const KEY_PREFIX: &str = "key:";
+
 /// Returns a key's name, as long and as plain as those of redis-benchmark.
 pub(crate) fn key_name(key: u64) -> String {
-    format!("key:{key:012}")
+    format!("{KEY_PREFIX}{key:012}")
 }
 
 /// Returns a value of so many bytes, of letters that no two of the protocols write differently.
