@@ -25,6 +25,7 @@ use crate::metrics::Metrics;
 use crate::script_monitor::ScriptMonitor;
 use crate::status::{Followers, Status};
 use crate::subscriptions::Directory;
+use crate::watchers::Watchers;
 
 /// The future of a call to the store.
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;
@@ -134,6 +135,11 @@ pub trait Kv: Send + Sync + 'static {
     /// every time.
     fn subscriptions(&self) -> Arc<Directory> {
         Arc::default()
+    }
+
+    /// Returns the change feed, if the store has one. It is current after an empty batch.
+    fn watchers(&self) -> Option<Arc<Watchers>> {
+        None
     }
 
     /// Returns the state and settings of the script thread, if the store runs scripts.

@@ -21,6 +21,7 @@ pub mod script_monitor;
 mod status;
 pub mod subscriptions;
 pub mod tls;
+pub mod watchers;
 
 pub use raftkv_storage::health::{AdminAction, Alarm, Health, PeerHealth};
 pub use raftkv_storage::members::{Addresses, ClusterStatus, MemberRequest, MemberStatus};

@@ -19,6 +19,11 @@ pub struct MemoryArgs {
     /// memory; `raftkv dev` shares the memory among its nodes]
     #[arg(long, env = "RAFTKV_NODE_MEMORY", value_name = "SIZE", value_parser = node_size)]
     node_memory: Option<u64>,
+    /// Memory for the recent changes from which GET /watch resumes, in bytes or with a unit (at
+    /// least 1mb). A change counts as at least 512 bytes [default: 64mb, or 1/32 of --node-memory
+    /// if that is less]
+    #[arg(long, env = "RAFTKV_WATCH_HISTORY", value_name = "SIZE", value_parser = buffer_size)]
+    pub(super) watch_history: Option<u64>,
 }
 
 impl MemoryArgs {
@@ -35,9 +40,13 @@ impl MemoryArgs {
     /// Returns the flags for each of several nodes that share this process' memory.
     pub(crate) fn flags_for(self, nodes: u8) -> impl Iterator<Item = (&'static str, String)> {
         let share = || Some((system::shared_memory()? / u64::from(nodes)).max(NODE_MEMORY_MIN));
-        [("--maxmemory", self.maxmemory), ("--node-memory", self.node_memory.or_else(share))]
-            .into_iter()
-            .filter_map(|(flag, bytes)| Some((flag, bytes?.to_string())))
+        [
+            ("--maxmemory", self.maxmemory),
+            ("--node-memory", self.node_memory.or_else(share)),
+            ("--watch-history", self.watch_history),
+        ]
+        .into_iter()
+        .filter_map(|(flag, bytes)| Some((flag, bytes?.to_string())))
     }
 }
 
@@ -52,7 +61,7 @@ pub(crate) struct ScriptArgs {
     /// Memory above which a Lua script is stopped with none of its writes applied, in bytes or with
     /// a unit (at least 1mb) [default: 256mb, or an eighth of --node-memory if that is less]
     #[arg(long, env = "RAFTKV_SCRIPT_MEMORY_LIMIT", value_name = "SIZE")]
-    #[arg(value_parser = script_size)]
+    #[arg(value_parser = buffer_size)]
     pub(super) script_memory_limit: Option<u64>,
 }
 
@@ -77,6 +86,6 @@ fn node_size(text: &str) -> Result<u64, &'static str> {
     Some(size(text)?).filter(|bytes| *bytes >= NODE_MEMORY_MIN).ok_or("must be at least 64mb")
 }
 
-fn script_size(text: &str) -> Result<u64, &'static str> {
+fn buffer_size(text: &str) -> Result<u64, &'static str> {
     Some(size(text)?).filter(|bytes| *bytes >= 1 << 20).ok_or("must be at least 1mb")
 }

@@ -28,6 +28,8 @@ pub struct Limits {
     node_memory: Option<u64>,
     /// The value of `--maxmemory`, if given.
     maxmemory: Option<u64>,
+    /// The value of `--watch-history`, if given.
+    watch_history: Option<u64>,
     scripts: ScriptArgs,
 }
 
@@ -53,6 +55,7 @@ impl Limits {
             entries_on_loop: 16 << 10,
             node_memory: None,
             maxmemory: None,
+            watch_history: None,
             scripts: ScriptArgs::default(),
         }
     }
@@ -66,7 +69,12 @@ impl Limits {
 
     /// Scales the limits to the memory of this process.
     pub(crate) fn with_memory(self, args: MemoryArgs, segment_bytes: usize) -> Self {
-        Self { node_memory: args.node_memory(segment_bytes), maxmemory: args.maxmemory(), ..self }
+        Self {
+            node_memory: args.node_memory(segment_bytes),
+            maxmemory: args.maxmemory(),
+            watch_history: args.watch_history,
+            ..self
+        }
     }
 
     pub(crate) fn with_scripts(self, scripts: ScriptArgs) -> Self {
@@ -203,6 +211,19 @@ impl Limits {
             Some(bytes) => usize::try_from(bytes).unwrap_or(usize::MAX),
             None => self.share(8, DEFAULT_MEMORY_LIMIT_BYTES),
         }
+    }
+
+    /// Returns the bytes of recent changes that the node keeps for watchers.
+    pub(crate) fn watch_history_bytes(self) -> usize {
+        match self.watch_history {
+            Some(bytes) => usize::try_from(bytes).unwrap_or(usize::MAX),
+            None => self.share(32, 64 << 20),
+        }
+    }
+
+    /// Returns the most watchers that fit into memory, at 64 KiB of buffers each.
+    pub(crate) fn watchers(self) -> usize {
+        self.share(8, 10_000 << 16) >> 16
     }
 
     /// Returns the bytes of an entry with one longest value and the small commands around it.

@@ -12,6 +12,7 @@ use raftkv_frontends::resp::check_command_name;
 use raftkv_frontends::resp::sentinel::PeerTable;
 use raftkv_frontends::script_monitor::{DEFAULT_TIME_LIMIT_MS, ScriptMonitor};
 use raftkv_frontends::subscriptions::Directory;
+use raftkv_frontends::watchers::Watchers;
 use raftkv_frontends::{Observer, Routing, SessionCalls};
 use raftkv_storage::keyspace::FeatureLevel;
 use tokio::sync::watch;
@@ -42,6 +43,7 @@ pub(super) struct Shared {
     pub(super) data_dir: PathBuf,
     pub(super) tls: Option<Arc<NodeTls>>,
     pub(super) subscriptions: Arc<Directory>,
+    pub(super) watchers: Arc<Watchers>,
     pub(super) script_monitor: Arc<ScriptMonitor>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) contacts: watch::Sender<Contacts>,
@@ -71,6 +73,7 @@ impl Shared {
             limits,
             tls,
             subscriptions: Arc::default(),
+            watchers: Watchers::new(limits.watch_history_bytes()).into(),
             metrics: Arc::clone(script_monitor.metrics()),
             script_monitor: Arc::new(script_monitor),
             contacts: watch::Sender::default(),

@@ -19,6 +19,7 @@
 //! | `state_machine` | the keyspace, and committed entries that are not applied yet |
 //! | `writes` | requests that wait for their log entry |
 //! | `reads`, `lease` | requests that wait for ReadIndex or the lease check |
+//! | `listings` | confirmed reads that wait for the ordered index of keys |
 //! | `blocked` | clients blocked in `BLPOP` and similar commands |
 //! | `claims` | those of them that wait for idle stream entries |
 //! | `scripts` | requests that wait for the script thread, and the writes held meanwhile |
@@ -35,6 +36,7 @@ mod claims;
 mod clock;
 mod key_counts;
 mod lease;
+mod listings;
 mod membership;
 mod memory;
 mod monitor;
@@ -52,6 +54,7 @@ use raftkv_storage::health::{AdminAction, Health};
 use raftkv_storage::keyspace::acl::Users;
 use raftkv_storage::keyspace::command::{self, Batch};
 use raftkv_storage::keyspace::dedup::DedupId;
+use raftkv_storage::keyspace::feed::Recorder;
 use raftkv_storage::keyspace::pubsub::{Audience, Messages};
 use raftkv_storage::keyspace::waits::{BlockedCall, Call, WaitQueue, is_nothing};
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply, View};
@@ -72,6 +75,7 @@ use blocked::{BlockedClients, Selection};
 use clock::Clock;
 use key_counts::KeyCounter;
 use lease::LeaseCheck;
+use listings::Listings;
 use membership::Membership;
 use memory::MemoryLimit;
 use monitor::Monitor;
@@ -100,6 +104,7 @@ pub struct Replica {
     writes: PendingWrites,
     reads: PendingReads,
     lease: LeaseCheck,
+    listings: Listings,
     blocked: BlockedClients,
     scripts: Scripts,
     clock: Clock,
@@ -139,6 +144,7 @@ impl Replica {
             writes: PendingWrites::default(),
             reads: PendingReads::default(),
             lease: LeaseCheck::default(),
+            listings: Listings::default(),
             blocked: BlockedClients::default(),
             scripts: Scripts::default(),
             clock,
@@ -586,6 +592,19 @@ impl Replica {
         self.machine.take_messages()
     }
 
+    /// Starts recording the change feed; see [`Keyspace::record_feed`].
+    pub fn record_feed(&mut self, capacity: usize) {
+        self.machine.keyspace_mut().record_feed(capacity);
+    }
+
+    /// Returns the recorded events, and the index up to which they are complete. Pass them to
+    /// [`Feed::publish`](raftkv_storage::keyspace::feed::Feed::publish) after every turn, before
+    /// [`Turn::outcomes`] are delivered.
+    pub fn feed(&mut self) -> (&mut Recorder, Index) {
+        let applied = self.applied();
+        (self.machine.keyspace_mut().feed(), applied)
+    }
+
     /// Returns the wall-clock time at which a turn is due even without an event: zero if work is
     /// left over, or on the leader the next key expiry. `None` if nothing is due, or the entry that
     /// expires the key is in flight.
@@ -652,6 +671,7 @@ impl Replica {
         self.serve_reads(&ready.reads);
         self.reads.redirect(&ready.refused, &self.raft, &mut self.outbox);
         self.serve_lease_reads(&ready.leased, now_us);
+        self.serve_listings();
         self.sync_leadership();
         self.confirm_script_reads();
         let changes = self.machine.take_changes();
@@ -794,6 +814,16 @@ impl Replica {
         }
     }
 
+    /// Offloads the listings whose ordered index is complete.
+    fn serve_listings(&mut self) {
+        let Self { listings, reads, machine, clock, outbox, limits, .. } = self;
+        for (request, mut ready) in listings.advance(machine, clock.monotonic_ms(), *limits, outbox)
+        {
+            ready.reauthorize(&machine.keyspace().cluster().users);
+            reads.offload(request, ready, machine.keyspace(), clock);
+        }
+    }
+
     fn execute_read(&mut self, request: RequestId, read: &mut PendingRead) -> Option<Executed> {
         let keyspace = self.machine.keyspace();
         self.reads.execute(request, read, keyspace, &self.blocked, &mut self.clock, self.limits)
@@ -810,7 +840,12 @@ impl Replica {
             (None, PendingRead::Evaluated(replies)) => self.outbox.respond(request, Ok(replies)),
             (None, PendingRead::ReadOnly(reads)) => {
                 self.blocked.remove(request);
-                self.reads.offload(request, reads, self.machine.keyspace(), &self.clock);
+                match reads.ordered_database() {
+                    Some(db) => self.listings.hold(request, reads, db, self.clock.monotonic_ms()),
+                    None => {
+                        self.reads.offload(request, reads, self.machine.keyspace(), &self.clock)
+                    }
+                }
             }
             (None, PendingRead::NoopWrite(batch, _)) => {
                 self.propose(request, *batch);

@@ -132,6 +132,11 @@ impl StateMachine {
         &self.keyspace
     }
 
+    /// Returns the keyspace, for changes to its local state.
+    pub(super) fn keyspace_mut(&mut self) -> &mut Keyspace {
+        &mut self.keyspace
+    }
+
     /// Returns the last index that the keyspace reflects.
     pub(super) fn applied(&self, raft: &Raft) -> Index {
         let next = self.offloaded.or_else(|| self.backlog.front().map(|entry| entry.id));
@@ -241,6 +246,7 @@ impl StateMachine {
         if self.offloaded == Some(applied.entry) {
             self.offloaded = None;
             std::mem::swap(&mut self.keyspace, &mut keyspace);
+            self.keyspace.feed().prepend(keyspace.feed());
             keyspace.messages().drain_into(&mut self.messages);
             self.changes.append(&mut keyspace.changes().take());
             self.changes.append(&mut self.keyspace.changes().take());
@@ -270,6 +276,7 @@ impl StateMachine {
         self.offloaded = None;
         self.backlog.clear();
         let mut old = std::mem::replace(&mut self.keyspace, keyspace);
+        self.keyspace.record_feed(old.feed().capacity());
         std::mem::swap(self.keyspace.changes(), old.changes());
         self.keyspace.changes().begin_anew();
         std::mem::swap(self.keyspace.messages(), old.messages());

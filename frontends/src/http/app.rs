@@ -36,6 +36,8 @@ pub(crate) struct App {
     pub(super) budget: Budget,
     /// Limits the console's Redis connections.
     pub(super) tunnels: Arc<Semaphore>,
+    /// Limits the watchers that have no connection reserved for them.
+    pub(super) watching: Arc<Semaphore>,
     /// Changes when the server stops.
     stopped: watch::Receiver<()>,
 }
@@ -44,6 +46,7 @@ impl App {
     pub(super) fn new(kv: Box<dyn Kv>, options: &Options, stopped: watch::Receiver<()>) -> Self {
         let budget = Budget::new(options.max_buffered_bytes.max(options.max_body_bytes()));
         let (access, metrics) = (kv.access(), kv.metrics());
+        let watching = options.max_connections / 2;
         Self {
             access,
             metrics,
@@ -51,6 +54,7 @@ impl App {
             options: options.clone(),
             budget,
             tunnels: Arc::new(Semaphore::new(TUNNELS_MAX)),
+            watching: Arc::new(Semaphore::new(watching.min(Semaphore::MAX_PERMITS))),
             stopped,
         }
     }

@@ -73,12 +73,16 @@ impl Requester {
         Self { client: self.client, login: login.into() }
     }
 
-    /// Checks again, against the users that this node has applied since the request arrived.
-    pub(super) fn reauthorize(&self, access: &Access, needs: Needs) -> Result<(), Failure> {
+    /// Returns the requester with the users that this node has applied since the request arrived.
+    pub(super) fn refreshed(&self, access: &Access) -> Self {
         let mut login = self.login.duplicate();
         login.refresh(access);
         Self { client: self.client, login: login.into() }
-            .authorize(access, |user| needs.check(user))
+    }
+
+    /// Checks a route's permission again, as [refreshed](Requester::refreshed).
+    pub(super) fn reauthorize(&self, access: &Access, needs: Needs) -> Result<(), Failure> {
+        self.refreshed(access).authorize(access, |user| needs.check(user))
     }
 
     /// Runs a permission check, and records a denial for ACL LOG.

@@ -94,6 +94,8 @@ pub(crate) enum Failure {
     Refused(String),
     /// A membership request has to wait for an earlier one.
     ChangeInProgress(String),
+    /// A watch cannot continue from its position, for this reason.
+    RevisionGone(String),
     /// The node is not able to answer now.
     Store(Error),
     /// More requests are under way, or more bytes held, than this frontend allows.
@@ -180,6 +182,7 @@ impl Failure {
             Self::ChangeInProgress(reason) => {
                 (S::SERVICE_UNAVAILABLE, "change_in_progress", reason.clone().into())
             }
+            Self::RevisionGone(reason) => (S::GONE, "revision_gone", reason.clone().into()),
             Self::Store(error) => {
                 let (status, code) = store_status(error);
                 (status, code, error.to_string().into())
@@ -256,7 +259,13 @@ fn store_status(error: &Error) -> (StatusCode, &'static str) {
 }
 
 impl Failure {
-    fn text(&self) -> (StatusCode, Vec<u8>) {
+    /// Returns whether the same request may succeed shortly.
+    pub(super) fn is_temporary(&self) -> bool {
+        self.describe().0 == StatusCode::SERVICE_UNAVAILABLE
+    }
+
+    /// Returns the status and the JSON body.
+    pub(super) fn text(&self) -> (StatusCode, Vec<u8>) {
         let (status, code, message) = self.describe();
         let text = serde_json::to_vec(&Body { code, message: &message, failure: self });
         (status, text.unwrap_or_default())

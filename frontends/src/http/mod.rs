@@ -6,6 +6,7 @@
 //! | `GET /kv/{key}` | Reads a key, as JSON or as raw bytes |
 //! | `DELETE /kv/{key}` | Deletes a key; idempotent |
 //! | `GET /kv?prefix=&after=&limit=` | Lists keys in order, one page at a time |
+//! | `GET /watch?prefix=&key=&after=` | Streams committed changes as Server-Sent Events |
 //! | `GET /status`, `/livez`, `/readyz` | Node status and health probes; need no leader |
 //! | `POST /cluster/upgrade`, `/cluster/reset-clock` | Administration |
 //! | `GET /cluster/status` | The members; needs no leader |
@@ -41,6 +42,7 @@ mod playground;
 mod response;
 mod router;
 mod server;
+mod watch;
 
 pub use options::Options;
 pub use playground::{Playground, PlaygroundResponse};

@@ -36,6 +36,7 @@ type Route = (&'static str, Needs, fn() -> MethodRouter<Arc<App>>);
 /// All routes except those under `/kv/`, and the console's static files.
 const ROUTES: &[Route] = &[
     ("/kv", Needs::Login, || get(kv::list)),
+    ("/watch", Needs::Login, || get(super::watch::watch)),
     ("/", Needs::Login, || get(index)),
     ("/status", Needs::Command("info", &[]), || get(status::status)),
     ("/metrics", Needs::Command("info", &[]), || get(metrics::metrics)),

@@ -9,8 +9,8 @@ use std::future::poll_fn;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -31,6 +31,7 @@ use super::guard::{End, Guard, Phases, ResponseBody, Stream};
 use super::options::Options;
 use super::playground::{self, Playground};
 use super::router::Service;
+use super::watch::WatcherSlot;
 use crate::client_id::ClientId;
 use crate::kv::Kv;
 use crate::login::LOGIN_TIMEOUT;
@@ -133,9 +134,9 @@ async fn serve_routes(
                 let (port, mut stopped) = (port.clone(), stopped.clone());
                 connections.spawn(async move {
                     if let Some(stream) = open(&port, stream, &mut stopped).await {
-                        serve_boxed(stream, Some(peer), routes, options, stopped).await;
+                        let client = Client { peer: Some(peer), slots: Held::connection(held) };
+                        serve_boxed(stream, client, routes, options, stopped).await;
                     }
-                    drop(held);
                 });
             }
             Slot::Refusal(held) => {
@@ -162,7 +163,7 @@ pub async fn serve_connection(
 ) {
     let (_stopping, stopped) = watch::channel(());
     let routes = Arc::new(Routes::Node(Service::new(Box::new(kv), &options, stopped.clone())));
-    serve_boxed(Box::new(stream), None, routes, Arc::new(options), stopped).await;
+    serve_boxed(Box::new(stream), Client::default(), routes, Arc::new(options), stopped).await;
 }
 
 /// Runs the TLS handshake, if the port has one, unless the server stops first.
@@ -239,11 +240,36 @@ impl Slots {
     }
 }
 
+/// The address of a connection's client, and its slots.
+#[derive(Clone, Default)]
+struct Client {
+    peer: Option<SocketAddr>,
+    slots: Arc<Mutex<Held>>,
+}
+
+/// The slots that a connection holds until it is closed.
+#[derive(Default)]
+struct Held {
+    connection: Option<OwnedSemaphorePermit>,
+    _watcher: Option<WatcherSlot>,
+}
+
+impl Held {
+    fn connection(permit: OwnedSemaphorePermit) -> Arc<Mutex<Self>> {
+        Arc::new(Mutex::new(Self { connection: Some(permit), _watcher: None }))
+    }
+
+    fn become_watcher(&mut self, slot: WatcherSlot) {
+        let connection = self.connection.take().filter(|_| !slot.replaces_connection);
+        *self = Self { connection, _watcher: Some(slot) };
+    }
+}
+
 /// Serves one connection until either side closes. Boxed, so that generic callers do not compile it
 /// again.
 fn serve_boxed(
     stream: Stream,
-    peer: Option<SocketAddr>,
+    client: Client,
     routes: Arc<Routes>,
     options: Arc<Options>,
     stopped: watch::Receiver<()>,
@@ -253,13 +279,14 @@ fn serve_boxed(
             Routes::Node(service) => Some(service.count_connection()),
             Routes::Playground(_) => None,
         };
-        serve_requests(stream, peer, Arc::clone(&routes), options, stopped).await;
+        // The original holds the slots through the lingering close.
+        serve_requests(stream, client.clone(), Arc::clone(&routes), options, stopped).await;
     })
 }
 
 async fn serve_requests(
     stream: Stream,
-    peer: Option<SocketAddr>,
+    Client { peer, slots }: Client,
     routes: Arc<Routes>,
     options: Arc<Options>,
     mut stopped: watch::Receiver<()>,
@@ -276,13 +303,17 @@ async fn serve_requests(
         if let Some(peer) = peer {
             request.extensions_mut().insert(peer);
         }
-        let (routes, active) = (Arc::clone(&routes), service_phases.begin());
+        let (routes, slots) = (Arc::clone(&routes), Arc::clone(&slots));
+        let active = service_phases.begin();
         Box::pin(async move {
             let request = request.map(Body::new);
-            let response = match &*routes {
+            let mut response = match &*routes {
                 Routes::Node(service) => service.answer(client, request).await,
                 Routes::Playground(service) => Box::pin(service.answer(request)).await,
             };
+            if let Some(slot) = response.extensions_mut().remove() {
+                slots.lock().unwrap_or_else(PoisonError::into_inner).become_watcher(slot);
+            }
             Ok::<_, Infallible>(response.map(|body| ResponseBody::new(body, active)))
         })
     });

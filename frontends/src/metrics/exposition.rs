@@ -34,6 +34,7 @@ pub(crate) struct Scrape {
     pub(crate) health: Option<Health>,
     pub(crate) is_ready: bool,
     pub(crate) last_snapshot_s: u64,
+    pub(crate) watchers: usize,
 }
 
 /// The metrics that `/readyz` also reveals, and that therefore need no login.
@@ -237,6 +238,7 @@ impl Scrape {
             "Clients that wait in a blocking command.",
             metrics.blocked_clients.get(),
         )?;
+        out.gauge("watchers", "Open streams of GET /watch.", self.watchers as u64)?;
         let called = metrics.commands.called();
         let by_command = |count: fn(&Calls) -> u64| {
             called.iter().map(move |(name, calls)| (*name, count(calls))).filter(|(_, n)| *n > 0)

@@ -137,6 +137,7 @@ impl Driver {
         let Parts { mut replica, shared, .. } = parts;
         let now = Instant::now();
         replica.set_audience(shared.subscriptions.clone());
+        replica.record_feed(shared.limits.watch_history_bytes());
         shared.set_feature_level(replica.keyspace().cluster().level);
         Self {
             users: UsersView::new(&replica, &shared),
@@ -487,13 +488,17 @@ impl Driver {
             observer.changed(&output.changes);
         }
         self.users.publish(&self.replica, &self.shared);
+        let (recorder, revision) = self.replica.feed();
+        self.shared.watchers.publish(recorder, revision);
         let messages = self.replica.take_messages();
         if let Some(observer) = observer.filter(|_| !messages.list.is_empty() || messages.has_gap) {
             observer.published(messages);
         }
         self.shared.set_feature_level(self.replica.keyspace().cluster().level);
         self.send_after_sync(sendable);
-        let is_listening = is_watching || self.shared.subscriptions.is_listening();
+        let is_listening = is_watching
+            || self.shared.subscriptions.is_listening()
+            || self.shared.watchers.count() > 0;
         let (pipeline, mut context) = self.pipeline();
         pipeline.complete(&mut output, is_listening, &mut context);
         if let Some(work) = output.work {

@@ -15,6 +15,7 @@ use raftkv_frontends::console::NodeState;
 use raftkv_frontends::metrics::Metrics;
 use raftkv_frontends::script_monitor::ScriptMonitor;
 use raftkv_frontends::subscriptions::Directory;
+use raftkv_frontends::watchers::Watchers;
 use raftkv_frontends::{
     AdminAction, ClientId, Cluster, Error, Followers, Health, Kv, Observer, Pending, Role, Routing,
     SessionCalls, Status, Unavailable,
@@ -293,6 +294,10 @@ impl Kv for Handle {
 
     fn subscriptions(&self) -> Arc<Directory> {
         Arc::clone(&self.shared.subscriptions)
+    }
+
+    fn watchers(&self) -> Option<Arc<Watchers>> {
+        Some(Arc::clone(&self.shared.watchers))
     }
 
     fn script_monitor(&self) -> Option<Arc<ScriptMonitor>> {

@@ -1,4 +1,4 @@
-//! Connection limits: divides the file descriptor limit among RESP, HTTP and Sentinel clients.
+//! Connection limits: divides the file descriptor limit among clients and watchers.
 //!
 //! Some descriptors are reserved, so that clients cannot starve the log or the peer connections.
 
@@ -15,7 +15,7 @@ const OWN: usize = 64;
 /// clients that are being told that they are too many.
 const RESERVED: u64 = (OWN + listener::CONNECTIONS_MAX + http::REFUSALS) as u64;
 /// The most connections of each kind, where the system allows so many.
-const WANTED: Limits = Limits { resp: 10_000, http: 1_000, sentinel: 10_000 };
+const WANTED: Limits = Limits { resp: 10_000, http: 1_000, sentinel: 10_000, watchers: 0 };
 
 /// How many connections each frontend may hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,12 +23,15 @@ pub(super) struct Limits {
     pub(super) resp: usize,
     pub(super) http: usize,
     pub(super) sentinel: usize,
+    /// Streams of `GET /watch`, in addition to `http`.
+    pub(super) watchers: usize,
 }
 
 /// Raises the limit of open files as far as it is needed and allowed, and shares it out.
-pub(super) fn limits(has_sentinel: bool) -> anyhow::Result<Limits> {
-    let wanted = if has_sentinel { WANTED } else { Limits { sentinel: 0, ..WANTED } };
-    let needed = RESERVED + (wanted.resp + wanted.http + wanted.sentinel) as u64;
+pub(super) fn limits(has_sentinel: bool, watchers: usize) -> anyhow::Result<Limits> {
+    let wanted =
+        Limits { sentinel: if has_sentinel { WANTED.sentinel } else { 0 }, watchers, ..WANTED };
+    let needed = RESERVED + (wanted.resp + wanted.http + wanted.sentinel + watchers) as u64;
     let needed = platform::process().open_files_max().map_or(needed, |most| most.min(needed));
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = maximum.map_or(needed, |maximum| maximum.min(needed));
@@ -46,12 +49,14 @@ pub(super) fn limits(has_sentinel: bool) -> anyhow::Result<Limits> {
 }
 
 /// Divides the unreserved descriptors: an eleventh for HTTP, and half of the rest for Sentinel.
+/// Watchers get those that RESP does not need.
 fn share(files: u64, wanted: Limits) -> Option<Limits> {
     let free = usize::try_from(files.checked_sub(RESERVED)?).unwrap_or(usize::MAX);
     let http = (free / 11).min(wanted.http);
     let sentinel = ((free - http) / 2).min(wanted.sentinel);
     let resp = (free - http - sentinel).min(wanted.resp);
-    (http >= 16).then_some(Limits { resp, http, sentinel })
+    let watchers = (free - http - sentinel - resp).min(wanted.watchers);
+    (http >= 16).then_some(Limits { resp, http, sentinel, watchers })
 }
 
 #[cfg(test)]
@@ -62,9 +67,10 @@ mod tests {
     fn clients_never_get_reserved_descriptors() {
         assert_eq!(share(1 << 20, WANTED), Some(WANTED));
         assert_eq!(share(100, WANTED), None);
-        for files in [RESERVED + 176, 1024, 4096, 11_000, 11_384] {
-            let limits = share(files, WANTED).unwrap();
-            let clients = limits.resp + limits.http + limits.sentinel + http::REFUSALS;
+        for files in [RESERVED + 176, 1024, 4096, 11_000, 11_384, 25_000] {
+            let limits = share(files, Limits { watchers: 10_000, ..WANTED }).unwrap();
+            let clients =
+                limits.resp + limits.http + limits.sentinel + limits.watchers + http::REFUSALS;
             let most = OWN + listener::CONNECTIONS_MAX + clients;
             assert!(most as u64 <= files, "{limits:?} of {files}");
         }

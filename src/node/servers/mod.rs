@@ -36,7 +36,9 @@ impl Servers {
         config: &Config,
         shared: &Shared,
     ) -> anyhow::Result<Self> {
-        let connections = connections::limits(listeners.sentinel.is_some())?;
+        let connections =
+            connections::limits(listeners.sentinel.is_some(), config.limits.watchers())?;
+        shared.watchers.add_connections(connections.watchers);
         let (mut tasks, stop) = (JoinSet::new(), watch::Sender::new(false));
         let stopped = || stopped(stop.subscribe());
         let tls = || shared.tls.as_ref().map(|tls| tls.clients.clone());

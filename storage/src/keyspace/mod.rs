@@ -61,7 +61,7 @@ pub mod acl {
     pub use super::users::change::{Change, Definitions, Operation};
     pub use super::users::password::Hash;
     pub use super::users::rule::{CATEGORIES, NameCheck, RuleError, Rules, UNKNOWN_NAME};
-    pub use super::users::selector::Selector;
+    pub use super::users::selector::{Selector, literal_prefix, matches};
     pub use super::users::table::{DEFAULT_USER, Users, check_name};
     pub use super::users::user::User;
 }
@@ -90,13 +90,22 @@ pub mod dedup {
     pub use super::db::idempotency::{IdempotencyKey, KEY_REUSED, REPLIES_DROPPED, TOO_MANY_KEYS};
 }
 
+/// The change feed: the ordered stream of committed key changes, and its watchers.
+pub mod feed {
+    pub use super::db::feed::event::{Event, EventKind, EventValue, Filter, Position};
+    pub use super::db::feed::idle::WatcherId;
+    pub use super::db::feed::recorder::Recorder;
+    pub use super::db::feed::watchers::{Feed, Gone, Progress};
+}
+
 /// Requests of the HTTP API, and decoders for their replies.
 pub mod http {
-    pub use super::commands::internal::http::{Condition, PAGE_BYTES, PAGE_ITEMS_MAX};
+    pub use super::commands::internal::http::Condition;
+    pub use super::commands::internal::listing::{PAGE_BYTES, PAGE_ITEMS_MAX};
     pub use super::commands::internal::versions::Versions;
     pub use super::engine::requests::http::{
         Found, Outcome, delete, delete_if, deleted, found, get, list, list_matching, listed, put,
-        put_if, written,
+        put_if, revision, written,
     };
 }
 

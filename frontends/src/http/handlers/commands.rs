@@ -26,6 +26,8 @@ pub(super) struct Listed {
     pub(super) items: Vec<Found>,
     /// The key that follows, if one does.
     pub(super) next: Option<Bytes>,
+    /// The index of the last entry that the page reflects.
+    pub(super) revision: Index,
 }
 
 /// Asks for up to `limit` keys after `after` that have the prefix and match one of the patterns.
@@ -61,8 +63,10 @@ pub(super) fn read_delete(replies: &[Reply]) -> Result<Outcome<bool>, Failure> {
 
 /// Returns the keys of a page.
 pub(super) fn read_list(replies: &[Reply]) -> Result<Listed, Failure> {
-    let (items, next) = http::listed(one(replies)?).ok_or(UNEXPECTED_REPLY)?;
-    Ok(Listed { items, next })
+    let reply = one(replies)?;
+    let ((items, next), revision) =
+        http::listed(reply).zip(http::revision(reply)).ok_or(UNEXPECTED_REPLY)?;
+    Ok(Listed { items, next, revision })
 }
 
 const UNEXPECTED_REPLY: Failure = Failure::Internal("unexpected reply from the store");

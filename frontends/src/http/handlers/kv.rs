@@ -260,7 +260,7 @@ fn page(
     }
     text.extend_from_slice(b"],\"next\":");
     text.extend_from_slice(&body::text(&next)?);
-    text.push(b'}');
+    text.extend_from_slice(format!(",\"revision\":{}}}", listed.revision).as_bytes());
     Ok(text)
 }
 

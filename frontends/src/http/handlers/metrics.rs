@@ -45,6 +45,7 @@ pub(crate) async fn metrics(
         && leader.is_some_and(|it| kv.routing() == Routing::Forward || !it.http_url.is_empty())
         && !access.is_locked();
     let (metrics, last_snapshot_s) = (Arc::clone(metrics), kv.save_status().last_save_s);
-    let scrape = Scrape { metrics, cluster, status, health, is_ready, last_snapshot_s };
+    let watchers = kv.watchers().map_or(0, |watchers| watchers.count());
+    let scrape = Scrape { metrics, cluster, status, health, is_ready, last_snapshot_s, watchers };
     response::with_type(StatusCode::OK, Body::from(scrape.encode()), CONTENT_TYPE)
 }

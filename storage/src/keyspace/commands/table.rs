@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use super::internal::{admin, http, import, locks, part, serve, slots, users, watch};
+use super::internal::{admin, http, import, listing, locks, part, serve, slots, users, watch};
 use super::{
     bitmaps, dump, expire, generic, geo, hashes, hyperloglog, lists, pubsub, scripting, server,
     session, sets, sort, streams, strings, zsets,
@@ -20,6 +20,7 @@ const SPECS: &[&[Spec]] = &[
     server::SPECS,
     session::SPECS,
     http::SPECS,
+    listing::SPECS,
     import::SPECS,
     slots::SPECS,
     watch::SPECS,

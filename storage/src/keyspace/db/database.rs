@@ -1,4 +1,4 @@
-//! The mutable database: keeps the key trie, the expiry index and the change record consistent.
+//! The mutable database: keeps the key trie, its indexes and the change records consistent.
 //!
 //! A key or hash field is invisible from the moment log time reaches its deadline. Its memory is
 //! freed separately: each log entry removes at most [`REMOVED_MAX`] expired keys and fields,
@@ -10,6 +10,8 @@ use bytes::BytesMut;
 
 use super::changes::Changes;
 use super::cluster_state::ClusterState;
+use super::feed::event::EventKind;
+use super::feed::recorder::{self, Recorder};
 use super::item::{Item, Written};
 use super::messages::MessageLog;
 use super::tables::Tables;
@@ -32,6 +34,7 @@ pub(crate) struct Database {
     /// Whether the current entry runs on a worker thread, which can free large values itself.
     is_offloaded: bool,
     changes: Changes,
+    feed: Recorder,
     messages: MessageLog,
     cluster: ClusterState,
     /// The expired keys that were removed since [`Database::take_expired`].
@@ -49,6 +52,7 @@ pub(crate) struct Savepoint {
     tables: Tables,
     cluster: ClusterState,
     changed: u64,
+    feed: recorder::Savepoint,
     messages: usize,
     expired: u64,
     expired_fields: u64,
@@ -77,6 +81,10 @@ impl Database {
         &mut self.changes
     }
 
+    pub(crate) fn feed(&mut self) -> &mut Recorder {
+        &mut self.feed
+    }
+
     pub(crate) fn message_log(&self) -> &MessageLog {
         &self.messages
     }
@@ -99,6 +107,7 @@ impl Database {
             garbage: Vec::new(),
             is_offloaded: true,
             changes: Changes::default(),
+            feed: Recorder::default(),
             messages: self.messages.fork(true),
             cluster: self.cluster.clone(),
             expired: 0,
@@ -108,11 +117,13 @@ impl Database {
 
     /// Returns a fork that will replace this database.
     pub(crate) fn offload(&self) -> Self {
-        Self { changes: self.changes.offload(), messages: self.messages.fork(false), ..self.fork() }
+        let (changes, feed) = (self.changes.offload(), self.feed.offload());
+        Self { changes, feed, messages: self.messages.fork(false), ..self.fork() }
     }
 
     pub(crate) fn end_entry(&mut self) {
         self.is_offloaded = false;
+        self.feed.end_entry();
     }
 
     /// Frees a large value off the event loop. A worker thread frees it at once: a pipeline that
@@ -128,7 +139,8 @@ impl Database {
         let (tables, cluster) = (self.tables.clone(), self.cluster.clone());
         let (changed, messages) = (self.changes.count(), self.messages.len());
         let Self { expired, expired_fields, .. } = *self;
-        Savepoint { tables, cluster, changed, messages, expired, expired_fields }
+        let feed = self.feed.savepoint();
+        Savepoint { tables, cluster, changed, feed, messages, expired, expired_fields }
     }
 
     pub(crate) fn commit(&mut self, savepoint: Savepoint) {
@@ -140,6 +152,7 @@ impl Database {
 
     pub(crate) fn roll_back(&mut self, savepoint: Savepoint) {
         self.changes.rewind(savepoint.changed);
+        self.feed.roll_back(savepoint.feed);
         self.messages.truncate(savepoint.messages);
         self.cluster = savepoint.cluster;
         self.expired = savepoint.expired;
@@ -173,9 +186,9 @@ impl Database {
     /// Creates or overwrites a key. Returns the deadline of the key that it has replaced.
     pub(crate) fn put(&mut self, db: DbIndex, key: &[u8], written: Written<'_>) -> Option<u64> {
         let table = self.tables.get_mut(db);
-        let replaced = table.store.put(key, written);
-        table.deadlines.change(key, replaced.deadline, written.deadline);
-        table.field_deadlines.change(key, replaced.field_deadline, written.value.field_deadline());
+        self.feed.expire_overwritten(db, key, table);
+        let replaced = table.put(key, written);
+        self.feed.put(db, key, written.value, &table.store);
         if let Some(large) = replaced.large {
             self.discard(large);
         }
@@ -191,7 +204,9 @@ impl Database {
         version: Index,
         change: impl FnOnce(&mut BytesMut),
     ) {
-        if self.tables.get_mut(db).store.edit_str(key, version, change) {
+        let store = &mut self.tables.get_mut(db).store;
+        if store.edit_str(key, version, change) {
+            self.feed.edit_str(db, key, store);
             self.changes.note(key);
         }
     }
@@ -206,10 +221,16 @@ impl Database {
         change: impl FnOnce(&mut T) -> (R, bool),
     ) -> Option<R> {
         let table = self.tables.get_mut(db);
-        let (result, has_changed, should_delete) = table.edit_kind(key, version, change)?;
+        let mut type_name = "";
+        let (result, has_changed, should_delete) =
+            table.edit_kind(key, version, |value: &mut T| {
+                type_name = value.type_name();
+                change(value)
+            })?;
         if should_delete {
             self.remove(db, key);
         } else if has_changed {
+            self.feed.note(db, EventKind::Put, key, type_name);
             self.changes.note(key);
         }
         Some(result)
@@ -227,16 +248,14 @@ impl Database {
     /// Removes a key and returns it.
     pub(crate) fn remove(&mut self, db: DbIndex, key: &[u8]) -> Option<Item> {
         let item = self.unlink(db, key)?;
+        self.feed.remove(db, &item);
         self.changes.note(key);
         Some(item)
     }
 
-    /// Removes a key from the store and the expiry indexes, without recording a change.
+    /// Removes a key without recording a change.
     fn unlink(&mut self, db: DbIndex, key: &[u8]) -> Option<Item> {
-        let table = self.tables.get_mut(db);
-        let item = table.store.remove(key)?;
-        table.deadlines.change(key, item.deadline(), None);
-        table.field_deadlines.change(key, item.field_deadline(), None);
+        let item = self.tables.get_mut(db).remove(key)?;
         if let Some(large) = item.large() {
             self.discard(large);
         }
@@ -264,10 +283,9 @@ impl Database {
     }
 
     fn expire_first_key(&mut self, db: DbIndex) {
-        let table = self.tables.get_mut(db);
-        let removed = table.deadlines.pop_first().and_then(|(_, key)| table.store.remove(&key));
+        let removed = self.tables.get_mut(db).remove_earliest();
         let removed = removed.expect("every deadline belongs to a key of the store");
-        table.field_deadlines.change(removed.key(), removed.field_deadline(), None);
+        self.feed.note(db, EventKind::Expire, removed.key(), removed.value().type_name());
         self.changes.note_expiry(removed.key());
         self.count_expired();
         self.notify(EventClasses::EXPIRED, db, "expired", removed.key());
@@ -302,6 +320,12 @@ impl Database {
     }
 
     fn record_field_expiry(&mut self, db: DbIndex, key: &[u8], fields: usize, is_deleted: bool) {
+        self.feed.note(
+            db,
+            if is_deleted { EventKind::Expire } else { EventKind::Put },
+            key,
+            "hash",
+        );
         self.changes.note_expiry(key);
         self.count_expired_fields(fields);
         self.notify(EventClasses::HASH, db, "hexpired", key);
@@ -322,15 +346,17 @@ impl Database {
         self.changes.note_all();
     }
 
-    /// Empties all databases in O(1).
+    /// Empties all databases in bounded time.
     pub(crate) fn clear(&mut self) {
         let tables = std::mem::take(&mut self.tables);
+        tables.iter().for_each(|(db, table)| self.feed.flush(db, &table.store));
         self.discard_flushed(tables.keys(), tables);
     }
 
-    /// Empties one database in O(1).
+    /// Empties one database in bounded time.
     pub(crate) fn clear_one(&mut self, db: DbIndex) {
         let table = std::mem::take(self.tables.get_mut(db));
+        self.feed.flush(db, &table.store);
         self.discard_flushed(table.store.len(), table);
     }
 
@@ -347,10 +373,32 @@ impl Database {
             return;
         }
         self.tables.swap(one, other);
+        let has_keys = [one, other].iter().any(|db| self.tables.get(*db).store.len() > 0);
         for db in [one, other] {
+            if has_keys {
+                self.feed.reset(db);
+            }
             self.cluster.swapped_at[usize::from(db.get())] = index;
         }
         self.changes.note_all();
+    }
+
+    /// Adds about `elements` keys to a database's ordered index. Returns whether it is complete.
+    pub(crate) fn build_ordered_index(&mut self, db: DbIndex, elements: usize) -> bool {
+        let table = self.tables.get_mut(db);
+        let index = table.ordered.get_or_insert_default();
+        if !index.is_complete() {
+            index.build_step(&table.store, elements);
+        }
+        index.is_complete()
+    }
+
+    pub(crate) fn drop_ordered_indexes(&mut self) {
+        for db in DbIndex::all().take(self.tables.iter().count()) {
+            if let Some(index) = self.tables.get_mut(db).ordered.take() {
+                self.discard(index);
+            }
+        }
     }
 
     /// Takes something to be dropped.

@@ -10,6 +10,7 @@ use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::values::collection::Kind;
 use crate::keyspace::values::hash::{Hash, LiveHash};
 use crate::keyspace::values::value::{Str, Value};
+use crate::types::Index;
 
 /// The context of a read handler.
 #[derive(Clone, Copy, Debug)]
@@ -27,6 +28,8 @@ pub struct Reader<'a> {
     pub(crate) clock: u64,
     /// The random seed of this command.
     pub(crate) seed: u64,
+    /// The index of the last entry that the keys reflect.
+    pub(crate) applied: Index,
 }
 
 impl<'a> Reader<'a> {
@@ -35,9 +38,10 @@ impl<'a> Reader<'a> {
         cluster: &'a ClusterState,
         db: DbIndex,
         now: u64,
+        applied: Index,
     ) -> Self {
         let store = &tables.get(db).store;
-        Self { tables, db, store, cluster, now, expiry_time: now, clock: now, seed: 0 }
+        Self { tables, db, store, cluster, now, expiry_time: now, clock: now, seed: 0, applied }
     }
 
     /// Returns a reader of another database.

@@ -2,7 +2,9 @@
 
 use std::sync::LazyLock;
 
-use super::trie::Store;
+use super::item::{Item, Written};
+use super::ordered::OrderedKeys;
+use super::trie::{Replaced, Store};
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::values::collection::Kind;
 use crate::keyspace::values::deadlines::Deadlines;
@@ -18,9 +20,50 @@ pub(crate) struct Table {
     pub(crate) deadlines: Deadlines,
     /// The hashes that have field deadlines, each by its earliest.
     pub(crate) field_deadlines: Deadlines,
+    /// Present once a listing has asked for it.
+    pub(super) ordered: Option<OrderedKeys>,
 }
 
 impl Table {
+    /// Returns the ordered index, if it is complete.
+    pub(crate) fn ordered_keys(&self) -> Option<&OrderedKeys> {
+        self.ordered.as_ref().filter(|index| index.is_complete())
+    }
+
+    /// Creates or overwrites a key in the store and in all indexes.
+    pub(super) fn put(&mut self, key: &[u8], written: Written<'_>) -> Replaced {
+        let keys_before = self.store.len();
+        let replaced = self.store.put(key, written);
+        self.deadlines.change(key, replaced.deadline, written.deadline);
+        self.field_deadlines.change(key, replaced.field_deadline, written.value.field_deadline());
+        if let Some(index) = self.ordered.as_mut().filter(|_| self.store.len() > keys_before) {
+            index.insert(key);
+        }
+        replaced
+    }
+
+    /// Removes a key from the store and from all indexes.
+    pub(super) fn remove(&mut self, key: &[u8]) -> Option<Item> {
+        let item = self.store.remove(key)?;
+        self.deadlines.change(key, item.deadline(), None);
+        self.remove_from_other_indexes(&item);
+        Some(item)
+    }
+
+    /// Removes the key with the earliest deadline.
+    pub(super) fn remove_earliest(&mut self) -> Option<Item> {
+        let item = self.store.remove(&self.deadlines.pop_first()?.1)?;
+        self.remove_from_other_indexes(&item);
+        Some(item)
+    }
+
+    fn remove_from_other_indexes(&mut self, item: &Item) {
+        self.field_deadlines.change(item.key(), item.field_deadline(), None);
+        if let Some(index) = &mut self.ordered {
+            index.remove(item.key());
+        }
+    }
+
     /// Returns the earliest deadline of a key or a hash field.
     fn next_deadline(&self) -> Option<u64> {
         self.deadlines.first().into_iter().chain(self.field_deadlines.first()).min()

@@ -56,7 +56,14 @@ impl Writer<'_> {
     pub(crate) fn reader(&self) -> Reader<'_> {
         let (tables, cluster) = (self.database.tables(), self.database.cluster());
         let (seed, expiry_time) = (self.seed, self.expiry_time);
-        Reader { seed, expiry_time, ..Reader::new(tables, cluster, self.db, self.now) }
+        Reader { seed, expiry_time, ..Reader::new(tables, cluster, self.db, self.now, self.index) }
+    }
+
+    /// Starts a write. The change feed merges only the changes that one write makes to a key.
+    pub(crate) fn begin_command(&mut self) {
+        if let Access::Apply(database) = &mut self.database {
+            database.feed().begin_command();
+        }
     }
 
     /// Returns the keys of the selected database.

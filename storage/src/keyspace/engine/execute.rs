@@ -220,6 +220,7 @@ pub(super) fn call(writer: &mut Writer<'_>, spec: &Spec, args: &Args<'_>) -> Rep
                 hits::count_keys(&mut lookups, &writer.reader(), spec, args.from(0));
                 writer.lookups = Some(lookups);
             }
+            writer.begin_command();
             import::observe(writer, spec, args, handler)
         }
         Handler::Read(handler) => {

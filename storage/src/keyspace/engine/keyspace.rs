@@ -16,6 +16,8 @@ use crate::keyspace::commands::streams::read;
 use crate::keyspace::db::changes::Changes;
 use crate::keyspace::db::cluster_state::ClusterState;
 use crate::keyspace::db::database::{Database, Garbage};
+use crate::keyspace::db::feed::event::Position;
+use crate::keyspace::db::feed::recorder::Recorder;
 use crate::keyspace::db::imports::Scope;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::lookups::Lookups;
@@ -100,6 +102,7 @@ impl Keyspace {
         payload: &'a Bytes,
     ) -> Writer<'a> {
         self.now = self.now.max(stamp.time_ms);
+        self.database.feed().begin_entry(index, self.now);
         if !self.advance_imports() {
             self.database.remove_expired(self.now, index);
         }
@@ -198,7 +201,7 @@ impl Keyspace {
     }
 
     pub(super) fn reader(&self) -> Reader<'_> {
-        Reader::new(self.database.tables(), self.cluster(), DbIndex::ZERO, self.now)
+        Reader::new(self.database.tables(), self.cluster(), DbIndex::ZERO, self.now, self.applied)
     }
 
     /// Offloads the keyspace: returns a writable copy, to apply an entry on a worker thread. `self`
@@ -226,6 +229,17 @@ impl Keyspace {
     /// Returns the record of pub/sub messages.
     pub fn messages(&mut self) -> &mut MessageLog {
         self.database.messages()
+    }
+
+    /// Starts recording the change feed, from the next entry on. At most `capacity` bytes of events
+    /// are held until they are published; zero turns recording off.
+    pub fn record_feed(&mut self, capacity: usize) {
+        *self.database.feed() = Recorder::new(capacity, Position::end_of(self.applied));
+    }
+
+    /// Returns the recorder of the change feed.
+    pub fn feed(&mut self) -> &mut Recorder {
+        self.database.feed()
     }
 
     /// Returns the change tracker.

@@ -15,6 +15,7 @@ pub(super) mod entry;
 mod execute;
 mod hits;
 mod key_miss;
+mod key_order;
 pub(super) mod keyspace;
 pub(super) mod memory;
 mod prefetch;

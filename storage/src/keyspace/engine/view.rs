@@ -30,8 +30,8 @@ impl View {
     /// As [`View::read`], and also returns the hits and misses.
     #[must_use]
     pub fn read_counted(&self, reads: &Reads, clock_ms: u64) -> (Vec<Reply>, Lookups) {
-        let Snapshot { tables, cluster, now, .. } = &self.state;
-        execute::reads(Reader::new(tables, cluster, DbIndex::ZERO, *now), reads, clock_ms)
+        let Snapshot { tables, cluster, now, applied } = &self.state;
+        execute::reads(Reader::new(tables, cluster, DbIndex::ZERO, *now, *applied), reads, clock_ms)
     }
 
     /// Returns the replicated state beside the keys.

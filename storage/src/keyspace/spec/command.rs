@@ -73,6 +73,7 @@ pub struct Spec {
     pub(crate) appends_to_stream: bool,
     always_adds_if: Option<Condition>,
     pub(crate) guards_entry: bool,
+    pub(crate) uses_key_order: bool,
     key_flags_by: Option<KeyFlags>,
     exact_keys: Option<ExactKeys>,
     pub(crate) reads_any_key: Option<PatternOption>,

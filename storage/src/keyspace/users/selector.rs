@@ -164,11 +164,19 @@ impl Selector {
     }
 }
 
+/// Returns the part of a pattern before its first special character.
+#[must_use]
+pub fn literal_prefix(pattern: &[u8]) -> &[u8] {
+    let special = pattern.iter().position(|byte| matches!(byte, b'*' | b'?' | b'[' | b'\\'));
+    &pattern[..special.unwrap_or(pattern.len())]
+}
+
 /// Matches a key or channel. A match that exhausts its step budget grants nothing.
-pub(crate) fn matches(pattern: &[u8], name: &[u8]) -> bool {
+#[must_use]
+pub fn matches(pattern: &[u8], name: &[u8]) -> bool {
     // Most patterns are a literal prefix and a star, which need no matcher.
     if let [prefix @ .., b'*'] = pattern
-        && !prefix.iter().any(|byte| matches!(byte, b'*' | b'?' | b'[' | b'\\'))
+        && literal_prefix(prefix).len() == prefix.len()
     {
         return name.starts_with(prefix);
     }

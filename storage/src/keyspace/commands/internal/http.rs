@@ -1,10 +1,7 @@
-//! Internal commands of the HTTP API: put, get, delete and list, one per request.
+//! Internal commands of the HTTP API: put, get and delete, one per request.
 //!
 //! A key's version is the index of the log entry that last wrote its value. A key that is deleted
 //! and later recreated gets a higher version, so comparing versions is enough for compare-and-set.
-
-use std::cmp::Ordering;
-use std::collections::BinaryHeap;
 
 use super::versions::Versions;
 use crate::keyspace::commands::events;
@@ -18,7 +15,6 @@ use crate::keyspace::spec::command::{ANY, Spec};
 use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::memory::Growth;
 use crate::keyspace::spec::permission::Needs;
-use crate::keyspace::users::selector::matches;
 use crate::keyspace::values::value::Value;
 use crate::types::Index;
 
@@ -42,18 +38,7 @@ pub(crate) const SPECS: &[Spec] = &[
         .keys_at(1, 1, 1)
         .gated(|args| Versions::required_level(at(args, 1)))
         .dry_run_if(ANY),
-    Spec::read(131, "http.list", -4, list_command)
-        .with(&[F::INTERNAL, F::HEAVY])
-        .needs(Needs::Listing(LIST_PATTERNS)),
 ];
-
-/// The first argument of `http.list` that is a pattern. Without any, all keys are listed.
-const LIST_PATTERNS: usize = 3;
-
-/// The most items on one page.
-pub const PAGE_ITEMS_MAX: usize = 1000;
-/// A page ends behind the item with which keys and values reach this size.
-pub const PAGE_BYTES: usize = 8 << 20;
 
 /// What must hold for a write to be done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,7 +64,7 @@ impl From<Condition> for Versions {
     }
 }
 
-fn map<const N: usize>(fields: [(&'static str, Reply); N]) -> Reply {
+pub(super) fn map<const N: usize>(fields: [(&'static str, Reply); N]) -> Reply {
     Reply::Map(fields.map(|(name, value)| (Reply::Simple(name), value)).into())
 }
 
@@ -125,7 +110,7 @@ fn get_command(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     Ok(reader.get(args.at(0)).map_or(Reply::Null, |item| shown(reader, item)))
 }
 
-fn shown(reader: &Reader<'_>, item: &Item) -> Reply {
+pub(super) fn shown(reader: &Reader<'_>, item: &Item) -> Reply {
     let value = match item.value() {
         Value::Str(bytes) => Reply::Bulk(bytes.to_bytes()),
         Value::Collection(_) => Reply::Null,
@@ -138,63 +123,4 @@ fn shown(reader: &Reader<'_>, item: &Item) -> Reply {
         ("version", number::reply(item.version())),
         ("ttl_ms", ttl_ms),
     ])
-}
-
-/// An item that is as great as its key.
-struct ByKey<'a>(&'a Item);
-
-impl PartialEq for ByKey<'_> {
-    fn eq(&self, other: &Self) -> bool {
-        self.0.key() == other.0.key()
-    }
-}
-
-impl Eq for ByKey<'_> {}
-
-impl PartialOrd for ByKey<'_> {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for ByKey<'_> {
-    fn cmp(&self, other: &Self) -> Ordering {
-        self.0.key().cmp(other.0.key())
-    }
-}
-
-/// Walks over all keys with a heap of the least that a page can hold, as they do not lie in the
-/// order of their bytes.
-fn list_command(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    let (prefix, after) = (args.at(0), args.at(1).strip_prefix(b">"));
-    let limit = parse_u64(args.at(2)).ok_or(Reply::error("ERR malformed limit"))?;
-    let limit = usize::try_from(limit).unwrap_or(usize::MAX).clamp(1, PAGE_ITEMS_MAX);
-    let patterns = args.from(LIST_PATTERNS);
-    let is_wanted = |item: &&Item| {
-        item.key().starts_with(prefix)
-            && after.is_none_or(|after| item.key() > after)
-            && item.is_live(reader.expiry_time)
-            && (patterns.is_empty() || patterns.iter().any(|pattern| matches(pattern, item.key())))
-    };
-    let mut least = BinaryHeap::with_capacity(limit + 1);
-    // The least of those that have no room.
-    let mut next: Option<ByKey<'_>> = None;
-    for item in reader.store.iter().filter(is_wanted) {
-        least.push(ByKey(item));
-        if least.len() > limit {
-            next = next.into_iter().chain(least.pop()).min();
-        }
-    }
-    let mut bytes = 0;
-    let mut items = Vec::with_capacity(least.len());
-    for ByKey(item) in least.into_sorted_vec() {
-        if bytes >= PAGE_BYTES {
-            next = Some(ByKey(item));
-            break;
-        }
-        bytes += item.key().len() + item.value().as_str().map_or(0, |value| value.as_bytes().len());
-        items.push(shown(reader, item));
-    }
-    let next = next.map_or(Reply::Null, |ByKey(item)| Reply::Bulk(item.key_bytes()));
-    Ok(map([("items", Reply::Array(items)), ("next", next)]))
 }

@@ -3,6 +3,7 @@
 pub(crate) mod admin;
 pub(crate) mod http;
 pub(crate) mod import;
+pub(crate) mod listing;
 pub(super) mod locks;
 pub(crate) mod part;
 pub(crate) mod serve;

@@ -177,6 +177,7 @@ fn run_blocked_call(call: &Call, writer: &mut Writer<'_>) -> Reply {
     if call.spec.lacks_working_memory(writer, args.from(0)) {
         return NO_WORKING_MEMORY;
     }
+    writer.begin_command();
     let reply = checked(call.spec, &args, |args| import::observe(writer, call.spec, args, handler));
     writer.usage.replies += scratch::weight(&reply);
     reply

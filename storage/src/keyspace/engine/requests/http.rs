@@ -138,6 +138,12 @@ pub fn listed(reply: &Reply) -> Option<(Vec<Found>, Option<Bytes>)> {
     Some((items, next))
 }
 
+/// Reads the revision from the reply to [`list`]: the index of the last entry that it has seen.
+#[must_use]
+pub fn revision(reply: &Reply) -> Option<Index> {
+    integer(field(reply, "revision")?)?.try_into().ok()
+}
+
 fn refused(text: &[u8]) -> Option<Outcome> {
     match std::str::from_utf8(text).ok()?.split_once(' ')? {
         ("PRECONDITION", current) => {

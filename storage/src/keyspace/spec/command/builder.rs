@@ -56,6 +56,7 @@ impl Spec {
             appends_to_stream: false,
             always_adds_if: None,
             guards_entry: false,
+            uses_key_order: false,
             key_flags_by: None,
             exact_keys: None,
             reads_any_key: None,
@@ -368,5 +369,10 @@ impl Spec {
     pub(crate) const fn no_async_loading(mut self) -> Self {
         self.no_async_loading = true;
         self
+    }
+
+    /// Marks a heavy read that is faster with the ordered index, which its first call builds.
+    pub(crate) const fn uses_key_order(self) -> Self {
+        Self { uses_key_order: true, ..self }
     }
 }

@@ -1,0 +1,126 @@
+//! `GET /watch`: streams the committed changes of a key or a prefix as Server-Sent Events.
+//!
+//! Any node serves it, from its own [change feed](raftkv_storage::keyspace::feed). A read barrier
+//! at the start makes every revision that a client can know of valid on this node.
+
+mod encode;
+mod monitor;
+mod permission;
+mod stream;
+mod window;
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::{Extension, State};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
+use axum::response::Response;
+use raftkv_storage::keyspace::feed::{Filter, Position};
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::app::App;
+use super::auth::Requester;
+use super::error::Failure;
+use super::{params, response};
+use permission::Permission;
+use stream::EventStream;
+
+const LAST_EVENT_ID: &str = "last-event-id";
+const TOO_MANY: &str = "too many watchers on this node; retry later or use another node";
+
+/// A response extension that holds a watcher's slot for the rest of its connection.
+#[derive(Clone, Debug)]
+pub(super) struct WatcherSlot {
+    _permit: Arc<OwnedSemaphorePermit>,
+    /// Whether the connection stops counting toward the server's connection limit.
+    pub(super) replaces_connection: bool,
+}
+
+/// `GET /watch?prefix=&key=&after=&db=`.
+pub(super) async fn watch(
+    State(app): State<Arc<App>>,
+    Extension(requester): Extension<Requester>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Failure> {
+    let (filter, after) = parse(&uri, &headers)?;
+    match start(app, &requester, filter, after, &uri).await {
+        // EventSource gives up after any status but 200. It reconnects when a stream ends.
+        Err(failure) if failure.is_temporary() && is_event_source(&headers) => {
+            Ok(event_stream(encode::refusal(&failure).into()))
+        }
+        result => result,
+    }
+}
+
+fn parse(uri: &Uri, headers: &HeaderMap) -> Result<(Filter, Option<Position>), Failure> {
+    let invalid = |message: &str| Failure::Invalid("invalid_query", message.to_owned());
+    let [prefix, key, after, db] = params::query(uri, ["prefix", "key", "after", "db"])?;
+    let db = params::database(db.as_deref())?;
+    let filter = match (prefix, key) {
+        (Some(_), Some(_)) => return Err(invalid("give either prefix or key, not both")),
+        (None, Some(key)) if key.is_empty() => return Err(invalid("key must not be empty")),
+        (None, Some(key)) => Filter { db, key, is_prefix: false },
+        (prefix, None) => Filter { db, key: prefix.unwrap_or_default(), is_prefix: true },
+    };
+    let position = |name: &str, text: &[u8]| {
+        let message = format!("{name} must be a revision such as 42, or an event ID such as 42.1");
+        Position::parse(text).ok_or_else(|| invalid(&message))
+    };
+    let after = after.map(|after| position("after", &after)).transpose()?;
+    let mut ids = headers.get_all(LAST_EVENT_ID).iter().filter(|id| !id.is_empty());
+    let last = ids.next().map(|id| position("Last-Event-ID", id.as_bytes())).transpose()?;
+    if ids.next().is_some() {
+        return Err(invalid("Last-Event-ID is given twice"));
+    }
+    // A reconnecting EventSource repeats its first URL, so the header wins.
+    Ok((filter, last.or(after)))
+}
+
+async fn start(
+    app: Arc<App>,
+    requester: &Requester,
+    filter: Filter,
+    after: Option<Position>,
+    uri: &Uri,
+) -> Result<Response, Failure> {
+    let unsupported = || Failure::Refused("this store has no change feed".into());
+    let watchers = app.kv.watchers().ok_or_else(unsupported)?;
+    let reserved = watchers.reserve_connection();
+    let replaces_connection = reserved.is_some();
+    let permit = reserved.or_else(|| Arc::clone(&app.watching).try_acquire_owned().ok());
+    let slot =
+        WatcherSlot { _permit: permit.ok_or(Failure::Busy(TOO_MANY))?.into(), replaces_connection };
+
+    monitor::catch_up(&app).await.map_err(Failure::Store)?;
+    let permission = Permission::check(requester, &filter, &app.access)?;
+    app.check_database(requester, filter.db, uri).await?;
+    let revision = watchers.lock().feed.revision();
+    let after = after.unwrap_or(Position::end_of(revision));
+    if after.revision > revision {
+        let message = format!(
+            "after or Last-Event-ID is {after}, but the cluster is only at revision {revision}"
+        );
+        return Err(Failure::Invalid("future_revision", message));
+    }
+    let stream = EventStream::open(Arc::clone(&app), Arc::clone(&watchers), permission, after)?;
+    monitor::start(app, watchers);
+    let mut response = event_stream(Body::new(stream));
+    response.extensions_mut().insert(slot);
+    Ok(response)
+}
+
+fn event_stream(body: Body) -> Response {
+    let mut response = response::with_type(StatusCode::OK, body, "text/event-stream");
+    let headers = response.headers_mut();
+    headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+    // Keeps nginx from buffering the events.
+    headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
+    response
+}
+
+/// Returns whether the request comes from a browser's EventSource, or that of Node.js.
+fn is_event_source(headers: &HeaderMap) -> bool {
+    headers.get(header::ACCEPT).is_some_and(|accept| accept == "text/event-stream")
+        && (headers.contains_key(header::ACCEPT_LANGUAGE) || headers.contains_key("sec-fetch-mode"))
+}

@@ -1,0 +1,183 @@
+//! Chunk: consecutive events, packed so that recording one needs no allocation of its own.
+
+use bytes::Bytes;
+
+use super::event::{Event, EventKind, EventValue, Position};
+use crate::keyspace::primitives::db_index::DbIndex;
+use crate::types::Index;
+
+/// The least that an event counts toward the capacity of the history. This bounds the number of
+/// events, so that small ones use only a fraction of it.
+const EVENT_BYTES_MIN: usize = 512;
+/// A chunk of this weight is full. The history evicts whole chunks.
+const WEIGHT_MAX: usize = 128 << 10;
+
+const TYPE_NAMES: [&str; 6] = ["string", "hash", "list", "set", "zset", "stream"];
+
+/// One item of the feed.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Entry<'a> {
+    Event(Event<'a>),
+    /// The database was replaced without an event for each key. Its watchers cannot continue.
+    Reset(Position),
+}
+
+impl Entry<'_> {
+    pub(super) fn position(&self) -> Position {
+        match self {
+            Self::Event(event) => event.position,
+            Self::Reset(position) => *position,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Form {
+    None,
+    Inline,
+    Shared,
+    Omitted,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Record {
+    revision: Index,
+    sequence: u32,
+    /// The offset of the key in `bytes`. An inline value follows it.
+    start: u32,
+    key_len: u32,
+    /// The length of an inline value, or the index of a shared one.
+    value: u32,
+    /// `None` for a reset.
+    kind: Option<EventKind>,
+    form: Form,
+    type_index: u8,
+    db: DbIndex,
+}
+
+impl Record {
+    fn position(&self) -> Position {
+        Position { revision: self.revision, sequence: self.sequence }
+    }
+}
+
+/// Entries in order of position.
+#[derive(Debug, Default)]
+pub(super) struct Chunk {
+    records: Vec<Record>,
+    bytes: Vec<u8>,
+    shared: Vec<Bytes>,
+    weight: usize,
+}
+
+impl Chunk {
+    /// Returns the bytes that count toward the capacity of the history.
+    pub(super) fn weight(&self) -> usize {
+        self.weight
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.weight >= WEIGHT_MAX
+    }
+
+    pub(super) fn last_position(&self) -> Option<Position> {
+        self.records.last().map(Record::position)
+    }
+
+    pub(super) fn last(&self) -> Option<(DbIndex, Entry<'_>)> {
+        self.records.last().map(|record| self.decode(record))
+    }
+
+    /// Returns the entries after a position.
+    pub(super) fn after(&self, position: Position) -> impl Iterator<Item = (DbIndex, Entry<'_>)> {
+        let first = self.records.partition_point(|record| record.position() <= position);
+        self.records[first..].iter().map(|record| self.decode(record))
+    }
+
+    pub(super) fn push(&mut self, db: DbIndex, entry: Entry<'_>) {
+        let Position { revision, sequence } = entry.position();
+        let mut record = Record {
+            revision,
+            sequence,
+            start: self.bytes.len() as u32,
+            key_len: 0,
+            value: 0,
+            kind: None,
+            form: Form::None,
+            type_index: 0,
+            db,
+        };
+        if let Entry::Event(event) = entry {
+            let type_index = TYPE_NAMES.iter().position(|name| *name == event.type_name);
+            record.type_index = type_index.expect("every type has a name here") as u8;
+            (record.kind, record.key_len) = (Some(event.kind), event.key.len() as u32);
+            self.bytes.extend_from_slice(event.key);
+            (record.form, record.value) = match event.value {
+                EventValue::None => (Form::None, 0),
+                EventValue::Omitted => (Form::Omitted, 0),
+                EventValue::Inline(value) => {
+                    self.bytes.extend_from_slice(value);
+                    (Form::Inline, value.len() as u32)
+                }
+                EventValue::Shared(value) => {
+                    self.shared.push(value.clone());
+                    (Form::Shared, self.shared.len() as u32 - 1)
+                }
+            };
+        }
+        self.weight += self.weight_of(&record);
+        self.records.push(record);
+    }
+
+    /// Removes the last entry.
+    pub(super) fn pop(&mut self) {
+        let Some(record) = self.records.pop() else { return };
+        self.weight -= self.weight_of(&record);
+        self.bytes.truncate(record.start as usize);
+        if record.form == Form::Shared {
+            self.shared.pop();
+        }
+    }
+
+    /// Marks the last entry as the last of its revision.
+    pub(super) fn end_revision(&mut self) {
+        if let Some(record) = self.records.last_mut() {
+            record.sequence = Position::LAST;
+        }
+    }
+
+    /// Removes all entries, and keeps the buffers.
+    pub(super) fn clear(&mut self) {
+        self.records.clear();
+        self.bytes.clear();
+        self.shared.clear();
+        self.weight = 0;
+    }
+
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.records.shrink_to_fit();
+        self.bytes.shrink_to_fit();
+    }
+
+    fn weight_of(&self, record: &Record) -> usize {
+        let value = match record.form {
+            Form::Shared => self.shared[record.value as usize].len(),
+            Form::None | Form::Inline | Form::Omitted => record.value as usize,
+        };
+        (size_of::<Record>() + record.key_len as usize + value).max(EVENT_BYTES_MIN)
+    }
+
+    fn decode(&self, record: &Record) -> (DbIndex, Entry<'_>) {
+        let position = record.position();
+        let Some(kind) = record.kind else { return (record.db, Entry::Reset(position)) };
+        let (key, rest) = self.bytes[record.start as usize..].split_at(record.key_len as usize);
+        let value = match record.form {
+            Form::None => EventValue::None,
+            Form::Omitted => EventValue::Omitted,
+            Form::Inline => EventValue::Inline(&rest[..record.value as usize]),
+            Form::Shared => EventValue::Shared(&self.shared[record.value as usize]),
+        };
+        let type_name = TYPE_NAMES[usize::from(record.type_index)];
+        (record.db, Entry::Event(Event { position, kind, key, type_name, value }))
+    }
+}
