@@ -7,7 +7,7 @@ use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::number;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
-use crate::keyspace::spec::command::Spec;
+use crate::keyspace::spec::command::{SessionEffect, Spec};
 use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::permission::Channels;
 
@@ -51,7 +51,11 @@ const PUBSUB: &[Spec] = &[
 ];
 
 const fn subscription(name: &'static str, arity: i16, since: &'static str) -> Spec {
-    Spec::session(name, arity).with(COMMON).with(&[F::NOSCRIPT]).doc("pubsub", since)
+    Spec::session(name, arity)
+        .effect(SessionEffect::Connection)
+        .with(COMMON)
+        .with(&[F::NOSCRIPT])
+        .doc("pubsub", since)
 }
 
 fn publish(writer: &mut Writer<'_>, args: &Args<'_>, kind: ChannelKind) -> Result<Reply, Reply> {

@@ -1,13 +1,17 @@
 //! Specs of the session commands. The RESP frontend implements them, and they are never logged.
 
-use crate::keyspace::spec::command::Spec;
+use crate::keyspace::spec::command::{SessionEffect as E, Spec};
 use crate::keyspace::spec::flags::Flags as F;
 
 /// The commands of connections, nodes and the cluster. What they do is in the frontends.
 pub(super) const SPECS: &[Spec] = &[
     Spec::session("acl", -2).doc("server", "6.0.0").contains(ACL),
-    Spec::session("asking", 1).with(&[F::FAST, F::CAT_CONNECTION]).doc("cluster", "3.0.0"),
+    Spec::session("asking", 1)
+        .effect(E::Connection)
+        .with(&[F::FAST, F::CAT_CONNECTION])
+        .doc("cluster", "3.0.0"),
     Spec::session("auth", -2)
+        .effect(E::Connection)
         .secrets(|_, _| true)
         .with(&[
             F::NOSCRIPT,
@@ -20,6 +24,7 @@ pub(super) const SPECS: &[Spec] = &[
         ])
         .doc("connection", "1.0.0"),
     Spec::session("bgsave", -1)
+        .effect(E::Server)
         .with(&[F::ADMIN, F::NOSCRIPT])
         .no_async_loading()
         .doc("server", "1.0.0"),
@@ -32,19 +37,23 @@ pub(super) const SPECS: &[Spec] = &[
         .contains(COMMAND),
     Spec::session("config", -2).doc("server", "2.0.0").contains(CONFIG),
     Spec::session("discard", 1)
+        .effect(E::EndsTransaction)
         .with(&[F::NOSCRIPT, F::LOADING, F::STALE, F::FAST, F::ALLOW_BUSY, F::CAT_TRANSACTION])
         .doc("transactions", "2.0.0"),
     Spec::session("echo", 2)
         .with(&[F::LOADING, F::STALE, F::FAST, F::CAT_CONNECTION])
         .doc("connection", "1.0.0"),
     Spec::session("exec", 1)
+        .effect(E::EndsTransaction)
         .with(&[F::NOSCRIPT, F::LOADING, F::STALE, F::SKIP_SLOWLOG, F::CAT_TRANSACTION])
         .doc("transactions", "1.2.0"),
     Spec::session("failover", -1)
+        .effect(E::Server)
         .cluster_action()
         .with(&[F::ADMIN, F::NOSCRIPT, F::STALE])
         .doc("server", "6.2.0"),
     Spec::session("hello", -1)
+        .effect(E::Connection)
         .secrets(is_hello_secret)
         .with(&[
             F::NOSCRIPT,
@@ -68,10 +77,12 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::session("lolwut", -1).with(&[F::READONLY, F::FAST]).doc("server", "5.0.0"),
     Spec::session("module", -2).doc("server", "4.0.0").contains(MODULE),
     Spec::session("monitor", 1)
+        .effect(E::Connection)
         .with(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE])
         .audited()
         .doc("server", "1.0.0"),
     Spec::session("multi", 1)
+        .effect(E::BeginsTransaction)
         .with(&[F::NOSCRIPT, F::LOADING, F::STALE, F::FAST, F::ALLOW_BUSY, F::CAT_TRANSACTION])
         .doc("transactions", "1.2.0"),
     Spec::session("ping", -1)
@@ -79,6 +90,7 @@ pub(super) const SPECS: &[Spec] = &[
         .doc("connection", "1.0.0")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     Spec::session("quit", -1)
+        .effect(E::Connection)
         .with(&[
             F::NOSCRIPT,
             F::LOADING,
@@ -90,20 +102,25 @@ pub(super) const SPECS: &[Spec] = &[
         ])
         .doc("connection", "1.0.0"),
     Spec::session("psync", -3)
+        .effect(E::Connection)
         .with(&[F::ADMIN, F::NOSCRIPT])
         .no_async_loading()
         .no_multi()
         .doc("server", "2.8.0"),
     Spec::session("readonly", 1)
+        .effect(E::Connection)
         .with(&[F::LOADING, F::STALE, F::FAST, F::CAT_CONNECTION])
         .doc("cluster", "3.0.0"),
     Spec::session("readwrite", 1)
+        .effect(E::Connection)
         .with(&[F::LOADING, F::STALE, F::FAST, F::CAT_CONNECTION])
         .doc("cluster", "3.0.0"),
     Spec::session("replconf", -1)
+        .effect(E::Connection)
         .with(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE, F::ALLOW_BUSY])
         .doc("server", "3.0.0"),
     Spec::session("reset", 1)
+        .effect(E::Connection)
         .with(&[
             F::NOSCRIPT,
             F::LOADING,
@@ -118,6 +135,7 @@ pub(super) const SPECS: &[Spec] = &[
         .with(&[F::NOSCRIPT, F::LOADING, F::STALE, F::FAST, F::CAT_ADMIN, F::CAT_DANGEROUS])
         .doc("server", "2.8.12"),
     Spec::session("save", 1)
+        .effect(E::Server)
         .with(&[F::ADMIN, F::NOSCRIPT])
         .no_async_loading()
         .no_multi()
@@ -126,12 +144,14 @@ pub(super) const SPECS: &[Spec] = &[
         .with(&[F::LOADING, F::STALE, F::FAST, F::CAT_CONNECTION])
         .doc("connection", "1.0.0"),
     Spec::session("shutdown", -1)
+        .effect(E::Server)
         .audited()
         .with(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE, F::ALLOW_BUSY])
         .no_multi()
         .doc("server", "1.0.0"),
     Spec::session("slowlog", -2).doc("server", "2.2.12").contains(SLOWLOG),
     Spec::session("sync", 1)
+        .effect(E::Connection)
         .with(&[F::ADMIN, F::NOSCRIPT])
         .no_async_loading()
         .no_multi()
@@ -189,16 +209,20 @@ const ON_ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all
 
 const ACL: &[Spec] = &[
     acl("acl|cat", -2),
-    acl("acl|deluser", -3).with(&[F::ADMIN]).tips(ON_ALL_NODES),
+    acl("acl|deluser", -3).effect(E::Server).with(&[F::ADMIN]).tips(ON_ALL_NODES),
     acl("acl|dryrun", -4).with(&[F::ADMIN]).doc("server", "7.0.0"),
     acl("acl|genpass", -2),
     acl("acl|getuser", 3).with(&[F::ADMIN]),
     acl("acl|help", 2).flags_only(&[F::LOADING, F::STALE]),
     acl("acl|list", 2).with(&[F::ADMIN]),
-    acl("acl|load", 2).with(&[F::ADMIN]),
+    acl("acl|load", 2).effect(E::Server).with(&[F::ADMIN]),
     acl("acl|log", -2).with(&[F::ADMIN]),
-    acl("acl|save", 2).with(&[F::ADMIN]).tips(ON_ALL_NODES),
-    acl("acl|setuser", -3).with(&[F::ADMIN]).tips(ON_ALL_NODES).secrets(|_, position| position > 0),
+    acl("acl|save", 2).effect(E::Server).with(&[F::ADMIN]).tips(ON_ALL_NODES),
+    acl("acl|setuser", -3)
+        .effect(E::Server)
+        .with(&[F::ADMIN])
+        .tips(ON_ALL_NODES)
+        .secrets(|_, position| position > 0),
     acl("acl|users", 2).with(&[F::ADMIN]),
     acl("acl|whoami", 2),
 ];
@@ -209,9 +233,11 @@ const fn acl(name: &'static str, arity: i16) -> Spec {
 
 const CLIENT: &[Spec] = &[
     Spec::session("client|caching", 3)
+        .effect(E::Connection)
         .with(&[F::NOSCRIPT, F::LOADING, F::STALE, F::CAT_CONNECTION])
         .doc("connection", "6.0.0"),
     Spec::session("client|capa", -3)
+        .effect(E::Connection)
         .with(&[F::NOSCRIPT, F::LOADING, F::STALE, F::ALLOW_BUSY, F::CAT_CONNECTION])
         .doc("connection", "8.0.0"),
     Spec::session("client|getname", 2)
@@ -231,6 +257,7 @@ const CLIENT: &[Spec] = &[
         .doc("connection", "6.2.0")
         .tips(&["nondeterministic_output"]),
     Spec::session("client|kill", -3)
+        .effect(E::Server)
         .with(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE, F::CAT_CONNECTION])
         .doc("connection", "2.4.0"),
     Spec::session("client|list", -2)
@@ -238,35 +265,44 @@ const CLIENT: &[Spec] = &[
         .doc("connection", "2.4.0")
         .tips(&["nondeterministic_output"]),
     Spec::session("client|no-evict", 3)
+        .effect(E::Connection)
         .with(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE, F::CAT_CONNECTION])
         .doc("connection", "7.0.0"),
     Spec::session("client|no-touch", 3)
+        .effect(E::Connection)
         .with(&[F::NOSCRIPT, F::LOADING, F::STALE, F::CAT_CONNECTION])
         .doc("connection", "7.2.0"),
     Spec::session("client|pause", -3)
+        .effect(E::Server)
         .with(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE, F::CAT_CONNECTION])
         .doc("connection", "3.0.0"),
     Spec::session("client|reply", 3)
+        .effect(E::Connection)
         .with(&[F::NOSCRIPT, F::LOADING, F::STALE, F::CAT_CONNECTION])
         .doc("connection", "3.2.0"),
     Spec::session("client|setinfo", 4)
+        .effect(E::Connection)
         .with(&[F::NOSCRIPT, F::LOADING, F::STALE, F::CAT_CONNECTION])
         .doc("connection", "7.2.0")
         .tips(ON_ALL_NODES),
     Spec::session("client|setname", 3)
+        .effect(E::Connection)
         .with(&[F::NOSCRIPT, F::LOADING, F::STALE, F::CAT_CONNECTION])
         .doc("connection", "2.6.9")
         .tips(ON_ALL_NODES),
     Spec::session("client|tracking", -3)
+        .effect(E::Connection)
         .with(&[F::NOSCRIPT, F::LOADING, F::STALE, F::CAT_CONNECTION])
         .doc("connection", "6.0.0"),
     Spec::session("client|trackinginfo", 2)
         .with(&[F::NOSCRIPT, F::LOADING, F::STALE, F::CAT_CONNECTION])
         .doc("connection", "6.2.0"),
     Spec::session("client|unblock", -3)
+        .effect(E::Server)
         .with(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE, F::CAT_CONNECTION])
         .doc("connection", "5.0.0"),
     Spec::session("client|unpause", 2)
+        .effect(E::Server)
         .with(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE, F::CAT_CONNECTION])
         .doc("connection", "6.2.0"),
 ];
@@ -274,6 +310,7 @@ const CLIENT: &[Spec] = &[
 const CLUSTER: &[Spec] = &[
     Spec::session("cluster|countkeysinslot", 3).with(&[F::STALE]).doc("cluster", "3.0.0"),
     Spec::session("cluster|failover", -2)
+        .effect(E::Server)
         .cluster_action()
         .with(&[F::ADMIN, F::STALE])
         .no_async_loading()
@@ -356,6 +393,7 @@ const CONFIG: &[Spec] = &[
         .doc("server", "2.0.0"),
     Spec::session("config|help", 2).with(&[F::LOADING, F::STALE]).doc("server", "5.0.0"),
     Spec::session("config|resetstat", 2)
+        .effect(E::Server)
         .with(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE])
         .doc("server", "2.0.0")
         .tips(ON_ALL_NODES),
@@ -364,6 +402,7 @@ const CONFIG: &[Spec] = &[
         .doc("server", "2.8.0")
         .tips(ON_ALL_NODES),
     Spec::session("config|set", -4)
+        .effect(E::Server)
         .secrets(is_config_secret)
         .with(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE])
         .doc("server", "2.0.0")
@@ -377,7 +416,9 @@ const LATENCY: &[Spec] = &[
     latency("latency|histogram", -2).doc("server", "7.0.0"),
     latency("latency|history", 3),
     latency("latency|latest", 2),
-    latency("latency|reset", -2).tips(&["request_policy:all_nodes", "response_policy:agg_sum"]),
+    latency("latency|reset", -2)
+        .effect(E::Server)
+        .tips(&["request_policy:all_nodes", "response_policy:agg_sum"]),
 ];
 
 const fn latency(name: &'static str, arity: i16) -> Spec {
@@ -403,7 +444,7 @@ const SLOWLOG: &[Spec] = &[
         "response_policy:agg_sum",
         "nondeterministic_output",
     ]),
-    slowlog("slowlog|reset", 2).tips(ON_ALL_NODES),
+    slowlog("slowlog|reset", 2).effect(E::Server).tips(ON_ALL_NODES),
 ];
 
 const fn slowlog(name: &'static str, arity: i16) -> Spec {

@@ -82,10 +82,26 @@ pub struct Spec {
     is_scripting: bool,
     is_audited: bool,
     is_cluster_action: bool,
+    session_effect: SessionEffect,
     no_multi: bool,
     no_async_loading: bool,
     /// The implementation.
     pub handler: Handler,
+}
+
+/// The state that a session command concerns, beyond its reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SessionEffect {
+    /// None, or state that is useful within one pipeline, such as the database.
+    None,
+    /// State that is useful only on a lasting connection, such as a subscription or a login.
+    Connection,
+    /// It changes the node or the cluster.
+    Server,
+    /// It opens a transaction.
+    BeginsTransaction,
+    /// It closes a transaction.
+    EndsTransaction,
 }
 
 /// Checks arguments without reading the keyspace. It must give the same error as the handler.
@@ -350,6 +366,31 @@ impl Spec {
     #[must_use]
     pub fn is_cluster_action(&self) -> bool {
         self.is_cluster_action
+    }
+
+    /// Returns whether the command is useful only on a lasting connection, so that HTTP refuses it.
+    #[must_use]
+    pub fn needs_connection(&self) -> bool {
+        self.session_effect == SessionEffect::Connection
+    }
+
+    /// Returns whether a session command changes the node or the cluster. An idempotency key does
+    /// not cover such a change.
+    #[must_use]
+    pub fn changes_server(&self) -> bool {
+        self.session_effect == SessionEffect::Server
+    }
+
+    /// Returns whether the command opens a transaction.
+    #[must_use]
+    pub fn begins_transaction(&self) -> bool {
+        self.session_effect == SessionEffect::BeginsTransaction
+    }
+
+    /// Returns whether the command closes a transaction.
+    #[must_use]
+    pub fn ends_transaction(&self) -> bool {
+        self.session_effect == SessionEffect::EndsTransaction
     }
 
     /// Returns whether the command cannot be queued in a transaction.

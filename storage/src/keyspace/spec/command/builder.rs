@@ -2,8 +2,8 @@
 //! defaults.
 
 use super::{
-    BlocksOn, Condition, ExactKeys, Gate, Handler, KeyFlags, PatternOption, Secrets, Spec,
-    Validator,
+    BlocksOn, Condition, ExactKeys, Gate, Handler, KeyFlags, PatternOption, Secrets, SessionEffect,
+    Spec, Validator,
 };
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
@@ -65,6 +65,7 @@ impl Spec {
             is_scripting: false,
             is_audited: false,
             is_cluster_action: false,
+            session_effect: SessionEffect::None,
             no_multi: false,
             no_async_loading: false,
             handler,
@@ -357,6 +358,12 @@ impl Spec {
     pub(crate) const fn cluster_action(mut self) -> Self {
         self.is_cluster_action = true;
         self.audited()
+    }
+
+    /// Declares the state that a session command concerns.
+    pub(crate) const fn effect(mut self, effect: SessionEffect) -> Self {
+        self.session_effect = effect;
+        self
     }
 
     /// Refuses the command in a transaction.
