@@ -20,6 +20,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::access::Access;
 use crate::client_id::ClientId;
 use crate::cluster::Cluster;
+use crate::command_request::CommandRequest;
 use crate::console::{NodeState, Tunnel};
 use crate::metrics::Metrics;
 use crate::script_monitor::ScriptMonitor;
@@ -238,7 +239,7 @@ pub trait Kv: Send + Sync + 'static {
 }
 
 /// The RESP server's services for the rest of its node: it executes the session commands of
-/// scripts, such as INFO and PUBSUB, and the commands of the web console.
+/// scripts, such as INFO and PUBSUB, and the commands of the web console and of `POST /command`.
 pub trait SessionCalls: Send + Sync {
     /// Executes a session command. `args` excludes the command's name and includes a subcommand's.
     ///
@@ -252,6 +253,12 @@ pub trait SessionCalls: Send + Sync {
 
     /// Serves a connection of the web console in a new task. The default closes it.
     fn connect(&self, _tunnel: Tunnel) {}
+
+    /// Runs the commands of `POST /command`. Dropping the future cancels a blocked command. The
+    /// default reports no outcome.
+    fn run(&self, _request: CommandRequest) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
+        Box::pin(async {})
+    }
 }
 
 /// A receiver of key changes, for client-side caches, and of pub/sub messages.

@@ -8,6 +8,7 @@ pub mod access;
 pub mod address;
 mod client_id;
 mod cluster;
+mod command_request;
 pub mod console;
 mod freshness;
 pub mod http;
@@ -29,5 +30,6 @@ pub use raftkv_storage::outcome::{Error, Unavailable};
 
 pub use client_id::ClientId;
 pub use cluster::{Cluster, Member, Role};
+pub use command_request::CommandRequest;
 pub use kv::{Kv, Observer, Pending, Routing, SessionCalls};
 pub use status::{Follower, Followers, Lease, PeerStatus, Status};

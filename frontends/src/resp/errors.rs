@@ -75,6 +75,18 @@ pub fn reply(error: &Error, cluster: &Cluster, slot: u16) -> Reply {
     }
 }
 
+/// Returns the store error for which [`reply`] gives this reply, if there is one.
+pub(super) fn store_error(sent: &Reply, cluster: &Cluster) -> Option<Error> {
+    use Unavailable::{Busy, Loading, NoSpace, Overloaded, Stopping, TooLarge};
+    if matches!(sent, Reply::Error(text) if text.starts_with(b"MOVED ")) {
+        return Some(refusal(cluster).unwrap_or(Error::NoLeader));
+    }
+    let unavailable = [Loading, Stopping, Busy, Overloaded, NoSpace, TooLarge];
+    let mut errors =
+        unavailable.map(Error::Unavailable).into_iter().chain([Error::NoLeader, Error::Unknown]);
+    errors.find(|error| reply(error, cluster, NO_KEY_SLOT) == *sent)
+}
+
 /// Returns the reply to a failed login.
 pub(super) fn login(error: LoginError) -> Reply {
     Reply::error(match error {

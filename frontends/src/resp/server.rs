@@ -8,19 +8,21 @@ use std::time::Duration;
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
+use raftkv_storage::outcome::{Error, Unavailable};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::commands;
-use super::connection::Connection;
 use super::connection::socket::input::Reader;
 use super::connection::socket::output::Writer;
+use super::connection::{Connection, http};
 use super::options::Options;
 use super::session::Session;
 use super::shared::Shared;
 use super::shared::registry::Client;
+use crate::command_request::{CommandOutcome, CommandRequest, Halt};
 use crate::console::Tunnel;
 use crate::kv::{Kv, SessionCalls};
 use crate::login::Login;
@@ -74,11 +76,7 @@ impl Server {
         session: Option<Box<Session>>,
     ) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send>> {
         Box::pin(async move {
-            self.background.get_or_init(|| {
-                let mut tasks = JoinSet::from_iter(self.shared.rediscovery_task());
-                tasks.spawn(self.shared.background_task());
-                tasks
-            });
+            self.start_background();
             let client = self.shared.clients.register(peer, local);
             let _registration = Registration { shared: &self.shared, client: &client };
             let _counted = self.shared.metrics.resp_clients.enter();
@@ -91,13 +89,21 @@ impl Server {
         })
     }
 
+    fn start_background(&self) {
+        self.background.get_or_init(|| {
+            let mut tasks = JoinSet::from_iter(self.shared.rediscovery_task());
+            tasks.spawn(self.shared.background_task());
+            tasks
+        });
+    }
+
     /// Asks every connection to finish what it has read and to close.
     pub fn stop(&self) {
         self.shared.clients.stop();
     }
 }
 
-/// Serves scripts and the web console. The reference is weak because the server owns the store.
+/// Serves scripts and the HTTP frontend. The reference is weak because the server owns the store.
 struct ScriptCalls(Weak<Server>);
 
 impl SessionCalls for ScriptCalls {
@@ -127,6 +133,28 @@ impl SessionCalls for ScriptCalls {
             let _ = server.serve_boxed(halves, peer, local, Some(session)).await;
             drop(permit);
         });
+    }
+
+    fn run(&self, request: CommandRequest) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
+        Box::pin(async move {
+            let Some(server) = self.0.upgrade() else {
+                let stopping = Halt::Store(Error::Unavailable(Unavailable::Stopping));
+                let halted = (0..request.commands.len()).map(|_| stopping.clone());
+                let _ = request.outcomes.send(halted.map(CommandOutcome::Halted).collect()).await;
+                return;
+            };
+            server.start_background();
+            let shared = &server.shared;
+            let peer = request.peer.map(|peer| peer.to_string()).unwrap_or_default();
+            let local = format!("localhost:{}", shared.port);
+            let client = shared.clients.register_as(request.client, peer, local);
+            let _registration = Registration { shared, client: &client };
+            let run = async {
+                http::run(shared, &client, request).await;
+                Ok(())
+            };
+            let _ = client.run_until_killed(run).await;
+        })
     }
 }
 

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::blocking::{self, BlockingCall};
 use super::context::Context;
-use super::executor::Executor;
+use super::executor::{Executor, HttpRequest};
 use super::gate::Gate;
 use super::pipeline::{Batched, Pipeline};
 use super::recorder::Recorder;
@@ -22,6 +22,7 @@ use super::request::{self, Call, is_cross_protocol};
 use super::socket::{REQUEST_COST_BYTES, Socket};
 use super::subscription::Verb;
 use super::transaction;
+use crate::command_request::Halt;
 use crate::metrics::commands::CallStatus;
 use crate::metrics::slowlog::Words;
 use crate::resp::codec::encode::Protocol;
@@ -64,6 +65,17 @@ impl<'a> Dispatcher<'a> {
         session.publish_login(context.client);
         let gate = Gate::new(context, &mut session);
         Self { context, session, gate, executor: Executor::new(context) }
+    }
+
+    /// Makes this the dispatcher of an HTTP request.
+    pub(super) fn for_http(mut self, request: HttpRequest) -> Self {
+        self.executor.set_http(request);
+        self
+    }
+
+    /// Returns the error that has ended an HTTP request.
+    pub(super) fn halt(&self) -> Option<&Halt> {
+        self.executor.halt()
     }
 
     /// Returns when the connection must close, if the client has no login.
@@ -131,7 +143,7 @@ impl<'a> Dispatcher<'a> {
         if let Some(spec) = spec {
             return self.route(socket, pipeline, spec, call, flags).await;
         }
-        if is_cross_protocol(name) {
+        if is_cross_protocol(name) && !self.executor.is_http() {
             return Ok(Flow::Close);
         }
         self.session.transaction.fail();
@@ -248,11 +260,13 @@ impl<'a> Dispatcher<'a> {
         let args = &call.args[1..];
         let key = call.first_key(spec);
         let resolved = classify::resolve(spec, args).unwrap_or(spec);
-        if self.executor.will_wait_for_leader() {
+        if self.executor.will_wait_for_leader() && !self.executor.has_key() {
             self.execute(socket, pipeline).await?;
         }
         let refusal = self.executor.leadership_error(socket).await;
-        let is_follower = matches!(refusal, Some(Error::NotLeader { .. }));
+        // With an idempotency key, a follower redirects every command.
+        let is_follower =
+            matches!(refusal, Some(Error::NotLeader { .. })) && !self.executor.has_key();
         let is_forwarded = is_follower && self.is_forwardable(spec);
         if let Some(error) = refusal
             && !(is_forwarded || is_follower && self.is_follower_read(spec, args))

@@ -6,6 +6,7 @@
 //! commands in the same term fail immediately. In forward mode the store waits for elections
 //! itself, and only start-up is awaited here.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -20,9 +21,44 @@ use super::context::Context;
 use super::recorder::Submitted;
 use super::socket::Socket;
 use crate::cluster::Cluster;
+use crate::command_request::{Halt, RetryKey};
 use crate::resp::commands::classify;
 use crate::resp::errors;
 use crate::resp::shared::{Shared, barrier};
+
+/// The reply to each command of the batch that ends an HTTP request; see [`Executor::halt`].
+pub(super) const HALTED: Reply = Reply::Error(Cow::Borrowed(b"ERR the request has ended"));
+
+/// The progress of an HTTP request's batches.
+pub(super) struct HttpRequest {
+    key: Option<Arc<dyn RetryKey>>,
+    /// The number of commands that the store has answered.
+    answered: usize,
+    halt: Option<Halt>,
+}
+
+impl HttpRequest {
+    pub(super) fn new(key: Option<Arc<dyn RetryKey>>) -> Self {
+        Self { key, answered: 0, halt: None }
+    }
+
+    fn attach_key(&self, batch: &mut Batch) {
+        if let Some(key) = &self.key {
+            key.attach(batch, self.answered);
+        }
+    }
+
+    /// Counts a batch's replies. Fails it if they are about the idempotency key.
+    fn accept(&mut self, replies: Vec<Reply>) -> Result<Vec<Reply>, Error> {
+        if self.key.as_ref().is_some_and(|key| key.is_refusal(&replies)) {
+            self.halt = Some(Halt::Key(replies.into()));
+            // Any error that counts the commands as rejected will do: `halt` has the reason.
+            return Err(Error::Unavailable(Unavailable::Busy));
+        }
+        self.answered += replies.len();
+        Ok(replies)
+    }
+}
 
 /// One connection's access to the store.
 pub(super) struct Executor<'a> {
@@ -35,6 +71,7 @@ pub(super) struct Executor<'a> {
     timed_out_term: Option<Term>,
     /// The result of a read barrier that still covers the requests being dispatched.
     barrier: Option<Result<(), Error>>,
+    http: Option<Box<HttpRequest>>,
 }
 
 impl<'a> Executor<'a> {
@@ -42,7 +79,34 @@ impl<'a> Executor<'a> {
         let cluster_updates = context.shared.kv.cluster();
         let cluster = Arc::clone(&cluster_updates.borrow());
         let submitted = Submitted::default();
-        Self { context, submitted, cluster_updates, cluster, timed_out_term: None, barrier: None }
+        Self {
+            context,
+            submitted,
+            cluster_updates,
+            cluster,
+            timed_out_term: None,
+            barrier: None,
+            http: None,
+        }
+    }
+
+    pub(super) fn set_http(&mut self, request: HttpRequest) {
+        self.http = Some(Box::new(request));
+    }
+
+    pub(super) fn is_http(&self) -> bool {
+        self.http.is_some()
+    }
+
+    /// Returns whether the batches have an idempotency key. A repeat must then form the same
+    /// batches, whatever the node's role and the timing.
+    pub(super) fn has_key(&self) -> bool {
+        self.http.as_ref().is_some_and(|request| request.key.is_some())
+    }
+
+    /// Returns the error that has ended an HTTP request.
+    pub(super) fn halt(&self) -> Option<&Halt> {
+        self.http.as_ref()?.halt.as_ref()
     }
 
     /// Takes the timing of the last [`Executor::submit`]. It excludes CLIENT PAUSE.
@@ -104,6 +168,9 @@ impl<'a> Executor<'a> {
             biased;
             () = shared.pause.wait(|| classify::may_write(&batch)) => {
                 let (started, has_writes) = (Instant::now(), batch.has_writes());
+                if let Some(request) = &self.http {
+                    request.attach_key(&mut batch);
+                }
                 let result = shared.kv.execute_for(client.global_id, batch).await;
                 let is_read = !has_writes && result.is_ok();
                 self.submitted = Submitted { duration: started.elapsed(), is_read };
@@ -112,7 +179,11 @@ impl<'a> Executor<'a> {
             // A paused batch has not started, so it is safe to reject.
             () = client.asked_to_stop() => Err(Error::Unavailable(Unavailable::Stopping)),
         };
-        self.redirect_after_election(socket, result).await
+        let replies = self.redirect_after_election(socket, result).await?;
+        match &mut self.http {
+            Some(request) => request.accept(replies),
+            None => Ok(replies),
+        }
     }
 
     /// As [`Executor::submit`], but lets the store execute only a prefix of a divisible batch.
@@ -134,8 +205,12 @@ impl<'a> Executor<'a> {
     }
 
     /// Returns the reply for a store error. `slot` is that of the command's first key. A node
-    /// with a Sentinel port may disconnect the client instead.
-    pub(super) fn error_reply(&self, error: &Error, slot: u16) -> Reply {
+    /// with a Sentinel port may disconnect the client instead. An HTTP request ends.
+    pub(super) fn error_reply(&mut self, error: &Error, slot: u16) -> Reply {
+        if let Some(request) = &mut self.http {
+            request.halt.get_or_insert_with(|| Halt::Store(error.clone()));
+            return HALTED;
+        }
         if let Some(rediscovery) = &self.context.shared.rediscovery {
             rediscovery.handle_error(self.context.client, error);
         }

@@ -8,6 +8,7 @@
 //!
 //! | Module | Job |
 //! |---|---|
+//! | `http` | Takes the place of the read loop for `POST /command` |
 //! | `dispatch` | Owns the session, and decides where each command runs |
 //! | `gate` | Checks the login and its permissions |
 //! | `request` | Checks a parsed request |
@@ -22,6 +23,7 @@ mod context;
 mod dispatch;
 mod executor;
 mod gate;
+pub(super) mod http;
 mod pipeline;
 mod recorder;
 mod request;

@@ -8,6 +8,7 @@
 //! order:  Store Local Store Local   how the two are merged
 //! ```
 
+use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 
@@ -36,14 +37,25 @@ pub(super) struct Pipeline<'a> {
     batch: Batch,
     order: Vec<ReplySource>,
     local: BytesMut,
+    /// Takes the place of `local` for an HTTP request.
+    unencoded: Option<Unencoded>,
     /// Set if a reply confirms a change of subscriptions, which the peers must learn first.
     subscription_change: Option<PendingChange>,
+}
+
+/// Local replies that are not encoded, and their size in memory.
+#[derive(Debug, Default)]
+struct Unencoded {
+    replies: VecDeque<Reply>,
+    bytes: usize,
 }
 
 #[derive(Debug)]
 enum ReplySource {
     /// This many bytes of [`Pipeline::local`].
     Local(usize),
+    /// The next reply of [`Pipeline::unencoded`].
+    Unencoded,
     /// The next reply of the batch.
     Store(Batched),
     /// The pub/sub messages before this position of the mailbox.
@@ -88,17 +100,44 @@ impl<'a> Pipeline<'a> {
             batch: Batch::default(),
             order: Vec::new(),
             local: BytesMut::new(),
+            unencoded: None,
             subscription_change: None,
         }
+    }
+
+    /// Returns a pipeline for a [collecting](Socket::collecting) socket.
+    pub(super) fn collecting(input: &'a [u8]) -> Self {
+        Self { unencoded: Some(Unencoded::default()), ..Self::new(input) }
+    }
+
+    /// Returns the reply to the last command, if it is local and not encoded.
+    pub(super) fn last_reply(&self) -> Option<&Reply> {
+        let is_local = matches!(self.order.last(), Some(ReplySource::Unencoded));
+        self.unencoded.as_ref().filter(|_| is_local)?.replies.back()
+    }
+
+    /// Removes the reply that [`Pipeline::last_reply`] has returned.
+    pub(super) fn remove_last(&mut self) {
+        self.order.pop();
+        self.unencoded.as_mut().and_then(|local| local.replies.pop_back());
+    }
+
+    /// Drops the batch. Returns the reply of each pending command, or `None` if it was batched.
+    pub(super) fn abandon(&mut self) -> impl Iterator<Item = Option<Reply>> + use<> {
+        self.batch = Batch::default();
+        let mut local = self.unencoded.take().unwrap_or_default().replies;
+        std::mem::take(&mut self.order)
+            .into_iter()
+            .map(move |source| local.pop_front_if(|_| matches!(source, ReplySource::Unencoded)))
     }
 
     pub(super) fn input(&self) -> &'a [u8] {
         self.input
     }
 
-    /// Returns the encoded size of the local replies.
+    /// Returns the size of the local replies.
     pub(super) fn local_bytes(&self) -> usize {
-        self.local.len()
+        self.unencoded.as_ref().map_or(self.local.len(), |local| local.bytes)
     }
 
     pub(super) fn has_batch(&self) -> bool {
@@ -148,6 +187,11 @@ impl<'a> Pipeline<'a> {
 
     /// Adds a reply that needs no store.
     pub(super) fn add_reply(&mut self, reply: Reply, protocol: Protocol) {
+        if let Some(local) = &mut self.unencoded {
+            local.bytes += reply.bytes();
+            local.replies.push_back(reply);
+            return self.order.push(ReplySource::Unencoded);
+        }
         let start = self.local.len();
         encode::encode(reply, protocol, &mut self.local);
         self.note_local(self.local.len() - start);
@@ -174,6 +218,7 @@ impl<'a> Pipeline<'a> {
     }
 
     /// Executes the batch and writes all replies to the output buffer. Leaves the pipeline empty.
+    /// For an HTTP request it also fails if the batch does.
     pub(super) async fn execute(
         &mut self,
         context: Context<'_>,
@@ -187,11 +232,17 @@ impl<'a> Pipeline<'a> {
         let mut remaining = Some(std::mem::take(&mut self.batch));
         let (mut replies, mut error) = (Replies::default(), None);
         let mut offset = 0;
+        let mut unencoded = self.unencoded.as_mut().map(std::mem::take);
         for (position, source) in self.order.iter().enumerate() {
             let Batched { key, is_silent, .. } = match source {
                 ReplySource::Store(batched) => batched,
                 ReplySource::Messages(end) => {
                     socket.send_messages(*end, session.protocol).await?;
+                    continue;
+                }
+                ReplySource::Unencoded => {
+                    let reply = unencoded.as_mut().and_then(|local| local.replies.pop_front());
+                    socket.send(reply.expect("it was added"), session.protocol, false).await?;
                     continue;
                 }
                 ReplySource::Local(length) => {
@@ -209,12 +260,8 @@ impl<'a> Pipeline<'a> {
                     batch.set_for_any();
                 }
                 let result = executor.submit_divisible(socket, batch).await;
-                self.record(
-                    context,
-                    executor,
-                    position,
-                    result.as_ref().map(|(first, _)| &first[..]),
-                );
+                let answered = result.as_ref().map(|(first, _)| &first[..]);
+                self.record(context, executor, position, answered);
                 match result {
                     Ok((first, others)) => {
                         session.login.note_replies(&first);
@@ -238,7 +285,7 @@ impl<'a> Pipeline<'a> {
         self.order.clear();
         self.local.clear();
         socket.send_pushes(session.protocol).await?;
-        Ok(())
+        executor.halt().map_or(Ok(()), |_| Err(io::ErrorKind::Interrupted.into()))
     }
 
     /// Records the commands from `position` on that the store has just answered or failed.

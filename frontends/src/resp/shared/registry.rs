@@ -32,8 +32,18 @@ pub(crate) struct Registry {
 impl Registry {
     /// Registers a new connection and assigns its ids.
     pub(crate) fn register(&self, peer: String, local: String) -> Arc<Client> {
+        self.register_as(ClientId::unique(), peer, local)
+    }
+
+    /// Registers a client that the store already knows, such as an HTTP connection.
+    pub(crate) fn register_as(
+        &self,
+        global_id: ClientId,
+        peer: String,
+        local: String,
+    ) -> Arc<Client> {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
-        let client = Arc::new(Client::new(id, peer, local));
+        let client = Arc::new(Client { global_id, ..Client::new(id, peer, local) });
         self.lock().insert(id, Arc::clone(&client));
         // A client that races with stop() is either in its list or sees the flag here.
         if self.is_stopping.load(Ordering::SeqCst) {

@@ -9,6 +9,7 @@
 //! At the client buffer limit reading stops, which only slows down a client that also reads. One
 //! that reads nothing for [`STALL_TIME`] is deadlocked, and is closed.
 
+mod collector;
 pub(crate) mod input;
 pub(crate) mod output;
 
@@ -20,6 +21,7 @@ use raftkv_storage::keyspace::Reply;
 use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant, sleep, sleep_until, timeout};
 
+use collector::Collector;
 use input::{Input, READ_BYTES_MAX, Reader};
 use output::{Output, Writer};
 
@@ -49,6 +51,8 @@ pub(super) struct Socket<'a> {
     context: Context<'a>,
     input: Input,
     output: Output,
+    /// Receives the replies instead of `output`, for an HTTP request.
+    collector: Option<Box<Collector>>,
     /// This connection's part of the server-wide buffer usage.
     share: BufferShare<'a>,
     /// Memory of the requests that are executing or blocked.
@@ -68,6 +72,7 @@ impl<'a> Socket<'a> {
             context,
             input: Input::new(reader, &context.shared.options),
             output: Output::new(writer, context.shared.options.max_output_bytes),
+            collector: None,
             share: BufferShare::of(&context.shared.buffer_usage),
             in_flight_bytes: 0,
             transaction_bytes: 0,
@@ -75,6 +80,17 @@ impl<'a> Socket<'a> {
             is_at_eof: false,
             bytes_since_yield: 0,
         }
+    }
+
+    /// Returns a socket that keeps its replies for [`Socket::take_replies`].
+    pub(super) fn collecting(context: Context<'a>, reader: Reader) -> Self {
+        let socket = Self::new(context, reader, Box::new(tokio::io::sink()));
+        Self { collector: Some(Box::default()), ..socket }
+    }
+
+    /// Takes the complete replies of a [collecting](Socket::collecting) socket.
+    pub(super) fn take_replies(&mut self) -> Vec<Reply> {
+        self.collector.as_deref_mut().map(Collector::take).unwrap_or_default()
     }
 
     /// Records work, and yields to other tasks after every [`YIELD_BYTES`].
@@ -219,6 +235,10 @@ impl Socket<'_> {
             }
             return Ok(());
         }
+        if let Some(collector) = &mut self.collector {
+            collector.push(reply);
+            return Ok(());
+        }
         let mut step = self.output.start_reply(reply, protocol);
         while step != Step::Done {
             self.flush().await?;
@@ -267,7 +287,10 @@ impl Socket<'_> {
 
     /// Starts an array whose elements are the next `length` replies.
     pub(super) fn begin_array(&mut self, length: usize) {
-        self.output.begin_array(length);
+        match &mut self.collector {
+            Some(collector) => collector.begin_array(length),
+            None => self.output.begin_array(length),
+        }
     }
 
     /// Moves queued invalidations and pub/sub messages to the output buffer, and returns whether

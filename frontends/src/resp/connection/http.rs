@@ -1,0 +1,134 @@
+//! Runs the commands of `POST /command` through the dispatcher, as a connection without a stream.
+//!
+//! It differs from a RESP connection in three ways. Replies are collected instead of encoded. The
+//! first batch that fails ends the request. And all commands are present from the start, so batch
+//! boundaries do not depend on how input arrives, which an idempotency key relies on.
+
+use std::sync::Arc;
+
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::acl::NO_AUTH;
+use tokio::sync::mpsc;
+
+use super::context::Context;
+use super::dispatch::{Dispatcher, Flow};
+use super::executor::{HALTED, HttpRequest};
+use super::pipeline::Pipeline;
+use super::request::Call;
+use super::socket::{REQUEST_COST_BYTES, Socket};
+use crate::command_request::{CommandOutcome, CommandRequest, Commands, Halt};
+use crate::login::Login;
+use crate::resp::codec::encode::Protocol;
+use crate::resp::errors;
+use crate::resp::session::Session;
+use crate::resp::shared::Shared;
+use crate::resp::shared::registry::Client;
+
+/// Runs a request, and sends the outcome of each command.
+pub(crate) async fn run(shared: &Shared, client: &Arc<Client>, request: CommandRequest) {
+    let CommandRequest { commands, peer, caller, db, key, outcomes, .. } = request;
+    let context = Context { shared, client };
+    let login = Login::resume(peer, caller);
+    let session = Session { login, db, protocol: Protocol::Resp3, ..Session::default() };
+    // Nothing ever arrives. A client that disconnects drops this future instead.
+    let (reader, _open) = tokio::io::duplex(1);
+    let mut runner = Runner {
+        context,
+        has_key: key.is_some(),
+        socket: Socket::collecting(context, Box::new(reader)),
+        dispatcher: Dispatcher::new(context, session).for_http(HttpRequest::new(key)),
+        pipeline: Pipeline::collecting(&commands.input),
+        outcomes,
+        reported: 0,
+    };
+    runner.dispatcher.begin_requests();
+    let (dispatched, last) = runner.dispatch_all(&commands).await;
+    runner.dispatcher.end_requests(dispatched as u64);
+    runner.finish(dispatched, last, commands.len()).await;
+}
+
+struct Runner<'a> {
+    context: Context<'a>,
+    has_key: bool,
+    socket: Socket<'a>,
+    dispatcher: Dispatcher<'a>,
+    pipeline: Pipeline<'a>,
+    outcomes: mpsc::Sender<Vec<CommandOutcome>>,
+    /// The number of outcomes that have been sent.
+    reported: usize,
+}
+
+impl Runner<'_> {
+    /// Dispatches commands until the request ends. Returns their number, and the outcome of the
+    /// last one if it has ended the request without a reply of its own.
+    async fn dispatch_all(&mut self, commands: &Commands) -> (usize, Option<CommandOutcome>) {
+        for position in 0..commands.len() {
+            let (start, ranges, args) = commands.get(position);
+            let call = Call { args: &args, start, ranges: Some(ranges) };
+            let flow = self.dispatcher.dispatch(&mut self.socket, &mut self.pipeline, &call).await;
+            match flow {
+                Ok(Flow::Continue) if self.dispatcher.halt().is_none() => {}
+                Ok(Flow::Continue) | Err(_) => return (position + 1, None),
+                Ok(_) if self.dispatcher.login_deadline().is_some() => {
+                    return (position + 1, Some(CommandOutcome::Halted(Halt::Refused(NO_AUTH))));
+                }
+                // A RESP client sees the success of SHUTDOWN as a closed connection.
+                Ok(_) => return (position + 1, Some(CommandOutcome::Reply(Reply::Ok))),
+            }
+            if let Some(halt) = self.pipeline.last_reply().and_then(|it| self.halt_for(it)) {
+                self.pipeline.remove_last();
+                return (position + 1, Some(CommandOutcome::Halted(halt)));
+            }
+            let is_full =
+                self.pipeline.local_bytes() >= self.context.shared.options.max_output_bytes;
+            if (is_full || position + 1 == commands.len())
+                && self.dispatcher.execute(&mut self.socket, &mut self.pipeline).await.is_err()
+            {
+                return (position + 1, None);
+            }
+            let replies = self.socket.take_replies();
+            self.report(replies.into_iter().map(CommandOutcome::Reply).collect()).await;
+            self.socket.maybe_yield(args.len() + REQUEST_COST_BYTES).await;
+        }
+        (commands.len(), None)
+    }
+
+    /// Returns the reason if a reply of this node, as opposed to the store's, ends the request.
+    fn halt_for(&self, reply: &Reply) -> Option<Halt> {
+        let Reply::Error(text) = reply else { return None };
+        if let Some(error) = errors::store_error(reply, &self.context.shared.kv.cluster().borrow())
+        {
+            return Some(Halt::Store(error));
+        }
+        let is_refusal = match text.split(|byte| *byte == b' ').next()? {
+            b"BUSY" | b"LOADING" | b"NOAUTH" => true,
+            // A repeat may have the permission, and its batches would then differ from these.
+            b"NOPERM" => self.has_key,
+            _ => false,
+        };
+        is_refusal.then(|| Halt::Refused(reply.clone()))
+    }
+
+    /// Reports all remaining commands. A batch that is still pending does not run.
+    async fn finish(&mut self, dispatched: usize, last: Option<CommandOutcome>, count: usize) {
+        let halt = self.dispatcher.halt();
+        let collected = self.socket.take_replies().into_iter().map(Some);
+        let outcome = |reply| match (reply, halt) {
+            (Some(reply), Some(halt)) if reply == HALTED => CommandOutcome::Halted(halt.clone()),
+            (Some(reply), _) => CommandOutcome::Reply(reply),
+            (None, _) => CommandOutcome::NotRun,
+        };
+        let mut rest: Vec<_> = collected.chain(self.pipeline.abandon()).map(outcome).collect();
+        rest.extend(last.filter(|_| self.reported + rest.len() < dispatched));
+        rest.resize_with(count - self.reported, || CommandOutcome::NotRun);
+        self.report(rest).await;
+    }
+
+    async fn report(&mut self, outcomes: Vec<CommandOutcome>) {
+        if !outcomes.is_empty() {
+            self.reported += outcomes.len();
+            // The receiver is dropped only together with this future.
+            let _ = self.outcomes.send(outcomes).await;
+        }
+    }
+}
