@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::types::{DatabaseSize, NodeId};
 
 /// A node's health. The fields appear under these names in `/status` and INFO.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, utoipa::ToSchema)]
 #[non_exhaustive]
 pub struct Health {
     /// The cluster feature level, as applied here.
@@ -49,7 +49,7 @@ pub struct Health {
 }
 
 /// One peer, as this node sees it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, utoipa::ToSchema)]
 #[non_exhaustive]
 pub struct PeerHealth {
     /// The highest feature level that it supports.
@@ -64,7 +64,7 @@ pub struct PeerHealth {
 }
 
 /// A condition that needs an operator. It clears when its cause is gone.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, utoipa::ToSchema)]
 #[non_exhaustive]
 pub struct Alarm {
     /// The kind, for programs.

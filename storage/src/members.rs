@@ -22,7 +22,7 @@ pub const MEMBERS_MAX: usize = 64;
 const REMOVED_MAX: usize = 4096;
 
 /// The addresses that a node advertises. An empty one is unknown.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Addresses {
     /// For peers, as `HOST:PORT`.
     pub grpc: String,
@@ -169,7 +169,7 @@ pub enum MemberRequest {
 }
 
 /// The members of a cluster, as one node sees them.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[non_exhaustive]
 pub struct ClusterStatus {
     /// The cluster id in hexadecimal, once it is known.
@@ -179,8 +179,10 @@ pub struct ClusterStatus {
     /// The leader, if one is known.
     pub leader: Option<String>,
     /// The current term.
+    #[schema(value_type = u64)]
     pub term: Term,
     /// The commit index.
+    #[schema(value_type = u64)]
     pub commit_index: Index,
     /// The cluster feature level.
     pub feature_level: u32,
@@ -194,7 +196,7 @@ pub struct ClusterStatus {
 }
 
 /// One row of a [`ClusterStatus`].
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[non_exhaustive]
 pub struct MemberStatus {
     /// The node id.
@@ -203,7 +205,7 @@ pub struct MemberStatus {
     pub role: String,
     /// Whether it counts toward a quorum.
     pub voter: bool,
-    /// See [`MemberRecord::awaits_promotion`].
+    /// Whether it is a learner that becomes a voter once it has caught up.
     pub awaits_promotion: bool,
     /// `healthy`, `catching_up`, `degraded` (unfit to lead) or `unreachable`.
     pub health: String,

@@ -208,7 +208,7 @@ pub struct SnapshotMeta {
 }
 
 /// The key counts of one database, as in `INFO keyspace`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, utoipa::ToSchema)]
 pub struct DatabaseSize {
     /// The number of the database.
     pub db: u8,

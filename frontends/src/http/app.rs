@@ -9,7 +9,7 @@ use raftkv_storage::keyspace::acl::{NO_AUTH, User};
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
 
 use super::auth::{Requester, authorize_command};
 use super::body::{self, Budget, Received};
@@ -38,6 +38,10 @@ pub(crate) struct App {
     pub(super) tunnels: Arc<Semaphore>,
     /// Limits the watchers that have no connection reserved for them.
     pub(super) watching: Arc<Semaphore>,
+    /// Limits concurrent requests for data.
+    in_flight: Semaphore,
+    /// Limits requests with a blocking command, which do not count as in flight.
+    waiting: Semaphore,
     /// Changes when the server stops.
     stopped: watch::Receiver<()>,
 }
@@ -55,8 +59,22 @@ impl App {
             budget,
             tunnels: Arc::new(Semaphore::new(TUNNELS_MAX)),
             watching: Arc::new(Semaphore::new(watching.min(Semaphore::MAX_PERMITS))),
+            in_flight: Semaphore::new(options.max_in_flight.min(Semaphore::MAX_PERMITS)),
+            waiting: Semaphore::new(options.max_waiting().min(Semaphore::MAX_PERMITS)),
             stopped,
         }
+    }
+
+    /// Counts a request for data until the permit is dropped.
+    pub(super) fn begin_request(&self) -> Result<SemaphorePermit<'_>, Failure> {
+        let busy = |_| Failure::Busy("too many requests in flight; retry later");
+        self.in_flight.try_acquire().map_err(busy)
+    }
+
+    /// As [`App::begin_request`], for a request that may block for as long as its client wants.
+    pub(super) fn begin_waiting_request(&self) -> Result<SemaphorePermit<'_>, Failure> {
+        let busy = |_| Failure::Busy("too many blocking commands are waiting; retry later");
+        self.waiting.try_acquire().map_err(busy)
     }
 
     /// Executes a batch of one command in database `db`, if the user may.
@@ -121,6 +139,21 @@ impl App {
             }
         }
         result
+    }
+
+    /// Fails unless the user may select the database, and the cluster has it.
+    pub(super) async fn open_database(
+        &self,
+        requester: &Requester,
+        db: DbIndex,
+        uri: &Uri,
+    ) -> Result<(), Failure> {
+        if db != DbIndex::ZERO {
+            let select =
+                |user: &User| authorize_command(user, "select", &[db.to_string().as_bytes()]);
+            requester.authorize(&self.access, select)?;
+        }
+        self.check_database(requester, db, uri).await
     }
 
     /// Fails if the cluster's feature level lacks the database.

@@ -56,7 +56,8 @@ impl Budget {
         Self { bytes, work: Arc::new(Semaphore::new(OFFLOAD_JOBS_MAX)) }
     }
 
-    fn take(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Failure> {
+    /// Takes a share until the permit is dropped, or fails at once.
+    pub(super) fn take(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Failure> {
         let busy = || Failure::Busy("the memory limit for HTTP bodies is reached; retry later");
         let bytes = u32::try_from(bytes).map_err(|_| busy())?;
         Arc::clone(&self.bytes).try_acquire_many_owned(bytes).map_err(|_| busy())
@@ -159,21 +160,40 @@ impl Visitor<'_> for WholeNumberVisitor {
     }
 }
 
-/// Parses a JSON object. The error for any other JSON ends with `example`.
-pub(super) fn parse_object<T: DeserializeOwned>(json: &[u8], example: &str) -> Result<T, Failure> {
-    // Windows tools write a byte order mark, which a parser may ignore (RFC 8259, section 8.1).
-    let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
+/// Removes the byte order mark that Windows tools write, which a parser may ignore (RFC 8259,
+/// section 8.1). Fails for UTF-16.
+pub(super) fn without_byte_order_mark(json: &[u8]) -> Result<&[u8], Failure> {
     if json.starts_with(b"\xff\xfe") || json.starts_with(b"\xfe\xff") {
         let message = "the body is UTF-16; send JSON as UTF-8".to_owned();
         return Err(Failure::Invalid("invalid_json", message));
     }
+    Ok(json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json))
+}
+
+/// Parses a JSON object. An error names the field; that for any other JSON ends with `example`.
+pub(super) fn parse_object<T: DeserializeOwned>(json: &[u8], example: &str) -> Result<T, Failure> {
+    let json = without_byte_order_mark(json)?;
     // Serde would take an array for the fields in their order.
     if json.trim_ascii_start().first() != Some(&b'{') {
         let message = format!("the body must be a JSON object such as {example}");
         return Err(Failure::Invalid("invalid_json", message));
     }
     serde_json::from_slice(json)
-        .map_err(|error| Failure::Invalid("invalid_json", error.to_string()))
+        .map_err(|error| Failure::Invalid("invalid_json", with_field::<T>(json, &error)))
+}
+
+/// Prefixes an error with the path of its field. Tracking the path allocates, so it takes a second
+/// pass, which only invalid bodies pay for.
+fn with_field<T: DeserializeOwned>(json: &[u8], error: &serde_json::Error) -> String {
+    let mut deserializer = serde_json::Deserializer::from_slice(json);
+    let tracked = serde_path_to_error::deserialize::<_, T>(&mut deserializer).err();
+    let (path, message) = (tracked.map(|it| it.path().to_string()), error.to_string());
+    match path.as_deref() {
+        // These stand for the whole body, and for a field whose name is malformed.
+        None | Some("." | "?") => message,
+        Some(path) if message.contains(&format!("field `{path}`")) => message,
+        Some(path) => format!("{path}: {message}"),
+    }
 }
 
 /// What a PUT asks for.
@@ -280,13 +300,20 @@ pub(super) fn respond(
     bytes: Bytes,
     budget: &Budget,
 ) -> Result<Response, Failure> {
-    let body = if bytes.len() <= PIECE_BYTES {
-        Body::from(bytes)
-    } else {
-        let held = budget.take(bytes.len())?;
-        Body::new(ChunkedBody { rest: bytes, _held: held })
-    };
-    Ok(with_type(StatusCode::OK, body, form))
+    if bytes.len() <= PIECE_BYTES {
+        return Ok(with_type(StatusCode::OK, Body::from(bytes), form));
+    }
+    let held = budget.take(bytes.len())?;
+    Ok(respond_with_share(form, bytes, held))
+}
+
+/// Returns a response whose share of the budget has been taken already.
+pub(super) fn respond_with_share(
+    form: &'static str,
+    bytes: Bytes,
+    held: OwnedSemaphorePermit,
+) -> Response {
+    with_type(StatusCode::OK, Body::new(ChunkedBody { rest: bytes, _held: held }), form)
 }
 
 /// A large response body, sent in chunks. Dropping it releases its share of the budget.

@@ -2,7 +2,8 @@
 //!
 //! An error body is a JSON object with `error`, a stable code, and `message`, a sentence for
 //! people. 504 means that the outcome is unknown. 500 is a bug and guarantees nothing. Every other
-//! error means that the request had no effect.
+//! error means that the request had no effect, except that a script keeps the writes that it made
+//! before its error.
 
 use std::borrow::Cow;
 
@@ -31,6 +32,7 @@ const KEY_REUSED: &str = "this Idempotency-Key was used for a request with a dif
                           URL, condition or body; use a new key for each request";
 const REPLY_GONE: &str = "the first request with this Idempotency-Key was applied, but its reply \
                           was too large to keep; it was not applied again";
+const UNMET: &str = "the key's version does not satisfy If-Match or If-None-Match";
 const UPGRADE: &str = "databases other than 0 need cluster feature level 3: update every node, \
                        then run 'raftkv cluster upgrade --endpoint URL'";
 
@@ -78,6 +80,12 @@ pub(crate) enum Failure {
     TooLarge(usize),
     /// The body is of a type that is not taken.
     MediaType,
+    /// A content header has a value that the route does not take, for this reason.
+    Unsupported(&'static str),
+    /// The body exceeds a limit, which the message names.
+    OverLimit(String),
+    /// A Redis command has answered with an error: a status, a code, and Redis' text.
+    Command(StatusCode, &'static str, String),
     /// The request is meant for a host that this node is not.
     Misdirected,
     /// The credentials are missing or wrong.
@@ -88,8 +96,6 @@ pub(crate) enum Failure {
     TooManyAttempts,
     /// An administrative request came from a web page.
     CrossSite,
-    /// The body of an administrative request exceeds this many bytes.
-    AdminBodyTooLarge(usize),
     /// An administrative request was refused for this reason.
     Refused(String),
     /// A membership request has to wait for an earlier one.
@@ -117,6 +123,30 @@ impl Failure {
         let path = uri.path_and_query().map_or("/", |path| path.as_str());
         let location = format!("{}{path}", member.http_url);
         Self::NotLeader { leader, http: member.http_url.clone(), location }
+    }
+
+    /// Converts a command's error reply. A script can return any text after it has written, so the
+    /// result is never a status that invites a retry.
+    pub(super) fn from_reply(text: &[u8]) -> Self {
+        let (status, code) = match text.split(|byte| *byte == b' ').next() {
+            Some(b"WRONGTYPE") => (StatusCode::CONFLICT, "wrong_type"),
+            Some(b"NOAUTH") => (StatusCode::UNAUTHORIZED, "unauthorized"),
+            Some(b"NOPERM") => (StatusCode::FORBIDDEN, "forbidden"),
+            Some(b"OOM") => (StatusCode::INSUFFICIENT_STORAGE, "out_of_memory"),
+            _ => (StatusCode::BAD_REQUEST, "command_failed"),
+        };
+        Self::Command(status, code, String::from_utf8_lossy(text).into_owned())
+    }
+
+    /// Converts the error with which this node has refused to run a command.
+    pub(super) fn from_refusal(text: &[u8]) -> Self {
+        let code = match text.split(|byte| *byte == b' ').next() {
+            Some(b"BUSY") => "busy",
+            Some(b"LOADING") => "loading",
+            _ => return Self::from_reply(text),
+        };
+        let message = String::from_utf8_lossy(text).into_owned();
+        Self::Command(StatusCode::SERVICE_UNAVAILABLE, code, message)
     }
 
     /// Returns the status, the code, and the sentence.
@@ -152,32 +182,26 @@ impl Failure {
                 let message = format!("node {leader} is the leader; retry there");
                 (S::CONFLICT, "not_leader", message.into())
             }
-            Self::Precondition(_) => (
-                S::PRECONDITION_FAILED,
-                "precondition_failed",
-                "the key's version does not satisfy If-Match or If-None-Match".into(),
-            ),
+            Self::Precondition(_) => (S::PRECONDITION_FAILED, "precondition_failed", UNMET.into()),
             Self::KeyTooLong => {
                 (S::URI_TOO_LONG, "key_too_long", "the key is longer than 65536 bytes".into())
             }
-            Self::TooLarge(limit) => (
-                S::PAYLOAD_TOO_LARGE,
-                "too_large",
-                format!("the body or value exceeds {limit} bytes (--max-value-bytes)").into(),
-            ),
-            Self::MediaType => {
-                (S::UNSUPPORTED_MEDIA_TYPE, "unsupported_media_type", MEDIA_TYPE.into())
+            Self::TooLarge(limit) => {
+                let message =
+                    format!("the body or value exceeds {limit} bytes (--max-value-bytes)");
+                Self::OverLimit(message).describe()
             }
+            Self::MediaType => Self::Unsupported(MEDIA_TYPE).describe(),
+            Self::Unsupported(reason) => {
+                (S::UNSUPPORTED_MEDIA_TYPE, "unsupported_media_type", (*reason).into())
+            }
+            Self::OverLimit(message) => (S::PAYLOAD_TOO_LARGE, "too_large", message.clone().into()),
+            Self::Command(status, code, text) => (*status, code, text.clone().into()),
             Self::Misdirected => (S::MISDIRECTED_REQUEST, "misdirected", MISDIRECTED.into()),
             Self::Unauthorized => (S::UNAUTHORIZED, "unauthorized", UNAUTHORIZED.into()),
             Self::Forbidden(reason) => (S::FORBIDDEN, "forbidden", reason.clone().into()),
             Self::TooManyAttempts => (S::TOO_MANY_REQUESTS, "too_many_attempts", ATTEMPTS.into()),
             Self::CrossSite => (S::FORBIDDEN, "forbidden", CROSS_SITE.into()),
-            Self::AdminBodyTooLarge(limit) => (
-                S::PAYLOAD_TOO_LARGE,
-                "too_large",
-                format!("the body exceeds {limit} bytes").into(),
-            ),
             Self::Refused(reason) => (S::CONFLICT, "refused", reason.clone().into()),
             Self::ChangeInProgress(reason) => {
                 (S::SERVICE_UNAVAILABLE, "change_in_progress", reason.clone().into())
@@ -231,6 +255,13 @@ impl Serialize for Body<'_> {
             _ => {}
         }
         map.end()
+    }
+}
+
+impl Serialize for Failure {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let (_, code, message) = self.describe();
+        Body { code, message: &message, failure: self }.serialize(serializer)
     }
 }
 

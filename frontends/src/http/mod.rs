@@ -7,6 +7,8 @@
 //! | `DELETE /kv/{key}` | Deletes a key; idempotent |
 //! | `GET /kv?prefix=&after=&limit=` | Lists keys in order, one page at a time |
 //! | `GET /watch?prefix=&key=&after=` | Streams committed changes as Server-Sent Events |
+//! | `POST /command` | Runs a Redis command or a pipeline |
+//! | `GET /openapi.json` | Describes the API |
 //! | `GET /status`, `/livez`, `/readyz` | Node status and health probes; need no leader |
 //! | `POST /cluster/upgrade`, `/cluster/reset-clock` | Administration |
 //! | `GET /cluster/status` | The members; needs no leader |
@@ -23,9 +25,9 @@
 //! Cross-site requests cannot write: forms cannot send `PUT` or `DELETE`, scripts need a CORS
 //! preflight, which is never granted, and a browser's `PUT` must also name its content type.
 //!
-//! Each layer imports only from later ones: `server`, `router` and `playground`, `handlers` and
-//! `console`, `idempotency`, `app`, then `auth`, `body`, `host` and `params`, then `error`, then `response`,
-//! `guard` and `options`.
+//! Each layer imports only from later ones: `server`, `router` and `playground`, `openapi`,
+//! `handlers` and `console`, `idempotency`, `app`, then `auth`, `body`, `host` and `params`, then
+//! `error`, then `response`, `schema`, `guard` and `options`.
 
 mod app;
 mod auth;
@@ -36,11 +38,13 @@ mod guard;
 mod handlers;
 mod host;
 mod idempotency;
+mod openapi;
 mod options;
 mod params;
 mod playground;
 mod response;
 mod router;
+mod schema;
 mod server;
 mod watch;
 

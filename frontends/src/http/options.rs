@@ -7,7 +7,7 @@ use std::time::Duration;
 pub struct Options {
     /// Open connections. Further ones get 503 and are closed.
     pub max_connections: usize,
-    /// Concurrent requests under `/kv`. Further ones get 503 immediately.
+    /// Concurrent requests for data. Further ones get 503 immediately.
     pub max_in_flight: usize,
     /// The longest value. A longer one is answered 413.
     pub max_value_bytes: usize,
@@ -56,5 +56,15 @@ impl Options {
     pub(super) fn max_body_bytes(&self) -> usize {
         let base64 = self.max_value_bytes.saturating_add(2) / 3;
         base64.saturating_mul(4).saturating_add(64 << 10)
+    }
+
+    /// Returns the largest response of `POST /command`. It leaves half of the budget to others.
+    pub(super) fn max_results_bytes(&self) -> usize {
+        (self.max_buffered_bytes / 2).max(self.max_body_bytes())
+    }
+
+    /// Returns how many requests may wait in a blocking command. Each occupies a connection.
+    pub(super) fn max_waiting(&self) -> usize {
+        self.max_connections.div_ceil(2)
     }
 }

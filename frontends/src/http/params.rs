@@ -146,7 +146,9 @@ impl Form {
         // Compressed bytes would be stored as they are, and served without their encoding.
         if elements(headers, &CONTENT_ENCODING).any(|name| !name.eq_ignore_ascii_case(b"identity"))
         {
-            return Err(Failure::MediaType);
+            return Err(Failure::Unsupported(
+                "Content-Encoding is not supported; send plain bytes",
+            ));
         }
         let mut values = headers.get_all(CONTENT_TYPE).iter();
         let first = values.next();
@@ -162,6 +164,17 @@ impl Form {
         let is_default = DEFAULT_TYPES.iter().any(|known| known.eq_ignore_ascii_case(name));
         let is_browser = headers.contains_key(ORIGIN) || headers.contains_key("sec-fetch-site");
         if is_default && !is_browser { Ok(Self::Json) } else { Err(Failure::MediaType) }
+    }
+
+    /// Fails unless the request's body is JSON. A browser must name that type, which a page of
+    /// another site cannot do without a preflight.
+    pub(super) fn require_json(headers: &HeaderMap) -> Result<(), Failure> {
+        match Self::sent(headers) {
+            Ok(Self::Bytes) | Err(Failure::MediaType) => {
+                Err(Failure::Unsupported("send Content-Type: application/json"))
+            }
+            result => result.map(drop),
+        }
     }
 
     /// Returns the form the client wants back: the one it weighs more, the first of equals, JSON if

@@ -11,12 +11,12 @@ use axum::Router;
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderValue, Method, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
-use tokio::sync::{Semaphore, SemaphorePermit, watch};
+use tokio::sync::{SemaphorePermit, watch};
 use tower::ServiceExt;
 
 use super::app::App;
@@ -25,7 +25,7 @@ use super::console::{self, Mode};
 use super::error::Failure;
 use super::handlers::{self, admin, backup, kv, members, metrics, status};
 use super::options::Options;
-use super::{host, response};
+use super::{host, openapi, response};
 use crate::client_id::ClientId;
 use crate::kv::Kv;
 use crate::metrics::Occupant;
@@ -37,7 +37,9 @@ type Route = (&'static str, Needs, fn() -> MethodRouter<Arc<App>>);
 const ROUTES: &[Route] = &[
     ("/kv", Needs::Login, || get(kv::list)),
     ("/watch", Needs::Login, || get(super::watch::watch)),
-    ("/", Needs::Login, || get(index)),
+    ("/", Needs::Login, || get(openapi::index)),
+    ("/openapi.json", Needs::Login, || get(openapi::document)),
+    ("/command", Needs::Login, || post(handlers::command::command)),
     ("/status", Needs::Command("info", &[]), || get(status::status)),
     ("/metrics", Needs::Command("info", &[]), || get(metrics::metrics)),
     ("/livez", Needs::Nothing, || get(status::livez)),
@@ -67,22 +69,19 @@ pub fn paths() -> impl Iterator<Item = &'static str> {
 pub(super) struct Service {
     app: Arc<App>,
     routes: Router,
-    /// Limits concurrent requests under `/kv`.
-    in_flight: Semaphore,
 }
 
 impl Service {
     /// Builds the routes. `stopped` signals shutdown, which ends the wait for incomplete bodies.
     pub(super) fn new(kv: Box<dyn Kv>, options: &Options, stopped: watch::Receiver<()>) -> Self {
         let app = Arc::new(App::new(kv, options, stopped));
-        let in_flight = Semaphore::new(options.max_in_flight.min(Semaphore::MAX_PERMITS));
         let routes = ROUTES
             .iter()
             .fold(Router::new(), |routes, (path, _, handler)| routes.route(path, handler()))
             .fallback(async || Failure::UnknownRoute)
             .method_not_allowed_fallback(async || Failure::Method)
             .with_state(Arc::clone(&app));
-        Self { app, routes, in_flight }
+        Self { app, routes }
     }
 
     /// Returns whether the cluster has users, so that idle connections must authenticate.
@@ -118,8 +117,7 @@ impl Service {
         if path != "/kv" && needs != Needs::Key {
             return Ok((requester, None));
         }
-        let busy = |_| Failure::Busy("too many requests in flight; retry later");
-        Ok((requester, Some(self.in_flight.try_acquire().map_err(busy)?)))
+        Ok((requester, Some(self.app.begin_request()?)))
     }
 
     /// Calls the handler. Key requests bypass axum's router, which would decode and copy the key
@@ -215,18 +213,4 @@ impl HttpBody for Watched {
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
     }
-}
-
-/// `GET /`: what there is.
-async fn index() -> Response {
-    const ROUTES: &str = concat!(
-        r#"{"name":"raftkv","version":""#,
-        env!("CARGO_PKG_VERSION"),
-        r#"","routes":["PUT /kv/{key}","GET /kv/{key}","DELETE /kv/{key}","#,
-        r#""GET /kv?prefix=&after=&limit=","GET /status","GET /livez","GET /readyz","#,
-        r#""POST /cluster/upgrade","POST /cluster/reset-clock","GET /cluster/status","#,
-        r#""POST /cluster/join","POST /cluster/remove","POST /cluster/promote","#,
-        r#""POST /cluster/transfer-leader","GET /backup","GET /export"]}"#,
-    );
-    response::json(StatusCode::OK, ROUTES)
 }

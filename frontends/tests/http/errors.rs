@@ -150,7 +150,7 @@ async fn a_body_that_is_not_the_expected_json_is_refused() {
         (
             "{\"value\":1}",
             "invalid_json",
-            "invalid type: integer `1`, expected a string at line 1 column 10",
+            "value: invalid type: integer `1`, expected a string at line 1 column 10",
         ),
         (
             "{\"value\":\"a\",\"value\":\"b\"}",
@@ -171,7 +171,7 @@ async fn a_body_that_is_not_the_expected_json_is_refused() {
         (
             "{\"value\":\"a\",\"ttl_ms\":-1}",
             "invalid_json",
-            "invalid value: integer `-1`, expected u64 at line 1 column 24",
+            "ttl_ms: invalid value: integer `-1`, expected u64 at line 1 column 24",
         ),
         (
             "{\"value_base64\":\"YR==\"}",
@@ -210,16 +210,17 @@ async fn a_form_cannot_write() {
         "unsupported_media_type",
         "send Content-Type: application/json, or application/octet-stream for bytes",
     );
-    let types: [&[&str]; 4] = [
+    let types: [&[&str]; 3] = [
         &["content-type: multipart/form-data; boundary=application/json"],
         &["content-type: application/json-patch+json"],
         &["content-type: application/json", "content-type: text/plain"],
-        &["content-type: application/json", "content-encoding: gzip"],
     ];
     for headers in types {
         let reply = server.ask(request("PUT", "/kv/a", headers, r#"{"value":"v"}"#)).await;
         assert_eq!(reply, expected, "{headers:?}");
     }
+    let reply = server.put("/kv/a", &["content-encoding: gzip"], r#"{"value":"v"}"#).await;
+    assert!(reply.starts_with("HTTP/1.1 415") && reply.contains("Content-Encoding"), "{reply}");
     let charset = "content-type: Application/JSON; charset=utf-8";
     let reply = server.ask(request("PUT", "/kv/a", &[charset], r#"{"value":"v"}"#)).await;
     assert!(reply.starts_with("HTTP/1.1 200 OK\r\n"), "{reply}");

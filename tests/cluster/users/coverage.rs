@@ -46,6 +46,10 @@ fn every_command_and_route_refuses_a_caller_without_the_right() {
         if spec.first_key > 0 && spec.name != "sunsubscribe" {
             assert!(say(&mut keyless, &call).starts_with("NOPERM"), "{call}");
         }
+        let json = serde_json::json!(call.split(' ').collect::<Vec<_>>());
+        let (status, body) = request(node, &basic("nobody:n"), &format!("POST /command {json}"));
+        let is_refused = spec.needs_connection() || spec.begins_transaction();
+        assert!(if is_refused { status == 400 } else { body.contains(&denial) }, "{call}: {body}");
         let reply = say(&mut scripter, &format!("EVAL return(redis.call(unpack(ARGV))) 0 {call}"));
         assert!(reply.contains("to run") || reply.contains("not allowed"), "{call}: {reply}");
         if !["eval", "multi", "discard"].contains(&spec.name) {
@@ -62,8 +66,10 @@ fn every_command_and_route_refuses_a_caller_without_the_right() {
                 .map(|authorization| request(node, authorization, &line).0);
             let is_probe = ["/livez", "/readyz"].contains(&&*path);
             assert_eq!(anonymous == 401, !is_probe, "{line}");
-            // The RESP server checks the console's commands; see tests/cluster/console.rs.
-            let needs_only_login = ["/", "/ui/api/session", "/ui/api/commands"].contains(&&*path);
+            // The RESP server checks the commands of /command (above) and of the console.
+            let needs_only_login =
+                ["/", "/openapi.json", "/command", "/ui/api/session", "/ui/api/commands"]
+                    .contains(&&*path);
             assert!(
                 is_probe || needs_only_login || [403, 405].contains(&nobody),
                 "{line}: {nobody}"

@@ -7,31 +7,62 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::Response;
 use raftkv_storage::health::AdminAction;
 use raftkv_storage::keyspace::Reply;
-use serde_json::json;
+use serde::Serialize;
+use utoipa::ToSchema;
 
 use crate::http::app::App;
 use crate::http::auth::Requester;
 use crate::http::error::Failure;
-use crate::http::{params, response};
+use crate::http::{body, params, response};
 
-/// `POST /cluster/upgrade`.
+#[derive(Serialize, ToSchema)]
+struct Upgraded {
+    feature_level: i64,
+}
+
+#[derive(Serialize, ToSchema)]
+struct ClockReset {
+    moved_back_ms: i64,
+}
+
+/// Raise the feature level
+#[utoipa::path(
+    post, path = "/cluster/upgrade", tag = "cluster", operation_id = "upgrade_cluster",
+    responses(
+        (status = 200, description = "The level in force", body = Upgraded),
+        (status = 409, description = "`not_leader`, `refused`"),
+        (status = 504, description = "`unknown_outcome`"),
+        (status = 507, description = "`no_space`"),
+    )
+)]
 pub(crate) async fn upgrade(
     State(app): State<Arc<App>>,
     Extension(requester): Extension<Requester>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Failure> {
-    run(&app, &requester, &uri, &headers, AdminAction::Upgrade, "feature_level").await
+    let feature_level = run(&app, &requester, &uri, &headers, AdminAction::Upgrade).await?;
+    ok(&Upgraded { feature_level })
 }
 
-/// `POST /cluster/reset-clock`.
+/// Move log time back to the wall clock
+#[utoipa::path(
+    post, path = "/cluster/reset-clock", tag = "cluster", operation_id = "reset_clock",
+    responses(
+        (status = 200, description = "The correction", body = ClockReset),
+        (status = 409, description = "`not_leader`, `refused`"),
+        (status = 504, description = "`unknown_outcome`"),
+        (status = 507, description = "`no_space`"),
+    )
+)]
 pub(crate) async fn reset_clock(
     State(app): State<Arc<App>>,
     Extension(requester): Extension<Requester>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Failure> {
-    run(&app, &requester, &uri, &headers, AdminAction::ResetClock, "moved_back_ms").await
+    let moved_back_ms = run(&app, &requester, &uri, &headers, AdminAction::ResetClock).await?;
+    ok(&ClockReset { moved_back_ms })
 }
 
 async fn run(
@@ -40,13 +71,16 @@ async fn run(
     uri: &Uri,
     headers: &HeaderMap,
     action: AdminAction,
-    result_field: &str,
-) -> Result<Response, Failure> {
+) -> Result<i64, Failure> {
     let [] = params::query(uri, [])?;
     refuse_browsers(headers)?;
     requester.login.audit(uri.path().trim_start_matches("/cluster/"));
     let reply = app.kv.administer(action).await.map_err(|error| app.failure(error, uri))?;
-    Ok(response::json(StatusCode::OK, json!({ result_field: integer_result(reply)? }).to_string()))
+    integer_result(reply)
+}
+
+pub(super) fn ok(result: &impl Serialize) -> Result<Response, Failure> {
+    Ok(response::json(StatusCode::OK, body::text(result)?))
 }
 
 /// Any web page can make a browser send a POST, and browsers always add Origin to one.

@@ -19,10 +19,20 @@ use super::admin::refuse_browsers;
 use crate::http::app::App;
 use crate::http::auth::{Needs, Requester};
 use crate::http::error::Failure;
-use crate::http::{params, response};
+use crate::http::{params, response, schema};
 use crate::metrics::Metrics;
 
-/// `GET /backup?stale=`.
+/// Download a backup
+#[utoipa::path(
+    get, path = "/backup", tag = "cluster", operation_id = "download_backup",
+    params(("stale" = Option<bool>, Query,
+            description = "Accepts this node's state without asking the leader")),
+    responses(
+        (status = 200, description = "The file, streamed", body = schema::Binary,
+         content_type = "application/octet-stream"),
+        (status = 409, description = "`refused`: a backup is not possible now"),
+    )
+)]
 pub(crate) async fn backup(
     State(app): State<Arc<App>>,
     Extension(requester): Extension<Requester>,
@@ -43,7 +53,17 @@ pub(crate) async fn backup(
     respond(&app, &requester, started, Some(Arc::clone(&app.metrics)))
 }
 
-/// `GET /export?format=`.
+/// Download an RDB file
+#[utoipa::path(
+    get, path = "/export", tag = "cluster", operation_id = "download_rdb",
+    params(("format" = Option<String>, Query, pattern = "^(redis|valkey)$",
+            description = "The server that will load the file; `redis` by default")),
+    responses(
+        (status = 200, description = "The file, streamed", body = schema::Binary,
+         content_type = "application/octet-stream"),
+        (status = 409, description = "`refused`: an export is not possible now"),
+    )
+)]
 pub(crate) async fn export(
     State(app): State<Arc<App>>,
     Extension(requester): Extension<Requester>,

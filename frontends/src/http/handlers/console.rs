@@ -12,7 +12,6 @@ use axum::http::{StatusCode, Uri, header};
 use axum::response::Response;
 use bytes::{Bytes, BytesMut};
 use hyper::body::Frame;
-use raftkv_storage::keyspace::DbIndex;
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::NodeId;
 use serde_json::json;
@@ -21,7 +20,7 @@ use tokio::sync::mpsc;
 
 use crate::console::Tunnel;
 use crate::http::app::App;
-use crate::http::auth::{Needs, Requester, authorize_command};
+use crate::http::auth::{Needs, Requester};
 use crate::http::body::Received;
 use crate::http::error::Failure;
 use crate::http::{body, params, response};
@@ -81,12 +80,7 @@ pub(crate) async fn commands(
     let (head, content) = request.into_parts();
     let [db] = params::query(&head.uri, ["db"])?;
     let db = params::database(db.as_deref())?;
-    if db != DbIndex::ZERO {
-        let number = db.to_string();
-        requester
-            .authorize(&app.access, |it| authorize_command(it, "select", &[number.as_bytes()]))?;
-        app.check_database(&requester, db, &head.uri).await?;
-    }
+    app.open_database(&requester, db, &head.uri).await?;
     if head.headers.get(header::CONTENT_TYPE).is_none_or(|sent| sent != RESP) {
         return Err(Failure::Invalid("invalid_body", format!("send Content-Type: {RESP}")));
     }

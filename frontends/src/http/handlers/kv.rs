@@ -23,7 +23,7 @@ use crate::http::body::{self, Budget, Deleted, Item, MAX_TTL_MS, Put, WholeNumbe
 use crate::http::error::Failure;
 use crate::http::idempotency::Idempotency;
 use crate::http::params::{self, Form};
-use crate::http::response;
+use crate::http::{response, schema};
 
 /// How many keys a page has if the request does not say.
 const PAGE_KEYS: u64 = 100;
@@ -42,7 +42,22 @@ const LINK_BYTES_MAX: usize = 65_000;
 /// way.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// `PUT /kv/{key}`.
+/// Set a key
+///
+/// Replaces a value of any type, and removes the old time to live. A raw value has its time to live
+/// in the query parameter `ttl_ms`, which a JSON request must not have.
+#[utoipa::path(
+    put, path = "/kv/{key}", tag = "data", operation_id = "put_key",
+    params(schema::KeyPath, schema::Database, schema::Conditions, schema::IdempotencyKey),
+    request_body(content(
+        (schema::NewValue = "application/json"), (schema::Binary = "application/octet-stream"),
+    )),
+    responses(
+        (status = 200, description = "The key as written", body = schema::Item,
+         headers(("ETag" = String, description = "The version in quotes"))),
+        (status = 412, description = "`precondition_failed`: `version` is the current version"),
+    )
+)]
 pub(crate) async fn put(
     app: &App,
     requester: &Requester,
@@ -128,7 +143,22 @@ fn parse_ttl(ttl_ms: &[u8]) -> Result<u64, Failure> {
     })
 }
 
-/// `GET /kv/{key}`.
+/// Read a string key
+#[utoipa::path(
+    get, path = "/kv/{key}", tag = "data", operation_id = "get_key",
+    params(schema::KeyPath, schema::Database, schema::Conditions),
+    responses(
+        (status = 200, description = "The key, or its raw value if `Accept` asks for that",
+         content(
+            (schema::Item = "application/json"), (schema::Binary = "application/octet-stream"),
+         ),
+         headers(("ETag" = String, description = "The version in quotes"))),
+        (status = 304, description = "`If-None-Match` has the current version"),
+        (status = 404, description = "`not_found`"),
+        (status = 409, description = "`not_leader`, or `wrong_type` if the key is not a string"),
+        (status = 412, description = "`precondition_failed`: `version` is the current version"),
+    )
+)]
 pub(crate) async fn get(
     app: &App,
     requester: &Requester,
@@ -156,8 +186,15 @@ pub(crate) async fn get(
     Ok(tagged(response, found.version))
 }
 
-/// `DELETE /kv/{key}`: the key is gone afterwards, and `deleted` says whether it was there. It
-/// needs no body, and so no content type.
+/// Delete a key
+#[utoipa::path(
+    delete, path = "/kv/{key}", tag = "data", operation_id = "delete_key",
+    params(schema::KeyPath, schema::Database, schema::Conditions, schema::IdempotencyKey),
+    responses(
+        (status = 200, description = "The key is gone", body = schema::Deleted),
+        (status = 412, description = "`precondition_failed`: `version` is the current version"),
+    )
+)]
 pub(crate) async fn delete(
     app: &App,
     requester: &Requester,
@@ -179,8 +216,23 @@ pub(crate) async fn delete(
     Ok(response::json(StatusCode::OK, body::text(&Deleted { key: &key, deleted })?))
 }
 
-/// `GET /kv?prefix=&after=&limit=`: the keys that the user may read, in byte order. Each page is
-/// read at one moment.
+/// List keys
+///
+/// Returns the keys that the user may read, in byte order. Each page is one linearizable read.
+#[utoipa::path(
+    get, path = "/kv", tag = "data", operation_id = "list_keys",
+    params(
+        ("prefix" = Option<String>, Query, description = "Only keys that start with this"),
+        ("after" = Option<String>, Query, description = "Only keys that sort after this"),
+        ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000, example = 100,
+         description = "The most keys in the page; 100 by default"),
+        schema::Database,
+    ),
+    responses(
+        (status = 200, description = "A page", body = schema::Page),
+        (status = 409, description = "`not_leader`: repeat the request at `Location`"),
+    )
+)]
 pub(crate) async fn list(
     State(app): State<Arc<App>>,
     Extension(requester): Extension<Requester>,

@@ -4,44 +4,72 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Extension, Request, State};
-use axum::http::{StatusCode, Uri};
+use axum::http::Uri;
 use axum::response::Response;
-use raftkv_storage::members::{Addresses, MemberRequest};
+use raftkv_storage::members::{Addresses, ClusterStatus, MemberRequest};
 use raftkv_storage::outcome::Error;
 use raftkv_storage::types::NodeId;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::json;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
-use super::admin::{integer_result, refuse_browsers};
+use super::admin::{integer_result, ok, refuse_browsers};
 use crate::address::{is_wildcard, parse_host_port, parse_strict_url};
 use crate::http::app::App;
 use crate::http::auth::Requester;
 use crate::http::error::Failure;
-use crate::http::{body, params, response};
+use crate::http::{body, params, schema};
 
 const BODY_BYTES_MAX: usize = 64 << 10;
 /// How long a node waits to hear from the new leader after a transfer.
 const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// `GET /cluster/status`.
+/// List the members
+#[utoipa::path(
+    get, path = "/cluster/status", tag = "cluster", operation_id = "get_cluster_status",
+    responses((status = 200, description = "The leader's view, or else this node's",
+               body = ClusterStatus))
+)]
 pub(crate) async fn status(State(app): State<Arc<App>>, uri: Uri) -> Result<Response, Failure> {
     let [] = params::query(&uri, [])?;
     let status = app.kv.cluster_status().await.map_err(Failure::Store)?;
-    Ok(response::json(StatusCode::OK, body::text(&status)?))
+    ok(&status)
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct Join {
+    #[schema(value_type = schema::NodeId)]
     id: String,
+    /// The address for peers. It must not be a wildcard.
+    #[schema(value_type = schema::HostPort)]
     grpc: String,
+    #[schema(value_type = schema::BaseUrl)]
     http: String,
+    #[schema(value_type = schema::HostPort)]
     resp: String,
+    /// Whether the node stays a learner once it has caught up.
     learner: Option<bool>,
 }
 
-/// `POST /cluster/join`.
+#[derive(Serialize, ToSchema)]
+struct Joined {
+    changed: bool,
+    /// The cluster ID.
+    cluster: String,
+}
+
+/// Add a node
+#[utoipa::path(
+    post, path = "/cluster/join", tag = "cluster", operation_id = "join_cluster",
+    request_body = Join,
+    responses(
+        (status = 200, description = "The node is a member", body = Joined),
+        (status = 409, description = "`refused`: `message` has the reason"),
+        (status = 504, description = "`unknown_outcome`"),
+        (status = 507, description = "`no_space`"),
+    )
+)]
 pub(crate) async fn join(
     State(app): State<Arc<App>>,
     Extension(requester): Extension<Requester>,
@@ -60,16 +88,49 @@ pub(crate) async fn join(
     let stays_learner = learner.unwrap_or(false);
     let changed =
         change(&app, &requester, MemberRequest::Join { id, addresses, stays_learner }).await?;
-    Ok(ok(&json!({ "cluster": cluster.to_string(), "changed": changed })))
+    ok(&Joined { changed, cluster: cluster.to_string() })
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-struct Named<T> {
-    id: T,
+struct Named {
+    #[schema(value_type = schema::NodeId)]
+    id: String,
 }
 
-/// `POST /cluster/remove`.
+#[derive(Serialize, ToSchema)]
+struct MemberChanged {
+    /// False if there was nothing to do.
+    changed: bool,
+    id: String,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Transfer {
+    /// The new leader. Without one, the leader chooses.
+    #[schema(value_type = Option<schema::NodeId>)]
+    id: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Transferred<'a> {
+    changed: bool,
+    /// The new leader, if it is known yet.
+    leader: Option<&'a str>,
+}
+
+/// Remove a node
+#[utoipa::path(
+    post, path = "/cluster/remove", tag = "cluster", operation_id = "remove_member",
+    request_body = Named,
+    responses(
+        (status = 200, description = "The node is not a member", body = MemberChanged),
+        (status = 409, description = "`refused`: `message` has the reason"),
+        (status = 504, description = "`unknown_outcome`"),
+        (status = 507, description = "`no_space`"),
+    )
+)]
 pub(crate) async fn remove(
     State(app): State<Arc<App>>,
     Extension(requester): Extension<Requester>,
@@ -78,7 +139,17 @@ pub(crate) async fn remove(
     change_named(&app, &requester, request, MemberRequest::Remove).await
 }
 
-/// `POST /cluster/promote`.
+/// Promote a learner to a voter
+#[utoipa::path(
+    post, path = "/cluster/promote", tag = "cluster", operation_id = "promote_member",
+    request_body = Named,
+    responses(
+        (status = 200, description = "The node is a voter", body = MemberChanged),
+        (status = 409, description = "`refused`: `message` has the reason"),
+        (status = 504, description = "`unknown_outcome`"),
+        (status = 507, description = "`no_space`"),
+    )
+)]
 pub(crate) async fn promote(
     State(app): State<Arc<App>>,
     Extension(requester): Extension<Requester>,
@@ -87,13 +158,23 @@ pub(crate) async fn promote(
     change_named(&app, &requester, request, MemberRequest::Promote).await
 }
 
-/// `POST /cluster/transfer-leader`.
+/// Transfer the leadership
+#[utoipa::path(
+    post, path = "/cluster/transfer-leader", tag = "cluster", operation_id = "transfer_leader",
+    request_body = Transfer,
+    responses(
+        (status = 200, description = "The transfer is complete", body = Transferred<'_>),
+        (status = 409, description = "`refused`: `message` has the reason"),
+        (status = 504, description = "`unknown_outcome`"),
+        (status = 507, description = "`no_space`"),
+    )
+)]
 pub(crate) async fn transfer_leader(
     State(app): State<Arc<App>>,
     Extension(requester): Extension<Requester>,
     request: Request,
 ) -> Result<Response, Failure> {
-    let Named::<Option<String>> { id } = read(&app, request).await?;
+    let Transfer { id } = read(&app, request).await?;
     let mut leader = id.as_deref().map(node_id).transpose()?;
     let mut cluster = app.kv.cluster();
     let term = cluster.borrow().term;
@@ -104,7 +185,7 @@ pub(crate) async fn transfer_leader(
             leader = leader.or(cluster.leader);
         }
     }
-    Ok(ok(&json!({ "leader": leader.as_ref().map(NodeId::as_str), "changed": changed })))
+    ok(&Transferred { changed, leader: leader.as_ref().map(NodeId::as_str) })
 }
 
 async fn change_named(
@@ -113,9 +194,9 @@ async fn change_named(
     request: Request,
     kind: fn(NodeId) -> MemberRequest,
 ) -> Result<Response, Failure> {
-    let Named::<String> { id } = read(app, request).await?;
+    let Named { id } = read(app, request).await?;
     let changed = change(app, requester, kind(node_id(&id)?)).await?;
-    Ok(ok(&json!({ "id": id, "changed": changed })))
+    ok(&MemberChanged { changed, id })
 }
 
 /// Carries out a request, and returns whether there was anything to do.
@@ -137,7 +218,7 @@ async fn read<T: DeserializeOwned>(app: &App, request: Request) -> Result<T, Fai
     let [] = params::query(&head.uri, [])?;
     refuse_browsers(&head.headers)?;
     let received = app.receive(content, BODY_BYTES_MAX).await.map_err(|failure| match failure {
-        Failure::TooLarge(limit) => Failure::AdminBodyTooLarge(limit),
+        Failure::TooLarge(limit) => Failure::OverLimit(format!("the body exceeds {limit} bytes")),
         failure => failure,
     })?;
     let json = if received.bytes.is_empty() { b"{}" } else { &received.bytes[..] };
@@ -157,8 +238,4 @@ fn address<T>(field: &str, text: &str, parse: fn(&str) -> Result<T, String>) -> 
 
 fn invalid(message: String) -> Failure {
     Failure::Invalid("invalid_body", message)
-}
-
-fn ok(body: &serde_json::Value) -> Response {
-    response::json(StatusCode::OK, body.to_string())
 }

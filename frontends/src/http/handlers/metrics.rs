@@ -20,7 +20,11 @@ use crate::metrics::exposition::{CONTENT_TYPE, Readiness, Scrape};
 /// leadership transfer.
 const LOOP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// `GET /metrics`.
+/// Get the node's metrics
+#[utoipa::path(
+    get, path = "/metrics", tag = "node", operation_id = "get_metrics",
+    responses((status = 200, description = "The Prometheus text format", body = String))
+)]
 pub(crate) async fn metrics(
     State(app): State<Arc<App>>,
     Extension(requester): Extension<Requester>,

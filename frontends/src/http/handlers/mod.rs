@@ -2,6 +2,7 @@
 
 pub(super) mod admin;
 pub(super) mod backup;
+pub(super) mod command;
 mod commands;
 mod conditions;
 pub(super) mod console;

@@ -10,9 +10,9 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::Response;
 use raftkv_storage::health::{Health, PeerHealth};
 use raftkv_storage::outcome::{Error, Unavailable};
-use raftkv_storage::types::{Index, Term};
 use serde::Serialize;
 use tokio::time::timeout;
+use utoipa::ToSchema;
 
 use crate::cluster::{Cluster, Member};
 use crate::http::app::App;
@@ -24,51 +24,62 @@ use crate::status::PeerStatus;
 /// How long `/readyz` waits for a leader in forward mode.
 const ELECTION_WAIT: Duration = Duration::from_millis(1_500);
 
-/// The answer of `GET /status`.
-#[derive(Serialize)]
+/// A node's own view of its state.
+#[derive(Serialize, ToSchema)]
 struct Status<'a> {
     id: &'a str,
     cluster_id: Option<String>,
     version: &'a str,
     role: &'a str,
-    term: Term,
+    term: u64,
     leader: Option<Leader<'a>>,
     loading: bool,
     recovering: bool,
     read_mode: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     lease_held: Option<bool>,
-    commit_index: Index,
-    applied_index: Index,
-    last_log_index: Index,
-    snapshot_index: Index,
+    commit_index: u64,
+    applied_index: u64,
+    last_log_index: u64,
+    snapshot_index: u64,
     log_bytes: usize,
     keys: usize,
     expiring_keys: usize,
     #[serde(flatten)]
+    #[schema(value_type = Health)]
     health: Option<&'a Health>,
     peers: Vec<Peer<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     digest: Option<String>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
 struct Leader<'a> {
     id: &'a str,
     http: &'a str,
     resp: String,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
 struct Peer<'a> {
     id: &'a str,
-    /// Unknown until somebody has led: it is the leader who hears from them.
+    /// Whether the leader hears from the peer. Null before the first leader.
     live: Option<bool>,
-    match_index: Option<Index>,
+    match_index: Option<u64>,
     behind: Option<u64>,
     state: Option<&'a str>,
     #[serde(flatten)]
+    #[schema(value_type = PeerHealth)]
     health: Option<PeerHealth>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Probe<'a> {
+    /// `live` or `ready`.
+    status: &'a str,
+    /// The leader's ID, for `/readyz`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    leader: Option<&'a str>,
 }
 
 impl<'a> Leader<'a> {
@@ -97,8 +108,13 @@ fn leader(cluster: &Cluster) -> Option<&Member> {
     cluster.leader.and_then(|id| cluster.member(id))
 }
 
-/// `GET /status`, and with `?digest=true` a digest of all keys at `applied_index`, which costs a
-/// walk over them.
+/// Get the node's status
+#[utoipa::path(
+    get, path = "/status", tag = "node", operation_id = "get_status",
+    params(("digest" = Option<bool>, Query,
+            description = "Adds a hash of the keyspace at `applied_index`. Reads all data")),
+    responses((status = 200, description = "The status", body = Status<'_>))
+)]
 pub(crate) async fn status(
     State(app): State<Arc<App>>,
     uri: Uri,
@@ -145,18 +161,33 @@ pub(crate) async fn status(
     Ok(response::json(StatusCode::OK, body::text(&status)?))
 }
 
-/// `GET /livez`: whether the node's loop still turns. A node that loads its log is alive.
+/// Check that the node is alive
+#[utoipa::path(
+    get, path = "/livez", tag = "node", operation_id = "check_live", security(()),
+    responses(
+        (status = 200, description = "The event loop responds, or the node is loading",
+         body = Probe<'_>),
+        (status = 503, description = "`stalled`, `stopping`, `overloaded`"),
+    )
+)]
 pub(crate) async fn livez(State(app): State<Arc<App>>) -> Result<Response, Failure> {
     match timeout(app.options.probe_timeout, app.kv.status(false)).await {
         Ok(Ok(_) | Err(Error::Unavailable(Unavailable::Loading))) => {
-            Ok(response::json(StatusCode::OK, r#"{"status":"live"}"#))
+            Ok(response::json(StatusCode::OK, body::text(&Probe { status: "live", leader: None })?))
         }
         Ok(Err(error)) => Err(Failure::Store(error)),
         Err(_) => Err(Failure::Stalled),
     }
 }
 
-/// `GET /readyz`: whether this node can serve, forward or redirect key requests.
+/// Check that the node is ready
+#[utoipa::path(
+    get, path = "/readyz", tag = "node", operation_id = "check_ready", security(()),
+    responses(
+        (status = 200, description = "The node can serve, forward or redirect", body = Probe<'_>),
+        (status = 503, description = "`no_leader`, `loading`, `recovering`, `diverged`, `stalled`"),
+    )
+)]
 pub(crate) async fn readyz(State(app): State<Arc<App>>) -> Result<Response, Failure> {
     let forwards = app.kv.routing() == Routing::Forward;
     let mut updates = app.kv.cluster();
@@ -185,7 +216,6 @@ pub(crate) async fn readyz(State(app): State<Arc<App>>) -> Result<Response, Fail
     if app.access.is_locked() {
         return Err(Failure::Store(Error::Unavailable(Unavailable::Loading)));
     }
-    // A node id is made of letters, digits, and `_.-`: nothing in it needs an escape.
-    let ready = format!(r#"{{"status":"ready","leader":"{}"}}"#, leader.id);
+    let ready = body::text(&Probe { status: "ready", leader: Some(leader.id.as_str()) })?;
     Ok(response::json(StatusCode::OK, ready))
 }

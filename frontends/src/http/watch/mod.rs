@@ -21,7 +21,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::app::App;
 use super::auth::Requester;
 use super::error::Failure;
-use super::{params, response};
+use super::{params, response, schema};
 use permission::Permission;
 use stream::EventStream;
 
@@ -36,7 +36,22 @@ pub(super) struct WatcherSlot {
     pub(super) replaces_connection: bool,
 }
 
-/// `GET /watch?prefix=&key=&after=&db=`.
+/// Watch a key or a prefix
+///
+/// Streams the committed changes as Server-Sent Events, until the client or the server ends it. The
+/// data of each event is a `Change`, except that of the last, `event: end`, which is an `Error`.
+#[utoipa::path(
+    get, path = "/watch", tag = "data", operation_id = "watch",
+    params(schema::Watch, schema::LastEventId, schema::Database),
+    responses(
+        (status = 200, description = "The event stream", body = String,
+         content_type = "text/event-stream",
+         example = "id: 42\ndata: {\"event\":\"put\",\"key\":\"a\",\"type\":\"string\",\
+                    \"version\":42,\"revision\":42,\"value\":\"x\"}\n\n"),
+        (status = 400, description = "Invalid input, or `future_revision`"),
+        (status = 410, description = "`revision_gone`: list again, and watch from that revision"),
+    )
+)]
 pub(super) async fn watch(
     State(app): State<Arc<App>>,
     Extension(requester): Extension<Requester>,

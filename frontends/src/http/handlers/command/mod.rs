@@ -1,0 +1,102 @@
+//! `POST /command`: runs a Redis command, or a pipeline of them, given as JSON.
+//!
+//! The RESP server's dispatcher executes the commands, so they get the checks, the batching and the
+//! statistics of a Redis connection.
+
+mod json;
+mod parse;
+mod results;
+
+use std::sync::Arc;
+
+use axum::extract::{Extension, Request, State};
+use axum::response::Response;
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::outcome::{Error, Unavailable};
+use tokio::sync::mpsc;
+
+use parse::Parsed;
+use results::Results;
+
+use crate::command_request::{CommandRequest, RetryKey};
+use crate::http::app::App;
+use crate::http::auth::Requester;
+use crate::http::error::Failure;
+use crate::http::idempotency::{self, Idempotency};
+use crate::http::params::Form;
+use crate::http::{body, params, schema};
+
+/// Run a Redis command or a pipeline
+///
+/// The body is one command, or a list of commands. A pipeline is answered with one entry per
+/// command, also if some of them fail.
+#[utoipa::path(
+    post, path = "/command", tag = "data", operation_id = "run_command",
+    params(schema::Database, schema::IdempotencyKey),
+    request_body(content = schema::Commands, examples(
+        ("command" = (value = json!(["HSET", "user:1", "name", "Ada"]))),
+        ("pipeline" = (value = json!([["INCRBY", "visits", 2], ["GET", {"base64": "/wA="}]]))),
+    )),
+    responses(
+        (status = 200, description = "The results", body = schema::CommandResults,
+         example = json!({"result": 1})),
+        (status = 400, description = "Invalid input; `command_failed` with the Redis error as the \
+                                      message; `unsupported_command`; `reply_too_large`"),
+    )
+)]
+pub(crate) async fn command(
+    State(app): State<Arc<App>>,
+    Extension(requester): Extension<Requester>,
+    request: Request,
+) -> Result<Response, Failure> {
+    let (head, content) = request.into_parts();
+    let [db] = params::query(&head.uri, ["db"])?;
+    let db = params::database(db.as_deref())?;
+    params::check_write(&head.headers)?;
+    Form::require_json(&head.headers)?;
+    let received = app.receive(content, app.options.max_body_bytes()).await?;
+    let (bytes, max_value_bytes) = (received.bytes.clone(), app.options.max_value_bytes);
+    let parse = move || parse::parse(&bytes, max_value_bytes);
+    let Parsed { commands, is_pipeline, has_effect, may_wait, unrepeatable } =
+        body::offload_if_large(received.bytes.len(), &app.budget, parse).await?;
+    let _permit = if may_wait { app.begin_waiting_request() } else { app.begin_request() }?;
+    app.open_database(&requester, db, &head.uri).await?;
+    let key = Idempotency::of(&app, &requester, &head, &received.bytes).await?;
+    let key = key.filter(|_| has_effect.contains(&true));
+    if let Some(reason) = unrepeatable.filter(|_| key.is_some()) {
+        return Err(Failure::Invalid("unsupported_command", reason));
+    }
+    drop(received);
+    let _held = app.budget.take(commands.memory_bytes())?;
+    let mut results = Results::new(Arc::clone(&app), head.uri, is_pipeline, has_effect)?;
+    let loading = Failure::Store(Error::Unavailable(Unavailable::Loading));
+    let server = app.kv.session_calls().ok_or(loading)?;
+    let (outcomes, mut reported) = mpsc::channel(1);
+    let run = server.run(CommandRequest {
+        commands,
+        client: requester.client,
+        peer: requester.login.peer(),
+        caller: Arc::clone(requester.caller()?),
+        db,
+        key: key.map(|key| Arc::new(key) as _),
+        outcomes,
+    });
+    let collect = async move {
+        while let Some(outcomes) = reported.recv().await {
+            results = results.add(outcomes).await?;
+        }
+        results.into_response().await
+    };
+    tokio::join!(run, collect).1
+}
+
+impl RetryKey for Idempotency {
+    fn attach(&self, batch: &mut Batch, part: usize) {
+        Idempotency::attach(self, batch, part);
+    }
+
+    fn is_refusal(&self, replies: &[Reply]) -> bool {
+        idempotency::check(replies).is_err()
+    }
+}
