@@ -30,7 +30,7 @@ struct Options {
     /// Measurements of each system per row; the median is reported
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u16).range(1..))]
     rounds: u16,
-    /// Duration of one measurement
+    /// Duration of one measurement; those of the watch take three times as long
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
     /// Keys of the smaller listing; the larger has ten times as many

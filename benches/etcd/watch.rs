@@ -44,7 +44,8 @@ pub(crate) fn compare(load: &Load, rounds: u16, watchers: u32) -> Fallible<Table
     let comparison = Comparison::with(System::Etcd, rounds)?;
     let loads = [(1, Ratio::MedianAtMost(1.0)), (50, Ratio::RateAtLeast(1.0))];
     let rows = loads.into_iter().map(|(connections, target)| {
-        let load = Load { connections, ..load.clone() };
+        // Concurrent writes complete in bursts, of which a short time would count too few.
+        let load = Load { connections, time: 3 * load.time, ..load.clone() };
         comparison.row(&format!("{connections} writing"), target, |peer| {
             block_on(measure(peer, load.clone()))
         })
