@@ -33,3 +33,4 @@ mod sentinel;
 mod tls;
 mod tracking;
 mod users;
+mod watch;

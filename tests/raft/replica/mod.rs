@@ -7,6 +7,7 @@ mod databases;
 mod dedup;
 mod elections;
 mod key_counts;
+mod listings;
 mod long_entries;
 mod membership;
 mod memory;

@@ -2,6 +2,7 @@
 
 pub mod comparison;
 pub mod conversation;
+pub mod mirror;
 pub mod rdb;
 pub mod redis;
 
