@@ -20,6 +20,7 @@ use raftkv_storage::types::{ClusterId, Index, NodeId, SnapshotMeta, Term};
 use raftkv_test_support::disk::Survival;
 
 use crate::check::states::States;
+use crate::check::watchers::NodeFeed;
 use crate::membership::PendingChange;
 use crate::plan::{MS, SECOND};
 use crate::workers::pubsub::{Everything, Subscriber};
@@ -39,6 +40,7 @@ pub(crate) struct Process {
     reports: reports::Reports,
     forwarding: Option<Forwarding>,
     subscriber: Option<Subscriber>,
+    feed: NodeFeed,
     writer: Writer,
     queue: Queue,
     /// Jobs that came while the disk was busy.
@@ -70,6 +72,7 @@ type Stand = (Option<Term>, Term, Index, Index);
 impl Process {
     pub(crate) fn new(
         replica: Replica,
+        feed: NodeFeed,
         writer: Writer,
         snapshot: Option<(Place, SnapshotMeta)>,
     ) -> Self {
@@ -78,6 +81,7 @@ impl Process {
             reports: reports::Reports::default(),
             forwarding: None,
             subscriber: None,
+            feed,
             writer,
             queue: Queue::default(),
             jobs: Vec::new(),
@@ -291,6 +295,7 @@ impl World {
         let Some(process) = &mut self.servers[at].process else { return };
         let Turn { messages, write, promises, begun, outcomes, heavy, work, .. } =
             process.replica.turn(|| read_us);
+        self.watchers.end_turn(&mut process.feed, &mut process.replica, &mut self.coverage);
         let raft = process.replica.raft();
         let leads = (raft.role() == Role::Leader).then(|| raft.term());
         if leads.is_some()

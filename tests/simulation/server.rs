@@ -302,7 +302,8 @@ impl World {
             replica.step(envelope);
         }
         let writer = Writer::new(opened.data_dir, opened.wal);
-        server.process = Some(Process::new(replica, writer, snapshot));
+        let feed = self.watchers.start(&mut replica);
+        server.process = Some(Process::new(replica, feed, writer, snapshot));
         self.trace.note(self.now, &[1, at as u64], || format!("{name} starts"));
         if let Some(cluster) = identity {
             self.set_cluster(at, cluster);

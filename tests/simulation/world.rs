@@ -18,6 +18,7 @@ use raftkv_test_support::random::Random;
 use crate::applications::{Coverage, Encoder};
 use crate::check::Checks;
 use crate::check::members::Members;
+use crate::check::watchers::Watchers;
 use crate::clients::{Client, TTL_MAX};
 use crate::faults::Effect;
 use crate::leases::Tally;
@@ -145,6 +146,7 @@ pub(crate) struct World {
     pub(crate) clients: Vec<Client>,
     pub(crate) history: History,
     pub(crate) checks: Checks,
+    pub(crate) watchers: Watchers,
     pub(crate) trace: Trace,
     /// Whether faults may still happen.
     pub(crate) chaos: bool,
@@ -199,6 +201,7 @@ impl World {
             faults: BTreeMap::new(),
             fault_random: Random::for_part(plan.seed, "faults"),
             member_random: Random::for_part(plan.seed, "members"),
+            watchers: Watchers::new(plan.seed),
             work_random: Random::for_part(plan.seed, "work"),
             leases: Tally::default(),
             encoder: Encoder::new(plan.seed, plan.applications),

@@ -78,7 +78,7 @@ impl Encoder {
     }
 }
 
-/// Counts the cases that application runs exist to reach.
+/// Counts the rare cases that the runs must reach.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Coverage {
     pub(crate) retried_writes: u64,
@@ -86,6 +86,8 @@ pub(crate) struct Coverage {
     pub(crate) compared_tips: u64,
     pub(crate) deposed_jobs: u64,
     pub(crate) messages: u64,
+    /// The watches that were resumed within the events of an entry.
+    pub(crate) split_entries: u64,
 }
 
 impl Coverage {
@@ -95,22 +97,39 @@ impl Coverage {
         self.compared_tips += other.compared_tips;
         self.deposed_jobs += other.deposed_jobs;
         self.messages += other.messages;
+        self.split_entries += other.split_entries;
     }
 
     pub(crate) fn is_complete(&self) -> bool {
-        let Self { retried_writes, retried_pops, compared_tips, deposed_jobs, messages } = *self;
-        ![retried_writes, retried_pops, compared_tips, deposed_jobs, messages].contains(&0)
+        let Self {
+            retried_writes,
+            retried_pops,
+            compared_tips,
+            deposed_jobs,
+            messages,
+            split_entries,
+        } = *self;
+        ![retried_writes, retried_pops, compared_tips, deposed_jobs, messages, split_entries]
+            .contains(&0)
     }
 }
 
 impl fmt::Display for Coverage {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { retried_writes, retried_pops, compared_tips, deposed_jobs, messages } = self;
+        let Self {
+            retried_writes,
+            retried_pops,
+            compared_tips,
+            deposed_jobs,
+            messages,
+            split_entries,
+        } = self;
         write!(
             formatter,
             "{retried_writes} writes and {retried_pops} blocking pops retried, \
              {compared_tips} script states compared, {deposed_jobs} script jobs outlived their \
-             leader, {messages} messages delivered"
+             leader, {messages} messages delivered, {split_entries} watches resumed within an \
+             entry"
         )
     }
 }

@@ -13,6 +13,7 @@ pub(crate) mod replies;
 pub(crate) mod states;
 pub(crate) mod transactions;
 pub(crate) mod votes;
+pub(crate) mod watchers;
 
 /// Fails the run.
 macro_rules! violation {
