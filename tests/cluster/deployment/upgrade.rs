@@ -183,7 +183,7 @@ fn rolling_upgrade_and_rollback_under_load_lose_nothing() {
     wait_for("the upgrade", || admin(&cluster.nodes[cluster.follower()], "upgrade").ok());
     for node in &cluster.nodes {
         wait_for("the latest feature level", || {
-            (status(node, "feature_level") == FeatureLevel::LATEST.0).then_some(())
+            (status(node, "feature_level") == u64::from(FeatureLevel::LATEST.0)).then_some(())
         });
     }
     call(&cluster.nodes[cluster.leader()], "", "CONFIG SET maxmemory 100mb");

@@ -7,8 +7,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::entry::Commands;
-use super::memory::is_out_of_memory;
 use crate::keyspace::db::cluster_state::ClusterState;
 use crate::keyspace::db::dedup::{DedupId, REPLY_BYTES_MAX};
 use crate::keyspace::db::idempotency::IdempotencyKey;
@@ -48,13 +46,6 @@ impl RequestIds {
         let replies = cluster.idempotency.replay(key, now, cluster.idempotency_bounds());
         self.key = replies.is_none().then_some(key);
         replies
-    }
-
-    /// Leaves the idempotency key unused if the memory limit has refused every write.
-    pub(super) fn release_key_if_refused(&mut self, mut commands: Commands<'_>, replies: &[Reply]) {
-        let mut is_write = || matches!(commands.skip(), Ok(Some((spec, _))) if spec.is_write());
-        let mut writes = replies.iter().filter(|_| is_write()).peekable();
-        self.key.take_if(|_| writes.peek().is_some() && writes.all(is_out_of_memory));
     }
 
     /// Records a request with its encoded replies, or with `None` if it stays blocked.

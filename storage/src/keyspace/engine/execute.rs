@@ -8,7 +8,9 @@ use super::blocking::serve::BlockedCalls;
 use super::blocking::waits::is_nothing;
 use super::dedup::RequestIds;
 use super::entry::{Commands, DecodeError};
-use super::memory::{Admission, OUT_OF_MEMORY, Quota, TRANSACTION_OUT_OF_MEMORY};
+use super::memory::{
+    Admission, OUT_OF_MEMORY, Quota, TRANSACTION_OUT_OF_MEMORY, has_refused_every_write,
+};
 use super::prefetch::Prefetcher;
 use super::reads::Reads;
 use super::{dedup, hits, key_miss};
@@ -68,9 +70,8 @@ pub(super) fn entry(
         run.commands(writer, commands, Check::EachCommand)?
     };
     import::leave(writer);
-    if records_replies {
-        ids.release_key_if_refused(request, &run.replies.all);
-    }
+    // The client may repeat a refused request once there is memory.
+    ids.key.take_if(|_| records_replies && has_refused_every_write(request, &run.replies.all));
     dedup::record(writer, ids, || match (prelude.effects, &run.replies.all[..]) {
         (Some(replies), _) => Some(replies.to_vec().into()),
         (None, [reply]) if prelude.is_blocking && is_nothing(reply) => None,

@@ -32,10 +32,15 @@ pub const TRANSACTION_OUT_OF_MEMORY: Reply = Reply::Error(Cow::Borrowed(
       OOM command not allowed when used memory > 'maxmemory'.",
 ));
 
-/// Returns whether a reply says that the memory limit has refused a command.
-pub(super) fn is_out_of_memory(reply: &Reply) -> bool {
-    *reply == TRANSACTION_OUT_OF_MEMORY
-        || matches!(reply, Reply::Error(text) if text.starts_with(b"OOM "))
+/// Returns whether the replies show that there are writes, and that the limit has refused them all.
+pub(super) fn has_refused_every_write(mut commands: Commands<'_>, replies: &[Reply]) -> bool {
+    let mut is_write = || matches!(commands.skip(), Ok(Some((spec, _))) if spec.is_write());
+    let mut writes = replies.iter().filter(|_| is_write()).peekable();
+    writes.peek().is_some()
+        && writes.all(|reply| {
+            *reply == TRANSACTION_OUT_OF_MEMORY
+                || matches!(reply, Reply::Error(text) if text.starts_with(b"OOM "))
+        })
 }
 
 /// Parses a size in Redis' units: `k`, `m` and `g` are powers of 1000; `kb`, `mb` and `gb` of 1024.

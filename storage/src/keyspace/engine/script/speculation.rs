@@ -16,7 +16,9 @@ use crate::keyspace::engine::dedup::{self, RequestIds};
 use crate::keyspace::engine::entry::{Commands, Prelude, Stamp};
 use crate::keyspace::engine::execute::{WHOLE_BYTES, replies_too_large};
 use crate::keyspace::engine::keyspace::Keyspace;
-use crate::keyspace::engine::memory::{Admission, OUT_OF_MEMORY, TRANSACTION_OUT_OF_MEMORY};
+use crate::keyspace::engine::memory::{
+    Admission, OUT_OF_MEMORY, TRANSACTION_OUT_OF_MEMORY, has_refused_every_write,
+};
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
@@ -118,9 +120,8 @@ impl Speculation {
         // A script that has seen a key expire must log that, or a later read could see the key.
         let expires_keys = self.tip.has_deadline_by(now);
         let (mut effects, replies) = self.run(cursor, index, stamp, bytes_max, interpreter);
-        if effects.is_empty() {
-            ids.release_key_if_refused(batch.written(), &replies);
-        }
+        ids.key
+            .take_if(|_| effects.is_empty() && has_refused_every_write(batch.written(), &replies));
         if effects.is_empty() && !expires_keys && !batch.is_retry() && ids.key.is_none() {
             self.tip.now = time_before;
             return Evaluated { effects: None, replies };
