@@ -204,7 +204,7 @@ async fn a_listing_is_in_the_order_of_bytes_and_paged() {
         r#"{"items":[{"key":"a &+","value":"a%20%26+","version":6},"#,
         r#"{"key":"a/1","value":"a/1","version":5},{"key":"a/10","value":"a/10","version":3},"#,
         r#"{"key":"a/2","value":"a/2","version":2},{"key":"b","value":"b","version":1},"#,
-        r#"{"key_base64":"/w==","value":"%ff","version":4}],"next":null}"#
+        r#"{"key_base64":"/w==","value":"%ff","version":4}],"next":null,"revision":6}"#
     );
     for target in ["/kv", "/kv?", "/kv?prefix=&after=&limit=6", "/kv?limit=1000"] {
         assert_eq!(server.get(target, &[]).await, json("200 OK", &[], all), "{target}");
@@ -212,19 +212,22 @@ async fn a_listing_is_in_the_order_of_bytes_and_paged() {
     let page = concat!(
         r#"{"items":[{"key":"a &+","value":"a%20%26+","version":6},"#,
         r#"{"key":"a/1","value":"a/1","version":5}],"#,
-        r#""next":"/kv?prefix=a&after=a%2F1&limit=2"}"#
+        r#""next":"/kv?prefix=a&after=a%2F1&limit=2","revision":6}"#
     );
     assert_eq!(server.get("/kv?prefix=a&limit=2", &[]).await, json("200 OK", &[], page));
     let page = concat!(
         r#"{"items":[{"key":"a/10","value":"a/10","version":3},"#,
-        r#"{"key":"a/2","value":"a/2","version":2}],"next":null}"#
+        r#"{"key":"a/2","value":"a/2","version":2}],"next":null,"revision":6}"#
     );
     let next = server.get("/kv?prefix=a&after=a%2F1&limit=2", &[]).await;
     assert_eq!(next, json("200 OK", &[], page));
     // A plus is a space in a query, as every library writes it.
-    let one = r#"{"items":[{"key":"a &+","value":"a%20%26+","version":6}],"next":null}"#;
+    let one = concat!(
+        r#"{"items":[{"key":"a &+","value":"a%20%26+","version":6}],"#,
+        r#""next":null,"revision":6}"#
+    );
     assert_eq!(server.get("/kv?limit=1&prefix=a+%26", &[]).await, json("200 OK", &[], one));
-    let last = r#"{"items":[],"next":null}"#;
+    let last = r#"{"items":[],"next":null,"revision":6}"#;
     assert_eq!(server.get("/kv?after=%ff", &[]).await, json("200 OK", &[], last));
     server.stop().await;
 }
@@ -259,13 +262,16 @@ async fn a_page_ends_early_when_it_grows_too_long() {
         server.put(&format!("/kv/{key}"), &[], &format!(r#"{{"value":"{value}"}}"#)).await;
     }
     let reply = server.get("/kv", &[]).await;
-    assert!(reply.ends_with(r#""version":2}],"next":"/kv?prefix=&after=b&limit=100"}"#), "{reply}");
+    let end = r#""version":2}],"next":"/kv?prefix=&after=b&limit=100","revision":4}"#;
+    assert!(reply.ends_with(end), "{reply}");
     // The first key of a page is always there, however long: the listing goes on.
     let reply = server.get("/kv?prefix=&after=b&limit=100", &[]).await;
     assert!(reply.contains(&long), "{reply}");
-    assert!(reply.ends_with(r#""version":3}],"next":"/kv?prefix=&after=c&limit=100"}"#), "{reply}");
+    let end = r#""version":3}],"next":"/kv?prefix=&after=c&limit=100","revision":4}"#;
+    assert!(reply.ends_with(end), "{reply}");
     let reply = server.get("/kv?prefix=&after=c&limit=100", &[]).await;
-    assert!(reply.ends_with(r#"[{"key":"d","value":"4","version":4}],"next":null}"#), "{reply}");
+    let end = r#"[{"key":"d","value":"4","version":4}],"next":null,"revision":4}"#;
+    assert!(reply.ends_with(end), "{reply}");
     server.stop().await;
 }
 
