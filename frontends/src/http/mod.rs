@@ -9,6 +9,7 @@
 //! | `GET /watch?prefix=&key=&after=` | Streams committed changes as Server-Sent Events |
 //! | `POST /command` | Runs a Redis command or a pipeline |
 //! | `GET /openapi.json` | Describes the API |
+//! | `POST /txn` | Compares keys, then runs one of two lists of operations |
 //! | `GET /status`, `/livez`, `/readyz` | Node status and health probes; need no leader |
 //! | `POST /cluster/upgrade`, `/cluster/reset-clock` | Administration |
 //! | `GET /cluster/status` | The members; needs no leader |

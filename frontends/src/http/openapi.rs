@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use utoipa::{OpenApi, ToSchema};
 
 use super::error::Failure;
-use super::handlers::{admin, backup, command, kv, members, metrics, status};
+use super::handlers::{admin, backup, command, kv, members, metrics, status, txn};
 use super::{body, response, schema, watch};
 
 #[derive(OpenApi)]
@@ -24,7 +24,7 @@ use super::{body, response, schema, watch};
                        except the probes needs credentials."
     ),
     paths(
-        kv::put, kv::get, kv::delete, kv::list, watch::watch, command::command,
+        kv::put, kv::get, kv::delete, kv::list, watch::watch, txn::transaction, command::command,
         status::status, status::livez, status::readyz, metrics::metrics, index, document,
         members::status, members::join, members::remove, members::promote,
         members::transfer_leader, admin::upgrade, admin::reset_clock,

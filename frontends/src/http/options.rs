@@ -67,4 +67,9 @@ impl Options {
     pub(super) fn max_waiting(&self) -> usize {
         self.max_connections.div_ceil(2)
     }
+
+    /// Returns the largest body of a transaction, which may compare and write several large values.
+    pub(super) fn max_transaction_bytes(&self) -> usize {
+        self.max_buffered_bytes.min(32 << 20).max(self.max_body_bytes())
+    }
 }

@@ -37,6 +37,7 @@ type Route = (&'static str, Needs, fn() -> MethodRouter<Arc<App>>);
 const ROUTES: &[Route] = &[
     ("/kv", Needs::Login, || get(kv::list)),
     ("/watch", Needs::Login, || get(super::watch::watch)),
+    ("/txn", Needs::Key, || post(handlers::txn::transaction)),
     ("/", Needs::Login, || get(openapi::index)),
     ("/openapi.json", Needs::Login, || get(openapi::document)),
     ("/command", Needs::Login, || post(handlers::command::command)),

@@ -151,6 +151,14 @@ pub mod slots {
     pub use super::engine::requests::slots::{count, counts, keys};
 }
 
+/// Transactions of the HTTP API, and the decoder for their replies.
+pub mod txn {
+    pub use super::commands::internal::txn::{
+        Action, Branch, Operator, READ_BYTES_MAX, READS_TOO_LARGE, Step,
+    };
+    pub use super::engine::requests::txn::{Outcome, StepResult, batch, outcome};
+}
+
 /// Blocked clients and their wait queues.
 pub mod waits {
     pub use super::engine::blocking::waits::{BlockedCall, Call, Lane, WaitQueue, is_nothing};

@@ -61,7 +61,9 @@ fn every_command_and_route_refuses_a_caller_without_the_right() {
 
     for path in http::paths().map(|path| path.replace("/kv/", "/kv/k")) {
         for method in ["GET", "PUT", "POST", "DELETE"] {
-            let line = format!(r#"{method} {path} {{"value":"v"}}"#);
+            let transaction = r#"{"compare":[{"key":"k","exists":true}]}"#;
+            let body = if path == "/txn" { transaction } else { r#"{"value":"v"}"# };
+            let line = format!("{method} {path} {body}");
             let [anonymous, nobody, app] = ["", &basic("nobody:n"), &basic("app:a")]
                 .map(|authorization| request(node, authorization, &line).0);
             let is_probe = ["/livez", "/readyz"].contains(&&*path);

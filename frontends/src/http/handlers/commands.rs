@@ -69,10 +69,10 @@ pub(super) fn read_list(replies: &[Reply]) -> Result<Listed, Failure> {
     Ok(Listed { items, next, revision })
 }
 
-const UNEXPECTED_REPLY: Failure = Failure::Internal("unexpected reply from the store");
+pub(super) const UNEXPECTED_REPLY: Failure = Failure::Internal("unexpected reply from the store");
 
 /// Returns the reply to the one command of a batch.
-fn one(replies: &[Reply]) -> Result<&Reply, Failure> {
+pub(super) fn one(replies: &[Reply]) -> Result<&Reply, Failure> {
     idempotency::check(replies)?;
     match replies {
         [reply] if *reply == OUT_OF_MEMORY => Err(Failure::OutOfMemory),

@@ -11,3 +11,4 @@ pub(super) mod kv;
 pub(super) mod members;
 pub(super) mod metrics;
 pub(super) mod status;
+pub(super) mod txn;

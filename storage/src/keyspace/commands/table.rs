@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use super::internal::{admin, http, import, listing, locks, part, serve, slots, users, watch};
+use super::internal::{admin, http, import, listing, locks, part, serve, slots, txn, users, watch};
 use super::{
     bitmaps, dump, expire, generic, geo, hashes, hyperloglog, lists, pubsub, scripting, server,
     session, sets, sort, streams, strings, zsets,
@@ -21,6 +21,7 @@ const SPECS: &[&[Spec]] = &[
     session::SPECS,
     http::SPECS,
     listing::SPECS,
+    txn::SPECS,
     import::SPECS,
     slots::SPECS,
     watch::SPECS,

@@ -83,6 +83,9 @@ impl User {
             Needs::Login => Ok(()),
             Needs::Command(name) => self.authorize(public(name), &args[..args.len().min(1)]),
             Needs::Subcommand(name, sub) => self.authorize(public(name), &[sub.as_bytes()]),
+            Needs::Steps(name_of) => args
+                .chunks_exact(3)
+                .try_for_each(|step| self.authorize(public(name_of(step[0])), &step[1..2])),
             Needs::Listing(first) => {
                 self.authorize(public("scan"), &[])?;
                 let readable = self.readable();

@@ -28,6 +28,9 @@ pub(crate) enum Needs {
     Subcommand(&'static str, &'static str),
     /// That to scan, and to read the keys of the patterns from this argument on.
     Listing(usize),
+    /// For each triple of an action, a key and a value: that of the public command that this
+    /// function names for the action.
+    Steps(fn(&[u8]) -> &'static str),
 }
 
 /// Why a call is not permitted. With several selectors, the greatest denial is reported.

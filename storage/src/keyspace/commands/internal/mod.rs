@@ -8,6 +8,7 @@ pub(super) mod locks;
 pub(crate) mod part;
 pub(crate) mod serve;
 pub(crate) mod slots;
+pub(crate) mod txn;
 pub(crate) mod users;
 pub(crate) mod versions;
 pub(super) mod watch;

@@ -7,4 +7,5 @@ pub(crate) mod http;
 pub(crate) mod import;
 mod part;
 pub(crate) mod slots;
+pub(crate) mod txn;
 pub(crate) mod watch;
