@@ -328,7 +328,10 @@ impl World {
     fn worker_hears(&mut self, at: usize, heard: &Heard<'_>) {
         if let Some(worker) = &mut self.clients[at].worker {
             worker.hears(&mut self.checks, heard);
-            if self.chaos && matches!(worker, Worker::Importer(_)) && heard.needs_upgrade() {
+            if self.chaos
+                && matches!(worker, Worker::Importer(_) | Worker::Retrier(_))
+                && heard.needs_upgrade()
+            {
                 self.continue_upgrade();
             }
         }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use raftkv_storage::keyspace::acl::{Caller, Change};
 use raftkv_storage::keyspace::command::{Batch, Spec, lookup};
+use raftkv_storage::keyspace::dedup::IdempotencyKey;
 use raftkv_storage::keyspace::rdb_file::Part;
 use raftkv_storage::keyspace::waits::Call;
 use raftkv_storage::keyspace::{DbIndex, import, watch};
@@ -30,6 +31,8 @@ pub(crate) enum Commands {
     ChangeUsers(Change),
     /// Commands of a user. A follower may serve reads.
     As(Arc<Caller>, Box<Self>),
+    /// Commands with an idempotency key.
+    Keyed(IdempotencyKey, Box<Self>),
     /// A request of `raftkv import`: its description for the trace, and its bytes.
     Import(String, Vec<u8>),
 }
@@ -56,7 +59,7 @@ impl Commands {
             Self::Pipeline(commands) | Self::Transaction { commands, .. } => commands.len(),
             Self::Watch(_) | Self::ChangeUsers(_) | Self::Import(..) => 1,
             Self::Parts(parts) => parts.len(),
-            Self::As(_, commands) => commands.len(),
+            Self::As(_, commands) | Self::Keyed(_, commands) => commands.len(),
         }
     }
 
@@ -75,6 +78,11 @@ impl Commands {
                 let mut batch = commands.batch(encoder);
                 batch.set_caller(Arc::clone(caller));
                 batch.set_for_any();
+                return batch;
+            }
+            Self::Keyed(key, commands) => {
+                let mut batch = commands.batch(encoder);
+                batch.set_idempotency_key(*key);
                 return batch;
             }
             Self::Pipeline(commands) => (None, commands),
@@ -131,6 +139,13 @@ impl fmt::Debug for Commands {
             }
             Self::As(caller, commands) => {
                 return write!(formatter, "{commands:?} as {}", caller.name().escape_ascii());
+            }
+            Self::Keyed(key, commands) => {
+                return write!(
+                    formatter,
+                    "{commands:?} with key {:x}",
+                    u128::from_le_bytes(key.id)
+                );
             }
             Self::Watch(keys) => ("WATCH", std::slice::from_ref(keys)),
         };

@@ -4,6 +4,7 @@ mod databases;
 mod imports;
 pub(crate) mod pubsub;
 pub(crate) mod queues;
+mod retries;
 mod transactions;
 mod types;
 mod users;
@@ -23,6 +24,7 @@ use databases::Databases;
 use imports::Importer;
 use pubsub::Publisher;
 use queues::Queues;
+use retries::Retrier;
 use transactions::Transactions;
 use types::Types;
 use users::Revoker;
@@ -32,6 +34,8 @@ use users::Revoker;
 const REVOKER_SEEDS: [u64; 4] = [37, 57, 77, 96];
 /// The same for the seeds with an import. Some have forwarding, and some membership changes.
 const IMPORTER_SEEDS: [u64; 6] = [5, 30, 36, 55, 63, 97];
+/// The same for the seeds with idempotency keys. Half are application runs.
+const RETRIER_SEEDS: [u64; 8] = [20, 29, 33, 38, 57, 77, 90, 96];
 
 /// What such clients do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,10 +54,12 @@ pub(crate) enum Work {
     Revoker,
     /// Send the steps of an import.
     Importer,
+    /// Repeat writes under idempotency keys.
+    Retrier,
 }
 
 impl Work {
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 8] = [
         Self::Types,
         Self::Queues,
         Self::Transactions,
@@ -61,6 +67,7 @@ impl Work {
         Self::Databases,
         Self::Revoker,
         Self::Importer,
+        Self::Retrier,
     ];
 
     pub(crate) fn name(self) -> &'static str {
@@ -72,6 +79,7 @@ impl Work {
             Self::Databases => "Databases",
             Self::Revoker => "Revoker",
             Self::Importer => "Importer",
+            Self::Retrier => "Retrier",
         }
     }
 
@@ -98,6 +106,9 @@ impl Work {
             // Each SWAPDB would fail the import.
             drawn.retain(|work| *work != Self::Databases);
             drawn.push(Self::Importer);
+        }
+        if RETRIER_SEEDS.contains(&(seed % 100)) {
+            drawn.extend([Self::Retrier; 2]);
         }
         drawn
     }
@@ -128,6 +139,7 @@ pub(crate) enum Worker {
     Databases(Databases),
     Revoker(Revoker),
     Importer(Importer),
+    Retrier(Retrier),
 }
 
 impl Worker {
@@ -141,6 +153,7 @@ impl Worker {
             Work::Databases => Self::Databases(Databases::new(random)),
             Work::Revoker => Self::Revoker(Revoker::new(random)),
             Work::Importer => Self::Importer(Importer::new(random, at as u64)),
+            Work::Retrier => Self::Retrier(Retrier::new(random, at as u64)),
         }
     }
 
@@ -154,6 +167,7 @@ impl Worker {
             Self::Databases(databases) => databases.next(),
             Self::Revoker(revoker) => revoker.next(),
             Self::Importer(importer) => importer.next(),
+            Self::Retrier(retrier) => retrier.next(),
         }
     }
 
@@ -161,12 +175,13 @@ impl Worker {
     pub(crate) fn hears(&mut self, checks: &mut Checks, heard: &Heard<'_>) {
         match self {
             Self::Types(types) => types.hears(heard),
-            Self::Publisher(_) | Self::Databases(_) | Self::Revoker(_) if heard.needs_upgrade() => {
-            }
+            Self::Publisher(_) | Self::Databases(_) | Self::Revoker(_) | Self::Retrier(_)
+                if heard.needs_upgrade() => {}
             Self::Publisher(publisher) => publisher.hears(heard),
             Self::Databases(databases) => databases.hears(heard),
             Self::Revoker(revoker) => revoker.hears(heard),
             Self::Importer(importer) => importer.hears(heard),
+            Self::Retrier(retrier) => retrier.hears(heard),
             Self::Queues(queues) => queues.hears(&mut checks.queues, heard),
             Self::Transactions(transactions) => {
                 transactions.hears(&mut checks.transactions, heard);
@@ -182,6 +197,7 @@ impl Worker {
             Self::Queues(queues) => queues.tally,
             Self::Transactions(transactions) => transactions.tally,
             Self::Importer(importer) => importer.tally,
+            Self::Retrier(retrier) => retrier.tally,
         }
     }
 }
@@ -201,6 +217,8 @@ pub(crate) struct Tally {
     pub(crate) import_steps: u64,
     /// Steps whose repetition was refused, because an attempt without a reply had applied.
     pub(crate) recovered_steps: u64,
+    /// Keyed writes that were answered after an attempt with an unknown outcome.
+    pub(crate) retried_keys: u64,
 }
 
 impl Tally {
@@ -211,22 +229,41 @@ impl Tally {
         self.aborted += other.aborted;
         self.import_steps += other.import_steps;
         self.recovered_steps += other.recovered_steps;
+        self.retried_keys += other.retried_keys;
     }
 
     pub(crate) fn is_complete(&self) -> bool {
-        let Self { served, in_vain, executed, aborted, import_steps, recovered_steps } = *self;
-        ![served, in_vain, executed, aborted, import_steps, recovered_steps].contains(&0)
+        let Self {
+            served,
+            in_vain,
+            executed,
+            aborted,
+            import_steps,
+            recovered_steps,
+            retried_keys,
+        } = *self;
+        ![served, in_vain, executed, aborted, import_steps, recovered_steps, retried_keys]
+            .contains(&0)
     }
 }
 
 impl fmt::Display for Tally {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { served, in_vain, executed, aborted, import_steps, recovered_steps } = self;
+        let Self {
+            served,
+            in_vain,
+            executed,
+            aborted,
+            import_steps,
+            recovered_steps,
+            retried_keys,
+        } = self;
         write!(
             formatter,
             "{served} that waited were served and {in_vain} not, \
              {executed} transactions on watched keys executed and {aborted} not, \
-             {import_steps} import steps acknowledged and {recovered_steps} recovered"
+             {import_steps} import steps acknowledged and {recovered_steps} recovered, \
+             {retried_keys} keyed writes retried"
         )
     }
 }
