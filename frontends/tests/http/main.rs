@@ -3,10 +3,12 @@
 mod api;
 mod databases;
 mod errors;
+mod idempotency;
 mod members;
 mod property;
 mod rejected;
 mod server;
+mod txn;
 mod writes;
 
 use raftkv_test_support::mock::http as http_support;

@@ -237,7 +237,7 @@ fn flush_deletes_only_the_keys_of_the_import() {
 }
 
 /// Runs `EVAL script 0 COMMAND ARG...` as that command.
-struct Forwarder;
+pub(crate) struct Forwarder;
 
 impl Interpreter for Forwarder {
     fn execute(

@@ -3,6 +3,7 @@
 mod coverage;
 mod lifecycle;
 mod paths;
+mod retries;
 mod revocation;
 
 use base64::Engine;

@@ -7,7 +7,7 @@ use raftkv_storage::keyspace::command::{Batch, Stamp, is_valid};
 use raftkv_storage::keyspace::{Keyspace, View};
 
 use super::input::Input;
-use super::requests::{self, LEVEL_3, LEVEL_4};
+use super::requests::{self, LEVEL_3, LEVEL_4, LEVEL_5};
 
 /// The same state twice, by different ways.
 #[derive(Default)]
@@ -40,6 +40,7 @@ pub fn run(data: &[u8]) {
                 let batch = match choice {
                     LEVEL_3 => requests::level_3(&mut input, &twins.straight, stamp),
                     LEVEL_4 => requests::level_4(&mut input, &twins.straight, stamp),
+                    LEVEL_5 => requests::level_5(&mut input, &twins.straight, stamp),
                     _ => requests::batch(&mut input),
                 };
                 twins.execute(batch, stamp);

@@ -20,7 +20,7 @@ const CODES: &str = "\
     invalid_query key_too_long link_too_long loading malformed_request method_not_allowed \
     misdirected no_leader no_space not_found not_leader overloaded precondition_failed \
     stalled stopping timeout too_large unknown_route unsupported_media_type uri_too_long \
-    unsupported_transfer_encoding wrong_type";
+    unsupported_transfer_encoding wrong_type upgrade_required invalid_idempotency_key";
 
 /// So low that short inputs reach them.
 const MAX_VALUE_BYTES: usize = 200;
@@ -44,14 +44,14 @@ pub fn run(data: &[u8]) {
             }
         }
         store.list(b"", None, 2);
+        if !input.is_empty() {
+            store.transaction(input.rest());
+        }
     }
 }
 
 /// Sends bytes over a connection, and returns all that comes back.
 fn exchange(kv: &Memory, sent: &[u8]) -> Vec<u8> {
-    thread_local! {
-        static RUNTIME: OnceCell<Runtime> = const { OnceCell::new() };
-    }
     let options = Options {
         max_value_bytes: MAX_VALUE_BYTES,
         max_page_bytes: MAX_PAGE_BYTES,
@@ -73,12 +73,17 @@ fn exchange(kv: &Memory, sent: &[u8]) -> Vec<u8> {
         reader.read_to_end(&mut received).await.unwrap();
         received
     };
-    let conversation =
-        async { tokio::join!(client, serve_connection(server, kv.clone(), options)).0 };
+    block_on(async { tokio::join!(client, serve_connection(server, kv.clone(), options)).0 })
+}
+
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    thread_local! {
+        static RUNTIME: OnceCell<Runtime> = const { OnceCell::new() };
+    }
     RUNTIME.with(|runtime| {
         let runtime =
             runtime.get_or_init(|| Builder::new_current_thread().enable_time().build().unwrap());
-        runtime.block_on(conversation)
+        runtime.block_on(future)
     })
 }
 
@@ -314,6 +319,27 @@ impl Store {
             assert_eq!(done.status, 412);
         }
         self.get(key);
+    }
+
+    /// Sends any bytes as a transaction, twice under one idempotency key.
+    fn transaction(&self, body: &[u8]) {
+        // A larger body is parsed on a worker thread, for which `exchange` does not wait.
+        let body = &body[..body.len().min(500)];
+        block_on(self.kv.upgrade());
+        let sent = request("POST", "/txn", "idempotency-key: k\r\n", body);
+        let [first, repeat] = [(); 2].map(|()| self.ask(std::slice::from_ref(&sent)).remove(0));
+        assert_eq!((first.status, &first.body), (repeat.status, &repeat.body));
+        if first.status != 200 {
+            return self.list(b"", None, 2);
+        }
+        let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+        let (asked, answer): (Value, _) = (serde_json::from_slice(body).unwrap(), first.json());
+        let list = if answer["succeeded"] == true { "success" } else { "failure" };
+        let operations = |list: &Value| -> Vec<_> {
+            let elements = list.as_array().into_iter().flatten();
+            elements.map(|element| named(element, "key")).collect()
+        };
+        assert_eq!(operations(&answer["results"]), operations(&asked[list]));
     }
 
     /// Follows the pages of a listing: together they have each key once, in order.

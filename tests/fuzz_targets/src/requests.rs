@@ -2,9 +2,10 @@
 
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::{Batch, Spec, Stamp, all, by_id, lookup};
-use raftkv_storage::keyspace::dedup::DedupId;
+use raftkv_storage::keyspace::dedup::{DedupId, IdempotencyKey};
 use raftkv_storage::keyspace::pubsub::EventClasses;
 use raftkv_storage::keyspace::script::{Aborted, Host, Interpreter, ScriptChange, Speculation};
+use raftkv_storage::keyspace::txn::{self, Action, Branch, Operator, Step};
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Keyspace, Reply};
 use raftkv_test_support::generators;
 use raftkv_test_support::keyspace::push;
@@ -16,6 +17,8 @@ use super::input::Input;
 pub(crate) const LEVEL_3: u8 = 0xf3;
 /// The same for [`level_4`].
 pub(crate) const LEVEL_4: u8 = 0xf4;
+/// The same for [`level_5`].
+pub(crate) const LEVEL_5: u8 = 0xf5;
 
 /// Common arguments: keys, the empty string, numbers at their limits, and options.
 const WORDS: &str = "\
@@ -105,6 +108,37 @@ pub(crate) fn level_4(input: &mut Input<'_>, keyspace: &Keyspace, stamp: Stamp) 
         push(&mut batch, &command.iter().map(Vec::as_slice).collect::<Vec<_>>());
     }
     batch
+}
+
+/// As [`level_3`], for feature level 5: requests with idempotency keys, and transactions.
+pub(crate) fn level_5(input: &mut Input<'_>, keyspace: &Keyspace, stamp: Stamp) -> Batch {
+    if keyspace.cluster().level < FeatureLevel::V5 {
+        return AdminEntry::Upgrade(FeatureLevel::V5).batch();
+    }
+    let mut batch = match input.below(8) {
+        0 => return AdminEntry::ResetClock(input.number()).batch(),
+        1..4 => level_3(input, keyspace, stamp),
+        _ => txn::batch(&(0..input.below(6)).map(|_| step(input)).collect::<Vec<_>>()),
+    };
+    if input.coin() {
+        let [id, part, fingerprint] = [8, 2, 2].map(|end| input.byte() % end);
+        let (id, part, fingerprint) = ([id; 16], part.into(), [fingerprint; 16]);
+        batch.set_idempotency_key(IdempotencyKey { id, part, fingerprint });
+    }
+    batch
+}
+
+fn step(input: &mut Input<'_>) -> Step {
+    let branch = input.pick(&[Branch::Success, Branch::Failure]);
+    let operator = input.pick(&[Operator::Equal, Operator::NotEqual, Operator::Less]);
+    let action = match input.below(5) {
+        0 => Action::CompareVersion(operator, input.number()),
+        1 => Action::CompareValue(operator),
+        2 => Action::Get(branch),
+        3 => Action::Put(branch, input.coin().then(|| input.number())),
+        _ => Action::Delete(branch),
+    };
+    Step { action, key: arg(input).to_vec(), value: arg(input).to_vec() }
 }
 
 /// A script whose actions are drawn from the input.

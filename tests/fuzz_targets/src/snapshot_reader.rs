@@ -25,6 +25,7 @@ pub fn run(data: &[u8]) {
     match choice % 4 {
         _ if choice == requests::LEVEL_3 => forged_from(requests::level_3, &mut input),
         _ if choice == requests::LEVEL_4 => forged_from(requests::level_4, &mut input),
+        _ if choice == requests::LEVEL_5 => forged_from(requests::level_5, &mut input),
         0 => damaged(&mut input),
         1 => received(&mut input),
         2 => forged(&mut input),
