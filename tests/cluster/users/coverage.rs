@@ -59,7 +59,10 @@ fn every_command_and_route_refuses_a_caller_without_the_right() {
         }
     }
 
-    for path in http::paths().map(|path| path.replace("/kv/", "/kv/k")) {
+    // A watch that is accepted never ends, so this one asks for a future revision.
+    let complete =
+        |path: &str| path.replace("/kv/", "/kv/k").replace("/watch", "/watch?after=99999");
+    for path in http::paths().map(complete) {
         for method in ["GET", "PUT", "POST", "DELETE"] {
             let transaction = r#"{"compare":[{"key":"k","exists":true}]}"#;
             let body = if path == "/txn" { transaction } else { r#"{"value":"v"}"# };
