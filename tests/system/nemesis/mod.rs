@@ -8,18 +8,22 @@
 //! A run consists of rounds. In each, RESP and HTTP clients write unique values while a sequence of
 //! faults is injected. Then all faults are healed, and the cluster must recover promptly. Each
 //! key's history, including a final read, must be linearizable; counters must match their
-//! increments; and all nodes must hold the same state. With `--membership`, the members change
-//! during the faults.
+//! increments; and all nodes must hold the same state. Watchers must have received exactly the
+//! committed changes, and writes that were retried with an `Idempotency-Key` must have been applied
+//! once. With `--membership`, the members change during the faults.
 
 mod arguments;
 mod clients;
+mod deadline;
 mod injector;
 mod links;
 mod members;
 mod places;
 mod plan;
 mod record;
+mod retries;
 mod run;
+mod watch;
 
 pub(crate) fn main() -> std::process::ExitCode {
     run::main()

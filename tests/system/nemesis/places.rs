@@ -2,8 +2,11 @@
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use raftkv_test_support::process::Port;
+use raftkv_test_support::process::client::Http;
+use raftkv_test_support::random::Random;
 
 use super::links::Links;
 
@@ -26,6 +29,16 @@ impl Places {
     /// Returns the slots of the members, oldest first.
     pub(crate) fn members(&self) -> Vec<usize> {
         self.members.lock().unwrap().clone()
+    }
+
+    /// Connects to the HTTP port of a random member, and returns its slot too.
+    pub(crate) fn connect_to_any(
+        &self,
+        random: &mut Random,
+        timeout: Duration,
+    ) -> Option<(usize, Http)> {
+        let slot = random.pick(&self.members());
+        Some((slot, Http::connect_within(self.http[slot], timeout).ok()?))
     }
 
     pub(crate) fn add_member(&self, slot: usize) {

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use raftkv_test_support::linearizability::{Clock, Failure, History, Op, OpId, Reply};
+
+use super::watch::Writes;
 
 /// How far a deadline may be off. Clocks jump ahead here, so a value may go at any time; but a
 /// round's longest outage is all that can keep it.
@@ -39,6 +42,7 @@ pub(crate) struct Figures {
 #[derive(Debug)]
 pub(crate) struct Record {
     history: History,
+    pub(crate) writes: Writes,
     start: Instant,
     /// Increments of each counter: those that were done, and those of which nobody knows.
     counters: BTreeMap<u32, (i64, i64)>,
@@ -60,6 +64,7 @@ impl Shared {
     pub(crate) fn new(start: Instant) -> Self {
         Self(Arc::new(Mutex::new(Record {
             history: History::new(CLOCK),
+            writes: Writes::default(),
             start,
             counters: BTreeMap::new(),
             keys: BTreeMap::new(),
@@ -74,6 +79,17 @@ impl Shared {
     pub(crate) fn lock(&self) -> MutexGuard<'_, Record> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+
+    /// Runs a client on a thread. Its error is recorded at once, which ends the round.
+    pub(crate) fn spawn<T: Send + 'static>(
+        &self,
+        client: impl FnOnce() -> Result<T, String> + Send + 'static,
+    ) -> JoinHandle<Result<T, String>> {
+        let record = self.clone();
+        std::thread::spawn(move || {
+            client().inspect_err(|error| record.lock().is_wrong(error.clone()))
+        })
+    }
 }
 
 impl Record {
@@ -84,6 +100,7 @@ impl Record {
     /// Begins a round: what was found in order need not be kept.
     pub(crate) fn begin_round(&mut self) {
         self.history = History::new(CLOCK);
+        self.writes = Writes::default();
         self.counters.clear();
         self.keys.clear();
         self.written = [None; 2];

@@ -16,6 +16,8 @@ use super::members::{Members, SPARE_SLOTS};
 use super::places::Places;
 use super::plan::{self, Fault};
 use super::record::{Figures, Shared};
+use super::retries::{self, RetryingWriters};
+use super::watch::{self, Watchers};
 
 /// How long the trouble of one round lasts, about.
 const ROUND: Duration = Duration::from_secs(12);
@@ -34,6 +36,8 @@ struct Run {
     record: Shared,
     round: Round,
     faults: BTreeMap<Fault, u64>,
+    retries: retries::Counts,
+    watches: watch::Counts,
     term: u64,
     progress: Instant,
 }
@@ -78,6 +82,8 @@ fn run(arguments: &Arguments) -> Result<(), String> {
         record: Shared::new(start),
         round: Round::first(),
         faults: BTreeMap::new(),
+        retries: retries::Counts::default(),
+        watches: watch::Counts::default(),
         term: 0,
         progress: start,
     };
@@ -109,6 +115,7 @@ impl Run {
         if figures.undecided * 100 > figures.keys {
             return Err("too many linearizability checks were undecided".into());
         }
+        self.watches.check_coverage()?;
         if figures.ok < self.arguments.operations {
             return Err(format!(
                 "{} operations were done, not {}: a slower machine needs more time",
@@ -136,6 +143,8 @@ impl Run {
         let length = ROUND.min(left);
         let steps = plan::draw(seed, self.round.number, length, &self.arguments.faults);
         self.record.lock().begin_round();
+        let watchers = Watchers::start(seed, self.round, places, &self.record)?;
+        let writers = RetryingWriters::start(seed, self.round, places, &self.record);
         let clients = Clients::start(&self.arguments, self.round, places, &self.record);
         let mut wrong = None;
         for step in &steps {
@@ -169,8 +178,10 @@ impl Run {
             return Err(wrong);
         }
         works?;
+        writers.finish(&mut self.retries)?;
         let read = read_all(places, &self.record, Instant::now() + READING)?;
         self.record.lock().check(&read)?;
+        watchers.finish(&mut self.watches)?;
         assert_converged(&nemesis.cluster)
     }
 
@@ -217,6 +228,7 @@ impl Run {
         let kinds: Vec<String> =
             self.faults.iter().map(|(fault, count)| format!("{} {count}", fault.name())).collect();
         println!("faults: {}", kinds.join(", "));
+        println!("retries: {}\nwatches: {}", self.retries, self.watches);
         println!(
             "ok: {} nodes, {} s, {} rounds: {} operations done ({} by HTTP), {} not done, {} \
              unknown; {count} faults of {} kinds, {terms} elections; the longest time without \

@@ -21,9 +21,8 @@ use raftkv_test_support::process::client::{Http, Resp, Value, encode};
 use crate::nemesis::arguments::Arguments;
 use crate::nemesis::places::Places;
 use crate::nemesis::record::{Protocol, Shared};
-use workload::Workload;
 
-pub(crate) use workload::Round;
+pub(crate) use workload::{Round, Workload};
 
 /// How many clients of each kind there are.
 const RESP: u32 = 8;
@@ -53,7 +52,7 @@ const READ_AT_ONCE: usize = 64;
 
 /// How an operation ended.
 #[derive(Debug)]
-enum Outcome {
+pub(crate) enum Outcome {
     Done(Reply),
     NotDone,
     Unknown,
@@ -146,6 +145,7 @@ impl Client {
     /// Records how an operation ended, and returns whether it was done.
     fn end(&mut self, id: OpId, key: u32, op: &Op, outcome: Outcome, by: Protocol) -> bool {
         let mut record = self.record.lock();
+        record.writes.add(&workload::name(key), op, &outcome);
         match outcome {
             Outcome::Done(reply) => {
                 if let Reply::Found { version: Some(version), .. }

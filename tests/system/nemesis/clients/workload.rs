@@ -14,6 +14,8 @@ const COUNTERS: u32 = 1 << 31;
 const EPOCH: Duration = Duration::from_millis(700);
 /// Keys of one epoch.
 const EPOCH_KEYS: u64 = 12;
+/// The key numbers of one round, enough for some minutes.
+const ROUND_KEYS: u32 = 10_000;
 /// One value in so many is large.
 const LARGE_ONE_IN: u64 = 40;
 const LARGE_BYTES: usize = 6000;
@@ -23,24 +25,27 @@ const LARGE_BYTES: usize = 6000;
 pub(crate) struct Round {
     pub(crate) number: u64,
     start: Instant,
-    first_epoch: u64,
 }
 
 impl Round {
     /// Returns the first round of a run.
     pub(crate) fn first() -> Self {
-        Self { number: 1, start: Instant::now(), first_epoch: 0 }
+        Self { number: 1, start: Instant::now() }
     }
 
     /// Returns the round that begins now.
     pub(crate) fn next(self) -> Self {
-        let first_epoch = self.epoch() + 1;
-        Self { number: self.number + 1, start: Instant::now(), first_epoch }
+        Self { number: self.number + 1, start: Instant::now() }
+    }
+
+    /// Returns the prefix of all keys of the round.
+    pub(crate) fn prefix(self) -> String {
+        format!("{}/", self.number)
     }
 
     fn epoch(self) -> u64 {
         let passed = self.start.elapsed().as_millis() / EPOCH.as_millis();
-        self.first_epoch + u64::try_from(passed).expect("round time overflows")
+        u64::try_from(passed).expect("round time overflows")
     }
 }
 
@@ -55,7 +60,8 @@ pub(crate) struct Workload {
 
 /// Returns the name of a key.
 pub(crate) fn name(key: u32) -> String {
-    if key < COUNTERS { format!("key{key}") } else { format!("counter{}", key - COUNTERS) }
+    let (kind, key) = if key < COUNTERS { ("key", key) } else { ("counter", key - COUNTERS) };
+    format!("{}/{kind}{}", key / ROUND_KEYS, key % ROUND_KEYS)
 }
 
 impl Workload {
@@ -66,7 +72,8 @@ impl Workload {
 
     fn key(&mut self) -> u32 {
         let key = self.round.epoch() * EPOCH_KEYS + self.random.below_u64(EPOCH_KEYS);
-        u32::try_from(key).expect("few keys")
+        assert!(key < ROUND_KEYS.into(), "the round has used all its keys");
+        u32::try_from(self.round.number * u64::from(ROUND_KEYS) + key).expect("few keys")
     }
 
     /// Returns a text that nobody else ever sends.
