@@ -3,18 +3,14 @@
 //! The commands run as written, except that free ports replace the default ones.
 
 use std::collections::VecDeque;
-use std::fs::File;
-use std::io::Write as _;
 use std::net::SocketAddr;
-use std::os::unix::process::CommandExt as _;
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
 
 use raftkv_storage::members::{ClusterStatus, MemberStatus};
 use raftkv_test_support::process::client::{http, http_get};
-use raftkv_test_support::process::{Permit, free_port, program, wait_for};
-use rustix::process::{Pid, Signal, kill_process_group};
+use raftkv_test_support::process::{Permit, free_port, wait_for};
 use serde_json::{Value as Json, json};
+
+use crate::shell::{Bash, has_programs};
 
 const PAGE: &str = include_str!("../../docs/operations.md");
 
@@ -28,52 +24,33 @@ fn runbooks(page: &str) -> VecDeque<(String, String)> {
     page.split("\n## ").filter_map(parse).collect()
 }
 
-/// A shell in a temporary directory. It leads a process group, which includes its nodes.
+/// The operator's shell, whose background jobs are the nodes.
 struct Shell {
-    bash: Child,
+    bash: Bash,
     remaining: VecDeque<(String, String)>,
     http_port: u16,
-    dir: tempfile::TempDir,
     _permit: Permit,
 }
 
 impl Shell {
     fn start() -> Self {
-        let (permit, dir) = (Permit::shared(), tempfile::tempdir().unwrap());
+        let permit = Permit::shared();
         let [grpc_port, http_port, resp_port] = [free_port(), free_port(), free_port()];
         let page = PAGE.replace(":9001", &format!(":{grpc_port}"));
         let page = page.replace(":8001", &format!(":{http_port}"));
-        let program = Path::new(&program()).canonicalize().unwrap();
-        std::os::unix::fs::symlink(program, dir.path().join("raftkv")).unwrap();
-        let output = File::create(dir.path().join("output")).unwrap();
-        let mut bash = Command::new("bash")
-            .arg("-eux")
-            .current_dir(&dir)
-            .env_clear()
-            .env("PATH", format!("{}:{}", dir.path().display(), std::env::var("PATH").unwrap()))
-            .env("RAFTKV_GRPC_PORT", grpc_port.to_string())
-            .env("RAFTKV_HTTP_PORT", http_port.to_string())
-            .env("RAFTKV_RESP_PORT", resp_port.to_string())
-            .stdin(Stdio::piped())
-            .stdout(output.try_clone().unwrap())
-            .stderr(output)
-            .process_group(0)
-            .spawn()
-            .unwrap();
-        // Stops the nodes even if the test process is killed, which ends the shell's input.
-        writeln!(bash.stdin.as_mut().unwrap(), "trap 'kill -9 -$$' EXIT").unwrap();
-        Self { bash, remaining: runbooks(&page), http_port, dir, _permit: permit }
+        let bash = Bash::start(&[
+            ("RAFTKV_GRPC_PORT", grpc_port.to_string()),
+            ("RAFTKV_HTTP_PORT", http_port.to_string()),
+            ("RAFTKV_RESP_PORT", resp_port.to_string()),
+        ]);
+        Self { bash, remaining: runbooks(&page), http_port, _permit: permit }
     }
 
     /// Runs the next section, which must have this title. Every command must succeed.
     fn run(&mut self, title: &str) -> &Self {
         let (next, commands) = self.remaining.pop_front().unwrap();
         assert_eq!(next, title);
-        writeln!(self.bash.stdin.as_mut().unwrap(), "{commands}touch finished").unwrap();
-        wait_for(title, || {
-            assert!(self.bash.try_wait().unwrap().is_none(), "a command of {title:?} failed");
-            std::fs::remove_file(self.dir.path().join("finished")).ok()
-        });
+        self.bash.run(&commands);
         self
     }
 
@@ -115,25 +92,10 @@ impl Shell {
     }
 }
 
-impl Drop for Shell {
-    fn drop(&mut self) {
-        if matches!(self.bash.try_wait(), Ok(None)) {
-            let _ = kill_process_group(Pid::from_child(&self.bash), Signal::KILL);
-            let _ = self.bash.wait();
-        }
-        if std::thread::panicking() {
-            eprintln!(
-                "{}",
-                std::fs::read_to_string(self.dir.path().join("output")).unwrap_or_default()
-            );
-        }
-    }
-}
-
 #[test]
 fn runbooks_work_as_written() {
-    if Command::new("curl").arg("--version").output().is_err() {
-        return println!("SKIPPED: the runbooks need curl on the PATH");
+    if !has_programs(&["curl"]) {
+        return;
     }
     let mut shell = Shell::start();
     let original = shell.run("Start a cluster").assert_members("A1 B2 C3");
@@ -151,7 +113,7 @@ fn runbooks_work_as_written() {
         assert_eq!(shell.run(title).assert_members(members), original);
         assert_eq!(shell.request("GET", "")["value"], "before the backup");
     }
-    assert!(shell.dir.path().join("backups").is_dir());
+    assert!(shell.bash.dir.path().join("backups").is_dir());
     let lost_version = shell.put("after the backup");
 
     shell.run("Restore");

@@ -1,0 +1,68 @@
+//! Runs the shell blocks of `docs/recipes.md` in order, and compares their output with the page.
+//!
+//! The commands run as written, except that the cluster's ports replace the default ones.
+
+use raftkv_test_support::process::client::Value;
+use raftkv_test_support::process::{Cluster, Node, wait_for};
+use serde_json::{Value as Json, json};
+
+use crate::shell::{Bash, has_programs};
+
+const PAGE: &str = include_str!("../../docs/recipes.md");
+
+/// Sends each request of `call` twice, as if its first response had been lost.
+const LOSE_RESPONSES: &str = r#"
+    curl() { [[ $1 != -s ]] || command curl "$@" >/dev/null; command curl "$@"; }"#;
+
+/// Returns each shell block, with the text block that directly follows it, if any.
+fn blocks(page: &str) -> impl Iterator<Item = (&str, &str)> {
+    page.split("```sh\n").skip(1).map(|block| {
+        let (commands, rest) = block.split_once("```\n").unwrap();
+        let output = rest.strip_prefix("```text\n").map(|rest| rest.split_once("```").unwrap().0);
+        (commands, output.unwrap_or(""))
+    })
+}
+
+fn wait_for_configuration(bash: &Bash, expected: &Json) {
+    wait_for(&format!("the configuration {expected}"), || {
+        let last: Json = serde_json::from_str(bash.read("config.jsonl").lines().last()?).ok()?;
+        (last == *expected).then_some(())
+    });
+}
+
+#[test]
+fn recipes_work_as_written_through_failovers() {
+    if !has_programs(&["curl", "jq"]) {
+        return;
+    }
+    let mut cluster = Cluster::start(3, &[]);
+    let endpoints: Vec<_> = cluster.nodes.iter().map(Node::endpoint).collect();
+    let defaults = "http://127.0.0.1:8001 http://127.0.0.1:8002 http://127.0.0.1:8003";
+    assert!(PAGE.contains(defaults));
+    let mut bash = Bash::start(&[]);
+    for (commands, output) in blocks(&PAGE.replace(defaults, &endpoints.join(" "))) {
+        if !output.is_empty() {
+            let leader = cluster.leader();
+            cluster.nodes[leader].restart();
+        }
+        assert_eq!(bash.run(commands), output, "the output of\n{commands}");
+    }
+
+    // The last block has started `follow`, which must resume without a new listing or a duplicate.
+    wait_for_configuration(&bash, &json!({"config/colour": "blue"}));
+    bash.run(r#"call PUT /kv/config/size '{"value":"a \\ b"}'"#);
+    cluster.nodes.iter_mut().for_each(Node::restart);
+    bash.run("call DELETE /kv/config/colour");
+    wait_for_configuration(&bash, &json!({"config/size": "a \\ b"}));
+    assert_eq!(bash.read("config.jsonl").lines().count(), 3);
+
+    // SWAPDB has no events, so watchers get 410.
+    wait_for("SWAPDB", || {
+        let mut resp = cluster.nodes[cluster.leader()].resp();
+        (resp.call(&["SWAPDB", "0", "1"]) == Ok(Value::Simple("OK".into()))).then_some(())
+    });
+    wait_for_configuration(&bash, &json!({}));
+
+    bash.run(LOSE_RESPONSES);
+    bash.run("acquire lock/retried 600000; release lock/retried");
+}
