@@ -2,8 +2,8 @@
 
 use raftkv_frontends::http;
 use raftkv_storage::keyspace::command::{self, Spec};
-use raftkv_test_support::process::Cluster;
 use raftkv_test_support::process::client::Resp;
+use raftkv_test_support::process::{Cluster, Node};
 
 use super::{PASSWORD, REQUIREPASS, basic, converse, leader, log_in, request, say};
 
@@ -59,6 +59,23 @@ fn every_command_and_route_refuses_a_caller_without_the_right() {
         }
     }
 
+    assert_routes_are_closed(node);
+
+    converse(
+        &mut Resp::connect(sentinel).unwrap(),
+        "SENTINEL MASTERS => NOAUTH
+         SUBSCRIBE +switch-master => NOAUTH
+         INFO => NOAUTH
+         PING => NOAUTH
+         HELLO 3 => NOAUTH
+         AUTH app wrong => WRONGPASS
+         HELLO 2 AUTH app a => [server
+         SENTINEL GET-MASTER-ADDR-BY-NAME mymaster => [127.0.0.1
+         SENTINEL FAILOVER mymaster => NOPERM",
+    );
+}
+
+fn assert_routes_are_closed(node: &Node) {
     // A watch that is accepted never ends, so this one asks for a future revision.
     let complete =
         |path: &str| path.replace("/kv/", "/kv/k").replace("/watch", "/watch?after=99999");
@@ -87,17 +104,4 @@ fn every_command_and_route_refuses_a_caller_without_the_right() {
     assert_eq!(request(node, "", "GET /unknown").0, 401);
     assert_eq!(request(node, &basic("keyless:k"), "GET /backup").0, 403);
     assert_eq!(request(node, &basic("keyless:k"), "GET /export").0, 403);
-
-    converse(
-        &mut Resp::connect(sentinel).unwrap(),
-        "SENTINEL MASTERS => NOAUTH
-         SUBSCRIBE +switch-master => NOAUTH
-         INFO => NOAUTH
-         PING => NOAUTH
-         HELLO 3 => NOAUTH
-         AUTH app wrong => WRONGPASS
-         HELLO 2 AUTH app a => [server
-         SENTINEL GET-MASTER-ADDR-BY-NAME mymaster => [127.0.0.1
-         SENTINEL FAILOVER mymaster => NOPERM",
-    );
 }
