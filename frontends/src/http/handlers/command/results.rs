@@ -48,6 +48,8 @@ pub(super) struct Results {
     count: usize,
     /// Whether a command that may change something has run.
     has_changed: bool,
+    /// Whether the replies of an earlier attempt are lost, so that its progress is unknown.
+    is_reply_gone: bool,
     /// The error that becomes the whole response.
     failure: Option<Failure>,
     text: Text,
@@ -62,7 +64,16 @@ impl Results {
     ) -> Result<Self, Failure> {
         let held = app.budget.take(has_effect.len() * ENTRY_BYTES)?;
         let text = Text { app, bytes: Vec::new(), allowed_bytes: STEP_BYTES, held, refusal: None };
-        Ok(Self { uri, is_pipeline, has_effect, count: 0, has_changed: false, failure: None, text })
+        Ok(Self {
+            uri,
+            is_pipeline,
+            has_effect,
+            count: 0,
+            has_changed: false,
+            is_reply_gone: false,
+            failure: None,
+            text,
+        })
     }
 
     /// Encodes the outcomes of the next commands, on a worker thread if they are large.
@@ -106,12 +117,19 @@ impl Results {
                 self.has_changed |= has_effect;
                 self.push_reply(&reply, has_effect);
             }
-            CommandOutcome::Halted(halt) if self.has_changed => self.push_error(self.explain(halt)),
+            CommandOutcome::Halted(halt) if self.has_changed => {
+                let failure = self.explain(halt);
+                self.is_reply_gone |= matches!(failure, Failure::ReplyGone);
+                self.push_error(failure);
+            }
             // Nothing else has had an effect, so the error holds for the whole request.
             CommandOutcome::Halted(halt) if self.failure.is_none() => {
                 self.failure = Some(self.explain(halt));
             }
             CommandOutcome::Halted(_) => {}
+            CommandOutcome::NotRun if self.is_reply_gone => {
+                self.push_error(Failure::Store(Error::Unknown));
+            }
             CommandOutcome::NotRun => self.text.bytes.extend(NOT_RUN),
         }
     }
