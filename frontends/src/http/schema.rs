@@ -74,15 +74,29 @@ pub(super) struct IdempotencyKey {
 
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
-pub(super) struct Conditions {
+pub(super) struct IfMatch {
     /// `*`, or quoted versions of which the key must have one.
     #[param(rename = "If-Match", nullable = false)]
-    #[param(pattern = r#"^(\*|(W/)?"[ !#-~]*"( *, *(W/)?"[ !#-~]*")*)$"#)]
-    if_match: Option<String>,
+    #[param(pattern = r#"^(\*|[ ,]*((W/)?"[^"]*"( *,[ ,]*(W/)?"[^"]*")*[ ,]*)?)$"#)]
+    versions: Option<String>,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header)]
+pub(super) struct IfNoneMatchForRead {
+    /// Quoted versions that the client has cached, or `*`.
+    #[param(rename = "If-None-Match", nullable = false)]
+    #[param(pattern = r#"^(\*|[ ,]*((W/)?"[^"]*"( *,[ ,]*(W/)?"[^"]*")*[ ,]*)?)$"#)]
+    versions: Option<String>,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header)]
+pub(super) struct IfNoneMatch {
     /// `*` if the key must not exist, or quoted versions that it must not have.
     #[param(rename = "If-None-Match", nullable = false)]
-    #[param(pattern = r#"^(\*|(W/)?"[ !#-~]*"( *, *(W/)?"[ !#-~]*")*)$"#)]
-    if_none_match: Option<String>,
+    #[param(pattern = r#"^(\*|[ ,]*(W/)?"[^"]*"( *,[ ,]*(W/)?"[^"]*")*[ ,]*)$"#)]
+    versions: Option<String>,
 }
 
 #[derive(IntoParams)]
@@ -172,6 +186,20 @@ pub(super) struct Deleted {
     key: Key,
     /// False if the key did not exist.
     deleted: bool,
+}
+
+/// One Server-Sent Event.
+#[derive(ToSchema)]
+pub(super) struct Event {
+    /// The position in the stream, for `Last-Event-ID`.
+    #[schema(required = false)]
+    id: String,
+    /// `end` for the last event, and otherwise the default, `message`.
+    #[schema(required = false)]
+    event: String,
+    /// A `Change` as JSON, or an `Error` in the last event.
+    #[schema(required = false, content_media_type = "application/json")]
+    data: String,
 }
 
 /// A change of a key, as a watcher receives it. Only the `put` of a string has a value.

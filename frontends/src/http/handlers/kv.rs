@@ -48,7 +48,10 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 /// in the query parameter `ttl_ms`, which a JSON request must not have.
 #[utoipa::path(
     put, path = "/kv/{key}", tag = "data", operation_id = "put_key",
-    params(schema::KeyPath, schema::Database, schema::Conditions, schema::IdempotencyKey),
+    params(
+        schema::KeyPath, schema::Database, schema::IfMatch, schema::IfNoneMatch,
+        schema::IdempotencyKey,
+    ),
     request_body(content(
         (schema::NewValue = "application/json"), (schema::Binary = "application/octet-stream"),
     )),
@@ -146,7 +149,7 @@ fn parse_ttl(ttl_ms: &[u8]) -> Result<u64, Failure> {
 /// Read a string key
 #[utoipa::path(
     get, path = "/kv/{key}", tag = "data", operation_id = "get_key",
-    params(schema::KeyPath, schema::Database, schema::Conditions),
+    params(schema::KeyPath, schema::Database, schema::IfMatch, schema::IfNoneMatchForRead),
     responses(
         (status = 200, description = "The key, or its raw value if `Accept` asks for that",
          content(
@@ -189,7 +192,10 @@ pub(crate) async fn get(
 /// Delete a key
 #[utoipa::path(
     delete, path = "/kv/{key}", tag = "data", operation_id = "delete_key",
-    params(schema::KeyPath, schema::Database, schema::Conditions, schema::IdempotencyKey),
+    params(
+        schema::KeyPath, schema::Database, schema::IfMatch, schema::IfNoneMatch,
+        schema::IdempotencyKey,
+    ),
     responses(
         (status = 200, description = "The key is gone", body = schema::Deleted),
         (status = 412, description = "`precondition_failed`: `version` is the current version"),

@@ -44,7 +44,7 @@ pub(super) struct WatcherSlot {
     get, path = "/watch", tag = "data", operation_id = "watch",
     params(schema::Watch, schema::LastEventId, schema::Database),
     responses(
-        (status = 200, description = "The event stream", body = String,
+        (status = 200, description = "The event stream", body = schema::Event,
          content_type = "text/event-stream",
          example = "id: 42\ndata: {\"event\":\"put\",\"key\":\"a\",\"type\":\"string\",\
                     \"version\":42,\"revision\":42,\"value\":\"x\"}\n\n"),

@@ -1,5 +1,6 @@
 //! `POST /txn`: compares keys, then runs one of two lists of operations, as one command.
 
+mod forms;
 mod parse;
 mod results;
 

@@ -10,35 +10,32 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{self, Deserializer, MapAccess, SeqAccess, Visitor};
 use utoipa::ToSchema;
 
+use super::forms::{self, STEPS_MAX};
 use crate::http::body::{self, MAX_TTL_MS, WholeNumber};
 use crate::http::error::Failure;
 use crate::http::params::MAX_KEY_BYTES;
 use crate::http::response::BASE64;
 
-/// The most elements of each list.
-const STEPS_MAX: usize = 10_000;
-
 /// If every comparison holds, `success` runs; otherwise `failure` does.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Transaction {
-    #[schema(value_type = Option<Vec<Comparison>>, max_items = 10_000)]
+    #[schema(schema_with = forms::comparisons)]
     compare: Option<List<Comparison>>,
-    #[schema(value_type = Option<Vec<Operation>>, max_items = 10_000)]
+    #[schema(schema_with = forms::operations)]
     success: Option<List<Operation>>,
-    #[schema(value_type = Option<Vec<Operation>>, max_items = 10_000)]
+    #[schema(schema_with = forms::operations)]
     failure: Option<List<Operation>>,
 }
 
 /// Has `key` or `key_base64`, and one of `version`, `value`, `value_base64` and `exists`.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Comparison {
     key: Option<String>,
     key_base64: Option<String>,
     op: Option<Relation>,
     /// A missing key has version 0.
-    #[schema(value_type = Option<u64>)]
     version: Option<WholeNumber>,
     value: Option<String>,
     value_base64: Option<String>,
@@ -46,7 +43,7 @@ struct Comparison {
 }
 
 /// The relation of the stored version or value to the given one; `eq` by default.
-#[derive(Clone, Copy, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Relation {
     Eq,
@@ -58,7 +55,7 @@ enum Relation {
 }
 
 /// Has `key` or `key_base64`. A put also has `value` or `value_base64`, and may have `ttl_ms`.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Operation {
     op: OperationKind,
@@ -66,7 +63,6 @@ struct Operation {
     key_base64: Option<String>,
     value: Option<String>,
     value_base64: Option<String>,
-    #[schema(value_type = Option<u64>, minimum = 1)]
     ttl_ms: Option<WholeNumber>,
 }
 
