@@ -18,6 +18,7 @@ mod export;
 mod failover;
 mod followers;
 mod forwarding;
+mod http_commands;
 mod import;
 mod large_values;
 mod long_commands;

@@ -1,10 +1,12 @@
 //! HTTP API tests over real connections, against a mock store.
 
 mod api;
+mod command;
 mod databases;
 mod errors;
 mod idempotency;
 mod members;
+mod openapi;
 mod property;
 mod rejected;
 mod server;

@@ -20,7 +20,8 @@ const CODES: &str = "\
     invalid_query key_too_long link_too_long loading malformed_request method_not_allowed \
     misdirected no_leader no_space not_found not_leader overloaded precondition_failed \
     stalled stopping timeout too_large unknown_route unsupported_media_type uri_too_long \
-    unsupported_transfer_encoding wrong_type upgrade_required invalid_idempotency_key";
+    unsupported_transfer_encoding wrong_type upgrade_required invalid_idempotency_key \
+    unsupported_command";
 
 /// So low that short inputs reach them.
 const MAX_VALUE_BYTES: usize = 200;
@@ -47,6 +48,7 @@ pub fn run(data: &[u8]) {
         if !input.is_empty() {
             store.transaction(input.rest());
         }
+        store.echo(&data[1.min(data.len())..]);
     }
 }
 
@@ -279,6 +281,19 @@ impl Store {
             [json, bytes] => self.check(key, json, bytes),
             _ => self.get(key),
         }
+    }
+
+    /// Sends text through `POST /command` and back, as a JSON number if it is one. Raw inputs reach
+    /// only the parser of that route, because they have no RESP server.
+    fn echo(&self, bytes: &[u8]) {
+        let _server = self.kv.serve_commands();
+        let text = String::from_utf8_lossy(bytes);
+        let text = &text[..text.floor_char_boundary(MAX_VALUE_BYTES)];
+        let is_number = text.parse::<serde_json::Number>().is_ok() && text.trim() == text;
+        let argument = if is_number { text.to_owned() } else { Value::from(text).to_string() };
+        let body = format!(r#"[["ECHO",{argument}]]"#);
+        let echoed = self.ask(&[request("POST", "/command", "", body.as_bytes())])[0].json();
+        assert_eq!(echoed[0]["result"], text);
     }
 
     fn get(&self, key: &[u8]) {

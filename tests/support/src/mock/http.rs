@@ -8,7 +8,7 @@ use std::time::Duration;
 use raftkv_frontends::http::{Options, serve};
 use raftkv_frontends::{
     Cluster, Error, Followers, Kv, Member, MemberRequest, Observer, PeerStatus, Pending, Role,
-    Routing, Status,
+    Routing, SessionCalls, Status, resp,
 };
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::{Batch, Stamp};
@@ -35,6 +35,9 @@ struct Inner {
     routing: Mutex<Routing>,
     /// What the next calls answer instead.
     override_with: Mutex<Option<Result<Vec<Reply>, Error>>>,
+    /// The number of calls that are exempt from `override_with`, counted from the start.
+    exempt_calls: Mutex<usize>,
+    session_calls: Mutex<Option<Arc<dyn SessionCalls>>>,
     /// Whether calls wait.
     held: watch::Sender<bool>,
     /// How many calls have come.
@@ -75,6 +78,8 @@ impl Memory {
             level: Mutex::default(),
             routing: Mutex::default(),
             override_with: Mutex::default(),
+            exempt_calls: Mutex::default(),
+            session_calls: Mutex::default(),
             held: watch::Sender::new(false),
             calls: watch::Sender::new(0),
         }))
@@ -97,6 +102,17 @@ impl Memory {
     /// All calls from now on answer this.
     pub fn answer(&self, answer: Result<Vec<Reply>, Error>) {
         *self.0.override_with.lock().unwrap() = Some(answer);
+    }
+
+    /// Lets `calls` more calls succeed, and fails all later ones.
+    pub fn fail_after(&self, calls: usize, error: Error) {
+        *self.0.exempt_calls.lock().unwrap() = *self.0.calls.borrow() + calls;
+        self.answer(Err(error));
+    }
+
+    /// Starts the RESP server that `POST /command` needs. It serves until it is dropped.
+    pub fn serve_commands(&self) -> Arc<resp::Server> {
+        resp::Server::new(self.clone(), resp::Options::default(), 7001)
     }
 
     pub fn hold(&self, held: bool) {
@@ -157,7 +173,8 @@ impl Memory {
         self.0.calls.send_modify(|calls| *calls += 1);
         let mut held = self.0.held.subscribe();
         held.wait_for(|held| !held).await.unwrap();
-        self.0.override_with.lock().unwrap().clone()
+        let is_exempt = *self.0.calls.borrow() <= *self.0.exempt_calls.lock().unwrap();
+        self.0.override_with.lock().unwrap().clone().filter(|_| !is_exempt)
     }
 }
 
@@ -217,6 +234,14 @@ impl Kv for Memory {
             let replies = self.arrive().await.transpose()?;
             Ok(replies.map_or(Reply::Integer(1), |mut replies| replies.remove(0)))
         })
+    }
+
+    fn serve_script_calls(&self, calls: Arc<dyn SessionCalls>) {
+        *self.0.session_calls.lock().unwrap() = Some(calls);
+    }
+
+    fn session_calls(&self) -> Option<Arc<dyn SessionCalls>> {
+        self.0.session_calls.lock().unwrap().clone()
     }
 
     fn observe(&self, _observer: Arc<dyn Observer>) {}
