@@ -94,7 +94,7 @@ fn check_permissions(node: &Node) {
     let login = "Authorization: Bearer app:secret";
     assert_eq!(post(node, &[login], &json!(["INCR", "n"])).0, 403);
     let pipeline = json!([["INCR", "app:n"], ["INCR", "n"], ["INCR", "app:n"]]);
-    // With a key, a denial ends the request, so that a repeat forms the same batches.
+    // With a key, a denial refuses the request, so that a repeat forms the same batches.
     assert_eq!(post(node, &[login, "Idempotency-Key: k"], &pipeline).0, 403);
     let (_, entries) = post(node, &[login], &pipeline);
     assert_eq!((&entries[1]["error"], &entries[2]["result"]), (&json!("forbidden"), &json!(2)));

@@ -117,6 +117,10 @@ fn values_of_any_size_and_content_arrive_whole() {
     node.resp().call(&[&b"APPEND"[..], b"v\xff", b"x"]).unwrap();
     assert_eq!(next(&mut stream).data["value_omitted"], true);
 
+    let txn = br#"{"success":[{"op":"put","key":"v","value":""},{"op":"delete","key":"v"}]}"#;
+    http(node.address(Port::Http), "POST", "/txn", txn).unwrap();
+    assert_eq!([(); 2].map(|()| next_change(&mut stream)), ["put v", "delete v"]);
+
     let mut other = watch(node, "key=v&db=3", &[]);
     for target in ["/kv/v", "/kv/vv?db=3", "/kv/v?db=3"] {
         http(

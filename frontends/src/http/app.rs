@@ -36,12 +36,11 @@ pub(crate) struct App {
     pub(super) budget: Budget,
     /// Limits the console's Redis connections.
     pub(super) tunnels: Arc<Semaphore>,
-    /// Limits the watchers that have no connection reserved for them.
-    pub(super) watching: Arc<Semaphore>,
     /// Limits concurrent requests for data.
     in_flight: Semaphore,
-    /// Limits requests with a blocking command, which do not count as in flight.
-    waiting: Semaphore,
+    /// Limits the requests that hold an ordinary connection for long: blocking commands, and
+    /// watchers without a reserved one. They do not count as in flight.
+    pub(super) waiting: Arc<Semaphore>,
     /// Changes when the server stops.
     stopped: watch::Receiver<()>,
 }
@@ -50,7 +49,6 @@ impl App {
     pub(super) fn new(kv: Box<dyn Kv>, options: &Options, stopped: watch::Receiver<()>) -> Self {
         let budget = Budget::new(options.max_buffered_bytes.max(options.max_body_bytes()));
         let (access, metrics) = (kv.access(), kv.metrics());
-        let watching = options.max_connections / 2;
         Self {
             access,
             metrics,
@@ -58,9 +56,8 @@ impl App {
             options: options.clone(),
             budget,
             tunnels: Arc::new(Semaphore::new(TUNNELS_MAX)),
-            watching: Arc::new(Semaphore::new(watching.min(Semaphore::MAX_PERMITS))),
             in_flight: Semaphore::new(options.max_in_flight.min(Semaphore::MAX_PERMITS)),
-            waiting: Semaphore::new(options.max_waiting().min(Semaphore::MAX_PERMITS)),
+            waiting: Semaphore::new(options.max_waiting().min(Semaphore::MAX_PERMITS)).into(),
             stopped,
         }
     }

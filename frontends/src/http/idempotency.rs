@@ -7,7 +7,9 @@ use axum::http::header::{IF_MATCH, IF_NONE_MATCH};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue};
 use raftkv_storage::keyspace::command::Batch;
-use raftkv_storage::keyspace::dedup::{IdempotencyKey, KEY_REUSED, REPLIES_DROPPED, TOO_MANY_KEYS};
+use raftkv_storage::keyspace::dedup::{
+    IdempotencyKey, KEY_OUT_OF_MEMORY, KEY_REUSED, REPLIES_DROPPED, TOO_MANY_KEYS,
+};
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use ring::digest::{Context, SHA256};
 
@@ -59,6 +61,7 @@ impl Idempotency {
 pub(super) fn check(replies: &[Reply]) -> Result<(), Failure> {
     match replies {
         [reply] if *reply == KEY_REUSED => Err(Failure::KeyReused),
+        [reply] if *reply == KEY_OUT_OF_MEMORY => Err(Failure::OutOfMemory),
         [reply] if *reply == REPLIES_DROPPED => Err(Failure::ReplyGone),
         [reply] if *reply == TOO_MANY_KEYS => Err(Failure::Busy(
             "too many Idempotency-Key values were used in the last 10 minutes; retry later",

@@ -213,6 +213,21 @@ async fn a_repeat_completes_an_interrupted_pipeline_and_applies_nothing_twice() 
 }
 
 #[tokio::test]
+async fn a_keyed_pipeline_ends_at_writes_that_lack_memory() {
+    let node = Node::start(Options::default()).await;
+    node.converse(
+        &[],
+        r#"["SET","a",1] => 200 OK
+        ["CONFIG","SET","maxmemory",1] => 200 OK"#,
+    )
+    .await;
+    let body = r#"[["SET","k","v"],["MULTI"],["DEL","k","a"],["EXEC"]]"#;
+    node.converse(KEY, &format!("{body} => 507 out_of_memory")).await;
+    node.converse(&[], r#"["CONFIG","SET","maxmemory",0] => 200 OK"#).await;
+    assert_eq!(node.outcomes(KEY, body).await, json!(["OK", "OK", "QUEUED", [2]]));
+}
+
+#[tokio::test]
 async fn blocked_requests_have_a_limit_of_their_own() {
     let options = Options { max_in_flight: 1, max_connections: 20, ..Options::default() };
     let node = Node::start(options).await;

@@ -87,7 +87,9 @@ pub mod command {
 /// Exactly-once execution of retried requests.
 pub mod dedup {
     pub use super::db::dedup::{DedupId, REPLIES_UNAVAILABLE};
-    pub use super::db::idempotency::{IdempotencyKey, KEY_REUSED, REPLIES_DROPPED, TOO_MANY_KEYS};
+    pub use super::db::idempotency::{
+        IdempotencyKey, KEY_OUT_OF_MEMORY, KEY_REUSED, REPLIES_DROPPED, TOO_MANY_KEYS,
+    };
 }
 
 /// The change feed: the ordered stream of committed key changes, and its watchers.

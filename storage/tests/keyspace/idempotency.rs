@@ -6,7 +6,7 @@ use raftkv_storage::keyspace::acl::{Caller, Operation, Rules};
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::{Batch, Stamp};
 use raftkv_storage::keyspace::dedup::{
-    DedupId, IdempotencyKey, KEY_REUSED, REPLIES_DROPPED, TOO_MANY_KEYS,
+    DedupId, IdempotencyKey, KEY_OUT_OF_MEMORY, KEY_REUSED, REPLIES_DROPPED, TOO_MANY_KEYS,
 };
 use raftkv_storage::keyspace::script::Speculation;
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Keyspace, Reply};
@@ -160,8 +160,8 @@ fn the_memory_limit_uses_up_a_key_only_if_a_write_has_run() {
     db.execute(AdminEntry::SetMaxmemory(Some(1)).batch());
     let mut atomic = keyed(2, "DEL none; INCR m");
     atomic.set_atomic();
-    assert!(run(&mut db, 1, "GET a; INCR n").contains("OOM"));
-    assert!(shown(&db.execute(atomic.clone())).starts_with("EXECABORT"));
+    assert_eq!(db.execute(keyed(1, "GET a; INCR n")), [KEY_OUT_OF_MEMORY]);
+    assert_eq!(db.execute(atomic.clone()), [KEY_OUT_OF_MEMORY]);
     let partial = run(&mut db, 3, "DEL b; INCR n");
     db.execute(AdminEntry::SetMaxmemory(None).batch());
     assert_eq!(run(&mut db, 1, "GET a; INCR n"), r#""1"; 1"#);

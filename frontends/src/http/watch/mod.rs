@@ -103,7 +103,7 @@ async fn start(
     let watchers = app.kv.watchers().ok_or_else(unsupported)?;
     let reserved = watchers.reserve_connection();
     let replaces_connection = reserved.is_some();
-    let permit = reserved.or_else(|| Arc::clone(&app.watching).try_acquire_owned().ok());
+    let permit = reserved.or_else(|| Arc::clone(&app.waiting).try_acquire_owned().ok());
     let slot =
         WatcherSlot { _permit: permit.ok_or(Failure::Busy(TOO_MANY))?.into(), replaces_connection };
 

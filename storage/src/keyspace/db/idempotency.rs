@@ -47,6 +47,11 @@ pub const REPLIES_DROPPED: Reply =
 pub const TOO_MANY_KEYS: Reply =
     Reply::Error(Cow::Borrowed(b"IDEMPOTENCY too many keys are in use"));
 
+/// The only reply to a request if the memory limit has refused all its writes. Its key stays
+/// unused, so the later batches of a pipeline must not run.
+pub const KEY_OUT_OF_MEMORY: Reply =
+    Reply::Error(Cow::Borrowed(b"IDEMPOTENCY OOM the memory limit has refused every write"));
+
 /// Identifies a request that its client may repeat on any node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IdempotencyKey {

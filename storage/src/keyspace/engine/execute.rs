@@ -15,6 +15,7 @@ use super::prefetch::Prefetcher;
 use super::reads::Reads;
 use super::{dedup, hits, key_miss};
 use crate::keyspace::commands::internal::{import, serve};
+use crate::keyspace::db::idempotency::KEY_OUT_OF_MEMORY;
 use crate::keyspace::db::lookups::Lookups;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::{self, NO_WORKING_MEMORY, Usage};
@@ -71,7 +72,11 @@ pub(super) fn entry(
     };
     import::leave(writer);
     // The client may repeat a refused request once there is memory.
-    ids.key.take_if(|_| records_replies && has_refused_every_write(request, &run.replies.all));
+    let is_refused =
+        |_: &mut _| records_replies && has_refused_every_write(request, &run.replies.all);
+    if ids.key.take_if(is_refused).is_some() {
+        run.replies.all = vec![KEY_OUT_OF_MEMORY];
+    }
     dedup::record(writer, ids, || match (prelude.effects, &run.replies.all[..]) {
         (Some(replies), _) => Some(replies.to_vec().into()),
         (None, [reply]) if prelude.is_blocking && is_nothing(reply) => None,

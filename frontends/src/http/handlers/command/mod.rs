@@ -12,14 +12,14 @@ use std::sync::Arc;
 use axum::extract::{Extension, Request, State};
 use axum::response::Response;
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::keyspace::command::{Batch, lookup};
 use raftkv_storage::outcome::{Error, Unavailable};
 use tokio::sync::mpsc;
 
 use parse::Parsed;
 use results::Results;
 
-use crate::command_request::{CommandRequest, RetryKey};
+use crate::command_request::{CommandRequest, Commands, RetryKey};
 use crate::http::app::App;
 use crate::http::auth::Requester;
 use crate::http::error::Failure;
@@ -47,7 +47,7 @@ use crate::http::{body, params, schema};
 )]
 pub(crate) async fn command(
     State(app): State<Arc<App>>,
-    Extension(requester): Extension<Requester>,
+    Extension(mut requester): Extension<Requester>,
     request: Request,
 ) -> Result<Response, Failure> {
     let (head, content) = request.into_parts();
@@ -68,6 +68,9 @@ pub(crate) async fn command(
         return Err(Failure::Invalid("unsupported_command", reason));
     }
     drop(received);
+    if key.is_some() {
+        Box::pin(authorize_all(&app, &mut requester, &commands)).await?;
+    }
     let _held = app.budget.take(commands.memory_bytes())?;
     let mut results = Results::new(Arc::clone(&app), head.uri, is_pipeline, has_effect)?;
     let loading = Failure::Store(Error::Unavailable(Unavailable::Loading));
@@ -89,6 +92,27 @@ pub(crate) async fn command(
         results.into_response().await
     };
     tokio::join!(run, collect).1
+}
+
+/// Checks every command before the first one runs. With an idempotency key even reads are logged,
+/// which a denied write must not make possible.
+async fn authorize_all(
+    app: &App,
+    requester: &mut Requester,
+    commands: &Commands,
+) -> Result<(), Failure> {
+    for position in 0..commands.len() {
+        let (.., words) = commands.get(position);
+        let (name, args) = words.split_first().expect("a command has a name");
+        let Some(spec) = lookup(name).filter(|spec| spec.accepts(args.len())) else { continue };
+        if requester.caller()?.user().authorize(spec, args).is_err() {
+            // The permission may be newer than this node's replica.
+            *requester = requester.synced(&app.access, &*app.kv).await;
+            requester.authorize(&app.access, |user| user.authorize(spec, args))?;
+        }
+        tokio::task::coop::consume_budget().await;
+    }
+    Ok(())
 }
 
 impl RetryKey for Idempotency {

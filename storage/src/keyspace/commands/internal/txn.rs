@@ -238,6 +238,7 @@ fn write(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let (branch, operations) = choose(&writer.reader(), args)?;
     let mut replies = begin_reply(branch, writer.index, operations.len());
     for Step { action, key, value } in operations {
+        writer.begin_command();
         replies.push(match action {
             Action::Put(_, ttl_ms) => {
                 let deadline = ttl_ms.map(|ms| writer.now.saturating_add(ms).min(i64::MAX as u64));

@@ -9,6 +9,7 @@
 use bytes::Bytes;
 
 use super::host::{Aborted, Host};
+use crate::keyspace::db::idempotency::KEY_OUT_OF_MEMORY;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::lookups::Lookups;
 use crate::keyspace::engine::batch::Batch;
@@ -119,9 +120,12 @@ impl Speculation {
         }
         // A script that has seen a key expire must log that, or a later read could see the key.
         let expires_keys = self.tip.has_deadline_by(now);
-        let (mut effects, replies) = self.run(cursor, index, stamp, bytes_max, interpreter);
-        ids.key
-            .take_if(|_| effects.is_empty() && has_refused_every_write(batch.written(), &replies));
+        let (mut effects, mut replies) = self.run(cursor, index, stamp, bytes_max, interpreter);
+        let is_refused =
+            |_: &mut _| effects.is_empty() && has_refused_every_write(batch.written(), &replies);
+        if ids.key.take_if(is_refused).is_some() {
+            replies = vec![KEY_OUT_OF_MEMORY];
+        }
         if effects.is_empty() && !expires_keys && !batch.is_retry() && ids.key.is_none() {
             self.tip.now = time_before;
             return Evaluated { effects: None, replies };
