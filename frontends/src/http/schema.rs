@@ -2,7 +2,7 @@
 //! hand. The patterns and bounds must agree with the parsers; `.ci/schemathesis` checks that.
 #![expect(dead_code, reason = "the types exist for their derived descriptions")]
 
-use utoipa::openapi::schema::{Object, Type};
+use utoipa::openapi::schema::{Object, ObjectBuilder, OneOfBuilder, Type};
 use utoipa::{IntoParams, ToSchema};
 
 /// Bytes in standard base64. The padding is optional in a request.
@@ -93,10 +93,20 @@ pub(super) struct IfNoneMatchForRead {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
 pub(super) struct IfNoneMatch {
-    /// `*` if the key must not exist, or quoted versions that it must not have.
-    #[param(rename = "If-None-Match", nullable = false)]
-    #[param(pattern = r#"^(\*|[ ,]*(W/)?"[^"]*"( *,[ ,]*(W/)?"[^"]*")*[ ,]*)$"#)]
+    #[param(rename = "If-None-Match", schema_with = wildcard_or_tags)]
     versions: Option<String>,
+}
+
+/// Two alternatives rather than one pattern, from which schemathesis derives an empty header.
+fn wildcard_or_tags() -> OneOfBuilder {
+    let text = || ObjectBuilder::new().schema_type(Type::String);
+    let tags = r#"^[ ,]*(W/)?"[^"]*"( *,[ ,]*(W/)?"[^"]*")*[ ,]*$"#;
+    OneOfBuilder::new()
+        .item(text().enum_values(Some(["*"])))
+        .item(text().pattern(Some(tags)))
+        .description(Some(
+            "`*` if the key must not exist, or quoted versions that it must not have.",
+        ))
 }
 
 #[derive(IntoParams)]
