@@ -10,12 +10,9 @@ use raftkv_storage::keyspace::{DbIndex, Reply};
 use raftkv_storage::outcome::Error;
 use tokio::sync::mpsc;
 
-use crate::client_id::ClientId;
-
 /// The commands of one HTTP request, from a user whom the HTTP frontend has authenticated.
 pub struct CommandRequest {
     pub(crate) commands: Commands,
-    pub(crate) client: ClientId,
     pub(crate) peer: Option<SocketAddr>,
     pub(crate) caller: Arc<Caller>,
     pub(crate) db: DbIndex,

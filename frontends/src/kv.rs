@@ -18,7 +18,6 @@ use raftkv_storage::types::NodeId;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::access::Access;
-use crate::client_id::ClientId;
 use crate::cluster::Cluster;
 use crate::command_request::CommandRequest;
 use crate::console::{NodeState, Tunnel};
@@ -55,12 +54,6 @@ pub trait Kv: Send + Sync + 'static {
     /// the whole batch.
     fn execute(&self, batch: Batch) -> Pending<'_, Vec<Reply>>;
 
-    /// Like [`Kv::execute`], and names the connection that sent the batch. The frontends call this
-    /// method; a store that does not tell clients apart can keep the default.
-    fn execute_for(&self, _client: ClientId, batch: Batch) -> Pending<'_, Vec<Reply>> {
-        self.execute(batch)
-    }
-
     /// Executes a blocking command. `begun` is signalled if the command has to block. Dropping the
     /// sender of `stop` ends the wait, with any result obtained so far or else the empty reply.
     /// Dropping the future also cancels it. `origin` is as in [`Batch::set_origin`].
@@ -75,23 +68,10 @@ pub trait Kv: Send + Sync + 'static {
         stop: oneshot::Receiver<()>,
     ) -> Pending<'_, Reply>;
 
-    /// Like [`Kv::wait`], and names the connection that sent the command.
-    fn wait_for(
-        &self,
-        _client: ClientId,
-        call: Call,
-        origin: u64,
-        begun: oneshot::Sender<()>,
-        stop: oneshot::Receiver<()>,
-    ) -> Pending<'_, Reply> {
-        self.wait(call, origin, begun, stop)
-    }
-
-    /// Like [`Kv::wait_for`], in any database. The frontends call this method; a store with one
+    /// Like [`Kv::wait`], in any database. The frontends call this method; a store with one
     /// database can keep the default.
     fn block(
         &self,
-        client: ClientId,
         call: BlockedCall,
         origin: u64,
         begun: oneshot::Sender<()>,
@@ -102,7 +82,7 @@ pub trait Kv: Send + Sync + 'static {
                 Ok(Reply::error("ERR this store blocks only in database 0"))
             });
         }
-        self.wait_for(client, call.call, origin, begun, stop)
+        self.wait(call.call, origin, begun, stop)
     }
 
     /// Returns the routing mode, which never changes.
@@ -119,6 +99,16 @@ pub trait Kv: Send + Sync + 'static {
     /// an empty batch, which is a local read barrier.
     fn feature_level(&self) -> FeatureLevel {
         FeatureLevel::V1
+    }
+
+    /// Returns the number of threads that serve only connections.
+    fn io_threads(&self) -> usize {
+        0
+    }
+
+    /// Returns the runtime that is to serve the next connection, or `None` for that of its server.
+    fn connection_runtime(&self) -> Option<tokio::runtime::Handle> {
+        None
     }
 
     /// Returns the users. A store that has users returns the same value every time.

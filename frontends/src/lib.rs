@@ -6,7 +6,6 @@
 
 pub mod access;
 pub mod address;
-mod client_id;
 mod cluster;
 mod command_request;
 pub mod console;
@@ -17,6 +16,7 @@ mod large;
 mod login;
 pub mod metrics;
 pub mod pace;
+mod placement;
 pub mod resp;
 pub mod script_monitor;
 mod status;
@@ -28,7 +28,6 @@ pub use raftkv_storage::health::{AdminAction, Alarm, Health, PeerHealth};
 pub use raftkv_storage::members::{Addresses, ClusterStatus, MemberRequest, MemberStatus};
 pub use raftkv_storage::outcome::{Error, Unavailable};
 
-pub use client_id::ClientId;
 pub use cluster::{Cluster, Member, Role};
 pub use command_request::CommandRequest;
 pub use kv::{Kv, Observer, Pending, Routing, SessionCalls};

@@ -23,7 +23,7 @@ pub fn run(args: ServeArgs) -> anyhow::Result<()> {
     }
     let stdin_end = args.stop_on_stdin_end.then(stdin::watch).transpose()?;
     let config = args.check()?;
-    // One thread for everything that only passes bytes on: see `node`.
+    // The Raft thread's runtime. The node starts its I/O threads itself.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .max_blocking_threads(config.limits.worker_threads())
         .enable_all()

@@ -185,6 +185,7 @@ impl ServeArgs {
                 membership,
                 backups,
                 security,
+                limits,
             ),
             priority: self.priority,
             peers: peers.iter().map(|(id, address)| (*id, host_port(address))).collect(),

@@ -19,6 +19,11 @@ pub struct CommonArgs {
     /// How a node that is not the leader handles requests
     #[arg(long, env = "RAFTKV_ROUTING", value_enum, default_value_t, value_name = "MODE")]
     routing: RoutingFlag,
+    /// Threads that serve client connections beside the Raft thread, 2 to 128. With 0 or 1, the
+    /// Raft thread serves them [default: 1 below four cores, or else half the cores, up to 8]
+    #[arg(long, env = "RAFTKV_IO_THREADS", value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u8).range(0..=128))]
+    io_threads: Option<u8>,
     /// Port for Redis Sentinel clients; with `raftkv dev`, that of the first node [default: none]
     #[arg(long, env = port_variable("RAFTKV_SENTINEL_PORT"), value_name = "PORT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
@@ -56,8 +61,13 @@ impl CommonArgs {
         membership: MembershipConfig,
         backups: Option<BackupSchedule>,
         security: Security,
+        limits: Limits,
     ) -> ClientConfig {
+        let io_threads = self
+            .io_threads
+            .map_or_else(|| default_io_threads(1).min(limits.io_threads()), usize::from);
         ClientConfig {
+            io_threads: if io_threads < 2 { 0 } else { io_threads },
             resp_port_is_automatic,
             routing: match self.routing {
                 RoutingFlag::Redirect => Routing::Redirect,
@@ -78,6 +88,8 @@ impl CommonArgs {
             RoutingFlag::Forward => "forward",
         };
         let mut flags = vec![("--routing", routing.to_owned())];
+        let io_threads = self.io_threads.map_or_else(|| default_io_threads(nodes), usize::from);
+        flags.push(("--io-threads", io_threads.to_string()));
         if let Some(first) = self.sentinel_port {
             flags.push(("--sentinel-port", (first + at).to_string()));
             flags.push(("--sentinel-master-name", self.sentinel_master_name.clone()));
@@ -85,6 +97,13 @@ impl CommonArgs {
         flags.extend(self.memory.flags_for(nodes).chain(self.scripts.flags()));
         flags
     }
+}
+
+/// Returns the default for each of several nodes that share this process' cores. The other half is
+/// for the Raft thread, the disk thread and the workers.
+fn default_io_threads(nodes: u8) -> usize {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    (cores / usize::from(nodes) / 2).clamp(1, 8)
 }
 
 /// Sentinel events are split at spaces, and `raftkv dev` passes the name as an argument.

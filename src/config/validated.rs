@@ -39,6 +39,8 @@ pub struct ClientConfig {
     /// Whether the next free port is used if [`Config::resp_port`] is taken.
     pub(crate) resp_port_is_automatic: bool,
     pub(crate) routing: Routing,
+    /// The threads for client connections. With none, the Raft thread serves them.
+    pub(crate) io_threads: usize,
     pub(crate) sentinel_port: Option<u16>,
     pub(crate) sentinel_master_name: String,
     pub(super) membership: MembershipConfig,

@@ -189,6 +189,11 @@ impl Limits {
         (self.share(16, 1 << 30) / (2 << 20)).max(16)
     }
 
+    /// Returns the most I/O threads to start by default. Each has its own allocator heap.
+    pub(crate) fn io_threads(self) -> usize {
+        self.share(1, 1 << 30) / (128 << 20)
+    }
+
     /// Returns the most bytes of data that this node can hold. Zero means no limit.
     ///
     /// The default leaves room for a second copy of the data, which exists while a follower loads a

@@ -7,8 +7,8 @@
 //!                                        ──jobs──────▶ script thread
 //! ```
 //!
-//! All network I/O shares one runtime thread with the event loop, because passing a request to
-//! another thread costs more than executing it.
+//! The event loop shares its thread, the *Raft thread*, with the traffic between nodes. Client
+//! connections run there too, unless the node has [I/O threads](io_threads).
 
 mod backup;
 mod clock;
@@ -17,6 +17,7 @@ mod disk;
 mod driver;
 mod group_commit;
 mod handle;
+mod io_threads;
 mod markers;
 mod peers;
 mod request;

@@ -1,19 +1,18 @@
 //! Requests to the event loop, from the frontends and from the router, and their timeout.
 
-use std::hash::BuildHasher;
 use std::time::Duration;
 
 use raftkv_frontends::console::NodeState;
-use raftkv_frontends::{AdminAction, ClientId, Error, Followers, Health, Status, Unavailable};
+use raftkv_frontends::{AdminAction, Error, Followers, Health, Status, Unavailable};
 use raftkv_storage::keyspace::acl::Users;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::members::{Addresses, ClusterStatus, MemberRequest};
 use raftkv_storage::types::NodeId;
-use rustc_hash::FxBuildHasher;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use super::backup::Frozen;
+use super::io_threads::ThreadIndex;
 use crate::replica::Outcome;
 use crate::router::JobId;
 
@@ -36,7 +35,6 @@ pub(super) enum Request {
     /// Execute a batch of commands.
     Execute {
         batch: Batch,
-        client_id: ClientKey,
         reply: Responder,
         /// Counts a local batch against the limit on in-flight bytes until it is answered.
         permit: Option<OwnedSemaphorePermit>,
@@ -88,7 +86,6 @@ pub(super) enum Control {
 #[derive(Debug)]
 pub(super) struct BlockingRequest {
     pub(super) call: BlockedCall,
-    pub(super) client_id: ClientKey,
     pub(super) origin: u64,
     pub(super) client: BlockedClient,
 }
@@ -109,36 +106,30 @@ pub(super) enum Ticket {
     Job(JobId),
 }
 
-/// Identifies a connection to any node, for group commit. A collision only affects batching.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct ClientKey(pub(super) u64);
-
-impl ClientKey {
-    pub(super) fn of_job(job: JobId, client: u64) -> Self {
-        Self(FxBuildHasher.hash_one((job.peer(), client)))
-    }
-}
-
-impl From<ClientId> for ClientKey {
-    fn from(id: ClientId) -> Self {
-        Self(id.get())
-    }
-}
-
 /// The destination of a result.
 #[derive(Debug)]
 pub(super) enum Responder<T = Outcome> {
     /// A connection to this node.
     Client(oneshot::Sender<T>),
+    /// The same, on an I/O thread.
+    OnThread(oneshot::Sender<T>, ThreadIndex),
     /// The router. The ID is boxed to keep all other requests small.
     Job(Box<JobId>, mpsc::UnboundedSender<(JobId, T)>),
 }
 
 impl<T> Responder<T> {
+    /// Returns the responder for a client on the calling thread.
+    pub(super) fn for_caller(client: oneshot::Sender<T>) -> Self {
+        match ThreadIndex::current() {
+            Some(thread) => Self::OnThread(client, thread),
+            None => Self::Client(client),
+        }
+    }
+
     /// Sends the result. It is discarded if the client has disconnected or the node is stopping.
     pub(super) fn send(self, result: T) {
         match self {
-            Self::Client(client) => drop(client.send(result)),
+            Self::Client(client) | Self::OnThread(client, _) => drop(client.send(result)),
             Self::Job(job, router) => drop(router.send((*job, result))),
         }
     }
@@ -149,13 +140,13 @@ impl<T> Responder<T> {
 
     /// Returns whether the client has disconnected. A job always needs its result.
     pub(super) fn is_closed(&self) -> bool {
-        matches!(self, Self::Client(client) if client.is_closed())
+        matches!(self, Self::Client(client) | Self::OnThread(client, _) if client.is_closed())
     }
 
     /// Waits until the result is no longer needed.
     pub(super) async fn closed(&mut self) {
         match self {
-            Self::Client(client) => client.closed().await,
+            Self::Client(client) | Self::OnThread(client, _) => client.closed().await,
             Self::Job(_, router) => router.closed().await,
         }
     }

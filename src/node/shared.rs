@@ -1,4 +1,4 @@
-//! State that the node handle, the event loop and the script thread share without a queue.
+//! State that the node handle, the event loop and the script thread share.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use anyhow::Context;
 use raftkv_frontends::access::{self, Access};
 use raftkv_frontends::metrics::Metrics;
 use raftkv_frontends::resp::check_command_name;
@@ -16,8 +17,11 @@ use raftkv_frontends::watchers::Watchers;
 use raftkv_frontends::{Observer, Routing, SessionCalls};
 use raftkv_storage::keyspace::FeatureLevel;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::backup;
+use super::group_commit::GroupCommit;
+use super::io_threads::IoThreads;
 use super::peers::contacts::Contacts;
 use super::request::REQUEST_TIMEOUT;
 use super::snapshots::Saves;
@@ -39,6 +43,8 @@ pub(super) struct Shared {
     pub(super) routing: Routing,
     pub(super) has_sentinel: bool,
     pub(super) limits: Limits,
+    pub(super) group_commit: GroupCommit,
+    pub(super) io_threads: IoThreads,
     pub(super) access: Arc<Access>,
     pub(super) data_dir: PathBuf,
     pub(super) tls: Option<Arc<NodeTls>>,
@@ -66,6 +72,9 @@ impl Shared {
         script_monitor.set_memory_limit_bytes(limits.script_memory_bytes());
         let access = Access::new(access_settings(config), Arc::clone(script_monitor.acl_log()))?;
         Ok(Self {
+            group_commit: GroupCommit::new(Instant::now()),
+            io_threads: IoThreads::start(config.clients.io_threads, limits.worker_threads())
+                .context("cannot start the I/O threads (--io-threads)")?,
             access: Arc::new(access),
             data_dir: config.data_dir.clone(),
             routing: config.clients.routing,

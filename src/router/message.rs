@@ -46,8 +46,6 @@ pub enum ToLeader {
     Execute {
         /// Returned in the response.
         tag: Tag,
-        /// The client's ID on the sender, for group commit.
-        client: u64,
         /// Absent for reads, and below feature level 3.
         dedup_id: Option<DedupId>,
         /// The commands, shared with the sender's copy for retries.
@@ -57,8 +55,6 @@ pub enum ToLeader {
     Block {
         /// Returned in the response.
         tag: Tag,
-        /// The client's ID on the sender, for group commit.
-        client: u64,
         /// The command.
         call: BlockedCall,
     },

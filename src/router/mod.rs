@@ -150,22 +150,15 @@ impl Router {
 /// The clients of this node. Request IDs must increase in order of arrival.
 impl Router {
     /// Routes a batch. The caller limits the bytes of unanswered requests.
-    pub fn submit(&mut self, id: RequestId, client: u64, batch: Batch, replica: &mut Replica) {
+    pub fn submit(&mut self, id: RequestId, batch: Batch, replica: &mut Replica) {
         let origin = batch.origin();
-        let request = Request::new(Command::Batch(Arc::new(batch)), client, origin);
+        let request = Request::new(Command::Batch(Arc::new(batch)), origin);
         self.sender.submit(id, request, replica);
     }
 
     /// Routes a blocking command. No deadline runs while it is blocked on a leader.
-    pub fn block(
-        &mut self,
-        id: RequestId,
-        client: u64,
-        call: BlockedCall,
-        origin: u64,
-        replica: &mut Replica,
-    ) {
-        self.sender.submit(id, Request::new(Command::Blocking(call), client, origin), replica);
+    pub fn block(&mut self, id: RequestId, call: BlockedCall, origin: u64, replica: &mut Replica) {
+        self.sender.submit(id, Request::new(Command::Blocking(call), origin), replica);
     }
 
     /// Cancels a blocking command. Its reply is nil, or the element that it has taken.

@@ -40,8 +40,6 @@ pub enum Output {
     Execute {
         /// For [`Router::complete`](super::Router::complete).
         job: JobId,
-        /// The client's ID on its own node.
-        client: u64,
         /// The commands.
         batch: Batch,
     },
@@ -49,8 +47,6 @@ pub enum Output {
     Block {
         /// For [`Router::complete`](super::Router::complete).
         job: JobId,
-        /// The client's ID on its own node.
-        client: u64,
         /// The command.
         call: BlockedCall,
         /// See [`Batch::origin`].

@@ -92,7 +92,7 @@ impl Receiver {
                     replica.ask_everybody();
                 }
             }
-            ToLeader::Execute { tag, client, dedup_id, batch } => {
+            ToLeader::Execute { tag, dedup_id, batch } => {
                 let job = JobId { source, tag };
                 if self.admit(job, batch.size(), output) {
                     let mut batch = Arc::unwrap_or_clone(batch);
@@ -100,14 +100,14 @@ impl Receiver {
                     if let Some(dedup_id) = dedup_id {
                         batch.set_dedup_id(dedup_id);
                     }
-                    output.push_back(Output::Execute { job, client, batch });
+                    output.push_back(Output::Execute { job, batch });
                 }
             }
-            ToLeader::Block { tag, client, call } => {
+            ToLeader::Block { tag, call } => {
                 let job = JobId { source, tag };
                 if self.admit(job, call.size(), output) {
                     self.waiters.insert(job);
-                    output.push_back(Output::Block { job, client, call, origin: NOBODY });
+                    output.push_back(Output::Block { job, call, origin: NOBODY });
                 }
             }
             ToLeader::Cancel(tag) => {

@@ -32,7 +32,6 @@ pub(super) enum Target {
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) command: Command,
-    pub(super) client: u64,
     pub(super) origin: u64,
     pub(super) dedup_id: Option<DedupId>,
     /// The number of the attempt in flight, or else of the next one.
@@ -50,10 +49,9 @@ pub(super) struct Request {
 }
 
 impl Request {
-    pub(super) fn new(command: Command, client: u64, origin: u64) -> Self {
+    pub(super) fn new(command: Command, origin: u64) -> Self {
         Self {
             command,
-            client,
             origin,
             dedup_id: None,
             attempt: 0,

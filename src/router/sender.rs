@@ -225,7 +225,7 @@ impl Sender {
         let request = self.requests.get_mut(&id).expect("a queued request exists");
         let target = if request.is_barrier() { Target::Local } else { target };
         request.in_flight = Some(target);
-        let Request { client, origin, attempt, is_cancelled, .. } = *request;
+        let Request { origin, attempt, is_cancelled, .. } = *request;
         let tag = Tag { request: id, attempt };
         let job = JobId { source: None, tag };
         let dedup_id = request.dedup_id.map(|first| DedupId { attempt, ..first });
@@ -236,19 +236,19 @@ impl Sender {
                 if let Some(dedup_id) = dedup_id {
                     batch.set_dedup_id(dedup_id);
                 }
-                self.output.push_back(Output::Execute { job, client, batch });
+                self.output.push_back(Output::Execute { job, batch });
             }
             (Command::Batch(batch), Target::Peer(leader)) => {
-                let execute = ToLeader::Execute { tag, client, dedup_id, batch: Arc::clone(batch) };
+                let execute = ToLeader::Execute { tag, dedup_id, batch: Arc::clone(batch) };
                 self.upstream.send(leader, execute, &mut self.output);
             }
             (Command::Blocking(call), Target::Local) => {
                 let call = BlockedCall { dedup_id, ..call.clone() };
-                self.output.push_back(Output::Block { job, client, call, origin });
+                self.output.push_back(Output::Block { job, call, origin });
             }
             (Command::Blocking(call), Target::Peer(leader)) => {
                 let call = BlockedCall { dedup_id, ..call.clone() };
-                self.upstream.send(leader, ToLeader::Block { tag, client, call }, &mut self.output);
+                self.upstream.send(leader, ToLeader::Block { tag, call }, &mut self.output);
             }
         }
         if is_cancelled {

@@ -97,7 +97,7 @@ impl App {
         requester.login.attach_caller(&mut batch);
         let failure = |error| self.failure(error, uri);
         if db != DbIndex::ZERO {
-            Box::pin(self.check_database(requester, db, uri)).await?;
+            Box::pin(self.check_database(db, uri)).await?;
         }
         let replies = self.submit(requester, db, batch, uri).await.map_err(failure)?;
         match &replies[..] {
@@ -120,7 +120,7 @@ impl App {
     ) -> Result<Vec<Reply>, Error> {
         let (metrics, spec, has_writes) = (&self.metrics, batch.first_spec(), batch.has_writes());
         let started = Instant::now();
-        let result = self.kv.execute_for(requester.client, batch.in_database(db)).await;
+        let result = self.kv.execute(batch.in_database(db)).await;
         let duration = started.elapsed();
         let has_run = result.as_ref().err().map(CallStatus::of_error) != Some(CallStatus::Rejected);
         let Some(spec) = spec.filter(|_| has_run) else { return result };
@@ -150,17 +150,12 @@ impl App {
                 |user: &User| authorize_command(user, "select", &[db.to_string().as_bytes()]);
             requester.authorize(&self.access, select)?;
         }
-        self.check_database(requester, db, uri).await
+        self.check_database(db, uri).await
     }
 
     /// Fails if the cluster's feature level lacks the database.
-    pub(super) async fn check_database(
-        &self,
-        requester: &Requester,
-        db: DbIndex,
-        uri: &Uri,
-    ) -> Result<(), Failure> {
-        if db == DbIndex::ZERO || self.has_level(requester, FeatureLevel::V3, uri).await? {
+    pub(super) async fn check_database(&self, db: DbIndex, uri: &Uri) -> Result<(), Failure> {
+        if db == DbIndex::ZERO || self.has_level(FeatureLevel::V3, uri).await? {
             return Ok(());
         }
         Err(Failure::UpgradeRequired)
@@ -169,12 +164,11 @@ impl App {
     /// Fails if the cluster is below the level that `feature` needs.
     pub(super) async fn require_level(
         &self,
-        requester: &Requester,
         level: FeatureLevel,
         feature: &str,
         uri: &Uri,
     ) -> Result<(), Failure> {
-        if self.has_level(requester, level, uri).await? {
+        if self.has_level(level, uri).await? {
             return Ok(());
         }
         let message = format!(
@@ -184,15 +178,10 @@ impl App {
         Err(Failure::Invalid("upgrade_required", message))
     }
 
-    async fn has_level(
-        &self,
-        requester: &Requester,
-        level: FeatureLevel,
-        uri: &Uri,
-    ) -> Result<bool, Failure> {
+    async fn has_level(&self, level: FeatureLevel, uri: &Uri) -> Result<bool, Failure> {
         if self.kv.feature_level() < level {
             // This node may be behind. An empty batch is a read barrier on the local replica.
-            let barrier = self.kv.execute_for(requester.client, Batch::new()).await;
+            let barrier = self.kv.execute(Batch::new()).await;
             barrier.map_err(|error| self.failure(error, uri))?;
         }
         Ok(self.kv.feature_level() >= level)

@@ -12,7 +12,6 @@ use raftkv_storage::outcome::{Error, Unavailable};
 
 use super::error::Failure;
 use crate::access::{Access, Event};
-use crate::client_id::ClientId;
 use crate::cluster::Role;
 use crate::freshness::Freshness;
 use crate::kv::Kv;
@@ -57,7 +56,6 @@ pub(super) fn authorize_command(user: &User, name: &str, args: &[&[u8]]) -> Resu
 /// The origin of a request.
 #[derive(Clone, Debug)]
 pub(crate) struct Requester {
-    pub(super) client: ClientId,
     pub(super) login: Arc<Login>,
 }
 
@@ -70,14 +68,14 @@ impl Requester {
     pub(super) async fn synced(&self, access: &Access, kv: &dyn Kv) -> Self {
         let mut login = self.login.duplicate();
         let _ = login.sync(access, kv, Freshness::Preferred).await;
-        Self { client: self.client, login: login.into() }
+        Self { login: login.into() }
     }
 
     /// Returns the requester with the users that this node has applied since the request arrived.
     pub(super) fn refreshed(&self, access: &Access) -> Self {
         let mut login = self.login.duplicate();
         login.refresh(access);
-        Self { client: self.client, login: login.into() }
+        Self { login: login.into() }
     }
 
     /// Checks a route's permission again, as [refreshed](Requester::refreshed).
@@ -106,13 +104,13 @@ impl Requester {
 pub(super) async fn admit(
     access: &Access,
     kv: &dyn Kv,
-    (client, peer): (ClientId, Option<SocketAddr>),
+    peer: Option<SocketAddr>,
     headers: &HeaderMap,
     needs: Needs,
 ) -> Result<Requester, Failure> {
     let mut login = Login::new(peer);
     if needs == Needs::Nothing {
-        return Ok(Requester { client, login: login.into() });
+        return Ok(Requester { login: login.into() });
     }
     login.refresh(access);
     // The first user may be newer than this node's replica.
@@ -133,7 +131,7 @@ pub(super) async fn admit(
             Box::pin(authenticate(&mut login, access, kv, headers, needs)).await?;
         }
     }
-    let requester = Requester { client, login: login.into() };
+    let requester = Requester { login: login.into() };
     requester.authorize(access, |user| needs.check(user))?;
     Ok(requester)
 }

@@ -37,8 +37,7 @@ impl Idempotency {
         body: &[u8],
     ) -> Result<Option<Self>, Failure> {
         let Some(key) = parse(&head.headers)? else { return Ok(None) };
-        Box::pin(app.require_level(requester, FeatureLevel::V5, "Idempotency-Key", &head.uri))
-            .await?;
+        Box::pin(app.require_level(FeatureLevel::V5, "Idempotency-Key", &head.uri)).await?;
         let id = finish(hash(&[requester.caller()?.name(), &key]));
         let mut request = Box::new(hash_head(head));
         for (position, piece) in body.chunks(HASHED_BYTES_MAX).enumerate() {

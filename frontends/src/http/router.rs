@@ -26,7 +26,6 @@ use super::error::Failure;
 use super::handlers::{self, admin, backup, kv, members, metrics, status};
 use super::options::Options;
 use super::{host, openapi, response};
-use crate::client_id::ClientId;
 use crate::kv::Kv;
 use crate::metrics::Occupant;
 
@@ -90,6 +89,11 @@ impl Service {
         self.app.access.has_users()
     }
 
+    /// Returns the runtime for a new connection.
+    pub(super) fn connection_runtime(&self) -> Option<tokio::runtime::Handle> {
+        self.app.kv.connection_runtime()
+    }
+
     /// Counts a connection in the metrics until the result is dropped.
     pub(super) fn count_connection(&self) -> Occupant<'_> {
         self.app.metrics.http_clients.enter()
@@ -98,7 +102,6 @@ impl Service {
     /// Checks the Host header and the user, and takes a concurrency permit for a key request.
     async fn admit(
         &self,
-        client: ClientId,
         head: &Parts,
     ) -> Result<(Requester, Option<SemaphorePermit<'_>>), Failure> {
         let (App { kv, access, .. }, path) = (&*self.app, head.uri.path());
@@ -112,8 +115,8 @@ impl Service {
             false if console::is_page(head) => Needs::Nothing,
             false => ROUTES.iter().find(|route| route.0 == path).map_or(Needs::Login, |it| it.1),
         };
-        let origin = (client, head.extensions.get::<SocketAddr>().copied());
-        let requester = auth::admit(access, &**kv, origin, &head.headers, needs).await?;
+        let peer = head.extensions.get::<SocketAddr>().copied();
+        let requester = auth::admit(access, &**kv, peer, &head.headers, needs).await?;
         // The probes are outside the limit: an operator must see a node that is busy.
         if path != "/kv" && needs != Needs::Key {
             return Ok((requester, None));
@@ -149,7 +152,7 @@ impl Service {
 
     /// Handles a request and adds the common headers. The connection closes after a malformed
     /// request, an unread body, or a probe on a node that has users.
-    pub(super) async fn answer(&self, client: ClientId, request: Request) -> Response {
+    pub(super) async fn answer(&self, request: Request) -> Response {
         self.app.metrics.http_requests.add(1);
         let is_read = (!request.body().is_end_stream()).then(Arc::<AtomicBool>::default);
         let request = match is_read.clone() {
@@ -158,7 +161,7 @@ impl Service {
         };
         let (head, body) = request.into_parts();
         let is_console = head.uri.path() == "/ui" || head.uri.path().starts_with("/ui/");
-        let admitted = self.admit(client, &head).await;
+        let admitted = self.admit(&head).await;
         let closes = match &admitted {
             Ok((requester, _)) => requester.caller().is_err() && self.has_users(),
             Err(Failure::Misdirected) => self.has_users(),

@@ -32,9 +32,9 @@ use super::options::Options;
 use super::playground::{self, Playground};
 use super::router::Service;
 use super::watch::WatcherSlot;
-use crate::client_id::ClientId;
 use crate::kv::Kv;
 use crate::login::LOGIN_TIMEOUT;
+use crate::placement;
 use crate::tls::{Acceptor, Port};
 
 /// The delay after an accept error, such as running out of file descriptors.
@@ -132,7 +132,11 @@ async fn serve_routes(
                 let _ = stream.set_nodelay(true);
                 let (routes, options) = (routes.clone(), options.clone());
                 let (port, mut stopped) = (port.clone(), stopped.clone());
-                connections.spawn(async move {
+                let runtime = match &*routes {
+                    Routes::Node(service) => service.connection_runtime(),
+                    Routes::Playground(_) => None,
+                };
+                placement::spawn(&mut connections, runtime, stream, |stream| async move {
                     if let Some(stream) = open(&port, stream, &mut stopped).await {
                         let client = Client { peer: Some(peer), slots: Held::connection(held) };
                         serve_boxed(stream, client, routes, options, stopped).await;
@@ -294,7 +298,6 @@ async fn serve_requests(
     let phases = Phases::default();
     let (head, stall) = (options.header_timeout, options.write_timeout);
     let guard = Guard::new(stream, head, stall, phases.clone());
-    let client = ClientId::unique();
     let service_phases = phases.clone();
     let has_request = Arc::new(AtomicBool::new(false));
     let mut silence = pin!(silence(Arc::clone(&routes), Arc::clone(&has_request)));
@@ -308,7 +311,7 @@ async fn serve_requests(
         Box::pin(async move {
             let request = request.map(Body::new);
             let mut response = match &*routes {
-                Routes::Node(service) => service.answer(client, request).await,
+                Routes::Node(service) => service.answer(request).await,
                 Routes::Playground(service) => Box::pin(service.answer(request)).await,
             };
             if let Some(slot) = response.extensions_mut().remove() {

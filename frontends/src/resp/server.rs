@@ -26,6 +26,7 @@ use crate::command_request::{CommandOutcome, CommandRequest, Halt};
 use crate::console::Tunnel;
 use crate::kv::{Kv, SessionCalls};
 use crate::login::Login;
+use crate::placement;
 use crate::tls::{Acceptor, Port};
 
 const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
@@ -147,7 +148,7 @@ impl SessionCalls for ScriptCalls {
             let shared = &server.shared;
             let peer = request.peer.map(|peer| peer.to_string()).unwrap_or_default();
             let local = format!("localhost:{}", shared.port);
-            let client = shared.clients.register_as(request.client, peer, local);
+            let client = shared.clients.register(peer, local);
             let _registration = Registration { shared, client: &client };
             let run = async {
                 http::run(shared, &client, request).await;
@@ -216,8 +217,11 @@ pub async fn serve_with_tls(
             accepted = listener.accept() => match accepted {
                 Ok((stream, peer)) => {
                     if connections.len() < server.shared.options.max_connections {
+                        let runtime = server.shared.kv.connection_runtime();
                         let (server, stopped) = (Arc::clone(&server), accepting.subscribe());
-                        connections.spawn(accept(server, port.clone(), stream, peer, stopped));
+                        placement::spawn(&mut connections, runtime, stream, |stream| {
+                            accept(server, port.clone(), stream, peer, stopped)
+                        });
                     } else {
                         server.shared.stats.connections_rejected.add(1);
                         refuse(&port, stream, &mut refusals);

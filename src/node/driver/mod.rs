@@ -148,7 +148,7 @@ impl Driver {
             snapshots: parts.snapshots,
             workers: Workers::new(Arc::clone(&shared.metrics)),
             telemetry: Telemetry::new(Arc::clone(&shared.metrics)),
-            pipeline: Pipeline::new(parts.forwarding, now),
+            pipeline: Pipeline::new(parts.forwarding, Arc::clone(&shared), now),
             cluster: parts.cluster,
             members: parts.members,
             removal: Removal::default(),
@@ -181,7 +181,6 @@ impl Driver {
         // election at once and expire its lease grants early.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut inbound = Vec::with_capacity(EVENTS_MAX);
-        let mut requests = Vec::with_capacity(EVENTS_MAX);
         let mut timer = Timer::new();
         loop {
             let wake = self.wake_at();
@@ -196,8 +195,13 @@ impl Driver {
                 Some(done) = self.scripts.next_done() => Event::ScriptsDone(done),
                 done = sources.done.recv() => Event::Done(done.ok_or(Fatal::DiskThread)?),
                 _ = sources.inbound.recv_many(&mut inbound, EVENTS_MAX) => Event::Inbound,
-                _ = sources.requests.recv_many(&mut requests, EVENTS_MAX),
-                    if !self.transfer.is_active() => Event::Requests,
+                Some(request) = sources.requests.recv(), if !self.transfer.is_active() => {
+                    self.shared.group_commit.push(request, Instant::now());
+                    Event::Requests
+                }
+                () = self.shared.group_commit.changed(), if !self.transfer.is_active() => {
+                    Event::Requests
+                }
                 // Every iteration drains these two, so they need no priority.
                 Some(event) = sources.forwarded.recv() => Event::Forwarded(event),
                 () = self.pipeline.job_finished(&self.replica) => Event::Wake,
@@ -205,7 +209,7 @@ impl Driver {
             };
             if matches!(event, Event::Requests) {
                 self.now = Instant::now();
-                if !self.pipeline.enqueue(requests.drain(..), &self.replica, self.now) {
+                if !self.shared.group_commit.is_due(self.now) {
                     continue;
                 }
             }
@@ -290,7 +294,7 @@ impl Driver {
             let wait = at.saturating_sub(clock::wall_ms());
             if wait == 0 { self.now } else { Instant::now() + Duration::from_millis(wait) }
         });
-        let held = self.pipeline.wake_at(&self.replica, self.now);
+        let held = self.pipeline.wake_at(self.now);
         let held = held.filter(|_| !self.transfer.is_active());
         wake.into_iter().chain(held).min()
     }
@@ -300,7 +304,7 @@ impl Driver {
             Done::Written(written) => written,
             Done::Failed(error) => return Err(error.into()),
         };
-        self.pipeline.record_sync(self.disk.written(&written));
+        self.shared.group_commit.record_sync(self.disk.written(&written));
         if let Some(last) = written.persisted {
             self.replica.persisted(last);
         }
@@ -484,10 +488,11 @@ impl Driver {
         let mut output = self.replica.end_turn(ready, clock::now_us);
         self.telemetry.record_keys(&mut self.replica);
         self.telemetry.record_elections(&mut self.replica, self.now);
+        // Connections on I/O threads act at once, so all state is published before the replies.
+        self.users.publish(&self.replica, &self.shared);
         if let Some(observer) = observer.filter(|_| is_watching && !output.changes.is_empty()) {
             observer.changed(&output.changes);
         }
-        self.users.publish(&self.replica, &self.shared);
         let (recorder, revision) = self.replica.feed();
         self.shared.watchers.publish(recorder, revision);
         let messages = self.replica.take_messages();
@@ -496,6 +501,7 @@ impl Driver {
         }
         self.shared.set_feature_level(self.replica.keyspace().cluster().level);
         self.send_after_sync(sendable);
+        self.cluster.publish_if_changed(self.replica.raft(), &self.disk);
         let is_listening = is_watching
             || self.shared.subscriptions.is_listening()
             || self.shared.watchers.count() > 0;
@@ -507,7 +513,6 @@ impl Driver {
         if !output.garbage.is_empty() {
             self.workers.free(output.garbage, self.now);
         }
-        self.cluster.publish_if_changed(self.replica.raft(), &self.disk);
     }
 
     /// Sends messages whose writes are now durable. One addressed to this node is its own vote.

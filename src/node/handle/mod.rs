@@ -17,7 +17,7 @@ use raftkv_frontends::script_monitor::ScriptMonitor;
 use raftkv_frontends::subscriptions::Directory;
 use raftkv_frontends::watchers::Watchers;
 use raftkv_frontends::{
-    AdminAction, ClientId, Cluster, Error, Followers, Health, Kv, Observer, Pending, Role, Routing,
+    AdminAction, Cluster, Error, Followers, Health, Kv, Observer, Pending, Role, Routing,
     SessionCalls, Status, Unavailable,
 };
 use raftkv_storage::health::SaveStatus;
@@ -29,7 +29,7 @@ use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::members::{ClusterStatus, MemberRequest};
 use raftkv_storage::types::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::backup::Content;
 use super::console::playground;
@@ -40,8 +40,8 @@ use super::shared::{Shared, StopRequest};
 use blocking::QueuedCommand;
 use inspect::Inspector;
 
-/// The capacity of the request queue. A connection has one request in flight at a time, and waits
-/// when the queue is full.
+/// The capacity of the queue for blocking commands and control requests. Batches go straight to
+/// group commit.
 const REQUESTS_MAX: usize = 16 << 10;
 /// How long the leader may take to describe the members, before this node's view is used.
 const LEADER_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -131,20 +131,17 @@ impl Handle {
         answer.await.map_err(|_| stopping)
     }
 
-    async fn submit(&self, client_id: ClientId, batch: Batch) -> Result<Vec<Reply>, Error> {
+    async fn submit(&self, batch: Batch) -> Result<Vec<Reply>, Error> {
         self.check_loaded()?;
         let permit = self.reserve_bytes(&batch).await?;
         let stopping = Error::Unavailable(Unavailable::Stopping);
         // Once the loop has a write it may append it: a loop that ends before it answers leaves the
         // outcome open.
-        let lost = if batch.has_writes() { Error::Unknown } else { stopping.clone() };
+        let lost = if batch.has_writes() { Error::Unknown } else { stopping };
         let (reply, outcome) = oneshot::channel();
-        let (client_id, reply) = (client_id.into(), Responder::Client(reply));
-        let request = Request::Execute { batch, client_id, reply, permit: Some(permit) };
-        // Waiting is rare, and its future would be allocated and copied for every request.
-        if let Err(full) = self.requests.try_send(request) {
-            Box::pin(self.requests.send(full.into_inner())).await.map_err(|_| stopping)?;
-        }
+        let reply = Responder::for_caller(reply);
+        let request = Request::Execute { batch, reply, permit: Some(permit) };
+        self.shared.group_commit.push(request, Instant::now());
         outcome.await.unwrap_or(Err(lost))
     }
 
@@ -203,7 +200,6 @@ impl Handle {
 
     async fn submit_blocking(
         &self,
-        client_id: ClientId,
         call: BlockedCall,
         origin: u64,
         blocked: oneshot::Sender<()>,
@@ -219,7 +215,7 @@ impl Handle {
         let (on_blocked, has_blocked) = oneshot::channel();
         let client =
             BlockedClient { ticket, blocked: Some(on_blocked), reply: Responder::Client(reply) };
-        let request = BlockingRequest { call, client_id: client_id.into(), origin, client };
+        let request = BlockingRequest { call, origin, client };
         self.requests.send(Request::Block(Box::new(request))).await.map_err(|_| stopping)?;
         // In forward mode, the router enforces the deadline.
         let timeout = (self.routing() == Routing::Redirect).then(|| self.shared.request_timeout());
@@ -233,11 +229,7 @@ impl Handle {
 
 impl Kv for Handle {
     fn execute(&self, batch: Batch) -> Pending<'_, Vec<Reply>> {
-        self.execute_for(ClientId::unique(), batch)
-    }
-
-    fn execute_for(&self, client_id: ClientId, batch: Batch) -> Pending<'_, Vec<Reply>> {
-        Box::pin(self.submit(client_id, batch))
+        Box::pin(self.submit(batch))
     }
 
     fn wait(
@@ -247,29 +239,17 @@ impl Kv for Handle {
         blocked: oneshot::Sender<()>,
         stop: oneshot::Receiver<()>,
     ) -> Pending<'_, Reply> {
-        self.wait_for(ClientId::unique(), call, origin, blocked, stop)
-    }
-
-    fn wait_for(
-        &self,
-        client_id: ClientId,
-        call: Call,
-        origin: u64,
-        blocked: oneshot::Sender<()>,
-        stop: oneshot::Receiver<()>,
-    ) -> Pending<'_, Reply> {
-        self.block(client_id, call.into(), origin, blocked, stop)
+        self.block(call.into(), origin, blocked, stop)
     }
 
     fn block(
         &self,
-        client_id: ClientId,
         call: BlockedCall,
         origin: u64,
         blocked: oneshot::Sender<()>,
         stop: oneshot::Receiver<()>,
     ) -> Pending<'_, Reply> {
-        Box::pin(self.submit_blocking(client_id, call, origin, blocked, stop))
+        Box::pin(self.submit_blocking(call, origin, blocked, stop))
     }
 
     fn routing(&self) -> Routing {
@@ -282,6 +262,14 @@ impl Kv for Handle {
 
     fn feature_level(&self) -> FeatureLevel {
         self.shared.feature_level()
+    }
+
+    fn io_threads(&self) -> usize {
+        self.shared.io_threads.len()
+    }
+
+    fn connection_runtime(&self) -> Option<tokio::runtime::Handle> {
+        self.shared.io_threads.next_runtime()
     }
 
     fn access(&self) -> Arc<Access> {

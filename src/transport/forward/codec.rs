@@ -78,23 +78,14 @@ impl Message for ToLeader {
             Self::Ping { is_eager, wants_progress } => {
                 (NO_TAG, Wire::Ping(proto::Ping { is_eager, wants_progress }))
             }
-            Self::Execute { tag, client, dedup_id, batch } => {
+            Self::Execute { tag, dedup_id, batch } => {
                 let (dedup_id, batch) = (dedup_id.map(encode_id), batch.to_wire().into());
-                (tag, Wire::Execute(proto::Execute { client, dedup_id, batch }))
+                (tag, Wire::Execute(proto::Execute { dedup_id, batch }))
             }
-            Self::Block { tag, client, call: BlockedCall { call, db, dedup_id, caller } } => {
+            Self::Block { tag, call: BlockedCall { call, db, dedup_id, caller } } => {
                 let caller = caller.map(|it| it.to_wire(false)).unwrap_or_default().into();
                 let (dedup_id, call) = (dedup_id.map(encode_id), Some(encode_call(call)));
-                (
-                    tag,
-                    Wire::Block(proto::Block {
-                        client,
-                        dedup_id,
-                        db: db.get().into(),
-                        call,
-                        caller,
-                    }),
-                )
+                (tag, Wire::Block(proto::Block { dedup_id, db: db.get().into(), call, caller }))
             }
             Self::Cancel(tag) => (tag, Wire::Cancel(proto::Empty {})),
         }
@@ -105,16 +96,16 @@ impl Message for ToLeader {
             Wire::Ping(proto::Ping { is_eager, wants_progress }) => {
                 Self::Ping { is_eager, wants_progress }
             }
-            Wire::Execute(proto::Execute { client, dedup_id, batch }) => {
+            Wire::Execute(proto::Execute { dedup_id, batch }) => {
                 let batch = Arc::new(Batch::from_wire(&batch)?);
-                Self::Execute { tag, client, dedup_id: optional(dedup_id, decode_id)?, batch }
+                Self::Execute { tag, dedup_id: optional(dedup_id, decode_id)?, batch }
             }
-            Wire::Block(proto::Block { client, dedup_id, db, call, caller }) => {
+            Wire::Block(proto::Block { dedup_id, db, call, caller }) => {
                 let caller = Some(caller).filter(|caller| !caller.is_empty());
                 let caller = optional(caller, |it| Caller::from_wire(&it).map(Arc::new))?;
                 let (call, db) = (decode_call(call?)?, DbIndex::new(db)?);
                 let dedup_id = optional(dedup_id, decode_id)?.filter(|_| call.spec.is_write());
-                Self::Block { tag, client, call: BlockedCall { call, db, dedup_id, caller } }
+                Self::Block { tag, call: BlockedCall { call, db, dedup_id, caller } }
             }
             Wire::Cancel(_) => Self::Cancel(tag),
             _ => return None,

@@ -38,7 +38,7 @@ async fn transfer<M: Message>(
 fn set(bytes: usize) -> ToLeader {
     let mut batch = Batch::new();
     batch.push(lookup(b"set").expect("a command"), &[b"k", &vec![0; bytes]]);
-    ToLeader::Execute { tag: TAG, client: 1, dedup_id: None, batch: Arc::new(batch) }
+    ToLeader::Execute { tag: TAG, dedup_id: None, batch: Arc::new(batch) }
 }
 
 #[tokio::test]
@@ -80,7 +80,7 @@ async fn only_valid_blocking_calls_are_accepted() {
     for line in valid.into_iter().chain(invalid) {
         let words: Vec<_> = line.split(' ').map(str::as_bytes).collect();
         let call = Call::new(lookup(words[0]).expect("a command"), &words[1..]).into();
-        let result = transfer(vec![ToLeader::Block { tag: TAG, client: 1, call }], 0).await;
+        let result = transfer(vec![ToLeader::Block { tag: TAG, call }], 0).await;
         assert_eq!(result.is_ok(), valid.contains(&line), "{line}");
     }
 }

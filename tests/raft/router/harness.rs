@@ -77,7 +77,7 @@ impl Routed {
     pub(super) fn submit(&mut self, at: NodeId, commands: &str) -> RequestId {
         let id = self.next_id();
         let Node { router, replica, .. } = self.node(at);
-        router.submit(id, 1, batch(commands), replica);
+        router.submit(id, batch(commands), replica);
         self.settle();
         id
     }
@@ -99,7 +99,7 @@ impl Routed {
         let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
         let call = Call::new(lookup(words[0]).unwrap(), &words[1..]);
         let Node { router, replica, .. } = self.node(at);
-        router.block(id, 1, call.into(), 0, replica);
+        router.block(id, call.into(), 0, replica);
         id
     }
 

@@ -101,8 +101,8 @@ impl World {
         let protected_until = if can_retry { *ticks + DEADLINE / self.plan.tick } else { 0 };
         requests.insert(request, Routed { caller, protected_until });
         match call {
-            Some(call) => router.block(request, caller.0 as u64, call, 0, replica),
-            None => router.submit(request, caller.0 as u64, batch, replica),
+            Some(call) => router.block(request, call, 0, replica),
+            None => router.submit(request, batch, replica),
         }
     }
 

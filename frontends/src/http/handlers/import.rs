@@ -34,7 +34,7 @@ pub(crate) async fn limits(
     let [] = params::query(&uri, [])?;
     requester.login.audit("import");
     // An empty batch is a read barrier, after which the feature level is current.
-    let barrier = app.kv.execute_for(requester.client, Batch::new()).await;
+    let barrier = app.kv.execute(Batch::new()).await;
     barrier.map_err(|error| app.failure(error, &uri))?;
     if let Err(Reply::Error(text)) = app.kv.feature_level().require(FeatureLevel::V4) {
         let message = String::from_utf8_lossy(&text).trim_start_matches("ERR ").to_owned();
@@ -67,7 +67,7 @@ pub(crate) async fn execute(
     requester.authorize(&app.access, |user| user.authorize_batch(&batch))?;
     requester.login.attach_caller(&mut batch);
     let is_step = batch.is_atomic();
-    let executed = app.kv.execute_for(requester.client, batch).await;
+    let executed = app.kv.execute(batch).await;
     let mut replies = executed.map_err(|error| app.failure(error, &head.uri))?;
     if is_step {
         // A step ends at its first error, and the importer needs no other result.

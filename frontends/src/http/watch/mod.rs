@@ -109,7 +109,7 @@ async fn start(
 
     monitor::catch_up(&app).await.map_err(Failure::Store)?;
     let permission = Permission::check(requester, &filter, &app.access)?;
-    app.check_database(requester, filter.db, uri).await?;
+    app.check_database(filter.db, uri).await?;
     let revision = watchers.lock().feed.revision();
     let after = after.unwrap_or(Position::end_of(revision));
     if after.revision > revision {

@@ -165,7 +165,7 @@ impl Acl<'_> {
 
     async fn execute(self, mut batch: Batch) -> Result<Reply, Reply> {
         batch.set_forwardable();
-        let outcome = self.shared.kv.execute_for(self.client.global_id, batch).await;
+        let outcome = self.shared.kv.execute(batch).await;
         match outcome.map_err(|error| self.failed(error))?.pop().unwrap_or(Reply::Ok) {
             error @ Reply::Error(_) => Err(error),
             reply => Ok(reply),

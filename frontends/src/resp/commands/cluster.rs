@@ -63,21 +63,21 @@ pub(super) async fn run(
         "myshardid" => Reply::bulk(shard_id(&cluster)),
         "keyslot" => Reply::Integer(errors::slot(args[0]).into()),
         "countkeysinslot" => match slot(args[0]) {
-            Ok(Some(slot)) => query_slot(shared, client, login, slot, slots::count(slot)).await,
+            Ok(Some(slot)) => query_slot(shared, login, slot, slots::count(slot)).await,
             Ok(None) => Reply::error("ERR Invalid slot"),
             Err(error) => error,
         },
         "getkeysinslot" => match (slot(args[0]), scanner::integer(args[1])) {
             (Ok(Some(slot)), Some(count @ 0..)) => {
                 let limit = usize::try_from(count).unwrap_or(usize::MAX);
-                query_slot(shared, client, login, slot, slots::keys(slot, limit)).await
+                query_slot(shared, login, slot, slots::keys(slot, limit)).await
             }
             (Ok(_), Some(_)) => Reply::error("ERR Invalid slot or number of keys"),
             (Err(error), _) => error,
             (_, None) => errors::not_an_integer(),
         },
         "slot-stats" => match Selection::parse(args) {
-            Ok(slots) => slots.reply(query_slot(shared, client, login, 0, slots::counts()).await),
+            Ok(slots) => slots.reply(query_slot(shared, login, 0, slots::counts()).await),
             Err(error) => error,
         },
         "replicas" | "slaves" => replicas(&cluster, args[0]),
@@ -94,16 +94,10 @@ fn slot(text: &[u8]) -> Result<Option<u16>, Reply> {
 }
 
 /// Runs a query on the keys of a slot. The keyspace has no slot index, so this scans all keys.
-async fn query_slot(
-    shared: &Shared,
-    client: &Client,
-    login: &Login,
-    slot: u16,
-    mut batch: Batch,
-) -> Reply {
+async fn query_slot(shared: &Shared, login: &Login, slot: u16, mut batch: Batch) -> Reply {
     login.attach_caller(&mut batch);
     batch.set_for_any();
-    match shared.kv.execute_for(client.global_id, batch).await {
+    match shared.kv.execute(batch).await {
         Ok(mut replies) => replies.pop().unwrap_or(Reply::Null),
         Err(error) => errors::reply(&error, &shared.kv.cluster().borrow(), slot),
     }

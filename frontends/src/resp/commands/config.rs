@@ -72,10 +72,10 @@ fn refresh_user_settings(acl: Acl<'_>) {
 
 /// Commits a setting from any node.
 async fn replicate(acl: Acl<'_>, entry: AdminEntry) -> Result<Reply, Error> {
-    let (Acl { shared, client, login }, mut batch) = (acl, entry.batch());
+    let (Acl { shared, login, .. }, mut batch) = (acl, entry.batch());
     login.attach_caller(&mut batch);
     batch.set_forwardable();
-    Ok(shared.kv.execute_for(client.global_id, batch).await?.pop().unwrap_or(Reply::Ok))
+    Ok(shared.kv.execute(batch).await?.pop().unwrap_or(Reply::Ok))
 }
 
 fn error_reply(shared: &Shared, error: &Error) -> Reply {

@@ -136,7 +136,7 @@ async fn wait(
         let caller = session.login.caller().cloned();
         let call = BlockedCall { call, db: session.db, dedup_id: None, caller };
         let started = Instant::now();
-        (started, shared.kv.block(client.global_id, call, client.id, on_blocked, cancelled).await)
+        (started, shared.kv.block(call, client.id, on_blocked, cancelled).await)
     };
     tokio::pin!(result);
     let mut unblocked = None;

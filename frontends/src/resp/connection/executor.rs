@@ -171,7 +171,7 @@ impl<'a> Executor<'a> {
                 if let Some(request) = &self.http {
                     request.attach_key(&mut batch);
                 }
-                let result = shared.kv.execute_for(client.global_id, batch).await;
+                let result = shared.kv.execute(batch).await;
                 let is_read = !has_writes && result.is_ok();
                 self.submitted = Submitted { duration: started.elapsed(), is_read };
                 result

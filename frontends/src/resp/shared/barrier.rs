@@ -24,7 +24,7 @@ pub(crate) async fn pass(kv: &dyn Kv, client: &Client, deadline: Duration) -> Re
         loop {
             let mut batch = Batch::new();
             batch.set_for_any();
-            last_error = match kv.execute_for(client.global_id, batch).await {
+            last_error = match kv.execute(batch).await {
                 Ok(_) => return Ok(()),
                 Err(error @ Error::Unavailable(_)) => error,
                 Err(_) => Error::NoLeader,

@@ -75,11 +75,19 @@ impl Shared {
         let tracking = Arc::new(Tracking::new(Arc::clone(&clients)));
         let (directory, scripts) = (kv.subscriptions(), kv.script_monitor().unwrap_or_default());
         let (routing, access, metrics) = (kv.routing(), kv.access(), kv.metrics());
+        let io_threads = kv.io_threads();
         let shared = Self {
             rediscovery: kv.has_sentinel().then(|| Rediscovery::new(Arc::clone(&clients))),
             kv,
             routing,
-            parameters: Parameters::new(&options, port, routing, &scripts, access.file_path()),
+            parameters: Parameters::new(
+                &options,
+                port,
+                routing,
+                io_threads,
+                &scripts,
+                access.file_path(),
+            ),
             access,
             broker: Arc::new(Broker::new(Arc::clone(&directory), &options)),
             directory,

@@ -230,7 +230,7 @@ const FIXED: &[(&str, &str)] = &[
     ("cluster-enabled", ""),
     ("cluster-slot-stats-enabled", "no"),
     ("databases", "16"),
-    ("io-threads", "1"),
+    ("io-threads", ""),
     ("locale-collate", ""),
     (MAXMEMORY, "0"),
     ("maxmemory-policy", "noeviction"),
@@ -267,6 +267,7 @@ impl Parameters {
         options: &Options,
         port: u16,
         routing: Routing,
+        io_threads: usize,
         scripts: &ScriptMonitor,
         acl_file: Option<&Path>,
     ) -> Self {
@@ -283,6 +284,7 @@ impl Parameters {
         let defaults = [
             ("aclfile", acl_file.map(|path| path.display().to_string()).unwrap_or_default()),
             ("client-query-buffer-limit", options.max_request_bytes.to_string()),
+            ("io-threads", io_threads.max(1).to_string()),
             ("proto-max-bulk-len", options.max_bulk_bytes.to_string()),
             (TRACKING, KEYS_MAX.to_string()),
             ("cluster-enabled", if routing == Routing::Forward { "no" } else { "yes" }.to_owned()),

@@ -16,7 +16,6 @@ use raftkv_storage::keyspace::acl::{Caller, DEFAULT_USER};
 
 use super::mailbox::{Frame, Mailbox, OutputLimit};
 use super::push::Pushes;
-use crate::client_id::ClientId;
 use crate::metrics::Counter;
 use crate::resp::codec::encode::Protocol;
 use crate::subscriptions::Topic;
@@ -30,20 +29,10 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    /// Registers a new connection and assigns its ids.
+    /// Registers a new connection and assigns its ID.
     pub(crate) fn register(&self, peer: String, local: String) -> Arc<Client> {
-        self.register_as(ClientId::unique(), peer, local)
-    }
-
-    /// Registers a client that the store already knows, such as an HTTP connection.
-    pub(crate) fn register_as(
-        &self,
-        global_id: ClientId,
-        peer: String,
-        local: String,
-    ) -> Arc<Client> {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
-        let client = Arc::new(Client { global_id, ..Client::new(id, peer, local) });
+        let client = Arc::new(Client::new(id, peer, local));
         self.lock().insert(id, Arc::clone(&client));
         // A client that races with stop() is either in its list or sees the flag here.
         if self.is_stopping.load(Ordering::SeqCst) {
@@ -81,8 +70,6 @@ impl Registry {
 pub(crate) struct Client {
     /// The number that CLIENT ID returns.
     pub(crate) id: u64,
-    /// Identifies the connection to the store.
-    pub(crate) global_id: ClientId,
     pub(crate) peer: String,
     pub(crate) local: String,
     pub(crate) since: Instant,
@@ -176,7 +163,6 @@ impl Client {
     pub(crate) fn new(id: u64, peer: String, local: String) -> Self {
         Self {
             id,
-            global_id: ClientId::unique(),
             peer,
             local,
             since: Instant::now(),

@@ -14,9 +14,10 @@ use tokio::time::Instant;
 use super::blocked::BlockedClients;
 use super::followers::RelayedProgress;
 use super::pending::Submission;
+use super::replies::Replies;
 use crate::limits::Limits;
-use crate::node::group_commit::{Client, GroupCommit};
-use crate::node::request::{BlockedClient, BlockingRequest, ClientKey, Request, Responder, Ticket};
+use crate::node::group_commit::{BatchId, GroupCommit};
+use crate::node::request::{BlockedClient, BlockingRequest, Request, Responder, Ticket};
 use crate::replica::{Outcome, Replica, RequestId};
 use crate::router::{JobId, Output, Router};
 use crate::transport::forward::{Event, Streams};
@@ -25,10 +26,8 @@ use crate::transport::forward::{Event, Streams};
 #[derive(Debug)]
 struct RoutedBatch {
     reply: Responder,
-    client: Client,
-    since: Instant,
-    is_write: bool,
-    _permit: Option<OwnedSemaphorePermit>,
+    batch_id: BatchId,
+    permit: Option<OwnedSemaphorePermit>,
 }
 
 /// The router, and everything that waits for its output.
@@ -40,8 +39,6 @@ pub(crate) struct Forwarding {
     limits: Limits,
     last_id: u64,
     batches: FxHashMap<RequestId, RoutedBatch>,
-    /// The number of `batches` that have writes.
-    writes: usize,
     blocked: BlockedClients,
     progress: RelayedProgress,
     /// A channel, because jobs also end on worker threads. The router bounds the number of jobs.
@@ -60,7 +57,6 @@ impl Forwarding {
             limits,
             last_id: 0,
             batches: FxHashMap::default(),
-            writes: 0,
             blocked: BlockedClients::default(),
             progress: RelayedProgress::default(),
             finished,
@@ -85,29 +81,21 @@ impl Forwarding {
         !is_too_large && !is_local_setting
     }
 
-    pub(super) fn has_writes_in_flight(&self) -> bool {
-        self.writes > 0
-    }
-
     pub(super) fn submit(
         &mut self,
-        Submission { batch, reply, permit, client }: Submission,
-        client_id: ClientKey,
+        Submission { batch, reply, permit, batch_id }: Submission,
         replica: &mut Replica,
-        now: Instant,
     ) {
-        let (id, is_write) = (self.next_id(), batch.has_writes());
-        self.writes += usize::from(is_write);
-        let routed = RoutedBatch { reply, client, since: now, is_write, _permit: permit };
-        self.batches.insert(id, routed);
-        self.router.submit(id, client_id.0, batch, replica);
+        let id = self.next_id();
+        self.batches.insert(id, RoutedBatch { reply, batch_id, permit });
+        self.router.submit(id, batch, replica);
     }
 
     pub(super) fn block(&mut self, request: BlockingRequest, replica: &mut Replica) {
-        let BlockingRequest { call, client_id, origin, client } = request;
+        let BlockingRequest { call, origin, client } = request;
         let id = self.next_id();
         self.blocked.insert(id, client);
-        self.router.block(id, client_id.0, call, origin, replica);
+        self.router.block(id, call, origin, replica);
     }
 
     /// Cancels a blocking command, if the router has it.
@@ -189,9 +177,9 @@ impl Forwarding {
     }
 
     /// Answers all local clients, at shutdown.
-    pub(super) fn stop(&mut self, group_commit: &mut GroupCommit, now: Instant) {
+    pub(super) fn stop(&mut self, group_commit: &GroupCommit, replies: &mut Replies, now: Instant) {
         self.router.stop();
-        while self.next_local_job(group_commit, now).is_some() {}
+        while self.next_local_job(group_commit, replies, now).is_some() {}
     }
 }
 
@@ -201,11 +189,12 @@ impl Forwarding {
     /// already passed group commit, which the jobs of peers enter here.
     pub(super) fn next_local_job(
         &mut self,
-        group_commit: &mut GroupCommit,
+        group_commit: &GroupCommit,
+        replies: &mut Replies,
         now: Instant,
     ) -> Option<Request> {
         while let Some(output) = self.router.next_output() {
-            match self.perform(output, group_commit, now) {
+            match self.perform(output, replies) {
                 Some((job, request)) if job.peer().is_none() => return Some(request),
                 Some((_, request)) => group_commit.push(request, now),
                 None => {}
@@ -220,27 +209,22 @@ impl Forwarding {
     }
 
     /// Performs an effect, or converts a job to a request.
-    fn perform(
-        &mut self,
-        output: Output,
-        group_commit: &mut GroupCommit,
-        now: Instant,
-    ) -> Option<(JobId, Request)> {
+    fn perform(&mut self, output: Output, replies: &mut Replies) -> Option<(JobId, Request)> {
         let responder = |job| Responder::Job(Box::new(job), self.finished.clone());
         match output {
-            Output::Reply(id, outcome) => self.reply(id, outcome, group_commit, now),
+            Output::Reply(id, outcome) => self.reply(id, outcome, replies),
             Output::Blocked(id) => self.blocked.notify_blocked(id),
             Output::Progress(progress) => self.progress.publish(&progress),
             Output::ToLeader(peer, frame) => self.streams.queue_request(peer, frame),
             Output::ToFollower(peer, frame) => self.streams.queue_response(peer, frame),
-            Output::Execute { job, client, batch } => {
-                let (client_id, reply) = (ClientKey::of_job(job, client), responder(job));
-                return Some((job, Request::Execute { batch, client_id, reply, permit: None }));
+            Output::Execute { job, batch } => {
+                let reply = responder(job);
+                return Some((job, Request::Execute { batch, reply, permit: None }));
             }
-            Output::Block { job, client, call, origin } => {
-                let (client_id, reply) = (ClientKey::of_job(job, client), responder(job));
+            Output::Block { job, call, origin } => {
+                let reply = responder(job);
                 let client = BlockedClient { ticket: Ticket::Job(job), blocked: None, reply };
-                let request = BlockingRequest { call, client_id, origin, client };
+                let request = BlockingRequest { call, origin, client };
                 return Some((job, Request::Block(Box::new(request))));
             }
             Output::Unblock(job) => return Some((job, Request::Unblock(Ticket::Job(job)))),
@@ -248,17 +232,9 @@ impl Forwarding {
         None
     }
 
-    fn reply(
-        &mut self,
-        id: RequestId,
-        outcome: Outcome,
-        group_commit: &mut GroupCommit,
-        now: Instant,
-    ) {
-        if let Some(batch) = self.batches.remove(&id) {
-            self.writes -= usize::from(batch.is_write);
-            group_commit.record_reply(batch.client.with_writes(batch.is_write), batch.since, now);
-            batch.reply.send(outcome);
+    fn reply(&mut self, id: RequestId, outcome: Outcome, replies: &mut Replies) {
+        if let Some(RoutedBatch { reply, batch_id, permit }) = self.batches.remove(&id) {
+            replies.send(reply, outcome, batch_id, permit);
         } else if let Some(reply) = self.blocked.remove(id) {
             reply.send(outcome);
         }

@@ -15,8 +15,10 @@ mod blocked;
 mod followers;
 mod forwarding;
 mod pending;
+mod replies;
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::time::Duration;
 
 use raftkv_frontends::Error;
@@ -25,16 +27,17 @@ use tokio::time::Instant;
 
 use super::workers::Workers;
 use crate::node::disk::Disk;
-use crate::node::group_commit::{Client, GroupCommit};
+use crate::node::group_commit::BatchId;
 use crate::node::request::{BlockingRequest, Control, Request};
+use crate::node::shared::Shared;
 use crate::node::snapshots::Snapshots;
-use crate::raft::Role;
 use crate::replica::{Replica, Turn};
 use crate::transport::forward;
 use admission::{Admission, Capacity, check_blocking_write};
 use followers::FollowerProgress;
 pub(crate) use forwarding::Forwarding;
 use pending::{PendingRequests, Submission};
+use replies::Replies;
 
 /// The maximum of postponed writes retried per iteration: more than usually arrive in one, so that
 /// the queue drains.
@@ -58,22 +61,24 @@ impl Context<'_> {
 /// All requests that have been received and not yet answered.
 #[derive(Debug)]
 pub(super) struct Pipeline {
-    group_commit: GroupCommit,
+    shared: Arc<Shared>,
+    replies: Replies,
     forwarding: Forwarding,
     admission: Admission,
     pending: PendingRequests,
     followers: FollowerProgress,
     /// A reused buffer for the batch that is due.
-    batch: Vec<(Request, Client)>,
+    batch: Vec<(Request, BatchId)>,
     controls: Vec<Control>,
     /// Whether a job was submitted after the replica's last turn.
     needs_turn: bool,
 }
 
 impl Pipeline {
-    pub(super) fn new(forwarding: Forwarding, now: Instant) -> Self {
+    pub(super) fn new(forwarding: Forwarding, shared: Arc<Shared>, now: Instant) -> Self {
         Self {
-            group_commit: GroupCommit::new(now),
+            replies: Replies::new(Arc::clone(&shared)),
+            shared,
             forwarding,
             admission: Admission::new(now),
             pending: PendingRequests::default(),
@@ -84,26 +89,10 @@ impl Pipeline {
         }
     }
 
-    /// Passes requests to group commit. Returns whether a batch is due.
-    pub(super) fn enqueue(
-        &mut self,
-        requests: impl Iterator<Item = Request>,
-        replica: &Replica,
-        now: Instant,
-    ) -> bool {
-        for request in requests {
-            self.group_commit.push(request, now);
-        }
-        self.group_commit.is_due(now, self.is_writing(replica))
-    }
-
     /// Returns when the pipeline needs the next iteration, if no event arrives.
-    pub(super) fn wake_at(&self, replica: &Replica, now: Instant) -> Option<Instant> {
-        if self.needs_turn {
-            Some(now)
-        } else {
-            self.group_commit.wait_until(self.is_writing(replica))
-        }
+    pub(super) fn wake_at(&self, now: Instant) -> Option<Instant> {
+        let due_at = self.shared.group_commit.arm(now);
+        if self.needs_turn { Some(now) } else { due_at }
     }
 
     /// Waits for a job of the router to end on a worker thread. Cancel-safe.
@@ -119,14 +108,8 @@ impl Pipeline {
         self.forwarding.handle_event(peer, event, replica);
     }
 
-    /// Records the duration of the latest fsync.
-    pub(super) fn record_sync(&mut self, duration: Duration) {
-        self.group_commit.record_sync(duration);
-    }
-
     pub(super) fn tick(&mut self, request_timeout: Duration, context: &mut Context<'_>) {
         self.admission.observe(context.capacity(), context.now);
-        self.group_commit.tick(context.now);
         self.pending.expire(context.now, request_timeout);
         self.forwarding.tick(context.replica, request_timeout);
     }
@@ -149,15 +132,14 @@ impl Pipeline {
             }
         }
         self.drain_router(context);
-        if self.enqueue(arrivals, context.replica, context.now) {
-            let mut batch = std::mem::take(&mut self.batch);
-            self.group_commit.take_due(&mut batch);
-            for (request, client) in batch.drain(..) {
-                self.dispatch(request, client, context);
-            }
-            self.batch = batch;
-            self.drain_router(context);
+        arrivals.for_each(|request| self.shared.group_commit.push(request, context.now));
+        let mut batch = std::mem::take(&mut self.batch);
+        self.shared.group_commit.take_due(&mut batch, context.now);
+        for (request, batch_id) in batch.drain(..) {
+            self.dispatch(request, batch_id, context);
         }
+        self.batch = batch;
+        self.drain_router(context);
         std::mem::take(&mut self.controls)
     }
 
@@ -175,49 +157,47 @@ impl Pipeline {
             }
         }
         for (request, outcome) in turn.outcomes.drain(..) {
-            self.pending.complete(request, outcome, &mut self.group_commit, context.now);
+            self.pending.complete(request, outcome, &mut self.replies);
         }
         for heavy in turn.heavy.drain(..) {
-            self.pending.offload(heavy, context.workers);
+            self.pending.offload(heavy, context.workers, &mut self.replies);
         }
         self.followers.publish(context.replica.raft());
         self.needs_turn = false;
         self.forwarding.advance(context.replica, is_listening);
         self.drain_router(context);
         self.forwarding.flush();
+        self.replies.flush(context.now);
     }
 
-    /// Answers the postponed and the routed requests, at shutdown.
+    /// Answers the held, postponed and routed requests, at shutdown.
     pub(super) fn stop(&mut self, now: Instant) {
         self.admission.reject_all();
-        self.forwarding.stop(&mut self.group_commit, now);
-    }
-
-    /// Returns whether a write is in flight: in the log, in a script, or forwarded.
-    fn is_writing(&self, replica: &Replica) -> bool {
-        if replica.raft().role() == Role::Leader {
-            replica.applied() < replica.raft().last().index || replica.is_running_scripts()
-        } else {
-            self.forwarding.has_writes_in_flight()
-        }
+        self.forwarding.stop(&self.shared.group_commit, &mut self.replies, now);
+        self.replies.flush(now);
+        self.shared.group_commit.close();
     }
 
     fn drain_router(&mut self, context: &mut Context<'_>) {
-        while let Some(job) = self.forwarding.next_local_job(&mut self.group_commit, context.now) {
-            self.dispatch(job, Client::default(), context);
+        while let Some(job) = self.forwarding.next_local_job(
+            &self.shared.group_commit,
+            &mut self.replies,
+            context.now,
+        ) {
+            self.dispatch(job, BatchId::None, context);
             self.needs_turn = true;
         }
     }
 
     /// Passes a request to the stage after group commit. A job is never routed again.
-    fn dispatch(&mut self, request: Request, client: Client, context: &mut Context<'_>) {
+    fn dispatch(&mut self, request: Request, batch_id: BatchId, context: &mut Context<'_>) {
         let (replica, routes_all) = (&mut *context.replica, self.forwarding.routes_all());
         match request {
-            Request::Execute { batch, client_id, reply, permit } => {
+            Request::Execute { batch, reply, permit } => {
                 let is_routed = !reply.is_job() && self.forwarding.routes(&batch, replica);
-                let submission = Submission { batch, reply, permit, client };
+                let submission = Submission { batch, reply, permit, batch_id };
                 if is_routed {
-                    self.forwarding.submit(submission, client_id, replica, context.now);
+                    self.forwarding.submit(submission, replica);
                 } else {
                     self.admit(submission, context);
                 }
@@ -265,5 +245,12 @@ impl Pipeline {
             return client.reply.send(Err(Error::Unavailable(reason)));
         }
         self.pending.submit_blocking(replica, call, origin, client);
+    }
+}
+
+impl Drop for Pipeline {
+    /// Ends the requests that arrive after a fatal error.
+    fn drop(&mut self) {
+        self.shared.group_commit.close();
     }
 }

@@ -10,8 +10,9 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Duration, Instant};
 
 use super::blocked::BlockedClients;
+use super::replies::Replies;
 use crate::node::driver::workers::Workers;
-use crate::node::group_commit::{Client, GroupCommit};
+use crate::node::group_commit::BatchId;
 use crate::node::request::{BlockedClient, Responder, Ticket, timeout_error};
 use crate::raft::Role;
 use crate::replica::{HeavyReads, Outcome, Replica, RequestId};
@@ -23,7 +24,7 @@ pub(super) struct Submission {
     pub(super) batch: Batch,
     pub(super) reply: Responder,
     pub(super) permit: Option<OwnedSemaphorePermit>,
-    pub(super) client: Client,
+    pub(super) batch_id: BatchId,
 }
 
 impl Submission {
@@ -39,7 +40,7 @@ struct InFlight {
     timeout_error: Error,
     bytes: usize,
     since: Instant,
-    client: Client,
+    batch_id: BatchId,
     permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -61,15 +62,14 @@ pub(super) struct PendingRequests {
 
 impl PendingRequests {
     pub(super) fn submit(&mut self, replica: &mut Replica, submission: Submission, now: Instant) {
-        let Submission { batch, reply, permit, client } = submission;
+        let Submission { batch, reply, permit, batch_id } = submission;
         let id = self.next_id();
         let is_leader = replica.raft().role() == Role::Leader;
         let timeout_error = timeout_error(batch.has_writes(), is_leader);
         let bytes = batch.size();
-        let appended = replica.submit(id, batch);
-        let client = client.with_writes(appended);
+        replica.submit(id, batch);
         self.batches
-            .insert(id, InFlight { reply, timeout_error, bytes, since: now, client, permit });
+            .insert(id, InFlight { reply, timeout_error, bytes, since: now, batch_id, permit });
     }
 
     pub(super) fn submit_blocking(
@@ -105,27 +105,18 @@ impl PendingRequests {
         }
     }
 
-    /// Sends an outcome to its client. For a batch, also tells group commit about the reply.
-    pub(super) fn complete(
-        &mut self,
-        id: RequestId,
-        outcome: Outcome,
-        group_commit: &mut GroupCommit,
-        now: Instant,
-    ) {
-        let reply = self.batches.remove(&id).map(|InFlight { reply, client, since, .. }| {
-            group_commit.record_reply(client, since, now);
-            reply
-        });
-        let reply = reply.or_else(|| self.blocked.remove(id));
-        if let Some(reply) = reply.or_else(|| self.admin.remove(&id)) {
+    /// Sends an outcome to its client.
+    pub(super) fn complete(&mut self, id: RequestId, outcome: Outcome, replies: &mut Replies) {
+        if let Some(InFlight { reply, batch_id, permit, .. }) = self.batches.remove(&id) {
+            replies.send(reply, outcome, batch_id, permit);
+        } else if let Some(reply) = self.blocked.remove(id).or_else(|| self.admin.remove(&id)) {
             reply.send(outcome);
         }
     }
 
     /// Completes a request by running its expensive reads on a worker thread.
-    pub(super) fn offload(&mut self, heavy: HeavyReads, workers: &Workers) {
-        let batch = self.batches.remove(&heavy.request);
+    pub(super) fn offload(&mut self, heavy: HeavyReads, workers: &Workers, replies: &mut Replies) {
+        let batch = self.batches.remove(&heavy.request).inspect(|it| replies.record(it.batch_id));
         let batch = batch.map(|batch| (batch.reply, batch.permit));
         let blocked = || self.blocked.remove(heavy.request).map(|reply| (reply, None));
         let Some((reply, permit)) = batch.or_else(blocked) else { return };

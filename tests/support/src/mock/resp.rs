@@ -10,8 +10,8 @@ use raftkv_frontends::resp::{Options, Server};
 use raftkv_frontends::script_monitor::ScriptMonitor;
 use raftkv_frontends::subscriptions::Directory;
 use raftkv_frontends::{
-    ClientId, Cluster, Error, Follower, Followers, Kv, Member, Observer, PeerStatus, Pending, Role,
-    Routing, SessionCalls, Status,
+    Cluster, Error, Follower, Followers, Kv, Member, Observer, PeerStatus, Pending, Role, Routing,
+    SessionCalls, Status,
 };
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::changes::Change;
@@ -295,13 +295,12 @@ impl Kv for Memory {
         begun: oneshot::Sender<()>,
         stop: oneshot::Receiver<()>,
     ) -> Pending<'_, Reply> {
-        self.block(ClientId::unique(), call.into(), origin, begun, stop)
+        self.block(call.into(), origin, begun, stop)
     }
 
     /// Retries after every write.
     fn block(
         &self,
-        _client: ClientId,
         mut call: BlockedCall,
         origin: u64,
         begun: oneshot::Sender<()>,

@@ -78,7 +78,6 @@ pub(crate) async fn command(
     let (outcomes, mut reported) = mpsc::channel(1);
     let run = server.run(CommandRequest {
         commands,
-        client: requester.client,
         peer: requester.login.peer(),
         caller: Arc::clone(requester.caller()?),
         db,

@@ -58,7 +58,7 @@ pub(crate) async fn transaction(
         Ok((steps, batch))
     })
     .await?;
-    app.require_level(&requester, FeatureLevel::V5, "POST /txn", &head.uri).await?;
+    app.require_level(FeatureLevel::V5, "POST /txn", &head.uri).await?;
     let idempotency = match batch.has_writes() {
         true => Idempotency::of(&app, &requester, &head, &received.bytes).await?,
         false => None,

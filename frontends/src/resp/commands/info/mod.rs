@@ -138,7 +138,7 @@ fn server(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
          configured_hz:10\r\n\
          executable:\r\n\
          config_file:\r\n\
-         io_threads_active:0\r\n",
+         io_threads_active:{}\r\n",
         sources.redis_version,
         mode_name(shared),
         std::env::consts::OS,
@@ -149,6 +149,7 @@ fn server(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
         shared.port,
         now.unwrap_or_default().as_micros(),
         uptime / 86_400,
+        u8::from(shared.kv.io_threads() > 0),
     )
 }
 

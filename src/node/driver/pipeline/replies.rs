@@ -1,0 +1,63 @@
+//! The replies of one event-loop iteration, which reach group commit and each I/O thread at once.
+
+use std::sync::Arc;
+
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
+
+use crate::node::group_commit::BatchId;
+use crate::node::io_threads::{Delivery, ThreadIndex};
+use crate::node::request::Responder;
+use crate::node::shared::Shared;
+use crate::replica::Outcome;
+
+#[derive(Debug)]
+pub(super) struct Replies {
+    shared: Arc<Shared>,
+    batches: Vec<BatchId>,
+    by_thread: Vec<Vec<Delivery>>,
+}
+
+impl Replies {
+    pub(super) fn new(shared: Arc<Shared>) -> Self {
+        let by_thread = (0..shared.io_threads.len()).map(|_| Vec::new()).collect();
+        Self { shared, batches: Vec::new(), by_thread }
+    }
+
+    /// Sends an outcome, or keeps it for [`Replies::flush`] if its client is on an I/O thread.
+    pub(super) fn send(
+        &mut self,
+        reply: Responder,
+        outcome: Outcome,
+        batch: BatchId,
+        permit: Option<OwnedSemaphorePermit>,
+    ) {
+        self.record(batch);
+        match reply {
+            Responder::OnThread(client, ThreadIndex(index)) => {
+                self.by_thread[index].push((client, outcome, permit));
+            }
+            reply => reply.send(outcome),
+        }
+    }
+
+    /// Tells group commit that a request no longer delays the next batch.
+    pub(super) fn record(&mut self, batch: BatchId) {
+        self.batches.push(batch);
+    }
+
+    pub(super) fn flush(&mut self, now: Instant) {
+        if self.batches.is_empty() {
+            return;
+        }
+        self.shared.group_commit.record_replies(self.batches.drain(..), now);
+        for (index, replies) in self.by_thread.iter_mut().enumerate() {
+            if !replies.is_empty() {
+                let next = Vec::with_capacity(replies.len());
+                self.shared
+                    .io_threads
+                    .deliver(ThreadIndex(index), std::mem::replace(replies, next));
+            }
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! The batching policy for one kind of request: reads or writes. It reads no clock.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// The most requests in a batch. It keeps an event-loop iteration short enough for heartbeats.
+const BATCH_MAX: usize = 1024;
+/// The resolution of the event loop's timer.
+const WAIT_MIN: Duration = Duration::from_millis(1);
+/// The longest wait for clients to return, and for a batch in flight on a fast disk.
+pub(super) const WAIT_MAX: Duration = Duration::from_millis(5);
+/// The longest time between two attempts to wait for clients.
+const BACKOFF_MAX: Duration = Duration::from_millis(500);
+
+/// Adds a sample to an exponential moving average.
+pub(super) fn smooth(average: &mut Duration, sample: Duration) {
+    *average = (*average * 7 + sample) / 8;
+}
+
+/// The latest batch.
+#[derive(Debug)]
+struct Batch {
+    number: u64,
+    released_at: Instant,
+    size: usize,
+    unanswered: usize,
+    /// Whether it has waited for all clients, so that no request should arrive while it runs.
+    is_complete: bool,
+}
+
+/// Held requests, and the measurements that decide when to release them.
+#[derive(Debug)]
+pub(super) struct Gate<T> {
+    held: VecDeque<T>,
+    batch: Batch,
+    /// The average time from a batch's release to its last reply.
+    latency: Duration,
+    /// The replies that no request has followed yet, and the end of the wait for those requests.
+    missing: usize,
+    deadline: Instant,
+    /// Whether batches wait for clients. If not, the next attempt is at `retry_at`.
+    is_waiting: bool,
+    retry_at: Instant,
+    backoff: Duration,
+}
+
+impl<T> Gate<T> {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            held: VecDeque::new(),
+            batch: Batch {
+                number: 0,
+                released_at: now,
+                size: 0,
+                unanswered: 0,
+                is_complete: false,
+            },
+            latency: Duration::ZERO,
+            missing: 0,
+            deadline: now,
+            is_waiting: false,
+            retry_at: now,
+            backoff: Duration::ZERO,
+        }
+    }
+
+    pub(super) fn push(&mut self, request: T, now: Instant) {
+        if self.held.is_empty() && now > self.deadline {
+            self.missing = 0;
+        }
+        self.held.push_back(request);
+        self.missing = self.missing.saturating_sub(1);
+        let Batch { size, unanswered, is_complete, .. } = self.batch;
+        if is_complete && unanswered > 0 && is_many(self.held.len(), size) {
+            self.back_off(now);
+        }
+    }
+
+    /// Returns when the held requests are due, if there are any. `spacing` is the least time
+    /// between two batches that are in flight together.
+    pub(super) fn due_at(&self, spacing: Duration) -> Option<Instant> {
+        self.held.front()?;
+        let Batch { released_at, unanswered, .. } = self.batch;
+        Some(match self.is_waiting {
+            _ if self.held.len() >= BATCH_MAX => released_at,
+            true if unanswered > 0 => released_at + spacing.max(WAIT_MAX),
+            false if unanswered > 0 => released_at + spacing,
+            true if self.missing > 0 => self.deadline,
+            _ => released_at,
+        })
+    }
+
+    /// Starts a batch of the held requests. Yields each with the batch's number.
+    pub(super) fn release(&mut self, now: Instant) -> impl Iterator<Item = (T, u64)> {
+        let size = self.held.len().min(BATCH_MAX);
+        if size > 0 {
+            if self.is_waiting && (self.batch.unanswered > 0 || is_many(self.missing, size)) {
+                self.back_off(now);
+            }
+            if now >= self.deadline {
+                self.missing = 0;
+            }
+            let (number, is_complete) = (self.batch.number + 1, self.is_waiting);
+            self.batch = Batch { number, released_at: now, size, unanswered: size, is_complete };
+            self.is_waiting |= now >= self.retry_at;
+        }
+        self.held.drain(..size).zip(std::iter::repeat(self.batch.number))
+    }
+
+    /// Records the reply to a request of a batch.
+    pub(super) fn record_reply(&mut self, number: u64, now: Instant) {
+        let batch = &mut self.batch;
+        if number == batch.number {
+            batch.unanswered -= 1;
+            if batch.unanswered == 0 {
+                smooth(&mut self.latency, now - batch.released_at);
+                if batch.is_complete && batch.size > 1 {
+                    smooth(&mut self.backoff, Duration::ZERO);
+                }
+            }
+        }
+        self.missing += 1;
+        self.deadline = now + (self.latency * 2).clamp(WAIT_MIN, WAIT_MAX);
+    }
+
+    /// Removes all held requests.
+    pub(super) fn clear(&mut self) -> impl Iterator<Item = T> + use<T> {
+        std::mem::take(&mut self.held).into_iter()
+    }
+
+    /// Stops waiting for clients, for twice as long as after the last failed attempt.
+    fn back_off(&mut self, now: Instant) {
+        self.backoff = (self.backoff * 2).clamp(WAIT_MIN, BACKOFF_MAX);
+        (self.is_waiting, self.batch.is_complete) = (false, false);
+        (self.retry_at, self.missing) = (now + self.backoff, 0);
+    }
+}
+
+/// Returns whether too many requests have missed a batch for the wait to have been useful.
+fn is_many(missed: usize, batch_size: usize) -> bool {
+    missed > batch_size / 4
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use raftkv_test_support::random::Random;
+
+    use super::*;
+
+    const STEP: Duration = Duration::from_micros(10);
+    const STEPS: u32 = 200_000;
+
+    /// A store that answers each batch after a fixed number of steps.
+    struct Model {
+        latency: u32,
+        spacing: u32,
+        /// The steps after its reply at which each closed-loop client returns.
+        returns: Vec<u32>,
+        /// The mean steps between two open-loop requests, which arrive at random.
+        gap: Option<u64>,
+    }
+
+    impl Model {
+        /// Returns the sorted latencies of the second half of a run, in steps.
+        fn run(&self) -> Vec<u32> {
+            let start = Instant::now();
+            let (mut gate, mut random) = (Gate::new(start), Random(1));
+            let mut arrivals: BTreeMap<u32, Vec<Option<usize>>> = BTreeMap::new();
+            // Staggered, so that the clients start in different batches.
+            (0..self.returns.len())
+                .for_each(|at| arrivals.entry(at as u32 * 37).or_default().push(Some(at)));
+            let mut running: VecDeque<(u32, (Option<usize>, u32), u64)> = VecDeque::new();
+            let mut latencies = Vec::new();
+            for step in 0..STEPS {
+                let now = start + STEP * step;
+                while let Some((_, (client, sent), batch)) =
+                    running.pop_front_if(|(done, ..)| *done == step)
+                {
+                    gate.record_reply(batch, now);
+                    latencies.extend((step > STEPS / 2).then_some(step - sent));
+                    if let Some(at) = client {
+                        arrivals.entry(step + self.returns[at]).or_default().push(client);
+                    }
+                }
+                let open = self.gap.filter(|gap| random.one_in(*gap)).map(|_| None);
+                for client in arrivals.remove(&step).into_iter().flatten().chain(open) {
+                    gate.push((client, step), now);
+                }
+                if gate.due_at(STEP * self.spacing).is_some_and(|at| at <= now) {
+                    running.extend(
+                        gate.release(now).map(|(it, batch)| (step + self.latency, it, batch)),
+                    );
+                }
+            }
+            latencies.sort_unstable();
+            latencies
+        }
+    }
+
+    fn percentile(latencies: &[u32], percent: usize) -> u32 {
+        latencies[(latencies.len() - 1) * percent / 100]
+    }
+
+    #[test]
+    fn closed_loop_clients_come_to_share_one_sync() {
+        for clients in [1, 2, 4, 50] {
+            let model =
+                Model { latency: 400, spacing: 800, returns: (1..=clients).collect(), gap: None };
+            assert!(percentile(&model.run(), 100) < 400 + clients, "{clients} clients");
+        }
+    }
+
+    #[test]
+    fn open_loop_requests_wait_only_for_the_batch_in_flight() {
+        for gap in [7, 33, 150, 1_000] {
+            let latencies =
+                Model { latency: 50, spacing: 100, returns: vec![], gap: Some(gap) }.run();
+            assert!(percentile(&latencies, 95) <= 100, "a request every {gap} steps");
+            assert!(percentile(&latencies, 100) <= 200, "a request every {gap} steps");
+        }
+    }
+
+    #[test]
+    fn batches_are_pipelined_over_a_slow_network() {
+        let latencies = Model { latency: 3_000, spacing: 30, returns: vec![], gap: Some(11) }.run();
+        assert!(percentile(&latencies, 90) <= 3_030);
+        assert!(percentile(&latencies, 100) <= 3_500);
+    }
+
+    #[test]
+    fn slow_clients_do_not_delay_fast_ones() {
+        let returns = (0..20).map(|at| if at < 4 { 1 + at } else { 700 + 50 * at }).collect();
+        let latencies = Model { latency: 50, spacing: 100, returns, gap: None }.run();
+        assert!(percentile(&latencies, 90) <= 105);
+    }
+
+    #[test]
+    fn a_batch_has_a_limit_and_a_lost_reply_a_timeout() {
+        let now = Instant::now();
+        let mut gate = Gate::new(now);
+        (0..=BATCH_MAX).for_each(|_| gate.push((), now));
+        assert_eq!(gate.release(now).count(), BATCH_MAX);
+        assert_eq!(gate.due_at(STEP), Some(now + WAIT_MAX));
+    }
+}

@@ -1,0 +1,95 @@
+//! I/O threads: serve client connections, so that parsing, TLS and socket calls leave the event
+//! loop's thread.
+//!
+//! Each thread has its own single-threaded runtime, and a connection stays on one thread. Requests
+//! reach the event loop through [group commit](super::group_commit). Replies return in one message
+//! per thread and iteration, because waking a task of another runtime costs a system call.
+
+use std::cell::Cell;
+use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+
+use crate::replica::Outcome;
+use crate::vital::Vital;
+
+/// The least worker threads of one I/O thread, for large values.
+const WORKERS_MIN: usize = 2;
+
+thread_local! {
+    static CURRENT: Cell<Option<ThreadIndex>> = const { Cell::new(None) };
+}
+
+/// The position of an I/O thread in [`IoThreads`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ThreadIndex(pub(super) usize);
+
+impl ThreadIndex {
+    /// Returns the index of the calling thread, if it is an I/O thread.
+    pub(super) fn current() -> Option<Self> {
+        CURRENT.get()
+    }
+}
+
+/// An outcome on its way to a connection, and the permit that is released with it.
+pub(super) type Delivery = (oneshot::Sender<Outcome>, Outcome, Option<OwnedSemaphorePermit>);
+
+#[derive(Debug)]
+struct Thread {
+    runtime: Handle,
+    /// Unbounded, because each request has only one reply.
+    replies: mpsc::UnboundedSender<Vec<Delivery>>,
+}
+
+/// The I/O threads of a node; often none. They end when this is dropped.
+#[derive(Debug)]
+pub(super) struct IoThreads {
+    threads: Vec<Thread>,
+    connections: AtomicUsize,
+}
+
+impl IoThreads {
+    /// Starts `count` threads, which together use at most about `workers` worker threads.
+    pub(super) fn start(count: usize, workers: usize) -> io::Result<Self> {
+        let start = |index| start_thread(ThreadIndex(index), (workers / count).max(WORKERS_MIN));
+        let threads = (0..count).map(start).collect::<io::Result<_>>()?;
+        Ok(Self { threads, connections: AtomicUsize::new(0) })
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.threads.len()
+    }
+
+    /// Returns the runtime for a new connection, in rotation.
+    pub(super) fn next_runtime(&self) -> Option<Handle> {
+        let number = self.connections.fetch_add(1, Ordering::Relaxed);
+        Some(self.threads[number.checked_rem(self.len())?].runtime.clone())
+    }
+
+    /// Passes outcomes to the connections of one thread.
+    pub(super) fn deliver(&self, ThreadIndex(index): ThreadIndex, replies: Vec<Delivery>) {
+        let _ = self.threads[index].replies.send(replies);
+    }
+}
+
+fn start_thread(index: ThreadIndex, workers: usize) -> io::Result<Thread> {
+    let runtime =
+        Builder::new_current_thread().max_blocking_threads(workers).enable_all().build()?;
+    let (replies, mut received) = mpsc::unbounded_channel::<Vec<Delivery>>();
+    let thread = Thread { runtime: runtime.handle().clone(), replies };
+    std::thread::Builder::new().name(format!("io-{}", index.0)).spawn(move || {
+        let _vital = Vital("io-thread");
+        CURRENT.set(Some(index));
+        runtime.block_on(async {
+            while let Some(replies) = received.recv().await {
+                for (client, outcome, _permit) in replies {
+                    let _ = client.send(outcome);
+                }
+            }
+        });
+        runtime.shutdown_background();
+    })?;
+    Ok(thread)
+}
