@@ -1,14 +1,17 @@
 //! Comparison benchmark: raftkv, Redis and etcd under the same loads, interleaved on one machine.
 //!
-//! `cargo bench --bench compare` needs `redis-server` and `redis-benchmark` on the PATH; `etcd` and
-//! `wrk` are optional. On a shared machine only the ratios are meaningful. See [`Options`] for the
-//! flags.
+//! `cargo bench --bench compare` needs `redis-server` and `redis-benchmark` on the PATH; Redis 8,
+//! `etcd` and `wrk` are optional. On a shared machine only the ratios are meaningful. See
+//! [`Options`] for the flags.
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
 mod common;
 mod compare {
     pub(crate) mod default_suite;
+    pub(crate) mod group_commit;
+    pub(crate) mod headline;
+    pub(crate) mod io_threads;
     pub(crate) mod options;
     pub(crate) mod plot;
     pub(crate) mod redis_benchmark;
@@ -24,7 +27,9 @@ use crate::common::Fallible;
 use crate::common::machine::Machine;
 use crate::common::report::{Row, Table};
 use crate::compare::options::{Options, Part, PartName};
-use crate::compare::{default_suite, redis_benchmark, results, sweep, tables, wrk};
+use crate::compare::{
+    default_suite, group_commit, headline, io_threads, redis_benchmark, results, sweep, tables, wrk,
+};
 
 fn main() -> Fallible<()> {
     let options = Options::parse();
@@ -66,6 +71,9 @@ fn lastingly_collapsed(part: Part, table: &Table, options: &Options) -> Fallible
 
 fn measure(part: Part, options: &Options) -> Fallible<Table> {
     let mut table = match part {
+        Part::Table(PartName::Headline) => headline::table(options),
+        Part::Table(PartName::IoThreads) => io_threads::table(options),
+        Part::Table(PartName::GroupCommit) => group_commit::table(options),
         Part::Table(PartName::RedisBenchmark) => {
             let systems = options.redis_systems();
             redis_benchmark::table(&systems, options.rounds(), options.requests)

@@ -180,6 +180,7 @@ async fn run<C: Client>(
     };
     sleep(WARM_UP).await;
     let (from, cpu, own_cpu) = (Instant::now(), peer.cpu()?, cpu_of(std::process::id())?);
+    let raft_cpu = peer.raft_thread_cpu();
     run.from.set(Some(from));
     // A connection that fails ends the run at once.
     let ended = timeout(end - from, work.join_next()).await;
@@ -188,6 +189,7 @@ async fn run<C: Client>(
     }
     let (elapsed, cpu) = (from.elapsed(), peer.cpu()? - cpu);
     let own_cpu = cpu_of(std::process::id())? - own_cpu;
+    let raft_cpu = peer.raft_thread_cpu().zip(raft_cpu).map(|(after, before)| after - before);
     run.is_over.set(true);
     let rest = async {
         while let Some(result) = work.join_next().await {
@@ -202,7 +204,7 @@ async fn run<C: Client>(
         Some(pacer) => Some(pacer.await??.value_at_quantile(0.99) as f64 / 1e3),
     };
     let answers = run.answers.as_ref().map(RefCell::take).unwrap_or_default();
-    Ok((run.figures(elapsed, cpu, own_cpu, late), answers))
+    Ok((run.figures(elapsed, cpu, raft_cpu, own_cpu, late), answers))
 }
 
 impl Run {
@@ -211,6 +213,7 @@ impl Run {
         &self,
         elapsed: Duration,
         cpu: Duration,
+        raft_cpu: Option<Duration>,
         own_cpu: Duration,
         late_p99_us: Option<f64>,
     ) -> Figures {
@@ -223,6 +226,7 @@ impl Run {
             p99_us: at(0.99),
             p999_us: Some(at(0.999)),
             cpu_us: cpu.as_secs_f64() * 1e6 / done,
+            raft_thread_us: raft_cpu.map(|cpu| cpu.as_secs_f64() * 1e6 / done),
             refused: self.refused.get(),
             generator_share: Some(own_cpu.as_secs_f64() / elapsed.as_secs_f64()),
             late_p99_us,

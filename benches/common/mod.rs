@@ -11,6 +11,7 @@ pub(crate) mod noise_probe;
 pub(crate) mod pacer;
 pub(crate) mod pairs;
 pub(crate) mod peers;
+pub(crate) mod relay;
 pub(crate) mod report;
 
 pub(crate) type Fallible<T> = Result<T, Box<dyn std::error::Error>>;

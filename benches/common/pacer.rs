@@ -82,17 +82,17 @@ pub(crate) fn as_nanos(duration: Duration) -> u64 {
 
 /// A timer that is exact to some microseconds. That of tokio is to a millisecond, in which a server
 /// has answered ten requests.
-struct Timer(AsyncFd<std::os::fd::OwnedFd>);
+pub(crate) struct Timer(AsyncFd<std::os::fd::OwnedFd>);
 
 impl Timer {
     /// `AsyncFd::new` is deprecated for descriptors that others may close. This one is owned.
     #[allow(deprecated, reason = "what replaces it is unsafe code")]
-    fn new() -> Fallible<Self> {
+    pub(crate) fn new() -> Fallible<Self> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         Ok(Self(AsyncFd::new(timerfd_create(TimerfdClockId::Monotonic, flags)?)?))
     }
 
-    async fn sleep_until(&self, at: Instant) -> Fallible<()> {
+    pub(crate) async fn sleep_until(&self, at: Instant) -> Fallible<()> {
         let wait = at.saturating_duration_since(Instant::now());
         if wait.is_zero() {
             // The connections have their turn all the same.

@@ -8,10 +8,11 @@ use std::fmt;
 use std::fs;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use raftkv_test_support::keyspace::redis;
 use raftkv_test_support::process::client::{Resp, Value, http};
 use raftkv_test_support::process::{Cluster, Host, Node, Port, free_port, program, wait_for};
 use serde_json::Value as Json;
@@ -21,6 +22,7 @@ use crate::common::Fallible;
 use crate::common::certificates::Certificates;
 use crate::common::clients::{ANSWER_DEADLINE, Access, Socket};
 use crate::common::load::block_on;
+use crate::common::relay::Relay;
 
 /// A system, in the way it is set up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,6 +38,9 @@ pub(crate) enum System {
     /// The same with two replicas that sync as well: three processes, as we have, but a write is
     /// acknowledged before any of them has heard of it.
     RedisReplicated,
+    /// Redis 8 with two replicas, all of which sync every write. Clients send `WAITAOF 1 1 0`, so
+    /// a write counts once two of the three servers have it on disk.
+    RedisWaitAof,
     /// One Redis that keeps nothing.
     RedisMemory,
     /// A cluster of etcd.
@@ -54,6 +59,7 @@ impl System {
             Self::RaftkvOther => "raftkv, other build",
             Self::RedisAlways => "redis, fsync always",
             Self::RedisReplicated => "redis, two replicas",
+            Self::RedisWaitAof => "redis, WAITAOF 1 1",
             Self::RedisMemory => "redis, memory only",
             Self::Etcd => "etcd",
         }
@@ -66,20 +72,33 @@ impl System {
                 return Ok(Some(env!("CARGO_PKG_VERSION").to_owned()));
             }
             Self::RaftkvOther => return Ok(std::env::var(OTHER_PROGRAM).ok()),
-            Self::RedisAlways | Self::RedisReplicated | Self::RedisMemory => "redis-server",
-            Self::Etcd => "etcd",
+            Self::RedisAlways | Self::RedisReplicated | Self::RedisMemory => Some(REDIS.into()),
+            Self::RedisWaitAof => redis_8()?,
+            Self::Etcd => Some("etcd".into()),
         };
-        match Command::new(program).arg("--version").output() {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(format!("{program} --version: {error}").into()),
-            Ok(output) => {
-                let text = String::from_utf8_lossy(&output.stdout);
-                let mut words = text.split_whitespace().map(|word| word.trim_start_matches("v="));
-                let number = words.find(|word| word.starts_with(|c: char| c.is_ascii_digit()));
-                Ok(Some(number.unwrap_or("of an unknown version").to_owned()))
-            }
+        program.as_deref().map_or(Ok(None), version_of)
+    }
+}
+
+/// Returns the version that a program prints, or `None` if it is not installed.
+fn version_of(program: &Path) -> Fallible<Option<String>> {
+    match Command::new(program).arg("--version").output() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(format!("{} --version: {error}", program.display()).into()),
+        Ok(output) => {
+            let text = String::from_utf8_lossy(&output.stdout);
+            let mut words = text.split_whitespace().map(|word| word.trim_start_matches("v="));
+            let number = words.find(|word| word.starts_with(|c: char| c.is_ascii_digit()));
+            Ok(Some(number.unwrap_or("of an unknown version").to_owned()))
         }
     }
+}
+
+/// Finds Redis 8 or later on the PATH, or else in `RAFTKV_SERVERS`.
+fn redis_8() -> Fallible<Option<PathBuf>> {
+    let version = version_of(REDIS.as_ref())?;
+    let major = version.and_then(|version| version.split('.').next()?.parse::<u32>().ok());
+    Ok(if major >= Some(8) { Some(REDIS.into()) } else { redis::program(redis::CURRENT, REDIS) })
 }
 
 /// How a system is spoken to.
@@ -138,12 +157,35 @@ impl Peer {
             System::RaftkvOther => {
                 start_raftkv(host, nodes, READ_INDEX, std::env::var(OTHER_PROGRAM)?)
             }
-            System::RedisAlways => start_redis(host, SYNCED, 0),
-            System::RedisReplicated => start_redis(host, SYNCED, 2),
-            System::RedisMemory => start_redis(host, &["--appendonly", "no"], 0),
+            System::RedisAlways => start_redis(REDIS.as_ref(), host, SYNCED, 0),
+            System::RedisReplicated => start_redis(REDIS.as_ref(), host, SYNCED, 2),
+            System::RedisWaitAof => start_redis(&redis_8()?.ok_or("no Redis 8")?, host, SYNCED, 2),
+            System::RedisMemory => start_redis(REDIS.as_ref(), host, &["--appendonly", "no"], 0),
             System::Etcd => start_etcd(nodes),
         }?;
         Ok(Some(Self { system, access: Access::default(), processes }))
+    }
+
+    /// Starts three nodes of this build or the other one, with a relay in front of each gRPC port
+    /// that adds `round_trip` to the round-trip time. Keep the relays while the nodes run.
+    pub(crate) fn start_distant(
+        host: &Host,
+        system: System,
+        round_trip: Duration,
+    ) -> Fallible<(Self, Vec<Relay>)> {
+        let is_other = system == System::RaftkvOther;
+        let program = if is_other { std::env::var(OTHER_PROGRAM)? } else { program() };
+        let mut cluster = stopped_raftkv(host, 3, &program)?;
+        let addresses: Vec<_> = cluster.nodes.iter().map(Node::addresses).collect();
+        let relay = |node: &Node| Relay::start(node.address(Port::Grpc), round_trip / 2);
+        let relays = cluster.nodes.iter().map(relay).collect::<Fallible<Vec<_>>>()?;
+        cluster.connect(&[SEGMENTS, READ_INDEX].concat(), |_, to, port| match port {
+            Port::Grpc => relays[to].address,
+            _ => addresses[to][port as usize],
+        });
+        cluster.start_all();
+        let processes = Processes::Raftkv { leader: cluster.leader(), cluster };
+        Ok((Self { system, access: Access::default(), processes }, relays))
     }
 
     /// Starts raftkv with `--routing forward`.
@@ -258,6 +300,14 @@ impl Peer {
         }
     }
 
+    /// Returns the CPU time of the leader's main thread, which runs Raft. `None` for other systems,
+    /// and on a kernel without scheduler statistics.
+    pub(crate) fn raft_thread_cpu(&self) -> Option<Duration> {
+        let pid = matches!(self.processes, Processes::Raftkv { .. }).then(|| self.server_pid())?;
+        let stat = fs::read_to_string(format!("/proc/{pid}/task/{pid}/schedstat")).ok()?;
+        Some(Duration::from_nanos(stat.split(' ').next()?.parse().ok()?))
+    }
+
     /// Returns the CPU time that all processes of the system have used.
     pub(crate) fn cpu(&self) -> Fallible<Duration> {
         let pids: Vec<u32> = match &self.processes {
@@ -319,10 +369,15 @@ pub(crate) fn cpu_of(pid: u32) -> Fallible<Duration> {
     Ok(Duration::from_micros(ticks * 1_000_000 / ticks_per_second))
 }
 
+fn stopped_raftkv(host: &Host, nodes: usize, program: &str) -> Fallible<Cluster> {
+    let mut cluster = Cluster::on(vec![host.clone(); nodes], tempfile::tempdir()?);
+    cluster.nodes.iter_mut().for_each(|node| program.clone_into(&mut node.program));
+    Ok(cluster)
+}
+
 fn start_raftkv(host: &Host, nodes: usize, flags: &[&str], program: String) -> Fallible<Processes> {
     let flags = [SEGMENTS, flags].concat();
-    let mut cluster = Cluster::on(vec![host.clone(); nodes], tempfile::tempdir()?);
-    cluster.nodes.iter_mut().for_each(|node| node.program.clone_from(&program));
+    let mut cluster = stopped_raftkv(host, nodes, &program)?;
     cluster.connect_directly(&flags);
     cluster.start_all();
     let leader = cluster.leader();
@@ -344,20 +399,26 @@ fn leader_of(cluster: &Cluster, access: &Access) -> usize {
 
 /// The environment variable that names another build.
 const OTHER_PROGRAM: &str = "RAFTKV_OTHER_PROGRAM";
+const REDIS: &str = "redis-server";
 const SEGMENTS: &[&str] = &["--wal-segment-bytes", "67108864"];
 const READ_INDEX: &[&str] = &["--read-mode", "read-index"];
 /// The flags of a Redis that syncs every write.
 const SYNCED: &[&str] = &["--appendonly", "yes", "--appendfsync", "always"];
 
 /// Starts a Redis with so many replicas, and waits until they have all that it has.
-fn start_redis(host: &Host, flags: &[&str], replicas: usize) -> Fallible<Processes> {
+fn start_redis(
+    program: &Path,
+    host: &Host,
+    flags: &[&str],
+    replicas: usize,
+) -> Fallible<Processes> {
     let dir = tempfile::tempdir()?;
     let port = free_port();
-    let mut servers = vec![start_redis_server(host, port, dir.path(), flags)?];
+    let mut servers = vec![spawn_redis(program, host, port, dir.path(), flags)?];
     let leader = format!("127.0.0.1 {port}");
     let follows = [flags, &["--replicaof", &leader]].concat();
     for _ in 0..replicas {
-        servers.push(start_redis_server(host, free_port(), dir.path(), &follows)?);
+        servers.push(spawn_redis(program, host, free_port(), dir.path(), &follows)?);
     }
     let mut client = Resp::connect(port)?;
     wait_for("the replicas of redis-server", || {
@@ -375,9 +436,19 @@ pub(crate) fn start_redis_server(
     dir: &Path,
     flags: &[&str],
 ) -> Fallible<Server> {
+    spawn_redis(REDIS.as_ref(), host, port, dir, flags)
+}
+
+fn spawn_redis(
+    program: &Path,
+    host: &Host,
+    port: u16,
+    dir: &Path,
+    flags: &[&str],
+) -> Fallible<Server> {
     let dir = dir.join(port.to_string());
     fs::create_dir(&dir)?;
-    let server = Command::new("redis-server")
+    let server = Command::new(program)
         .envs(host.variables.iter().cloned())
         .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""])
         .arg("--dir")

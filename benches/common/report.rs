@@ -17,6 +17,8 @@ pub(crate) struct Figures {
     pub(crate) p999_us: Option<f64>,
     /// CPU time of the system's processes, in microseconds for each operation.
     pub(crate) cpu_us: f64,
+    /// The part of it that the leader's Raft thread used.
+    pub(crate) raft_thread_us: Option<f64>,
     /// Answers that were errors; they are not counted as operations.
     pub(crate) refused: u64,
     /// What the load generator has used of one core, from 0 to 1.
@@ -32,6 +34,8 @@ pub(crate) enum Ratio {
     RateAtLeast(f64),
     /// Our median latency, as a multiple of the other's.
     MedianAtMost(f64),
+    /// Our CPU time per operation, as a multiple of the other's: the Raft thread's, and the total.
+    CpuAtMost { raft_thread: f64, total: f64 },
 }
 
 /// One load, on every peer.
@@ -47,6 +51,8 @@ pub(crate) struct Row {
     pub(crate) published: Option<f64>,
     /// How many entries the log had had.
     pub(crate) log_length: Option<u64>,
+    /// Whether the table shows the Raft thread's CPU time.
+    pub(crate) shows_raft_thread: bool,
     /// The figures of each round, by peer.
     runs: Vec<(&'static str, Vec<Figures>)>,
 }
@@ -76,6 +82,7 @@ impl Row {
             target: None,
             published: None,
             log_length: None,
+            shows_raft_thread: false,
             runs: Vec::new(),
         }
     }
@@ -108,6 +115,7 @@ impl Row {
             p99_us: middle(&|figures| figures.p99_us),
             p999_us: known(|figures| figures.p999_us),
             cpu_us: middle(&|figures| figures.cpu_us),
+            raft_thread_us: known(|figures| figures.raft_thread_us),
             refused: runs.iter().map(|figures| figures.refused).sum(),
             generator_share: known(|figures| figures.generator_share),
             late_p99_us: known(|figures| figures.late_p99_us),
@@ -156,8 +164,13 @@ impl Row {
         let target = match self.target.filter(|_| self.base == Some(peer)) {
             Some(Ratio::RateAtLeast(least)) => format!("rate ≥ {least:.2}"),
             Some(Ratio::MedianAtMost(most)) => format!("p50 ≤ {most:.2}"),
+            Some(Ratio::CpuAtMost { raft_thread, total }) => {
+                format!("Raft ≤ {raft_thread:.2}, CPU ≤ {total:.2}")
+            }
             None => String::new(),
         };
+        let raft_us = figures.raft_thread_us.filter(|_| self.shows_raft_thread);
+        let raft_ratio = || ratio(|figures| figures.raft_thread_us.unwrap_or(f64::NAN));
         let published = self.published.filter(|_| self.base == Some(peer));
         let published = published.map(|ratio| format!("{ratio:.2}")).unwrap_or_default();
         let refused = match figures.refused {
@@ -176,10 +189,12 @@ impl Row {
             figures.p999_us.map(ms).unwrap_or_default(),
             figures.late_p99_us.map(ms).unwrap_or_default(),
             format!("{:.1}", figures.cpu_us),
+            raft_us.map(|us| format!("{us:.2}")).unwrap_or_default(),
             ratio(|figures| figures.per_second),
             ratio(|figures| figures.p50_us),
             ratio(|figures| figures.p99_us),
             ratio(|figures| figures.cpu_us),
+            raft_us.map(|_| raft_ratio()).unwrap_or_default(),
             target,
             published,
         ]
@@ -201,6 +216,9 @@ impl Row {
         let target = self.target.map(|target| match target {
             Ratio::RateAtLeast(least) => json!({ "rate_at_least": least }),
             Ratio::MedianAtMost(most) => json!({ "p50_at_most": most }),
+            Ratio::CpuAtMost { raft_thread, total } => {
+                json!({ "raft_thread_cpu_at_most": raft_thread, "cpu_at_most": total })
+            }
         });
         json!({
             "load": self.load,
@@ -215,7 +233,7 @@ impl Row {
 }
 
 impl Table {
-    const HEAD: [&str; 14] = [
+    const HEAD: [&str; 16] = [
         "load",
         "system",
         "per second",
@@ -224,10 +242,12 @@ impl Table {
         "p99.9 ms",
         "late ms",
         "CPU µs/op",
+        "Raft µs/op",
         "rate ×",
         "p50 ×",
         "p99 ×",
         "CPU ×",
+        "Raft ×",
         "target",
         "rate × before",
     ];

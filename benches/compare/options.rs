@@ -6,7 +6,7 @@ use clap::{Parser, ValueEnum};
 
 use crate::common::peers::System;
 
-/// Compares a raftkv cluster with Redis and etcd. By default, runs all parts and no sweeps.
+/// Compares a raftkv cluster with Redis and etcd. By default, prints the headline table.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "compare")]
 pub(crate) struct Options {
@@ -35,6 +35,26 @@ pub(crate) struct Options {
     /// Largest key count in the `keys` sweep
     #[arg(long, default_value_t = 10_000_000)]
     pub(crate) keys_max: u64,
+    /// Thread counts in the `io-threads` part; 1 is the single thread
+    #[arg(long, value_name = "N", value_delimiter = ',', default_value = "1,2,4")]
+    pub(crate) io_threads: Vec<u16>,
+    /// Milliseconds added to each sync in the `group-commit` part
+    #[arg(long, value_name = "MS", value_delimiter = ',', default_value = "0,2")]
+    pub(crate) sync_ms: Vec<u16>,
+    /// Milliseconds added to the round trip between nodes in the `group-commit` part
+    #[arg(long, value_name = "MS", value_delimiter = ',', default_value = "0,1")]
+    pub(crate) rtt_ms: Vec<u16>,
+    /// Loads in the `group-commit` part
+    #[arg(
+        long = "load",
+        value_name = "LOAD",
+        value_delimiter = ',',
+        default_value = "1,4,50,open"
+    )]
+    pub(crate) loads: Vec<LoadName>,
+    /// Leave Redis out of the `group-commit` part
+    #[arg(long)]
+    pub(crate) no_redis: bool,
     /// Output directory for results.json, tables and plots; results of other parts are kept
     #[arg(long, default_value = concat!(env!("CARGO_TARGET_TMPDIR"), "/compare"))]
     pub(crate) results: PathBuf,
@@ -46,6 +66,12 @@ pub(crate) struct Options {
 /// A table without an axis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum PartName {
+    /// SET, GET and open-loop latency against one syncing Redis, and SET against WAITAOF
+    Headline,
+    /// CPU time of the Raft thread and of all nodes, with I/O threads and without
+    IoThreads,
+    /// SET with fast and slow syncs and links, against Redis and RAFTKV_OTHER_PROGRAM
+    GroupCommit,
     /// Six redis-benchmark workloads, against Redis
     RedisBenchmark,
     /// redis-benchmark's default tests (plain, -P 16 and -3), against Redis
@@ -58,6 +84,24 @@ pub(crate) enum PartName {
     Latency,
     /// Throughput and latency against the build in RAFTKV_OTHER_PROGRAM; runs only when named
     Builds,
+}
+
+/// A SET load of the `group-commit` part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum LoadName {
+    /// One client
+    #[value(name = "1")]
+    One,
+    /// Four clients
+    #[value(name = "4")]
+    Four,
+    /// 50 clients
+    #[value(name = "50")]
+    Fifty,
+    /// 50 clients with pipelines of 16
+    Pipelined,
+    /// 10,000 requests a second in an open loop
+    Open,
 }
 
 /// The parameter that a sweep varies.
@@ -94,7 +138,10 @@ impl Options {
             let checked = [PartName::RedisBenchmark, PartName::RedisBenchmarkSuite];
             return checked.map(Part::Table).to_vec();
         }
-        let all = |part| part != PartName::Builds && (self.all || nothing);
+        if nothing {
+            return vec![Part::Table(PartName::Headline)];
+        }
+        let all = |part| part != PartName::Builds && self.all;
         let tables = PartName::value_variants()
             .iter()
             .filter(|part| all(**part) || self.parts.contains(part));

@@ -80,6 +80,7 @@ fn color_of(system: System) -> RGBColor {
         System::RaftkvOther => RGBColor(0, 0, 0),
         System::RedisAlways => RGBColor(213, 94, 0),
         System::RedisReplicated => RGBColor(204, 121, 167),
+        System::RedisWaitAof => RGBColor(240, 228, 66),
         System::RedisMemory => RGBColor(230, 159, 0),
         System::Etcd => RGBColor(0, 158, 115),
     }

@@ -8,7 +8,7 @@ use crate::common::report::{Figures, Ratio, Row, Table};
 
 /// One load: a command at a pipeline depth.
 #[derive(Clone, Copy, Debug)]
-struct Load {
+pub(crate) struct Load {
     command: &'static str,
     clients: u32,
     pipeline: u32,
@@ -28,7 +28,7 @@ const LOADS: [Load; 6] = [
 /// What the keys are made with before anything is measured, so that every GET finds one.
 const FILL: Load = load("set", 50, 64, 300_000, None);
 
-const fn load(
+pub(crate) const fn load(
     command: &'static str,
     clients: u32,
     pipeline: u32,
@@ -41,37 +41,48 @@ const fn load(
 /// Measures every load on our cluster and on Redis, in turns.
 pub(crate) fn table(systems: &[System], rounds: usize, requests: Option<u32>) -> Fallible<Table> {
     let peers = Peer::start_all(systems)?;
+    Ok(Table {
+        name: "redis-benchmark",
+        title: "redis-benchmark -d 64 -r 100000".to_owned(),
+        axis: None,
+        rows: rows(&peers, &LOADS, rounds, requests)?,
+    })
+}
+
+/// Fills the peers, one of which must be the syncing Redis, and returns a row for each load.
+pub(crate) fn rows(
+    peers: &[Peer],
+    loads: &[Load],
+    rounds: usize,
+    requests: Option<u32>,
+) -> Fallible<Vec<Row>> {
     let base = peers.iter().any(|peer| peer.system == System::RedisAlways);
     if !base {
         return Err("this comparison needs redis-server and redis-benchmark on the PATH".into());
     }
-    for peer in &peers {
+    for peer in peers {
         run(peer, FILL, None)?;
     }
-    let mut rows = LOADS.map(|load| {
+    let rows = loads.iter().map(|load| {
         let name = load.command.to_uppercase();
         let mut row = Row::new(format!("{name} -c {} -P {}", load.clients, load.pipeline));
         (row.base, row.target) = (Some(System::RedisAlways.name()), load.target);
         row
     });
+    let mut rows: Vec<Row> = rows.collect();
     // A machine that others share is slow for seconds: no load has all its rounds at that time.
     for round in 0..rounds {
-        for (load, row) in LOADS.into_iter().zip(&mut rows) {
+        for (load, row) in loads.iter().copied().zip(&mut rows) {
             eprintln!("redis-benchmark {}: round {} of {rounds}", row.load, round + 1);
             for at in 0..peers.len() {
                 // Nobody is always the first.
                 let peer = &peers[(at + round) % peers.len()];
-                settle(&peers)?;
+                settle(peers)?;
                 row.add(peer.system.name(), run(peer, load, requests)?);
             }
         }
     }
-    Ok(Table {
-        name: "redis-benchmark",
-        title: "redis-benchmark -d 64 -r 100000".to_owned(),
-        axis: None,
-        rows: rows.into(),
-    })
+    Ok(rows)
 }
 
 fn run(peer: &Peer, load: Load, requests: Option<u32>) -> Fallible<Figures> {

@@ -60,6 +60,11 @@ pub(crate) fn plain(seconds: f64) -> Load {
     }
 }
 
+/// Returns 10,000 SET/s in an open loop.
+pub(crate) fn open_loop(seconds: f64) -> Load {
+    Load { pace: Pace::Open(10_000.0), connections: OPEN_CONNECTIONS, ..plain(seconds) }
+}
+
 /// Puts a load on one peer after the other, `rounds` times, and adds what came of it.
 pub(crate) fn in_turns(
     peers: &[Peer],

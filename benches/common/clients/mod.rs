@@ -23,7 +23,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use crate::common::Fallible;
-use crate::common::peers::{Peer, Protocol};
+use crate::common::peers::{Peer, Protocol, System};
 
 /// No answer takes longer; a server that needs more is taken for one that hangs.
 pub(crate) const ANSWER_DEADLINE: Duration = Duration::from_secs(20);
@@ -42,6 +42,8 @@ pub(crate) struct Target {
     pub(crate) protocol: Protocol,
     pub(crate) value: Rc<str>,
     pub(crate) access: Access,
+    /// Whether a RESP client confirms its writes with WAITAOF.
+    pub(crate) waits_for_aof: bool,
 }
 
 impl Target {
@@ -51,7 +53,13 @@ impl Target {
         protocol: Protocol,
         value_bytes: usize,
     ) -> Self {
-        Self { address, protocol, value: value_of(value_bytes), access: peer.access.clone() }
+        Self {
+            address,
+            protocol,
+            value: value_of(value_bytes),
+            access: peer.access.clone(),
+            waits_for_aof: peer.system == System::RedisWaitAof,
+        }
     }
 }
 

@@ -5,6 +5,10 @@ use bytes::{Buf, BytesMut};
 use super::{Client, Request, Socket, Target, key_name};
 use crate::common::Fallible;
 
+/// Waits, without a timeout, until the primary and one replica have synced all earlier writes of
+/// the connection. One per pipeline batch is therefore enough.
+const WAITAOF: &[u8] = b"*4\r\n$7\r\nWAITAOF\r\n$1\r\n1\r\n$1\r\n1\r\n$1\r\n0\r\n";
+
 /// A connection that speaks RESP2.
 #[derive(Debug)]
 pub(crate) struct Resp {
@@ -12,6 +16,7 @@ pub(crate) struct Resp {
     /// What follows the key of a SET.
     value: Vec<u8>,
     request: Vec<u8>,
+    waits_for_aof: bool,
 }
 
 impl Client for Resp {
@@ -19,7 +24,7 @@ impl Client for Resp {
         let value = &target.value;
         let value = format!("\r\n${}\r\n{value}\r\n", value.len()).into_bytes();
         let socket = Socket::connect_with(target.address, &target.access).await?;
-        Ok(Self { socket, value, request: Vec::new() })
+        Ok(Self { socket, value, request: Vec::new(), waits_for_aof: target.waits_for_aof })
     }
 
     async fn call(&mut self, requests: &[Request]) -> Fallible<usize> {
@@ -36,18 +41,31 @@ impl Client for Resp {
                 self.request.extend_from_slice(b"\r\n");
             }
         }
+        let waits = self.waits_for_aof && requests.iter().any(|request| request.is_write);
+        if waits {
+            self.request.extend_from_slice(WAITAOF);
+        }
         self.socket.write(&self.request).await?;
         let (mut answers, mut errors) = (0, 0);
-        loop {
-            while let Some(is_error) = take_answer(&mut self.socket.received)? {
-                answers += 1;
-                errors += usize::from(is_error);
+        while answers < requests.len() {
+            match take_answer(&mut self.socket.received)? {
+                Some(is_error) => (answers, errors) = (answers + 1, errors + usize::from(is_error)),
+                None => self.socket.receive().await?,
             }
-            if answers == requests.len() {
-                return Ok(errors);
-            }
-            self.socket.receive().await?;
         }
+        if waits {
+            check_waitaof(&mut self.socket).await?;
+        }
+        Ok(errors)
+    }
+}
+
+/// Reads the reply to [`WAITAOF`]. Fails unless it counts the primary and at least one replica.
+async fn check_waitaof(socket: &mut Socket) -> Fallible<()> {
+    let reply = [socket.line().await?, socket.line().await?, socket.line().await?];
+    match reply.each_ref().map(String::as_str) {
+        ["*2", ":1", ":1" | ":2"] => Ok(()),
+        _ => Err(format!("WAITAOF 1 1 0 replied {reply:?}").into()),
     }
 }
 
