@@ -16,6 +16,7 @@ mod monitoring;
 #[cfg(target_os = "linux")]
 mod nemesis;
 mod redis_suite;
+mod sharding;
 
 use std::process::{Command, ExitCode};
 
@@ -37,6 +38,7 @@ const SUITES: &[Suite] = &[
     #[cfg(target_os = "linux")]
     Suite { name: "nemesis", about: "fault injection with history checks", main: nemesis::main },
     Suite { name: "redis_suite", about: "Redis' own Tcl test suite", main: redis_suite::main },
+    Suite { name: "sharding", about: "two clusters behind a proxy", main: sharding::main },
 ];
 
 fn main() -> ExitCode {

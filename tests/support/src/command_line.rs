@@ -73,6 +73,20 @@ impl Parser {
         }
     }
 
+    /// Parses the arguments of a suite whose only option is `--all`. Returns whether it was given,
+    /// or `None` if the suite should not run.
+    pub fn wants_all(mut self) -> Result<Option<bool>, String> {
+        let mut all = false;
+        while let Some(word) = self.next() {
+            match word.as_str() {
+                "--all" => all = true,
+                word if !self.libtest_argument(word)? => return Ok(None),
+                _ => {}
+            }
+        }
+        Ok(Some(all))
+    }
+
     /// Formats a usage error.
     pub fn error(&self, what: &str) -> String {
         format!("{}: {what}\n{}", self.suite, self.usage)

@@ -25,20 +25,8 @@ usage: cargo test --test system -- monitoring [OPTIONS]
   --all                 also run promtool, Prometheus and the Redis exporter
 ";
 
-fn wants_all() -> Result<Option<bool>, String> {
-    let (mut words, mut all) = (Parser::new("monitoring", USAGE.into()), false);
-    while let Some(word) = words.next() {
-        match word.as_str() {
-            "--all" => all = true,
-            word if !words.libtest_argument(word)? => return Ok(None),
-            _ => {}
-        }
-    }
-    Ok(Some(all))
-}
-
 pub(crate) fn main() -> ExitCode {
-    command_line::run(wants_all(), |all| {
+    command_line::run(Parser::new("monitoring", USAGE.into()).wants_all(), |all| {
         let mut cluster = Cluster::start(3, &[ONE_LEADER]);
         let (leader, follower) = (cluster.leader(), cluster.follower());
         cluster.assert_converged();
