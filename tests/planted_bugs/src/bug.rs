@@ -1,4 +1,4 @@
-//! Parser for the files in `tests/simulation/bugs`.
+//! Parser for the files in `tests/simulation/bugs` and `tests/system/nemesis/bugs`.
 //!
 //! ```text
 //! A node grants every vote request in a term (§5.2: one vote per term).
@@ -9,12 +9,12 @@
 //! + true
 //! ```
 //!
-//! `seed` is a simulator seed that exposes the bug. Each `@` line starts an edit and names a file
+//! `seed` is a seed that exposes the bug. Each `@` line starts an edit and names a file
 //! and a function. An edit without a function is scaffolding, such as an extra field: it is
 //! compiled in for all bugs and must not change behaviour.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 
@@ -39,14 +39,10 @@ pub(crate) struct Edit {
     pub(crate) new: String,
 }
 
-fn directory(root: &Path) -> PathBuf {
-    root.join("tests/simulation/bugs")
-}
-
-/// Reads all bugs, ordered by number.
-pub(crate) fn load_all(root: &Path) -> Result<Vec<Bug>> {
+/// Reads all bugs of a directory, ordered by number.
+pub(crate) fn load_all(directory: &Path) -> Result<Vec<Bug>> {
     let mut bugs = Vec::new();
-    for entry in fs::read_dir(directory(root))? {
+    for entry in fs::read_dir(directory)? {
         let entry = entry?;
         if let Some(name) = entry.file_name().to_string_lossy().strip_suffix(".bug") {
             let text = fs::read_to_string(entry.path())?;
@@ -90,10 +86,10 @@ impl Bug {
     }
 
     /// Stores another seed in the bug's file.
-    pub(crate) fn record_seed(&self, root: &Path, seed: u64) -> Result<()> {
+    pub(crate) fn record_seed(&self, directory: &Path, seed: u64) -> Result<()> {
         let line = |seed: u64| format!("\nseed: {seed}");
         let text = self.text.replacen(&line(self.seed), &line(seed), 1);
-        Ok(fs::write(directory(root).join(format!("{}.bug", self.name)), text)?)
+        Ok(fs::write(directory.join(format!("{}.bug", self.name)), text)?)
     }
 }
 

@@ -1,8 +1,8 @@
-//! Mutation testing of the simulator: checks that it catches each bug in `tests/simulation/bugs`.
+//! Mutation testing of the simulator and the nemesis: checks that each catches its planted bugs.
 
 mod bug;
 mod mutate;
-mod simulator;
+mod runner;
 mod tokens;
 
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
 
 use crate::bug::Bug;
-use crate::simulator::{Simulator, Violation};
+use crate::runner::{Runner, Suite, Violation};
 
 /// `--quick` selects the bugs whose recorded seed is one of these. The last changes members.
 const QUICK_SEEDS: [u64; 3] = [1, 2, 61];
@@ -32,8 +32,11 @@ struct Args {
     /// Build all bugs without optimisation, and run those that a few fixed seeds catch
     #[arg(long)]
     quick: bool,
+    /// Run the nemesis against its own bugs, in a server built without optimisation
+    #[arg(long, conflicts_with = "quick")]
+    nemesis: bool,
     /// Number of seeds to search when the recorded seed no longer catches a bug
-    #[arg(long, default_value_t = 5000)]
+    #[arg(long, default_value_t = 5000, default_value_if("nemesis", "true", "10"))]
     seeds: u64,
     /// Store the seed that a search finds in the bug's file
     #[arg(long)]
@@ -54,7 +57,8 @@ fn main() -> ExitCode {
 
 fn run(args: &Args) -> Result<()> {
     let root = root().canonicalize()?;
-    let all = bug::load_all(&root)?;
+    let suite = if args.nemesis { Suite::Nemesis } else { Suite::Simulator };
+    let all = bug::load_all(&suite.bugs(&root))?;
     let selected = select(&all, args)?;
     if args.list {
         selected.iter().for_each(|bug| println!("{}: {}", bug.name, bug.description));
@@ -68,23 +72,23 @@ fn run(args: &Args) -> Result<()> {
     if let [bug] = selected[..] {
         println!("{}", bug.text);
     }
-    eprintln!("building the simulator; the first build takes a few minutes");
-    let simulator = Simulator::build(&root, files, !args.quick)?;
+    eprintln!("building; the first build takes a few minutes");
+    let runner = Runner::build(suite, &root, files, !args.quick && !args.nemesis)?;
     let mut caught = 0;
     for bug in &selected {
-        match catch(&simulator, bug, args.seeds) {
+        match catch(&runner, bug, args.seeds) {
             Ok(Violation { seed, message }) => {
                 println!("{}: caught at seed {seed}: {message:.200}", bug.name);
                 caught += 1;
                 if args.record && seed != bug.seed {
-                    bug.record_seed(&root, seed)?;
+                    bug.record_seed(&suite.bugs(&root), seed)?;
                 }
             }
             Err(error) => println!("{}: NOT CAUGHT: {error:#}", bug.name),
         }
     }
     println!("{caught} of {} bugs were caught", selected.len());
-    ensure!(caught == selected.len(), "the simulator missed a planted bug");
+    ensure!(caught == selected.len(), "a planted bug was missed");
     Ok(())
 }
 
@@ -100,14 +104,14 @@ fn select<'a>(all: &'a [Bug], args: &Args) -> Result<Vec<&'a Bug>> {
 }
 
 /// Finds a seed that fails with the bug and passes without it.
-fn catch(simulator: &Simulator, bug: &Bug, seeds: u64) -> Result<Violation> {
-    let mut violation = simulator.run(Some(&bug.name), bug.seed, 1)?;
+fn catch(runner: &Runner, bug: &Bug, seeds: u64) -> Result<Violation> {
+    let mut violation = runner.run(Some(&bug.name), bug.seed, 1)?;
     if violation.is_none() {
         eprintln!("{}: seed {} no longer fails; searching", bug.name, bug.seed);
-        violation = simulator.run(Some(&bug.name), 1, seeds)?;
+        violation = runner.run(Some(&bug.name), 1, seeds)?;
     }
     let violation = violation.with_context(|| format!("{seeds} seeds passed"))?;
-    if let Some(Violation { seed, message }) = simulator.run(None, violation.seed, 1)? {
+    if let Some(Violation { seed, message }) = runner.run(None, violation.seed, 1)? {
         bail!("seed {seed} also fails without the bug: {message}");
     }
     Ok(violation)

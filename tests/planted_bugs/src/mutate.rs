@@ -32,11 +32,7 @@ pub(crate) fn all_files(root: &Path, bugs: &[Bug]) -> Result<BTreeMap<String, St
             Err(error) => errors.push(format!("{error:#}")),
         }
     }
-    ensure!(
-        errors.is_empty(),
-        "update these files in tests/simulation/bugs:\n{}",
-        errors.join("\n")
-    );
+    ensure!(errors.is_empty(), "update the files of these bugs:\n{}", errors.join("\n"));
     Ok(mutated)
 }
 
@@ -119,6 +115,7 @@ fn splice(source: &str, within: Range<usize>, mut replacements: Replacements) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::runner::Suite;
 
     fn mutate(edits: &str) -> Result<String> {
         let bug = Bug::parse("01-a", &format!("A bug.\nseed: 1\n{edits}"))?;
@@ -140,7 +137,9 @@ mod tests {
 
     #[test]
     fn every_planted_bug_applies() {
-        let bugs = crate::bug::load_all(&crate::root()).unwrap();
-        assert!(!all_files(&crate::root(), &bugs).unwrap().is_empty());
+        for suite in [Suite::Simulator, Suite::Nemesis] {
+            let bugs = crate::bug::load_all(&suite.bugs(&crate::root())).unwrap();
+            assert!(!all_files(&crate::root(), &bugs).unwrap().is_empty());
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Builds the simulator from a mutated copy of the sources, and runs it.
+//! Builds the simulator or the nemesis from a mutated copy of the sources, and runs it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -9,22 +9,45 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::mutate::SWITCH;
 
-/// A simulator that contains every planted bug.
-pub(crate) struct Simulator {
+/// The name of the mutated server, which must never replace the real one in the target directory.
+const SERVER: &str = "raftkv-with-planted-bugs";
+
+/// The tests that are to catch a bug.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Suite {
+    Simulator,
+    Nemesis,
+}
+
+impl Suite {
+    /// Returns the directory of the suite's bugs.
+    pub(crate) fn bugs(self, root: &Path) -> PathBuf {
+        root.join(match self {
+            Self::Simulator => "tests/simulation/bugs",
+            Self::Nemesis => "tests/system/nemesis/bugs",
+        })
+    }
+}
+
+/// A build of a suite that contains all its planted bugs.
+pub(crate) struct Runner {
+    suite: Suite,
     program: PathBuf,
+    target: PathBuf,
     /// Keeps other runs from rebuilding the program.
     _lock: File,
 }
 
-/// A violation that the simulator reported.
+/// A violation that a suite reported.
 pub(crate) struct Violation {
     pub(crate) seed: u64,
     pub(crate) message: String,
 }
 
-impl Simulator {
+impl Runner {
     /// Builds in the workspace's target directory, to reuse its compiled dependencies.
     pub(crate) fn build(
+        suite: Suite,
         root: &Path,
         mut files: BTreeMap<String, String>,
         optimise: bool,
@@ -37,12 +60,18 @@ impl Simulator {
         // With equal versions, cargo would mistake the mutated crates for the real ones.
         let version = concat!("\nversion = \"", env!("CARGO_PKG_VERSION"));
         let manifest = fs::read_to_string(root.join("Cargo.toml"))?;
-        files
-            .insert("Cargo.toml".into(), manifest.replacen(version, &format!("{version}+bugs"), 1));
+        let mut manifest = manifest.replacen(version, &format!("{version}+bugs"), 1);
+        let mut test = "simulation";
+        if suite == Suite::Nemesis {
+            test = "system";
+            manifest += &format!("\n[[bin]]\nname = {SERVER:?}\npath = \"src/main.rs\"\n");
+            files.insert("src/main.rs".into(), fs::read_to_string(root.join("src/main.rs"))?);
+        }
+        files.insert("Cargo.toml".into(), manifest);
         mirror(root, &copy, Path::new(""), &files)?;
 
         let mut cargo = Command::new("cargo");
-        cargo.args(["test", "--workspace", "--test", "simulation", "--no-run", "--color=never"]);
+        cargo.args(["test", "--workspace", "--test", test, "--no-run", "--color=never"]);
         if !optimise {
             for package in ["raftkv", "raftkv-frontends", "raftkv-storage", "raftkv-test-support"] {
                 cargo.arg(format!("--config=profile.dev.package.{package}.opt-level=0"));
@@ -54,7 +83,8 @@ impl Simulator {
         let program = log.lines().find_map(|line| {
             line.trim().strip_prefix("Executable ")?.split_once(" (")?.1.strip_suffix(')')
         });
-        Ok(Self { program: copy.join(program.context("cargo named no executable")?), _lock: lock })
+        let program = copy.join(program.context("cargo named no executable")?);
+        Ok(Self { suite, program, target, _lock: lock })
     }
 
     /// Runs `count` seeds from `first` with one bug or none, and returns the first violation.
@@ -64,22 +94,41 @@ impl Simulator {
         first: u64,
         count: u64,
     ) -> Result<Option<Violation>> {
+        if self.suite == Suite::Simulator {
+            let arguments = format!("--no-shrink --first {first} --seeds {count}");
+            return Self::violation(self.command(bug, count).args(arguments.split(' ')));
+        }
+        // A failed run keeps its nodes' data. The next build removes this directory.
+        let data = self.target.join("planted-bugs/tmp");
+        fs::create_dir_all(&data)?;
+        let runs = (first..).take(count.try_into()?).map(|seed| {
+            let mut command = self.command(bug, 1);
+            command.args(format!("nemesis --network proxy --seconds 24 --seed {seed}").split(' '));
+            command.env("RAFTKV_PROGRAM", self.target.join("debug").join(SERVER));
+            Self::violation(command.env("TMPDIR", &data))
+        });
+        runs.filter_map(Result::transpose).next().transpose()
+    }
+
+    fn command(&self, bug: Option<&str>, seeds: u64) -> Command {
         // A bug can cause an endless loop.
-        let timeout_seconds = count.saturating_mul(5).saturating_add(300);
-        let output = Command::new("timeout")
-            .args(["--foreground", &timeout_seconds.to_string()])
-            .arg(&self.program)
-            .args(["--no-shrink", "--first", &first.to_string(), "--seeds", &count.to_string()])
-            .env(SWITCH, bug.unwrap_or_default())
-            .stderr(Stdio::inherit())
-            .output()?;
+        let timeout_seconds = seeds.saturating_mul(5).saturating_add(300);
+        let mut command = Command::new("timeout");
+        command.args(["--foreground", &timeout_seconds.to_string()]).arg(&self.program);
+        command.env(SWITCH, bug.unwrap_or_default()).stderr(Stdio::inherit());
+        command
+    }
+
+    fn violation(command: &mut Command) -> Result<Option<Violation>> {
+        let output = command.output()?;
         let text = String::from_utf8_lossy(&output.stdout);
         match text.lines().find_map(|line| line.strip_prefix("FAILED seed=")?.split_once(' ')) {
-            Some((seed, message)) => {
-                Ok(Some(Violation { seed: seed.parse()?, message: message.into() }))
-            }
+            Some((seed, message)) => Ok(Some(Violation {
+                seed: seed.trim_end_matches(':').parse()?,
+                message: message.into(),
+            })),
             None if output.status.success() => Ok(None),
-            None => bail!("the simulator reported no violation and ended with {}", output.status),
+            None => bail!("the suite reported no violation and ended with {}", output.status),
         }
     }
 }
@@ -92,7 +141,7 @@ fn mirror(root: &Path, copy: &Path, dir: &Path, changed: &BTreeMap<String, Strin
     for entry in fs::read_dir(root.join(dir))? {
         let path = dir.join(entry?.file_name());
         let (from, to) = (root.join(&path), copy.join(&path));
-        if !is_needed(&path) {
+        if !is_needed(&path) && !changed.contains_key(&*path.to_string_lossy()) {
             continue;
         }
         if from.is_dir() {
@@ -119,7 +168,7 @@ fn mirror(root: &Path, copy: &Path, dir: &Path, changed: &BTreeMap<String, Strin
     Ok(())
 }
 
-/// `src/main.rs` is left out so that no server with planted bugs is ever built.
+/// `src/main.rs` is left out, because cargo would build it as `raftkv` with the planted bugs.
 fn is_needed(path: &Path) -> bool {
     let sources = ".cargo Cargo.toml Cargo.lock benches frontends proto src storage tests";
     sources.split(' ').any(|top| path.starts_with(top))
