@@ -26,12 +26,13 @@ use watcher::{Behaviour, Observations, Watcher};
 pub(crate) use writes::Writes;
 
 /// Each watcher's prefix within that of the round, its behaviour and its timeout in milliseconds.
-const WATCHERS: [(&str, Behaviour, u64); 5] = [
+const WATCHERS: [(&str, Behaviour, u64); 6] = [
     ("", Behaviour::Stays, 250),
     ("", Behaviour::Stays, 2500),
     ("", Behaviour::Disconnects, 250),
     (TXN_PREFIX, Behaviour::Disconnects, 500),
     ("", Behaviour::Relists, 500),
+    ("", Behaviour::Lags, 500),
 ];
 
 /// Totals of a run.

@@ -21,6 +21,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(10);
 const FINAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest time before a watcher looks for an occasion to disconnect.
 const STAY_MS: u64 = 600;
+/// The longest absence of a watcher that lags.
+const LAG_MS: u64 = 8000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Behaviour {
@@ -30,6 +32,8 @@ pub(super) enum Behaviour {
     Disconnects,
     /// Also starts again from a new listing.
     Relists,
+    /// Also stays away for seconds, and so resumes from old history or gets 410.
+    Lags,
 }
 
 pub(super) struct Options {
@@ -129,10 +133,22 @@ impl Watcher {
             match self.options.behaviour {
                 Behaviour::Disconnects if is_due && self.is_within_transaction() => break,
                 Behaviour::Relists if is_due => return self.relist(),
+                Behaviour::Lags if is_due => {
+                    drop(stream);
+                    self.stay_away();
+                    break;
+                }
                 _ => {}
             }
         }
         Ok(())
+    }
+
+    fn stay_away(&mut self) {
+        let end = Instant::now() + Duration::from_millis(self.random.below_u64(LAG_MS));
+        while Instant::now() < end && !self.options.deadline.is_set() {
+            std::thread::sleep(RETRY_DELAY);
+        }
     }
 
     fn is_within_transaction(&self) -> bool {
