@@ -12,9 +12,9 @@
 //! ```
 //!
 //! Raft reads entries only from memory, so no operation here can fail. The disk holds all entries
-//! above the last snapshot, but is read only at start-up. If the log outgrows its memory limit,
-//! applied entries are evicted before a snapshot covers them ([`Log::trim`]); `base` is then above
-//! the snapshot.
+//! above the last snapshot, but is read only at start-up. Applied entries are evicted before a
+//! snapshot covers them if the log outgrows its memory limit, or if every member has them on disk
+//! ([`Log::trim`]); `base` is then above the snapshot.
 
 use std::collections::VecDeque;
 
@@ -41,6 +41,12 @@ pub(super) struct Log {
 /// The most bytes that are forgotten at once, but for one entry. A snapshot that ends within them
 /// does not spare them.
 const TRIM_BYTES: usize = 8 << 20;
+
+/// Returns the size to which the log shrinks once every member has its entries. Only a new or
+/// emptied member could use them, and a snapshot serves it too.
+pub(super) fn replicated_bytes_max(options: &Options) -> usize {
+    options.memory_bytes / 64
+}
 
 /// Returns what an entry counts for in every limit: its payload and its id.
 fn size_of_entry(entry: &Entry) -> usize {
@@ -217,22 +223,35 @@ impl Log {
         self.cut_off(cut).0
     }
 
-    /// Forgets some of the oldest entries up to `to` if more than [`Options::memory_bytes`] are
-    /// there. For followers that have come up to these indexes [`Options::catch_up_bytes`] may
-    /// stay. Returns what was cut off: nothing, if the log goes on from a snapshot above `to`.
+    /// Evicts some of the oldest entries up to `to`, while the log exceeds the limit for the entry:
+    ///
+    /// | Entry | Limit |
+    /// |---|---|
+    /// | needed by one of the `followers`, which have reached these indexes | `catch_up_bytes` |
+    /// | at or below `replicated`, which every member has on disk | [`replicated_bytes_max`] |
+    /// | any other | `memory_bytes` |
+    ///
+    /// Returns the evicted entries: none, if the log continues from a snapshot above `to`.
     pub(super) fn trim(
         &mut self,
         to: Index,
+        replicated: Index,
         followers: impl Iterator<Item = Index>,
         options: &Options,
     ) -> VecDeque<Vec<Entry>> {
         let Some(end) = self.offset(to) else { return VecDeque::new() };
         let needed = followers.filter_map(|index| self.offset(index)).min().unwrap_or(end);
+        let replicated = self.offset(replicated).unwrap_or(0);
         let (mut at, mut forgotten) = (0, 0);
         while at < end && forgotten < TRIM_BYTES {
-            let is_needed = at >= needed;
-            let most = if is_needed { options.catch_up_bytes } else { 0 };
-            if self.bytes - forgotten <= most.max(options.memory_bytes) {
+            let bytes_max = if at >= needed {
+                options.catch_up_bytes.max(options.memory_bytes)
+            } else if at < replicated {
+                replicated_bytes_max(options)
+            } else {
+                options.memory_bytes
+            };
+            if self.bytes - forgotten <= bytes_max {
                 break;
             }
             forgotten += size_of_entry(&self.entries[at]);
@@ -373,10 +392,10 @@ mod tests {
         let options = Options { trailing_bytes: 26, memory_bytes: 100, ..Options::default() };
         log.compact(2, [].into_iter(), &options);
         assert_eq!((log.base().index, log.bytes(), log.bytes_above_snapshot()), (1, 182, 156));
-        log.trim(3, [].into_iter(), &options);
+        log.trim(3, 0, [].into_iter(), &options);
         assert_eq!((log.base().index, log.bytes()), (3, 130), "no more than was allowed");
         assert_eq!(log.bytes_above_snapshot(), 156);
-        log.trim(8, [8].into_iter(), &options);
+        log.trim(8, 0, [8].into_iter(), &options);
         assert_eq!((log.base().index, log.bytes()), (5, 78));
         assert_eq!(log.bytes_above_snapshot(), 156);
         log.compact(4, [].into_iter(), &options);
@@ -392,13 +411,29 @@ mod tests {
         let base_with = |catch_up_bytes, followers: &[Index]| {
             let mut log = whole.clone();
             let options = Options { memory_bytes: 52, catch_up_bytes, ..Options::default() };
-            log.trim(6, followers.iter().copied(), &options);
+            log.trim(6, 0, followers.iter().copied(), &options);
             log.base().index
         };
         assert_eq!(base_with(150, &[]), 4);
         assert_eq!(base_with(150, &[6, 3]), 3);
         assert_eq!(base_with(150, &[6, 0]), 1, "it falls behind");
         assert_eq!(base_with(60, &[6, 3]), 4);
+    }
+
+    #[test]
+    fn trim_evicts_replicated_entries_below_the_memory_limit() {
+        let whole = log(id(0, 0), &[1; 8]);
+        let options = Options { memory_bytes: 64 * 52, ..Options::default() };
+        let base_with = |applied, replicated| {
+            let mut log = whole.clone();
+            log.trim(applied, replicated, [].into_iter(), &options);
+            assert_eq!(log.bytes_above_snapshot(), 8 * 26);
+            log.base().index
+        };
+        assert_eq!(base_with(8, 0), 0);
+        assert_eq!(base_with(8, 3), 3, "a silent member lacks the rest");
+        assert_eq!(base_with(4, 8), 4, "the rest is not applied");
+        assert_eq!(base_with(8, 8), 6);
     }
 
     #[test]

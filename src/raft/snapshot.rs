@@ -18,6 +18,7 @@
 
 use std::collections::VecDeque;
 
+use super::log::replicated_bytes_max;
 use super::message::Message;
 use super::{
     Configurations, Entry, EntryId, INDEX_LIMIT, Index, NodeId, Progress, Raft, RoleState,
@@ -59,18 +60,30 @@ impl Raft {
         cut
     }
 
-    /// Forgets the oldest entries if there are too many in memory; the disk has them. `applied` is
-    /// the last that the state machine is done with, or an earlier one: the next snapshot may end
-    /// there. Returns them, because to drop so many takes its time. To be called now and then: it
-    /// forgets many at once.
+    /// Evicts the oldest entries if there are too many in memory, or if every member has them; the
+    /// disk keeps them. `applied` is the last that the state machine is done with, or an earlier
+    /// one: the next snapshot may end there. Returns the entries, because dropping them takes time.
+    /// Call it periodically: it evicts many at once.
     pub fn trim(&mut self, applied: Index) -> VecDeque<Vec<Entry>> {
-        let most = self.options.memory_bytes.saturating_add(self.options.memory_bytes / 16);
-        // Who waits for a snapshot will need what follows it.
-        if self.log.bytes() <= most || self.wants_snapshot() {
+        let replicated = self.replicated_index();
+        let bytes_max = if replicated > self.log.base().index {
+            replicated_bytes_max(&self.options) * 2
+        } else {
+            self.options.memory_bytes.saturating_add(self.options.memory_bytes / 16)
+        };
+        // A follower that waits for a snapshot will need the entries after it.
+        if self.log.bytes() <= bytes_max || self.wants_snapshot() {
             return VecDeque::new();
         }
         let to = applied.min(self.applied_index).min(self.persisted_index);
-        self.log.trim(to, self.followers_reach().into_iter(), &self.options)
+        self.log.trim(to, replicated, self.followers_reach().into_iter(), &self.options)
+    }
+
+    /// Returns the last index that every other member has on disk, silent ones included. Only a
+    /// leader knows it; other nodes return zero, and so keep entries for when they are elected.
+    fn replicated_index(&self) -> Index {
+        let RoleState::Leader(leader) = &self.role else { return 0 };
+        leader.peers.values().map(|peer| peer.match_index).min().unwrap_or(self.persisted_index)
     }
 
     /// Returns whether a follower waits for a newer snapshot than there is: what it needs next is
