@@ -77,7 +77,8 @@ impl Deadlines {
     }
 
     fn search(&self, deadline: u64, key: &[u8]) -> Result<usize, usize> {
-        self.ordered.search(|entry| split(entry).cmp(&(deadline, key)))
+        let compare = |entry: &[u8]| split(entry).cmp(&(deadline, key));
+        self.ordered.search_by_prefix(|other| other.cmp(&deadline), compare)
     }
 
     fn remove(&mut self, position: usize) {

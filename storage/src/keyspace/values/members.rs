@@ -8,8 +8,8 @@
 //! lasting entry exactly once. Names are compared only when hashes are equal.
 
 use std::borrow::Cow;
-use std::cmp::Ordering;
 
+use super::sequence::Sequence;
 use crate::keyspace::primitives::hash;
 
 /// The bytes of the hash in front of each entry.
@@ -31,13 +31,16 @@ pub(crate) fn in_storage_order<T: Clone>(items: &[T], name: impl Fn(&T) -> &[u8]
     items
 }
 
-/// Returns how an entry with a name stands to one that is sought.
-pub(crate) fn compare(
-    entry: &[u8],
-    name_of: impl FnOnce(&[u8]) -> &[u8],
-    head: [u8; HEAD_BYTES],
+/// Returns the position of a name among entries in hash order, or where it belongs.
+pub(crate) fn search(
+    entries: &Sequence,
+    name_of: impl Fn(&[u8]) -> &[u8],
     name: &[u8],
-) -> Ordering {
-    let by_head = entry[..HEAD_BYTES].cmp(&head);
-    by_head.then_with(|| name_of(entry).cmp(name))
+) -> Result<usize, usize> {
+    let hash = u32::from_be_bytes(head(name));
+    let hash_of = |entry: &[u8]| entry.first_chunk().map_or(0, |head| u32::from_be_bytes(*head));
+    entries.search_by_prefix(
+        |prefix| (prefix >> 32).cmp(&hash.into()),
+        |entry| hash_of(entry).cmp(&hash).then_with(|| name_of(entry).cmp(name)),
+    )
 }

@@ -241,10 +241,7 @@ impl Set {
                 let wanted = number_entry(parse_i64(name)?);
                 self.entries.search(|entry| entry.cmp(&wanted))
             }
-            Encoding::Table => {
-                let head = members::head(name);
-                self.entries.search(|entry| members::compare(entry, name_of, head, name))
-            }
+            Encoding::Table => members::search(&self.entries, name_of, name),
             Encoding::Listpack => {
                 let mut entries = self.entries.iter();
                 entries.position(|entry| name_of(entry.as_bytes()) == name).ok_or(self.len())

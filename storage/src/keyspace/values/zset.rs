@@ -40,6 +40,15 @@ pub(crate) struct Zset {
     by_member: Option<Sequence>,
 }
 
+/// The result of searching for a member by name.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Lookup {
+    /// Its position in the index by member, or where it belongs there. In a small set, its rank.
+    place: usize,
+    /// `None` if it is not a member.
+    pub(crate) score: Option<f64>,
+}
+
 /// A member and its score, where they lie.
 #[derive(Debug)]
 pub(crate) struct Member<'a> {
@@ -131,21 +140,12 @@ impl Zset {
 
     /// Returns the score of a member.
     pub(crate) fn score(&self, name: &[u8]) -> Option<f64> {
-        match &self.by_member {
-            Some(by_member) => {
-                let place = find(by_member, name).ok()?;
-                by_member.get(place).map(|piece| Member::by_member(piece).score)
-            }
-            None => self.walk_to(name).map(|(_, score)| score),
-        }
+        self.lookup(name).score
     }
 
     /// Returns how many members are before one.
     pub(crate) fn rank(&self, name: &[u8]) -> Option<usize> {
-        match &self.by_member {
-            Some(_) => self.find(self.score(name)?, name).ok(),
-            None => self.walk_to(name).map(|(place, _)| place),
-        }
+        self.rank_of(self.lookup(name), name)
     }
 
     /// Returns the member at a place.
@@ -171,21 +171,38 @@ impl Zset {
         })
     }
 
+    /// Searches for a member. The result is valid until the next change.
+    pub(crate) fn lookup(&self, name: &[u8]) -> Lookup {
+        let (place, score) = match &self.by_member {
+            Some(by_member) => match find(by_member, name) {
+                Ok(place) => (place, by_member.get(place).map(|it| Member::by_member(it).score)),
+                Err(place) => (place, None),
+            },
+            None => self.walk_to(name).map_or((0, None), |(place, score)| (place, Some(score))),
+        };
+        Lookup { place, score }
+    }
+
     /// Gives a member a score.
-    pub(crate) fn set(&mut self, name: &[u8], mut score: f64) {
-        if let Some((place, _)) = self.locate(name) {
-            self.by_score.remove(place);
-        } else if name.len() > SMALL_BYTES_MAX || self.len() >= SMALL_MAX {
+    pub(crate) fn set(&mut self, name: &[u8], score: f64) {
+        self.set_found(self.lookup(name), name, score);
+    }
+
+    /// As [`Zset::set`], with the result of [`Zset::lookup`] for the member.
+    pub(crate) fn set_found(&mut self, mut found: Lookup, name: &[u8], mut score: f64) {
+        if let Some(rank) = self.rank_of(found, name) {
+            self.by_score.remove(rank);
+        } else if self.by_member.is_none()
+            && (name.len() > SMALL_BYTES_MAX || self.len() >= SMALL_MAX)
+        {
             self.put_in_order();
+            found = self.lookup(name);
         }
-        if let Some(by_member) = &mut self.by_member {
-            match find(by_member, name) {
-                Ok(place) => by_member.replace(place, &member_entry(name, score)),
-                Err(place) => by_member.insert(place, &member_entry(name, score)),
-            }
-        }
-        if self.by_member.is_none() && is_minus_zero(score) {
-            score = 0.0;
+        match (&mut self.by_member, found.score) {
+            (Some(index), Some(_)) => index.replace(found.place, &member_entry(name, score)),
+            (Some(index), None) => index.insert(found.place, &member_entry(name, score)),
+            (None, _) if is_minus_zero(score) => score = 0.0,
+            (None, _) => {}
         }
         let place = self.find(score, name).unwrap_or_else(|place| place);
         self.by_score.insert(place, &entry(score, name));
@@ -193,11 +210,15 @@ impl Zset {
 
     /// Removes a member, and returns whether it was there.
     pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
-        let place = self.locate(name).map(|(place, _)| place);
-        if let Some(place) = place {
-            self.remove_range(place..place + 1);
+        let found = self.lookup(name);
+        let Some(rank) = self.rank_of(found, name) else { return false };
+        self.by_score.remove(rank);
+        if self.by_score.is_empty() {
+            *self = Self::default();
+        } else if let Some(by_member) = &mut self.by_member {
+            by_member.remove(found.place);
         }
-        place.is_some()
+        true
     }
 
     /// Removes the members in a range of places.
@@ -223,14 +244,13 @@ impl Zset {
         self.by_score.remove_range(places);
     }
 
-    /// Returns the place and the score of a member.
-    fn locate(&self, name: &[u8]) -> Option<(usize, f64)> {
+    /// Returns the rank of a member that was looked up, if it exists.
+    fn rank_of(&self, found: Lookup, name: &[u8]) -> Option<usize> {
+        let score = found.score?;
         if self.by_member.is_none() {
-            return self.walk_to(name);
+            return Some(found.place);
         }
-        let score = self.score(name)?;
-        let place = self.find(score, name).expect("each member is in both indexes");
-        Some((place, score))
+        Some(self.find(score, name).expect("each member is in both indexes"))
     }
 
     /// Looks for a member from end to end.
@@ -242,7 +262,10 @@ impl Zset {
 
     /// Returns the place of a member by its score, or where it is to be put.
     fn find(&self, score: f64, name: &[u8]) -> Result<usize, usize> {
-        self.by_score.search(|entry| compare(split(entry), (score, name)))
+        self.by_score.search_by_prefix(
+            |bits| compare((f64::from_bits(bits), &[]), (score, &[])),
+            |entry| compare(split(entry), (score, name)),
+        )
     }
 
     /// Keeps the members by name too.
@@ -295,9 +318,7 @@ fn score_in(bytes: &[u8]) -> f64 {
 
 /// Returns the place of a member by name, or where it is to be put.
 fn find(by_member: &Sequence, name: &[u8]) -> Result<usize, usize> {
-    let head = members::head(name);
-    let name_of = |entry: &[u8]| -> Range<usize> { HEAD_BYTES..entry.len() - SCORE_BYTES };
-    by_member.search(|entry| members::compare(entry, |entry| &entry[name_of(entry)], head, name))
+    members::search(by_member, |entry| &entry[HEAD_BYTES..entry.len() - SCORE_BYTES], name)
 }
 
 impl Content for Zset {

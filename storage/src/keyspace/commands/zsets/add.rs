@@ -99,10 +99,11 @@ impl<'a> Request<'a> {
     fn change(&self, zset: &mut Zset) -> Result<(Reply, bool), Reply> {
         let (mut added, mut updated, mut last) = (0, 0, Reply::Null);
         for (score, name) in &self.members {
-            let old = zset.score(name);
+            let found = zset.lookup(name);
+            let old = found.score;
             let Some(new) = self.new_score(old, *score)? else { continue };
             if old.is_none_or(|old| old != new) {
-                zset.set(name, new);
+                zset.set_found(found, name, new);
                 *(if old.is_none() { &mut added } else { &mut updated }) += 1;
             }
             last = Reply::Double(new);

@@ -186,7 +186,7 @@ impl Hash {
     fn find(&self, name: &[u8]) -> Result<usize, usize> {
         let head = members::head(name);
         if self.is_ordered() {
-            return self.entries.search(|entry| members::compare(entry, name_of, head, name));
+            return members::search(&self.entries, name_of, name);
         }
         let is_same = |piece: Piece<'_>| {
             let entry = piece.as_bytes();

@@ -67,11 +67,18 @@ impl Sequence {
 
     /// Searches among entries that are in order, as a slice's `binary_search_by` does: `compare`
     /// tells how an entry stands to the one that is sought.
-    pub(crate) fn search(
+    pub(crate) fn search(&self, compare: impl FnMut(&[u8]) -> Ordering) -> Result<usize, usize> {
+        self.search_by_prefix(|_| Ordering::Equal, compare)
+    }
+
+    /// As [`Sequence::search`], with fewer cache misses. `compare_prefix` gets the first eight bytes
+    /// of an entry as a big-endian number. It must agree with `compare`, or return `Equal`.
+    pub(crate) fn search_by_prefix(
         &self,
+        compare_prefix: impl Fn(u64) -> Ordering,
         mut compare: impl FnMut(&[u8]) -> Ordering,
     ) -> Result<usize, usize> {
-        self.root.search(&mut compare)
+        self.root.search(compare_prefix, &mut compare)
     }
 
     /// Returns how many entries at the beginning are before what is sought, among entries in order.

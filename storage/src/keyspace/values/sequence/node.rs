@@ -22,12 +22,23 @@ pub(super) enum Node {
 pub(super) struct Child {
     /// How many entries are below.
     pub(super) count: usize,
+    /// The [`prefix`] of the first entry. A search compares it without visiting the leaf.
+    pub(super) prefix: u64,
     pub(super) node: Node,
+}
+
+impl Child {
+    /// Updates the prefix after a change to the entries from `index` on.
+    fn note_change(&mut self, index: usize) {
+        if index == 0 {
+            self.prefix = self.node.prefix();
+        }
+    }
 }
 
 impl From<Node> for Child {
     fn from(node: Node) -> Self {
-        Self { count: node.count(), node }
+        Self { count: node.count(), prefix: node.prefix(), node }
     }
 }
 
@@ -71,6 +82,7 @@ impl Node {
     /// equal, or else of the first that is greater.
     pub(super) fn search(
         &self,
+        compare_prefix: impl Fn(u64) -> Ordering,
         compare: &mut impl FnMut(&[u8]) -> Ordering,
     ) -> Result<usize, usize> {
         let mut node = self;
@@ -89,7 +101,11 @@ impl Node {
                 }
                 Self::Inner(children) => {
                     // The last child that does not begin behind it, or the first.
-                    let is_before = |child: &Child| compare(child.node.first()).is_le();
+                    let is_before = |child: &Child| {
+                        compare_prefix(child.prefix)
+                            .then_with(|| compare(child.node.first()))
+                            .is_le()
+                    };
                     let at = children.partition_point(is_before).saturating_sub(1);
                     before += children[..at].iter().map(|child| child.count).sum::<usize>();
                     node = &children[at].node;
@@ -98,8 +114,15 @@ impl Node {
         }
     }
 
+    fn prefix(&self) -> u64 {
+        match self {
+            Self::Leaf(leaf) => prefix(leaf.first().unwrap_or_default()),
+            Self::Inner(children) => children.first().map_or(0, |child| child.prefix),
+        }
+    }
+
     /// Returns the first entry; a node that is not the root has one.
-    fn first(&self) -> &[u8] {
+    pub(super) fn first(&self) -> &[u8] {
         let mut node = self;
         loop {
             match node {
@@ -119,6 +142,7 @@ impl Node {
                 let (at, within) = locate_gap(children, index);
                 let more = children[at].node.insert(within, entry);
                 children[at].count = children[at].node.count();
+                children[at].note_change(within);
                 if more.is_empty() {
                     return more;
                 }
@@ -145,7 +169,9 @@ impl Node {
             Self::Inner(children) => {
                 let children = Arc::make_mut(children);
                 let (at, within) = locate(children, index);
-                children[at].node.replace(within, entry)
+                let old_bytes = children[at].node.replace(within, entry);
+                children[at].note_change(within);
+                old_bytes
             }
         }
     }
@@ -163,7 +189,9 @@ impl Node {
                     let child = &mut children[at];
                     let removed = left.min(child.count - start);
                     bytes += if removed < child.count {
-                        child.node.remove(start..start + removed)
+                        let bytes = child.node.remove(start..start + removed);
+                        child.note_change(start);
+                        bytes
                     } else {
                         child.node.size()
                     };
@@ -198,7 +226,8 @@ impl Node {
                     let within = range.start.max(start)..range.end.min(end);
                     if !within.is_empty() {
                         let within = within.start - start..within.end - start;
-                        let count = child.node.remove_if(within, should_remove);
+                        let count = child.node.remove_if(within.clone(), should_remove);
+                        child.note_change(within.start);
                         child.count -= count;
                         removed += count;
                     }
@@ -240,6 +269,11 @@ impl Node {
             _ => unreachable!("all leaves are at one depth"),
         }
     }
+}
+
+/// Returns the first eight bytes of an entry, padded with zeros, as a big-endian number.
+pub(super) fn prefix(entry: &[u8]) -> u64 {
+    u64::from_be_bytes(std::array::from_fn(|at| entry.get(at).copied().unwrap_or(0)))
 }
 
 /// Joins a child with a neighbour, if it is small and they fit into one.

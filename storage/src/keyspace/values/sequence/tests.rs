@@ -59,6 +59,7 @@ fn check(sequence: &Sequence) {
                     children.iter().map(|child| depth(&child.node, false)).collect();
                 assert!(depths.iter().all(|depth| *depth == depths[0]), "{depths:?}");
                 assert!(children.iter().all(|child| child.count == child.node.count()));
+                assert!(children.iter().all(|it| it.prefix == node::prefix(it.node.first())));
                 depths[0] + 1
             }
         }
