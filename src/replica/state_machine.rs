@@ -191,12 +191,10 @@ impl StateMachine {
         cost_max: usize,
     ) -> Option<usize> {
         let Payload::Command(payload) = &entry.payload else { return Some(0) };
-        let reads = write
-            .map(|write| self.keyspace.estimate_cost(write.leading_reads(), cost_max).elements());
-        Some(
-            reads.unwrap_or(Some(0))?
-                + self.keyspace.estimate_entry_cost(payload, cost_max).elements()?,
-        )
+        let reads = write.map(PendingWrite::leading_reads);
+        let read_cost = reads.map(|reads| self.keyspace.estimate_cost(reads, cost_max).elements());
+        let entry_cost = self.keyspace.estimate_entry_cost_after(reads, payload, cost_max);
+        Some(read_cost.unwrap_or(Some(0))? + entry_cost.elements()?)
     }
 
     pub(super) fn apply(

@@ -80,6 +80,27 @@ async fn heavy_commands_go_alone() {
 }
 
 #[tokio::test]
+async fn only_deliveries_of_many_stream_entries_go_alone() {
+    let many_ids = format!("XCLAIM s g c 0{}", " 1-1".repeat(101));
+    for (command, batches) in [
+        ("APPEND a b", &[3][..]),
+        ("SETRANGE a 5 b", &[3]),
+        ("GEORADIUS a 0 0 5 km STORE b", &[3]),
+        ("XCLAIM s g c 0 1-1", &[3]),
+        ("XAUTOCLAIM s g c 0 0", &[3]),
+        ("XREADGROUP GROUP g c COUNT 100 STREAMS s >", &[3]),
+        (&many_ids, &[1, 1, 1]),
+        ("XAUTOCLAIM s g c 0 0 COUNT 101", &[1, 1, 1]),
+        ("XREADGROUP GROUP g c COUNT 51 STREAMS s t > >", &[1, 1, 1]),
+        ("XREADGROUP GROUP g c STREAMS s >", &[1, 1, 1]),
+    ] {
+        let kv = Memory::counting();
+        talk(&kv, &words(command).repeat(3)).await;
+        assert_eq!(kv.batches(), batches, "{command}");
+    }
+}
+
+#[tokio::test]
 async fn long_pipelines_become_several_batches_in_order() {
     let kv = Memory::counting();
     let options = Options { max_batch_commands: 10, ..Options::default() };

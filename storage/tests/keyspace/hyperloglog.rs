@@ -213,3 +213,29 @@ fn random_commands_are_answered_as_by_redis() {
         pair.check_random(SHAPES, &KEYS, fill);
     }
 }
+
+/// A count over two keys is never cached.
+#[test]
+fn cached_count_follows_every_kind_of_write() {
+    let mut db = Db::new();
+    for (key, count) in [("dense", 5_000), ("sparse", 800), ("other", 9_000)] {
+        let elements: Vec<String> = (0..count).map(|number| format!("{key}{number}")).collect();
+        db.run(&format!("PFADD {key} {}", elements.join(" ")));
+    }
+    let add = |key| format!("PFADD {key} a b c d e f g h i j k l m n o p");
+    for (key, write) in [
+        ("sparse", &add("sparse")[..]),
+        ("dense", &add("dense")),
+        ("dense", "SETRANGE dense 100 zzzzzzzzzzzzzzzzzzzzzzzzzzzzzz"),
+        ("dense", "PFMERGE dense other"),
+        ("dense", "COPY sparse dense REPLACE"),
+        ("sparse", "APPEND sparse x"),
+    ] {
+        let before = db.run(&format!("PFCOUNT {key}"));
+        assert_eq!(db.run(&format!("PFCOUNT {key}")), before);
+        db.run(write);
+        let after = db.run(&format!("PFCOUNT {key}"));
+        assert_ne!(after, before, "{write}");
+        assert_eq!(db.run(&format!("PFCOUNT {key} missing")), after, "{write}");
+    }
+}

@@ -7,6 +7,7 @@ mod changes;
 mod differential;
 mod dry_run;
 mod dump;
+mod edit_cost;
 mod expire;
 mod export;
 mod feed;

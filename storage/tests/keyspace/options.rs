@@ -327,6 +327,11 @@ fn writes_that_only_read_are_reads() {
         ("BITFIELD k GET u8 0 OVERFLOW SAT GET i5 #7", "bitfield_ro"),
         ("BITFIELD k GET u8 0 SET u8 0 0", "bitfield"),
         ("BITFIELD k GET u8", "bitfield"),
+        ("GEORADIUS k 0 0 5 km WITHDIST COUNT 1", "georadius_ro"),
+        ("GEORADIUS k 0 0 5 km STORE", "georadius_ro"),
+        ("GEORADIUS k 0 0 5 km STOREDIST b", "georadius"),
+        ("GEORADIUSBYMEMBER k store 5 km", "georadiusbymember_ro"),
+        ("GEORADIUSBYMEMBER k m 5 km STORE b", "georadiusbymember"),
         ("DEL k", "del"),
         ("SORT_RO k STORE b", "sort_ro"),
     ] {

@@ -299,7 +299,7 @@ impl<'a> Dispatcher<'a> {
             return self.send_reply(socket, reply, is_silent).await;
         }
         let spec = spec.in_effect(args);
-        let is_alone = spec.is_heavy() || spec.is_alone();
+        let is_alone = spec.is_heavy() || spec.runs_alone(args);
         let is_apart = is_alone || pipeline.is_forwarded() != is_forwarded;
         if pipeline.has_batch() && (is_apart || !pipeline.can_add(spec, args, &shared.options)) {
             self.execute(socket, pipeline).await?;

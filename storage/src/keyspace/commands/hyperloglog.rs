@@ -1,9 +1,10 @@
 //! HyperLogLog commands: approximate distinct counts in 12 KiB.
 //!
 //! The value is a string with the same bytes as in Redis, so it can move between the two. Unlike in
-//! Redis, PFCOUNT is a pure read and caches nothing. A count that Redis cached is trusted until a
-//! write marks it stale.
+//! Redis, PFCOUNT is a pure read: each node caches the count beside the value, not in it. A count
+//! that Redis cached is trusted until a write marks it stale.
 
+use crate::keyspace::db::item::Item;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::event_classes::EventClasses;
@@ -74,10 +75,13 @@ fn pfadd(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 
 fn pfcount(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     if let [key] = args.from(0) {
-        let view = view(reader.string(key))?;
-        if let Some(count) = view.as_ref().and_then(View::cached_count) {
-            return Ok(number::reply(count));
-        }
+        let Some(view) = view(reader.string(key))? else { return Ok(Reply::Integer(0)) };
+        let count = match (view.cached_count(), reader.get(key).and_then(Item::long_str)) {
+            (Some(count), _) => count,
+            (None, Some(string)) => string.cardinality(|| view.estimate())?,
+            (None, None) => view.estimate()?,
+        };
+        return Ok(number::reply(count));
     }
     let mut registers = Registers::default();
     for key in args.from(0) {

@@ -11,7 +11,8 @@ use bytes::{Bytes, BytesMut};
 use super::record::{Content, Exclusive, Form, Record, SHORT_BYTES_MAX};
 use crate::keyspace::values::collection::{Collection, Kind};
 use crate::keyspace::values::footprint;
-use crate::keyspace::values::value::{InlineStr, Owned, Str, Value, edit};
+use crate::keyspace::values::long_str::LongStr;
+use crate::keyspace::values::value::{InlineStr, Owned, Str, Value};
 use crate::types::Index;
 
 /// A value with so many entries takes a while to drop.
@@ -75,6 +76,16 @@ impl Item {
         }
     }
 
+    /// Returns the value, if it is a string that is stored apart from the key.
+    pub(crate) fn long_str(&self) -> Option<&LongStr> {
+        if let Owned::Str(string) = self.record.boxed()? { Some(string) } else { None }
+    }
+
+    /// Returns [`LongStr::in_place_capacity`], or zero if the record is shared.
+    pub(super) fn in_place_capacity(&self) -> usize {
+        self.long_str().filter(|_| !self.record.is_shared()).map_or(0, LongStr::in_place_capacity)
+    }
+
     /// Returns the value if it is so large that whoever drops it last is to do so where that holds
     /// nobody up.
     pub(crate) fn large(&self) -> Option<Collection> {
@@ -91,7 +102,7 @@ impl Item {
         let (key_end, value_end) = self.record.ends();
         let value = match self.record.boxed() {
             None => footprint::string(value_end - key_end),
-            Some(Owned::Str(bytes)) => footprint::string(bytes.len()),
+            Some(Owned::Str(string)) => footprint::string(string.bytes().len()),
             Some(Owned::Collection(value)) => {
                 let index = self.field_deadline().map_or(0, |_| footprint::deadline(key_end));
                 footprint::BOXED + value.content().footprint() + index
@@ -190,7 +201,7 @@ impl Item {
                 let mut record = self.exclusive();
                 record.set_version(version);
                 match record.boxed() {
-                    Some(Owned::Str(bytes)) => edit(bytes, change),
+                    Some(Owned::Str(string)) => string.edit(change),
                     _ => unreachable!("a long string is boxed"),
                 }
             }

@@ -324,7 +324,8 @@ mod tests {
     }
 
     fn boxed(held: &Arc<()>) -> Content<'static> {
-        Content::Boxed(Box::new(Owned::Str(Bytes::from_owner(Held { _count: Arc::clone(held) }))))
+        let bytes = Bytes::from_owner(Held { _count: Arc::clone(held) });
+        Content::Boxed(Box::new(Owned::Str(bytes.into())))
     }
 
     #[test]
@@ -370,7 +371,7 @@ mod tests {
             let copy = shared[0].copy();
             assert_eq!(copy.deadline(), deadline);
             drop(shared);
-            assert!(matches!(copy.boxed(), Some(Owned::Str(bytes)) if bytes == "held"));
+            assert!(matches!(copy.boxed(), Some(Owned::Str(string)) if string.bytes() == "held"));
             drop(copy);
             assert_eq!(Arc::strong_count(&held), 1);
         }
@@ -385,7 +386,7 @@ mod tests {
         drop(shared);
         let mut exclusive = record.get_mut().expect("the record is unique");
         exclusive.set_version(2);
-        *exclusive.boxed().expect("the value is boxed") = Owned::Str(Bytes::new());
+        *exclusive.boxed().expect("the value is boxed") = Owned::Str(Bytes::new().into());
         exclusive.bytes()[0] = b'K';
         assert_eq!((&record.bytes()[..3], record.version()), (&b"Key"[..], 2));
         assert_eq!((record.deadline(), Arc::strong_count(&held)), (Some(7), 1));

@@ -2,6 +2,7 @@
 //!
 //! The estimate uses the commands' arguments and the sizes of their keys. It never affects results.
 
+use super::edit_cost;
 use super::entry::Commands;
 use super::reads::Reads;
 use crate::keyspace::commands::table;
@@ -43,23 +44,25 @@ pub(super) fn of_reads(reader: &Reader<'_>, reads: &Reads, elements_max: usize) 
     if reads.is_heavy() {
         Cost::Heavy
     } else if reads.may_walk() || reads.commands().rest.len() > MANY_ARGUMENTS_BYTES {
-        of_commands(reader, reads.commands(), None, elements_max)
+        of_commands(reader, None, reads.commands(), None, elements_max)
     } else {
         Cost::Light(0)
     }
 }
 
 /// Estimates commands. Each argument also counts as one element. With `messages`, so does the
-/// work of counting the receivers of PUBLISH.
-pub(super) fn of_commands(
+/// work of counting the receivers of PUBLISH. The replies to `leading_reads` may share strings that
+/// the commands edit; the work of those reads is not included.
+pub(super) fn of_commands<'a>(
     reader: &Reader<'_>,
-    mut commands: Commands<'_>,
+    leading_reads: Option<&'a Reads>,
+    mut commands: Commands<'a>,
     messages: Option<&MessageLog>,
     elements_max: usize,
 ) -> Cost {
     let measured = commands.prelude().ok().and_then(|prelude| prelude.cost);
     let (mut args, mut total) = (Args::default(), measured.unwrap_or(0) as usize);
-    let mut here = commands.clone();
+    let (all, mut here, mut has_edits) = (commands.clone(), commands.clone(), false);
     while let Ok(Some((spec, count))) = commands.skip() {
         total = total.saturating_add(count);
         if total > elements_max || spec.is_heavy() {
@@ -68,6 +71,8 @@ pub(super) fn of_commands(
         if let Some(messages) = messages.filter(|_| spec.flags.contains(Flags::PUBSUB)) {
             let _ = here.next(&mut args);
             total = total.saturating_add(messages.publish_cost(args.at(0)));
+        } else if spec.edit_end.is_some() {
+            has_edits = measured.is_none();
         } else if let Some(work) = spec.work.filter(|_| measured.is_none()) {
             let _ = here.next(&mut args);
             total = total.saturating_add(of_call(
@@ -83,7 +88,11 @@ pub(super) fn of_commands(
         }
         here = commands.clone();
     }
-    Cost::Light(total)
+    if has_edits {
+        let runs = leading_reads.map(Reads::commands).into_iter().chain([all]);
+        total = total.saturating_add(edit_cost::of_edits(reader, runs));
+    }
+    if total > elements_max { Cost::Heavy } else { Cost::Light(total) }
 }
 
 /// Returns the most elements that a call visits. Its keys are looked up only if the arguments alone

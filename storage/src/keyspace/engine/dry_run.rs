@@ -98,7 +98,8 @@ impl Keyspace {
         let (reads, entry) = batch.parts();
         // Heavy commands need a log entry, which a worker thread can apply.
         if [&reads, &entry].iter().any(|part| {
-            cost::of_commands(&self.reader(), (*part).clone(), None, elements_max) == Cost::Heavy
+            cost::of_commands(&self.reader(), None, (*part).clone(), None, elements_max)
+                == Cost::Heavy
         }) {
             return None;
         }

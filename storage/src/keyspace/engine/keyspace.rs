@@ -332,9 +332,24 @@ impl Keyspace {
     /// thread with [`Keyspace::lend`].
     #[must_use]
     pub fn estimate_entry_cost(&self, payload: &[u8], elements_max: usize) -> Cost {
+        self.estimate_entry_cost_after(None, payload, elements_max)
+    }
+
+    /// As [`Keyspace::estimate_entry_cost`], for an entry that is applied right after some reads.
+    /// Their replies can make an edit copy its string. Their own work is not included.
+    #[must_use]
+    pub fn estimate_entry_cost_after(
+        &self,
+        leading_reads: Option<&Reads>,
+        payload: &[u8],
+        elements_max: usize,
+    ) -> Cost {
         // Apply rejects an undecodable entry at once.
-        let Ok((_, commands)) = decode(payload) else { return Cost::Light(0) };
-        cost::of_commands(&self.reader(), commands, Some(self.database.message_log()), elements_max)
+        let Ok((stamp, commands)) = decode(payload) else { return Cost::Light(0) };
+        let mut reader = self.reader();
+        reader.expiry_time = reader.expiry_time.max(stamp.time_ms);
+        let messages = Some(self.database.message_log());
+        cost::of_commands(&reader, leading_reads, commands, messages, elements_max)
     }
 
     /// [`Keyspace::estimate_cost`], with `None` for [`Cost::Heavy`].

@@ -11,6 +11,7 @@ pub(super) mod blocking;
 pub(super) mod cost;
 mod dedup;
 pub(super) mod dry_run;
+mod edit_cost;
 pub(super) mod entry;
 mod execute;
 mod hits;

@@ -49,7 +49,7 @@ pub(crate) fn deserialize(
     scratch::check(validate::working_memory(value_type, &part), cluster.working_memory())?;
     validate::payload(value_type, &part, bytes_max).map_err(|_| bad_data())?;
     Ok(match merge::build(value_type, &part, expiry_time) {
-        None => Some(Owned::Str(part.into_boxed_slice().into())),
+        None => Some(Owned::Str(bytes::Bytes::from(part.into_boxed_slice()).into())),
         Some(empty) if empty.content().should_delete() => None,
         Some(collection) => Some(Owned::Collection(collection)),
     })

@@ -10,7 +10,7 @@ use super::flags::Flags;
 use super::keys::KeySpec;
 use super::memory::{Estimate, Growth, POPPED_PAIR};
 use super::permission::{Channels, Needs};
-use super::work::WorkEstimate;
+use super::work::{EditEnd, WorkEstimate};
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::ALWAYS_ALLOWED;
@@ -53,6 +53,7 @@ pub struct Spec {
     validator: Option<Validator>,
     pub(crate) blocks_on: Option<BlocksOn>,
     pub(crate) work: Option<WorkEstimate>,
+    pub(crate) edit_end: Option<EditEnd>,
     pub(crate) counted_by: Option<u16>,
     pub(crate) reads_as: Option<(u16, Condition)>,
     pub(crate) script_variant: Option<&'static Spec>,
@@ -66,7 +67,7 @@ pub struct Spec {
     pub(crate) grows: Growth,
     pub(crate) scratch: Option<Estimate>,
     pub(crate) delivery_scratch: Option<Estimate>,
-    runs_alone: bool,
+    runs_alone_if: Option<Condition>,
     copies_value: bool,
     returns_string_if: Option<Condition>,
     pub(crate) returns_slice: bool,
@@ -211,11 +212,17 @@ impl Spec {
         self.work.is_some() && !self.is_write()
     }
 
-    /// Returns whether a pipeline should give the command a batch of its own. A short call can
-    /// create, copy or return megabytes, so this bounds the time and memory of each batch.
+    /// Returns whether [`Spec::runs_alone`] holds for some calls.
     #[must_use]
     pub fn is_alone(&self) -> bool {
-        self.runs_alone
+        self.runs_alone_if.is_some()
+    }
+
+    /// Returns whether a pipeline should give the call a batch of its own. A short call can return
+    /// megabytes, so this bounds the time and memory of each batch.
+    #[must_use]
+    pub fn runs_alone(&self, args: &[&[u8]]) -> bool {
+        self.runs_alone_if.is_some_and(|condition| condition(args))
     }
 
     /// Looks up a subcommand by its short name (`encoding`), ignoring case.

@@ -3,6 +3,9 @@
 /// Returns the most elements that a call visits, given its arguments and the number in its keys.
 pub(crate) type WorkEstimate = fn(&[&[u8]], usize) -> usize;
 
+/// Returns the end of the bytes that a call edits, given its arguments and the string's length.
+pub(crate) type EditEnd = fn(&[&[u8]], usize) -> usize;
+
 /// Visits every element.
 pub(crate) const WHOLE: WorkEstimate = |_, elements| elements;
 

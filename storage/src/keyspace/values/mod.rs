@@ -10,6 +10,7 @@ pub(super) mod footprint;
 pub(super) mod hash;
 pub(super) mod hyperloglog;
 pub(super) mod list;
+pub(super) mod long_str;
 pub(super) mod members;
 pub(super) mod sequence;
 pub(super) mod set;

@@ -4,10 +4,11 @@ use std::fmt;
 use std::io::{self, Read, Write};
 use std::ops::Range;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::collection::{Collection, Kind};
 use super::content::Content;
+use super::long_str::LongStr;
 use crate::keyspace::primitives::digest::digest_of;
 use crate::keyspace::primitives::encoding::{read_bytes, write_bytes};
 use crate::keyspace::primitives::reply::{Reply, WRONG_TYPE};
@@ -30,9 +31,8 @@ pub(crate) enum Value<'a> {
 /// A value by itself.
 #[derive(Clone, Debug)]
 pub(crate) enum Owned {
-    /// Bytes: a copy of their own, or most of what they are a slice of. A small slice would keep a
-    /// whole request in memory.
-    Str(Bytes),
+    /// A string.
+    Str(LongStr),
     /// Anything else.
     Collection(Collection),
 }
@@ -129,7 +129,7 @@ impl<'a> Value<'a> {
     /// Returns it by itself: bytes as a copy, entries shared.
     pub(crate) fn to_owned(self) -> Owned {
         match self {
-            Self::Str(string) => Owned::Str(string.to_bytes()),
+            Self::Str(string) => Owned::Str(string.to_bytes().into()),
             Self::Collection(collection) => Owned::Collection(collection.clone()),
         }
     }
@@ -179,7 +179,7 @@ impl Owned {
     /// Returns the value.
     pub(crate) fn as_value(&self) -> Value<'_> {
         match self {
-            Self::Str(bytes) => Value::Str(Str::Long(bytes)),
+            Self::Str(string) => Value::Str(Str::Long(string.bytes())),
             Self::Collection(collection) => Value::Collection(collection),
         }
     }
@@ -187,7 +187,7 @@ impl Owned {
     /// Reads a value of a type from a snapshot.
     pub(crate) fn read_from(tag: u8, input: &mut impl Read) -> io::Result<Self> {
         match tag {
-            TAG_STRING => Ok(Self::Str(read_bytes(input, VALUE_BYTES_MAX)?.into())),
+            TAG_STRING => Ok(Self::Str(Bytes::from(read_bytes(input, VALUE_BYTES_MAX)?).into())),
             _ => Collection::read_from(tag, input).map(Self::Collection),
         }
     }
@@ -205,20 +205,4 @@ impl Write for Counter {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
-}
-
-/// Changes bytes: in place if nobody else holds them, else as a copy.
-pub(crate) fn edit(bytes: &mut Bytes, change: impl FnOnce(&mut BytesMut)) {
-    let mut buffer = match std::mem::take(bytes).try_into_mut() {
-        Ok(unique) => unique,
-        Err(shared) => BytesMut::from(&shared[..]),
-    };
-    change(&mut buffer);
-    // `BytesMut` doubles its capacity, but the memory limit counts little more than the length.
-    if buffer.capacity() - buffer.len() > buffer.len() / 4 {
-        let mut tight = BytesMut::with_capacity(buffer.len() + buffer.len() / 8);
-        tight.extend_from_slice(&buffer);
-        buffer = tight;
-    }
-    *bytes = buffer.freeze();
 }

@@ -37,9 +37,8 @@ pub(super) const SPECS: &[Spec] = &[
         .key_flags(&["RW access update variable_flags"])
         .key_flags_by(field::key_flags)
         .key_notes("The key is changed only if a field is written")
-        .work(|args, elements| {
-            edit(elements, field::operations(args).map_or(0, |all| field::reach(&all)))
-        })
+        .work(|args, elements| edit(elements, fields_end(args)))
+        .edits_string(|args, _| fields_end(args))
         .reports_misses_if(field::only_gets)
         .doc("bitmap", "3.2.0")
         .validated_by(|args| field::operations(args).map(drop))
@@ -72,9 +71,15 @@ pub(super) const SPECS: &[Spec] = &[
         .keys_at(1, 1, 1)
         .key_flags(&["RW access update"])
         .work(|args, elements| edit(elements, new_bit(args).map_or(0, |(place, _)| place / 8)))
+        .edits_string(|args, _| new_bit(args).map_or(0, |(place, _)| place / 8 + 1))
         .doc("bitmap", "2.2.0")
         .validated_by(|args| new_bit(args).map(drop)),
 ];
+
+/// Returns the length that a string needs for the fields that BITFIELD writes.
+fn fields_end(args: &[&[u8]]) -> usize {
+    field::operations(args).map_or(0, |all| field::reach(&all))
+}
 
 fn getbit(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let place = checked_place(parse_i64(args.at(1)))?;

@@ -50,7 +50,7 @@ pub(super) const SPECS: &[Spec] = &[
         .exact_keys(|args| source_and_destinations(args, 5))
         .scratch(search::radius_cost)
         .work(WHOLE)
-        .runs_alone()
+        .reads_as(381, |args| source_and_destinations(args, 5).len() == 1)
         .doc("geo", "3.2.0"),
     Spec::read(381, "georadius_ro", -6, georadius_ro)
         .with(&[F::CAT_GEO])
@@ -66,7 +66,7 @@ pub(super) const SPECS: &[Spec] = &[
         .exact_keys(|args| source_and_destinations(args, 4))
         .scratch(search::by_member_cost)
         .work(WHOLE)
-        .runs_alone()
+        .reads_as(383, |args| source_and_destinations(args, 4).len() == 1)
         .doc("geo", "3.2.0"),
     Spec::read(383, "georadiusbymember_ro", -5, georadiusbymember_ro)
         .with(&[F::CAT_GEO])

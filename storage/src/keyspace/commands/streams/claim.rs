@@ -161,6 +161,11 @@ pub(super) fn sweep_work(args: &[&[u8]], elements: usize) -> usize {
     usize::try_from(attempts).unwrap_or(0).min(elements)
 }
 
+/// Returns the most entries that XAUTOCLAIM replies with.
+pub(super) fn sweep_count(args: &[&[u8]]) -> usize {
+    Sweep::parse(args).map_or(0, |sweep| sweep.count.try_into().unwrap_or(usize::MAX))
+}
+
 impl Sweep {
     pub(super) fn parse(args: &[&[u8]]) -> Result<Self, Reply> {
         let min_idle = min_idle(at(args, 3), "XAUTOCLAIM")?;

@@ -112,7 +112,7 @@ pub(super) const SPECS: &[Spec] = &[
         .keys_at(1, 1, 1)
         .key_flags(&["RW insert"])
         .work(|args, elements| edit(elements, at(args, 1).len()))
-        .runs_alone()
+        .edits_string(|args, len| len.saturating_add(at(args, 1).len()))
         .copies_value()
         .doc("string", "2.0.0"),
     Spec::read(13, "strlen", 2, strlen)
@@ -137,7 +137,7 @@ pub(super) const SPECS: &[Spec] = &[
         .grows(Growth::Offset)
         .keys_at(1, 1, 1)
         .work(|args, elements| edit(elements, offset(args).unwrap_or(0)))
-        .runs_alone()
+        .edits_string(|args, _| offset(args).unwrap_or(0).saturating_add(at(args, 2).len()))
         .doc("string", "2.2.0")
         .validated_by(|args| offset(args).map(drop)),
     Spec::write(17, "incr", 2, incr)

@@ -96,6 +96,25 @@ impl Store {
         }
     }
 
+    /// Returns the length up to which an edit is sure not to copy the string at a key. It is zero
+    /// while a view shares the key.
+    pub(crate) fn in_place_capacity(&self, key: &[u8]) -> usize {
+        let position = hash::position(key);
+        let (mut node, mut level) = (&self.root, 0);
+        while let Node::Inner(children) = node
+            && children.is_unique()
+        {
+            node = &children[child(position, level)];
+            level += 1;
+        }
+        match node {
+            Node::Leaf(items) if items.is_unique() => {
+                find(items, position, key, level).map_or(0, |at| items[at].in_place_capacity())
+            }
+            _ => 0,
+        }
+    }
+
     /// Changes the bytes of a string, if the key is there; returns whether it is.
     pub(crate) fn edit_str(
         &mut self,

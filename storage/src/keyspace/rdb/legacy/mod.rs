@@ -41,7 +41,7 @@ pub(crate) fn read(input: &mut Input<'_>) -> Result<Owned, Reply> {
             if string.len() > input.value_bytes_max() {
                 return Err(TOO_LONG);
             }
-            return Ok(Owned::Str(Bytes::copy_from_slice(&string)));
+            return Ok(Owned::Str(Bytes::copy_from_slice(&string).into()));
         }
         LIST => not_empty(read_list(input)?)?,
         LIST_ZIPLIST => not_empty(read_ziplists(input, 1)?)?,

@@ -13,7 +13,7 @@ use crate::keyspace::spec::flags::Flags;
 use crate::keyspace::spec::keys::KeySpec;
 use crate::keyspace::spec::memory::{Estimate, Growth};
 use crate::keyspace::spec::permission::{Channels, Needs};
-use crate::keyspace::spec::work::WorkEstimate;
+use crate::keyspace::spec::work::{EditEnd, WorkEstimate};
 
 impl Spec {
     const fn new(id: u16, name: &'static str, arity: i16, handler: Handler) -> Self {
@@ -36,6 +36,7 @@ impl Spec {
             validator: None,
             blocks_on: None,
             work: None,
+            edit_end: None,
             counted_by: None,
             reads_as: None,
             script_variant: None,
@@ -49,7 +50,7 @@ impl Spec {
             grows: Growth::None,
             scratch: None,
             delivery_scratch: None,
-            runs_alone: false,
+            runs_alone_if: None,
             copies_value: false,
             returns_string_if: None,
             returns_slice: false,
@@ -212,6 +213,13 @@ impl Spec {
         self
     }
 
+    /// Declares an in-place edit of the string at the first key. The work estimate then applies
+    /// only where the string is known to be shared, as in a script.
+    pub(crate) const fn edits_string(mut self, end: EditEnd) -> Self {
+        self.edit_end = Some(end);
+        self
+    }
+
     /// Refines the work estimate with a read that counts the elements for the same arguments.
     pub(crate) const fn counted_by(mut self, id: u16) -> Self {
         self.counted_by = Some(id);
@@ -293,9 +301,9 @@ impl Spec {
         self
     }
 
-    /// Gives the command a batch of its own in a pipeline; see [`Spec::is_alone`].
-    pub(crate) const fn runs_alone(mut self) -> Self {
-        self.runs_alone = true;
+    /// Gives the selected calls a batch of their own in a pipeline; see [`Spec::runs_alone`].
+    pub(crate) const fn runs_alone_if(mut self, condition: Condition) -> Self {
+        self.runs_alone_if = Some(condition);
         self
     }
 

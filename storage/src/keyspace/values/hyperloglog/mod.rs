@@ -60,6 +60,21 @@ impl<'a> View<'a> {
         Some(u64::from_le_bytes(count)).filter(|_| count[7] & OUT_OF_DATE == 0)
     }
 
+    /// Estimates the cardinality from the registers. A sparse value is not expanded.
+    pub(crate) fn estimate(&self) -> Result<u64, Reply> {
+        if self.is_dense() {
+            let mut registers = Registers::default();
+            registers.join(self)?;
+            return Ok(registers.estimate());
+        }
+        self.check()?;
+        let mut registers_of_rank = [0; 64];
+        for run in self.runs() {
+            registers_of_rank[usize::from(run.rank)] += run.registers as u32;
+        }
+        Ok(estimate(&registers_of_rank))
+    }
+
     fn registers(&self) -> &'a [u8] {
         &self.bytes[HEADER_BYTES..]
     }
