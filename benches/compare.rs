@@ -8,6 +8,7 @@
 
 mod common;
 mod compare {
+    pub(crate) mod commands;
     pub(crate) mod default_suite;
     pub(crate) mod group_commit;
     pub(crate) mod headline;
@@ -85,6 +86,7 @@ fn measure(part: Part, options: &Options) -> Fallible<Table> {
         Part::Table(PartName::Rates) => tables::rates(options.rounds(), options.seconds),
         Part::Table(PartName::Latency) => tables::latency(options.rounds(), options.seconds),
         Part::Table(PartName::Builds) => tables::builds(options.rounds(), options.seconds),
+        Part::Table(PartName::Commands) => compare::commands::report(options),
         Part::Sweep(name) => sweep::table(name, options),
     }?;
     results::compare_with_published(&mut table)?;

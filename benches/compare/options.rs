@@ -19,6 +19,9 @@ pub(crate) struct Options {
     /// Requests per redis-benchmark run (default: depends on the workload)
     #[arg(long)]
     pub(crate) requests: Option<u32>,
+    /// Number of raftkv nodes in the `commands` part
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=7))]
+    pub(crate) nodes: u8,
     /// Regression check: run only redis-benchmark, and fail if a ratio is below half of the one in
     /// benches/results twice in a row
     #[arg(long)]
@@ -82,6 +85,8 @@ pub(crate) enum PartName {
     Rates,
     /// Latency at the same fixed rates, against etcd and Redis
     Latency,
+    /// Time per command of every family, in pipelines and at two sizes, against Redis
+    Commands,
     /// Throughput and latency against the build in RAFTKV_OTHER_PROGRAM; runs only when named
     Builds,
 }

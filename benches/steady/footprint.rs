@@ -18,43 +18,51 @@ const KEYS: u64 = 1_000_000;
 const VALUE_BYTES: usize = 64;
 /// How often each key is written again.
 const OVERWRITES: usize = 3;
-/// The most log that a node keeps in memory when all its followers have it.
-const LOG_IN_MEMORY_MAX: u64 = 128 << 20;
 
-/// Prints how much memory the keys take.
+/// Prints the anonymous memory of the leader of three nodes, log included, and Redis' resident set.
 pub(crate) fn measure_memory() -> Fallible<()> {
     println!("\n### {KEYS} keys of 16 B with values of {VALUE_BYTES} B: MB of memory\n");
-    println!("| system | written once | and {OVERWRITES} times more |");
+    println!("| process | written once | and {OVERWRITES} times more |");
     println!("|---|---|---|");
+    let mut figures = Vec::new();
     for mut peer in Peer::start_all(&[System::Raftkv, System::RedisMemory])? {
         fill(&peer, VALUE_BYTES, 0, KEYS)?;
-        let once = memory_beside_log(&mut peer)?;
+        let once = settled_megabytes(&mut peer)?;
         for _ in 0..OVERWRITES {
             fill(&peer, VALUE_BYTES, 0, KEYS)?;
         }
-        let again = memory_beside_log(&mut peer)?;
-        println!("| {} | {once} | {again} |", peer.system.name());
+        let again = settled_megabytes(&mut peer)?;
+        peer.check_leader()?;
+        let roles = if once.len() > 1 { &[", leader", ", follower"][..] } else { &[""] };
+        for (role, (once, again)) in roles.iter().zip(once.iter().zip(&again)) {
+            println!("| {}{role} | {once:.0} | {again:.0} |", peer.system.name());
+        }
+        figures.push((once[0], again[0]));
+    }
+    if let [leader, redis] = figures[..] {
+        let (once, again) = (leader.0 / redis.0, leader.1 / redis.1);
+        println!("| leader ÷ redis; target ≤ 1.00 when written once | {once:.2} | {again:.2} |");
     }
     Ok(())
 }
 
-/// Returns the megabytes of memory of the process that serves, without files, and without the log
-/// that it keeps, which is bounded: what is left when it has given back all that it does not need.
-fn memory_beside_log(peer: &mut Peer) -> Fallible<u64> {
-    const STEP: Duration = Duration::from_millis(100);
-    const TIMEOUT: Duration = Duration::from_secs(3);
-    settle_all(peer)?;
-    let status = format!("/proc/{}/status", peer.server_pid());
-    let (mut least, mut since) = (u64::MAX, Instant::now());
-    while since.elapsed() < TIMEOUT {
-        let bytes = kib_of(&status, "RssAnon")? * 1024;
-        if bytes < least {
-            (least, since) = (bytes, Instant::now());
-        }
-        std::thread::sleep(STEP);
+/// Returns the megabytes of each process, the leader's first, once the followers have caught up and
+/// free memory is returned to the OS.
+fn settled_megabytes(peer: &mut Peer) -> Fallible<Vec<f64>> {
+    /// Longer than a node takes to return freed memory.
+    const IDLE: Duration = Duration::from_secs(4);
+    let (applied, mut pids) = (peer.log_length(), vec![peer.server_pid()]);
+    for node in peer.nodes().map(|(nodes, _)| &*nodes).unwrap_or_default() {
+        wait_for("a follower to catch up", || {
+            (node.status()?["applied_index"].as_u64() >= applied).then_some(())
+        });
+        pids.extend(Some(node.pid()).filter(|pid| *pid != pids[0]));
     }
-    let log = peer.status().and_then(|status| status["log_bytes"].as_u64()).unwrap_or_default();
-    Ok(least.saturating_sub(log.min(LOG_IN_MEMORY_MAX)) / 1_000_000)
+    settle_all(peer)?;
+    std::thread::sleep(IDLE);
+    let field = if peer.system == System::Raftkv { "RssAnon" } else { "VmRSS" };
+    let kib = |pid| kib_of(&format!("/proc/{pid}/status"), field);
+    pids.into_iter().map(|pid| Ok(kib(pid)? as f64 * 1024.0 / 1e6)).collect()
 }
 
 /// Prints how long a node takes to start again with what it has, when the system still has its

@@ -1,0 +1,198 @@
+//! Command sweep: the time per command of every family, in pipelines on one connection, against a
+//! Redis that syncs every write. Each case runs at a usual size and at ten times that.
+
+mod cases;
+
+use std::fmt::Write;
+use std::fs;
+use std::time::{Duration, Instant};
+
+use raftkv_test_support::process::client::{Resp, Value, encode};
+use raftkv_test_support::random::Random;
+
+use super::options::Options;
+use crate::common::Fallible;
+use crate::common::machine::Machine;
+use crate::common::pairs::start;
+use crate::common::peers::{Peer, Protocol, System, settle};
+use crate::common::report::{Table, median};
+use cases::{Complexity, FAMILIES, Family};
+
+const PIPELINE: usize = 50;
+const FILL_PIPELINE: u64 = 1_000;
+const SCALES: [u64; 2] = [1, 10];
+/// The duration of one round of one case on one system.
+const ROUND: Duration = Duration::from_millis(100);
+/// The target: the most time per command, as a multiple of Redis'.
+const RATIO_MAX: f64 = 3.0;
+
+/// The medians of one case at one size.
+#[derive(Clone, Copy, Debug)]
+struct Timing {
+    raftkv_us: f64,
+    redis_us: f64,
+    ratio: f64,
+}
+
+/// A connection, and the state from which it fills in templates.
+struct Client {
+    resp: Resp,
+    size: u64,
+    random: Random,
+    unique: u64,
+}
+
+/// Prints the results and writes them to `commands.md`. They have columns of their own, so the
+/// returned table has no rows.
+pub(crate) fn report(options: &Options) -> Fallible<Table> {
+    let text = markdown(options.rounds(), options.nodes.into())?;
+    println!("{text}");
+    fs::create_dir_all(&options.results)?;
+    let machine = Machine::this()?.sentence();
+    fs::write(options.results.join("commands.md"), format!("{text}\n{machine}.\n"))?;
+    Ok(Table { name: "commands", title: String::new(), axis: None, rows: Vec::new() })
+}
+
+/// Measures all cases on a cluster of `nodes`, and returns the table as Markdown.
+fn markdown(rounds: usize, nodes: usize) -> Fallible<String> {
+    let peers = [start(System::Raftkv, nodes)?, start(System::RedisAlways, 1)?];
+    let mut text = format!(
+        "### Microseconds per command in pipelines of {PIPELINE}; raftkv nodes: {nodes}\n\n\
+         | commands | size | raftkv | redis | × | raftkv, 10 × size | redis | × \
+         | growth | redis' growth | documented | above {RATIO_MAX} × |\n\
+         |---|---|--:|--:|--:|--:|--:|--:|--:|--:|---|---|\n"
+    );
+    for family in FAMILIES {
+        eprintln!("{}, ...", family.cases[0].1);
+        let [small, large] = SCALES.map(|scale| measure(&peers, family, scale, rounds));
+        for ((case, small), large) in family.cases.iter().zip(small?).zip(large?) {
+            write_row(&mut text, family, *case, [small, large])?;
+        }
+    }
+    peers[0].check_leader()?;
+    Ok(text)
+}
+
+fn write_row(
+    text: &mut String,
+    family: &Family,
+    (complexity, commands): (Complexity, &str),
+    [small, large]: [Timing; 2],
+) -> std::fmt::Result {
+    write!(text, "| `{commands}` | {} {} ", family.size, family.unit)?;
+    for Timing { raftkv_us, redis_us, ratio } in [small, large] {
+        write!(text, "| {raftkv_us:.1} | {redis_us:.1} | {ratio:.2} ")?;
+    }
+    let documented = match complexity {
+        Complexity::Constant => "O(1)",
+        Complexity::Logarithmic => "O(log N)",
+        Complexity::Linear => "O(N)",
+    };
+    writeln!(
+        text,
+        "| {:.1} | {:.1} | {documented} | {} |",
+        large.raftkv_us / small.raftkv_us,
+        large.redis_us / small.redis_us,
+        if small.ratio.max(large.ratio) > RATIO_MAX { "yes" } else { "" },
+    )
+}
+
+/// Loads a family's data into both systems, and times each case on them in alternating order.
+fn measure(peers: &[Peer; 2], family: &Family, scale: u64, rounds: usize) -> Fallible<Vec<Timing>> {
+    let size = family.size * scale;
+    let mut clients =
+        [Client::load(&peers[0], family, size)?, Client::load(&peers[1], family, size)?];
+    settle(peers)?;
+    let mut timings = Vec::new();
+    for (_, commands) in family.cases {
+        let mut times = [Vec::new(), Vec::new()];
+        for round in 0..rounds {
+            for at in [round % 2, 1 - round % 2] {
+                let time = clients[at].time_us(commands);
+                times[at]
+                    .push(time.map_err(|error| format!("{commands}, {:?}: {error}", peers[at]))?);
+            }
+        }
+        let [raftkv, redis] = times;
+        let ratio = median(raftkv.iter().zip(&redis).map(|(ours, theirs)| ours / theirs).collect());
+        timings.push(Timing { raftkv_us: median(raftkv), redis_us: median(redis), ratio });
+    }
+    Ok(timings)
+}
+
+impl Client {
+    /// Connects, and replaces all data by that of a family.
+    fn load(peer: &Peer, family: &Family, size: u64) -> Fallible<Self> {
+        let resp = Resp::connect(peer.address(Protocol::Resp)?)?;
+        let mut client =
+            Self { resp, size, random: Random::for_part(size, "commands"), unique: size };
+        if peer.system == System::RedisAlways {
+            // A rewrite would compete for the CPU and the disk.
+            client.run("CONFIG SET auto-aof-rewrite-percentage 0", [0])?;
+        }
+        client.run("FLUSHALL", [0])?;
+        for first in (0..size).step_by(FILL_PIPELINE as usize) {
+            client.run(family.fill, first..size.min(first + FILL_PIPELINE))?;
+        }
+        client.run(family.prepare, [0])?;
+        Ok(client)
+    }
+
+    /// Sends pipelines for one round, and returns the mean microseconds per command.
+    fn time_us(&mut self, commands: &str) -> Fallible<f64> {
+        let repeats = PIPELINE / commands.split("; ").count();
+        let (started, mut waited, mut count) = (Instant::now(), Duration::ZERO, 0);
+        while started.elapsed() < ROUND {
+            let indexes: Vec<u64> =
+                (0..repeats).map(|_| self.random.below_u64(self.size)).collect();
+            let (sent, elapsed) = self.run(commands, indexes)?;
+            (count, waited) = (count + sent, waited + elapsed);
+        }
+        Ok(waited.as_secs_f64() * 1e6 / count as f64)
+    }
+
+    /// Sends the commands once for each index, as one pipeline. Returns their number, and the time
+    /// from sending them to the last reply.
+    fn run(
+        &mut self,
+        commands: &str,
+        indexes: impl IntoIterator<Item = u64>,
+    ) -> Fallible<(usize, Duration)> {
+        let (mut request, mut count) = (Vec::new(), 0);
+        for index in indexes {
+            for template in commands.split_terminator("; ") {
+                let words: Vec<_> = template.split(' ').map(|it| self.expand(it, index)).collect();
+                encode(&words, &mut request);
+                count += 1;
+            }
+        }
+        let started = Instant::now();
+        self.resp.send_raw(&request)?;
+        for _ in 0..count {
+            if let Value::Error(error) = self.resp.receive()? {
+                return Err(error.into());
+            }
+        }
+        Ok((count, started.elapsed()))
+    }
+
+    /// Replaces the placeholder of a word, if it has one; see [`cases`].
+    fn expand(&mut self, word: &str, index: u64) -> String {
+        let Some((before, rest)) = word.split_once('{') else { return word.to_owned() };
+        let (name, after) = rest.split_once('}').expect("a placeholder is closed");
+        let value = match name {
+            "i" => index.to_string(),
+            "n" => self.size.to_string(),
+            "u" => {
+                self.unique += 1;
+                self.unique.to_string()
+            }
+            "v" => "v".repeat(64),
+            // A grid with about 3 km between places, so that more places cover a larger area.
+            "x" => format!("{:.2}", (index % 100) as f64 * 0.03),
+            "y" => format!("{:.2}", (index / 100) as f64 * 0.03),
+            _ => unreachable!("unknown placeholder in {word}"),
+        };
+        [before, &value, after].concat()
+    }
+}
