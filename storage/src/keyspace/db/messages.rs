@@ -129,8 +129,11 @@ impl MessageLog {
         }
     }
 
+    /// Subscribers come and go on other threads. Recording continues until the messages are taken,
+    /// so that a new subscriber sees no gap in them.
     fn is_recording(&self) -> bool {
-        !self.is_muted && self.audience.as_ref().is_some_and(|audience| audience.is_listening())
+        let is_listening = || self.audience.as_ref().is_some_and(|it| it.is_listening());
+        !self.is_muted && (self.len() > 0 || is_listening())
     }
 
     fn add(&mut self, kind: ChannelKind, channel: Vec<u8>, payload: &[u8]) {
@@ -140,5 +143,33 @@ impl MessageLog {
         self.bytes += MESSAGE_BYTES + channel.len() + payload.len();
         let (channel, payload) = (channel.into(), Bytes::copy_from_slice(payload));
         self.messages.list.push(Message { kind, channel, payload });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use super::*;
+
+    impl Audience for AtomicBool {
+        fn is_listening(&self) -> bool {
+            self.load(Ordering::Relaxed)
+        }
+
+        fn receivers(&self, _: ChannelKind, _: &[u8]) -> usize {
+            0
+        }
+    }
+
+    #[test]
+    fn change_of_subscribers_leaves_no_gap() {
+        let (audience, mut log) = (Arc::new(AtomicBool::new(false)), MessageLog::default());
+        log.set_audience(audience.clone());
+        for (payload, is_listening) in [(b"0", false), (b"1", true), (b"2", false), (b"3", true)] {
+            audience.store(is_listening, Ordering::Relaxed);
+            log.publish(ChannelKind::Plain, b"c", payload);
+        }
+        assert!(log.messages.list.iter().map(|message| &message.payload).eq(&["1", "2", "3"]));
     }
 }
