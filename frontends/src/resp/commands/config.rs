@@ -5,6 +5,7 @@
 //! `notify-keyspace-events`, `requirepass` and `acl-pubsub-default` are replicated. The settings
 //! for tracking, subscribers, scripts, latency, the slow log and the ACL log apply to this node.
 
+use raftkv_storage::health::Health;
 use raftkv_storage::keyspace::acl::{DEFAULT_USER, User};
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::pubsub::EventClasses;
@@ -15,7 +16,7 @@ use super::acl::Acl;
 use super::help::help;
 use crate::resp::errors;
 use crate::resp::shared::parameters::{
-    self, CHANNELS_DEFAULT, EVENTS, MAXMEMORY, PASSWORD, REDACTED, is_pattern,
+    self, CHANNELS_DEFAULT, EVENTS, MAXMEMORY, PASSWORD, Parameters, REDACTED, is_pattern,
 };
 use crate::resp::shared::registry::Client;
 use crate::resp::shared::{Shared, barrier};
@@ -23,15 +24,22 @@ use crate::resp::shared::{Shared, barrier};
 pub(super) async fn run(acl: Acl<'_>, subcommand: &str, args: &[&[u8]]) -> Reply {
     let Acl { shared, client, .. } = acl;
     let names = |name: &str| args.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
+    let mut health = None;
     if names(EVENTS) || names(MAXMEMORY) || args.iter().any(|arg| is_pattern(arg)) {
-        refresh_replicated(shared, client, names(EVENTS)).await;
+        health = fetch_replicated(shared, client, names(EVENTS)).await;
     }
     match subcommand {
         "get" => {
-            refresh_user_settings(acl);
-            shared.parameters.get(args)
+            // A connection on another thread could store older replicated values meanwhile.
+            let parameters = shared.parameters.snapshot();
+            store_replicated(&parameters, health);
+            store_user_settings(&parameters, acl);
+            parameters.get(args)
         }
-        "set" => set(acl, args).await.err().unwrap_or(Reply::Ok),
+        "set" => {
+            store_replicated(&shared.parameters, health);
+            set(acl, args).await.err().unwrap_or(Reply::Ok)
+        }
         "resetstat" => {
             shared.scripts.collect_calls(&shared.metrics);
             shared.metrics.reset_info();
@@ -48,26 +56,33 @@ pub(super) async fn run(acl: Acl<'_>, subcommand: &str, args: &[&[u8]]) -> Reply
 }
 
 /// Fetches the replicated settings, if the store has any. Without a leader they may be stale.
-async fn refresh_replicated(shared: &Shared, client: &Client, waits_for_leader: bool) {
+async fn fetch_replicated(
+    shared: &Shared,
+    client: &Client,
+    waits_for_leader: bool,
+) -> Option<Health> {
     if waits_for_leader {
         let _ = barrier::pass(&*shared.kv, client, barrier::SHORT_DEADLINE).await;
     } else {
         barrier::catch_up(&*shared.kv, client).await;
     }
-    let Some(health) = shared.kv.health().await.transpose() else { return };
-    let health = health.unwrap_or_default();
-    shared.parameters.show_maxmemory(health.maxmemory);
-    shared.parameters.store(vec![(EVENTS, health.notify_keyspace_events)], |_, _| {});
+    shared.kv.health().await.transpose().map(Result::unwrap_or_default)
 }
 
-fn refresh_user_settings(acl: Acl<'_>) {
+fn store_replicated(parameters: &Parameters, health: Option<Health>) {
+    let Some(health) = health else { return };
+    parameters.show_maxmemory(health.maxmemory);
+    parameters.store(vec![(EVENTS, health.notify_keyspace_events)], |_, _| {});
+}
+
+fn store_user_settings(parameters: &Parameters, acl: Acl<'_>) {
     let Ok(users) = acl.users() else { return };
     let password =
         if users.get(DEFAULT_USER).is_some_and(User::needs_no_password) { "" } else { REDACTED };
     let channels =
         if users.has_all_channels_by_default() { "allchannels" } else { "resetchannels" };
     let values = vec![(PASSWORD, password.to_owned()), (CHANNELS_DEFAULT, channels.to_owned())];
-    acl.shared.parameters.store(values, |_, _| {});
+    parameters.store(values, |_, _| {});
 }
 
 /// Commits a setting from any node.

@@ -301,6 +301,11 @@ impl Parameters {
         Self(Mutex::new(all))
     }
 
+    /// Returns a copy that other connections cannot change.
+    pub(crate) fn snapshot(&self) -> Self {
+        Self(Mutex::new(self.lock().clone()))
+    }
+
     /// CONFIG GET: returns each matching parameter once. An exact name is echoed as the client
     /// spelled it.
     pub(crate) fn get(&self, asked: &[&[u8]]) -> Reply {
