@@ -62,7 +62,10 @@ impl EventStream {
             output_tick: watchers.lock().ticks,
             is_ended: false,
         };
-        let read = stream.read(&mut watchers.lock().feed, false);
+        let read = {
+            let feed = &mut watchers.lock().feed;
+            stream.permission.refresh(&stream.app.access).and_then(|()| stream.read(feed, false))
+        };
         match read {
             Err(failure) if stream.last_id == after => Err(failure),
             _ => Ok(stream),
@@ -92,9 +95,10 @@ impl EventStream {
 
     /// Adds to the output. If it adds nothing, the task is woken when there may be more.
     fn fill(&mut self, waker: &Waker, is_writable: bool) -> Result<(), Failure> {
-        self.permission.refresh(&self.app.access)?;
         let watchers = Arc::clone(&self.watchers);
         let mut state = watchers.lock();
+        // Under the lock, so that the feed has no event that is newer than the users.
+        self.permission.refresh(&self.app.access)?;
         let task = state.tasks.get_mut(&self.id).expect("the watcher is registered");
         task.waker.get_or_insert_with(|| waker.clone()).clone_from(waker);
         if let Some(error) = &task.error {
