@@ -1,10 +1,11 @@
 //! The change feed of a node, shared between its event loop and the streams of `GET /watch`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
+use parking_lot::{Mutex, MutexGuard};
 use raftkv_storage::keyspace::feed::{Feed, Filter, Position, Recorder, WatcherId};
 use raftkv_storage::outcome::Error;
 use raftkv_storage::types::Index;
@@ -89,6 +90,6 @@ impl Watchers {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }

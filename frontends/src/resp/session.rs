@@ -84,7 +84,7 @@ impl Session {
     #[inline]
     pub(super) fn refresh_login(&mut self, shared: &Shared, client: &Client) {
         if self.login.refresh(&shared.access) {
-            self.publish_login(client);
+            self.publish_login(shared, client);
         }
     }
 
@@ -100,7 +100,9 @@ impl Session {
     }
 
     /// Copies the login to the client registry. Needed after every change, for revocation.
-    pub(super) fn publish_login(&self, client: &Client) {
+    pub(super) fn publish_login(&self, shared: &Shared, client: &Client) {
+        // The event loop checks only outdated logins, and may not have reached this one yet.
+        shared.enforce_users(client);
         client.info().caller = self.login.caller().cloned();
     }
 

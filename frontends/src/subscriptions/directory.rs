@@ -1,11 +1,12 @@
 //! The [`Directory`] of subscriber counts, and its handles for sending and receiving them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use raftkv_storage::keyspace::pubsub::{Audience, ChannelKind};
 use raftkv_storage::types::NodeId;
 use tokio::sync::Notify;
@@ -146,7 +147,7 @@ impl Directory {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

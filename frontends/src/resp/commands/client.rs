@@ -190,7 +190,7 @@ fn kill(shared: &Shared, me: &Client, args: &[&[u8]]) -> Outcome {
             None => Reply::error("ERR No such client").into(),
             Some(client) if client.id == me.id => Outcome::Close(Reply::Ok),
             Some(client) => {
-                client.kill();
+                shared.broker.leave(client);
                 Reply::Ok.into()
             }
         };
@@ -208,7 +208,7 @@ fn kill(shared: &Shared, me: &Client, args: &[&[u8]]) -> Outcome {
         if client.id == me.id {
             also_me = true;
         } else {
-            client.kill();
+            shared.broker.leave(&client);
         }
     }
     let reply = Reply::Integer(killed);

@@ -42,7 +42,7 @@ pub(super) async fn run(
             Err(error) => Err(error),
         },
     };
-    session.publish_login(client);
+    session.publish_login(shared, client);
     result.unwrap_or_else(|error| error)
 }
 

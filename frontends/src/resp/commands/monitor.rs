@@ -15,9 +15,11 @@ pub(super) fn start(session: &mut Session, shared: &Shared, client: &Client) -> 
     let Some(registered) = shared.clients.find(client.id).filter(|_| !session.is_monitor) else {
         return Outcome::NoReply;
     };
+    // The users may have changed while earlier commands of the pipeline ran.
+    session.refresh_login(shared, client);
     session.is_monitor = true;
     shared.monitors.add(registered);
-    // The users may have changed while earlier commands of the pipeline ran.
+    // The event loop may have enforced newer users just before the monitor was added.
     session.refresh_login(shared, client);
     if keeps_permission(session, shared, client) { Reply::Ok.into() } else { Outcome::Disconnect }
 }

@@ -10,7 +10,8 @@ use crate::subscriptions::{Scope, Topic};
 
 /// `args` begin with the name of the subcommand as the client wrote it.
 pub(super) async fn run(shared: &Shared, subcommand: &str, args: &[&[u8]]) -> Reply {
-    shared.subscription_changes.settle().await;
+    shared.runtimes.poll_others().await;
+    shared.subscription_changes.settle(&shared.runtimes).await;
     let directory = &shared.directory;
     let scope = if shared.is_standalone() { Scope::Cluster } else { Scope::Local };
     let topic = if subcommand.starts_with("shard") { Topic::Shard } else { Topic::Channel };

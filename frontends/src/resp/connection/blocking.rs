@@ -52,14 +52,14 @@ struct BlockedGuard<'a> {
 
 impl<'a> BlockedGuard<'a> {
     fn new(Context { shared, client }: Context<'a>) -> Self {
-        client.mark_blocked();
+        client.set_blocked(true);
         Self { client, since: Instant::now(), _counted: shared.metrics.blocked_clients.enter() }
     }
 }
 
 impl Drop for BlockedGuard<'_> {
     fn drop(&mut self) {
-        self.client.info().is_blocked = false;
+        self.client.set_blocked(false);
     }
 }
 

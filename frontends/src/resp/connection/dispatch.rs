@@ -62,7 +62,7 @@ pub(super) struct Dispatcher<'a> {
 
 impl<'a> Dispatcher<'a> {
     pub(super) fn new(context: Context<'a>, mut session: Session) -> Self {
-        session.publish_login(context.client);
+        session.publish_login(context.shared, context.client);
         let gate = Gate::new(context, &mut session);
         Self { context, session, gate, executor: Executor::new(context) }
     }
@@ -169,6 +169,9 @@ impl<'a> Dispatcher<'a> {
         }
         if checked.is_ok() {
             checked = request::check(self.context.shared, &self.session, spec, args);
+        }
+        if checked.is_ok() && spec.flags.contains(Flags::PUBSUB) && !spec.is_session() {
+            self.executor.poll_subscribers().await;
         }
         let is_queued = self.session.transaction.queues(spec);
         if checked.is_ok() && (is_queued || spec.is_session()) {

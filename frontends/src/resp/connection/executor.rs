@@ -71,6 +71,8 @@ pub(super) struct Executor<'a> {
     timed_out_term: Option<Term>,
     /// The result of a read barrier that still covers the requests being dispatched.
     barrier: Option<Result<(), Error>>,
+    /// Whether [`Executor::poll_subscribers`] has run for the requests being dispatched.
+    has_polled: bool,
     http: Option<Box<HttpRequest>>,
 }
 
@@ -86,6 +88,7 @@ impl<'a> Executor<'a> {
             cluster,
             timed_out_term: None,
             barrier: None,
+            has_polled: false,
             http: None,
         }
     }
@@ -130,7 +133,15 @@ impl<'a> Executor<'a> {
 
     /// Makes the next [`Executor::barrier`] wait again. Needed after new input or a store call.
     pub(super) fn expire_barrier(&mut self) {
-        self.barrier = None;
+        (self.barrier, self.has_polled) = (None, false);
+    }
+
+    /// Lets the other threads start the SUBSCRIBE commands that arrived before a PUBLISH, so that
+    /// [`Executor::submit`] waits for them.
+    pub(super) async fn poll_subscribers(&mut self) {
+        if !std::mem::replace(&mut self.has_polled, true) {
+            self.context.shared.runtimes.poll_others().await;
+        }
     }
 
     /// Returns the refusal for a feature that the cluster is known to lack. This node may not have
@@ -158,7 +169,7 @@ impl<'a> Executor<'a> {
         batch.set_origin(client.id);
         self.expire_barrier();
         if !shared.subscription_changes.is_empty() && batch.has_writes() {
-            Box::pin(shared.subscription_changes.settle()).await;
+            Box::pin(shared.subscription_changes.settle(&shared.runtimes)).await;
         }
         if shared.broker.is_congested() && batch.has_writes() {
             Box::pin(shared.broker.throttle()).await;

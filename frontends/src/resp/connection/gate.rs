@@ -69,7 +69,7 @@ impl<'a> Gate<'a> {
             self.freshness(spec, args).filter(|_| session.login.caller().is_some())
         {
             let synced = session.login.sync(&shared.access, &*shared.kv, freshness).await;
-            session.publish_login(client);
+            session.publish_login(shared, client);
             let cluster = || shared.kv.cluster().borrow().clone();
             synced.map_err(|error| shared.error_reply(&error, &cluster(), errors::NO_KEY_SLOT))?;
             self.is_synced = true;

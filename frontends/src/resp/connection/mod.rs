@@ -70,6 +70,7 @@ impl<'a> Connection<'a> {
         reader: Reader,
         writer: Writer,
     ) -> Self {
+        shared.runtimes.register();
         let context = Context { shared, client };
         let socket = Socket::new(context, reader, writer);
         Self { context, socket, dispatcher: Dispatcher::new(context, session) }

@@ -109,6 +109,8 @@ impl Verb {
             }
             Ok::<_, Reply>(())
         })?;
+        // The event loop may have enforced newer users just before the subscription was added.
+        session.refresh_login(shared, client);
         let [channels, patterns, shards] = client.info().subscriptions;
         session.is_subscribed = channels + patterns + shards > 0;
         let count = if self.topic == Topic::Shard { shards } else { channels + patterns };

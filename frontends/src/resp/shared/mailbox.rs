@@ -77,7 +77,8 @@ impl Drop for Frame {
 /// The messages that a connection has not written yet. Positions count all messages ever queued.
 #[derive(Debug, Default)]
 pub(crate) struct Mailbox {
-    /// Lets connections without messages skip the lock.
+    /// Lets connections without messages skip the lock. It is sequentially consistent with the
+    /// client's wake-up flag, which a sender skips if that is set.
     has_messages: AtomicBool,
     queue: Mutex<Queue>,
 }
@@ -96,9 +97,11 @@ impl Mailbox {
     pub(crate) fn push(&self, frame: &Arc<Frame>, limit: OutputLimit) -> bool {
         let mut queue = self.lock();
         let was_below_soft_limit = queue.bytes < limit.soft_bytes;
+        if queue.frames.is_empty() {
+            self.has_messages.store(true, Ordering::SeqCst);
+        }
         queue.frames.push_back(Arc::clone(frame));
         queue.bytes += frame.body.len() as u64;
-        self.has_messages.store(true, Ordering::Release);
         if was_below_soft_limit {
             queue.over_soft_limit_since = None;
         }
@@ -112,7 +115,7 @@ impl Mailbox {
 
     /// Returns the position after the last message, if any are queued.
     pub(crate) fn end(&self) -> Option<u64> {
-        self.has_messages.load(Ordering::Acquire).then(|| {
+        self.has_messages.load(Ordering::SeqCst).then(|| {
             let queue = self.lock();
             queue.start + queue.frames.len() as u64
         })

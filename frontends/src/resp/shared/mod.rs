@@ -1,4 +1,18 @@
 //! Server-wide state that all RESP connections share.
+//!
+//! Connections may run on several threads, in parallel with each other and with the store's event
+//! loop. Locks are taken in this order:
+//!
+//! ```text
+//! parameters ─┬─► tracking table ─► registry, a client's info, its pushes
+//!             └─► broker ─────────► directory, runtimes, a client's info, its mailbox
+//! monitors ───────────────────────► MONITOR feed, a client's mailbox
+//! change feed ────────────────────► users, ACL log
+//! ```
+//!
+//! No lock is taken while one in the last column or a `watch::Ref` is held. The tracking table, the
+//! broker, the directory and the change feed use `parking_lot`'s eventually fair mutex, so that a
+//! connection that locks one repeatedly cannot starve the event loop.
 
 pub(super) mod barrier;
 pub(super) mod buffer_usage;
@@ -12,6 +26,7 @@ pub(super) mod pubsub;
 pub(super) mod push;
 mod rediscovery;
 pub(super) mod registry;
+mod runtimes;
 pub(super) mod stats;
 pub(super) mod tracking;
 
@@ -29,7 +44,8 @@ use parameters::Parameters;
 use pause::PauseGate;
 use pubsub::{Broker, PendingChanges};
 use rediscovery::Rediscovery;
-use registry::Registry;
+use registry::{Client, Registry};
+use runtimes::Runtimes;
 use stats::Stats;
 use tracking::Tracking;
 
@@ -54,6 +70,7 @@ pub(super) struct Shared {
     pub(super) buffer_usage: BufferUsage,
     pub(super) linger: LingerLimits,
     pub(super) clients: Arc<Registry>,
+    pub(super) runtimes: Arc<Runtimes>,
     pub(super) tracking: Arc<Tracking>,
     pub(super) broker: Arc<Broker>,
     pub(super) subscription_changes: Arc<PendingChanges>,
@@ -71,7 +88,7 @@ pub(super) struct Shared {
 impl Shared {
     /// Creates the state, and registers for the store's key changes and messages.
     pub(super) fn new(kv: Box<dyn Kv>, options: Options, port: u16) -> Self {
-        let clients = Arc::<Registry>::default();
+        let (clients, runtimes) = (Arc::<Registry>::default(), Arc::<Runtimes>::default());
         let tracking = Arc::new(Tracking::new(Arc::clone(&clients)));
         let (directory, scripts) = (kv.subscriptions(), kv.script_monitor().unwrap_or_default());
         let (routing, access, metrics) = (kv.routing(), kv.access(), kv.metrics());
@@ -89,7 +106,7 @@ impl Shared {
                 access.file_path(),
             ),
             access,
-            broker: Arc::new(Broker::new(Arc::clone(&directory), &options)),
+            broker: Arc::new(Broker::new(Arc::clone(&directory), Arc::clone(&runtimes), &options)),
             directory,
             scripts,
             subscription_changes: Arc::default(),
@@ -101,6 +118,7 @@ impl Shared {
             buffer_usage: BufferUsage::default(),
             linger: LingerLimits::default(),
             clients,
+            runtimes,
             tracking,
             port,
             started: Instant::now(),
@@ -118,6 +136,13 @@ impl Shared {
     pub(super) fn error_reply(&self, error: &Error, cluster: &Cluster, slot: u16) -> Reply {
         let is_hidden = self.is_standalone() && matches!(error, Error::NotLeader { .. });
         errors::reply(if is_hidden { &Error::NoLeader } else { error }, cluster, slot)
+    }
+
+    /// Applies the users in force to a client whose published login is outdated.
+    pub(super) fn enforce_users(&self, client: &Client) {
+        if let Some(in_force) = self.access.in_force() {
+            self.notifier().enforce_users(client, &in_force);
+        }
     }
 
     /// Returns the task that must run while there are connections.

@@ -49,6 +49,27 @@ impl Notifier {
         }
     }
 
+    /// Closes a client whose user has changed, if it may no longer get what is pushed to it.
+    pub(super) fn enforce_users(&self, client: &Client, InForce { users, revision }: &InForce) {
+        let info = client.info();
+        let Some(caller) = info.caller.as_ref().filter(|it| it.is_outdated(users)) else { return };
+        let refreshed = caller.refreshed(users, *revision);
+        let (is_subscribed, is_monitor) = (info.is_subscribed(), info.is_monitor);
+        drop(info);
+        match refreshed {
+            Ok(caller)
+                if self.permits_subscriptions(client, caller.user())
+                    && (!is_monitor || monitors::is_permitted(caller.user())) => {}
+            _ if is_subscribed || is_monitor => _ = client.drop_subscriber(),
+            // A request in flight still gets its reply.
+            Err(Revoked::Deleted) => client.ask_to_stop(),
+            Err(Revoked::LoggedOut) if self.tracking.mode(client.id).is_some() => {
+                client.ask_to_stop()
+            }
+            _ => {}
+        }
+    }
+
     fn permits_subscriptions(&self, client: &Client, user: &User) -> bool {
         Topic::ALL.into_iter().all(|topic| {
             let names = self.broker.with_table(|table| table.names_of(client.id, topic));
@@ -71,27 +92,7 @@ impl Observer for Notifier {
     }
 
     fn users_changed(&self) {
-        let Some(InForce { users, revision }) = self.access.in_force() else { return };
-        for client in self.clients.all() {
-            let info = client.info();
-            let Some(caller) = info.caller.as_ref().filter(|it| it.is_outdated(&users)) else {
-                continue;
-            };
-            let refreshed = caller.refreshed(&users, revision);
-            let (is_subscribed, is_monitor) = (info.is_subscribed(), info.is_monitor);
-            drop(info);
-            match refreshed {
-                Ok(caller)
-                    if self.permits_subscriptions(&client, caller.user())
-                        && (!is_monitor || monitors::is_permitted(caller.user())) => {}
-                _ if is_subscribed || is_monitor => _ = client.drop_subscriber(),
-                // A request in flight still gets its reply.
-                Err(Revoked::Deleted) => client.ask_to_stop(),
-                Err(Revoked::LoggedOut) if self.tracking.mode(client.id).is_some() => {
-                    client.ask_to_stop()
-                }
-                _ => {}
-            }
-        }
+        let Some(in_force) = self.access.in_force() else { return };
+        self.clients.all().iter().for_each(|client| self.enforce_users(client, &in_force));
     }
 }

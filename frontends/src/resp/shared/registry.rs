@@ -51,13 +51,14 @@ impl Registry {
         self.all().iter().for_each(|client| client.ask_to_stop());
     }
 
-    /// Returns all clients, by age.
+    /// Returns all clients, by age. A killed client is gone at once, although its thread may take a
+    /// while to unregister it.
     pub(crate) fn all(&self) -> Vec<Arc<Client>> {
-        self.lock().values().cloned().collect()
+        self.lock().values().filter(|client| !client.is_killed()).cloned().collect()
     }
 
     pub(crate) fn find(&self, id: u64) -> Option<Arc<Client>> {
-        self.lock().get(&id).cloned()
+        self.lock().get(&id).filter(|client| !client.is_killed()).cloned()
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Client>>> {
@@ -85,7 +86,6 @@ pub(crate) struct Client {
     is_killed: AtomicBool,
     is_notified: AtomicBool,
     is_stopping: AtomicBool,
-    unblock: Mutex<Option<Unblock>>,
 }
 
 /// How CLIENT UNBLOCK ends a blocking command.
@@ -112,6 +112,8 @@ pub(crate) struct ClientInfo {
     pub(crate) watched: usize,
     /// Whether the client is in a blocking command.
     pub(crate) is_blocked: bool,
+    /// The pending CLIENT UNBLOCK for that command.
+    unblock: Option<Unblock>,
     /// Whether READONLY is in effect.
     pub(crate) is_readonly: bool,
     /// Whether CLIENT NO-TOUCH is on. It is only displayed: access times are not recorded.
@@ -148,6 +150,7 @@ impl Default for ClientInfo {
             queued: None,
             watched: 0,
             is_blocked: false,
+            unblock: None,
             is_readonly: false,
             is_no_touch: false,
             is_monitor: false,
@@ -176,7 +179,6 @@ impl Client {
             is_killed: AtomicBool::new(false),
             is_notified: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
-            unblock: Mutex::default(),
         }
     }
 
@@ -211,25 +213,25 @@ impl Client {
         .await
     }
 
-    /// Marks the client as blocked, and discards a stale unblock request.
-    pub(crate) fn mark_blocked(&self) {
-        self.take_unblock();
-        self.info().is_blocked = true;
+    /// Records the start or the end of a block. An unblock request never outlives its block.
+    pub(crate) fn set_blocked(&self, is_blocked: bool) {
+        let mut info = self.info();
+        (info.is_blocked, info.unblock) = (is_blocked, None);
     }
 
     /// Interrupts the client's blocking command, and returns whether there was one.
     pub(crate) fn unblock(&self, how: Unblock) -> bool {
-        let is_blocked = self.info().is_blocked;
-        if is_blocked {
-            *self.unblock.lock().unwrap_or_else(PoisonError::into_inner) = Some(how);
+        let mut info = self.info();
+        if info.is_blocked {
+            info.unblock = Some(how);
             self.signal(&self.is_notified);
         }
-        is_blocked
+        info.is_blocked
     }
 
     /// Takes the pending unblock request, if any.
     pub(crate) fn take_unblock(&self) -> Option<Unblock> {
-        self.unblock.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.info().unblock.take()
     }
 
     pub(crate) fn is_killed(&self) -> bool {

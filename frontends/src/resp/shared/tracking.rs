@@ -14,10 +14,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::{Mutex, MutexGuard};
 use raftkv_storage::keyspace::changes::Change;
 use raftkv_storage::keyspace::command::Spec;
 use tokio::runtime::Handle;
@@ -193,7 +194,7 @@ impl Tracking {
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 
     /// Clears the table, and invalidates every client's whole cache.
@@ -370,7 +371,7 @@ mod tests {
         let tracking = Tracking::new(Arc::default());
         let prefixes = prefixes.iter().map(|prefix| Bytes::from(*prefix)).collect();
         tracking.start(1, Mode { is_broadcast: true, prefixes, ..Mode::default() });
-        tracking.table.into_inner().unwrap()
+        tracking.table.into_inner()
     }
 
     #[test]

@@ -160,7 +160,8 @@ impl Socket<'_> {
         self.send_pushes(protocol).await?;
         self.context.count_input(read);
         self.maybe_yield(read).await;
-        Ok(read > 0)
+        // Another thread may have killed the client before it sent these requests.
+        Ok(read > 0 && !client.is_killed())
     }
 
     pub(super) fn scanner(&mut self) -> &mut Scanner {

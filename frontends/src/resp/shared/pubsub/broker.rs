@@ -1,12 +1,14 @@
 //! Message broker: owns the subscription table, and schedules fan-out and clean-up.
 //!
 //! One slice of work runs in the caller, which is nearly always enough. [`Broker::run`] does the
-//! rest in the background.
+//! rest in the background. Fan-out is faster than socket writes, so it stays at most two slices
+//! ahead of the threads that serve the subscribers.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use raftkv_storage::keyspace::pubsub::Messages;
 use tokio::sync::Notify;
 
@@ -15,6 +17,7 @@ use super::table::Table;
 use crate::resp::options::Options;
 use crate::resp::shared::mailbox::OutputLimit;
 use crate::resp::shared::registry::Client;
+use crate::resp::shared::runtimes::Runtimes;
 use crate::subscriptions::Directory;
 
 /// Writers on this node are throttled while the backlog is larger than this.
@@ -30,6 +33,9 @@ const REMOVALS_PER_SLICE: usize = 1024;
 #[derive(Debug)]
 pub(crate) struct Broker {
     state: Mutex<State>,
+    runtimes: Arc<Runtimes>,
+    /// The number of subscribers. They read it for every write, and must not wait for a slice.
+    subscribers: AtomicUsize,
     backlog_bytes_max: usize,
     is_congested: AtomicBool,
     has_work: Notify,
@@ -44,14 +50,23 @@ struct State {
     received: u64,
     /// Closed connections that may still have subscriptions.
     departed: Vec<u64>,
+    /// The work of fan-out since the other threads last ran their subscribers.
+    ahead_bytes: usize,
 }
 
 impl Broker {
-    pub(crate) fn new(directory: Arc<Directory>, options: &Options) -> Self {
+    pub(crate) fn new(
+        directory: Arc<Directory>,
+        runtimes: Arc<Runtimes>,
+        options: &Options,
+    ) -> Self {
         let bytes_max = usize::try_from(options.max_held_bytes / 2).unwrap_or(usize::MAX);
         let (table, fanout) = (Table::new(directory, bytes_max), Fanout::new(bytes_max));
+        let state = State { table, fanout, received: 0, departed: Vec::new(), ahead_bytes: 0 };
         Self {
-            state: Mutex::new(State { table, fanout, received: 0, departed: Vec::new() }),
+            state: Mutex::new(state),
+            runtimes,
+            subscribers: AtomicUsize::new(0),
             backlog_bytes_max: bytes_max,
             is_congested: AtomicBool::new(false),
             has_work: Notify::new(),
@@ -61,7 +76,10 @@ impl Broker {
 
     /// Gives access to the subscriptions. No message is delivered meanwhile.
     pub(crate) fn with_table<T>(&self, access: impl FnOnce(&mut Table) -> T) -> T {
-        access(&mut self.lock().table)
+        let table = &mut self.lock().table;
+        let result = access(table);
+        self.count_subscribers(table);
+        result
     }
 
     /// Accepts the messages of applied entries.
@@ -79,7 +97,7 @@ impl Broker {
         self.run_slice(&mut state);
     }
 
-    /// Ends the subscriptions of a closed connection.
+    /// Closes a connection, if it is still open, and ends its subscriptions.
     pub(crate) fn leave(&self, client: &Client) {
         let mut state = self.lock();
         client.drop_subscriber();
@@ -104,8 +122,14 @@ impl Broker {
     pub(crate) async fn run(&self) {
         loop {
             self.has_work.notified().await;
-            self.run_slice(&mut self.lock());
+            let ahead_bytes = {
+                let mut state = self.lock();
+                self.run_slice(&mut state);
+                state.ahead_bytes
+            };
             tokio::task::yield_now().await;
+            self.runtimes.poll_others().await;
+            self.lock().ahead_bytes -= ahead_bytes;
         }
     }
 
@@ -135,13 +159,13 @@ impl Broker {
     /// Returns how many bytes a subscriber may write before it yields. All subscribers together
     /// then keep up with the two slices of an event-loop iteration.
     pub(crate) fn write_quantum_bytes(&self) -> usize {
-        2 * SLICE_BYTES / self.lock().table.clients().len().max(RECEIVERS_MIN)
+        2 * SLICE_BYTES / self.subscribers.load(Ordering::Relaxed).max(RECEIVERS_MIN)
     }
 
     /// Returns whether subscribers should let messages accumulate between two writes. With many of
     /// them, one system call each takes longer than committing the next message.
     pub(crate) fn coalesces_writes(&self) -> bool {
-        self.lock().table.clients().len() >= COALESCING_SUBSCRIBERS_MIN
+        self.subscribers.load(Ordering::Relaxed) >= COALESCING_SUBSCRIBERS_MIN
     }
 
     pub(crate) fn set_limit(&self, limit: OutputLimit) {
@@ -157,22 +181,64 @@ impl Broker {
         self.lock().fanout.disconnections.store(0, Ordering::Relaxed);
     }
 
-    fn run_slice(&self, State { table, fanout, departed, .. }: &mut State) {
+    fn run_slice(&self, State { table, fanout, departed, ahead_bytes, .. }: &mut State) {
         for _ in 0..REMOVALS_PER_SLICE {
             let Some(client) = departed.last() else { break };
             if !table.remove_any(*client) {
                 departed.pop();
             }
         }
-        fanout.run(table);
+        self.count_subscribers(table);
+        if *ahead_bytes < 2 * SLICE_BYTES {
+            let work = fanout.run(table);
+            *ahead_bytes += if self.runtimes.has_others() { work } else { 0 };
+        }
         self.is_congested.store(fanout.backlog_bytes() > CONGESTED_BYTES, Ordering::Relaxed);
         self.progressed.notify_waiters();
-        if fanout.backlog_len() > 0 || !departed.is_empty() {
+        if fanout.backlog_len() > 0 || !departed.is_empty() || *ahead_bytes >= SLICE_BYTES {
             self.has_work.notify_one();
         }
     }
 
+    fn count_subscribers(&self, table: &Table) {
+        self.subscribers.store(table.clients().len(), Ordering::Relaxed);
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftkv_storage::keyspace::pubsub::{ChannelKind, Message};
+
+    use super::*;
+    use crate::subscriptions::Topic;
+
+    #[tokio::test(start_paused = true)]
+    async fn fan_out_waits_for_the_thread_of_a_subscriber() {
+        let runtimes = Arc::<Runtimes>::default();
+        let stalled = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        std::thread::scope(|scope| {
+            _ = scope.spawn(|| stalled.block_on(async { runtimes.register() }))
+        });
+        let broker = Broker::new(Arc::default(), runtimes, &Options::default());
+        let client = Arc::new(Client::new(1, String::new(), String::new()));
+        broker.with_table(|table| table.add(&client, Topic::Channel, b"c")).unwrap();
+        let payload = bytes::Bytes::from(vec![0; 1 << 20]);
+        for _ in 0..64 {
+            let (kind, channel, payload) = (ChannelKind::Plain, "c".into(), payload.clone());
+            let list = vec![Message { kind, channel, payload }];
+            broker.publish(Messages { list, has_gap: false });
+        }
+        assert!(!client.is_killed() && broker.is_congested());
+        stalled.shutdown_background();
+        broker.set_limit(OutputLimit { hard_bytes: 0, soft_bytes: 0, soft_seconds: 0 });
+        tokio::select! {
+            () = broker.run() => {}
+            () = broker.caught_up() => {}
+        }
+        assert_eq!(client.mailbox.size().0, 64);
     }
 }

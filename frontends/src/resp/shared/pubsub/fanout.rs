@@ -73,11 +73,14 @@ impl Fanout {
         (self.backlog, self.backlog_bytes, self.next_pattern) = Default::default();
     }
 
-    /// Delivers messages for one slice.
-    pub(super) fn run(&mut self, table: &Table) {
+    /// Delivers messages for one slice, and returns the work done.
+    pub(super) fn run(&mut self, table: &Table) -> usize {
         let mut work = 0;
         while work < SLICE_BYTES {
-            let Some(message) = self.backlog.front() else { return self.clear() };
+            let Some(message) = self.backlog.front() else {
+                self.clear();
+                break;
+            };
             if self.next_pattern.is_none() {
                 work += MESSAGE_BYTES + self.deliver_by_name(table, message);
             }
@@ -89,6 +92,7 @@ impl Fanout {
                 self.backlog.pop_front();
             }
         }
+        work
     }
 
     fn deliver_by_name(

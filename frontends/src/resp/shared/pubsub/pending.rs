@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::resp::shared::barrier::SHORT_DEADLINE;
+use crate::resp::shared::runtimes::Runtimes;
 
 /// The changes in progress, numbered in order of arrival.
 #[derive(Debug, Default)]
@@ -41,16 +42,20 @@ impl PendingChanges {
     }
 
     /// Waits, for a bounded time, until the changes that were sent before this call have ended.
-    pub(crate) async fn settle(&self) {
-        let mut numbers = self.numbers.subscribe();
+    pub(crate) async fn settle(&self, runtimes: &Runtimes) {
         let rounds = async {
+            self.wait_for_begun().await;
             // A connection does not read during a change, so its socket may hold another.
-            for _ in 0..2 {
-                let end = self.next_number.load(Ordering::Relaxed);
-                let _ = numbers.wait_for(|numbers| numbers.range(..end).next().is_none()).await;
-            }
+            runtimes.poll_others().await;
+            self.wait_for_begun().await;
         };
         let _ = timeout(SHORT_DEADLINE, rounds).await;
+    }
+
+    async fn wait_for_begun(&self) {
+        let end = self.next_number.load(Ordering::Relaxed);
+        let mut numbers = self.numbers.subscribe();
+        let _ = numbers.wait_for(|numbers| numbers.range(..end).next().is_none()).await;
     }
 }
 
