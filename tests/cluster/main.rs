@@ -20,6 +20,7 @@ mod followers;
 mod forwarding;
 mod http_commands;
 mod import;
+mod io_threads;
 mod large_values;
 mod long_commands;
 mod membership;
