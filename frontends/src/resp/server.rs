@@ -38,7 +38,7 @@ const TLS_REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// A RESP server for streams that the caller accepts. [`serve`] adds the TCP accept loop.
 pub struct Server {
     shared: Shared,
-    /// Started by the first connection, which is sure to be in a runtime. Aborted on drop.
+    /// Started by the accept loop or the first connection, which are in a runtime. Aborted on drop.
     background: OnceLock<JoinSet<()>>,
 }
 
@@ -204,6 +204,8 @@ pub async fn serve_with_tls(
 ) -> io::Result<()> {
     let local = listener.local_addr()?;
     let server = Server::new(kv, options, local.port());
+    // Here, so that they share a thread with the event loop and not with the first connection.
+    server.start_background();
     let port = Port::new("RESP", encode_error, tls);
     let (mut connections, mut refusals) = (JoinSet::new(), JoinSet::new());
     // Dropping the sender cancels the handshakes.
