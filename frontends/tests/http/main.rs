@@ -1,5 +1,7 @@
 //! HTTP API tests over real connections, against a mock store.
 
+#![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
+
 mod api;
 mod command;
 mod databases;

@@ -57,7 +57,10 @@ impl Node {
     }
 
     fn visit(&mut self, id: WatcherId, mut each: impl FnMut(Event<'_>)) -> Result<(), Gone> {
-        let mut visit = |event: Event<'_>| ControlFlow::Continue(each(event));
+        let mut visit = |event: Event<'_>| {
+            each(event);
+            ControlFlow::Continue(())
+        };
         while !self.feed.read(id, &mut visit)?.is_idle {}
         Ok(())
     }

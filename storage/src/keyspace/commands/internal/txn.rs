@@ -180,11 +180,11 @@ fn has_comparison(args: &[&[u8]]) -> bool {
     args.first().and_then(|action| Action::decode(action)).is_some_and(|it| it.branch().is_none())
 }
 
-/// Evaluates the comparisons. Returns the branch to run, and its operations.
-fn choose<'a>(
-    reader: &Reader<'_>,
-    args: &Args<'a>,
-) -> Result<(Branch, Vec<Step<&'a [u8]>>), Reply> {
+/// The branch to run, and its operations.
+type Chosen<'a> = (Branch, Vec<Step<&'a [u8]>>);
+
+/// Evaluates the comparisons.
+fn choose<'a>(reader: &Reader<'_>, args: &Args<'a>) -> Result<Chosen<'a>, Reply> {
     let (triples, []) = args.from(0).as_chunks() else { return Err(SYNTAX) };
     let (mut holds, mut operations) = (true, Vec::with_capacity(triples.len()));
     for &[action, key, value] in triples {
