@@ -1,8 +1,8 @@
 //! Cost estimation for in-place string edits: APPEND, SETRANGE, SETBIT and BITFIELD.
 //!
-//! An edit costs only the bytes that it writes, unless it must copy the string first. It must if the
-//! string outgrows its buffer, or if a view, a reply or the change feed shares it. Offloading an
-//! entry shares every string, so an estimate by length alone would cause the copy that it predicts.
+//! An edit costs only the bytes that it writes, unless it must copy the string first: when the
+//! string outgrows its buffer, or a view, a reply or the change feed shares it. Offloading an entry
+//! shares every string, so an estimate by length alone would cause the copy that it predicts.
 
 use std::collections::BTreeMap;
 

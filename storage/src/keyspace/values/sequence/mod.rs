@@ -71,8 +71,8 @@ impl Sequence {
         self.search_by_prefix(|_| Ordering::Equal, compare)
     }
 
-    /// As [`Sequence::search`], with fewer cache misses. `compare_prefix` gets the first eight bytes
-    /// of an entry as a big-endian number. It must agree with `compare`, or return `Equal`.
+    /// As [`Sequence::search`], with fewer cache misses. `compare_prefix` gets the first eight
+    /// bytes of an entry as a big-endian number. It must agree with `compare`, or return `Equal`.
     pub(crate) fn search_by_prefix(
         &self,
         compare_prefix: impl Fn(u64) -> Ordering,
