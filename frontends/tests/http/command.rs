@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use raftkv_frontends::http::Options;
-use raftkv_frontends::{Error, Role, Unavailable, resp};
+use raftkv_frontends::{Error, Kv, Role, Unavailable, resp};
+use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::dedup::REPLIES_DROPPED;
 use serde_json::{Value, json};
 
@@ -215,15 +216,11 @@ async fn a_repeat_completes_an_interrupted_pipeline_and_applies_nothing_twice() 
 #[tokio::test]
 async fn a_keyed_pipeline_ends_at_writes_that_lack_memory() {
     let node = Node::start(Options::default()).await;
-    node.converse(
-        &[],
-        r#"["SET","a",1] => 200 OK
-        ["CONFIG","SET","maxmemory",1] => 200 OK"#,
-    )
-    .await;
+    node.converse(&[], r#"["SET","a",1] => 200 OK"#).await;
+    node.http.kv.execute(AdminEntry::SetMaxmemory(Some(1)).batch()).await.unwrap();
     let body = r#"[["SET","k","v"],["MULTI"],["DEL","k","a"],["EXEC"]]"#;
     node.converse(KEY, &format!("{body} => 507 out_of_memory")).await;
-    node.converse(&[], r#"["CONFIG","SET","maxmemory",0] => 200 OK"#).await;
+    node.http.kv.execute(AdminEntry::SetMaxmemory(None).batch()).await.unwrap();
     assert_eq!(node.outcomes(KEY, body).await, json!(["OK", "OK", "QUEUED", [2]]));
 }
 

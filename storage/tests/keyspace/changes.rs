@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use raftkv_storage::keyspace::changes::{Change, NOBODY};
 use raftkv_storage::keyspace::command::{Batch, Stamp, by_id, lookup};
 use raftkv_storage::keyspace::import::{self, Step, StepKind};
+use raftkv_storage::keyspace::txn::{self, Action, Branch};
 use raftkv_storage::keyspace::{Keyspace, Reply};
 
 use crate::keyspace_support::{Db, Random, push, rdb, seed};
@@ -194,6 +195,11 @@ fn no_change_is_left_out() {
     changing.insert("restore");
     import_and_flush(&mut before, &mut db);
     changing.extend(["rdb.part", "import.flush"]);
+    for action in [Action::Put(Branch::Success, None), Action::Delete(Branch::Success)] {
+        db.execute(txn::batch(&[txn::Step { action, key: b"a".to_vec(), value: Vec::new() }]));
+        assert_eq!(assert_told(&mut before, &mut db, "a transaction"), 1);
+    }
+    changing.extend(["http.txn", "http.txn-delete"]);
     for _ in 0..60_000 {
         if random.below(20) == 0 {
             db.pass(random.below(2000) as u64);
