@@ -80,15 +80,16 @@ async fn heavy_commands_go_alone() {
 }
 
 #[tokio::test]
-async fn only_deliveries_of_many_stream_entries_go_alone() {
+async fn a_batch_delivers_at_most_100_stream_entries() {
     let many_ids = format!("XCLAIM s g c 0{}", " 1-1".repeat(101));
     for (command, batches) in [
         ("APPEND a b", &[3][..]),
         ("SETRANGE a 5 b", &[3]),
         ("GEORADIUS a 0 0 5 km STORE b", &[3]),
         ("XCLAIM s g c 0 1-1", &[3]),
-        ("XAUTOCLAIM s g c 0 0", &[3]),
-        ("XREADGROUP GROUP g c COUNT 100 STREAMS s >", &[3]),
+        ("XAUTOCLAIM s g c 0 0 COUNT 33", &[3]),
+        ("XREADGROUP GROUP g c COUNT 50 STREAMS s >", &[2, 1]),
+        ("XAUTOCLAIM s g c 0 0", &[1, 1, 1]),
         (&many_ids, &[1, 1, 1]),
         ("XAUTOCLAIM s g c 0 0 COUNT 101", &[1, 1, 1]),
         ("XREADGROUP GROUP g c COUNT 51 STREAMS s t > >", &[1, 1, 1]),

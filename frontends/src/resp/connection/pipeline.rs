@@ -35,6 +35,8 @@ pub(super) struct Pipeline<'a> {
     /// The bytes that the commands were parsed from.
     input: &'a [u8],
     batch: Batch,
+    /// The most stream entries that the batch delivers.
+    deliveries: usize,
     order: Vec<ReplySource>,
     local: BytesMut,
     /// Takes the place of `local` for an HTTP request.
@@ -98,6 +100,7 @@ impl<'a> Pipeline<'a> {
         Self {
             input,
             batch: Batch::default(),
+            deliveries: 0,
             order: Vec::new(),
             local: BytesMut::new(),
             unencoded: None,
@@ -124,11 +127,16 @@ impl<'a> Pipeline<'a> {
 
     /// Drops the batch. Returns the reply of each pending command, or `None` if it was batched.
     pub(super) fn abandon(&mut self) -> impl Iterator<Item = Option<Reply>> + use<> {
-        self.batch = Batch::default();
+        self.take_batch();
         let mut local = self.unencoded.take().unwrap_or_default().replies;
         std::mem::take(&mut self.order)
             .into_iter()
             .map(move |source| local.pop_front_if(|_| matches!(source, ReplySource::Unencoded)))
+    }
+
+    fn take_batch(&mut self) -> Batch {
+        self.deliveries = 0;
+        std::mem::take(&mut self.batch)
     }
 
     pub(super) fn input(&self) -> &'a [u8] {
@@ -150,6 +158,7 @@ impl<'a> Pipeline<'a> {
         let size: usize = args.iter().map(|arg| arg.len()).sum();
         let is_full = batch.len() >= options.max_batch_commands
             || batch.size() + size > options.max_batch_bytes
+            || self.deliveries.saturating_add(spec.deliveries(args)) > Spec::BATCH_DELIVERIES_MAX
             || batch.should_end_before(spec);
         // Long reads are kept apart from writes, so that they can be offloaded to a worker thread.
         let conflicts =
@@ -182,6 +191,7 @@ impl<'a> Pipeline<'a> {
         batched: Batched,
     ) {
         large::push(self.batch.push_in_pieces(spec, args)).await;
+        self.deliveries += spec.deliveries(args);
         self.order.push(ReplySource::Store(batched));
     }
 
@@ -229,7 +239,7 @@ impl<'a> Pipeline<'a> {
         if let Some(_change) = self.subscription_change.take() {
             Box::pin(context.shared.directory.synced()).await;
         }
-        let mut remaining = Some(std::mem::take(&mut self.batch));
+        let mut remaining = Some(self.take_batch());
         let (mut replies, mut error) = (Replies::default(), None);
         let mut offset = 0;
         let mut unencoded = self.unencoded.as_mut().map(std::mem::take);

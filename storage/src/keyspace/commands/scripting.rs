@@ -5,7 +5,7 @@ use crate::keyspace::db::scripts::ScriptChange;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::Args;
-use crate::keyspace::spec::command::{ANY, Spec};
+use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::keys::KeySpec;
 
@@ -19,14 +19,8 @@ pub(super) const SPECS: &[Spec] = &[
     invocation(424, "fcall", "7.0.0").more_keys(&[noted(WRITTEN)]),
     invocation(425, "fcall_ro", "7.0.0").with(&[F::READONLY]).more_keys(&[noted(READ)]),
     // KILL needs a batch of its own to overtake the running script.
-    Spec::scripting(426, "script", -2)
-        .runs_alone_if(ANY)
-        .doc("scripting", "2.6.0")
-        .contains(SCRIPT),
-    Spec::scripting(427, "function", -2)
-        .runs_alone_if(ANY)
-        .doc("scripting", "7.0.0")
-        .contains(FUNCTION),
+    Spec::scripting(426, "script", -2).alone().doc("scripting", "2.6.0").contains(SCRIPT),
+    Spec::scripting(427, "function", -2).alone().doc("scripting", "7.0.0").contains(FUNCTION),
     Spec::write(CHANGE_STORE, "script.change", -2, change_store)
         .with(&[F::INTERNAL])
         .gated(|_| FeatureLevel::V3),

@@ -10,7 +10,7 @@ use super::flags::Flags;
 use super::keys::KeySpec;
 use super::memory::{Estimate, Growth, POPPED_PAIR};
 use super::permission::{Channels, Needs};
-use super::work::{EditEnd, WorkEstimate};
+use super::work::{DeliveryCount, EditEnd, WorkEstimate};
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::ALWAYS_ALLOWED;
@@ -67,7 +67,8 @@ pub struct Spec {
     pub(crate) grows: Growth,
     pub(crate) scratch: Option<Estimate>,
     pub(crate) delivery_scratch: Option<Estimate>,
-    runs_alone_if: Option<Condition>,
+    runs_alone: bool,
+    deliveries: Option<DeliveryCount>,
     copies_value: bool,
     returns_string_if: Option<Condition>,
     pub(crate) returns_slice: bool,
@@ -215,14 +216,24 @@ impl Spec {
     /// Returns whether [`Spec::runs_alone`] holds for some calls.
     #[must_use]
     pub fn is_alone(&self) -> bool {
-        self.runs_alone_if.is_some()
+        self.runs_alone || self.deliveries.is_some()
     }
 
     /// Returns whether a pipeline should give the call a batch of its own. A short call can return
     /// megabytes, so this bounds the time and memory of each batch.
     #[must_use]
     pub fn runs_alone(&self, args: &[&[u8]]) -> bool {
-        self.runs_alone_if.is_some_and(|condition| condition(args))
+        self.runs_alone || self.deliveries(args) > Self::BATCH_DELIVERIES_MAX
+    }
+
+    /// The most stream entries that the calls of one batch may deliver together, because they share
+    /// a budget for working memory.
+    pub const BATCH_DELIVERIES_MAX: usize = 100;
+
+    /// Returns the most stream entries that a call delivers to a consumer.
+    #[must_use]
+    pub fn deliveries(&self, args: &[&[u8]]) -> usize {
+        self.deliveries.map_or(0, |count| count(args))
     }
 
     /// Looks up a subcommand by its short name (`encoding`), ignoring case.

@@ -6,6 +6,9 @@ pub(crate) type WorkEstimate = fn(&[&[u8]], usize) -> usize;
 /// Returns the end of the bytes that a call edits, given its arguments and the string's length.
 pub(crate) type EditEnd = fn(&[&[u8]], usize) -> usize;
 
+/// Returns the most stream entries that a call delivers, given its arguments.
+pub(crate) type DeliveryCount = fn(&[&[u8]]) -> usize;
+
 /// Visits every element.
 pub(crate) const WHOLE: WorkEstimate = |_, elements| elements;
 

@@ -39,9 +39,6 @@ use info::xinfo;
 use pending::{xack, xpending};
 use read::xread;
 
-/// A call that may deliver more entries gets a batch, and so a working memory budget, of its own.
-const BATCHED_ENTRIES_MAX: usize = 100;
-
 pub(super) const SPECS: &[Spec] = &[
     Spec::write(304, "xack", -4, xack)
         .with(&[F::FAST, F::CAT_STREAM])
@@ -74,7 +71,7 @@ pub(super) const SPECS: &[Spec] = &[
         .keys_at(1, 1, 1)
         .key_flags(&["RW delete"])
         .work(claim::sweep_work)
-        .runs_alone_if(|args| claim::sweep_count(args) > BATCHED_ENTRIES_MAX)
+        .delivers(claim::sweep_count)
         .delivery_scratch(claim::sweep_cost)
         .reports_misses_if(ANY)
         .doc("stream", "6.2.0")
@@ -84,7 +81,7 @@ pub(super) const SPECS: &[Spec] = &[
         .with(&[F::FAST, F::CAT_STREAM])
         .grows(Growth::Bookkeeping)
         .keys_at(1, 1, 1)
-        .runs_alone_if(|args| from(args, 4).len() > BATCHED_ENTRIES_MAX)
+        .delivers(|args| from(args, 4).len())
         .reports_misses_if(ANY)
         .doc("stream", "5.0.0")
         .tips(&["nondeterministic_output"]),
@@ -144,7 +141,7 @@ pub(super) const SPECS: &[Spec] = &[
         .exact_keys(read::key_positions)
         .blocks_on(BlocksOn::Streams)
         .work(read::read_work)
-        .runs_alone_if(|args| read::read_work(args, usize::MAX) > BATCHED_ENTRIES_MAX)
+        .delivers(|args| read::read_work(args, usize::MAX))
         .delivery_scratch(deliver::group_cost)
         .doc("stream", "5.0.0")
         .gated_before_log(read::required_level)

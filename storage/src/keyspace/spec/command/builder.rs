@@ -13,7 +13,7 @@ use crate::keyspace::spec::flags::Flags;
 use crate::keyspace::spec::keys::KeySpec;
 use crate::keyspace::spec::memory::{Estimate, Growth};
 use crate::keyspace::spec::permission::{Channels, Needs};
-use crate::keyspace::spec::work::{EditEnd, WorkEstimate};
+use crate::keyspace::spec::work::{DeliveryCount, EditEnd, WorkEstimate};
 
 impl Spec {
     const fn new(id: u16, name: &'static str, arity: i16, handler: Handler) -> Self {
@@ -50,7 +50,8 @@ impl Spec {
             grows: Growth::None,
             scratch: None,
             delivery_scratch: None,
-            runs_alone_if: None,
+            runs_alone: false,
+            deliveries: None,
             copies_value: false,
             returns_string_if: None,
             returns_slice: false,
@@ -301,9 +302,15 @@ impl Spec {
         self
     }
 
-    /// Gives the selected calls a batch of their own in a pipeline; see [`Spec::runs_alone`].
-    pub(crate) const fn runs_alone_if(mut self, condition: Condition) -> Self {
-        self.runs_alone_if = Some(condition);
+    /// Gives the command a batch of its own in a pipeline; see [`Spec::runs_alone`].
+    pub(crate) const fn alone(mut self) -> Self {
+        self.runs_alone = true;
+        self
+    }
+
+    /// Declares that the command delivers stream entries; see [`Spec::deliveries`].
+    pub(crate) const fn delivers(mut self, count: DeliveryCount) -> Self {
+        self.deliveries = Some(count);
         self
     }
 
