@@ -14,6 +14,8 @@ const OWN: usize = 64;
 /// Descriptors that no client gets to keep: our own, the connections of peers, and those of HTTP
 /// clients that are being told that they are too many.
 const RESERVED: u64 = (OWN + listener::CONNECTIONS_MAX + http::REFUSALS) as u64;
+/// The descriptors of an I/O thread's runtime.
+const PER_IO_THREAD: usize = 4;
 /// The most connections of each kind, where the system allows so many.
 const WANTED: Limits = Limits { resp: 10_000, http: 1_000, sentinel: 10_000, watchers: 0 };
 
@@ -28,10 +30,15 @@ pub(super) struct Limits {
 }
 
 /// Raises the limit of open files as far as it is needed and allowed, and shares it out.
-pub(super) fn limits(has_sentinel: bool, watchers: usize) -> anyhow::Result<Limits> {
+pub(super) fn limits(
+    has_sentinel: bool,
+    watchers: usize,
+    io_threads: usize,
+) -> anyhow::Result<Limits> {
     let wanted =
         Limits { sentinel: if has_sentinel { WANTED.sentinel } else { 0 }, watchers, ..WANTED };
-    let needed = RESERVED + (wanted.resp + wanted.http + wanted.sentinel + watchers) as u64;
+    let clients = wanted.resp + wanted.http + wanted.sentinel + watchers;
+    let needed = reserved(io_threads) + clients as u64;
     let needed = platform::process().open_files_max().map_or(needed, |most| most.min(needed));
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = maximum.map_or(needed, |maximum| maximum.min(needed));
@@ -42,16 +49,23 @@ pub(super) fn limits(has_sentinel: bool, watchers: usize) -> anyhow::Result<Limi
         }
         current => current.map_or(needed, |current| current.min(needed)),
     };
-    match share(files, wanted) {
+    match share(files, io_threads, wanted) {
         Some(limits) => Ok(limits),
-        None => bail!("the open file limit of {files} is too low: set 1024 or more (ulimit -n)"),
+        None => {
+            let enough = 1024 + PER_IO_THREAD * io_threads;
+            bail!("the open file limit of {files} is too low: set {enough} or more (ulimit -n)")
+        }
     }
+}
+
+fn reserved(io_threads: usize) -> u64 {
+    RESERVED + (PER_IO_THREAD * io_threads) as u64
 }
 
 /// Divides the unreserved descriptors: an eleventh for HTTP, and half of the rest for Sentinel.
 /// Watchers get those that RESP does not need.
-fn share(files: u64, wanted: Limits) -> Option<Limits> {
-    let free = usize::try_from(files.checked_sub(RESERVED)?).unwrap_or(usize::MAX);
+fn share(files: u64, io_threads: usize, wanted: Limits) -> Option<Limits> {
+    let free = usize::try_from(files.checked_sub(reserved(io_threads))?).unwrap_or(usize::MAX);
     let http = (free / 11).min(wanted.http);
     let sentinel = ((free - http) / 2).min(wanted.sentinel);
     let resp = (free - http - sentinel).min(wanted.resp);
@@ -65,13 +79,14 @@ mod tests {
 
     #[test]
     fn clients_never_get_reserved_descriptors() {
-        assert_eq!(share(1 << 20, WANTED), Some(WANTED));
-        assert_eq!(share(100, WANTED), None);
-        for files in [RESERVED + 176, 1024, 4096, 11_000, 11_384, 25_000] {
-            let limits = share(files, Limits { watchers: 10_000, ..WANTED }).unwrap();
+        assert_eq!(share(1 << 20, 128, WANTED), Some(WANTED));
+        assert_eq!(share(100, 0, WANTED), None);
+        let cases = [(RESERVED + 176, 0), (1024, 8), (4096, 128), (11_384, 0), (25_000, 2)];
+        for (files, io_threads) in cases {
+            let limits = share(files, io_threads, Limits { watchers: 10_000, ..WANTED }).unwrap();
             let clients =
                 limits.resp + limits.http + limits.sentinel + limits.watchers + http::REFUSALS;
-            let most = OWN + listener::CONNECTIONS_MAX + clients;
+            let most = OWN + 4 * io_threads + listener::CONNECTIONS_MAX + clients;
             assert!(most as u64 <= files, "{limits:?} of {files}");
         }
     }

@@ -36,8 +36,8 @@ impl Servers {
         config: &Config,
         shared: &Shared,
     ) -> anyhow::Result<Self> {
-        let connections =
-            connections::limits(listeners.sentinel.is_some(), config.limits.watchers())?;
+        let (watchers, io_threads) = (config.limits.watchers(), shared.io_threads.len());
+        let connections = connections::limits(listeners.sentinel.is_some(), watchers, io_threads)?;
         shared.watchers.add_connections(connections.watchers);
         let (mut tasks, stop) = (JoinSet::new(), watch::Sender::new(false));
         let stopped = || stopped(stop.subscribe());
