@@ -20,7 +20,8 @@ pub struct CommonArgs {
     #[arg(long, env = "RAFTKV_ROUTING", value_enum, default_value_t, value_name = "MODE")]
     routing: RoutingFlag,
     /// Threads that serve client connections beside the Raft thread, 2 to 128. With 0 or 1, the
-    /// Raft thread serves them [default: 1 below four cores, or else half the cores, up to 8]
+    /// Raft thread serves them [default: half the cores, up to 8, and one per 128 MiB of
+    /// --node-memory]
     #[arg(long, env = "RAFTKV_IO_THREADS", value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u8).range(0..=128))]
     io_threads: Option<u8>,
@@ -63,9 +64,7 @@ impl CommonArgs {
         security: Security,
         limits: Limits,
     ) -> ClientConfig {
-        let io_threads = self
-            .io_threads
-            .map_or_else(|| default_io_threads(1).min(limits.io_threads()), usize::from);
+        let io_threads = self.io_threads(1, limits.io_threads());
         ClientConfig {
             io_threads: if io_threads < 2 { 0 } else { io_threads },
             resp_port_is_automatic,
@@ -88,7 +87,7 @@ impl CommonArgs {
             RoutingFlag::Forward => "forward",
         };
         let mut flags = vec![("--routing", routing.to_owned())];
-        let io_threads = self.io_threads.map_or_else(|| default_io_threads(nodes), usize::from);
+        let io_threads = self.io_threads(nodes, self.memory.io_threads_for(nodes));
         flags.push(("--io-threads", io_threads.to_string()));
         if let Some(first) = self.sentinel_port {
             flags.push(("--sentinel-port", (first + at).to_string()));
@@ -97,13 +96,14 @@ impl CommonArgs {
         flags.extend(self.memory.flags_for(nodes).chain(self.scripts.flags()));
         flags
     }
-}
 
-/// Returns the default for each of several nodes that share this process' cores. The other half is
-/// for the Raft thread, the disk thread and the workers.
-fn default_io_threads(nodes: u8) -> usize {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    (cores / usize::from(nodes) / 2).clamp(1, 8)
+    /// Returns the I/O threads of each of `nodes` that share this process' cores. By default, half
+    /// of the cores are left for the Raft thread, the disk thread and the workers.
+    fn io_threads(&self, nodes: u8, default_max: usize) -> usize {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let default = (cores / usize::from(nodes) / 2).min(default_max).max(1);
+        self.io_threads.map_or(default, usize::from)
+    }
 }
 
 /// Sentinel events are split at spaces, and `raftkv dev` passes the name as an argument.

@@ -37,12 +37,22 @@ impl MemoryArgs {
         shared.into_iter().chain(system::process_memory(segment_bytes as u64)).min()
     }
 
-    /// Returns the flags for each of several nodes that share this process' memory.
-    pub(crate) fn flags_for(self, nodes: u8) -> impl Iterator<Item = (&'static str, String)> {
+    /// Returns the memory of each of several nodes that share this process' memory, if known.
+    fn share_for(self, nodes: u8) -> Option<u64> {
         let share = || Some((system::shared_memory()? / u64::from(nodes)).max(NODE_MEMORY_MIN));
+        self.node_memory.or_else(share)
+    }
+
+    /// Returns the most I/O threads that each of those nodes starts by default.
+    pub(crate) fn io_threads_for(self, nodes: u8) -> usize {
+        super::io_threads_max(self.share_for(nodes))
+    }
+
+    /// Returns the flags for each of those nodes.
+    pub(crate) fn flags_for(self, nodes: u8) -> impl Iterator<Item = (&'static str, String)> {
         [
             ("--maxmemory", self.maxmemory),
-            ("--node-memory", self.node_memory.or_else(share)),
+            ("--node-memory", self.share_for(nodes)),
             ("--watch-history", self.watch_history),
         ]
         .into_iter()

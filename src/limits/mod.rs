@@ -189,9 +189,9 @@ impl Limits {
         (self.share(16, 1 << 30) / (2 << 20)).max(16)
     }
 
-    /// Returns the most I/O threads to start by default. Each has its own allocator heap.
+    /// Returns the most I/O threads to start by default.
     pub(crate) fn io_threads(self) -> usize {
-        self.share(1, 1 << 30) / (128 << 20)
+        io_threads_max(self.node_memory)
     }
 
     /// Returns the most bytes of data that this node can hold. Zero means no limit.
@@ -240,4 +240,9 @@ impl Limits {
     fn share(self, parts: u64, most: usize) -> usize {
         self.node_memory.map_or(most, |memory| (memory / parts).min(most as u64) as usize)
     }
+}
+
+/// Allows one I/O thread per 128 MiB, because each has its own allocator heap, and at most eight.
+fn io_threads_max(node_memory: Option<u64>) -> usize {
+    node_memory.map_or(8, |memory| (memory / (128 << 20)).min(8) as usize)
 }
