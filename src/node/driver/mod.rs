@@ -326,8 +326,9 @@ impl Driver {
         let (was_leader, is_hung) = (self.is_leader(), self.disk.is_hung());
         self.replica.tick(is_hung);
         self.telemetry.record_elections(&mut self.replica, self.now);
+        self.monitor.log_disk_hang(is_hung);
         if was_leader && is_hung && !self.is_leader() {
-            tracing::error!("the disk hangs: a log write timed out; stepping down as leader");
+            tracing::warn!("stepping down as leader, because the disk hangs");
         }
         self.monitor.tick(&mut self.replica, self.now);
         self.transfer.start_if_outranked(&mut self.replica, self.now);

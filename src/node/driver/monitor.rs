@@ -25,6 +25,7 @@ pub(crate) struct Monitor {
     alarms: Vec<Alarm>,
     alarms_due: Instant,
     was_recovering: bool,
+    was_disk_hung: bool,
     /// The peers already logged as having lost acknowledged entries.
     lost: BTreeSet<NodeId>,
     /// The last entry logged as impossible to apply.
@@ -42,9 +43,19 @@ impl Monitor {
             alarms,
             alarms_due,
             was_recovering: false,
+            was_disk_hung: false,
             lost: BTreeSet::new(),
             rejected: None,
             last_index: raft.last().index,
+        }
+    }
+
+    /// Logs the start and the end of a disk hang. A hung follower still answers heartbeats.
+    pub(super) fn log_disk_hang(&mut self, is_hung: bool) {
+        match (std::mem::replace(&mut self.was_disk_hung, is_hung), is_hung) {
+            (false, true) => tracing::error!("the disk hangs: a log write timed out"),
+            (true, false) => tracing::info!("the log write that timed out has ended"),
+            _ => {}
         }
     }
 
