@@ -8,7 +8,7 @@
 //! ```
 //!
 //! The event loop shares its thread, the *Raft thread*, with the traffic between nodes. Client
-//! connections run there too, unless the node has [I/O threads](io_threads).
+//! connections run there too, unless the node has I/O threads.
 
 mod backup;
 mod clock;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64};
 use std::thread;
 
 use raftkv_test_support::process::client::{Resp, Value};
-use raftkv_test_support::process::{Cluster, Node, Permit};
+use raftkv_test_support::process::{Cluster, Node, Permit, wait_for};
 
 type Task<'a> = &'a (dyn Fn() + Sync);
 
@@ -202,6 +202,33 @@ fn killed_clients_are_gone_at_once() {
         assert_eq!(admin.receive().unwrap().text(), Some(""));
         assert_eq!(call(&mut admin, "PUBSUB CHANNELS doomed"), Value::Array(Vec::new()));
     }
+}
+
+#[test]
+fn killed_or_closed_blocked_clients_take_no_element() {
+    let (_alone, cluster) = start();
+    let node = &cluster.nodes[cluster.leader()];
+    let check = || {
+        let mut producer = node.resp();
+        for round in 0..200 {
+            let mut worker = node.resp();
+            let id = number(&call(&mut worker, "CLIENT ID"));
+            worker.send(&["BLPOP", "jobs", "0"]).unwrap();
+            wait_for("the worker to block", || {
+                let line = call(&mut producer, &format!("CLIENT LIST ID {id}"));
+                line.text()?.contains(" flags=b ").then_some(())
+            });
+            if round % 2 == 0 {
+                call(&mut producer, &format!("CLIENT KILL ID {id}"));
+            } else {
+                drop(worker);
+            }
+            call(&mut producer, "LPUSH jobs job");
+            assert_eq!(call(&mut producer, "LPOP jobs").text(), Some("job"), "round {round}");
+        }
+    };
+    let busy = |client: &mut Resp| _ = call(client, "COMMAND LIST");
+    under_load(node, &[&busy, &busy, &busy], &[&check]);
 }
 
 /// A deadlock fails this with a read timeout.

@@ -1,7 +1,7 @@
 //! Lock-free counters and gauges.
 
 use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// A number that only grows. INFO shows its growth since CONFIG RESETSTAT.
@@ -70,14 +70,15 @@ impl Occupancy {
         Occupant(self)
     }
 
+    /// Returns the count. The caller also sees all that a client did before it left.
     pub(crate) fn get(&self) -> u64 {
-        self.0.load(Relaxed)
+        self.0.load(Acquire)
     }
 }
 
 impl Drop for Occupant<'_> {
     fn drop(&mut self) {
-        self.0.0.fetch_sub(1, Relaxed);
+        self.0.0.fetch_sub(1, Release);
     }
 }
 

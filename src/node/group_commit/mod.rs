@@ -59,6 +59,15 @@ struct State {
 }
 
 impl State {
+    fn add(&mut self, request: Request, now: Instant) {
+        match &request {
+            _ if self.is_closed => reject(request),
+            Request::Execute { batch, .. } if batch.has_writes() => self.writes.push(request, now),
+            Request::Execute { .. } => self.reads.push(request, now),
+            _ => self.others.push(request),
+        }
+    }
+
     fn writes_due_at(&self) -> Option<Instant> {
         self.writes.due_at(self.sync_time * 2)
     }
@@ -86,12 +95,7 @@ impl GroupCommit {
     /// Adds a request. Wakes the event loop only if a batch is due, or will be before its timer.
     pub(super) fn push(&self, request: Request, now: Instant) {
         let mut state = self.lock();
-        match &request {
-            _ if state.is_closed => return reject(request),
-            Request::Execute { batch, .. } if batch.has_writes() => state.writes.push(request, now),
-            Request::Execute { .. } => state.reads.push(request, now),
-            _ => state.others.push(request),
-        }
+        state.add(request, now);
         let is_urgent = |at: Instant| at <= now || state.armed.is_none_or(|armed| at < armed);
         if !state.is_signalled && state.due_at(now).is_some_and(is_urgent) {
             state.is_signalled = true;
@@ -126,9 +130,16 @@ impl GroupCommit {
         self.lock().due_at(now).is_some_and(|at| at <= now)
     }
 
-    /// Moves the requests that are due to `batch`.
-    pub(super) fn take_due(&self, batch: &mut Vec<(Request, BatchId)>, now: Instant) {
+    /// Adds `arrivals`, and moves the requests that are due to `batch`. The arrivals are read under
+    /// the lock, so that no write overtakes the earlier cancellation of a blocking command.
+    pub(super) fn take_due(
+        &self,
+        arrivals: impl Iterator<Item = Request>,
+        batch: &mut Vec<(Request, BatchId)>,
+        now: Instant,
+    ) {
         let state = &mut *self.lock();
+        arrivals.for_each(|request| state.add(request, now));
         let is_over = |at: Option<Instant>| at.is_some_and(|at| at <= now);
         // A blocking command usually writes, and the held writes can share its sync.
         let writes = is_over(state.writes_due_at())

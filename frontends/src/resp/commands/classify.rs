@@ -62,6 +62,19 @@ pub(crate) fn is_forwardable(spec: &Spec) -> bool {
     spec.flags.contains(Flags::PUBSUB) || spec.is_scripting() && !spec.subcommands.is_empty()
 }
 
+/// Returns whether a command may give a blocked client an element.
+pub(crate) fn may_unblock(spec: &Spec) -> bool {
+    const CATEGORIES: [Flags; 5] = [
+        Flags::CAT_LIST,
+        Flags::CAT_SORTEDSET,
+        Flags::CAT_GEO,
+        Flags::CAT_STREAM,
+        Flags::CAT_KEYSPACE,
+    ];
+    spec.is_scripting()
+        || spec.is_write() && CATEGORIES.iter().any(|category| spec.flags.contains(*category))
+}
+
 /// Returns whether CLIENT PAUSE WRITE delays a batch. Read-only scripts and WATCH guards are routed
 /// like writes, but are not delayed.
 pub(crate) fn may_write(batch: &Batch) -> bool {

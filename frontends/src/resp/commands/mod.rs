@@ -88,7 +88,12 @@ pub(super) async fn run(
         }
         "client" => {
             session.publish(client);
-            return client::run(session, shared, client, subcommand, args);
+            let outcome = client::run(session, shared, client, subcommand, args);
+            if subcommand == "kill" {
+                // A killed client's thread must cancel its blocking command before the reply.
+                shared.runtimes.poll_others().await;
+            }
+            return outcome;
         }
         "config" => {
             let acl = Acl { shared, client, login: &session.login };

@@ -170,8 +170,8 @@ impl<'a> Dispatcher<'a> {
         if checked.is_ok() {
             checked = request::check(self.context.shared, &self.session, spec, args);
         }
-        if checked.is_ok() && spec.flags.contains(Flags::PUBSUB) && !spec.is_session() {
-            self.executor.poll_subscribers().await;
+        if checked.is_ok() {
+            self.executor.poll_other_threads(spec).await;
         }
         let is_queued = self.session.transaction.queues(spec);
         if checked.is_ok() && (is_queued || spec.is_session()) {

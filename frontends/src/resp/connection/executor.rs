@@ -10,7 +10,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Instant;
 
-use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::keyspace::command::{Batch, Flags, Spec};
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::Term;
@@ -71,7 +71,7 @@ pub(super) struct Executor<'a> {
     timed_out_term: Option<Term>,
     /// The result of a read barrier that still covers the requests being dispatched.
     barrier: Option<Result<(), Error>>,
-    /// Whether [`Executor::poll_subscribers`] has run for the requests being dispatched.
+    /// Whether [`Executor::poll_other_threads`] has run for the requests being dispatched.
     has_polled: bool,
     http: Option<Box<HttpRequest>>,
 }
@@ -136,11 +136,15 @@ impl<'a> Executor<'a> {
         (self.barrier, self.has_polled) = (None, false);
     }
 
-    /// Lets the other threads start the SUBSCRIBE commands that arrived before a PUBLISH, so that
-    /// [`Executor::submit`] waits for them.
-    pub(super) async fn poll_subscribers(&mut self) {
-        if !std::mem::replace(&mut self.has_polled, true) {
-            self.context.shared.runtimes.poll_others().await;
+    /// Lets the other I/O threads handle the input that arrived before a command, if it could
+    /// change the result: a SUBSCRIBE before a PUBLISH, or a blocked client's disconnect before a
+    /// push, which would lose the element.
+    pub(super) async fn poll_other_threads(&mut self, spec: &Spec) {
+        let shared = self.context.shared;
+        let is_needed = spec.flags.contains(Flags::PUBSUB) && !spec.is_session()
+            || classify::may_unblock(spec) && shared.metrics.blocked_clients.get() > 0;
+        if is_needed && !std::mem::replace(&mut self.has_polled, true) {
+            shared.runtimes.poll_others().await;
         }
     }
 

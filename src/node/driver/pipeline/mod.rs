@@ -132,9 +132,8 @@ impl Pipeline {
             }
         }
         self.drain_router(context);
-        arrivals.for_each(|request| self.shared.group_commit.push(request, context.now));
         let mut batch = std::mem::take(&mut self.batch);
-        self.shared.group_commit.take_due(&mut batch, context.now);
+        self.shared.group_commit.take_due(arrivals, &mut batch, context.now);
         for (request, batch_id) in batch.drain(..) {
             self.dispatch(request, batch_id, context);
         }
