@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::outcome::{Error, Unavailable};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::access::Access;
 use crate::cluster::Role;
@@ -45,12 +45,10 @@ pub(crate) async fn catch_up(
     }
     let attempts = async {
         loop {
-            let mut barrier = Batch::new();
-            barrier.set_for_any();
             let passed = tokio::select! {
                 biased;
                 _ = cluster.wait_for(|it| it.leader.is_none()), if !is_required => None,
-                passed = kv.execute(barrier) => Some(passed),
+                passed = kv.execute(barrier()) => Some(passed),
             };
             match passed {
                 Some(Ok(_)) => return Ok(true),
@@ -71,6 +69,29 @@ pub(crate) async fn catch_up(
         Err(_) if !is_required && is_diverged(kv).await => Ok(false),
         Err(_) => Err(loading),
     }
+}
+
+/// Waits for this node to apply the latest users, with the timeouts and errors of a read. It
+/// retries briefly while the leader is unknown or changes.
+pub(crate) async fn pass_barrier(access: &Access, kv: &dyn Kv) -> Result<(), Error> {
+    if !access.is_replicated() {
+        return Ok(());
+    }
+    let deadline = Instant::now() + SHORT_TIMEOUT;
+    loop {
+        match kv.execute(barrier()).await {
+            Err(Error::NoLeader | Error::NotLeader { .. }) if Instant::now() < deadline => {
+                sleep(RETRY_INTERVAL).await
+            }
+            result => return result.map(drop),
+        }
+    }
+}
+
+fn barrier() -> Batch {
+    let mut batch = Batch::new();
+    batch.set_for_any();
+    batch
 }
 
 /// Returns whether a follower has the leader's users. One that lags in other entries, such as a

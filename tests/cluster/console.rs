@@ -108,6 +108,9 @@ fn follower_runs_commands_and_shows_logs_within_the_users_permissions() {
             .ok()
             .filter(|it| it.text() == Some("OK"))
     });
+    wait_for("the follower to know its leader", || {
+        follower.status().filter(|status| status["leader"]["id"] == *leader.id)
+    });
     let app = basic("app:a");
     let run = |user: &str, commands: &str| {
         send(follower, &format!("POST /ui/api/commands{commands}"), &[RESP, user])

@@ -13,7 +13,7 @@ use raftkv_storage::outcome::{Error, Unavailable};
 use super::error::Failure;
 use crate::access::{Access, Event};
 use crate::cluster::Role;
-use crate::freshness::Freshness;
+use crate::freshness::{Freshness, pass_barrier};
 use crate::kv::Kv;
 use crate::login::{self, Credentials, Login, LoginError};
 
@@ -28,6 +28,8 @@ pub(super) enum Needs {
     Key,
     /// A login.
     Login,
+    /// A login, for a route that reaches keys and checks the permissions for them itself.
+    Data,
     /// Permission for this Redis command and these arguments.
     Command(&'static str, &'static [&'static [u8]]),
     /// An administrator.
@@ -39,7 +41,7 @@ pub(super) enum Needs {
 impl Needs {
     pub(super) fn check(self, user: &User) -> Result<(), Denial> {
         match self {
-            Self::Nothing | Self::Key | Self::Login => Ok(()),
+            Self::Nothing | Self::Key | Self::Login | Self::Data => Ok(()),
             Self::Command(name, args) => authorize_command(user, name, args),
             Self::Admin => user.authorize_admin(),
             Self::AllData if user.readable().contains(&&b"*"[..]) => user.authorize_admin(),
@@ -118,7 +120,13 @@ pub(super) async fn admit(
         && !access.has_users()
         && kv.cluster().borrow().role != Role::Leader
     {
-        let _ = Box::pin(login.sync(access, kv, Freshness::Preferred)).await;
+        if matches!(needs, Needs::Key | Needs::Data) {
+            // The request could outlast a short wait, and would then run as `default`.
+            Box::pin(pass_barrier(access, kv)).await.map_err(Failure::Store)?;
+            login.refresh(access);
+        } else {
+            let _ = Box::pin(login.sync(access, kv, Freshness::Preferred)).await;
+        }
     }
     // Without users the header is ignored: it may be meant for a proxy.
     let had_users = access.has_users();

@@ -34,12 +34,12 @@ type Route = (&'static str, Needs, fn() -> MethodRouter<Arc<App>>);
 
 /// All routes except those under `/kv/`, and the console's static files.
 const ROUTES: &[Route] = &[
-    ("/kv", Needs::Login, || get(kv::list)),
-    ("/watch", Needs::Login, || get(super::watch::watch)),
+    ("/kv", Needs::Data, || get(kv::list)),
+    ("/watch", Needs::Data, || get(super::watch::watch)),
     ("/txn", Needs::Key, || post(handlers::txn::transaction)),
     ("/", Needs::Login, || get(openapi::index)),
     ("/openapi.json", Needs::Login, || get(openapi::document)),
-    ("/command", Needs::Login, || post(handlers::command::command)),
+    ("/command", Needs::Data, || post(handlers::command::command)),
     ("/status", Needs::Command("info", &[]), || get(status::status)),
     ("/metrics", Needs::Command("info", &[]), || get(metrics::metrics)),
     ("/livez", Needs::Nothing, || get(status::livez)),
@@ -56,7 +56,7 @@ const ROUTES: &[Route] = &[
     ("/cluster/transfer-leader", Needs::Admin, || post(members::transfer_leader)),
     ("/ui/api/session", Needs::Login, || get(handlers::console::session)),
     ("/ui/api/node", Needs::Command("info", &[]), || get(handlers::console::node)),
-    ("/ui/api/commands", Needs::Login, || post(handlers::console::commands)),
+    ("/ui/api/commands", Needs::Data, || post(handlers::console::commands)),
 ];
 
 /// Returns the paths of all routes. A key follows `/kv/`.

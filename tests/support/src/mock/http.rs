@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use raftkv_frontends::access::Access;
 use raftkv_frontends::http::{Options, serve};
 use raftkv_frontends::{
     Cluster, Error, Followers, Kv, Member, MemberRequest, Observer, PeerStatus, Pending, Role,
@@ -33,6 +34,7 @@ struct Inner {
     cluster: watch::Sender<Arc<Cluster>>,
     level: Mutex<FeatureLevel>,
     routing: Mutex<Routing>,
+    access: Mutex<Arc<Access>>,
     /// What the next calls answer instead.
     override_with: Mutex<Option<Result<Vec<Reply>, Error>>>,
     /// The number of calls that are exempt from `override_with`, counted from the start.
@@ -77,6 +79,7 @@ impl Memory {
             cluster: watch::Sender::new(Arc::new(cluster)),
             level: Mutex::default(),
             routing: Mutex::default(),
+            access: Mutex::default(),
             override_with: Mutex::default(),
             exempt_calls: Mutex::default(),
             session_calls: Mutex::default(),
@@ -97,6 +100,11 @@ impl Memory {
 
     pub fn set_routing(&self, routing: Routing) {
         *self.0.routing.lock().unwrap() = routing;
+    }
+
+    /// Replaces the access control state. Call it before a server uses the store.
+    pub fn set_access(&self, access: Access) {
+        *self.0.access.lock().unwrap() = Arc::new(access);
     }
 
     /// All calls from now on answer this.
@@ -208,6 +216,10 @@ impl Kv for Memory {
         *self.0.routing.lock().unwrap()
     }
 
+    fn access(&self) -> Arc<Access> {
+        Arc::clone(&self.0.access.lock().unwrap())
+    }
+
     fn has_sentinel(&self) -> bool {
         true
     }
@@ -265,8 +277,12 @@ impl Server {
     }
 
     pub async fn with(options: Options) -> Self {
+        Self::on(Memory::new(), options).await
+    }
+
+    pub async fn on(kv: Memory, options: Options) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, kv) = (listener.local_addr().unwrap(), Memory::new());
+        let address = listener.local_addr().unwrap();
         let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(serve(listener, kv.clone(), options, async {
             let _ = stopped.await;

@@ -1,0 +1,51 @@
+//! Credentials on a follower that has not applied the cluster's first user.
+
+use std::sync::Arc;
+
+use raftkv_frontends::access::{Access, Settings};
+use raftkv_frontends::http::Options;
+use raftkv_frontends::{Kv, Role, Routing};
+use raftkv_storage::keyspace::acl::{Change, Operation, Rules, Users};
+
+use crate::http_support::{Memory, Server, node, request};
+
+/// `app:a`.
+const CREDENTIALS: &str = "authorization: Basic YXBwOmE=";
+const REQUESTS: [(&str, &str, &str); 3] = [
+    ("PUT", "/kv/a", r#"{"value":"v"}"#),
+    ("POST", "/txn", r#"{"success":[{"op":"put","key":"a","value":"v"}]}"#),
+    ("POST", "/command", r#"["SET","a","v"]"#),
+];
+
+async fn follower_without_leader() -> Server {
+    let kv = Memory::new();
+    kv.upgrade().await;
+    kv.set_access(Access::new(Settings::default(), Arc::default()).unwrap());
+    kv.set_routing(Routing::Forward);
+    kv.change(|cluster| (cluster.role, cluster.leader) = (Role::Follower, None));
+    Server::on(kv, Options::default()).await
+}
+
+#[tokio::test]
+async fn credentials_are_checked_against_users_that_arrive_during_the_read_barrier() {
+    for (method, target, body) in REQUESTS {
+        let server = follower_without_leader().await;
+        let _commands = server.kv.serve_commands();
+        server.kv.hold(true);
+        let mut client = server.connect().await;
+        client.send(request(method, target, &[CREDENTIALS], body)).await;
+        // The upgrade was the first call.
+        server.kv.called(2).await;
+        let user = Change::seed(Operation::Set(b"app".to_vec(), Rules::only_password(b"other")));
+        server.kv.access().set_applied(Arc::new(Users::default().with(&user).unwrap().0));
+        server.kv.change(|cluster| cluster.leader = Some(node("B")));
+        server.kv.hold(false);
+        assert_eq!(&client.response().await[9..12], "401", "{target}");
+    }
+}
+
+#[tokio::test]
+async fn status_needs_no_leader_despite_credentials() {
+    let server = follower_without_leader().await;
+    assert_eq!(&server.get("/status", &[CREDENTIALS]).await[9..12], "200");
+}
