@@ -167,6 +167,13 @@ impl Types {
                     command.splice(position..position + 2, [b"PX".to_vec(), ttl]);
                 }
             }
+            ("msetex", _) => {
+                for at in 1..command.len() {
+                    if matches!(&command[at - 1][..], b"EX" | b"PX" | b"EXAT" | b"PXAT") {
+                        (command[at - 1], command[at]) = (b"PX".to_vec(), ttl.clone());
+                    }
+                }
+            }
             ("set", _) => command.truncate(3),
             ("getex", _) => command.truncate(2),
             _ => {}
