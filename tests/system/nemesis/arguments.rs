@@ -13,7 +13,7 @@ usage: cargo test --test system -- nemesis [OPTIONS]
   --nodes N             cluster size, 3 to 9 (default 3)
   --minutes N           duration in minutes
   --seconds N           duration in seconds (default 8)
-  --operations N        fail if fewer than N operations succeed
+  --operations N        run up to three times as long until N operations have succeeded
   --seed N              seed of the fault schedule (default: random)
   --network KIND        netns (needs root), proxy or auto
   --faults NAME,...     inject only these faults
@@ -31,7 +31,7 @@ const SHORT: Duration = Duration::from_secs(8);
 pub(crate) struct Arguments {
     pub(crate) nodes: usize,
     pub(crate) time: Duration,
-    /// Fewer operations that were done are a failure.
+    /// The minimum number of successful operations.
     pub(crate) operations: u64,
     pub(crate) seed: u64,
     pub(crate) network: Wanted,

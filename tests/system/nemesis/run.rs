@@ -25,6 +25,8 @@ const ROUND: Duration = Duration::from_secs(12);
 const RECOVERY: Duration = Duration::from_secs(10);
 /// How long reading everything may take.
 const READING: Duration = Duration::from_secs(30);
+/// A run that lacks its minimum of operations may last this many times its planned duration.
+const DURATION_FACTOR_MAX: u32 = 3;
 const PROGRESS: Duration = Duration::from_secs(10);
 /// Small, so that there are many snapshots.
 const FLAGS: [&str; 3] = ["--stop-on-stdin-end", "--snapshot-log-bytes", "262144"];
@@ -97,12 +99,11 @@ fn run(arguments: &Arguments) -> Result<(), String> {
 impl Run {
     fn rounds(&mut self, nemesis: &mut Nemesis, places: &Places) -> Result<(), String> {
         let term_before = self.wait_for_leader(nemesis)?;
+        let mut length = ROUND.min(self.arguments.time);
         loop {
-            self.play_round(nemesis, places)?;
-            if self.start.elapsed() >= self.arguments.time {
-                break;
-            }
-            self.round = self.round.next();
+            self.play_round(nemesis, places, length)?;
+            let Some(next) = self.next_round_length() else { break };
+            (self.round, length) = (self.round.next(), next);
         }
         let figures = self.record.lock().figures();
         if self.arguments.changes_members {
@@ -118,11 +119,22 @@ impl Run {
         self.watches.check_coverage()?;
         if figures.ok < self.arguments.operations {
             return Err(format!(
-                "{} operations were done, not {}: a slower machine needs more time",
+                "only {} of {} operations succeeded in {DURATION_FACTOR_MAX} times the duration",
                 figures.ok, self.arguments.operations
             ));
         }
         Ok(())
+    }
+
+    /// Returns the length of the next round, or `None` at the end of the run. The rate of
+    /// operations depends on the machine and the faults, so a slow run gets extra rounds.
+    fn next_round_length(&self) -> Option<Duration> {
+        let mut end = self.arguments.time;
+        let elapsed = self.start.elapsed();
+        if elapsed >= end && self.record.lock().figures().ok < self.arguments.operations {
+            end *= DURATION_FACTOR_MAX;
+        }
+        (elapsed < end).then(|| ROUND.min(end - elapsed))
     }
 
     fn wait_for_leader(&mut self, nemesis: &mut Nemesis) -> Result<u64, String> {
@@ -137,10 +149,13 @@ impl Run {
         Err(format!("no leader in {} s after the start", RECOVERY.as_secs()))
     }
 
-    fn play_round(&mut self, nemesis: &mut Nemesis, places: &Places) -> Result<(), String> {
-        let left = self.arguments.time.saturating_sub(self.start.elapsed());
+    fn play_round(
+        &mut self,
+        nemesis: &mut Nemesis,
+        places: &Places,
+        length: Duration,
+    ) -> Result<(), String> {
         let seed = self.arguments.seed;
-        let length = ROUND.min(left);
         let steps = plan::draw(seed, self.round.number, length, &self.arguments.faults);
         self.record.lock().begin_round();
         let watchers = Watchers::start(seed, self.round, places, &self.record)?;
