@@ -469,6 +469,11 @@ impl Raft {
         self.hard_state.term
     }
 
+    /// Returns the term of the entry at `index`, unless it is compacted or does not exist yet.
+    pub(crate) fn term_at(&self, index: Index) -> Option<Term> {
+        self.log.term_at(index)
+    }
+
     /// Returns the configuration in force: the last one in the log, committed or not (§6).
     #[must_use]
     pub fn configuration(&self) -> &Configuration {

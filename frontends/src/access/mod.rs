@@ -13,7 +13,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use raftkv_storage::keyspace::acl::{Change, DEFAULT_USER, Definitions, Operation, Rules, Users};
+use raftkv_storage::types::Term;
 use tokio::sync::watch;
+
+use crate::cluster::{Cluster, Role};
 
 pub(crate) use file::line;
 pub use file::{FileError, NameCheck};
@@ -41,6 +44,8 @@ pub struct Access {
     state: watch::Sender<State>,
     /// Increases with every change of `state`, so that a request needs no lock to notice one.
     generation: AtomicU64,
+    /// The term of the last applied entry.
+    applied_term: AtomicU64,
     seeds: Vec<Change>,
     file: Option<(PathBuf, NameCheck)>,
     /// Whether `--requirepass` is set. The ACL file then does not change that password.
@@ -73,6 +78,7 @@ impl Default for Access {
         Self {
             state: watch::Sender::default(),
             generation: AtomicU64::new(1),
+            applied_term: AtomicU64::new(0),
             seeds: Vec::new(),
             file: None,
             has_password: false,
@@ -107,6 +113,11 @@ impl Access {
     /// Takes the users that the node has applied.
     pub fn set_applied(&self, users: Arc<Users>) {
         self.update(|state| state.applied = users);
+    }
+
+    /// Takes the term of the last applied entry. Call it after [`Access::set_applied`].
+    pub fn set_applied_term(&self, term: Term) {
+        self.applied_term.store(term, Ordering::Release);
     }
 
     /// Refuses all clients until [`Access::unlock`].
@@ -162,6 +173,12 @@ impl Access {
     pub(crate) fn has_users(&self) -> bool {
         let state = self.state.borrow();
         state.is_locked || state.in_force.revision() > 0
+    }
+
+    /// Returns whether this node leads and has applied the users of all earlier terms.
+    pub(crate) fn is_current_leader(&self, cluster: &Cluster) -> bool {
+        cluster.role == Role::Leader
+            && (!self.is_replicated || self.applied_term.load(Ordering::Acquire) >= cluster.term)
     }
 
     /// Returns whether other nodes can change the users.

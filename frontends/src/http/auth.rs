@@ -12,7 +12,6 @@ use raftkv_storage::outcome::{Error, Unavailable};
 
 use super::error::Failure;
 use crate::access::{Access, Event};
-use crate::cluster::Role;
 use crate::freshness::{Freshness, pass_barrier};
 use crate::kv::Kv;
 use crate::login::{self, Credentials, Login, LoginError};
@@ -118,7 +117,7 @@ pub(super) async fn admit(
     // The first user may be newer than this node's replica.
     if headers.contains_key(header::AUTHORIZATION)
         && !access.has_users()
-        && kv.cluster().borrow().role != Role::Leader
+        && !access.is_current_leader(&kv.cluster().borrow())
     {
         if matches!(needs, Needs::Key | Needs::Data) {
             // The request could outlast a short wait, and would then run as `default`.

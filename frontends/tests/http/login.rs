@@ -1,10 +1,10 @@
-//! Credentials on a follower that has not applied the cluster's first user.
+//! Credentials on a node that has not applied the cluster's first user.
 
 use std::sync::Arc;
 
 use raftkv_frontends::access::{Access, Settings};
 use raftkv_frontends::http::Options;
-use raftkv_frontends::{Kv, Role, Routing};
+use raftkv_frontends::{Error, Kv, Role, Routing};
 use raftkv_storage::keyspace::acl::{Change, Operation, Rules, Users};
 
 use crate::http_support::{Memory, Server, node, request};
@@ -17,19 +17,30 @@ const REQUESTS: [(&str, &str, &str); 3] = [
     ("POST", "/command", r#"["SET","a","v"]"#),
 ];
 
-async fn follower_without_leader() -> Server {
+async fn node_without_users(role: Role) -> Server {
     let kv = Memory::new();
     kv.upgrade().await;
     kv.set_access(Access::new(Settings::default(), Arc::default()).unwrap());
     kv.set_routing(Routing::Forward);
-    kv.change(|cluster| (cluster.role, cluster.leader) = (Role::Follower, None));
+    kv.change(|cluster| {
+        (cluster.role, cluster.leader) = (role, (role == Role::Leader).then_some(cluster.node));
+    });
     Server::on(kv, Options::default()).await
 }
 
 #[tokio::test]
-async fn credentials_are_checked_against_users_that_arrive_during_the_read_barrier() {
+async fn follower_checks_credentials_against_users_that_arrive_during_the_read_barrier() {
+    assert_checks_late_users(Role::Follower).await;
+}
+
+#[tokio::test]
+async fn new_leader_checks_credentials_against_users_from_an_earlier_term() {
+    assert_checks_late_users(Role::Leader).await;
+}
+
+async fn assert_checks_late_users(role: Role) {
     for (method, target, body) in REQUESTS {
-        let server = follower_without_leader().await;
+        let server = node_without_users(role).await;
         let _commands = server.kv.serve_commands();
         server.kv.hold(true);
         let mut client = server.connect().await;
@@ -38,14 +49,25 @@ async fn credentials_are_checked_against_users_that_arrive_during_the_read_barri
         server.kv.called(2).await;
         let user = Change::seed(Operation::Set(b"app".to_vec(), Rules::only_password(b"other")));
         server.kv.access().set_applied(Arc::new(Users::default().with(&user).unwrap().0));
-        server.kv.change(|cluster| cluster.leader = Some(node("B")));
+        server.kv.change(|cluster| cluster.leader = cluster.leader.or(Some(node("B"))));
         server.kv.hold(false);
         assert_eq!(&client.response().await[9..12], "401", "{target}");
     }
 }
 
 #[tokio::test]
+async fn established_leader_ignores_credentials_without_a_read_barrier() {
+    let server = node_without_users(Role::Leader).await;
+    server.kv.access().set_applied_term(server.kv.cluster().borrow().term);
+    server.kv.fail_after(1, Error::NoLeader);
+    let (method, target, body) = REQUESTS[0];
+    let mut client = server.connect().await;
+    client.send(request(method, target, &[CREDENTIALS], body)).await;
+    assert_eq!(&client.response().await[9..12], "200");
+}
+
+#[tokio::test]
 async fn status_needs_no_leader_despite_credentials() {
-    let server = follower_without_leader().await;
+    let server = node_without_users(Role::Follower).await;
     assert_eq!(&server.get("/status", &[CREDENTIALS]).await[9..12], "200");
 }

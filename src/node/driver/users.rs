@@ -25,6 +25,13 @@ impl UsersView {
 
     /// Call it after entries are applied, and before their messages and replies are delivered.
     pub(super) fn publish(&mut self, replica: &Replica, shared: &Shared) {
+        self.publish_users(replica, shared);
+        if let Some(term) = replica.raft().term_at(replica.applied()) {
+            shared.access.set_applied_term(term);
+        }
+    }
+
+    fn publish_users(&mut self, replica: &Replica, shared: &Shared) {
         let users = &replica.keyspace().cluster().users;
         if users.revision() == self.revision {
             return;

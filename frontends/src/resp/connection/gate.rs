@@ -85,8 +85,8 @@ impl<'a> Gate<'a> {
         if classify::resolve(spec, args).is_some_and(Spec::is_cluster_action) {
             return Some(Freshness::Required);
         }
-        let is_open =
-            !shared.access.has_users() && shared.kv.cluster().borrow().role == Role::Leader;
+        let is_open = shared.access.is_current_leader(&shared.kv.cluster().borrow())
+            && !shared.access.has_users();
         (!self.is_synced && !is_open).then_some(Freshness::IfPossible)
     }
 
