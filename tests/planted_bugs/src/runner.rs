@@ -72,6 +72,14 @@ impl Runner {
 
         let mut cargo = Command::new("cargo");
         cargo.args(["test", "--workspace", "--test", test, "--no-run", "--color=never"]);
+        // `cargo run` sets these for this program. ring's build script depends on them, so passing
+        // them on would rebuild ring and its dependents, now and in the next ordinary build.
+        for (name, _) in std::env::vars_os() {
+            let text = name.to_string_lossy();
+            if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+                cargo.env_remove(&name);
+            }
+        }
         if !optimise {
             for package in ["raftkv", "raftkv-frontends", "raftkv-storage", "raftkv-test-support"] {
                 cargo.arg(format!("--config=profile.dev.package.{package}.opt-level=0"));
@@ -170,7 +178,7 @@ fn mirror(root: &Path, copy: &Path, dir: &Path, changed: &BTreeMap<String, Strin
 
 /// `src/main.rs` is left out, because cargo would build it as `raftkv` with the planted bugs.
 fn is_needed(path: &Path) -> bool {
-    let sources = ".cargo Cargo.toml Cargo.lock benches frontends proto src storage tests";
+    let sources = ".cargo Cargo.toml Cargo.lock benches docs frontends proto src storage tests";
     sources.split(' ').any(|top| path.starts_with(top))
         && path != Path::new("src/main.rs")
         && !path.ends_with("target")
