@@ -11,7 +11,6 @@ use super::context::Context;
 use super::socket::{REQUEST_COST_BYTES, Socket};
 use super::subscription::Verb;
 use crate::access::Event;
-use crate::cluster::Role;
 use crate::freshness::Freshness;
 use crate::resp::commands::{classify, client};
 use crate::resp::errors;
@@ -26,9 +25,12 @@ pub(super) struct Gate<'a> {
 
 impl<'a> Gate<'a> {
     pub(super) fn new(context: Context<'a>, session: &mut Session) -> Self {
-        session.refresh_login(context.shared, context.client);
-        // A follower cannot tell yet whether a password has just been set.
-        if context.shared.kv.cluster().borrow().role == Role::Leader {
+        let shared = context.shared;
+        // Any other node may lack a password that has just been set. This check comes first, so
+        // that the refresh sees all users that it vouches for.
+        let is_current = shared.access.is_current_leader(&shared.kv.cluster().borrow());
+        session.refresh_login(shared, context.client);
+        if is_current {
             session.login.confirm();
         }
         Self { context, is_synced: false }

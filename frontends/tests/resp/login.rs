@@ -1,0 +1,43 @@
+//! Anonymous connections to a leader while the cluster's first password is applied.
+
+use std::sync::Arc;
+
+use raftkv_frontends::Kv;
+use raftkv_frontends::access::{Access, Settings};
+use raftkv_storage::keyspace::acl::{Change, DEFAULT_USER, Operation, Rules, Users};
+use raftkv_test_support::mock::http::{Memory, patiently};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+
+/// Connects, applies a password for `default`, and returns the reply to the next command.
+async fn reply_after_first_password(has_applied_own_term: bool) -> String {
+    let kv = Memory::new();
+    kv.set_access(Access::new(Settings::default(), Arc::default()).unwrap());
+    let term = kv.cluster().borrow().term;
+    kv.access().set_applied_term(if has_applied_own_term { term } else { term - 1 });
+    let (client, near) = tokio::io::duplex(4096);
+    let (reader, writer) = tokio::io::split(near);
+    let (peer, local) = ("127.0.0.1:5000".to_owned(), "127.0.0.1:7001".to_owned());
+    tokio::spawn(kv.serve_commands().converse(reader, writer, peer, local));
+    let mut client = BufReader::new(client);
+    let mut ping = async || {
+        let mut reply = String::new();
+        client.write_all(b"PING\r\n").await.unwrap();
+        patiently(client.read_line(&mut reply)).await.unwrap();
+        reply
+    };
+    assert_eq!(ping().await, "+PONG\r\n");
+    let password = Change::seed(Operation::Set(DEFAULT_USER.to_vec(), Rules::only_password(b"x")));
+    kv.access().set_applied(Arc::new(Users::default().with(&password).unwrap().0));
+    ping().await
+}
+
+#[tokio::test]
+async fn connection_to_an_established_leader_outlives_the_first_password() {
+    assert_eq!(reply_after_first_password(true).await, "+PONG\r\n");
+}
+
+#[tokio::test]
+async fn new_leader_requires_a_password_from_an_earlier_term() {
+    let reply = reply_after_first_password(false).await;
+    assert!(reply.starts_with("-NOAUTH"), "{reply}");
+}
