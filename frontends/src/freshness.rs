@@ -73,10 +73,7 @@ pub(crate) async fn catch_up(
 
 /// Waits for this node to apply the latest users, with the timeouts and errors of a read. It
 /// retries briefly while the leader is unknown or changes.
-pub(crate) async fn pass_barrier(access: &Access, kv: &dyn Kv) -> Result<(), Error> {
-    if !access.is_replicated() {
-        return Ok(());
-    }
+pub(crate) async fn pass_barrier(kv: &dyn Kv) -> Result<(), Error> {
     let deadline = Instant::now() + SHORT_TIMEOUT;
     loop {
         match kv.execute(barrier()).await {

@@ -88,7 +88,9 @@ fn watch_resumes_on_another_node_within_a_transaction_after_a_failover() {
     let node = &cluster.nodes[[second, third][alone]];
     std::thread::scope(|scope| {
         scope.spawn(|| assert_eq!(refusal(node, "", &[]).0, 503));
-        let browser = ["Accept: text/event-stream", "Accept-Language: en"];
+        // The credentials are meant for a proxy.
+        let browser =
+            ["Accept: text/event-stream", "Accept-Language: en", "Authorization: Bearer p"];
         let mut http = Http::connect_within(node.address(Port::Http), TIMEOUT).unwrap();
         let (status, body) = http.call("GET", "/watch", &browser, b"").unwrap();
         let expected = b"retry: 500\nevent: end\ndata: {\"error\":\"no_leader\"";

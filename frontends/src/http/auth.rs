@@ -3,17 +3,18 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, header};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use raftkv_storage::keyspace::acl::{Caller, DEFAULT_USER, Denial, User};
-use raftkv_storage::keyspace::command::lookup;
+use raftkv_storage::keyspace::command::{Batch, lookup};
 use raftkv_storage::outcome::{Error, Unavailable};
 
 use super::error::Failure;
 use crate::access::{Access, Event};
 use crate::freshness::{Freshness, pass_barrier};
-use crate::kv::Kv;
+use crate::kv::{Kv, Routing};
 use crate::login::{self, Credentials, Login, LoginError};
 
 const LOADING: Failure = Failure::Store(Error::Unavailable(Unavailable::Loading));
@@ -27,7 +28,9 @@ pub(super) enum Needs {
     Key,
     /// A login.
     Login,
-    /// A login, for a route that reaches keys and checks the permissions for them itself.
+    /// A login, for a listing, which is limited to the keys that the user may read.
+    Listing,
+    /// A login, for a route that any node serves, and that checks the permissions for keys itself.
     Data,
     /// Permission for this Redis command and these arguments.
     Command(&'static str, &'static [&'static [u8]]),
@@ -40,7 +43,7 @@ pub(super) enum Needs {
 impl Needs {
     pub(super) fn check(self, user: &User) -> Result<(), Denial> {
         match self {
-            Self::Nothing | Self::Key | Self::Login | Self::Data => Ok(()),
+            Self::Nothing | Self::Key | Self::Login | Self::Listing | Self::Data => Ok(()),
             Self::Command(name, args) => authorize_command(user, name, args),
             Self::Admin => user.authorize_admin(),
             Self::AllData if user.readable().contains(&&b"*"[..]) => user.authorize_admin(),
@@ -58,10 +61,20 @@ pub(super) fn authorize_command(user: &User, name: &str, args: &[&[u8]]) -> Resu
 #[derive(Clone, Debug)]
 pub(crate) struct Requester {
     pub(super) login: Arc<Login>,
+    /// Set if the node could not confirm that the request's credentials may be ignored. It is
+    /// returned when the handler needs the user, so that input errors take precedence.
+    unverified: Option<Box<Failure>>,
 }
 
 impl Requester {
+    fn new(login: Login) -> Self {
+        Self { login: login.into(), unverified: None }
+    }
+
     pub(super) fn caller(&self) -> Result<&Arc<Caller>, Failure> {
+        if let Some(failure) = &self.unverified {
+            return Err(Failure::clone(failure));
+        }
         self.login.caller().ok_or(Failure::Unauthorized)
     }
 
@@ -69,14 +82,14 @@ impl Requester {
     pub(super) async fn synced(&self, access: &Access, kv: &dyn Kv) -> Self {
         let mut login = self.login.duplicate();
         let _ = login.sync(access, kv, Freshness::Preferred).await;
-        Self { login: login.into() }
+        Self { login: login.into(), unverified: self.unverified.clone() }
     }
 
     /// Returns the requester with the users that this node has applied since the request arrived.
     pub(super) fn refreshed(&self, access: &Access) -> Self {
         let mut login = self.login.duplicate();
         login.refresh(access);
-        Self { login: login.into() }
+        Self { login: login.into(), unverified: self.unverified.clone() }
     }
 
     /// Checks a route's permission again, as [refreshed](Requester::refreshed).
@@ -105,27 +118,24 @@ impl Requester {
 pub(super) async fn admit(
     access: &Access,
     kv: &dyn Kv,
-    peer: Option<SocketAddr>,
-    headers: &HeaderMap,
+    head: &Parts,
     needs: Needs,
 ) -> Result<Requester, Failure> {
-    let mut login = Login::new(peer);
+    let headers = &head.headers;
+    let mut login = Login::new(head.extensions.get::<SocketAddr>().copied());
     if needs == Needs::Nothing {
-        return Ok(Requester { login: login.into() });
+        return Ok(Requester::new(login));
     }
     login.refresh(access);
+    let mut unverified = None;
     // The first user may be newer than this node's replica.
     if headers.contains_key(header::AUTHORIZATION)
         && !access.has_users()
         && !access.is_current_leader(&kv.cluster().borrow())
     {
-        if matches!(needs, Needs::Key | Needs::Data) {
-            // The request could outlast a short wait, and would then run as `default`.
-            Box::pin(pass_barrier(access, kv)).await.map_err(Failure::Store)?;
-            login.refresh(access);
-        } else {
-            let _ = Box::pin(login.sync(access, kv, Freshness::Preferred)).await;
-        }
+        let synced = Box::pin(sync_first_user(&mut login, access, kv, needs)).await;
+        let failure = |error| Failure::from_store(error, &kv.cluster().borrow(), &head.uri);
+        unverified = synced.err().map(failure).map(Box::new);
     }
     // Without users the header is ignored: it may be meant for a proxy.
     let had_users = access.has_users();
@@ -138,9 +148,30 @@ pub(super) async fn admit(
             Box::pin(authenticate(&mut login, access, kv, headers, needs)).await?;
         }
     }
-    let requester = Requester { login: login.into() };
+    let requester = Requester::new(login);
     requester.authorize(access, |user| needs.check(user))?;
-    Ok(requester)
+    Ok(Requester { unverified: unverified.filter(|_| !had_users), ..requester })
+}
+
+/// Waits for this node to apply the cluster's first user, if there is one. A request for keys needs
+/// a read barrier: it could outlast a short wait, and would then run as `default`.
+async fn sync_first_user(
+    login: &mut Login,
+    access: &Access,
+    kv: &dyn Kv,
+    needs: Needs,
+) -> Result<(), Error> {
+    let result = match needs {
+        _ if !access.is_replicated() => Ok(()),
+        // An ordinary read barrier fails as the request would, so a follower redirects at once.
+        Needs::Key | Needs::Listing if kv.routing() == Routing::Redirect => {
+            kv.execute(Batch::new()).await.map(drop)
+        }
+        Needs::Key | Needs::Listing | Needs::Data => pass_barrier(kv).await,
+        _ => login.sync(access, kv, Freshness::Preferred).await.or(Ok(())),
+    };
+    login.refresh(access);
+    result
 }
 
 async fn authenticate(

@@ -37,7 +37,7 @@ const UPGRADE: &str = "databases other than 0 need cluster feature level 3: upda
                        then run 'raftkv cluster upgrade --endpoint URL'";
 
 /// Why a request was not done, or may not have been.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Failure {
     /// The request cannot be understood: a code, and what is wrong.
     Invalid(&'static str, String),

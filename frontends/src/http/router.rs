@@ -1,7 +1,6 @@
 //! HTTP router, and the checks common to all routes: the Host header, authentication, the
 //! concurrency limit and unread bodies.
 
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,7 +33,7 @@ type Route = (&'static str, Needs, fn() -> MethodRouter<Arc<App>>);
 
 /// All routes except those under `/kv/`, and the console's static files.
 const ROUTES: &[Route] = &[
-    ("/kv", Needs::Data, || get(kv::list)),
+    ("/kv", Needs::Listing, || get(kv::list)),
     ("/watch", Needs::Data, || get(super::watch::watch)),
     ("/txn", Needs::Key, || post(handlers::txn::transaction)),
     ("/", Needs::Login, || get(openapi::index)),
@@ -115,10 +114,9 @@ impl Service {
             false if console::is_page(head) => Needs::Nothing,
             false => ROUTES.iter().find(|route| route.0 == path).map_or(Needs::Login, |it| it.1),
         };
-        let peer = head.extensions.get::<SocketAddr>().copied();
-        let requester = auth::admit(access, &**kv, peer, &head.headers, needs).await?;
+        let requester = auth::admit(access, &**kv, head, needs).await?;
         // The probes are outside the limit: an operator must see a node that is busy.
-        if path != "/kv" && needs != Needs::Key {
+        if !matches!(needs, Needs::Key | Needs::Listing) {
             return Ok((requester, None));
         }
         Ok((requester, Some(self.app.begin_request()?)))

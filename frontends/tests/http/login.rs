@@ -67,6 +67,27 @@ async fn established_leader_ignores_credentials_without_a_read_barrier() {
 }
 
 #[tokio::test]
+async fn credentials_do_not_change_the_errors_of_a_cluster_without_users() {
+    for (error, status) in
+        [(Error::NotLeader { leader: node("B") }, "409"), (Error::NoLeader, "503")]
+    {
+        let server = node_without_users(Role::Follower).await;
+        server.kv.set_routing(Routing::Redirect);
+        server.kv.answer(Err(error));
+        for (method, target, body, expected) in [
+            ("PUT", "/kv/a", r#"{"value":"v"}"#, status),
+            ("GET", "/kv?prefix=a", "", status),
+            ("PUT", "/kv/a", "{", "400"),
+            ("GET", "/kv?limit=0", "", "400"),
+        ] {
+            let mut client = server.connect().await;
+            client.send(request(method, target, &[CREDENTIALS], body)).await;
+            assert_eq!(&client.response().await[9..12], expected, "{method} {target} {body}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn status_needs_no_leader_despite_credentials() {
     let server = node_without_users(Role::Follower).await;
     assert_eq!(&server.get("/status", &[CREDENTIALS]).await[9..12], "200");
