@@ -88,6 +88,23 @@ async fn credentials_do_not_change_the_errors_of_a_cluster_without_users() {
 }
 
 #[tokio::test]
+async fn request_does_not_run_as_default_after_its_read_barrier_failed() {
+    let server = node_without_users(Role::Follower).await;
+    server.kv.set_routing(Routing::Redirect);
+    server.kv.answer(Err(Error::NoLeader));
+    let (method, target, body) = REQUESTS[0];
+    let request = request(method, target, &[CREDENTIALS], body);
+    let (start, last_byte) = request.split_at(request.len() - 1);
+    let mut client = server.connect().await;
+    client.send(start).await;
+    server.kv.called(2).await;
+    // The store recovers before the body is complete.
+    server.kv.fail_after(1, Error::NoLeader);
+    client.send(last_byte).await;
+    assert_eq!(&client.response().await[9..12], "503");
+}
+
+#[tokio::test]
 async fn status_needs_no_leader_despite_credentials() {
     let server = node_without_users(Role::Follower).await;
     assert_eq!(&server.get("/status", &[CREDENTIALS]).await[9..12], "200");
