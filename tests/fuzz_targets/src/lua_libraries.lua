@@ -81,10 +81,11 @@ local function struct_round_trips(bytes, format)
   if not values then return end
   local length = values[values.n] - 1
   assert(length <= #bytes and (not size or size[1] == length), "the size is wrong")
-  -- `c0` consumes the value before it, and the largest integers round to a value out of range.
+  -- `c0` consumes the value before it.
   if stock.find(format, "c0") then return end
+  -- The largest integers of 7 and 8 bytes round up to a value that wraps when packed, as in Redis.
   for _, value in ipairs(values) do
-    if value == 2 ^ 63 or value == 2 ^ 64 then return end
+    if value == 2 ^ 55 or value == 2 ^ 56 or value == 2 ^ 63 or value == 2 ^ 64 then return end
   end
   local packed = struct.pack(format, unpack(values))
   assert(equal(values, list(struct.unpack(format, packed))), "a value changed")
