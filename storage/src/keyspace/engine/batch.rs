@@ -207,10 +207,10 @@ impl Batch {
 
     /// Makes a complete batch safe for its client to repeat, from feature level 5 on. All of it is
     /// logged, even if it only reads. A repeat gets the first replies, or a single refusal such as
-    /// [`KEY_REUSED`](crate::keyspace::dedup::KEY_REUSED).
+    /// [`KEY_REUSED`](crate::keyspace::dedup::KEY_REUSED). An empty batch is left as it is.
     pub fn set_idempotency_key(&mut self, key: IdempotencyKey) {
-        self.log_reads();
-        if self.has_writes() {
+        if self.has_writes() || !self.reads.is_empty() {
+            self.log_reads();
             self.required_level = self.required_level.max(FeatureLevel::V5);
             self.markers.get_or_insert_default().idempotency_key = Some(key);
         }
