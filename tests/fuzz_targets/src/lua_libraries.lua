@@ -64,10 +64,11 @@ local function msgpack_round_trips(bytes)
     local value, single = values[index], nil
     offset, single = cmsgpack.unpack_one(bytes, offset)
     assert((offset == -1) == (index == values.n), "unpack_one ends elsewhere")
-    local copy = cmsgpack.unpack(cmsgpack.pack(value))
+    -- Tables nested too deep are packed as nil, which is refused as a key.
+    local copy = try(cmsgpack.unpack, cmsgpack.pack(value))
     if is_comparable(value, 16) then
       assert(equal(value, single), "unpack_one reads another value")
-      assert(equal(value, copy), "a value changed")
+      assert(copy and equal(value, copy[1]), "a value changed")
     end
     -- MessagePack yields sparse arrays and keys that JSON text cannot.
     local json = try(cjson.encode, value)
