@@ -65,7 +65,8 @@ impl Configurations {
     }
 
     fn latest(&self) -> (Index, &Configuration) {
-        self.entry_at(Index::MAX)
+        let (at, configuration) = self.0.last_key_value().expect("there is a configuration");
+        (*at, configuration)
     }
 
     fn entry_at(&self, index: Index) -> (Index, &Configuration) {

@@ -56,8 +56,8 @@ impl Header {
     pub(super) fn encode(self) -> Option<proto::Header> {
         Some(proto::Header {
             cluster: encode_cluster(self.cluster),
-            from: self.from.to_string(),
-            to: self.to.to_string(),
+            from: self.from.as_str().to_owned(),
+            to: self.to.as_str().to_owned(),
             term: self.term,
         })
     }
@@ -95,25 +95,21 @@ pub fn encode(
     use proto::append_entries_request::Message as Request;
     use proto::append_entries_response::Message as Response;
 
-    let header = Header::of(&envelope, cluster).encode();
-    let request = |message| {
-        Outgoing::AppendEntries(proto::AppendEntriesRequest {
-            header: header.clone(),
-            message: Some(message),
-        })
-    };
+    let header = Header::of(&envelope, cluster);
+    let request = |message| Outgoing::AppendEntries(append_entries(header, message));
     let response = |message| {
         Outgoing::AppendEntriesResponse(proto::AppendEntriesResponse {
-            header: header.clone(),
+            header: header.encode(),
             message: Some(message),
         })
     };
     match envelope.message {
         Message::RequestVote { pre, last, transfer } => {
-            let last = Some(encode_id(last));
+            let (header, last) = (header.encode(), Some(encode_id(last)));
             Outgoing::RequestVote(proto::RequestVoteRequest { header, pre, last, transfer })
         }
         Message::RequestVoteResponse { pre, granted } => {
+            let header = header.encode();
             Outgoing::RequestVoteResponse(proto::RequestVoteResponse { header, pre, granted })
         }
         Message::AppendEntries { prev, entries, commit } => {
@@ -151,6 +147,7 @@ pub fn encode(
         }
         Message::InstallSnapshot { .. } => Outgoing::InstallSnapshot,
         Message::InstallSnapshotResponse { matched } => {
+            let header = header.encode();
             Outgoing::InstallSnapshotResponse(proto::InstallSnapshotResponse { header, matched })
         }
     }

@@ -3,6 +3,7 @@
 //! They are in the lowest crate because the log and snapshots store them. Commands are opaque here,
 //! and quorums are computed elsewhere.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
@@ -26,8 +27,27 @@ pub const RESTORE_TERM_GAP: Term = 1_000_000;
 /// The name of a server, as given by `--node-id`: 1 to 32 characters out of `A-Z a-z 0-9 _ . -`.
 ///
 /// It is stored inline, so that it is `Copy`, and is ordered by its text.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct NodeId([u8; Self::MAX_LEN]);
+
+/// Compares eight bytes at a time. The derived order calls `memcmp` in every map look-up.
+impl Ord for NodeId {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        let mut words = self.0.as_chunks::<8>().0.iter().zip(other.0.as_chunks::<8>().0);
+        let difference = words.find(|(own, other)| own != other);
+        difference.map_or(Ordering::Equal, |(own, other)| {
+            u64::from_be_bytes(*own).cmp(&u64::from_be_bytes(*other))
+        })
+    }
+}
+
+impl PartialOrd for NodeId {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
 impl NodeId {
     /// The longest name in bytes.
@@ -220,4 +240,20 @@ pub struct DatabaseSize {
     pub keys: usize,
     /// The number of keys with a TTL.
     pub expiring: usize,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_ids_are_ordered_by_their_text() {
+        let long = "n".repeat(NodeId::MAX_LEN - 1);
+        let (first, last) = (format!("{long}a"), format!("{long}b"));
+        let names = ["A", "B", "ab", "ba", "raftkv-1", "raftkv-10", "raftkv-2", &first, &last];
+        let id = |name: &str| name.parse::<NodeId>().expect("the name is valid");
+        for (one, other) in names.iter().flat_map(|one| names.map(|other| (*one, other))) {
+            assert_eq!(id(one).cmp(&id(other)), one.cmp(other), "{one} and {other}");
+        }
+    }
 }

@@ -2,7 +2,7 @@
 //!
 //! One iteration does the following, in order:
 //!
-//! 1. Wait for an event, then yield once so that other tasks can queue theirs.
+//! 1. Wait for an event. Other tasks run at least once between iterations, and queue theirs.
 //! 2. Handle finished background work and disk writes, the tick, and messages from peers.
 //! 3. Pass client requests through the [`Pipeline`] to the replica, or to the leader.
 //! 4. Advance the replica: send messages, queue the log write, apply committed entries and reply.
@@ -29,8 +29,10 @@ mod transfer;
 mod users;
 mod workers;
 
+use std::future::poll_fn;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use raftkv_frontends::Routing;
@@ -126,6 +128,8 @@ pub(super) struct Driver {
     telemetry: Telemetry,
     /// The start of the current iteration.
     now: Instant,
+    /// The wall clock and the monotonic clock at that time.
+    clocks_ms: (u64, u64),
 }
 
 enum Event {
@@ -170,6 +174,7 @@ impl Driver {
             transfer: LeadershipTransfer::default(),
             monitor: parts.monitor,
             now,
+            clocks_ms: (0, 0),
         }
     }
 
@@ -204,6 +209,7 @@ impl Driver {
         let mut timer = Timer::new();
         loop {
             let wake = self.wake_at();
+            let mut has_yielded = false;
             let event = tokio::select! {
                 biased;
                 _ = &mut stop => Event::Stop,
@@ -227,6 +233,11 @@ impl Driver {
                 Some(event) = sources.forwarded.recv() => Event::Forwarded(event),
                 () = self.pipeline.job_finished(&self.replica) => Event::Wake,
                 () = timer.wait_until(wake) => Event::Wake,
+                // Polled only if no event is ready, so the loop is about to be suspended.
+                event = poll_fn(|_| {
+                    has_yielded = true;
+                    Poll::Pending
+                }) => event,
             };
             if matches!(event, Event::Requests) {
                 self.now = Instant::now();
@@ -234,8 +245,11 @@ impl Driver {
                     continue;
                 }
             }
-            // Let ready tasks queue their events first, to share this iteration's fixed cost.
-            tokio::task::yield_now().await;
+            // The runtime has run the ready tasks meanwhile, and a yield costs an `epoll_wait`. A
+            // tick always yields, so that a paused process reads its sockets before any timeout.
+            if !has_yielded || matches!(event, Event::Tick) {
+                tokio::task::yield_now().await;
+            }
             self.read_clocks();
             if self.iterate(event, &mut sources, &mut inbound)?.is_break() {
                 return Ok(());
@@ -312,7 +326,14 @@ impl Driver {
 
     fn read_clocks(&mut self) {
         self.now = Instant::now();
-        self.replica.set_clocks(clock::wall_ms(), clock::now_us());
+        let (wall_ms, now_us) = (clock::wall_ms(), clock::now_us());
+        let clocks_ms = (wall_ms, now_us / 1_000);
+        // The log clock counts milliseconds, and each update compares the clocks of all voters.
+        if std::mem::replace(&mut self.clocks_ms, clocks_ms) == clocks_ms {
+            self.replica.set_now(now_us);
+        } else {
+            self.replica.set_clocks(wall_ms, now_us);
+        }
     }
 
     /// Returns when the next iteration is due if no event arrives.

@@ -65,6 +65,8 @@ pub(crate) async fn serve_grpc(
     let serving = Server::builder()
         .initial_stream_window_size(8 << 20)
         .initial_connection_window_size(16 << 20)
+        // The sender makes one system call per frame, and the default is 16 KiB.
+        .max_frame_size(256 << 10)
         .http2_keepalive_interval(Some(timeouts.ping()))
         .http2_keepalive_timeout(Some(Timeouts::PING_REPLY))
         .max_concurrent_streams(Some(32))
