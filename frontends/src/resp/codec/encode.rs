@@ -9,6 +9,7 @@
 //! - Aggregate headers and large values, because the crate encodes only complete frames in memory.
 //! - Bulk strings and integers. The crate takes over 40 ns more for each, which is 4% of a
 //!   pipelined GET and a third of `LRANGE key 0 99`; see `benches/scan.rs`.
+//! - `+OK`, for which it takes over 3% of the instructions of a pipelined SET.
 //! - Replies that it cannot express: the null array of RESP2, Redis' notation of doubles, errors
 //!   that are not UTF-8, and the verbatim formats that scripts choose.
 
@@ -155,7 +156,7 @@ impl Encoder {
             return self.scalar(scalar, resp3, out);
         }
         match reply {
-            Reply::Ok => status(b"OK", out),
+            Reply::Ok => out.extend_from_slice(b"+OK\r\n"),
             Reply::Simple(text) => status(text.as_bytes(), out),
             Reply::Integer(value) => number(b':', value, out),
             Reply::Null | Reply::NullArray if resp3 => {

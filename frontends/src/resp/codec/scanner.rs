@@ -1,9 +1,9 @@
 //! Incremental RESP request parser: finds request and argument boundaries in untrusted input.
 //!
 //! A request is an inline line or a flat array of bulk strings, so parsing never recurses. The
-//! scanner is called repeatedly on a growing buffer, resumes where it stopped, and examines each
-//! byte once. It allocates for data that has arrived, never for a declared length, and enforces
-//! each limit as early as possible.
+//! scanner is called repeatedly on a growing buffer, resumes where it stopped, and takes linear
+//! time. It allocates for data that has arrived, never for a declared length, and enforces each
+//! limit as early as possible.
 
 use std::ops::Range;
 
@@ -183,6 +183,12 @@ impl Scanner {
                     }
                 },
                 State::Length { missing } => {
+                    let missing = missing - self.skip_short_arguments(bytes, missing);
+                    if missing == 0 {
+                        self.state = State::Start;
+                        return Ok(Some(Request::Array(std::mem::take(&mut self.position))));
+                    }
+                    self.state = State::Length { missing };
                     let Some(length) = self.length(bytes)? else { return Ok(None) };
                     self.state = State::Content { length, missing: missing - 1 };
                     continue;
@@ -291,6 +297,32 @@ impl Scanner {
         }
         self.advance(end + 2)?;
         Ok(Some(count))
+    }
+
+    /// The fast path: skips up to `count` arguments that are short, complete and within all limits.
+    /// Returns their number. Every error is left to the general path.
+    #[inline]
+    fn skip_short_arguments(&mut self, bytes: &[u8], count: usize) -> usize {
+        let Limits { bulk_bytes, request_bytes, inline_bytes, .. } = self.limits;
+        let bytes = &bytes[..bytes.len().min(request_bytes)];
+        let digit = |byte: &u8| usize::from(byte - b'0');
+        for skipped in 0..count {
+            let (head, length) = match bytes.get(self.position..) {
+                Some([b'$', ones @ b'0'..=b'9', b'\r', b'\n', ..]) => (4, digit(ones)),
+                Some([b'$', tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..]) => {
+                    (5, 10 * digit(tens) + digit(ones))
+                }
+                _ => return skipped,
+            };
+            let (start, end) = (self.position + head, self.position + head + length);
+            let is_allowed = length <= bulk_bytes && head <= inline_bytes;
+            if !is_allowed || bytes.get(end..end + 2) != Some(b"\r\n") {
+                return skipped;
+            }
+            self.arguments.push(narrow(start)..narrow(end));
+            (self.position, self.searched) = (end + 2, 0);
+        }
+        count
     }
 
     /// Reads `$<length>\r\n`.

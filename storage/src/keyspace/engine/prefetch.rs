@@ -31,7 +31,7 @@ impl Prefetcher {
 
 /// Prefetches the keys of the next commands, and returns how many commands that covers.
 fn prefetch_next<'a>(mut commands: Commands<'a>, args: &mut Args<'a>, store: &Store) -> usize {
-    let mut positions = [0; KEYS];
+    let mut names: [&[u8]; KEYS] = [&[]; KEYS];
     let (mut keys, mut count) = (0, 0);
     // A decoding error is reported later, when the command is taken.
     while keys < KEYS
@@ -39,13 +39,17 @@ fn prefetch_next<'a>(mut commands: Commands<'a>, args: &mut Args<'a>, store: &St
         && let Ok(Some(spec)) = commands.next(args)
     {
         let places = spec.keys_in_range(args.len());
-        for (position, place) in positions[keys..].iter_mut().zip(places) {
-            *position = hash::position(args.at(place));
+        for (name, place) in names[keys..].iter_mut().zip(places) {
+            *name = args.at(place);
             keys += 1;
         }
         count += 1;
     }
     if keys > 1 {
+        let mut positions = [0; KEYS];
+        for (position, name) in positions.iter_mut().zip(&names[..keys]) {
+            *position = hash::position(name);
+        }
         prefetch(store, &positions[..keys]);
     }
     count

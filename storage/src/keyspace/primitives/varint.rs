@@ -22,7 +22,12 @@ pub(crate) fn len(value: usize) -> usize {
 /// # Panics
 ///
 /// If it has more than 32 bits.
+#[inline]
 pub(crate) fn put(buffer: &mut Vec<u8>, value: usize) {
+    if value < 0x80 { buffer.push(value as u8) } else { put_long(buffer, value) }
+}
+
+fn put_long(buffer: &mut Vec<u8>, value: usize) {
     let start = buffer.len();
     buffer.resize(start + len(value), 0);
     write(value, &mut buffer[start..]);

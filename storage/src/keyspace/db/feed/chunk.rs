@@ -129,6 +129,29 @@ impl Chunk {
         self.records.push(record);
     }
 
+    /// Copies the entries of `other` from index `first` on, until this chunk is full. Returns the
+    /// index of the next entry, if any is left.
+    pub(super) fn copy_from(&mut self, other: &Self, first: usize) -> Option<usize> {
+        let (from, base) = (other.records.get(first)?.start, self.bytes.len() as u32);
+        let mut next = first;
+        while !self.is_full()
+            && let Some(mut record) = other.records.get(next).copied()
+        {
+            self.weight += other.weight_of(&record);
+            record.start = record.start - from + base;
+            if record.form == Form::Shared {
+                self.shared.push(other.shared[record.value as usize].clone());
+                record.value = self.shared.len() as u32 - 1;
+            }
+            self.records.push(record);
+            next += 1;
+        }
+        let rest = other.records.get(next);
+        let to = rest.map_or(other.bytes.len(), |record| record.start as usize);
+        self.bytes.extend_from_slice(&other.bytes[from as usize..to]);
+        rest.map(|_| next)
+    }
+
     /// Removes the last entry.
     pub(super) fn pop(&mut self) {
         let Some(record) = self.records.pop() else { return };
@@ -154,9 +177,13 @@ impl Chunk {
         self.weight = 0;
     }
 
-    pub(super) fn shrink_to_fit(&mut self) {
-        self.records.shrink_to_fit();
-        self.bytes.shrink_to_fit();
+    /// Takes the entries, in buffers of exactly their size. This chunk keeps its own buffers.
+    pub(super) fn take(&mut self) -> Self {
+        let (records, bytes) = (self.records.clone(), self.bytes.clone());
+        let shared = std::mem::take(&mut self.shared);
+        let taken = Self { records, bytes, shared, weight: self.weight };
+        self.clear();
+        taken
     }
 
     fn weight_of(&self, record: &Record) -> usize {

@@ -48,10 +48,12 @@ impl History {
     }
 
     pub(super) fn push(&mut self, db: DbIndex, entry: Entry<'_>) {
-        if self.open.is_full() {
-            self.seal();
-        }
+        self.seal_if_full();
         self.open.push(db, entry);
+        self.evict();
+    }
+
+    fn evict(&mut self) {
         while self.full_weight + self.open.weight() > self.capacity
             && let Some(oldest) = self.full.pop_front()
         {
@@ -60,11 +62,11 @@ impl History {
         }
     }
 
-    fn seal(&mut self) {
-        let mut chunk = std::mem::take(&mut self.open);
-        chunk.shrink_to_fit();
-        self.full_weight += chunk.weight();
-        self.full.push_back(chunk);
+    fn seal_if_full(&mut self) {
+        if self.open.is_full() {
+            self.full_weight += self.open.weight();
+            self.full.push_back(self.open.take());
+        }
     }
 
     /// Removes the last entry, which must be held.
@@ -106,8 +108,13 @@ impl History {
         if later.floor > self.last_position() {
             self.restart(later.floor);
         }
-        for (db, entry) in later.after(later.floor) {
-            self.push(db, entry);
+        for chunk in later.full.iter().chain([&later.open]) {
+            let mut next = chunk.last_position().map(|_| 0);
+            while let Some(first) = next {
+                self.seal_if_full();
+                next = self.open.copy_from(chunk, first);
+                self.evict();
+            }
         }
         later.restart(later.last_position());
     }

@@ -97,7 +97,8 @@ impl Feed {
         if recorder.events.floor() > before {
             DbIndex::all().flat_map(|db| idle.take_all(db)).for_each(|id| resume(id, before));
         }
-        for (db, entry) in recorder.events.after(before).take_while(|_| has_watchers) {
+        for (db, entry) in has_watchers.then(|| recorder.events.after(before)).into_iter().flatten()
+        {
             match entry {
                 Entry::Event(event) => idle.take_matching(db, event.key, |id| resume(id, before)),
                 Entry::Reset(_) => idle.take_all(db).for_each(|id| resume(id, before)),

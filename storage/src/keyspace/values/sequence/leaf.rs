@@ -244,7 +244,8 @@ impl<'a> Ranges<'a> {
 impl Iterator for Ranges<'_> {
     type Item = Range<usize>;
 
-    #[inline]
+    // Every search and insertion scans a leaf with this, and a call costs as much as the step.
+    #[inline(always)]
     fn next(&mut self) -> Option<Range<usize>> {
         let rest = self.bytes.get(self.at..).filter(|rest| !rest.is_empty())?;
         let (length, behind) = varint::take(rest).expect("packed entries have valid lengths");
