@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use raftkv_storage::keyspace::admin::AdminEntry;
-use raftkv_storage::keyspace::command::{Batch, Spec, internal, lookup};
-use raftkv_storage::keyspace::script::{Aborted, Host, Interpreter};
+use raftkv_storage::keyspace::command::{Batch, internal, lookup};
 use raftkv_storage::keyspace::waits::Call;
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Keyspace, Reply};
 
@@ -134,19 +133,5 @@ pub(crate) fn scan_pairs(db: &mut Db, commands: &str) -> BTreeSet<String> {
         if cursor == "0" {
             return seen;
         }
-    }
-}
-
-/// Runs `EVAL script 0 COMMAND ARG...` as that command.
-pub(crate) struct Forwarder;
-
-impl Interpreter for Forwarder {
-    fn execute(
-        &mut self,
-        _: &'static Spec,
-        args: &[&[u8]],
-        host: &mut Host<'_>,
-    ) -> Result<Reply, Aborted> {
-        host.call(lookup(args[2]).unwrap(), &args[3..])
     }
 }

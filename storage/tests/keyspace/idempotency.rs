@@ -11,7 +11,8 @@ use raftkv_storage::keyspace::dedup::{
 use raftkv_storage::keyspace::script::Speculation;
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
 
-use crate::common::{Forwarder, batch, restart};
+use crate::common::{batch, restart};
+use crate::keyspace_support::interpreter::Steps;
 use crate::keyspace_support::{Db, show};
 
 const MINUTE_MS: u64 = 60_000;
@@ -188,7 +189,7 @@ fn a_request_denied_at_the_second_check_neither_reads_nor_uses_its_key() {
 /// Evaluates a batch with scripts as a leader does, and applies its entry.
 fn evaluate(db: &mut Db, batch: &Batch) -> String {
     let (mut speculation, header) = (Speculation::new(&db.keyspace), EntryHeader::new(db.now, 0));
-    let evaluated = speculation.evaluate(batch, db.index + 1, header, 1 << 20, &mut Forwarder);
+    let evaluated = speculation.evaluate(batch, db.index + 1, header, 1 << 20, &mut Steps);
     if let Some(effects) = evaluated.effects {
         db.index += 1;
         db.keyspace.apply_without_replies(db.index, &effects.into_parts(header).1.unwrap());

@@ -2,36 +2,17 @@
 
 use raftkv_storage::keyspace::Reply::{self, Integer, Null};
 use raftkv_storage::keyspace::admin::AdminEntry;
-use raftkv_storage::keyspace::command::{Batch, EntryHeader, Spec, lookup};
-use raftkv_storage::keyspace::script::{Aborted, Host, Interpreter, Speculation};
+use raftkv_storage::keyspace::command::{Batch, EntryHeader};
+use raftkv_storage::keyspace::script::Speculation;
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::NodeId;
 use raftkv_test_support::generators::{self, Generator};
+use raftkv_test_support::keyspace::interpreter::Steps;
 use raftkv_test_support::keyspace::{Db, Random, push, seed};
 use raftkv_test_support::replicas::{Cluster, bulk, led, pair, upgraded};
 
 use super::dedup::{id, tagged};
-
-/// Runs `EVAL s 0 command | command …`, and returns the last reply.
-struct Steps;
-
-impl Interpreter for Steps {
-    fn execute(
-        &mut self,
-        _: &'static Spec,
-        args: &[&[u8]],
-        host: &mut Host<'_>,
-    ) -> Result<Reply, Aborted> {
-        args[2..].split(|arg| arg == b"|").try_fold(Null, |last, words| {
-            match words.first().and_then(|name| lookup(name)) {
-                Some(spec) => host.call(spec, &words[1..]),
-                None if words == [b"ABORT"] => Err(Aborted(Reply::error("ERR aborted"))),
-                None => Ok(last),
-            }
-        })
-    }
-}
 
 /// Runs the queued scripts as one job.
 pub(super) fn evaluate(cluster: &mut Cluster, leader: NodeId) {

@@ -7,14 +7,15 @@ use raftkv_storage::keyspace::script::Speculation;
 use raftkv_storage::keyspace::{FeatureLevel, http};
 
 use super::{Importer, REFUSED, SHARED, db_index, run, started, started_after};
-use crate::common::{Forwarder, at_level, batch, parse, restart};
+use crate::common::{at_level, batch, parse, restart};
 use crate::keyspace_support::Db;
+use crate::keyspace_support::interpreter::Steps;
 
 fn run_as_script(db: &mut Db, command: &str) {
     let (mut speculation, header) = (Speculation::new(&db.keyspace), EntryHeader::new(db.now, 0));
     let script = batch(&format!("EVAL script 0 {command}"));
     db.index += 1;
-    let evaluated = speculation.evaluate(&script, db.index, header, 1 << 20, &mut Forwarder);
+    let evaluated = speculation.evaluate(&script, db.index, header, 1 << 20, &mut Steps);
     db.keyspace.apply(db.index, &evaluated.effects.unwrap().into_parts(header).1.unwrap());
     assert_eq!(speculation.tip().view().digest(), db.keyspace.view().digest());
 }

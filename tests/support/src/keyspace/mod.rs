@@ -1,6 +1,7 @@
 //! Keyspace test harness: runs commands written as lines of text, with a manual clock.
 
 pub mod comparison;
+pub mod interpreter;
 pub mod mirror;
 pub mod rdb;
 pub mod redis;

@@ -1,0 +1,25 @@
+//! A minimal script interpreter, for tests that do not need Lua.
+
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::command::{Spec, lookup};
+use raftkv_storage::keyspace::script::{Aborted, Host, Interpreter};
+
+/// Runs `EVAL s 0 command | command …`, and returns the last reply. `ABORT` kills the script.
+pub struct Steps;
+
+impl Interpreter for Steps {
+    fn execute(
+        &mut self,
+        _: &'static Spec,
+        args: &[&[u8]],
+        host: &mut Host<'_>,
+    ) -> Result<Reply, Aborted> {
+        args[2..].split(|arg| arg == b"|").try_fold(Reply::Null, |last, words| {
+            match words.first().and_then(|name| lookup(name)) {
+                Some(spec) => host.call(spec, &words[1..]),
+                None if words == [b"ABORT"] => Err(Aborted(Reply::error("ERR aborted"))),
+                None => Ok(last),
+            }
+        })
+    }
+}
