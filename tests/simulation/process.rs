@@ -1,6 +1,7 @@
 //! Simulated server process: an event loop around a `Replica`, with the same order of steps as the
 //! real node.
 
+mod disk;
 mod forwarding;
 mod reports;
 mod scripts;
@@ -9,7 +10,7 @@ mod serving;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use raftkv::persist::{Job, Progress, Queue, Writer};
+use raftkv::persist::{Job, Queue, Writer};
 use raftkv::raft::{Envelope, Message, Role};
 use raftkv::replica::{DiskState, Effects, Replica, RequestId, ScriptWork};
 use raftkv_frontends::Error;
@@ -20,7 +21,6 @@ use raftkv_storage::keyspace::pubsub::Messages;
 use raftkv_storage::snapshot::Received;
 use raftkv_storage::types::{ClusterId, Index, NodeId, SnapshotMeta, Term};
 use raftkv_storage::wal::Reader;
-use raftkv_test_support::disk::Survival;
 
 use crate::check::states::States;
 use crate::check::watchers::NodeFeed;
@@ -33,8 +33,6 @@ use forwarding::Forwarding;
 pub(crate) use scripts::FinishedJob;
 use serving::{Blocked, Caller, Waiting};
 
-/// A full disk is tried again after this.
-const NO_SPACE_RETRY: u64 = 200 * MS;
 /// A disk whose write takes longer than this is hung.
 pub(crate) const HUNG: u64 = 3 * SECOND;
 
@@ -508,104 +506,6 @@ impl World {
 
     pub(crate) fn position(&self, name: NodeId) -> usize {
         self.names.iter().position(|known| *known == name).expect("a member")
-    }
-
-    /// Records the cluster, once it is known.
-    fn note_cluster(&mut self, at: usize) {
-        let Some(process) = &self.servers[at].process else { return };
-        if process.identity.is_none()
-            && let Some(cluster) = process.replica.raft().committed_configuration().cluster
-        {
-            self.set_cluster(at, cluster);
-        }
-    }
-
-    pub(crate) fn set_cluster(&mut self, at: usize, cluster: ClusterId) {
-        if let Some(process) = &mut self.servers[at].process {
-            process.identity = Some(cluster);
-            process.jobs.push(Job::SetCluster(cluster));
-        }
-    }
-
-    fn write_soon(&mut self, at: usize) {
-        let Some(process) = &mut self.servers[at].process else { return };
-        if process.jobs.is_empty() || process.is_writing {
-            return;
-        }
-        process.is_writing = true;
-        process.writing_since = self.now;
-        for job in std::mem::take(&mut process.jobs) {
-            process.writer.push(job);
-        }
-        let needs_sync = std::mem::take(&mut process.needs_sync);
-        let slowness = if needs_sync { self.servers[at].sync_delay } else { 0 };
-        let delay = self.random.within(&self.plan.sync.clone()) + slowness;
-        self.notify(at, delay, ServerEvent::Write);
-    }
-
-    /// What the disk thread does, and what the loop makes of its report. Returns whether the
-    /// process lives.
-    fn write(&mut self, at: usize) -> bool {
-        let stall = self.servers[at].stall;
-        let Some(process) = &mut self.servers[at].process else { return false };
-        if stall.is_some() {
-            process.is_full = stall == Some(DiskState::Full);
-            self.notify(at, NO_SPACE_RETRY, ServerEvent::Write);
-            return true;
-        }
-        process.is_writing = false;
-        process.writes += 1;
-        let mark = ServerEvent::Mark(process.writes);
-        match process.writer.run() {
-            Ok(Progress::Written(written)) => {
-                process.is_full = false;
-                process.queue.written(&written);
-                if let Some(last) = written.persisted {
-                    process.replica.persisted(last);
-                }
-                if let Some((place, meta)) = written.installed {
-                    if self.plan.stored_log.is_none() {
-                        process.jobs.push(Job::Compact(meta.last.index));
-                    }
-                    process.snapshot = Some((place, meta));
-                }
-                self.release(at, written.promises);
-                self.notify(at, self.plan.quiet, mark);
-                true
-            }
-            Ok(Progress::Full(_)) => {
-                process.is_full = true;
-                process.is_writing = true;
-                for job in std::mem::take(&mut process.jobs) {
-                    process.writer.push(job);
-                }
-                self.notify(at, NO_SPACE_RETRY, ServerEvent::Write);
-                true
-            }
-            Err(error) => {
-                self.disk_failed(at, &error.to_string());
-                false
-            }
-        }
-    }
-
-    /// A process whose disk failed ends. Somebody starts it again.
-    pub(crate) fn disk_failed(&mut self, at: usize, reason: &str) {
-        let (name, off) = (self.names[at], self.servers[at].disk.is_off());
-        self.trace.note(self.now, &[6, at as u64], || format!("{name}: the disk failed: {reason}"));
-        if off {
-            self.note_power_loss(at);
-        } else if self.servers[at].may_fail == 0 {
-            panic!("disk: {name} ends without a cause: {reason}");
-        }
-        let survival = if off {
-            self.fault_random.pick(&[Survival::LoseAll, Survival::Random])
-        } else {
-            Survival::KeepAll
-        };
-        self.crash(at, survival);
-        let delay = self.fault_random.within(&(10 * MS..2 * SECOND));
-        self.start_after(at, delay);
     }
 }
 
