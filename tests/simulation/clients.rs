@@ -33,6 +33,7 @@ const ELSEWHERE: u64 = 4;
 const READ_AT_ONCE: usize = 64;
 /// The longest time to live.
 pub(crate) const TTL_MAX: u64 = 2 * SECOND;
+const SHORT_TTL_MAX: u64 = 200 * MS;
 
 /// A client and what it knows.
 #[derive(Debug)]
@@ -157,7 +158,7 @@ impl Client {
         }
         let http = match plan.workload {
             Workload::CompareAndSet => !self.random.one_in(8),
-            Workload::Counters => false,
+            Workload::Counters | Workload::ShortTtls => false,
             _ => self.random.one_in(6),
         };
         let anywhere = self.random.one_in(2);
@@ -195,7 +196,8 @@ impl Client {
                 [4, 4, 1, 1, 0, 0, 1]
             }
             Workload::Counters => [1, 1, 0, 0, 8, 0, 0],
-            Workload::Expiry => [1, 4, 0, 0, 0, 6, 1],
+            Workload::ShortTtls if self.owed_writes == 0 => [0, 20, 0, 0, 0, 1, 0],
+            Workload::Expiry | Workload::ShortTtls => [1, 4, 0, 0, 0, 6, 1],
             Workload::Mixed => [2, 3, 1, 1, 2, 1, 2],
         };
         let mut draw = self.random.below_u64(mix.iter().sum());
@@ -212,8 +214,11 @@ impl Client {
             Some(3) if self.random.one_in(2) => Op::Append(self.value(at, plan)),
             Some(3) => Op::set(self.value(at, plan)).when(Condition::Absent),
             Some(4) => return (COUNTERS + key, Op::Increment(1)),
-            Some(5) => Op::set(self.value(at, plan))
-                .living(self.random.within(&(20 * MS..TTL_MAX)) / MS * MS),
+            Some(5) => {
+                let most =
+                    if plan.workload == Workload::ShortTtls { SHORT_TTL_MAX } else { TTL_MAX };
+                Op::set(self.value(at, plan)).living(self.random.within(&(20 * MS..most)) / MS * MS)
+            }
             _ => Op::set(self.value(at, plan)).when(Condition::Present),
         };
         (key, op)

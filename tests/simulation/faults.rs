@@ -7,6 +7,7 @@ use std::path::Path;
 
 use raftkv_test_support::disk::{Corruption, Fault as DiskFault, SECTOR, Survival};
 
+use crate::focus::{Focus, keep_newest_snapshot};
 use crate::plan::{Fault, MS, SECOND};
 use crate::server::Server;
 use crate::world::{Event, ServerEvent, World};
@@ -426,6 +427,10 @@ impl World {
     /// Damage to the last batch of a log cannot be told from a sync that never returned, as
     /// `storage/src/wal/recovery.rs` says, so the segment that is written is left alone.
     fn corrupt(&mut self, at: usize, corruption: Corruption) -> bool {
+        let aims_at_snapshot = self.plan.focus == Some(Focus::SnapshotFallback);
+        // A server with slow syncs takes snapshots of entries that its log does not hold yet.
+        let is_slow = |server: &Server| aims_at_snapshot && server.sync_delay > 0;
+        let at = self.servers.iter().position(is_slow).unwrap_or(at);
         let disk = self.servers[at].disk.clone();
         let mut files = disk.files();
         files.retain(|(path, length)| *length > 0 && !path.ends_with("LOCK"));
@@ -437,6 +442,9 @@ impl World {
             files.remove(written);
         }
         files.retain(|(path, _)| path.extension().is_none_or(|kind| kind != "tmp"));
+        if aims_at_snapshot {
+            keep_newest_snapshot(&mut files);
+        }
         if files.is_empty() || !self.can_spare(at) {
             return false;
         }

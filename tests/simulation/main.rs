@@ -20,6 +20,7 @@ mod clients;
 mod commands;
 mod disk_loss;
 mod faults;
+mod focus;
 mod leases;
 mod membership;
 mod network;

@@ -9,6 +9,7 @@ use raftkv::raft::Options;
 use raftkv_test_support::random::Random;
 
 use crate::applications::Applications;
+use crate::focus::Focus;
 use crate::leases::Leases;
 use crate::stored_log::StoredLog;
 use crate::workers::Work;
@@ -210,6 +211,8 @@ pub(crate) enum Workload {
     CompareAndSet,
     /// Keys that expire.
     Expiry,
+    /// Mostly reads, of keys that expire within a few of them.
+    ShortTtls,
     /// Everything, in batches.
     Mixed,
 }
@@ -221,6 +224,7 @@ pub(crate) struct Plan {
     /// The number of founders.
     pub(crate) nodes: usize,
     pub(crate) changes_members: bool,
+    pub(crate) focus: Option<Focus>,
     /// The time between two ticks of a server.
     pub(crate) tick: u64,
     pub(crate) options: Options,
@@ -289,7 +293,7 @@ impl Plan {
     pub(crate) fn draw(seed: u64) -> Self {
         let plan = Self::draw_basic(seed);
         let plan = if plan.applications.is_some() { plan.with_failovers() } else { plan };
-        plan.with_membership()
+        plan.with_membership().with_focus()
     }
 
     fn draw_basic(seed: u64) -> Self {
@@ -330,6 +334,7 @@ impl Plan {
             seed,
             nodes,
             changes_members: false,
+            focus: None,
             tick: tick * MS,
             options,
             leases: Leases::draw(seed),

@@ -36,6 +36,7 @@ usage: cargo test --test simulation -- [OPTIONS]
   --minutes N           run seeds for N minutes
   --applications        skip the seeds without forwarding, scripts, databases and pub/sub
   --membership          skip the seeds without membership changes
+  --focused             skip the seeds that do not aim at a rare situation
   --no-shrink           report a failure without minimising it
   --seed N              run one seed and print its trace
   --quiet               with --seed, omit the trace
@@ -60,6 +61,7 @@ struct Arguments {
     workers: Option<Vec<Work>>,
     only_applications: bool,
     only_membership: bool,
+    only_focused: bool,
     quiet: bool,
     /// Whether to run the corruption sweep.
     corruption: bool,
@@ -104,6 +106,7 @@ fn arguments() -> Result<Option<Arguments>, String> {
             "--case" => arguments.case = Some(usize::try_from(number()?).unwrap_or(usize::MAX)),
             "--applications" => arguments.only_applications = true,
             "--membership" => arguments.only_membership = true,
+            "--focused" => arguments.only_focused = true,
             "--quiet" => arguments.quiet = true,
             "--no-shrink" => arguments.no_shrink = true,
             "--list-faults" => {
@@ -299,6 +302,7 @@ fn play_many(arguments: &Arguments) -> ExitCode {
         let plan = plan_of(seed, arguments);
         if (arguments.only_applications && plan.applications.is_none())
             || (arguments.only_membership && !plan.changes_members)
+            || (arguments.only_focused && plan.focus.is_none())
         {
             seed += 1;
             continue;
@@ -335,22 +339,22 @@ fn play_many(arguments: &Arguments) -> ExitCode {
     }
     println!("\nserved through {:?}", total.partial_failures);
     // Enough runs for each kind to have come up.
+    let expects_all = total.runs >= ALL_KINDS_AFTER && !arguments.only_focused;
     let missing: Vec<_> =
         Fault::ALL.iter().filter(|kind| !total.faults.contains_key(kind)).collect();
-    if total.runs >= ALL_KINDS_AFTER && !missing.is_empty() && arguments.without.is_empty() {
+    if expects_all && !missing.is_empty() && arguments.without.is_empty() {
         println!("FAILED: never happened: {missing:?}");
         return ExitCode::FAILURE;
     }
-    if total.runs >= ALL_KINDS_AFTER && total.partial_failures.len() < PartialFailure::ALL.len() {
+    if expects_all && total.partial_failures.len() < PartialFailure::ALL.len() {
         println!("FAILED: a kind of partial failure never happened");
         return ExitCode::FAILURE;
     }
-    if total.runs >= ALL_KINDS_AFTER && !total.leases.is_complete() {
+    if expects_all && !total.leases.is_complete() {
         println!("FAILED: lease coverage is incomplete: {}", total.leases);
         return ExitCode::FAILURE;
     }
-    if total.runs >= ALL_KINDS_AFTER && !(total.work.is_complete() && total.coverage.is_complete())
-    {
+    if expects_all && !(total.work.is_complete() && total.coverage.is_complete()) {
         println!("FAILED: workload coverage is incomplete: {}, {}", total.work, total.coverage);
         return ExitCode::FAILURE;
     }
@@ -387,9 +391,13 @@ fn run_corruption_sweep(seed: u64, case: Option<usize>) -> ExitCode {
         println!("--case {case} is out of range: there are {} cases", damages.len());
         return ExitCode::from(2);
     }
-    let mut outcomes = Vec::new();
+    let (mut outcomes, mut shown, count) = (Vec::new(), started, damages.len());
     let cases = damages.into_iter().enumerate();
     for (at, damage) in cases.filter(|(at, _)| case.is_none_or(|case| case == *at)) {
+        if shown.elapsed() >= PROGRESS {
+            shown = Instant::now();
+            println!("... {at} of {count} cases");
+        }
         match catch_failure(|| World::new(plan.clone(), case.is_some()).run_with(&damage)) {
             Ok(found) => outcomes.push((damage, found)),
             Err(failure) => {
