@@ -316,7 +316,7 @@ impl Replica {
         let (cx, writes, reads) = &mut self.parts();
         writes.retry_blocked(cx);
         let header = cx.stamp();
-        steps::limit(&mut batch, header, writes, cx);
+        steps::limit(&mut batch, header, cx);
         cx.applier.keyspace().log_key_misses(&mut batch);
         // Reads are authorized when they run.
         if batch.has_writes() {

@@ -16,8 +16,10 @@ pub(crate) struct PendingWrite {
     /// The reads before the batch's first write. They run just before the entry is applied: its
     /// commit in this leader's term proves as much as a ReadIndex round.
     pub(crate) leading_reads: Reads,
-    /// The blocked clients that the entry serves. Its last replies are theirs.
+    /// The blocked clients that the entry serves.
     pub(crate) served: Vec<RequestId>,
+    /// Their replies, if they were served on a fork. Otherwise the entry's last replies are theirs.
+    pub(crate) served_replies: Vec<Reply>,
     /// The replies of a request with scripts, whose entry holds only its effects.
     pub(crate) script_replies: Option<Vec<Reply>>,
 }

@@ -2,7 +2,7 @@
 //!
 //! A blocking command is a series of non-blocking *attempts*. The first runs like any other
 //! command. If it finds nothing, the leader queues the client in a FIFO [`WaitQueue`] (a *lane*)
-//! per key, and retries in one of two ways:
+//! per key, and retries in one of three ways:
 //!
 //! 1. A batch that may push to such a key carries the attempts of the longest-waiting clients
 //!    ([`Batch::serve`]). Push and pop then share one entry, so no other command comes between
@@ -12,6 +12,7 @@
 //!    apply, and a separate entry serves the clients. This is also the only way behind a
 //!    *speculative* attempt, one attached to a batch that may push nothing (`LMOVE`, a
 //!    transaction): later clients must not overtake it.
+//! 3. A pipeline that runs on a fork borrows the clients, and serves them there; see `loan`.
 //!
 //! Only the leader knows the blocked clients. The log ensures that each element goes to exactly one
 //! of them: an attempt pops at apply, and a client has at most one attempt in flight. When
@@ -24,7 +25,8 @@ use std::ops::Bound;
 
 use raftkv_storage::keyspace::acl::Users;
 use raftkv_storage::keyspace::changes::Change;
-use raftkv_storage::keyspace::command::{Args, Batch, Flags, Spec, Step};
+use raftkv_storage::keyspace::command::{Args, Batch, Spec};
+use raftkv_storage::keyspace::script::Waiters;
 use raftkv_storage::keyspace::waits::{BlockedCall, WaitQueue, is_nothing};
 use raftkv_storage::keyspace::{DbIndex, Keyspace, Reply};
 use raftkv_storage::types::NodeId;
@@ -35,6 +37,9 @@ use crate::replica::outbox::{Outbox, Outcome, RequestId};
 /// The most consumer groups per stream that one command serves, which bounds its cost. The others
 /// get a separate entry.
 const GROUPS_MAX: usize = 32;
+/// The most clients that are copied for one script job, and the size of their calls.
+const LENT_CLIENTS_MAX: usize = 1024;
+const LENT_BYTES_MAX: usize = 1 << 20;
 /// An upper bound on the size of an entry without its commands and attempts.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
@@ -63,6 +68,8 @@ pub(crate) struct BlockedClients {
     speculative: BTreeMap<WaitQueue, usize>,
     /// The clients in `lanes` that also wait for idle stream entries.
     claims: Claims,
+    /// The clients in `lanes` that the running script job may serve.
+    lent: BTreeSet<RequestId>,
     /// The lanes whose key may have data.
     ready: BTreeSet<WaitQueue>,
     /// The clients whose first attempt found nothing in this iteration.
@@ -90,11 +97,12 @@ impl BlockedClients {
 
     /// Returns whether any of the indexes is non-empty. Tests use this to detect leaks.
     pub(crate) fn holds_state(&self) -> bool {
-        let Self { clients, lanes, speculative, claims, ready, newly_blocked, .. } = self;
+        let Self { clients, lanes, speculative, claims, lent, ready, newly_blocked, .. } = self;
         !(clients.is_empty()
             && lanes.is_empty()
             && speculative.is_empty()
             && claims.is_empty()
+            && lent.is_empty()
             && ready.is_empty()
             && newly_blocked.is_empty())
     }
@@ -136,7 +144,7 @@ impl BlockedClients {
     /// Unblocks a client. Waits for an attempt in flight, so that no popped element is lost.
     pub(crate) fn cancel(&mut self, request: RequestId, outbox: &mut Outbox) {
         let Some(client) = self.clients.get_mut(&request) else { return };
-        if client.is_in_flight {
+        if client.is_in_flight || self.lent.contains(&request) {
             client.is_cancelled = true;
             return;
         }
@@ -159,7 +167,8 @@ impl BlockedClients {
             return;
         }
         let denied = self.clients.iter().filter_map(|(request, client)| {
-            Some((*request, client.is_in_flight, client.call.denial(users)?))
+            let is_in_flight = client.is_in_flight || self.lent.contains(request);
+            Some((*request, is_in_flight, client.call.denial(users)?))
         });
         let (in_flight, queued): (Vec<_>, Vec<_>) = denied.partition(|client| client.1);
         for (request, _, error) in queued {
@@ -233,36 +242,62 @@ impl BlockedClients {
         self.serve(selection, batch, entry_bytes_max)
     }
 
-    /// Returns how many of the first steps of a joined batch can run before any client is served.
-    /// Only an ordinary batch serves them directly after a push, before any other command.
-    pub(crate) fn count_fair_steps(&self, steps: &[Step]) -> usize {
-        let mut may_have_pushed = false;
-        let is_fair = |Step { batch, .. }: &&Step| {
-            let (mut args, pushed_before) = (Args::default(), may_have_pushed);
-            for mut commands in batch.commands() {
-                while let Ok(Some(spec)) = commands.next(&mut args) {
-                    let (args, db) = (args.from(0), commands.db());
-                    let mut keys = spec.keys(args).filter_map(|position| args.get(position));
-                    let is_awaited = keys.any(|key| self.is_awaited(key, db));
-                    // Redis serves no client inside a transaction either.
-                    let is_due = if batch.is_atomic() { pushed_before } else { may_have_pushed };
-                    if is_awaited && competes_with_clients(spec, args, is_due) {
-                        return false;
-                    }
-                    may_have_pushed |= spec.is_scripting() || is_awaited && spec.is_write();
-                }
-            }
-            true
-        };
-        if self.lanes.is_empty() { steps.len() } else { steps.iter().take_while(is_fair).count() }
+    /// Returns whether any client has no attempt in flight.
+    pub(super) fn has_queued(&self) -> bool {
+        !self.lanes.is_empty()
     }
 
-    /// Returns whether a client waits to take an element from a key.
-    fn is_awaited(&self, key: &[u8], db: DbIndex) -> bool {
+    /// Returns the lanes whose clients take elements from a key of this name, in any database.
+    pub(super) fn lanes_of(&self, key: &[u8]) -> impl Iterator<Item = &WaitQueue> {
         let lanes = self.lanes.range(WaitQueue::first(key, "")..).map(|(queue, _)| queue);
-        lanes
-            .take_while(|queue| queue.lane.key == key)
-            .any(|queue| queue.db == db && !queue.lane.only_reads())
+        let lanes = lanes.take_while(move |queue| queue.lane.key == key);
+        lanes.filter(|queue| !queue.lane.only_reads()).take(GROUPS_MAX)
+    }
+
+    /// Lends the first clients of some lanes to a script job, and those that they unblock in turn.
+    /// They stay in their lanes, but cannot leave before [`BlockedClients::end_loan`].
+    pub(super) fn lend<'a>(
+        &mut self,
+        wanted: impl Iterator<Item = (&'a WaitQueue, usize)>,
+    ) -> (Vec<RequestId>, Waiters) {
+        let (mut selection, mut lanes) = (Selection::default(), BTreeSet::new());
+        let mut bytes = 0;
+        for (lane, count) in wanted {
+            lanes.insert(lane);
+            for _ in 0..count {
+                let before = selection.requests.len();
+                if before < LENT_CLIENTS_MAX && bytes < LENT_BYTES_MAX {
+                    self.select(lane, 1, &mut selection);
+                }
+                let Some(next) = selection.unvisited.get(before) else { break };
+                bytes += self.call(*next).map_or(0, BlockedCall::size);
+            }
+        }
+        self.select_in_turn(&mut selection);
+        let Selection { requests, last, .. } = selection;
+        let mut waiters = Waiters::default();
+        for request in &requests {
+            let call = &self.clients[request].call;
+            let is_next = |lane: &WaitQueue| last.get(lane).is_some_and(|last| request <= last);
+            waiters.push(call.clone(), call.queues().into_iter().filter(is_next));
+        }
+        for lane in lanes.into_iter().chain(last.keys()) {
+            let is_cut = self.lanes.get(lane).and_then(BTreeSet::last) != last.get(lane);
+            if is_cut && !self.speculative.contains_key(lane) {
+                waiters.mark_incomplete(lane.clone());
+            }
+        }
+        self.lent = requests;
+        (self.lent.iter().copied().collect(), waiters)
+    }
+
+    /// Ends a loan, and unblocks the clients that were cancelled meanwhile and not served.
+    pub(super) fn end_loan(&mut self, outbox: &mut Outbox) {
+        for request in std::mem::take(&mut self.lent) {
+            if self.clients.get(&request).is_some_and(|client| client.is_cancelled) {
+                self.cancel(request, outbox);
+            }
+        }
     }
 
     /// Selects the clients blocked on the keys to which a command may push.
@@ -316,6 +351,15 @@ impl BlockedClients {
         selection.last.extend(last.map(|last| (lane.clone(), last)));
     }
 
+    /// Selects the clients that the selected ones may unblock, as BLMOVE does.
+    fn select_in_turn(&self, selection: &mut Selection) {
+        while let Some(request) = selection.unvisited.pop() {
+            if let Some(BlockedCall { call, db, .. }) = self.call(request) {
+                self.select_unblocked_by(call.spec, &call.args(), *db, selection);
+            }
+        }
+    }
+
     /// Adds to a batch the attempts of the selected clients, and of the clients that they unblock
     /// in turn, up to the entry size limit.
     pub(super) fn serve(
@@ -324,11 +368,7 @@ impl BlockedClients {
         batch: &mut Batch,
         entry_bytes_max: usize,
     ) -> Vec<RequestId> {
-        while let Some(request) = selection.unvisited.pop() {
-            if let Some(BlockedCall { call, db, .. }) = self.call(request) {
-                self.select_unblocked_by(call.spec, &call.args(), *db, &mut selection);
-            }
-        }
+        self.select_in_turn(&mut selection);
         let mut free_bytes = entry_bytes_max.saturating_sub(batch.size() + ENTRY_OVERHEAD_BYTES);
         let (mut served, mut calls) = (Vec::new(), Vec::new());
         for request in selection.requests {
@@ -419,13 +459,4 @@ impl BlockedClients {
         self.ready.extend(lanes.filter(|lane| self.lanes.contains_key(lane)));
         has_ended
     }
-}
-
-/// Returns whether a command on an awaited key must run in an ordinary batch. Scripts never do, nor
-/// appends to a stream and its reads, since delivered entries stay in it.
-fn competes_with_clients(spec: &Spec, args: &[&[u8]], follows_push: bool) -> bool {
-    if spec.flags.contains(Flags::CAT_STREAM) {
-        return follows_push && spec.is_write() && spec.unblocked_queues(args).0.is_empty();
-    }
-    !spec.is_scripting() && (spec.is_write() || follows_push)
 }

@@ -7,6 +7,7 @@
 mod blocked;
 mod claims;
 mod learners;
+mod loan;
 mod memory;
 mod pending;
 mod scripts;
@@ -29,6 +30,7 @@ use crate::raft::{NotLeader, Raft, Role, Write};
 
 use blocked::{BlockedClients, Selection};
 use learners::Learners;
+use loan::Awaited;
 use memory::MemoryLimit;
 use pending::PendingWrites;
 use scripts::{ScriptResult, Scripts};
@@ -119,10 +121,15 @@ impl Writes {
         let payload = payload.expect("a batch with writes has a payload");
         match self.propose(payload, cx.raft) {
             Ok(entry) => {
-                let script_replies = None;
-                let write =
-                    PendingWrite { entry, request, origin, leading_reads, served, script_replies };
-                self.pending.push(write);
+                self.pending.push(PendingWrite {
+                    entry,
+                    request,
+                    origin,
+                    leading_reads,
+                    served,
+                    served_replies: Vec::new(),
+                    script_replies: None,
+                });
                 cx.applier.note_proposal(entry, user);
                 self.learners.note_entry(entry.index, bytes);
                 true
@@ -302,6 +309,7 @@ impl Writes {
 
     /// Updates the blocked clients after an iteration's entries and reads.
     pub(super) fn update_blocked(&mut self, changes: &[Change], cx: &mut Context<'_>) {
+        self.end_loan(cx.outbox);
         self.blocked.mark_ready(changes);
         self.blocked.finish_attempts(cx.applier.keyspace(), cx.outbox);
         self.blocked.revoke(cx.applier.users(), cx.outbox);
@@ -319,7 +327,8 @@ impl Writes {
     }
 
     pub(super) fn submit_script(&mut self, request: RequestId, batch: Batch, cx: &mut Context<'_>) {
-        self.scripts.submit(request, batch, cx.clock, cx.outbox);
+        let awaited = Awaited::by(&batch, &self.blocked, cx.applier.proposal_level());
+        self.scripts.submit(request, batch, awaited, cx.clock, cx.outbox);
     }
 
     /// Refuses the scripts that have waited too long.
@@ -329,7 +338,15 @@ impl Writes {
 
     /// Starts a job with the queued scripts, if that is possible now.
     pub(crate) fn start_scripts(&mut self, cx: &mut Context<'_>) -> Option<ScriptWork> {
-        self.scripts.start(cx)
+        self.end_loan(cx.outbox);
+        self.scripts.start(&mut self.blocked, cx)
+    }
+
+    /// Takes back the blocked clients that were lent to a job, if it has ended in any way.
+    fn end_loan(&mut self, outbox: &mut Outbox) {
+        if !self.scripts.is_running() {
+            self.blocked.end_loan(outbox);
+        }
     }
 
     /// Appends the effects of a job.
@@ -340,6 +357,7 @@ impl Writes {
         }
         // The remaining scripts saw effects that were refused, so they run again.
         self.scripts.requeue(results.map(|result| result.queued));
+        self.end_loan(cx.outbox);
     }
 
     pub(super) fn abandon_scripts(&mut self, outbox: &mut Outbox) {
@@ -347,7 +365,7 @@ impl Writes {
     }
 
     fn propose_effects(&mut self, result: ScriptResult, is_last: bool, cx: &mut Context<'_>) {
-        let ScriptResult { queued, after, stamp, evaluated, lookups } = result;
+        let ScriptResult { queued, after, stamp, evaluated, lookups, served } = result;
         cx.applier.add_lookups(lookups);
         let (request, replies) = (queued.request, evaluated.replies);
         let Some(mut effects) = evaluated.effects else {
@@ -356,12 +374,16 @@ impl Writes {
         if self.memory.reserve(&effects, cx).is_err() {
             return cx.outbox.respond(request, Ok(queued.out_of_memory()));
         }
-        // Later scripts of the job have not seen any pops, so only the last entry may add some.
-        let bytes_max = cx.entry_bytes_max();
-        let served =
-            if is_last { self.blocked.attach(&mut effects, bytes_max) } else { Vec::new() };
+        let (mut served, served_replies): (Vec<_>, Vec<_>) = served.into_iter().unzip();
+        served.iter().for_each(|request| self.blocked.begin_attempt(*request, false));
+        // Later scripts of the job have not seen any further pops, so only the last entry may add
+        // some.
+        if is_last && queued.awaited.is_empty() {
+            self.end_loan(cx.outbox);
+            served = self.blocked.attach(&mut effects, cx.entry_bytes_max());
+        }
         if self.append_stamped(request, effects, served, stamp, cx) {
-            self.pending.set_replies_of_last(replies);
+            self.pending.set_replies_of_last(replies, served_replies);
         }
     }
 

@@ -27,8 +27,10 @@ impl PendingWrites {
     }
 
     /// Sets the replies of the write that was just proposed, in place of those of its entry.
-    pub(super) fn set_replies_of_last(&mut self, replies: Vec<Reply>) {
-        self.queue.back_mut().expect("a write was just proposed").script_replies = Some(replies);
+    /// `served` are those of the blocked clients that were served on the fork.
+    pub(super) fn set_replies_of_last(&mut self, replies: Vec<Reply>, served: Vec<Reply>) {
+        let write = self.queue.back_mut().expect("a write was just proposed");
+        (write.script_replies, write.served_replies) = (Some(replies), served);
     }
 
     /// Takes the write that proposed a committed entry, if this node has it.
@@ -72,7 +74,10 @@ impl PendingWrites {
 pub(super) fn complete(applied: Applied, outbox: &mut Outbox) {
     let Applied { write, mut read_replies, mut replies, .. } = applied;
     let Some(write) = write else { return };
-    let served_replies = replies.split_off(replies.len() - write.served.len());
+    let mut served_replies = write.served_replies;
+    if served_replies.is_empty() {
+        served_replies = replies.split_off(replies.len() - write.served.len());
+    }
     for (request, reply) in write.served.into_iter().zip(served_replies) {
         outbox.respond(request, Ok(vec![reply]));
     }

@@ -22,6 +22,8 @@ use raftkv_storage::keyspace::{Keyspace, Lookups, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{EntryId, Index, NodeId, Payload};
 
+use super::blocked::BlockedClients;
+use super::loan::{Awaited, Loan};
 use crate::raft::Raft;
 use crate::replica::applier::Applier;
 use crate::replica::clock::Clock;
@@ -47,6 +49,7 @@ pub trait ScriptControl: fmt::Debug + Send + Sync {
 pub(super) struct Queued {
     pub(super) request: RequestId,
     batch: Batch,
+    pub(super) awaited: Awaited,
     since_ms: u64,
 }
 
@@ -67,6 +70,7 @@ pub struct ScriptWork {
     /// The last entry of the leader's log.
     last: EntryId,
     requests: Vec<(Queued, EntryHeader)>,
+    loan: Loan,
     entry_bytes_max: usize,
 }
 
@@ -86,6 +90,8 @@ pub(super) struct ScriptResult {
     pub(super) stamp: EntryHeader,
     pub(super) evaluated: Evaluated,
     pub(super) lookups: Lookups,
+    /// The blocked clients that its effects serve.
+    pub(super) served: Vec<(RequestId, Reply)>,
 }
 
 impl ScriptWork {
@@ -108,7 +114,8 @@ impl ScriptWork {
         interpreter: &mut dyn Interpreter,
         mut should_yield: impl FnMut(EntryId, &Keyspace) -> bool,
     ) -> ScriptsDone {
-        let Self { job, mut speculation, unapplied, last, requests, entry_bytes_max } = self;
+        let Self { job, mut speculation, unapplied, last, requests, mut loan, entry_bytes_max } =
+            self;
         for (index, payload) in unapplied {
             speculation.apply(index, payload);
         }
@@ -116,15 +123,17 @@ impl ScriptWork {
         let mut requests = requests.into_iter();
         for (queued, stamp) in requests.by_ref() {
             let (after, batch) = (tip, &queued.batch);
-            let evaluated =
-                speculation.evaluate(batch, tip.index + 1, stamp, entry_bytes_max, interpreter);
+            let (evaluated, served) =
+                loan.offer(&queued.awaited, &mut speculation, |speculation| {
+                    speculation.evaluate(batch, tip.index + 1, stamp, entry_bytes_max, interpreter)
+                });
             if let Some(effects) = &evaluated.effects {
                 tip.index += 1;
                 bytes += effects.size();
             }
             bytes += evaluated.replies.iter().map(Reply::bytes).sum::<usize>();
             let lookups = speculation.take_lookups();
-            results.push(ScriptResult { queued, after, stamp, evaluated, lookups });
+            results.push(ScriptResult { queued, after, stamp, evaluated, lookups, served });
             if bytes > JOB_BYTES_MAX || should_yield(tip, speculation.tip()) {
                 break;
             }
@@ -175,12 +184,14 @@ impl Scripts {
         &mut self,
         request: RequestId,
         batch: Batch,
+        awaited: Awaited,
         clock: &Clock,
         outbox: &mut Outbox,
     ) {
+        let since_ms = clock.monotonic_ms();
         match self.intercept(&batch) {
             Some(reply) => outbox.respond(request, Ok(vec![reply])),
-            None => self.queue.push_back(Queued { request, batch, since_ms: clock.monotonic_ms() }),
+            None => self.queue.push_back(Queued { request, batch, awaited, since_ms }),
         }
     }
 
@@ -202,7 +213,11 @@ impl Scripts {
     }
 
     /// Starts a job with the queued requests, unless too much of the log is unapplied.
-    pub(super) fn start(&mut self, cx: &mut Context<'_>) -> Option<ScriptWork> {
+    pub(super) fn start(
+        &mut self,
+        blocked: &mut BlockedClients,
+        cx: &mut Context<'_>,
+    ) -> Option<ScriptWork> {
         if self.queue.is_empty() || self.is_running() || cx.raft.is_transferring() {
             return None;
         }
@@ -215,7 +230,8 @@ impl Scripts {
         let job = self.last_job;
         self.running = Some((job, requests.iter().map(|(queued, _)| queued.request).collect()));
         let speculation = Speculation::new(cx.applier.keyspace());
-        Some(ScriptWork { job, speculation, unapplied, last, requests, entry_bytes_max })
+        let loan = Loan::new(requests.iter().map(|(queued, _)| &queued.awaited), blocked);
+        Some(ScriptWork { job, speculation, unapplied, last, requests, loan, entry_bytes_max })
     }
 
     /// Ends the running job and returns its results. An abandoned job has none.

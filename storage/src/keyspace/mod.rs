@@ -158,8 +158,14 @@ pub mod script {
     pub use super::db::scripts::{Libraries, ScriptChange, ScriptStore, Sha};
     pub use super::engine::script::host::{Aborted, Host};
     pub use super::engine::script::speculation::{Evaluated, Interpreter, Speculation};
+    pub use super::engine::script::waiters::Waiters;
     pub use super::rdb::functions::{dump_libraries, parse_libraries};
     pub use super::rdb::payload::payload_level;
+}
+
+/// The key counts of all databases.
+pub mod sizes {
+    pub use super::engine::requests::sizes::{count, counted};
 }
 
 /// Redis Cluster hash slots.

@@ -78,6 +78,7 @@ const QUIET: &[&str] = &[
     "lock.extend",
     "watch.guard",
     "serve",
+    "serve.call",
     "xack",
     "xautoclaim",
     "xclaim",

@@ -5,8 +5,10 @@ use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::{Batch, Step, StepKind};
 use raftkv_storage::keyspace::memory::TRANSACTION_OUT_OF_MEMORY;
 use raftkv_storage::types::NodeId;
+use raftkv_test_support::keyspace::interpreter::Steps;
 use raftkv_test_support::replicas::{Cluster, batch, bulk, pair, upgraded};
 
+use super::dedup::id;
 use super::scripts::evaluate;
 
 /// Joins batches. `MULTI` before the commands makes one a transaction.
@@ -60,12 +62,43 @@ fn expensive_step_is_left_for_the_next_request() {
 }
 
 #[test]
-fn blocked_client_is_served_before_a_later_step_can_pop() {
+fn blocked_clients_are_served_between_the_steps() {
     let (mut cluster, leader) = upgraded();
-    let blocked = cluster.wait(leader, "BLPOP q 0");
-    let steps = ["INCR n", "EVAL s 0 RPUSH q a", "INCR n", "LLEN q"];
-    assert_eq!(run_joined(&mut cluster, leader, &steps), [Integer(1), Integer(1), Integer(2)]);
-    assert_eq!(cluster.outcome(blocked), Some(&pair("q", "a")));
+    let blocked = ["BLMOVE q r LEFT LEFT 0", "BLPOP r 0", "BLPOP q 0", "BLPOP q 0"]
+        .map(|command| cluster.wait(leader, command));
+    let steps =
+        ["EVAL s 0 RPUSH q a", "MULTI RPUSH q x; LPOP q", "RPUSH q b; LPOP q", "EVAL s 0 DEL q"];
+    let replies = run_joined(&mut cluster, leader, &steps);
+    assert_eq!(replies, [Integer(1), Integer(1), bulk("x"), Integer(1), Null, Integer(0)]);
+    let expected = [Some(Ok(vec![bulk("a")])), Some(pair("r", "a")), Some(pair("q", "b")), None];
+    assert_eq!(blocked.map(|request| cluster.outcome(request).cloned()), expected);
+    cluster.assert_converges();
+}
+
+#[test]
+fn client_served_on_a_fork_pops_once_despite_a_rollback_and_a_retry() {
+    let (mut cluster, leader) = upgraded();
+    let blocked = cluster.block(leader, "BLPOP q 0", 0, Some(id(1, 0)));
+    cluster.settle();
+    let steps = ["RPUSH q a b", "EVAL s 0 DEL q | ABORT", "LLEN q"];
+    assert_eq!(run_joined(&mut cluster, leader, &steps)[2], Integer(1));
+    let retry = cluster.block(leader, "BLPOP q 0", 0, Some(id(1, 1)));
+    cluster.assert_converges();
+    assert_eq!([blocked, retry].map(|it| cluster.outcome(it)), [Some(&pair("q", "a")); 2]);
+    assert_eq!(cluster.run(leader, "LLEN q"), Ok(vec![Integer(1)]));
+}
+
+#[test]
+fn timeout_during_a_job_loses_no_element() {
+    let (mut cluster, leader) = upgraded();
+    let blocked = [(); 2].map(|()| cluster.wait(leader, "BLPOP q 0"));
+    cluster.submit_batch(leader, joined(&["RPUSH q a", "MULTI INCR n"]));
+    let work = cluster.start_scripts(leader).unwrap();
+    blocked.iter().for_each(|request| cluster.replica(leader).stop_waiting(*request));
+    cluster.replica(leader).finish_scripts(work.run(&mut Steps, || false));
+    cluster.settle();
+    assert_eq!(cluster.outcome(blocked[0]), Some(&pair("q", "a")));
+    assert_eq!(cluster.outcome(blocked[1]), Some(&Ok(vec![Reply::NullArray])));
 }
 
 #[test]

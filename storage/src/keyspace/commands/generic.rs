@@ -53,6 +53,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("generic", &[F::CAT_KEYSPACE]).of
     Spec::read(69, "keys", 2, keys)
         .demand(Demand::AtMost(demand::all_keys))
         .with(&[F::CAT_DANGEROUS, F::HEAVY])
+        .counted_by(|reader, args| reader.store.len().checked_mul(1 + args.first()?.len() / 64))
         .since("1.0.0")
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"]),
     Spec::read(70, "scan", -2, scan)

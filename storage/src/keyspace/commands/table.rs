@@ -2,7 +2,9 @@
 
 use std::sync::LazyLock;
 
-use super::internal::{admin, http, import, listing, locks, part, serve, slots, txn, users, watch};
+use super::internal::{
+    admin, http, import, listing, locks, part, serve, sizes, slots, txn, users, watch,
+};
 use super::{
     bitmaps, dump, expire, generic, geo, hashes, hyperloglog, lists, pubsub, scripting, server,
     session, sets, sort, streams, strings, zsets,
@@ -24,6 +26,7 @@ const SPECS: &[&[Spec]] = &[
     txn::SPECS,
     import::SPECS,
     slots::SPECS,
+    sizes::SPECS,
     watch::SPECS,
     serve::SPECS,
     locks::SPECS,

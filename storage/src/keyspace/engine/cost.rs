@@ -7,12 +7,10 @@ use super::edit_cost;
 use super::entry::{Commands, Prelude};
 use super::reads::Reads;
 use crate::keyspace::commands::internal::serve;
-use crate::keyspace::commands::table;
 use crate::keyspace::db::messages::MessageLog;
 use crate::keyspace::db::reader::Reader;
-use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
-use crate::keyspace::spec::command::{Handler, Spec};
+use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags;
 use crate::keyspace::spec::work::{BYTES_PER_ELEMENT, WorkEstimate};
 use crate::keyspace::values::content::Content;
@@ -52,6 +50,31 @@ pub(super) fn of_reads(reader: &Reader<'_>, reads: &Reads, elements_max: usize) 
     } else {
         Cost::Light(0)
     }
+}
+
+/// Estimates a step of a joined batch. It runs on the script thread, so a heavy command is cheap if
+/// it visits few elements.
+pub(super) fn of_step(
+    reader: &Reader<'_>,
+    batch: &Batch,
+    messages: &MessageLog,
+    elements_max: usize,
+) -> Option<usize> {
+    // Below the limit, an estimate trusts a count such as that of LRANGE 0 9999, even for a short
+    // list. A pipeline adds up many estimates, so it first asks for a close one.
+    const FEW_ELEMENTS: usize = 128;
+    let ([mut first, _], mut args) = (batch.commands(), Args::default());
+    if let Some(spec) = batch.first_spec().filter(|spec| spec.is_heavy() && batch.len() == 1) {
+        first.next(&mut args).ok()?;
+        let elements = spec.cost.counted_by?(&reader.select(first.db()), args.from(0));
+        return elements.filter(|elements| *elements <= elements_max);
+    }
+    let cost = |commands: Commands<'_>| {
+        [FEW_ELEMENTS.min(elements_max), elements_max].into_iter().find_map(|limit| {
+            of_commands(reader, None, commands.clone(), Some(messages), limit).elements()
+        })
+    };
+    batch.commands().into_iter().map(cost).sum()
 }
 
 /// Estimates commands. Each argument also counts as one element. With `messages`, so does the
@@ -143,15 +166,6 @@ pub(super) fn of_call(
     });
     let elements = elements.sum();
     let counted = spec.cost.counted_by.filter(|_| elements > elements_max);
-    let counted = counted.and_then(|id| count(reader, id, call));
+    let counted = counted.and_then(|count| count(reader, args));
     work(args, counted.unwrap_or(elements))
-}
-
-/// Runs the counting read with this ID.
-fn count(reader: &Reader<'_>, id: u16, call: &Args<'_>) -> Option<usize> {
-    let Handler::Read(handler) = table::by_id(id)?.handler else { return None };
-    match handler(reader, call) {
-        Ok(Reply::Integer(count)) => usize::try_from(count).ok(),
-        _ => None,
-    }
 }

@@ -375,15 +375,14 @@ impl Keyspace {
     /// each, and four times as many together.
     #[must_use]
     pub fn count_cheap_steps(&self, steps: &[Step], elements_max: usize) -> usize {
-        let (reader, messages) = (self.reader(), Some(&self.database.recorder.messages));
-        let cost = |commands| cost::of_commands(&reader, None, commands, messages, elements_max);
+        let (reader, messages) = (self.reader(), &self.database.recorder.messages);
         let mut left = Some(elements_max.saturating_mul(4));
-        let costs = steps.iter().map(|step| step.batch.commands().map(cost));
-        let is_cheap = |[reads, written]: &[Cost; 2]| {
-            left = left.and_then(|left| left.checked_sub(reads.elements()? + written.elements()?));
+        let is_cheap = |step: &&Step| {
+            let cost = cost::of_step(&reader, &step.batch, messages, elements_max);
+            left = left.and_then(|left| left.checked_sub(cost?));
             left.is_some()
         };
-        costs.take_while(is_cheap).count()
+        steps.iter().take_while(is_cheap).count()
     }
 
     /// Returns whether an entry edits a long string, which it must copy if a fork shares it.

@@ -20,8 +20,9 @@ use crate::keyspace::spec::args::Args;
 use crate::keyspace::users::caller::Caller;
 
 /// Internal commands that only the leader itself may propose.
-const LEADER_ONLY: [u16; 7] = [
+const LEADER_ONLY: [u16; 8] = [
     serve::SERVE,
+    serve::CALL,
     scripting::CHANGE_STORE,
     admin::UPGRADE,
     admin::RESET_CLOCK,

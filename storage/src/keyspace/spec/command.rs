@@ -11,7 +11,7 @@ use super::flags::Flags;
 use super::keys::KeySpec;
 use super::memory::{Estimate, Growth, POPPED_PAIR};
 use super::permission::{Channels, Needs};
-use super::work::{DeliveryCount, EditEnd, WorkEstimate};
+use super::work::{DeliveryCount, EditEnd, ElementCount, WorkEstimate};
 use crate::keyspace::db::audit::Audited;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
@@ -78,7 +78,7 @@ pub struct Spec {
 pub(crate) struct CostHints {
     pub(crate) work: Option<WorkEstimate>,
     pub(crate) edit_end: Option<EditEnd>,
-    pub(crate) counted_by: Option<u16>,
+    pub(crate) counted_by: Option<ElementCount>,
     dry_run_if: Option<Condition>,
     runs_alone: Option<Condition>,
     pub(crate) uses_key_order: bool,

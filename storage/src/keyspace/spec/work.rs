@@ -1,7 +1,12 @@
 //! Work estimates for command specs, counted in collection elements visited.
 
+use crate::keyspace::db::reader::Reader;
+
 /// Returns the most elements that a call visits, given its arguments and the number in its keys.
 pub(crate) type WorkEstimate = fn(&[&[u8]], usize) -> usize;
+
+/// Returns the elements that a call visits, if a short look at its keys can tell.
+pub(crate) type ElementCount = fn(&Reader<'_>, &[&[u8]]) -> Option<usize>;
 
 /// Returns the end of the bytes that a call edits, given its arguments and the string's length.
 pub(crate) type EditEnd = fn(&[&[u8]], usize) -> usize;

@@ -8,6 +8,7 @@ pub(crate) mod listing;
 pub(super) mod locks;
 pub(crate) mod part;
 pub(crate) mod serve;
+pub(crate) mod sizes;
 pub(crate) mod slots;
 pub(crate) mod txn;
 pub(crate) mod users;

@@ -3,11 +3,13 @@
 use super::common::{edit_metadata, is_replay, is_v4, references, v4_if};
 use super::producers::{self, Sender};
 use crate::keyspace::db::level::FeatureLevel;
+use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number::{self, integer};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX, wrong_arity};
 use crate::keyspace::spec::args::{Args, at, from, upper};
+use crate::keyspace::values::content::Content;
 use crate::keyspace::values::stream::Stream;
 use crate::keyspace::values::stream::id::{self, Id, RequestedId};
 use crate::keyspace::values::stream::producers::Receipt;
@@ -237,6 +239,13 @@ pub(super) fn trim_work(args: &[&[u8]], elements: usize) -> usize {
     let syntax = Syntax { is_replay: true, ..Syntax::LATEST };
     let trim = Added::parse(args, syntax).ok().and_then(|added| added.trim);
     trim.map_or(0, |trim| trim.count(elements, |_| 0))
+}
+
+/// Returns the most entries that XTRIM removes, unless it also looks at consumer groups.
+pub(super) fn xtrim_work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
+    let entries = reader.kind::<Stream>(args.first()?).ok()??.len();
+    let trim = trim(args, Syntax::LATEST).ok().filter(|_| trim_level(args) == FeatureLevel::V1)?;
+    Some(trim.count(entries, |_| entries))
 }
 
 /// Returns the feature level that XADD needs. The options up to an invalid one count.

@@ -127,6 +127,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("stream", &[F::CAT_STREAM]).of([
     Spec::read_key(322, "xpending", -3, xpending)
         .demand(Demand::AtMost(pending::cost))
         .work(WHOLE)
+        .counted_by(pending::work)
         .since("5.0.0")
         .tips(&["nondeterministic_output"]),
     Spec::read_key(323, "xrange", -4, xrange)
@@ -164,6 +165,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("stream", &[F::CAT_STREAM]).of([
     Spec::write_key(328, "xtrim", -4, xtrim)
         .key_flags(&["RW delete"])
         .work(WHOLE)
+        .counted_by(add::xtrim_work)
         .since("5.0.0")
         .tips(&["nondeterministic_output"])
         .gated_before_log(add::trim_level)

@@ -61,6 +61,16 @@ impl<'a> Listing<'a> {
 /// The working memory of one pending entry or one consumer in a reply.
 pub(super) const LISTED: usize = 6 * PART;
 
+/// Returns the consumers or the pending entries that XPENDING visits.
+pub(super) fn work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
+    let group = reader.kind::<Stream>(args.first()?).ok()??.group(args.get(1)?)?;
+    Some(match Listing::parse(args.get(2..)?).ok()? {
+        None => group.consumers_len(),
+        Some(Listing { idle: ..=0, count, .. }) => count.min(group.pending().len()),
+        Some(_) => group.pending().len(),
+    })
+}
+
 /// Returns the most working memory that XPENDING needs.
 pub(super) fn cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     let group = reader.kind::<Stream>(args.first()?).ok()??.group(args.get(1)?)?;

@@ -9,7 +9,7 @@ use crate::keyspace::db::scratch::PART;
 use crate::keyspace::primitives::number::{self, integer};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::{Args, upper};
-use crate::keyspace::values::value::Str;
+use crate::keyspace::values::value::{Str, Value};
 
 #[derive(Default)]
 struct Options {
@@ -46,6 +46,16 @@ impl Options {
 /// The most bytes of the table of 32-bit lengths. Redis limits the same table, by
 /// `proto-max-bulk-len`.
 const TABLE_BYTES_MAX: u128 = 512 << 20;
+
+/// Returns the cells of the table, in units that take as long as visiting an element.
+pub(super) fn work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
+    const CELLS_PER_ELEMENT: usize = 64;
+    let length = |at: usize| match reader.get(args.get(at)?).map(|item| item.value()) {
+        Some(Value::Str(string)) => Some(string.len() + 1),
+        _ => Some(1),
+    };
+    Some(length(0)?.checked_mul(length(1)?)? / CELLS_PER_ELEMENT)
+}
 
 /// Estimates the working memory: a bit for each pair of bytes, two rows of lengths, and the reply.
 pub(super) fn cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {

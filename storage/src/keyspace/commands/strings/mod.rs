@@ -155,6 +155,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("string", &[F::CAT_STRING]).of([
     Spec::read(22, "lcs", -3, lcs)
         .demand(Demand::Estimated(lcs::cost))
         .with(&[F::HEAVY])
+        .counted_by(lcs::work)
         .keys_at(1, 2, 1)
         .since("7.0.0"),
     Spec::write_key(23, "delifeq", 3, delifeq)

@@ -139,14 +139,20 @@ pub(super) const SPECS: &[Spec] = &Family::new("sorted-set", &[F::CAT_SORTEDSET]
         .work(demand::draw_work)
         .since("6.2.0")
         .tips(&["nondeterministic_output"]),
-    Spec::read_key(274, "zrange", -4, zrange).demand(query::ZRANGE).work(WHOLE).since("1.2.0"),
+    Spec::read_key(274, "zrange", -4, zrange)
+        .demand(query::ZRANGE)
+        .work(WHOLE)
+        .counted_by(query::ZRANGE_WORK)
+        .since("1.2.0"),
     Spec::read_key(275, "zrangebylex", -4, zrangebylex)
         .demand(query::ZRANGEBYLEX)
         .work(WHOLE)
+        .counted_by(query::ZRANGEBYLEX_WORK)
         .since("2.8.9"),
     Spec::read_key(276, "zrangebyscore", -4, zrangebyscore)
         .demand(query::ZRANGEBYSCORE)
         .work(WHOLE)
+        .counted_by(query::ZRANGEBYSCORE_WORK)
         .since("1.0.5"),
     Spec::write(277, "zrangestore", -5, zrangestore)
         .stores_result()
@@ -164,7 +170,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("sorted-set", &[F::CAT_SORTEDSET]
     Spec::write_key(280, "zremrangebylex", 4, zremrangebylex)
         .key_flags(&["RW delete"])
         .work(WHOLE)
-        .counted_by(268)
+        .counted_by(query::ZRANGEBYLEX_WORK)
         .since("2.8.9")
         .validated_by(|args| Range::parse(By::Name, at(args, 1), at(args, 2)).map(drop))
         .dry_run_if(ANY),
@@ -177,7 +183,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("sorted-set", &[F::CAT_SORTEDSET]
     Spec::write_key(282, "zremrangebyscore", 4, zremrangebyscore)
         .key_flags(&["RW delete"])
         .work(WHOLE)
-        .counted_by(261)
+        .counted_by(query::ZRANGEBYSCORE_WORK)
         .since("1.2.0")
         .validated_by(|args| Range::parse(By::Score, at(args, 1), at(args, 2)).map(drop))
         .dry_run_if(ANY),
@@ -188,10 +194,12 @@ pub(super) const SPECS: &[Spec] = &Family::new("sorted-set", &[F::CAT_SORTEDSET]
     Spec::read_key(284, "zrevrangebylex", -4, zrevrangebylex)
         .demand(query::ZREVRANGEBYLEX)
         .work(WHOLE)
+        .counted_by(query::ZREVRANGEBYLEX_WORK)
         .since("2.8.9"),
     Spec::read_key(285, "zrevrangebyscore", -4, zrevrangebyscore)
         .demand(query::ZREVRANGEBYSCORE)
         .work(WHOLE)
+        .counted_by(query::ZREVRANGEBYSCORE_WORK)
         .since("2.2.0"),
     Spec::read_key(286, "zrevrank", -3, zrevrank).with(&[F::FAST]).since("2.0.0").gated(rank_level),
     Spec::read_key(287, "zscan", -3, zscan)

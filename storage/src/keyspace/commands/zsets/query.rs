@@ -12,6 +12,7 @@ use crate::keyspace::primitives::number::{self, integer};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::{Args, at, from, upper};
 use crate::keyspace::spec::demand::Demand;
+use crate::keyspace::spec::work::{BYTES_PER_ELEMENT, ElementCount};
 use crate::keyspace::values::content::Content;
 use crate::keyspace::values::sequence::Sharer;
 use crate::keyspace::values::zset::{Member, Zset};
@@ -151,6 +152,24 @@ fn cost(reader: &Reader<'_>, args: &[&[u8]], form: Form) -> Option<usize> {
     }
     let request = Request::parse(args, form).ok()?;
     Some(request.cost(request.places(zset).len()))
+}
+
+// The work of each range command.
+pub(super) const ZRANGE_WORK: ElementCount = |reader, args| work(reader, args, Form::default());
+pub(super) const ZRANGEBYSCORE_WORK: ElementCount =
+    |reader, args| work(reader, args, Form::settled(By::Score, false));
+pub(super) const ZREVRANGEBYSCORE_WORK: ElementCount =
+    |reader, args| work(reader, args, Form::settled(By::Score, true));
+pub(super) const ZRANGEBYLEX_WORK: ElementCount =
+    |reader, args| work(reader, args, Form::settled(By::Name, false));
+pub(super) const ZREVRANGEBYLEX_WORK: ElementCount =
+    |reader, args| work(reader, args, Form::settled(By::Name, true));
+
+/// Counts the members in range. In a set of long members, each counts several times.
+fn work(reader: &Reader<'_>, args: &[&[u8]], form: Form) -> Option<usize> {
+    let zset = reader.kind::<Zset>(at(args, 0)).ok()??;
+    let weight = zset.footprint().checked_div(zset.len())? / BYTES_PER_ELEMENT;
+    Some(Request::parse(args, form).ok()?.places(zset).len() * weight.max(1))
 }
 
 fn show(reader: &Reader<'_>, args: &Args<'_>, form: Form) -> Result<Reply, Reply> {

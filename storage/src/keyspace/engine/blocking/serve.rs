@@ -22,6 +22,7 @@ use bytes::Bytes;
 use super::waits::{BlockedCall, Call, WaitQueue, is_nothing};
 use crate::keyspace::commands::internal::import;
 use crate::keyspace::db::changes::NOBODY;
+use crate::keyspace::db::dedup::DedupId;
 use crate::keyspace::db::scratch::{self, NO_WORKING_MEMORY};
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::engine::dedup;
@@ -146,21 +147,24 @@ impl Writer<'_> {
         }
     }
 
-    /// Runs a blocked call on one key. Its changes are not attributed to the entry's client.
+    /// Runs a blocked call on one key.
     fn serve(&mut self, blocked: &BlockedCall, key: &[u8]) -> Reply {
-        if let Some(mut replies) = dedup::replay(self, blocked.dedup_id) {
+        let call = blocked.call.on(|waited| waited == key);
+        self.in_db(blocked.db, |writer| writer.serve_call(&call, blocked.dedup_id))
+    }
+
+    /// Runs a blocked client's call. Its changes are not attributed to the entry's client.
+    pub(crate) fn serve_call(&mut self, call: &Call, dedup_id: Option<DedupId>) -> Reply {
+        if let Some(mut replies) = dedup::replay(self, dedup_id) {
             return replies.pop().unwrap_or(Reply::NullArray);
         }
-        let call = blocked.call.on(|waited| waited == key);
         let attribute = |writer: &mut Self, to| {
             writer.database.change().map(|all| all.recorder.changes.attribute(to))
         };
         let origin = attribute(self, NOBODY);
-        let reply = self.in_db(blocked.db, |writer| run_blocked_call(&call, writer));
+        let reply = run_blocked_call(call, self);
         if !is_nothing(&reply) {
-            dedup::record(self, blocked.dedup_id, || {
-                Some(dedup::encode(std::slice::from_ref(&reply)))
-            });
+            dedup::record(self, dedup_id, || Some(dedup::encode(std::slice::from_ref(&reply))));
         }
         origin.and_then(|origin| attribute(self, origin));
         reply

@@ -6,6 +6,7 @@ pub(crate) mod admin;
 pub(crate) mod http;
 pub(crate) mod import;
 mod part;
+pub(crate) mod sizes;
 pub(crate) mod slots;
 pub(crate) mod txn;
 pub(crate) mod watch;

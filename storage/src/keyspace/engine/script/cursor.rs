@@ -2,6 +2,7 @@
 
 use super::host::{Aborted, Host};
 use super::speculation::Interpreter;
+use super::waiters::Waiters;
 use super::watches::Watches;
 use crate::keyspace::engine::batch::Batch;
 use crate::keyspace::engine::batch::steps::{Step, StepKind, WATCHED_KEY_CHANGED};
@@ -12,6 +13,7 @@ use crate::keyspace::engine::memory::{Admission, OUT_OF_MEMORY, TRANSACTION_OUT_
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
+use crate::keyspace::spec::flags::Flags;
 use crate::keyspace::spec::memory::Growth;
 
 /// A joined batch ends once its replies and effects reach this size. The rest then gets the limits
@@ -32,13 +34,16 @@ pub(super) struct Cursor<'a> {
     pub(super) replies: Vec<Reply>,
     reply_bytes: usize,
     reply_bytes_left: usize,
-    /// Only a script can take long: the leader has checked the cost of the other steps.
+    /// Only a script or a heavy command can take long: the leader has checked the cost of the rest.
     may_be_overdue: bool,
     watches: Watches,
+    pub(super) waiters: Waiters,
+    /// Whether a blocked client could not be served, so that later commands would overtake it.
+    has_left_waiter: bool,
 }
 
 impl<'a> Cursor<'a> {
-    pub(super) fn new(batch: &'a Batch, reply_bytes_left: usize) -> Self {
+    pub(super) fn new(batch: &'a Batch, reply_bytes_left: usize, waiters: Waiters) -> Self {
         Self {
             batch,
             remaining: batch.commands(),
@@ -51,6 +56,8 @@ impl<'a> Cursor<'a> {
             reply_bytes_left,
             may_be_overdue: batch.steps().is_empty(),
             watches: Watches::default(),
+            waiters,
+            has_left_waiter: false,
         }
     }
 
@@ -74,10 +81,11 @@ impl<'a> Cursor<'a> {
     where
         'a: 'h,
     {
-        self.watches.follow(host);
+        self.follow(host);
         loop {
             host.caller = self.batch.caller();
             self.run(host, interpreter)?;
+            self.serve_waiters(host);
             let Some(step) = self.later_steps.split_off_first() else { return Ok(()) };
             // After a SWAPDB, all keys of its databases have this entry's WATCH version.
             let needs_entry = step.is_bound
@@ -95,7 +103,29 @@ impl<'a> Cursor<'a> {
         if !step.is_bound && self.watches.end(host) {
             self.refuse_transaction(WATCHED_KEY_CHANGED);
         }
+        self.follow(host);
         self.admit(host);
+    }
+
+    /// Makes the fork report its changes while they are needed. A new fork needs this again.
+    fn follow(&self, host: &mut Host<'_>) {
+        host.writer.follow(!self.watches.is_empty() || !self.waiters.is_empty());
+    }
+
+    /// Takes the changes of a command that will not be rolled back.
+    fn note_changes(&mut self, host: &mut Host<'_>) {
+        while let Some(key) = host.writer.next_followed() {
+            self.watches.note_changes(&key);
+            self.waiters.note_change(key);
+        }
+    }
+
+    /// Serves the clients that the commands so far have unblocked, and those that they unblock.
+    fn serve_waiters(&mut self, host: &mut Host<'_>) {
+        while let Some(key) = self.waiters.next_changed() {
+            self.has_left_waiter |= !self.waiters.serve(&key, host);
+            self.note_changes(host);
+        }
     }
 
     /// Returns whether the rest may be left to another request, outside a transaction.
@@ -105,6 +135,7 @@ impl<'a> Cursor<'a> {
 
     fn is_spent(&self, host: &Host<'_>, interpreter: &dyn Interpreter) -> bool {
         self.reply_bytes_left == 0
+            || self.has_left_waiter
             || self.may_be_overdue && interpreter.is_request_overdue()
             || self.step.is_some() && self.reply_bytes + host.effects.size() >= JOINED_BYTES_MAX
     }
@@ -116,12 +147,15 @@ impl<'a> Cursor<'a> {
             let spec = commands.next(&mut args).expect("a batch decodes its own encoding")?;
             Some((spec, commands.db()))
         }) {
-            if !self.batch.is_atomic() && self.may_end() && self.is_spent(host, interpreter) {
-                self.stop();
-                break;
+            if !self.batch.is_atomic() {
+                self.serve_waiters(host);
+                if self.may_end() && self.is_spent(host, interpreter) {
+                    self.stop();
+                    break;
+                }
             }
             host.writer.db = db;
-            self.may_be_overdue |= spec.is_scripting();
+            self.may_be_overdue |= spec.is_scripting() || spec.is_heavy();
             let kept = host.effects.len();
             match self.command(spec, args.from(0), host, interpreter) {
                 Ok(reply) => self.accept(spec, args.from(0), reply, host),
@@ -171,9 +205,15 @@ impl<'a> Cursor<'a> {
 
     /// Takes the reply of a command that has run, and decides whether any later one may.
     fn accept(&mut self, spec: &Spec, args: &[&[u8]], reply: Reply, host: &mut Host<'_>) {
-        self.watches.note_changes(host);
+        self.note_changes(host);
+        if spec.is_write() && spec.flags.contains(Flags::CAT_KEYSPACE) && !spec.takes_keys() {
+            self.waiters.note_all();
+        }
         match self.step.map(|step| (step.kind, step.is_bound)) {
-            Some((StepKind::Watch, true)) => self.watches.add(args, host),
+            Some((StepKind::Watch, true)) => {
+                self.watches.add(args, host);
+                self.follow(host);
+            }
             Some((StepKind::Attempt, _)) if is_nothing(&reply) => self.stop(),
             _ if spec.guards_entry && reply != Reply::Ok => self.stop(),
             _ => {}

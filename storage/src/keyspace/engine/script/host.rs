@@ -3,6 +3,7 @@
 //! Applying the recorded entry must reproduce the fork exactly. So the random seed and the working
 //! memory count advance only with recorded commands, as they will at apply.
 
+use crate::keyspace::commands::internal::serve;
 use crate::keyspace::commands::scripting::CHANGE_STORE;
 use crate::keyspace::commands::table::by_id;
 use crate::keyspace::db::level::FeatureLevel;
@@ -10,6 +11,7 @@ use crate::keyspace::db::scratch::{self, NO_WORKING_MEMORY};
 use crate::keyspace::db::scripts::{ScriptChange, ScriptStore};
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::engine::batch::Batch;
+use crate::keyspace::engine::blocking::waits::BlockedCall;
 use crate::keyspace::engine::execute::{self, next_seed};
 use crate::keyspace::engine::memory::{OUT_OF_MEMORY, Quota};
 use crate::keyspace::engine::{cost, key_miss};
@@ -24,6 +26,8 @@ use crate::keyspace::users::caller::Caller;
 const KEY_BYTES_MAX: usize = 64 << 10;
 /// Effects that visit more elements state their cost in the entry.
 const CHEAP_ELEMENTS: usize = 1024;
+/// This much of the reply to a blocked client counts as one element.
+const REPLY_BYTES_PER_ELEMENT: usize = 256;
 
 /// Ends a script with this error reply, and discards all its writes. Lua code must not catch it.
 #[derive(Clone, Debug, PartialEq)]
@@ -155,9 +159,7 @@ impl<'a> Host<'a> {
             self.writer.seed = seed;
             return Ok(reply);
         }
-        // An ID, a database marker, and a length of up to five bytes per argument.
-        let bytes = 10 + args.iter().map(|arg| 5 + arg.len()).sum::<usize>();
-        if self.effects.size() + bytes > self.effects_bytes_max {
+        if !self.has_capacity(args) {
             return Err(Aborted(Reply::error(format!(
                 "ERR the script's writes exceed the log entry limit of {} bytes (grows with \
                  --max-value-bytes); none were applied",
@@ -172,6 +174,36 @@ impl<'a> Host<'a> {
             return Err(Aborted(reply));
         }
         if self.exceeds_memory(spec.growth(args)) { Err(Aborted(OUT_OF_MEMORY)) } else { Ok(reply) }
+    }
+
+    /// Runs a blocked client's call on one key. Returns `None` if the entry has no space for it.
+    pub(super) fn serve(&mut self, blocked: &BlockedCall, key: &[u8]) -> Option<Reply> {
+        let call = blocked.call.on(|waited| waited == key);
+        let encoded = serve::call_args(key, blocked.dedup_id, &call);
+        let mut args = Args::default();
+        encoded.iter().for_each(|arg| args.push(arg));
+        if !self.has_capacity(args.from(0)) {
+            return None;
+        }
+        self.writer.db = blocked.db;
+        let reply = self.record(by_id(serve::CALL).expect("it is in the table"), &args);
+        // The reply has every element that the call has taken or copied.
+        self.add_cost(scratch::weight(&reply) / REPLY_BYTES_PER_ELEMENT);
+        Some(reply)
+    }
+
+    /// Returns whether a command with these arguments fits into the entry.
+    fn has_capacity(&self, args: &[&[u8]]) -> bool {
+        // An ID, a database marker, and a length of up to five bytes per argument.
+        let bytes = 10 + args.iter().map(|arg| 5 + arg.len()).sum::<usize>();
+        self.effects.size() + bytes <= self.effects_bytes_max
+    }
+
+    fn add_cost(&mut self, elements: usize) {
+        self.cost = self.cost.saturating_add(elements);
+        if self.cost > CHEAP_ELEMENTS && self.level() >= FeatureLevel::V3 {
+            self.effects.set_cost(self.cost);
+        }
     }
 
     /// Runs a command. A script converts each reply to Lua values before its next call, so every
@@ -209,11 +241,7 @@ impl<'a> Host<'a> {
         self.effects.push(spec, args.from(0));
         // The cost of a string edit depends on what shares the string when the entry is applied.
         if let Some(work) = spec.cost.work.filter(|_| spec.cost.edit_end.is_none()) {
-            let cost = cost::of_call(&self.writer.reader(), spec, work, args, CHEAP_ELEMENTS);
-            self.cost = self.cost.saturating_add(cost);
-            if self.cost > CHEAP_ELEMENTS && self.level() >= FeatureLevel::V3 {
-                self.effects.set_cost(self.cost);
-            }
+            self.add_cost(cost::of_call(&self.writer.reader(), spec, work, args, CHEAP_ELEMENTS));
         }
         let reply = self.execute(spec, args);
         if spec.is_write() {

@@ -8,4 +8,5 @@
 mod cursor;
 pub(crate) mod host;
 pub(crate) mod speculation;
+pub(crate) mod waiters;
 mod watches;

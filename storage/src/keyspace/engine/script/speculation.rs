@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use super::cursor::Cursor;
 use super::host::{Aborted, Host};
+use super::waiters::Waiters;
 use crate::keyspace::db::idempotency::KEY_OUT_OF_MEMORY;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::lookups::Lookups;
@@ -69,6 +70,7 @@ pub struct Speculation {
     entries: Vec<(Index, Bytes)>,
     tip: Keyspace,
     lookups: Lookups,
+    waiters: Waiters,
 }
 
 impl Speculation {
@@ -76,7 +78,19 @@ impl Speculation {
     #[must_use]
     pub fn new(keyspace: &Keyspace) -> Self {
         let (base, tip) = (keyspace.fork(), keyspace.fork());
-        Self { base, entries: Vec::new(), tip, lookups: Lookups::default() }
+        Self {
+            base,
+            entries: Vec::new(),
+            tip,
+            lookups: Lookups::default(),
+            waiters: Waiters::default(),
+        }
+    }
+
+    /// Exchanges the blocked clients that the next batches serve. At first there are none. They
+    /// need feature level 6.
+    pub fn swap_waiters(&mut self, waiters: &mut Waiters) {
+        std::mem::swap(&mut self.waiters, waiters);
     }
 
     /// Takes the hits and misses of the batches that were evaluated since the last call.
@@ -110,11 +124,13 @@ impl Speculation {
         let mut ids = RequestIds { dedup_id: batch.dedup_id(), key: batch.idempotency_key() };
         let key_bytes = Prelude { idempotency_key: ids.key, ..Prelude::default() }.size();
         let bytes_max = entry_bytes_max.saturating_sub(MARKER_BYTES + key_bytes);
-        let mut cursor = Cursor::new(batch, self.tip.cluster().scratch_bytes(WHOLE_BYTES));
-        if let Some(replies) = ids.replay(self.tip.cluster(), now) {
-            if ids.is_empty() {
-                return Evaluated { effects: None, replies };
-            }
+        let replayed = match ids.replay(self.tip.cluster(), now) {
+            Some(replies) if ids.is_empty() => return Evaluated { effects: None, replies },
+            replayed => replayed,
+        };
+        let reply_bytes = self.tip.cluster().scratch_bytes(WHOLE_BYTES);
+        let mut cursor = Cursor::new(batch, reply_bytes, std::mem::take(&mut self.waiters));
+        if let Some(replies) = replayed {
             cursor.end_with(replies);
         }
         // A script that has seen a key expire must log that, or a later read could see the key.
@@ -187,6 +203,7 @@ impl Speculation {
             host.writer.lookups = lookups;
         }
         self.lookups = host.writer.lookups.unwrap_or_default();
+        self.waiters = cursor.waiters;
         (host.effects, cursor.replies)
     }
 }

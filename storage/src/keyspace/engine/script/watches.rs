@@ -28,7 +28,7 @@ struct Watch {
 
 impl Watches {
     /// Watches keys of the selected database.
-    pub(super) fn add(&mut self, keys: &[&[u8]], host: &mut Host<'_>) {
+    pub(super) fn add(&mut self, keys: &[&[u8]], host: &Host<'_>) {
         for key in keys {
             let (db, version) = (host.db(), watch_version(&host.writer.reader(), key));
             let watches = self.keys.entry(Bytes::copy_from_slice(key)).or_default();
@@ -36,27 +36,22 @@ impl Watches {
                 watches.push(Watch { db, version, is_written: false });
             }
         }
-        self.follow(host);
     }
 
-    /// Makes the fork report its changes while a key is watched. A new fork needs this again.
-    pub(super) fn follow(&self, host: &mut Host<'_>) {
-        host.writer.follow(!self.keys.is_empty());
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys.is_empty()
     }
 
-    /// Takes the changes of a command that will not be rolled back.
-    pub(super) fn note_changes(&mut self, host: &mut Host<'_>) {
-        while let Some(key) = host.writer.next_followed() {
-            for watch in self.keys.get_mut(&key).into_iter().flatten() {
-                watch.is_written = true;
-            }
+    /// Notes that a command has changed a key, and will not be rolled back.
+    pub(super) fn note_changes(&mut self, key: &[u8]) {
+        for watch in self.keys.get_mut(key).into_iter().flatten() {
+            watch.is_written = true;
         }
     }
 
     /// Ends all watches, and returns whether one of their keys has changed.
-    pub(super) fn end(&mut self, host: &mut Host<'_>) -> bool {
+    pub(super) fn end(&mut self, host: &Host<'_>) -> bool {
         let keys = std::mem::take(&mut self.keys);
-        self.follow(host);
         let index = host.writer.index;
         let has_changed = |key: &[u8], Watch { db, version, is_written }: &Watch| {
             let reader = host.writer.reader().select(*db);

@@ -14,7 +14,7 @@ use crate::keyspace::spec::flags::Flags;
 use crate::keyspace::spec::keys::KeySpec;
 use crate::keyspace::spec::memory::{Estimate, Growth};
 use crate::keyspace::spec::permission::{Channels, Needs};
-use crate::keyspace::spec::work::{DeliveryCount, EditEnd, WHOLE, WorkEstimate};
+use crate::keyspace::spec::work::{DeliveryCount, EditEnd, ElementCount, WHOLE, WorkEstimate};
 
 type ReadFn = fn(&Reader<'_>, &Args<'_>) -> Result<Reply, Reply>;
 type WriteFn = fn(&mut Writer<'_>, &Args<'_>) -> Result<Reply, Reply>;
@@ -247,9 +247,10 @@ impl Spec {
         self
     }
 
-    /// Refines the work estimate with a read that counts the elements for the same arguments.
-    pub(crate) const fn counted_by(mut self, id: u16) -> Self {
-        self.cost.counted_by = Some(id);
+    /// Refines the work estimate for large keys. For a heavy command it is the only estimate, and
+    /// lets a cheap call be a step of a joined batch.
+    pub(crate) const fn counted_by(mut self, count: ElementCount) -> Self {
+        self.cost.counted_by = Some(count);
         self
     }
 
