@@ -1,7 +1,7 @@
 //! Mixed pipelines share their syncs, and reply as if each command had been sent alone.
 
 use raftkv_storage::keyspace::FeatureLevel;
-use raftkv_test_support::process::client::{Resp, Value, encode, http_get};
+use raftkv_test_support::process::client::{Resp, Value, encode, http, http_get};
 use raftkv_test_support::process::{Cluster, FORWARD, Node, ONE_LEADER, wait_for};
 
 /// How often each mix is repeated in its pipeline, and the most syncs that this may take.
@@ -9,7 +9,7 @@ const REPEATS: usize = 30;
 const SYNCS_MAX: u64 = 10;
 
 /// `#` stands for the number of the repetition.
-const MIXES: [&str; 16] = [
+const MIXES: [&str; 21] = [
     "HINCRBY h a #; HGETALL h",
     "LRANGE l 0 -1; RPUSH l #",
     "MULTI; INCR n; PEXPIRE n 9000000; EXEC",
@@ -26,6 +26,11 @@ const MIXES: [&str; 16] = [
     "XADD x 1-# f v; XREAD BLOCK 0 COUNT 1 STREAMS x 0; XREADGROUP GROUP g c STREAMS x >",
     "INCR n; CLIENT SETNAME c#; CLIENT GETNAME; ECHO #; CONFIG GET appendonly",
     "INCR x; NO SUCH; EXEC; MULTI; INCR x; INCR n; EXEC; MULTI; SET n; EXEC; EVALSHA 0 0; INCR n",
+    "INCR n; WAIT 0 0; INCR n; WAITAOF 1 0 0",
+    "INCR n; KEYS n; DBSIZE; LCS n n",
+    "SET k# v; INFO keyspace",
+    "INCR n; SCRIPT EXISTS 0; FUNCTION LIST LIBRARYNAME none; CLIENT REPLY ON; AUTH default x",
+    "MULTI; SELECT 1; INCR n; SELECT 0; EXEC; INCR n",
 ];
 
 const LIBRARY: &str = "#!lua name=test
@@ -96,6 +101,56 @@ fn mixed_pipeline_takes_few_syncs_and_replies_as_sequential_commands() {
             assert!(shares_syncs, "{mix}");
         }
     }
+}
+
+#[test]
+fn pipeline_that_serves_blocked_clients_takes_few_syncs() {
+    let cluster = start();
+    let (leader, follower) = (&cluster.nodes[cluster.leader()], &cluster.nodes[cluster.follower()]);
+    let mut workers: Vec<Resp> = (0..REPEATS).map(|_| leader.resp()).collect();
+    for node in [leader, follower] {
+        workers.iter_mut().for_each(|worker| worker.send_line("BLPOP q 0"));
+        leader.wait_for_blocked_clients(REPEATS as i64);
+        let before = syncs(leader);
+        let replies = pipe(&mut node.resp(), &repeat("RPUSH q #; LRANGE q 0 -1", REPEATS));
+        assert!(syncs(leader) - before <= SYNCS_MAX);
+        assert!(replies.chunks(2).all(|it| it == [Value::Integer(1), Value::Array(Vec::new())]));
+        for worker in &mut workers {
+            assert!(matches!(worker.receive().unwrap(), Value::Array(_)));
+        }
+    }
+}
+
+#[test]
+fn tracked_monitored_and_http_pipelines_take_few_syncs() {
+    let cluster = start();
+    let leader = &cluster.nodes[cluster.leader()];
+    let (mut client, mut monitor) = (leader.resp(), leader.resp());
+    client.run("HELLO 3");
+    client.run("CLIENT TRACKING ON");
+    monitor.run("MONITOR");
+    let (lines, before) =
+        (repeat("SADD s #; SMEMBERS t; MULTI; INCR n; EXEC", REPEATS), syncs(leader));
+    pipe(&mut client, &lines);
+    assert!(syncs(leader) - before <= SYNCS_MAX);
+    for line in &lines {
+        let (shown, words) = (monitor.receive().unwrap(), line.replace(' ', "\" \""));
+        assert!(shown.says(&words), "{shown} instead of {line}");
+    }
+
+    // A wait does not hold back the invalidation for an earlier read.
+    send(&mut client, &repeat("INCR n; GET k; BLPOP q 0; INCR n", 1));
+    receive(&mut client, 2);
+    leader.wait_for_blocked_clients(1);
+    leader.resp().run("SET k v");
+    assert!(matches!(client.receive().unwrap(), Value::Push(_)));
+
+    let commands: Vec<Vec<&str>> = lines.iter().map(|line| line.split(' ').collect()).collect();
+    let (body, before) = (serde_json::to_vec(&commands).unwrap(), syncs(leader));
+    let (status, results) = http(leader.http, "POST", "/command", &body).unwrap();
+    assert!(syncs(leader) - before <= SYNCS_MAX);
+    let results = String::from_utf8(results).unwrap();
+    assert!(status == 200 && results.ends_with(r#"{"result":[61]}]"#), "{results}");
 }
 
 #[test]

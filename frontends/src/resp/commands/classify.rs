@@ -1,7 +1,12 @@
 //! Command classification: subcommand look-up, arity checks, and session versus data commands.
 
+use raftkv_storage::keyspace::acl::DEFAULT_USER;
 use raftkv_storage::keyspace::command::{Args, Batch, Flags, Spec};
 use raftkv_storage::keyspace::{DbIndex, Reply};
+
+use super::info;
+use crate::resp::codec::encode::Protocol;
+use crate::resp::session::Session;
 
 /// Refuses a wrong number of arguments, and a subcommand that does not exist.
 pub(crate) fn check_arity(spec: &'static Spec, args: &[&[u8]]) -> Result<(), Reply> {
@@ -35,59 +40,63 @@ pub(crate) fn is_session_call(spec: &Spec, args: &[&[u8]]) -> bool {
     spec.is_session() || !spec.subcommands.is_empty() && args.first().is_some_and(is_local)
 }
 
-/// Returns whether a session command may run before the pending batch, because it neither depends
-/// on earlier commands nor changes how their replies are sent.
-pub(crate) fn is_independent(spec: &Spec) -> bool {
-    matches!(
-        spec.name,
-        "ping"
-            | "echo"
-            | "select"
-            | "asking"
-            | "command"
-            | "object"
-            | "multi"
-            | "discard"
-            | "unwatch"
-            | "xgroup"
-            | "xinfo"
-    )
+/// Returns whether a session command neither uses nor changes any state.
+pub(crate) fn is_stateless(spec: &'static Spec, args: &[&[u8]]) -> bool {
+    matches!(spec.name, "ping" | "echo" | "asking" | "command")
+        || resolve(spec, args).is_some_and(|resolved| resolved.short_name() == "help")
 }
 
-/// Returns whether a session command may run after later commands of its pipeline: its reply does
-/// not show their writes, and they do not depend on it.
-pub(crate) fn is_deferrable(spec: &'static Spec, args: &[&[u8]]) -> bool {
-    let is_keyless = |section: &&[u8]| {
-        [&b"server"[..], b"clients", b"cluster"].iter().any(|it| section.eq_ignore_ascii_case(it))
+/// Returns whether a session command may run before the pending batch, because it neither depends
+/// on earlier commands nor changes how their replies are sent.
+pub(crate) fn is_independent(spec: &'static Spec, args: &[&[u8]]) -> bool {
+    let name = resolve(spec, args).unwrap_or(spec).name;
+    matches!(name, "select" | "multi" | "discard" | "unwatch" | "client|caching" | "client|reply")
+        || is_stateless(spec, args)
+}
+
+/// Returns whether a session command may run after later commands of its pipeline: they do not
+/// depend on it, and its reply does not show their writes, except in statistics.
+pub(crate) fn is_deferrable(session: &Session, spec: &'static Spec, args: &[&[u8]]) -> bool {
+    // Whether it succeeds or fails, such a login leaves the user as it is.
+    let is_user = |name: &[u8]| {
+        !session.is_monitor && session.login.caller().is_some_and(|it| it.name() == name)
     };
-    match resolve(spec, args).unwrap_or(spec).name {
-        "info" => !args.is_empty() && args.iter().all(is_keyless),
-        "ping" | "echo" | "time" | "role" | "lastsave" => true,
-        // The commit itself satisfies a wait for one replica.
-        "wait" | "waitaof" => matches!(args, [.., b"0" | b"1", _]),
-        "config|get" | "acl|whoami" | "pubsub|numsub" | "cluster|keyslot" | "cluster|myid" => true,
-        name => {
-            matches!(name, "client|id" | "client|getname" | "client|setname" | "client|setinfo")
+    let keeps_user = |pair: &[&[u8]]| !pair[0].eq_ignore_ascii_case(b"auth") || is_user(pair[1]);
+    let version: &[u8] = if session.protocol == Protocol::Resp3 { b"3" } else { b"2" };
+    match (spec.name, resolve(spec, args).unwrap_or(spec).short_name()) {
+        ("info", _) => !counts_keys(spec, args),
+        ("auth", _) => is_user(if args.len() == 1 { DEFAULT_USER } else { args[0] }),
+        ("hello", _) => {
+            !session.is_monitor
+                && session.login.caller().is_some()
+                && args.first().is_none_or(|wanted| *wanted == version)
+                && args.windows(2).all(keeps_user)
         }
+        // Any node that has a later write also has the ones that WAIT is waiting for.
+        ("time" | "role" | "lastsave" | "lolwut" | "wait" | "waitaof", _)
+        | ("pubsub" | "module", _)
+        | ("acl", "cat" | "dryrun" | "genpass" | "getuser" | "list" | "users" | "whoami")
+        | ("client", "capa" | "getname" | "getredir" | "id" | "info" | "list" | "no-evict")
+        | ("client", "no-touch" | "setinfo" | "setname")
+        | ("cluster", "info" | "keyslot" | "links" | "myid" | "myshardid" | "nodes")
+        | ("cluster", "replicas" | "shards" | "slaves" | "slots")
+        | ("config" | "slowlog", "get" | "len")
+        | ("latency", "doctor" | "graph" | "histogram" | "history" | "latest") => true,
+        _ => false,
     }
+}
+
+/// Returns whether a call is an INFO that shows the number of keys.
+pub(crate) fn counts_keys(spec: &Spec, args: &[&[u8]]) -> bool {
+    spec.name == "info" && info::shows_keyspace(args)
 }
 
 /// Returns whether a call must not be checked before an earlier blocking command has ended: a
 /// session command that reveals or changes anything beyond its connection.
-pub(crate) fn follows_waits(spec: &Spec, args: &[&[u8]]) -> bool {
+pub(crate) fn follows_waits(spec: &'static Spec, args: &[&[u8]]) -> bool {
     is_session_call(spec, args)
-        && !matches!(
-            spec.name,
-            "ping"
-                | "echo"
-                | "time"
-                | "select"
-                | "multi"
-                | "exec"
-                | "discard"
-                | "watch"
-                | "unwatch"
-        )
+        && !is_independent(spec, args)
+        && !matches!(spec.name, "time" | "exec" | "watch")
 }
 
 /// Returns whether the reply of a session command may show the effect of a write.

@@ -9,18 +9,19 @@ use std::time::Instant;
 
 use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::keyspace::waits::{self, is_nothing};
-use raftkv_storage::keyspace::{DbIndex, Reply};
+use raftkv_storage::keyspace::{DbIndex, Reply, sizes};
 
 use super::blocking::{self, BlockingCall};
 use super::context::Context;
 use super::executor::Executor;
+use super::gate::Gate;
 use super::recorder::Recorder;
 use super::sink::Sink;
 use super::submitter::Submitter;
 use super::transaction;
 use crate::metrics::commands::CallStatus;
 use crate::metrics::slowlog::Words;
-use crate::resp::commands::{self, classify};
+use crate::resp::commands::{self, classify, info};
 use crate::resp::errors;
 use crate::resp::session::Session;
 use crate::resp::session::command_queue::CommandQueue;
@@ -53,14 +54,19 @@ pub(super) enum Kind {
     },
     Blocking {
         timeout_ms: u64,
+        is_tracked: bool,
     },
+    /// INFO with the key counts, which its step reads.
+    Info,
     Session,
 }
 
 /// The parts of a connection that a deferred command uses.
-pub(super) struct Replier<'a, 'e, S> {
+pub(super) struct Replier<'a, 'e, 'g, S> {
     pub(super) context: Context<'a>,
     pub(super) session: &'a mut Session,
+    /// Present if the pipeline may block, so that permissions must be checked again.
+    pub(super) gate: Option<&'a mut Gate<'g>>,
     pub(super) executor: &'a mut Executor<'e>,
     pub(super) submitter: &'a mut Submitter,
     pub(super) sink: &'a mut S,
@@ -83,8 +89,27 @@ impl Deferred {
     pub(super) fn store_replies(&self) -> usize {
         match self.kind {
             Kind::Exec { commands, .. } => commands,
-            Kind::Watch { .. } | Kind::Blocking { .. } => 1,
+            Kind::Watch { .. } | Kind::Blocking { .. } | Kind::Info => 1,
             Kind::Session => 0,
+        }
+    }
+
+    /// Adds, for each of those commands, whether its keys are tracked.
+    pub(super) fn list_tracked(&self, flags: &mut Vec<bool>) {
+        match &self.kind {
+            Kind::Exec { queue, .. } => {
+                flags.extend(transaction::data_commands(queue).map(|queued| queued.is_tracked));
+            }
+            Kind::Blocking { is_tracked, .. } => flags.push(*is_tracked),
+            Kind::Watch { .. } | Kind::Info => flags.push(false),
+            Kind::Session => {}
+        }
+    }
+
+    pub(super) fn may_write(&self) -> bool {
+        match &self.kind {
+            Kind::Exec { queue, .. } => queue.specs().any(Spec::is_write),
+            _ => self.call.spec.is_write(),
         }
     }
 
@@ -97,7 +122,7 @@ impl Deferred {
     }
 }
 
-impl<S: Sink> Replier<'_, '_, S> {
+impl<S: Sink> Replier<'_, '_, '_, S> {
     /// Completes a command, and writes its reply. All earlier replies must be in the sink.
     pub(super) async fn reply(mut self, deferred: &Deferred) -> io::Result<()> {
         let (spec, args) = (deferred.call.spec, deferred.call.args());
@@ -108,8 +133,10 @@ impl<S: Sink> Replier<'_, '_, S> {
         let reply = match &deferred.kind {
             Kind::Exec { queue, .. } => self.exec(deferred, words, queue).await.map(|()| None)?,
             Kind::Watch { step } => Some(self.watch(deferred, words, *step).await),
-            Kind::Blocking { timeout_ms } => Some(self.block(deferred, words, *timeout_ms).await?),
-            Kind::Session => Some(self.run_locally(spec, words).await),
+            Kind::Blocking { timeout_ms, is_tracked } => {
+                Some(self.block(deferred, words, *timeout_ms, *is_tracked).await?)
+            }
+            Kind::Info | Kind::Session => Some(self.run_locally(deferred, words).await),
         };
         (self.session.db, self.session.last_command) = (db, last_command);
         let Some(reply) = reply else { return Ok(()) };
@@ -123,7 +150,7 @@ impl<S: Sink> Replier<'_, '_, S> {
         words: Words<'_>,
         queue: &CommandQueue,
     ) -> io::Result<()> {
-        let Self { context, session, executor, submitter, sink } = self;
+        let Self { context, session, executor, submitter, sink, .. } = self;
         let replies: Result<Vec<Reply>, _> =
             (0..deferred.store_replies()).map(|_| submitter.take().map_err(Clone::clone)).collect();
         let committed = match replies {
@@ -139,7 +166,7 @@ impl<S: Sink> Replier<'_, '_, S> {
     }
 
     async fn watch(&mut self, deferred: &Deferred, words: Words<'_>, step: usize) -> Reply {
-        let Self { context, session, executor, submitter, sink } = self;
+        let Self { context, session, executor, submitter, sink, .. } = self;
         let keys = if submitter.is_open_watch(step) { words.args } else { &[] };
         let reply = match submitter.take() {
             Ok(versions) => {
@@ -158,8 +185,9 @@ impl<S: Sink> Replier<'_, '_, S> {
         deferred: &Deferred,
         words: Words<'_>,
         timeout_ms: u64,
+        is_tracked: bool,
     ) -> io::Result<Reply> {
-        let Self { context, session, executor, submitter, sink } = self;
+        let Self { context, session, executor, submitter, sink, .. } = self;
         let attempt = if submitter.is_drained() {
             submitter.skip_step();
             None
@@ -177,20 +205,51 @@ impl<S: Sink> Replier<'_, '_, S> {
             return Ok(reply);
         }
         sink.release_replies().await;
+        // The wait must not hold back the invalidations for earlier replies.
+        context.finish_tracking(session);
+        sink.send_invalidations(session.protocol);
         let (call, slot) = (deferred.call.clone(), deferred.slot);
-        let call = BlockingCall { words, call, timeout_ms, slot, is_tracked: false };
+        let call = BlockingCall { words, call, timeout_ms, slot, is_tracked };
         let reply = blocking::run(*context, session, executor, *sink, call).await?;
+        sink.send_invalidations(session.protocol);
         // The later commands were dispatched before the wait; see `Executor::poll_other_threads`.
         context.shared.runtimes.poll_others().await;
         reply.ok_or_else(|| CLIENT_LEFT.into())
     }
 
-    async fn run_locally(&mut self, spec: &'static Spec, words: Words<'_>) -> Reply {
-        let (Context { shared, client }, started) = (self.context, Instant::now());
-        let outcome = commands::run(self.session, shared, client, spec, words.args).await;
-        let reply = outcome.into_element();
-        Recorder(self.context).record(words, CallStatus::of(&reply), started.elapsed());
+    async fn run_locally(&mut self, deferred: &Deferred, words: Words<'_>) -> Reply {
+        let (context @ Context { shared, client }, spec) = (self.context, deferred.call.spec);
+        // Without the counts of its step, INFO shows those of this node, as it does on its own.
+        let counts = matches!(deferred.kind, Kind::Info).then(|| self.submitter.take().ok());
+        let counts = counts.flatten().as_ref().and_then(sizes::counted);
+        // An open transaction belongs to later commands.
+        let transaction = std::mem::take(&mut self.session.transaction);
+        let reply = if let Err(error) = self.authorize(spec, words.args).await {
+            Recorder(context).reject(words.spec);
+            error
+        } else {
+            let started = Instant::now();
+            let reply = match counts {
+                Some(counts) => info::with_counts(shared, counts, words.args).await,
+                None => commands::run(self.session, shared, client, spec, words.args)
+                    .await
+                    .into_element(),
+            };
+            Recorder(context).record(words, CallStatus::of(&reply), started.elapsed());
+            reply
+        };
+        self.session.transaction = transaction;
         self.sink.maybe_yield(reply.bytes()).await;
         reply
+    }
+
+    /// Checks a session command again, since its permission may have been revoked during a wait.
+    async fn authorize(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Result<(), Reply> {
+        let Some(gate) = &mut self.gate else { return Ok(()) };
+        self.session.refresh_login(self.context.shared, self.context.client);
+        if gate.permits(self.session, spec, args) {
+            return Ok(());
+        }
+        gate.authorize(self.session, spec, args).await
     }
 }

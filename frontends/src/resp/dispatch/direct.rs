@@ -4,6 +4,7 @@
 //! first batch that fails ends the request. And all commands are present from the start, so batch
 //! boundaries do not depend on how input arrives, which an idempotency key relies on.
 
+use std::io;
 use std::sync::Arc;
 
 use raftkv_storage::keyspace::Reply;
@@ -12,6 +13,7 @@ use raftkv_storage::keyspace::command::{Flags, Spec};
 
 use super::collector::Collector;
 use super::context::Context;
+use super::deferred::CLIENT_LEFT;
 use super::dispatcher::{Dispatcher, Flow};
 use super::executor::{DirectRequest, HALTED};
 use super::pipeline::Pipeline;
@@ -75,11 +77,13 @@ impl Runner<'_> {
     async fn dispatch_all(&mut self, commands: &Commands) -> (usize, Option<CommandOutcome>) {
         for position in 0..commands.len() {
             let (start, ranges, args) = commands.get(position);
-            let call = Call { args: &args, start, ranges: Some(ranges), has_successor: false };
+            let has_successor = position + 1 < commands.len();
+            let call = Call { args: &args, start, ranges: Some(ranges), has_successor };
             let flow = self.dispatcher.dispatch(&mut self.sink, &mut self.pipeline, &call).await;
             match flow {
                 Ok(Flow::Continue) if self.dispatcher.halt().is_none() => {}
-                Ok(Flow::Continue) | Err(_) => return (position + 1, None),
+                Ok(Flow::Continue) => return (position + 1, None),
+                Err(error) => return (position + 1, self.interrupted_by(&error)),
                 Ok(_) if self.dispatcher.login_deadline().is_some() => {
                     return (position + 1, Some(CommandOutcome::Halted(Halt::Refused(NO_AUTH))));
                 }
@@ -92,15 +96,24 @@ impl Runner<'_> {
             }
             let is_full =
                 self.pipeline.local_bytes() >= self.context.shared.options.max_output_bytes;
-            if (is_full || position + 1 == commands.len())
-                && self.dispatcher.execute(&mut self.sink, &mut self.pipeline).await.is_err()
+            if (is_full || !has_successor)
+                && let Err(error) =
+                    self.dispatcher.execute(&mut self.sink, &mut self.pipeline).await
             {
-                return (position + 1, None);
+                return (position + 1, self.interrupted_by(&error));
             }
             self.sink.report_replies().await;
             self.sink.maybe_yield(args.len() + REQUEST_COST_BYTES).await;
         }
         (commands.len(), None)
+    }
+
+    /// Returns the outcome of the command at which the pipeline's execution has ended, if it has no
+    /// reply: a blocking command whose user was deleted.
+    fn interrupted_by(&mut self, error: &io::Error) -> Option<CommandOutcome> {
+        // The replies so far are in the sink, and the other commands have not run.
+        drop(self.pipeline.abandon());
+        (error.kind() == CLIENT_LEFT).then_some(CommandOutcome::Halted(Halt::Refused(NO_AUTH)))
     }
 
     /// Returns the reason if a reply of this node, as opposed to the store's, ends the request.

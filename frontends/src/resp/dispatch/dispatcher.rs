@@ -8,16 +8,17 @@
 use std::io;
 use std::time::Duration;
 
-use raftkv_storage::keyspace::command::{self, Batch, Flags, Spec};
+use raftkv_storage::keyspace::command::{self, Flags, Spec};
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply, waits};
 use raftkv_storage::outcome::Error;
 use tokio::time::Instant;
 
 use super::blocking::{self, BlockingCall};
 use super::context::Context;
-use super::deferred::{Deferred, Kind};
+use super::deferred::Kind;
 use super::executor::{DirectRequest, Executor};
 use super::gate::Gate;
+use super::joiner::{self, Joiner};
 use super::pipeline::{Batched, Pipeline};
 use super::recorder::Recorder;
 use super::request::{self, Call};
@@ -33,7 +34,6 @@ use crate::resp::commands::outcome::Outcome;
 use crate::resp::commands::{self, classify, scripting};
 use crate::resp::errors;
 use crate::resp::session::Session;
-use crate::resp::session::command_queue::CommandQueue;
 
 /// Whether the connection stays open after a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,7 +119,7 @@ impl<'a> Dispatcher<'a> {
         sink: &mut impl Sink,
         pipeline: &mut Pipeline<'_>,
     ) -> impl Future<Output = io::Result<()>> {
-        pipeline.execute(self.context, &mut self.session, &mut self.executor, sink)
+        pipeline.execute(self.context, &mut self.session, &mut self.gate, &mut self.executor, sink)
     }
 
     /// Replies to a request that could not be parsed.
@@ -138,7 +138,10 @@ impl<'a> Dispatcher<'a> {
         let Some((name, args)) = call.args.split_first() else { return Ok(Flow::Continue) };
         let spec = command::lookup(name);
         // Only this node checks a session command's permission, which may be revoked during a wait.
-        if pipeline.may_block() && spec.is_some_and(|spec| classify::follows_waits(spec, args)) {
+        if let Some(spec) = spec.filter(|_| pipeline.may_block())
+            && classify::follows_waits(spec, args)
+            && !self.joiner(pipeline, spec, call).runs_late()
+        {
             self.execute(sink, pipeline).await?;
         }
         if !self.gate.admit(&mut self.session) {
@@ -195,7 +198,9 @@ impl<'a> Dispatcher<'a> {
                 .transaction
                 .queue(spec, call.args, is_tracked, limits.request_bytes())
                 .await
-        } else if spec.is_session() && self.defer(sink, pipeline, spec, call, is_silent).await? {
+        } else if spec.is_session()
+            && self.joiner(pipeline, spec, call).defer_session_call(sink, is_silent).await
+        {
             return Ok(Flow::Continue);
         } else if spec.name == "exec" {
             self.execute(sink, pipeline).await?;
@@ -206,7 +211,7 @@ impl<'a> Dispatcher<'a> {
             let reply =
                 transaction::watch(self.context, session, &mut self.executor, sink, args).await;
             let duration = self.executor.take_submitted().duration;
-            self.finish_local(call.words(spec), CallStatus::of(&reply), duration);
+            self.finish_local(pipeline, (spec, call), CallStatus::of(&reply), duration);
             reply
         } else if let Some(verb) = Verb::of(spec) {
             if pipeline.has_batch() {
@@ -215,7 +220,7 @@ impl<'a> Dispatcher<'a> {
             let started = Instant::now();
             let error = self.subscription_command(sink, pipeline, verb, args).await?;
             let status = error.as_ref().map_or(CallStatus::Done, CallStatus::of);
-            self.finish_local(call.words(spec), status, started.elapsed());
+            self.finish_local(pipeline, (spec, call), status, started.elapsed());
             let Some(error) = error else { return Ok(Flow::Continue) };
             error
         } else if classify::is_session_call(spec, args) {
@@ -235,7 +240,7 @@ impl<'a> Dispatcher<'a> {
         call: &Call<'_>,
         is_silent: bool,
     ) -> io::Result<Flow> {
-        if !classify::is_independent(spec) {
+        if !classify::is_independent(spec, &call.args[1..]) {
             self.execute(sink, pipeline).await?;
         }
         let Context { shared, client } = self.context;
@@ -255,8 +260,7 @@ impl<'a> Dispatcher<'a> {
                 (Reply::Ok, true, Flow::Close)
             }
         };
-        let words = call.words(classify::resolve(spec, args).unwrap_or(spec));
-        self.finish_local(words, CallStatus::of(&reply), started.elapsed());
+        self.finish_local(pipeline, (spec, call), CallStatus::of(&reply), started.elapsed());
         // Building the reply was work, even if it is suppressed.
         sink.maybe_yield(reply.bytes()).await;
         self.queue_reply(pipeline, reply, is_silent);
@@ -298,7 +302,7 @@ impl<'a> Dispatcher<'a> {
             early = self.reply_by_level(spec, args).await;
         }
         if let Some(reply) = early {
-            self.finish_local(call.words(resolved), CallStatus::of(&reply), Duration::ZERO);
+            self.finish_local(pipeline, (spec, call), CallStatus::of(&reply), Duration::ZERO);
             self.queue_reply(pipeline, reply, is_silent);
             return Ok(Flow::Continue);
         }
@@ -311,24 +315,23 @@ impl<'a> Dispatcher<'a> {
             // ACL LOG shows the client if the script is denied a call.
             self.session.publish(client);
         }
-        let spec = spec.in_effect(args);
+        let (named, spec) = (spec, spec.in_effect(args));
         let is_alone = spec.is_heavy() || spec.runs_alone(args);
-        // SCRIPT KILL must not wait for the script thread, which runs joined batches.
-        let is_joinable = !(spec.is_heavy() || is_alone && spec.is_scripting());
+        // SCRIPT KILL must not wait for the script thread, which runs joined batches. And the
+        // leader cannot take a heavy command out of a WATCH block.
+        let is_joinable = !is_alone
+            || !resolved.flags.contains(Flags::ALLOW_BUSY)
+                && !(spec.is_heavy() && self.session.transaction.deferred_watch.is_some());
         if pipeline.has_batch() {
             let fits = pipeline.is_forwarded() == is_forwarded
-                && pipeline.has_capacity(1, size_of_args(args), &shared.options);
+                && pipeline.has_capacity(1, call.size(), &shared.options);
             if !fits || is_alone || !pipeline.can_add(spec, args) {
                 self.end_batch(sink, pipeline, fits && is_joinable).await?;
             }
         }
-        // Not earlier: the previous batch could invalidate the keys before this command reads them.
-        if self.session.caching.is_on() {
-            shared.tracking.begin(client.id, spec, args, is_tracked).await;
-        }
         pipeline.set_target(&self.session, is_forwarded);
-        self.recorder().show(self.session.db, call.words(resolved));
-        let batched = Batched { spec: resolved, start: call.start, key, is_silent };
+        pipeline.show(self.context, self.session.db, named, call);
+        let batched = Batched { spec: resolved, start: call.start, key, is_silent, is_tracked };
         pipeline.add_command(spec, args, batched).await;
         if is_alone {
             self.end_batch(sink, pipeline, is_joinable).await?;
@@ -343,106 +346,21 @@ impl<'a> Dispatcher<'a> {
         pipeline: &mut Pipeline<'_>,
         is_joinable: bool,
     ) -> io::Result<()> {
-        if is_joinable && self.can_join(pipeline) {
+        if is_joinable && joiner::can_join(&self.executor, pipeline) {
             pipeline.end_batch();
             return Ok(());
         }
         self.execute(sink, pipeline).await
     }
 
-    /// Returns whether the pipeline may have several steps. Client-side caching and MONITOR need
-    /// each batch to end before the next is dispatched.
-    fn can_join(&self, pipeline: &Pipeline<'_>) -> bool {
-        self.executor.can_join()
-            && !pipeline.is_forwarded()
-            && !self.session.caching.is_on()
-            && !self.context.shared.metrics.monitors.is_on()
-    }
-
-    /// Returns whether a call may be deferred, and has a neighbour to share a sync with.
-    fn can_defer(&self, pipeline: &Pipeline<'_>, call: &Call<'_>) -> bool {
-        (call.has_successor || pipeline.has_batch())
-            && self.can_join(pipeline)
-            && pipeline.has_capacity(1, size_of_args(call.args), &self.context.shared.options)
-    }
-
-    /// Defers a session command, if that is possible. Returns whether it has.
-    async fn defer(
-        &mut self,
-        sink: &mut impl Sink,
-        pipeline: &mut Pipeline<'_>,
+    fn joiner<'j, 'p>(
+        &'j mut self,
+        pipeline: &'j mut Pipeline<'p>,
         spec: &'static Spec,
-        call: &Call<'_>,
-        is_silent: bool,
-    ) -> io::Result<bool> {
-        let (args, db) = (&call.args[1..], self.session.db);
-        if classify::is_independent(spec) || !self.can_defer(pipeline, call) {
-            return Ok(false);
-        } else if spec.name == "exec" {
-            return Box::pin(self.defer_exec(sink, pipeline, spec, call, is_silent)).await;
-        } else if spec.name == "watch" {
-            let built = transaction::watch_batch(self.context, &self.session, args);
-            let Ok((batch, slot)) = built else { return Ok(false) };
-            let step = pipeline.end_batch();
-            self.session.transaction.deferred_watch.get_or_insert(step);
-            let mut deferred = Deferred::new(spec, call.args, db, is_silent, Kind::Watch { step });
-            deferred.slot = slot;
-            pipeline.add_deferred(deferred, batch);
-        } else if pipeline.has_batch() && classify::is_deferrable(spec, args) {
-            let deferred = Deferred::new(spec, call.args, db, is_silent, Kind::Session);
-            pipeline.add_deferred(deferred, Batch::new());
-        } else {
-            return Ok(false);
-        }
-        Ok(true)
-    }
-
-    /// Makes a transaction a step, unless it needs a guard: its WATCH must be a step too.
-    async fn defer_exec(
-        &mut self,
-        sink: &mut impl Sink,
-        pipeline: &mut Pipeline<'_>,
-        spec: &'static Spec,
-        call: &Call<'_>,
-        is_silent: bool,
-    ) -> io::Result<bool> {
-        let (options, state) = (&self.context.shared.options, &self.session.transaction);
-        let watch = state.deferred_watch;
-        let is_step = |queue: &CommandQueue| {
-            pipeline.has_capacity(queue.len(), queue.bytes(), options)
-                && transaction::is_deferrable(queue)
-                && state.watched() == 0
-                && watch.is_none_or(|watch| pipeline.can_bind_from(watch))
-                // Only the reply to a data command can tell that a watched key has changed.
-                && (watch.is_none() || queue.specs().any(|spec| !spec.is_session()))
-        };
-        if !state.is_invalid() && !state.commands().is_some_and(is_step) {
-            return Ok(false);
-        }
-        if let Err(error) = self.gate.authorize_queue(&mut self.session, sink).await {
-            self.session.transaction.discard();
-            self.recorder().reject(spec);
-            self.queue_reply(pipeline, error, is_silent);
-            return Ok(true);
-        }
-        let (queue, watched) = match self.session.transaction.end() {
-            Ok(ended) => ended,
-            Err(error) => {
-                self.finish_local(call.words(spec), CallStatus::Failed, Duration::ZERO);
-                self.queue_reply(pipeline, error, is_silent);
-                return Ok(true);
-            }
-        };
-        let (context, session) = (self.context, &self.session);
-        let (batch, slot) = transaction::build_batch(context, session, &queue, &watched).await;
-        if let Some(watch) = watch {
-            pipeline.bind_from(watch);
-        }
-        let kind = Kind::Exec { queue, commands: batch.len() };
-        let mut deferred = Deferred::new(spec, call.args, session.db, is_silent, kind);
-        deferred.slot = slot;
-        pipeline.add_deferred(deferred, batch);
-        Ok(true)
+        call: &'j Call<'j>,
+    ) -> Joiner<'j, 'a, 'p> {
+        let Self { context, session, gate, executor } = self;
+        Joiner { context: *context, session, gate, executor, pipeline, spec, call }
     }
 
     async fn blocking_command(
@@ -456,16 +374,8 @@ impl<'a> Dispatcher<'a> {
     ) -> io::Result<Flow> {
         let (args, db) = (&call.args[1..], self.session.db);
         let slot = call.first_key(spec).slot(pipeline.input());
-        // A wait cannot be part of a WATCH block, whose steps share one entry.
-        if self.can_defer(pipeline, call) && self.session.transaction.deferred_watch.is_none() {
-            let mut batch = Batch::new();
-            self.session.login.attach_caller(&mut batch);
-            batch.select(db);
-            batch.push(spec, args);
-            let kind = Kind::Blocking { timeout_ms };
-            let mut deferred = Deferred::new(spec, call.args, db, is_silent, kind);
-            deferred.slot = slot;
-            pipeline.add_deferred(deferred, batch);
+        let kind = Kind::Blocking { timeout_ms, is_tracked };
+        if self.joiner(pipeline, spec, call).defer_blocking(kind, slot, is_silent) {
             return Ok(Flow::Continue);
         }
         self.execute(sink, pipeline).await?;
@@ -582,17 +492,20 @@ impl<'a> Dispatcher<'a> {
     }
 
     /// Records a command that has run outside a batch, and shows it to monitors.
-    fn finish_local(&self, words: Words<'_>, status: CallStatus, duration: Duration) {
-        self.recorder().record(words, status, duration);
-        self.recorder().show(self.session.db, words);
+    fn finish_local(
+        &self,
+        pipeline: &mut Pipeline<'_>,
+        (spec, call): (&'static Spec, &Call<'_>),
+        status: CallStatus,
+        duration: Duration,
+    ) {
+        let resolved = classify::resolve(spec, &call.args[1..]).unwrap_or(spec);
+        self.recorder().record(call.words(resolved), status, duration);
+        pipeline.show(self.context, self.session.db, spec, call);
     }
 
-    /// Adds a reply behind those that the pipeline is still waiting for.
     fn queue_reply(&self, pipeline: &mut Pipeline<'_>, reply: Reply, is_silent: bool) {
-        self.context.shared.stats.note_reply(&reply);
-        if !is_silent {
-            pipeline.add_reply(reply, self.session.protocol);
-        }
+        pipeline.add_reply(self.context, &self.session, reply, is_silent);
     }
 
     /// Writes a reply directly to the sink. The pipeline must be empty.
@@ -609,8 +522,4 @@ impl<'a> Dispatcher<'a> {
         sink.send_pushes(self.session.protocol).await?;
         Ok(Flow::Continue)
     }
-}
-
-fn size_of_args(args: &[&[u8]]) -> usize {
-    args.iter().map(|arg| arg.len()).sum()
 }

@@ -117,11 +117,11 @@ impl<'a> Executor<'a> {
         self.failure.clone()
     }
 
-    /// Returns whether this node takes joined batches now. A direct request has none: a repeat must
-    /// form the same batches, and each command's outcome is reported separately.
+    /// Returns whether this node takes joined batches now. A request with an idempotency key has
+    /// none, because its repeat may reach a node that does not.
     pub(super) fn can_join(&self) -> bool {
         let shared = self.context.shared;
-        !self.is_direct()
+        !self.has_key()
             && shared.backend.store.takes_joined_batches()
             && refusal(shared, &self.cluster).is_none()
     }

@@ -8,7 +8,7 @@
 //! | `gate` | Checks the login and its permissions |
 //! | `request` | Checks a parsed request |
 //! | `pipeline`, `transaction`, `blocking` | The three ways to run data commands |
-//! | `deferred`, `submitter` | Let transactions and blocking commands share a pipeline's syncs |
+//! | `joiner`, `deferred`, `submitter` | Let all kinds of commands share a pipeline's syncs |
 //! | `subscription` | SUBSCRIBE and its relatives |
 //! | `executor` | Submits batches to the store, and waits out elections |
 //! | `recorder` | Feeds the statistics, the slow log and MONITOR |
@@ -22,6 +22,7 @@ pub(super) mod direct;
 pub(super) mod dispatcher;
 mod executor;
 mod gate;
+mod joiner;
 pub(super) mod pipeline;
 mod recorder;
 pub(super) mod request;

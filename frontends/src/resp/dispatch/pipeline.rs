@@ -16,18 +16,21 @@ use std::io;
 use std::ops::Range;
 
 use bytes::BytesMut;
-use raftkv_storage::keyspace::Reply;
-use raftkv_storage::keyspace::command::{Batch, Spec, Step, StepKind};
+use raftkv_storage::keyspace::command::{Args, Batch, Flags, Spec, Step, StepKind};
+use raftkv_storage::keyspace::{DbIndex, Reply};
 
 use super::context::Context;
 use super::deferred::{Deferred, Kind, Replier};
 use super::executor::Executor;
-use super::recorder::{Finished, Recorder};
+use super::gate::Gate;
+use super::recorder::{Finished, HeldLine, Recorder};
+use super::request::Call;
 use super::sink::Sink;
 use super::submitter::Submitter;
 use crate::large;
 use crate::metrics::commands::CallStatus;
-use crate::resp::codec::encode::{self, Protocol};
+use crate::resp::codec::encode;
+use crate::resp::commands::classify;
 use crate::resp::errors;
 use crate::resp::options::Options;
 use crate::resp::session::Session;
@@ -46,6 +49,9 @@ pub(crate) struct Pipeline<'a> {
     earlier_bytes: usize,
     /// Whether a blocking command is deferred.
     may_block: bool,
+    /// Whether a transaction or a blocking command is deferred. Monitors then see later commands
+    /// only when it has ended.
+    holds_lines: bool,
     batch: Batch,
     /// The most stream entries that the batch delivers.
     deliveries: usize,
@@ -76,6 +82,8 @@ enum ReplySource {
     Deferred(Box<Deferred>),
     /// The pub/sub messages before this position of the mailbox.
     Messages(u64),
+    /// No reply, but a command to show to monitors.
+    Monitor(Box<HeldLine>),
 }
 
 impl ReplySource {
@@ -84,7 +92,16 @@ impl ReplySource {
         match self {
             Self::Store(_) => 1,
             Self::Deferred(deferred) => deferred.store_replies(),
-            Self::Local(_) | Self::Unencoded | Self::Messages(_) => 0,
+            Self::Local(_) | Self::Unencoded | Self::Messages(_) | Self::Monitor(_) => 0,
+        }
+    }
+
+    /// Adds, for each of its commands in the store, whether the keys are tracked.
+    fn list_tracked(&self, flags: &mut Vec<bool>) {
+        match self {
+            Self::Store(batched) => flags.push(batched.is_tracked),
+            Self::Deferred(deferred) => deferred.list_tracked(flags),
+            _ => {}
         }
     }
 
@@ -110,6 +127,8 @@ pub(super) struct Batched {
     pub(super) key: Key,
     /// Whether CLIENT REPLY suppresses the reply.
     pub(super) is_silent: bool,
+    /// Whether its keys are tracked for client-side caching.
+    pub(super) is_tracked: bool,
 }
 
 /// A key's hash slot, computed only if a redirect needs it.
@@ -138,6 +157,7 @@ impl<'a> Pipeline<'a> {
             earlier_commands: 0,
             earlier_bytes: 0,
             may_block: false,
+            holds_lines: false,
             batch: Batch::default(),
             deliveries: 0,
             order: Vec::new(),
@@ -170,6 +190,7 @@ impl<'a> Pipeline<'a> {
         let mut local = self.unencoded.take().unwrap_or_default().replies;
         std::mem::take(&mut self.order)
             .into_iter()
+            .filter(|source| !matches!(source, ReplySource::Monitor(_)))
             .map(move |source| local.pop_front_if(|_| matches!(source, ReplySource::Unencoded)))
     }
 
@@ -274,11 +295,12 @@ impl<'a> Pipeline<'a> {
     pub(super) fn add_deferred(&mut self, deferred: Deferred, batch: Batch) {
         self.earlier_commands += batch.len().max(1);
         self.earlier_bytes += deferred.bytes();
+        self.holds_lines |= matches!(deferred.kind, Kind::Exec { .. } | Kind::Blocking { .. });
         if !batch.is_empty() {
             let kind = match deferred.kind {
                 Kind::Watch { .. } => StepKind::Watch,
                 Kind::Blocking { .. } => StepKind::Attempt,
-                Kind::Exec { .. } | Kind::Session => StepKind::Commands,
+                Kind::Exec { .. } | Kind::Info | Kind::Session => StepKind::Commands,
             };
             self.may_block |= kind == StepKind::Attempt;
             self.end_batch();
@@ -287,15 +309,45 @@ impl<'a> Pipeline<'a> {
         self.order.push(ReplySource::Deferred(Box::new(deferred)));
     }
 
-    /// Adds a reply that needs no store.
-    pub(super) fn add_reply(&mut self, reply: Reply, protocol: Protocol) {
+    /// Shows a command to the MONITOR clients, after the earlier ones of this connection.
+    #[inline]
+    pub(super) fn show(
+        &mut self,
+        context: Context<'_>,
+        db: DbIndex,
+        spec: &'static Spec,
+        call: &Call<'_>,
+    ) {
+        if !context.shared.metrics.monitors.is_on() {
+            return;
+        }
+        let spec = classify::resolve(spec, &call.args[1..]).unwrap_or(spec);
+        if self.holds_lines {
+            self.order.push(ReplySource::Monitor(Box::new(HeldLine::new(db, spec, call.args))));
+        } else {
+            Recorder(context).show(db, call.words(spec));
+        }
+    }
+
+    /// Adds a reply that needs no store, behind those that the pipeline is still waiting for.
+    pub(super) fn add_reply(
+        &mut self,
+        context: Context<'_>,
+        session: &Session,
+        reply: Reply,
+        is_silent: bool,
+    ) {
+        context.shared.stats.note_reply(&reply);
+        if is_silent {
+            return;
+        }
         if let Some(local) = &mut self.unencoded {
             local.bytes += reply.bytes();
             local.replies.push_back(reply);
             return self.order.push(ReplySource::Unencoded);
         }
         let start = self.local.len();
-        encode::encode(reply, protocol, &mut self.local);
+        encode::encode(reply, session.protocol, &mut self.local);
         self.note_local(self.local.len() - start);
     }
 
@@ -325,6 +377,7 @@ impl<'a> Pipeline<'a> {
         &mut self,
         context: Context<'_>,
         session: &mut Session,
+        gate: &mut Gate<'_>,
         executor: &mut Executor<'_>,
         sink: &mut impl Sink,
     ) -> io::Result<()> {
@@ -332,21 +385,31 @@ impl<'a> Pipeline<'a> {
             Box::pin(context.shared.directory.synced()).await;
         }
         let (steps, batch) = (std::mem::take(&mut self.steps), self.take_batch());
-        (self.earlier_commands, self.earlier_bytes, self.may_block) = (0, 0, false);
+        (self.earlier_commands, self.earlier_bytes, self.holds_lines) = (0, 0, false);
+        let may_block = std::mem::take(&mut self.may_block);
         let mut submitter = Submitter::new(steps, batch, session.transaction.deferred_watch.take());
-        let (mut offset, mut due) = (0, None);
+        let (mut offset, mut due) = (0, Due::Now);
         let mut unencoded = self.unencoded.as_mut().map(std::mem::take);
         for (position, source) in self.order.iter().enumerate() {
+            // A direct request ends with the request that has failed. Nothing later has run.
+            if executor.halt().is_some()
+                && !submitter.has_failed_commands()
+                && matches!(source, ReplySource::Store(_) | ReplySource::Deferred(_))
+            {
+                break;
+            }
             if source.awaits(&submitter) {
+                if session.caching.is_on() {
+                    Box::pin(self.track(context, position, &submitter)).await;
+                }
                 submitter.submit(session, executor, sink).await;
                 self.record(context, position, &submitter);
-                // This part of the batch may show changes to the keys that earlier parts have read.
-                due = Some(if due.is_some() { Due::AfterReplies } else { Due::Now });
+                due = Due::Now;
             }
             match source {
                 ReplySource::Store(Batched { spec, key, is_silent, .. }) => {
-                    send_invalidations(context, session, sink, due.unwrap_or(Due::Now));
-                    due = Some(if spec.is_write() { Due::AfterWrite } else { Due::Now });
+                    send_invalidations(context, session, sink, due);
+                    due = if spec.is_write() { Due::AfterWrite } else { Due::Now };
                     let reply = submitter
                         .take()
                         .unwrap_or_else(|error| executor.error_reply(error, key.slot(self.input)));
@@ -354,10 +417,14 @@ impl<'a> Pipeline<'a> {
                     sink.send(reply, session.protocol, *is_silent).await?;
                 }
                 ReplySource::Deferred(deferred) => {
-                    let submitter = &mut submitter;
-                    let replier = Replier { context, session, executor, submitter, sink };
+                    send_invalidations(context, session, sink, due);
+                    due = if deferred.may_write() { Due::AfterWrite } else { Due::Now };
+                    let (submitter, gate) =
+                        (&mut submitter, Some(&mut *gate).filter(|_| may_block));
+                    let replier = Replier { context, session, gate, executor, submitter, sink };
                     Box::pin(replier.reply(deferred)).await?;
                 }
+                ReplySource::Monitor(line) => line.show(Recorder(context)),
                 ReplySource::Messages(end) => sink.send_messages(*end, session.protocol).await?,
                 ReplySource::Unencoded => {
                     let reply = unencoded.as_mut().and_then(|local| local.replies.pop_front());
@@ -369,7 +436,8 @@ impl<'a> Pipeline<'a> {
                 }
             }
         }
-        assert!(submitter.is_done(), "every batched command must have been replied to");
+        let is_done = submitter.is_done() || executor.halt().is_some();
+        assert!(is_done, "every batched command must have been replied to");
         sink.release_replies().await;
         if self.order.iter().any(|source| matches!(source, ReplySource::Deferred(_))) {
             session.publish(context.client);
@@ -379,6 +447,32 @@ impl<'a> Pipeline<'a> {
         context.finish_tracking(session);
         sink.send_pushes(session.protocol).await?;
         executor.halt().map_or(Ok(()), |_| Err(io::ErrorKind::Interrupted.into()))
+    }
+
+    /// Tracks the keys of the next request, whose first command is at `position`. This must not be
+    /// done earlier: a previous request could invalidate the keys before they are read.
+    async fn track(&self, context: Context<'_>, position: usize, submitter: &Submitter) {
+        let (tracking, client) = (&context.shared.tracking, context.client.id);
+        tracking.finish(client);
+        let batches = submitter.next_batches();
+        let (mut flags, count) = (Vec::new(), batches.iter().map(|batch| batch.len()).sum());
+        for source in &self.order[position..] {
+            if flags.len() >= count {
+                break;
+            }
+            source.list_tracked(&mut flags);
+        }
+        let (mut flags, mut args) = (flags.into_iter(), Args::default());
+        for batch in batches {
+            for mut commands in batch.commands() {
+                while let Ok(Some(spec)) = commands.next(&mut args) {
+                    let is_tracked = flags.next().expect("every command has a reply source");
+                    if !spec.flags.contains(Flags::INTERNAL) {
+                        tracking.begin(client, spec, args.from(0), is_tracked).await;
+                    }
+                }
+            }
+        }
     }
 
     /// Records the batched commands from `position` on that the store has just answered or failed.

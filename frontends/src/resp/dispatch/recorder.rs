@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use raftkv_storage::keyspace::DbIndex;
 use raftkv_storage::keyspace::command::Spec;
+use raftkv_storage::keyspace::waits::Call;
 
 use super::context::Context;
 use crate::metrics::commands::{CallStatus, Timing};
@@ -37,6 +38,26 @@ pub(super) struct Finished<'a> {
     pub(super) status: CallStatus,
     /// The input from the start of its request.
     pub(super) request: &'a [u8],
+}
+
+/// A command that monitors are to see later.
+#[derive(Debug)]
+pub(super) struct HeldLine {
+    db: DbIndex,
+    /// Its arguments begin with the command's name.
+    call: Call,
+}
+
+impl HeldLine {
+    /// `spec` is that of the command or subcommand.
+    pub(super) fn new(db: DbIndex, spec: &'static Spec, words: &[&[u8]]) -> Self {
+        Self { db, call: Call::new(spec, words) }
+    }
+
+    pub(super) fn show(&self, recorder: Recorder<'_>) {
+        let words = self.call.args();
+        recorder.show(self.db, Words { spec: self.call.spec, name: words[0], args: &words[1..] });
+    }
 }
 
 /// One connection's access to the metrics.

@@ -35,6 +35,11 @@ impl<'a> Call<'a> {
         Words { spec, name: self.args[0], args: &self.args[1..] }
     }
 
+    /// Returns the bytes of the arguments, without the name.
+    pub(super) fn size(&self) -> usize {
+        self.args[1..].iter().map(|arg| arg.len()).sum()
+    }
+
     /// Returns where the first key is, without looking at it.
     pub(super) fn first_key(&self, spec: &Spec) -> Key {
         let Some(first) = spec.keys(&self.args[1..]).next() else {

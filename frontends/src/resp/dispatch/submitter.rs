@@ -34,6 +34,8 @@ pub(super) struct Submitter {
     open_watch: Option<usize>,
     replies: Replies,
     error: Option<Error>,
+    /// The commands of the failed request that have not been given its error.
+    failed: usize,
     submitted: Submitted,
 }
 
@@ -70,6 +72,17 @@ impl Submitter {
         let closed = (self.next..self.steps.len()).take_while(|step| !self.is_open_watch(*step));
         let steps = Step::prefix(&self.steps[self.next..], closed.take(self.window).count());
         Step::should_join(steps).then_some(steps)
+    }
+
+    /// Returns the batches of the next request.
+    pub(super) fn next_batches(&self) -> Vec<&Batch> {
+        let steps = self.joinable().or_else(|| self.steps.get(self.next..=self.next));
+        steps.into_iter().flatten().map(|step| &*step.batch).chain(&self.only).collect()
+    }
+
+    /// Returns whether the next reply is due to a command of the request that has failed.
+    pub(super) fn has_failed_commands(&self) -> bool {
+        self.failed > 0
     }
 
     /// Drops the next step, which the caller runs by other means.
@@ -117,7 +130,9 @@ impl Submitter {
         {
             batch.allow_follower_read();
         }
-        let (replies, rest) = executor.submit_divisible(sink, batch).await?;
+        let commands = batch.len();
+        let result = executor.submit_divisible(sink, batch).await;
+        let (replies, rest) = result.inspect_err(|_| self.failed = commands)?;
         match (self.steps.get_mut(self.next), rest) {
             (None, rest) => self.only = rest,
             (Some(step), Some(rest)) => step.batch = Arc::new(rest),
@@ -134,7 +149,7 @@ impl Submitter {
     ) -> Result<Vec<Reply>, Error> {
         let (first, batch) = (self.next, Batch::join(steps));
         let commands = batch.len();
-        let replies = executor.submit(sink, batch).await?;
+        let replies = executor.submit(sink, batch).await.inspect_err(|_| self.failed = commands)?;
         assert!((1..=commands).contains(&replies.len()), "the store must answer a prefix");
         let mut answered = replies.len();
         while answered > 0 {
@@ -158,7 +173,10 @@ impl Submitter {
     /// Takes the next reply.
     pub(super) fn take(&mut self) -> Result<Reply, &Error> {
         match &self.error {
-            Some(error) => Err(error),
+            Some(error) => {
+                self.failed = self.failed.saturating_sub(1);
+                Err(error)
+            }
             None => Ok(self.replies.next().expect("the store must reply to each command")),
         }
     }

@@ -113,6 +113,7 @@ pub(super) async fn exec(
     };
     let outcome = (committed, executor.take_submitted());
     let stays_open = reply(context, session, sink, exec, outcome, is_silent).await?;
+    session.caching.end_transaction();
     sink.release_replies().await;
     Ok(stays_open)
 }
@@ -171,7 +172,6 @@ pub(super) async fn reply(
     }
     recorder.show(session.db, exec);
     session.in_exec = None;
-    session.caching.end_transaction();
     if has_confirmations {
         shared.directory.synced().await;
     }
@@ -262,7 +262,13 @@ async fn commit(
     let (queue, watched) = ended.map_err(|error| (error, CallStatus::Failed))?;
     let started = subscriptions.start(context, executor, sink, &queue).await;
     started.map_err(|error| (error, CallStatus::Rejected))?;
-    let (batch, slot) = build_batch(context, session, &queue, &watched).await;
+    let (batch, slot) = build_batch(session, &queue, &watched).await;
+    if session.caching.is_on() {
+        for Queued { spec, args, is_tracked, .. } in data_commands(&queue) {
+            context.shared.tracking.begin(context.client.id, spec, &args, is_tracked).await;
+            sink.maybe_yield(REQUEST_COST_BYTES).await;
+        }
+    }
     let mut replies = Vec::new();
     if !batch.is_empty() {
         let result = executor.submit(sink, batch).await;
@@ -299,17 +305,30 @@ pub(super) fn check_replies(
 }
 
 /// Returns whether a transaction can be a step of a pipeline: its session commands may run late,
-/// and none of its data commands needs a worker thread.
-pub(super) fn is_deferrable(queue: &CommandQueue) -> bool {
-    queue.iter().all(|Queued { spec, args, .. }| match classify::is_session_call(spec, &args) {
-        true => classify::is_deferrable(spec, &args),
-        false => !spec.is_heavy(),
-    })
+/// and none of its data commands needs a worker thread. It must end in the database in which it
+/// begins, because later commands are batched before it is known to commit.
+pub(super) fn is_deferrable(session: &Session, queue: &CommandQueue) -> bool {
+    let mut db = session.db;
+    let is_deferrable = |Queued { spec, args, .. }| {
+        if let Some(selected) = classify::selected_database(spec, &args) {
+            db = selected;
+            true
+        } else if classify::is_session_call(spec, &args) {
+            classify::is_stateless(spec, &args) || classify::is_deferrable(session, spec, &args)
+        } else {
+            !spec.is_heavy()
+        }
+    };
+    queue.iter().all(is_deferrable) && db == session.db
+}
+
+/// Returns the queued commands that the store runs.
+pub(super) fn data_commands(queue: &CommandQueue) -> impl Iterator<Item = Queued<'_>> {
+    queue.iter().filter(|queued| !classify::is_session_call(queued.spec, &queued.args))
 }
 
 /// Returns the atomic batch of a transaction, and the slot of its first key.
 pub(super) async fn build_batch(
-    Context { shared, client }: Context<'_>,
     session: &Session,
     queue: &CommandQueue,
     watched: &Watched,
@@ -344,9 +363,6 @@ pub(super) async fn build_batch(
         }
         is_forwardable &= classify::is_forwardable(queued.spec);
         slot = slot.or_else(|| first_slot(queued.spec, &args));
-        if session.caching.is_on() {
-            shared.tracking.begin(client.id, queued.spec, &args, queued.is_tracked).await;
-        }
         large::push(batch.push_in_pieces(queued.spec.in_effect(&args), &args)).await;
     }
     session.login.attach_caller(&mut batch);

@@ -38,7 +38,12 @@ struct Sources<'a> {
     shared: &'a Shared,
     node: NodeStatus,
     redis_version: String,
+    /// The key counts, if they are not to be those of `node`.
+    counts: Option<KeyCounts>,
 }
+
+/// Each database, with its number of hashes that have field TTLs.
+type KeyCounts = Vec<(DatabaseSize, usize)>;
 
 type Section = (&'static str, fn(&Sources<'_>, &mut String) -> fmt::Result);
 
@@ -68,20 +73,36 @@ const SECTIONS: [Section; 14] = [
 /// INFO [section ...]. `all` and `everything` select every section; `default`, or no argument, all
 /// but the optional ones. Unknown sections are empty.
 pub(super) async fn run(shared: &Shared, client: &Client, args: &[&[u8]]) -> Reply {
-    let asks = |name: &str| args.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
-    let all = asks("all") || asks("everything");
-    let default = all || args.is_empty() || asks("default");
     // A primary's key counts include every acknowledged write.
-    if shared.is_standalone() && (default || asks("keyspace")) {
+    if shared.is_standalone() && shows_keyspace(args) {
         barrier::catch_up(&shared.backend, client).await;
     }
+    describe(shared, None, args).await
+}
+
+/// As [`run`], with the key counts from the command's place in a pipeline.
+pub(crate) async fn with_counts(shared: &Shared, counts: KeyCounts, args: &[&[u8]]) -> Reply {
+    describe(shared, Some(counts), args).await
+}
+
+pub(super) fn shows_keyspace(args: &[&[u8]]) -> bool {
+    is_shown("Keyspace", args)
+}
+
+fn is_shown(section: &str, args: &[&[u8]]) -> bool {
+    let asks = |name: &str| args.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
+    let is_default = (args.is_empty() || asks("default")) && !OPTIONAL.contains(&section);
+    is_default || asks("all") || asks("everything") || asks(section)
+}
+
+async fn describe(shared: &Shared, counts: Option<KeyCounts>, args: &[&[u8]]) -> Reply {
     shared.scripts.collect_calls(&shared.metrics);
     let node = shared.backend.status().await;
-    let sources = Sources { shared, node, redis_version: version::current(&shared.backend).await };
+    let redis_version = version::current(&shared.backend).await;
+    let sources = Sources { shared, node, redis_version, counts };
     let mut text = String::new();
     for (name, write) in SECTIONS {
-        let is_shown = all || default && !OPTIONAL.contains(&name) || asks(name);
-        if !is_shown {
+        if !is_shown(name, args) {
             continue;
         }
         if !text.is_empty() {
@@ -400,16 +421,21 @@ fn replication(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
 }
 
 fn keyspace(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
-    let Status { keys, expiring_keys: expiring, .. } = sources.node.status;
-    let only = [DatabaseSize { db: 0, keys, expiring }];
-    let reported = sources.node.health.as_ref().map(|health| &health.databases[..]);
-    let databases = reported.filter(|databases| !databases.is_empty()).unwrap_or(&only);
-    for DatabaseSize { db, keys, expiring } in databases.iter().filter(|size| size.keys > 0) {
-        let hashes = sources.node.health.as_ref().and_then(|health| health.expiring_hashes.get(db));
-        let hashes = hashes.unwrap_or(&0);
+    let counts = sources.counts.clone().unwrap_or_else(|| key_counts(&sources.node));
+    for (DatabaseSize { db, keys, expiring }, hashes) in counts {
         write!(text, "db{db}:keys={keys},expires={expiring},avg_ttl=0,subexpiry={hashes}\r\n")?;
     }
     Ok(())
+}
+
+fn key_counts(node: &NodeStatus) -> KeyCounts {
+    let Status { keys, expiring_keys: expiring, .. } = node.status;
+    let only = [DatabaseSize { db: 0, keys, expiring }];
+    let reported = node.health.as_ref().map(|health| &health.databases[..]);
+    let databases = reported.filter(|databases| !databases.is_empty()).unwrap_or(&only);
+    let hashes = |db| node.health.as_ref()?.expiring_hashes.get(&db).copied();
+    let databases = databases.iter().filter(|size| size.keys > 0);
+    databases.map(|size| (*size, hashes(size.db).unwrap_or(0))).collect()
 }
 
 fn raftkv(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
