@@ -26,7 +26,7 @@ const MIXES: [&str; 21] = [
     "XADD x 1-# f v; XREAD BLOCK 0 COUNT 1 STREAMS x 0; XREADGROUP GROUP g c STREAMS x >",
     "INCR n; CLIENT SETNAME c#; CLIENT GETNAME; ECHO #; CONFIG GET appendonly",
     "INCR x; NO SUCH; EXEC; MULTI; INCR x; INCR n; EXEC; MULTI; SET n; EXEC; EVALSHA 0 0; INCR n",
-    "INCR n; WAIT 0 0; INCR n; WAITAOF 1 0 0",
+    "INCR n; WAIT 2 0; INCR n; WAITAOF 1 2 0",
     "INCR n; KEYS n; DBSIZE; LCS n n",
     "SET k# v; INFO keyspace",
     "INCR n; SCRIPT EXISTS 0; FUNCTION LIST LIBRARYNAME none; CLIENT REPLY ON; AUTH default x",
@@ -135,7 +135,7 @@ fn tracked_monitored_and_http_pipelines_take_few_syncs() {
     assert!(syncs(leader) - before <= SYNCS_MAX);
     for line in &lines {
         let (shown, words) = (monitor.receive().unwrap(), line.replace(' ', "\" \""));
-        assert!(shown.says(&words), "{shown} instead of {line}");
+        assert!(shown.to_string().contains(&words), "{shown} instead of {line}");
     }
 
     // A wait does not hold back the invalidation for an earlier read.
