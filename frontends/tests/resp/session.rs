@@ -267,7 +267,7 @@ async fn a_silent_command_does_not_shift_the_others() {
     let input = b"GET a\r\nCLIENT REPLY SKIP\r\nGET b\r\nGET c\r\nGET d\r\n";
     let kv = Memory::counting();
     assert_eq!(talk(&kv, input).await, b":1\r\n:3\r\n:4\r\n");
-    assert_eq!(kv.batches(), [1, 3]);
+    assert_eq!(kv.batches(), [4]);
 }
 
 #[tokio::test]
