@@ -330,7 +330,7 @@ impl<'a> Dispatcher<'a> {
             }
         }
         pipeline.set_target(&self.session, is_forwarded);
-        pipeline.show(self.context, self.session.db, named, call);
+        pipeline.show(self.context, self.session.db, named, call.args);
         let batched = Batched { spec: resolved, start: call.start, key, is_silent, is_tracked };
         pipeline.add_command(spec, args, batched).await;
         if is_alone {
@@ -501,7 +501,7 @@ impl<'a> Dispatcher<'a> {
     ) {
         let resolved = classify::resolve(spec, &call.args[1..]).unwrap_or(spec);
         self.recorder().record(call.words(resolved), status, duration);
-        pipeline.show(self.context, self.session.db, spec, call);
+        pipeline.show(self.context, self.session.db, spec, call.args);
     }
 
     fn queue_reply(&self, pipeline: &mut Pipeline<'_>, reply: Reply, is_silent: bool) {

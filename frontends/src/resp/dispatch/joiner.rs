@@ -105,7 +105,7 @@ impl Joiner<'_, '_, '_> {
         let ended = match gate.authorize_queue(session, sink).await {
             Ok(()) => session.transaction.end().inspect_err(|_| {
                 Recorder(*context).record(call.words(spec), CallStatus::Failed, Duration::ZERO);
-                pipeline.show(*context, session.db, spec, call);
+                pipeline.show(*context, session.db, spec, call.args);
             }),
             Err(error) => {
                 session.transaction.discard();
@@ -144,7 +144,7 @@ impl Joiner<'_, '_, '_> {
         let Self { context, session, pipeline, spec, call, .. } = self;
         // Monitors see a transaction only once it has run.
         if !matches!(kind, Kind::Exec { .. }) {
-            pipeline.show(*context, session.db, spec, call);
+            pipeline.show(*context, session.db, spec, call.args);
         }
         let mut deferred = Deferred::new(spec, call.args, session.db, is_silent, kind);
         deferred.slot = slot.unwrap_or(deferred.slot);

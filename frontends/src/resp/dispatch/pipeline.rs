@@ -24,11 +24,11 @@ use super::deferred::{Deferred, Kind, Replier};
 use super::executor::Executor;
 use super::gate::Gate;
 use super::recorder::{Finished, HeldLine, Recorder};
-use super::request::Call;
 use super::sink::Sink;
 use super::submitter::Submitter;
 use crate::large;
 use crate::metrics::commands::CallStatus;
+use crate::metrics::slowlog::Words;
 use crate::resp::codec::encode;
 use crate::resp::commands::classify;
 use crate::resp::errors;
@@ -316,16 +316,16 @@ impl<'a> Pipeline<'a> {
         context: Context<'_>,
         db: DbIndex,
         spec: &'static Spec,
-        call: &Call<'_>,
+        words: &[&[u8]],
     ) {
         if !context.shared.metrics.monitors.is_on() {
             return;
         }
-        let spec = classify::resolve(spec, &call.args[1..]).unwrap_or(spec);
+        let spec = classify::resolve(spec, &words[1..]).unwrap_or(spec);
         if self.holds_lines {
-            self.order.push(ReplySource::Monitor(Box::new(HeldLine::new(db, spec, call.args))));
+            self.order.push(ReplySource::Monitor(Box::new(HeldLine::new(db, spec, words))));
         } else {
-            Recorder(context).show(db, call.words(spec));
+            Recorder(context).show(db, Words { spec, name: words[0], args: &words[1..] });
         }
     }
 

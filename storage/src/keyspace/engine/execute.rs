@@ -226,6 +226,7 @@ impl Run {
 /// Runs the handler of a data command.
 pub(super) fn call(writer: &mut Writer<'_>, spec: &Spec, args: &Args<'_>) -> Reply {
     checked(spec, args, |args| match spec.handler {
+        Handler::Write(_) if spec.id == serve::CALL => super::blocking::serve::call(writer, args),
         Handler::Write(handler) => {
             if spec.is_gated_at_apply {
                 writer.database.cluster().level.require(spec.required_level(args.from(0)))?;

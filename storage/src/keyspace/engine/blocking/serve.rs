@@ -21,6 +21,7 @@ use bytes::Bytes;
 
 use super::waits::{BlockedCall, Call, WaitQueue, is_nothing};
 use crate::keyspace::commands::internal::import;
+use crate::keyspace::commands::table::by_id;
 use crate::keyspace::db::changes::NOBODY;
 use crate::keyspace::db::dedup::DedupId;
 use crate::keyspace::db::scratch::{self, NO_WORKING_MEMORY};
@@ -28,7 +29,7 @@ use crate::keyspace::db::writer::Writer;
 use crate::keyspace::engine::dedup;
 use crate::keyspace::engine::entry::{Commands, DecodeError};
 use crate::keyspace::primitives::number::parse_u64;
-use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::{Handler, checked};
 
@@ -187,4 +188,25 @@ fn run_blocked_call(call: &Call, writer: &mut Writer<'_>) -> Reply {
     let reply = checked(call.spec, &args, |args| import::observe(writer, call.spec, args, handler));
     writer.usage.replies += scratch::weight(&reply);
     reply
+}
+
+/// Returns the arguments of `serve.call`, for a call that waits only on `key`.
+pub(crate) fn call_args(key: &[u8], dedup_id: Option<DedupId>, call: &Call) -> Vec<Vec<u8>> {
+    let mut args = vec![key.to_vec(), Vec::new(), call.spec.id.to_le_bytes().to_vec()];
+    if let Some(id) = dedup_id {
+        id.encode(&mut args[1]);
+    }
+    args.extend_from_slice(&call.args);
+    args
+}
+
+/// Runs `serve.call`.
+pub(crate) fn call(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    let dedup_id = match args.at(1) {
+        [] => None,
+        mut encoded => Some(DedupId::decode(&mut encoded).map_err(|_| SYNTAX)?),
+    };
+    let id = args.at(2).try_into().map_err(|_| SYNTAX)?;
+    let spec = by_id(u16::from_le_bytes(id)).filter(|it| it.blocks_on.is_some()).ok_or(SYNTAX)?;
+    Ok(writer.serve_call(&Call::new(spec, args.from(3)), dedup_id))
 }

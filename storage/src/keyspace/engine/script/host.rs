@@ -3,7 +3,7 @@
 //! Applying the recorded entry must reproduce the fork exactly. So the random seed and the working
 //! memory count advance only with recorded commands, as they will at apply.
 
-use crate::keyspace::commands::internal::serve;
+use crate::keyspace::commands::internal::serve::CALL;
 use crate::keyspace::commands::scripting::CHANGE_STORE;
 use crate::keyspace::commands::table::by_id;
 use crate::keyspace::db::level::FeatureLevel;
@@ -11,6 +11,7 @@ use crate::keyspace::db::scratch::{self, NO_WORKING_MEMORY};
 use crate::keyspace::db::scripts::{ScriptChange, ScriptStore};
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::engine::batch::Batch;
+use crate::keyspace::engine::blocking::serve::call_args;
 use crate::keyspace::engine::blocking::waits::BlockedCall;
 use crate::keyspace::engine::execute::{self, next_seed};
 use crate::keyspace::engine::memory::{OUT_OF_MEMORY, Quota};
@@ -179,14 +180,14 @@ impl<'a> Host<'a> {
     /// Runs a blocked client's call on one key. Returns `None` if the entry has no space for it.
     pub(super) fn serve(&mut self, blocked: &BlockedCall, key: &[u8]) -> Option<Reply> {
         let call = blocked.call.on(|waited| waited == key);
-        let encoded = serve::call_args(key, blocked.dedup_id, &call);
+        let encoded = call_args(key, blocked.dedup_id, &call);
         let mut args = Args::default();
         encoded.iter().for_each(|arg| args.push(arg));
         if !self.has_capacity(args.from(0)) {
             return None;
         }
         self.writer.db = blocked.db;
-        let reply = self.record(by_id(serve::CALL).expect("it is in the table"), &args);
+        let reply = self.record(by_id(CALL).expect("it is in the table"), &args);
         // The reply has every element that the call has taken or copied.
         self.add_cost(scratch::weight(&reply) / REPLY_BYTES_PER_ELEMENT);
         Some(reply)
