@@ -319,9 +319,9 @@ impl<'a> Dispatcher<'a> {
         let is_alone = spec.is_heavy() || spec.runs_alone(args);
         // SCRIPT KILL must not wait for the script thread, which runs joined batches. And the
         // leader cannot take a heavy command out of a WATCH block.
-        let is_joinable = !is_alone
-            || !resolved.flags.contains(Flags::ALLOW_BUSY)
-                && !(spec.is_heavy() && self.session.transaction.deferred_watch.is_some());
+        let cannot_join = resolved.flags.contains(Flags::ALLOW_BUSY)
+            || spec.is_heavy() && self.session.transaction.deferred_watch.is_some();
+        let is_joinable = !(is_alone && cannot_join);
         if pipeline.has_batch() {
             let fits = pipeline.is_forwarded() == is_forwarded
                 && pipeline.has_capacity(1, call.size(), &shared.options);
