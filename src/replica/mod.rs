@@ -415,7 +415,8 @@ impl Replica {
 
     /// Ends the requests of the running job as not done, and lets the held writes proceed.
     pub fn abandon_scripts(&mut self) {
-        self.writes.abandon_scripts(&mut self.common.outbox);
+        let (cx, writes, _) = &mut self.parts();
+        writes.abandon_scripts(cx);
     }
 }
 

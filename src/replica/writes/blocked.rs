@@ -291,13 +291,18 @@ impl BlockedClients {
         (self.lent.iter().copied().collect(), waiters)
     }
 
-    /// Ends a loan, and unblocks the clients that were cancelled meanwhile and not served.
-    pub(super) fn end_loan(&mut self, outbox: &mut Outbox) {
+    /// Ends a loan. Unblocks the unserved clients that were cancelled or lost their permission
+    /// meanwhile, before a held write can serve them.
+    pub(super) fn end_loan(&mut self, users: &Users, outbox: &mut Outbox) {
+        if self.lent.is_empty() {
+            return;
+        }
         for request in std::mem::take(&mut self.lent) {
             if self.clients.get(&request).is_some_and(|client| client.is_cancelled) {
                 self.cancel(request, outbox);
             }
         }
+        self.revoke(users, outbox);
     }
 
     /// Selects the clients blocked on the keys to which a command may push.

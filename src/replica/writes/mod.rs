@@ -309,7 +309,7 @@ impl Writes {
 
     /// Updates the blocked clients after an iteration's entries and reads.
     pub(super) fn update_blocked(&mut self, changes: &[Change], cx: &mut Context<'_>) {
-        self.end_loan(cx.outbox);
+        self.end_loan(cx);
         self.blocked.mark_ready(changes);
         self.blocked.finish_attempts(cx.applier.keyspace(), cx.outbox);
         self.blocked.revoke(cx.applier.users(), cx.outbox);
@@ -338,14 +338,14 @@ impl Writes {
 
     /// Starts a job with the queued scripts, if that is possible now.
     pub(crate) fn start_scripts(&mut self, cx: &mut Context<'_>) -> Option<ScriptWork> {
-        self.end_loan(cx.outbox);
+        self.end_loan(cx);
         self.scripts.start(&mut self.blocked, cx)
     }
 
     /// Takes back the blocked clients that were lent to a job, if it has ended in any way.
-    fn end_loan(&mut self, outbox: &mut Outbox) {
+    fn end_loan(&mut self, cx: &mut Context<'_>) {
         if !self.scripts.is_running() {
-            self.blocked.end_loan(outbox);
+            self.blocked.end_loan(cx.applier.users(), cx.outbox);
         }
     }
 
@@ -357,11 +357,12 @@ impl Writes {
         }
         // The remaining scripts saw effects that were refused, so they run again.
         self.scripts.requeue(results.map(|result| result.queued));
-        self.end_loan(cx.outbox);
+        self.end_loan(cx);
     }
 
-    pub(super) fn abandon_scripts(&mut self, outbox: &mut Outbox) {
-        self.scripts.abandon(outbox);
+    pub(super) fn abandon_scripts(&mut self, cx: &mut Context<'_>) {
+        self.scripts.abandon(cx.outbox);
+        self.end_loan(cx);
     }
 
     fn propose_effects(&mut self, result: ScriptResult, is_last: bool, cx: &mut Context<'_>) {
@@ -379,7 +380,7 @@ impl Writes {
         // Later scripts of the job have not seen any further pops, so only the last entry may add
         // some.
         if is_last && queued.awaited.is_empty() {
-            self.end_loan(cx.outbox);
+            self.end_loan(cx);
             served = self.blocked.attach(&mut effects, cx.entry_bytes_max());
         }
         if self.append_stamped(request, effects, served, stamp, cx) {

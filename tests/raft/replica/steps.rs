@@ -4,6 +4,7 @@ use raftkv_storage::keyspace::Reply::{self, Integer, Null};
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::{Batch, Step, StepKind};
 use raftkv_storage::keyspace::memory::TRANSACTION_OUT_OF_MEMORY;
+use raftkv_storage::outcome::Error;
 use raftkv_storage::types::NodeId;
 use raftkv_test_support::keyspace::interpreter::Steps;
 use raftkv_test_support::replicas::{Cluster, batch, bulk, pair, upgraded};
@@ -12,7 +13,7 @@ use super::dedup::id;
 use super::scripts::evaluate;
 
 /// Joins batches. `MULTI` before the commands makes one a transaction.
-fn joined(steps: &[&str]) -> Batch {
+pub(super) fn joined(steps: &[&str]) -> Batch {
     let step = |commands: &&str| {
         let mut step = batch(commands.trim_start_matches("MULTI "));
         if commands.starts_with("MULTI ") {
@@ -99,6 +100,34 @@ fn timeout_during_a_job_loses_no_element() {
     cluster.settle();
     assert_eq!(cluster.outcome(blocked[0]), Some(&pair("q", "a")));
     assert_eq!(cluster.outcome(blocked[1]), Some(&Ok(vec![Reply::NullArray])));
+}
+
+#[test]
+fn client_that_left_during_an_abandoned_job_gets_no_later_push() {
+    let (mut cluster, leader) = upgraded();
+    let blocked = cluster.wait(leader, "BLPOP q 0");
+    cluster.submit_batch(leader, joined(&["RPUSH q a", "MULTI INCR n"]));
+    let _stuck = cluster.start_scripts(leader).unwrap();
+    cluster.replica(leader).stop_waiting(blocked);
+    cluster.submit(leader, "RPUSH q b");
+    cluster.replica(leader).abandon_scripts();
+    cluster.settle();
+    assert_eq!(cluster.outcome(blocked), Some(&Ok(vec![Reply::NullArray])));
+    assert_eq!(cluster.run(leader, "LPOP q"), Ok(vec![bulk("b")]));
+}
+
+#[test]
+fn client_served_on_the_fork_of_a_deposed_leader_is_not_done() {
+    let (mut cluster, old) = upgraded();
+    let blocked = cluster.wait(old, "BLPOP q 0");
+    cluster.submit_batch(old, joined(&["RPUSH q a", "MULTI INCR n"]));
+    let done = cluster.start_scripts(old).unwrap().run(&mut Steps, || false);
+    cluster.cut_off.insert(old);
+    cluster.tick(100);
+    cluster.replica(old).finish_scripts(done);
+    cluster.settle();
+    assert_eq!(cluster.outcome(blocked), Some(&Err(Error::NoLeader)));
+    assert!(!cluster.replica(old).has_blocked_clients());
 }
 
 #[test]

@@ -9,7 +9,10 @@ use raftkv_storage::keyspace::command::{Batch, lookup};
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::waits::{BlockedCall, Call};
 use raftkv_storage::types::NodeId;
+use raftkv_test_support::keyspace::interpreter::Steps;
 use raftkv_test_support::replicas::{Cluster, batch, bulk, pair, upgraded};
+
+use super::steps::joined;
 
 fn change(rules: &str) -> Batch {
     let rules: Vec<_> = rules.split(' ').map(str::as_bytes).collect();
@@ -132,4 +135,23 @@ fn a_blocked_client_gets_no_element_after_its_revocation() {
     }
     assert_eq!(cluster.run(leader, "LLEN b"), Ok(vec![Reply::Integer(2)]));
     assert!(!cluster.replicas[&leader].has_blocked_clients());
+}
+
+#[test]
+fn a_client_that_is_revoked_during_a_job_gets_no_later_push() {
+    let (mut cluster, leader, caller) = with_user();
+    let call = Call::new(lookup(b"blpop").unwrap(), &[b"q", b"0"]);
+    let call = BlockedCall { caller: Some(Arc::new(caller)), ..call.into() };
+    let blocked = RequestId(100);
+    cluster.replica(leader).block(blocked, call, 0);
+    cluster.settle();
+    let revocation = cluster.submit_batch(leader, change("resetkeys"));
+    cluster.submit_batch(leader, joined(&["DEL q", "MULTI INCR n"]));
+    let work = cluster.start_scripts(leader).unwrap();
+    cluster.settle();
+    assert!(cluster.outcome(revocation).is_some_and(Result::is_ok));
+    cluster.submit(leader, "RPUSH q secret");
+    cluster.replica(leader).finish_scripts(work.run(&mut Steps, || false));
+    cluster.settle();
+    assert_eq!(denials(cluster.outcome(blocked).unwrap()), [true]);
 }
