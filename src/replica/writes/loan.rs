@@ -16,16 +16,23 @@ use crate::replica::outbox::RequestId;
 
 /// The lanes on the keys of one pipeline, each with an estimate of the clients that it may serve.
 #[derive(Debug, Default)]
-pub(super) struct Awaited(BTreeMap<WaitQueue, usize>);
+pub(super) struct Awaited {
+    lanes: BTreeMap<WaitQueue, usize>,
+    is_searched: bool,
+}
 
 impl Awaited {
-    /// Finds the lanes of a batch. A single script or transaction needs none: the end of its entry
-    /// is the right place to serve clients.
-    pub(super) fn by(batch: &Batch, blocked: &BlockedClients, level: FeatureLevel) -> Self {
-        let mut lanes = BTreeMap::<WaitQueue, usize>::new();
+    /// Finds the lanes of a batch when its job starts. A single script or transaction needs none:
+    /// the end of its entry is the right place to serve clients.
+    ///
+    /// A batch is searched only once, because a long queue may enter many jobs that end early.
+    pub(super) fn find(&mut self, batch: &Batch, blocked: &BlockedClients, level: FeatureLevel) {
         let is_pipeline = batch.len() > 1 && !batch.is_atomic();
         if !(is_pipeline && blocked.has_queued() && level >= FeatureLevel::V6) {
-            return Self(lanes);
+            return;
+        }
+        if std::mem::replace(&mut self.is_searched, true) {
+            return;
         }
         let batches = batch.steps().iter().map(|step| &*step.batch).chain([batch]);
         let mut args = Args::default();
@@ -35,15 +42,14 @@ impl Awaited {
                 let keys = spec.keys(args).filter_map(|position| args.get(position));
                 for lane in keys.flat_map(|key| blocked.lanes_of(key)) {
                     // Few commands add more elements than they have arguments.
-                    *lanes.entry(lane.clone()).or_default() += args.len();
+                    *self.lanes.entry(lane.clone()).or_default() += args.len();
                 }
             }
         }
-        Self(lanes)
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.lanes.is_empty()
     }
 }
 
@@ -60,7 +66,7 @@ impl Loan {
         pipelines: impl Iterator<Item = &'a Awaited>,
         blocked: &mut BlockedClients,
     ) -> Self {
-        let wanted = pipelines.flat_map(|it| &it.0).map(|(lane, count)| (lane, *count));
+        let wanted = pipelines.flat_map(|it| &it.lanes).map(|(lane, count)| (lane, *count));
         let (requests, waiters) = blocked.lend(wanted);
         Self { requests, waiters }
     }

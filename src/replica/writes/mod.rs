@@ -30,7 +30,6 @@ use crate::raft::{NotLeader, Raft, Role, Write};
 
 use blocked::{BlockedClients, Selection};
 use learners::Learners;
-use loan::Awaited;
 use memory::MemoryLimit;
 use pending::PendingWrites;
 use scripts::{ScriptResult, Scripts};
@@ -327,8 +326,7 @@ impl Writes {
     }
 
     pub(super) fn submit_script(&mut self, request: RequestId, batch: Batch, cx: &mut Context<'_>) {
-        let awaited = Awaited::by(&batch, &self.blocked, cx.applier.proposal_level());
-        self.scripts.submit(request, batch, awaited, cx.clock, cx.outbox);
+        self.scripts.submit(request, batch, cx.clock, cx.outbox);
     }
 
     /// Refuses the scripts that have waited too long.

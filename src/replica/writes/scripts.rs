@@ -184,11 +184,10 @@ impl Scripts {
         &mut self,
         request: RequestId,
         batch: Batch,
-        awaited: Awaited,
         clock: &Clock,
         outbox: &mut Outbox,
     ) {
-        let since_ms = clock.monotonic_ms();
+        let (awaited, since_ms) = (Awaited::default(), clock.monotonic_ms());
         match self.intercept(&batch) {
             Some(reply) => outbox.respond(request, Ok(vec![reply])),
             None => self.queue.push_back(Queued { request, batch, awaited, since_ms }),
@@ -225,7 +224,10 @@ impl Scripts {
         self.is_stalled = unapplied.is_none();
         let (unapplied, last, entry_bytes_max) = (unapplied?, cx.raft.last(), cx.entry_bytes_max());
         let requests = self.queue.drain(..self.queue.len().min(JOB_REQUESTS_MAX));
-        let requests: Vec<_> = requests.map(|queued| (queued, cx.stamp())).collect();
+        let mut requests: Vec<_> = requests.map(|queued| (queued, cx.stamp())).collect();
+        for (queued, _) in &mut requests {
+            queued.awaited.find(&queued.batch, blocked, cx.applier.proposal_level());
+        }
         self.last_job += 1;
         let job = self.last_job;
         self.running = Some((job, requests.iter().map(|(queued, _)| queued.request).collect()));

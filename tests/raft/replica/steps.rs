@@ -131,6 +131,20 @@ fn client_served_on_the_fork_of_a_deposed_leader_is_not_done() {
 }
 
 #[test]
+fn pipeline_does_not_overtake_a_client_whose_attempt_failed_while_it_was_queued() {
+    let (mut cluster, leader) = upgraded();
+    let blocked = cluster.wait(leader, "BLPOP q 0");
+    let mut transaction = batch("RPUSH q x; LPOP q");
+    transaction.set_atomic();
+    cluster.submit_batch(leader, transaction);
+    let pipeline = cluster.submit_batch(leader, joined(&["RPUSH q a", "MULTI LPOP q"]));
+    cluster.settle();
+    evaluate(&mut cluster, leader);
+    assert_eq!(cluster.outcome(pipeline), Some(&Ok(vec![Integer(1), Null])));
+    assert_eq!(cluster.outcome(blocked), Some(&pair("q", "a")));
+}
+
+#[test]
 fn memory_limit_refuses_a_transaction_and_not_its_neighbours() {
     let (mut cluster, leader) = upgraded();
     cluster.run(leader, "MSET a 1 b 2 c 3").unwrap();
