@@ -131,7 +131,8 @@ impl ScriptWork {
                 tip.index += 1;
                 bytes += effects.size();
             }
-            bytes += evaluated.replies.iter().map(Reply::bytes).sum::<usize>();
+            let replies = evaluated.replies.iter().chain(served.iter().map(|(_, reply)| reply));
+            bytes += replies.map(Reply::bytes).sum::<usize>();
             let lookups = speculation.take_lookups();
             results.push(ScriptResult { queued, after, stamp, evaluated, lookups, served });
             if bytes > JOB_BYTES_MAX || should_yield(tip, speculation.tip()) {

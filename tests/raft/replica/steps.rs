@@ -145,6 +145,38 @@ fn pipeline_does_not_overtake_a_client_whose_attempt_failed_while_it_was_queued(
 }
 
 #[test]
+fn large_pop_is_offloaded_despite_a_rollback() {
+    let (mut cluster, leader) = upgraded();
+    let blocked = cluster.wait(leader, "BLMPOP 0 1 q LEFT COUNT 1000000");
+    for _ in 0..20 {
+        cluster.run(leader, &format!("RPUSH long{}", " x".repeat(10_000))).unwrap();
+    }
+    cluster.holds_work = true;
+    cluster.submit_batch(leader, joined(&["RENAME long q", "EVAL s 0 INCR n | ABORT"]));
+    evaluate(&mut cluster, leader);
+    assert_eq!(cluster.work[&leader].len(), 1);
+    cluster.finish(leader);
+    cluster.settle();
+    assert!(cluster.outcome(blocked).is_some());
+}
+
+#[test]
+fn large_reply_to_a_blocked_client_ends_the_job() {
+    let (mut cluster, leader) = upgraded();
+    cluster.wait(leader, "BLPOP q 0");
+    cluster.wait(leader, "BLMPOP 0 1 r LEFT COUNT 10");
+    for _ in 0..10 {
+        cluster.run(leader, &format!("RPUSH large {}", "x".repeat(500_000))).unwrap();
+    }
+    cluster.submit_batch(leader, joined(&["RENAME large r", "MULTI INCR n"]));
+    let next = cluster.submit_batch(leader, joined(&["RPUSH q a", "MULTI INCR n"]));
+    evaluate(&mut cluster, leader);
+    assert_eq!(cluster.outcome(next), None);
+    evaluate(&mut cluster, leader);
+    assert_eq!(cluster.outcome(next), Some(&Ok(vec![Integer(1), Integer(2)])));
+}
+
+#[test]
 fn memory_limit_refuses_a_transaction_and_not_its_neighbours() {
     let (mut cluster, leader) = upgraded();
     cluster.run(leader, "MSET a 1 b 2 c 3").unwrap();

@@ -187,10 +187,7 @@ impl<'a> Host<'a> {
             return None;
         }
         self.writer.db = blocked.db;
-        let reply = self.record(by_id(CALL).expect("it is in the table"), &args);
-        // The reply has every element that the call has taken or copied.
-        self.add_cost(scratch::weight(&reply) / REPLY_BYTES_PER_ELEMENT);
-        Some(reply)
+        Some(self.record(by_id(CALL).expect("it is in the table"), &args))
     }
 
     /// Returns whether a command with these arguments fits into the entry.
@@ -247,6 +244,10 @@ impl<'a> Host<'a> {
         let reply = self.execute(spec, args);
         if spec.is_write() {
             self.writer.usage.replies += scratch::weight(&reply);
+        }
+        if spec.id == CALL {
+            // The reply has every element that the blocked call has taken or copied.
+            self.add_cost(scratch::weight(&reply) / REPLY_BYTES_PER_ELEMENT);
         }
         self.writer.seed = next_seed(self.writer.seed);
         reply
