@@ -6,7 +6,9 @@ use std::path::PathBuf;
 
 use raftkv_test_support::random::Random;
 
+use crate::applications::Applications;
 use crate::plan::{Fault, MS, Plan, SECOND, Workload};
+use crate::workers::Work;
 
 /// The situation that a run aims at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,6 +19,9 @@ pub(crate) enum Focus {
     /// The newest snapshot is corrupted. The log may reach back to the previous one, may have been
     /// compacted, or, on a slow disk, may end before the snapshot does.
     SnapshotFallback,
+    /// Pipelines serve blocked clients on a fork. Meanwhile those clients time out or leave, or the
+    /// leader is deposed.
+    BlockedClients,
 }
 
 impl Focus {
@@ -26,6 +31,7 @@ impl Focus {
         match seed % 50 {
             23 => Some(Self::Expiry),
             44 => Some(Self::SnapshotFallback),
+            49 => Some(Self::BlockedClients),
             _ => None,
         }
     }
@@ -41,6 +47,10 @@ impl Focus {
             Self::SnapshotFallback => (
                 &[F::HungSync, F::SlowSyncs, F::FlipBit],
                 &[F::IsolateNode, F::TornPowerLoss, F::PowerLossInSnapshot, F::GarbageSector],
+            ),
+            Self::BlockedClients => (
+                &[F::HandOver],
+                &[F::Drop, F::IsolateLeader, F::BreakStream, F::LeaderPowerLoss, F::SlowSyncs],
             ),
         }
     }
@@ -82,6 +92,24 @@ impl Plan {
                 think: 100..100 * MS,
                 segment_bytes: 16 << 10,
                 snapshot_bytes: random.pick(&[500, 3_000]),
+                ..plan
+            },
+            Focus::BlockedClients => Self {
+                applications: Some(Applications {
+                    forwards: random.one_in(2),
+                    scripts_per_mille: 0,
+                }),
+                clients: 1,
+                workers: [[Work::Producer; 2].as_slice(), &[Work::Consumer; 8]].concat(),
+                think: 100..100 * MS,
+                // Timeouts often fall into a job.
+                work: 5 * MS..40 * MS,
+                // Steps stay joined, and their logged replies fit into a segment.
+                entries_on_loop: 16 << 10,
+                segment_bytes: 256 << 10,
+                // Each unknown outcome excuses a lost element, so they must be few.
+                timeout: 15 * SECOND,
+                fault_gap: SECOND..4 * SECOND,
                 ..plan
             },
         }

@@ -336,6 +336,7 @@ impl World {
         }
         for entry in write.entries.iter().filter(|entry| leads == Some(entry.id.term)) {
             self.check_proposal(name, entry);
+            self.note_serving_pipeline(entry);
             if let Some(replica) = self.servers[at].replica() {
                 self.checks.ttls.proposes(replica, entry, self.now);
             }

@@ -85,6 +85,8 @@ pub(crate) struct Coverage {
     pub(crate) retried_pops: u64,
     pub(crate) compared_tips: u64,
     pub(crate) deposed_jobs: u64,
+    /// The entries in which a pipeline has served blocked clients between its steps.
+    pub(crate) serving_pipelines: u64,
     pub(crate) messages: u64,
     /// The watches that were resumed within the events of an entry.
     pub(crate) split_entries: u64,
@@ -99,6 +101,7 @@ impl Coverage {
         self.retried_pops += other.retried_pops;
         self.compared_tips += other.compared_tips;
         self.deposed_jobs += other.deposed_jobs;
+        self.serving_pipelines += other.serving_pipelines;
         self.messages += other.messages;
         self.split_entries += other.split_entries;
         self.log_reads += other.log_reads;
@@ -111,6 +114,7 @@ impl Coverage {
             retried_pops,
             compared_tips,
             deposed_jobs,
+            serving_pipelines,
             messages,
             split_entries,
             log_reads,
@@ -118,7 +122,7 @@ impl Coverage {
         } = *self;
         ![retried_writes, retried_pops, compared_tips, deposed_jobs, messages, split_entries]
             .contains(&0)
-            && log_reads.min(replays) > 0
+            && log_reads.min(replays).min(serving_pipelines) > 0
     }
 }
 
@@ -129,6 +133,7 @@ impl fmt::Display for Coverage {
             retried_pops,
             compared_tips,
             deposed_jobs,
+            serving_pipelines,
             messages,
             split_entries,
             log_reads,
@@ -138,7 +143,8 @@ impl fmt::Display for Coverage {
             formatter,
             "{retried_writes} writes and {retried_pops} blocking pops retried, \
              {compared_tips} script states compared, {deposed_jobs} script jobs outlived their \
-             leader, {messages} messages delivered, {split_entries} watches resumed within an \
+             leader, {serving_pipelines} pipelines served blocked clients, \
+             {messages} messages delivered, {split_entries} watches resumed within an \
              entry, {log_reads} log reads, {replays} logs replayed from the disk"
         )
     }

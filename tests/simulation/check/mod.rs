@@ -56,4 +56,6 @@ pub(crate) struct Checks {
     pub(crate) ttls: Ttls,
     /// The keyspace digests that scripts saw after their entries, until they are compared.
     pub(crate) tips: BTreeMap<EntryId, u128>,
+    /// The same for the last entry of a job, to which the leader may still attach blocked clients.
+    pub(crate) last_tip: Option<(EntryId, u128)>,
 }

@@ -62,6 +62,13 @@ impl Queues {
         }
     }
 
+    /// A read has returned this element.
+    pub(crate) fn listed(&mut self, name: &[u8]) {
+        if self.element(name).pushed == Pushed::Refused {
+            violation!("handed over", "{} is listed, and was refused", name.escape_ascii());
+        }
+    }
+
     /// Somebody will never hear what they took, which is at most so many.
     pub(crate) fn may_have_taken(&mut self, pool: Pool, most: usize) {
         *self.unheard.entry(pool).or_default() += most;

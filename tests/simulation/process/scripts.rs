@@ -2,7 +2,8 @@
 
 use raftkv::raft::Role;
 use raftkv::replica::{ScriptWork, ScriptsDone};
-use raftkv_storage::types::{EntryId, Term};
+use raftkv_storage::keyspace::command::{Args, decode};
+use raftkv_storage::types::{Entry, EntryId, Payload, Term};
 
 use crate::applications::interpreter::TestInterpreter;
 use crate::check::violation;
@@ -40,20 +41,32 @@ impl World {
     pub(super) fn finish_scripts(&mut self, at: usize, job: FinishedJob) {
         let Some(process) = &mut self.servers[at].process else { return };
         let FinishedJob { done, term, mut tips } = job;
-        if process.replica.has_blocked_clients() {
-            // The last entry may also serve blocked clients.
-            tips.pop();
-        }
         // The core may have left a joint configuration meanwhile. The scripts then run again.
         if tips.first().is_some_and(|(first, _)| self.checks.members.is_configuration(*first)) {
             tips.clear();
         }
+        // The last entry may also serve blocked clients.
+        let last_tip = tips.pop_if(|_| process.replica.has_blocked_clients());
         process.replica.finish_scripts(done);
         let raft = process.replica.raft();
         if (raft.role(), raft.term()) != (Role::Leader, term) {
             self.coverage.deposed_jobs += 1;
         } else if !raft.is_transferring() {
             self.checks.tips.extend(tips);
+            self.checks.last_tip = last_tip;
+        }
+    }
+
+    /// Notes a new entry that serves blocked clients on a fork. No others are attached to such an
+    /// entry, so it must reproduce the fork even if it is the last of its job.
+    pub(super) fn note_serving_pipeline(&mut self, entry: &Entry) {
+        let Payload::Command(payload) = &entry.payload else { return };
+        let (_, mut commands) = decode(payload).expect("a leader proposes valid entries");
+        let mut args = Args::default();
+        let mut specs = std::iter::from_fn(|| commands.next(&mut args).ok()?);
+        if specs.any(|spec| spec.name == "serve.call") {
+            self.coverage.serving_pipelines += 1;
+            self.checks.tips.extend(self.checks.last_tip.take_if(|(id, _)| *id == entry.id));
         }
     }
 

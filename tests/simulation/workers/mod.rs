@@ -3,6 +3,7 @@
 mod databases;
 mod imports;
 mod pipelines;
+mod producers;
 pub(crate) mod pubsub;
 pub(crate) mod queues;
 mod retries;
@@ -24,6 +25,7 @@ use crate::world::World;
 use databases::Databases;
 use imports::Importer;
 use pipelines::Pipeliner;
+use producers::Producer;
 use pubsub::Publisher;
 use queues::Queues;
 use retries::Retrier;
@@ -62,10 +64,14 @@ pub(crate) enum Work {
     Retrier,
     /// Send mixed pipelines as joined batches.
     Pipeliner,
+    /// Feed and read the queues with joined batches.
+    Producer,
+    /// Only take elements from the queues.
+    Consumer,
 }
 
 impl Work {
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 11] = [
         Self::Types,
         Self::Queues,
         Self::Transactions,
@@ -75,6 +81,8 @@ impl Work {
         Self::Importer,
         Self::Retrier,
         Self::Pipeliner,
+        Self::Producer,
+        Self::Consumer,
     ];
 
     pub(crate) fn name(self) -> &'static str {
@@ -88,6 +96,8 @@ impl Work {
             Self::Importer => "Importer",
             Self::Retrier => "Retrier",
             Self::Pipeliner => "Pipeliner",
+            Self::Producer => "Producer",
+            Self::Consumer => "Consumer",
         }
     }
 
@@ -152,6 +162,7 @@ pub(crate) enum Worker {
     Importer(Importer),
     Retrier(Retrier),
     Pipeliner(Pipeliner),
+    Producer(Producer),
 }
 
 impl Worker {
@@ -166,6 +177,8 @@ impl Worker {
             Work::Revoker => Self::Revoker(Revoker::new(random)),
             Work::Importer => Self::Importer(Importer::new(random, at as u64)),
             Work::Pipeliner => Self::Pipeliner(Pipeliner::new(random, at)),
+            Work::Producer => Self::Producer(Producer::new(random, at)),
+            Work::Consumer => Self::Queues(Queues::consumer(random, at)),
             Work::Retrier => Self::Retrier(Retrier::new(random, at as u64)),
         }
     }
@@ -182,6 +195,7 @@ impl Worker {
             Self::Importer(importer) => importer.next(),
             Self::Retrier(retrier) => retrier.next(),
             Self::Pipeliner(pipeliner) => pipeliner.next(),
+            Self::Producer(producer) => producer.next(&mut checks.queues),
         }
     }
 
@@ -203,6 +217,7 @@ impl Worker {
             Self::Retrier(_) if checks.ttls.spans_a_day() => {}
             Self::Retrier(retrier) => retrier.hears(heard),
             Self::Pipeliner(pipeliner) => pipeliner.hears(heard),
+            Self::Producer(producer) => producer.hears(&mut checks.queues, heard),
             Self::Queues(queues) => queues.hears(&mut checks.queues, heard),
             Self::Transactions(transactions) => {
                 transactions.hears(&mut checks.transactions, heard);
@@ -216,7 +231,8 @@ impl Worker {
             | Self::Publisher(_)
             | Self::Databases(_)
             | Self::Revoker(_)
-            | Self::Pipeliner(_) => Tally::default(),
+            | Self::Pipeliner(_)
+            | Self::Producer(_) => Tally::default(),
             Self::Queues(queues) => queues.tally,
             Self::Transactions(transactions) => transactions.tally,
             Self::Importer(importer) => importer.tally,

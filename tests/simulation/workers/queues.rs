@@ -15,11 +15,11 @@ use crate::commands::{Command, Commands, words};
 
 /// What the names of all keys begin with.
 const PREFIX: &str = "queue:";
-const LISTS: [&str; 3] = ["queue:a", "queue:b", "queue:c"];
-const SORTED: &str = "queue:sorted";
-const STREAM: &str = "queue:stream";
+pub(super) const LISTS: [&str; 3] = ["queue:a", "queue:b", "queue:c"];
+pub(super) const SORTED: &str = "queue:sorted";
+pub(super) const STREAM: &str = "queue:stream";
 /// How the name of an element begins, and that of nothing else here.
-const ELEMENT: &[u8] = b"e";
+const ELEMENT: &str = "e";
 /// Nothing is acknowledged, so every delivered stream entry can be claimed after this time.
 const MIN_IDLE_MS: i64 = 4000;
 
@@ -42,6 +42,7 @@ pub(crate) struct Queues {
     made: u64,
     /// The stream has its group.
     has_group: bool,
+    only_takes: bool,
     task: Task,
     pub(crate) tally: Tally,
 }
@@ -49,7 +50,12 @@ pub(crate) struct Queues {
 impl Queues {
     pub(crate) fn new(random: Random, at: usize) -> Self {
         let (task, tally) = (Task::default(), Tally::default());
-        Self { random, at, made: 0, has_group: false, task, tally }
+        Self { random, at, made: 0, has_group: false, only_takes: false, task, tally }
+    }
+
+    /// Returns a client that never pushes.
+    pub(crate) fn consumer(random: Random, at: usize) -> Self {
+        Self { only_takes: true, ..Self::new(random, at) }
     }
 
     pub(crate) fn next(&mut self, check: &mut check::Queues) -> Commands {
@@ -59,7 +65,7 @@ impl Queues {
         }
         // One half brings, too, the other mostly takes: there is less than is wanted.
         let chances = if self.at.is_multiple_of(2) { 2 } else { 6 };
-        let brings = self.random.one_in(chances);
+        let brings = !self.only_takes && self.random.one_in(chances);
         if brings { self.push(check) } else { self.take() }
     }
 
@@ -160,7 +166,7 @@ impl Queues {
 
     fn element(&mut self) -> Vec<u8> {
         self.made += 1;
-        [ELEMENT, format!("{}.{}", self.at, self.made).as_bytes()].concat()
+        element_name(self.at, self.made).into_bytes()
     }
 
     pub(crate) fn hears(&mut self, check: &mut check::Queues, heard: &Heard<'_>) {
@@ -207,6 +213,11 @@ impl Queues {
     }
 }
 
+/// Returns the unique name of a client's element.
+pub(super) fn element_name(client: usize, number: u64) -> String {
+    format!("{ELEMENT}{client}.{number}")
+}
+
 /// Returns whether a command was refused because the cluster is not upgraded yet.
 fn is_gated(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(text) if String::from_utf8_lossy(text).contains("feature level"))
@@ -220,7 +231,7 @@ fn is_claimed(entry: &[Reply]) -> bool {
 }
 
 /// Returns all elements in replies, except those that were delivered before.
-fn elements_in(replies: &[Reply]) -> Vec<Vec<u8>> {
+pub(super) fn elements_in(replies: &[Reply]) -> Vec<Vec<u8>> {
     let mut found = Vec::new();
     let pairs = |pairs: &[(Reply, Reply)]| {
         pairs
@@ -230,7 +241,9 @@ fn elements_in(replies: &[Reply]) -> Vec<Vec<u8>> {
     };
     for reply in replies {
         match reply {
-            Reply::Bulk(bytes) if bytes.starts_with(ELEMENT) => found.push(bytes.to_vec()),
+            Reply::Bulk(bytes) if bytes.starts_with(ELEMENT.as_bytes()) => {
+                found.push(bytes.to_vec())
+            }
             Reply::Array(entry) if is_claimed(entry) => {}
             Reply::Array(replies) | Reply::Set(replies) => found.extend(elements_in(replies)),
             Reply::Map(all) | Reply::Pairs(all) | Reply::ByKey(all) => found.extend(pairs(all)),
