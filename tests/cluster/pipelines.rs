@@ -212,6 +212,83 @@ fn watch_at_the_end_of_a_pipeline_sees_later_writes() {
 }
 
 #[test]
+fn pipelined_transaction_is_aborted_by_a_write_after_its_watch() {
+    let cluster = start();
+    for node in [cluster.leader(), cluster.follower()].map(|at| &cluster.nodes[at]) {
+        let (mut client, mut other) = (node.resp(), node.resp());
+        for (queued, increments) in [("INCR n", 1), ("PING", 0), ("OBJECT HELP", 0)] {
+            other.run("FLUSHALL");
+            let exec = format!("MULTI; {queued}; EXEC; INCR n");
+            let replies =
+                pipe(&mut client, &repeat(&format!("INCR w; WATCH w; INCR w; {exec}"), 1));
+            assert_eq!(replies[5..], [Value::Null, Value::Integer(1)], "{queued}");
+
+            // The wait gives another connection the time to write in the middle of the pipeline.
+            for (key, is_aborted) in [("w", true), ("unwatched", false)] {
+                other.run("DEL n");
+                send(&mut client, &repeat(&format!("INCR w; WATCH w; BLPOP q 0; {exec}"), 1));
+                node.wait_for_blocked_clients(1);
+                other.run(&format!("INCR {key}"));
+                other.run("RPUSH q a");
+                let replies = receive(&mut client, 7);
+                assert_eq!(replies[5] == Value::Null, is_aborted, "{queued}: {replies:?}");
+                assert_eq!(replies[6], Value::Integer(if is_aborted { 1 } else { 1 + increments }));
+            }
+        }
+    }
+}
+
+#[test]
+fn client_info_shows_the_state_at_its_place_in_the_pipeline() {
+    let cluster = Cluster::ready(1, &["--routing=redirect"]);
+    let node = &cluster.nodes[0];
+    node.wait_for_status("feature_level", FeatureLevel::LATEST.0);
+    for (mix, expected) in [
+        ("INCR n; WATCH a b; CLIENT INFO; UNWATCH", "watch=2"),
+        ("INCR n; MULTI; CLIENT INFO; EXEC; MULTI; PING; PING", "multi=1"),
+        ("INCR n; CLIENT INFO; READONLY", "flags=N"),
+        ("READONLY; INCR n; CLIENT INFO; READWRITE", "flags=r"),
+    ] {
+        let replies = pipe(&mut node.resp(), &repeat(mix, 1));
+        assert!(replies.iter().any(|it| it.to_string().contains(expected)), "{mix}: {replies:?}");
+    }
+}
+
+#[test]
+fn permission_that_is_revoked_during_wait_applies_to_the_next_command() {
+    let mut cluster = start();
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let (mut admin, mut client) = (cluster.nodes[leader].resp(), cluster.nodes[leader].resp());
+    admin.run("ACL SETUSER app on >pw ~* +@all");
+    client.run("AUTH app pw");
+    cluster.nodes[follower].kill();
+    send(&mut client, &repeat("INCR n; WAIT 2 0; ACL USERS", 1));
+    wait_for("the write", || admin.run("GET n").text().map(drop));
+    admin.run("ACL SETUSER app -acl");
+    cluster.nodes[follower].start();
+    let replies = receive(&mut client, 3);
+    assert_eq!(replies[1], Value::Integer(2));
+    assert!(matches!(&replies[2], Value::Error(text) if text.starts_with("NOPERM")), "{replies:?}");
+}
+
+#[test]
+fn http_pipeline_does_not_accumulate_the_replies_of_session_commands() {
+    const REPLY_BYTES: usize = 512 << 10;
+    const COUNT: usize = 400;
+    let cluster = Cluster::ready(1, &["--node-memory=256mb"]);
+    let node = &cluster.nodes[0];
+    node.wait_for_status("feature_level", FeatureLevel::LATEST.0);
+    let mut admin = node.resp();
+    assert!(admin.run(&format!("ACL SETUSER app ~{}", "k".repeat(REPLY_BYTES))).says("OK"));
+    let mut commands = vec![vec!["INCR", "n"]];
+    commands.resize(1 + COUNT, vec!["ACL", "GETUSER", "app"]);
+    let (body, before) = (serde_json::to_vec(&commands).unwrap(), admin.info("used_memory_peak"));
+    assert_eq!(http(node.http, "POST", "/command", &body).unwrap().0, 200);
+    let growth = (admin.info("used_memory_peak") - before) as usize;
+    assert!(growth < COUNT * REPLY_BYTES / 2, "the peak grew by {growth} bytes");
+}
+
+#[test]
 fn pipeline_with_large_replies_runs_each_command_once() {
     let cluster = start();
     for node in [cluster.leader(), cluster.follower()].map(|at| &cluster.nodes[at]) {

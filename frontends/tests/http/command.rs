@@ -178,6 +178,17 @@ async fn a_failed_batch_ends_the_pipeline_and_each_outcome_is_reported() {
 }
 
 #[tokio::test]
+async fn steps_behind_a_failed_transaction_are_reported_as_not_run() {
+    let node = Node::start(Options::default()).await;
+    node.http.kv.invite_joined_batches();
+    node.http.kv.fail_after(1, Error::Unknown);
+    let body = r#"[["SET","a",1],["SLOWLOG","RESET"],["MULTI"],["INCR","a"],["INCR","a"],["EXEC"],
+        ["GET","a"]]"#;
+    let expected = json!(["OK", "OK", "OK", "QUEUED", "QUEUED", "unknown_outcome", "not_run"]);
+    assert_eq!(node.outcomes(&[], body).await, expected);
+}
+
+#[tokio::test]
 async fn a_follower_redirects_unless_a_command_has_had_an_effect() {
     let follower = Node::start(Options::default()).await;
     follower.http.kv.change(|it| (it.role, it.leader) = (Role::Follower, Some(node("B"))));

@@ -72,11 +72,18 @@ pub(crate) fn is_deferrable(session: &Session, spec: &'static Spec, args: &[&[u8
                 && args.first().is_none_or(|wanted| *wanted == version)
                 && args.windows(2).all(keeps_user)
         }
+        // These show the transaction state, which later commands change at once.
+        ("client", "info" | "list") => {
+            let transaction = &session.transaction;
+            transaction.queued().is_none()
+                && transaction.watched() == 0
+                && transaction.deferred_watch.is_none()
+        }
         // Any node that has a later write also has the ones that WAIT is waiting for.
         ("time" | "role" | "lastsave" | "lolwut" | "wait" | "waitaof", _)
         | ("pubsub" | "module", _)
         | ("acl", "cat" | "dryrun" | "genpass" | "getuser" | "list" | "users" | "whoami")
-        | ("client", "capa" | "getname" | "getredir" | "id" | "info" | "list" | "no-evict")
+        | ("client", "capa" | "getname" | "getredir" | "id" | "no-evict")
         | ("client", "no-touch" | "setinfo" | "setname")
         | ("cluster", "info" | "keyslot" | "links" | "myid" | "myshardid" | "nodes")
         | ("cluster", "replicas" | "shards" | "slaves" | "slots")

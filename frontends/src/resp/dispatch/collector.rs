@@ -105,6 +105,10 @@ impl Sink for Collector<'_> {
         }
     }
 
+    async fn pass_on(&mut self) {
+        self.report_replies().await;
+    }
+
     fn try_reserve(&mut self, bytes: usize) -> bool {
         let shared = self.context.shared;
         let has_grown = self.share.set(bytes);

@@ -113,6 +113,12 @@ impl Deferred {
         }
     }
 
+    /// Returns whether completing the command may wait for another client or node.
+    pub(super) fn may_block(&self) -> bool {
+        matches!(self.kind, Kind::Blocking { .. })
+            || matches!(self.call.spec.name, "wait" | "waitaof")
+    }
+
     /// Returns the size of the arguments that it holds.
     pub(super) fn bytes(&self) -> usize {
         match &self.kind {
@@ -139,9 +145,15 @@ impl<S: Sink> Replier<'_, '_, '_, S> {
             Kind::Info | Kind::Session => Some(self.run_locally(deferred, words).await),
         };
         (self.session.db, self.session.last_command) = (db, last_command);
-        let Some(reply) = reply else { return Ok(()) };
-        self.context.shared.stats.note_reply(&reply);
-        self.sink.send(reply, self.session.protocol, deferred.is_silent).await
+        if let Some(reply) = reply {
+            self.context.shared.stats.note_reply(&reply);
+            self.sink.send(reply, self.session.protocol, deferred.is_silent).await?;
+        }
+        // No reservation covers the replies of session commands, so they must not accumulate.
+        if self.executor.halt().is_none() {
+            self.sink.pass_on().await;
+        }
+        Ok(())
     }
 
     async fn exec(
@@ -151,12 +163,10 @@ impl<S: Sink> Replier<'_, '_, '_, S> {
         queue: &CommandQueue,
     ) -> io::Result<()> {
         let Self { context, session, executor, submitter, sink, .. } = self;
-        let replies: Result<Vec<Reply>, _> =
-            (0..deferred.store_replies()).map(|_| submitter.take().map_err(Clone::clone)).collect();
-        let committed = match replies {
+        let committed = match submitter.take_many(deferred.store_replies()) {
             Ok(replies) => transaction::check_replies(replies, 0).map(|replies| (queue, replies)),
             Err(error) => {
-                Err((executor.error_reply(&error, deferred.slot), CallStatus::of_error(&error)))
+                Err((executor.error_reply(error, deferred.slot), CallStatus::of_error(error)))
             }
         };
         let (submitted, is_silent) = (submitter.share_submitted(), deferred.is_silent);

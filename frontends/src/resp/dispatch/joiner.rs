@@ -97,7 +97,7 @@ impl Joiner<'_, '_, '_> {
                 && state.watched() == 0
                 && watch.is_none_or(|watch| pipeline.can_bind_from(watch))
                 // Only the reply to a data command can tell that a watched key has changed.
-                && (watch.is_none() || queue.specs().any(|spec| !spec.is_session()))
+                && (watch.is_none() || transaction::data_commands(queue).next().is_some())
         };
         if !state.is_invalid() && !state.commands().is_some_and(is_step) {
             return false;

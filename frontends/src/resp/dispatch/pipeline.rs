@@ -47,7 +47,7 @@ pub(crate) struct Pipeline<'a> {
     /// The number and the size of the commands in `steps`, and of the deferred ones.
     earlier_commands: usize,
     earlier_bytes: usize,
-    /// Whether a blocking command is deferred.
+    /// Whether a blocking command or a WAIT is deferred.
     may_block: bool,
     /// Whether a transaction or a blocking command is deferred. Monitors then see later commands
     /// only when it has ended.
@@ -271,7 +271,7 @@ impl<'a> Pipeline<'a> {
         self.steps.len()
     }
 
-    /// Returns whether executing the pipeline may wait for another client.
+    /// Returns whether executing the pipeline may wait for another client or node.
     pub(super) fn may_block(&self) -> bool {
         self.may_block
     }
@@ -295,6 +295,7 @@ impl<'a> Pipeline<'a> {
     pub(super) fn add_deferred(&mut self, deferred: Deferred, batch: Batch) {
         self.earlier_commands += batch.len().max(1);
         self.earlier_bytes += deferred.bytes();
+        self.may_block |= deferred.may_block();
         self.holds_lines |= matches!(deferred.kind, Kind::Exec { .. } | Kind::Blocking { .. });
         if !batch.is_empty() {
             let kind = match deferred.kind {
@@ -302,7 +303,6 @@ impl<'a> Pipeline<'a> {
                 Kind::Blocking { .. } => StepKind::Attempt,
                 Kind::Exec { .. } | Kind::Info | Kind::Session => StepKind::Commands,
             };
-            self.may_block |= kind == StepKind::Attempt;
             self.end_batch();
             self.steps.push(Step::new(batch, kind));
         }

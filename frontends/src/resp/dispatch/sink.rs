@@ -45,6 +45,11 @@ pub(crate) trait Sink: Send {
     /// Undoes a successful [`Sink::try_reserve`].
     fn release(&mut self, bytes: usize);
 
+    /// Passes on the complete replies, if [`Sink::send`] does not already bound their memory.
+    fn pass_on(&mut self) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+
     /// Returns the work since the task last yielded, in bytes.
     fn work_bytes(&mut self) -> &mut usize;
 

@@ -181,6 +181,20 @@ impl Submitter {
         }
     }
 
+    /// Takes the replies to the next `count` commands, which belong to one request.
+    pub(super) fn take_many(&mut self, count: usize) -> Result<Vec<Reply>, &Error> {
+        match &self.error {
+            Some(error) if count > 0 => {
+                self.failed = self.failed.saturating_sub(count);
+                Err(error)
+            }
+            _ => {
+                let next = |_| self.replies.next().expect("the store must reply to each command");
+                Ok((0..count).map(next).collect())
+            }
+        }
+    }
+
     /// Returns the timing of the last request.
     pub(super) fn submitted(&self) -> Submitted {
         self.submitted

@@ -38,6 +38,7 @@ struct Inner {
     cluster: watch::Sender<Arc<Cluster>>,
     level: Mutex<FeatureLevel>,
     routing: Mutex<Routing>,
+    takes_joined_batches: Mutex<bool>,
     access: Mutex<Arc<Access>>,
     /// The result that replaces those of later calls.
     override_with: Mutex<Option<Result<Vec<Reply>, Error>>>,
@@ -83,6 +84,7 @@ impl Memory {
             cluster: watch::Sender::new(Arc::new(cluster)),
             level: Mutex::default(),
             routing: Mutex::default(),
+            takes_joined_batches: Mutex::default(),
             access: Mutex::default(),
             override_with: Mutex::default(),
             exempt_calls: Mutex::default(),
@@ -104,6 +106,11 @@ impl Memory {
 
     pub fn set_routing(&self, routing: Routing) {
         *self.0.routing.lock().unwrap() = routing;
+    }
+
+    /// Makes pipelines form steps. This store can fail a joined batch, but cannot run one.
+    pub fn invite_joined_batches(&self) {
+        *self.0.takes_joined_batches.lock().unwrap() = true;
     }
 
     pub fn access(&self) -> Arc<Access> {
@@ -235,6 +242,10 @@ impl Store for Memory {
 
     fn feature_level(&self) -> FeatureLevel {
         *self.0.level.lock().unwrap()
+    }
+
+    fn takes_joined_batches(&self) -> bool {
+        *self.0.takes_joined_batches.lock().unwrap()
     }
 
     fn cluster(&self) -> watch::Receiver<Arc<Cluster>> {
