@@ -274,14 +274,18 @@ fn permission_that_is_revoked_during_wait_applies_to_the_next_command() {
 #[test]
 fn http_pipeline_does_not_accumulate_the_replies_of_session_commands() {
     const REPLY_BYTES: usize = 512 << 10;
+    const USERS: usize = 64;
     const COUNT: usize = 400;
     let cluster = Cluster::ready(1, &["--node-memory=256mb"]);
     let node = &cluster.nodes[0];
     node.wait_for_status("feature_level", FeatureLevel::LATEST.0);
     let mut admin = node.resp();
-    assert!(admin.run(&format!("ACL SETUSER app ~{}", "k".repeat(REPLY_BYTES))).says("OK"));
+    for user in 0..USERS {
+        let pattern = "k".repeat(REPLY_BYTES / USERS);
+        assert!(admin.run(&format!("ACL SETUSER app{user} ~{pattern}")).says("OK"));
+    }
     let mut commands = vec![vec!["INCR", "n"]];
-    commands.resize(1 + COUNT, vec!["ACL", "GETUSER", "app"]);
+    commands.resize(1 + COUNT, vec!["ACL", "LIST"]);
     let (body, before) = (serde_json::to_vec(&commands).unwrap(), admin.info("used_memory_peak"));
     assert_eq!(http(node.http, "POST", "/command", &body).unwrap().0, 200);
     let growth = (admin.info("used_memory_peak") - before) as usize;
