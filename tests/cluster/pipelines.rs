@@ -282,7 +282,7 @@ fn http_pipeline_does_not_accumulate_the_replies_of_session_commands() {
     let mut admin = node.resp();
     for user in 0..USERS {
         let pattern = "k".repeat(REPLY_BYTES / USERS);
-        assert!(admin.run(&format!("ACL SETUSER app{user} ~{pattern}")).says("OK"));
+        assert_eq!(admin.run(&format!("ACL SETUSER app{user} ~{pattern}")).text(), Some("OK"));
     }
     let mut commands = vec![vec!["INCR", "n"]];
     commands.resize(1 + COUNT, vec!["ACL", "LIST"]);
