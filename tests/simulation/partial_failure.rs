@@ -63,7 +63,11 @@ impl World {
         let term = self.servers[leader].replica()?.raft().term();
         self.begin_partial_failure(failure, leader, &mut random);
         self.clients.iter_mut().for_each(|client| client.owed_writes = 2);
-        // A stalled disk shows only once it has something to write.
+        // A stalled disk shows only once it has something to write. Above `maxmemory`, the clients'
+        // writes are all refused, so the operator makes one.
+        if self.servers[leader].stall.is_some() {
+            self.change_maxmemory();
+        }
         let limit = self.now + 60 * self.plan.election() + 30 * SECOND;
         self.run_while(limit, "nothing is written", |world| {
             let server = &world.servers[leader];
