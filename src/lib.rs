@@ -48,6 +48,7 @@
 pub mod allocator;
 pub mod aof;
 mod api_client;
+pub mod archive;
 pub mod cli;
 pub mod config;
 mod deprecated;

@@ -18,6 +18,7 @@ pub mod restore;
 mod runtime;
 pub mod serve;
 mod stdin;
+mod target;
 mod usage;
 
 use clap::{Parser, Subcommand};

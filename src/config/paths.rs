@@ -10,7 +10,7 @@ pub(crate) fn parser() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(expand)
 }
 
-fn expand(path: PathBuf) -> Result<PathBuf, &'static str> {
+pub(super) fn expand(path: PathBuf) -> Result<PathBuf, &'static str> {
     let mut parts = path.iter();
     let first = parts.next().and_then(|first| first.to_str()).unwrap_or_default();
     let rest = parts.as_path();

@@ -10,12 +10,13 @@ use std::io::{self, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 
 use raftkv_storage::fs::Place;
-use raftkv_storage::keyspace::{Preamble, View};
+use raftkv_storage::keyspace::{Keyspace, Preamble, View};
 use raftkv_storage::snapshot::{Encoder, SnapshotReader};
 use raftkv_storage::types::{EntryId, NodeId, SnapshotMeta};
 use raftkv_storage::{Error, data_dir};
 
 use super::new_cluster::{self, NewCluster};
+use super::replay::State;
 
 /// The version of the payload.
 pub const FORMAT: u64 = 1;
@@ -93,6 +94,19 @@ impl Backup {
         decoded
             .and_then(|(keys, digest)| check_end(input, keys, self.summary.keys).map(|()| digest))
             .map_err(Error::reading(&self.name))
+    }
+
+    /// Reads all keys into memory.
+    pub(crate) fn load(self) -> Result<State, Error> {
+        let Self { summary: Summary { origin, keys, preamble }, name, reader } = self;
+        let load = || {
+            let mut start = Vec::new();
+            preamble.write_to(&mut start)?;
+            let mut input = BufReader::with_capacity(BUFFER_BYTES, start.chain(reader));
+            let keyspace = Keyspace::read_from(&mut input)?;
+            check_end(input, keyspace.view().len() as u64, keys).map(|()| keyspace)
+        };
+        Ok(State::new(load().map_err(Error::reading(&name))?, Some(origin.meta)))
     }
 
     /// Creates the data directory of a one-node cluster. Returns the entry that its log follows.

@@ -14,7 +14,7 @@ pub mod forced_recovery;
 pub mod new_cluster;
 mod received;
 mod recovery;
-mod replay;
+pub(crate) mod replay;
 pub(crate) mod users_marker;
 mod writer;
 

@@ -11,12 +11,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use raftkv_storage::Error;
-use raftkv_storage::keyspace::{ClusterState, FeatureLevel, Keyspace};
+use raftkv_storage::fs::Place;
+use raftkv_storage::keyspace::{ClusterState, FeatureLevel, Keyspace, View};
 use raftkv_storage::members::Roster;
 use raftkv_storage::types::{
     ClusterId, Configuration, EntryId, INDEX_LIMIT, Index, NodeId, RESTORE_TERM_GAP, SnapshotMeta,
 };
+use raftkv_storage::{Error, data_dir};
 
 /// 2025-01-01, in Unix milliseconds.
 const EPOCH_MS: u64 = 1_735_689_600_000;
@@ -53,6 +54,23 @@ impl NewCluster {
     pub fn start_delay(self, old: EntryId) -> Duration {
         let lead = self.clock_index().checked_sub(old.index);
         Duration::from_micros(lead.map_or(0, |lead| GAP_MIN.saturating_sub(lead)))
+    }
+
+    /// Atomically creates the data directory of a one-node cluster, from the state at `old`.
+    /// Returns the entry that its log follows.
+    pub(crate) fn create(
+        self,
+        dir: &Place,
+        node: NodeId,
+        old: EntryId,
+        view: View,
+    ) -> Result<EntryId, Error> {
+        let meta = self.first_snapshot(node, old, dir)?;
+        let state = inherit(view.cluster().clone());
+        data_dir::create_from_snapshot(dir, node, &meta, |mut output| {
+            view.with_cluster(state).write_to(&mut output).map_err(Error::reading(dir))
+        })?;
+        Ok(meta.last)
     }
 
     /// Returns the metadata of the first snapshot, for state that `source` holds up to `old`.

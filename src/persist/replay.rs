@@ -13,9 +13,9 @@ use raftkv_storage::wal::Reader;
 use crate::raft::Replayed;
 
 /// A keyspace, with the entry and configuration that it reflects.
-pub(super) struct State {
-    pub(super) keyspace: Keyspace,
-    pub(super) last: EntryId,
+pub(crate) struct State {
+    pub(crate) keyspace: Keyspace,
+    pub(crate) last: EntryId,
     pub(super) configuration: Option<Configuration>,
 }
 
@@ -25,7 +25,7 @@ impl State {
         Self { keyspace, last: last.unwrap_or_default(), configuration }
     }
 
-    pub(super) fn meta(&self) -> Option<SnapshotMeta> {
+    pub(crate) fn meta(&self) -> Option<SnapshotMeta> {
         let configuration = self.configuration.clone()?;
         Some(SnapshotMeta { last: self.last, configuration })
     }
@@ -53,7 +53,7 @@ impl State {
     }
 
     /// Applies the next entry, and discards its statistics and audit events.
-    pub(super) fn apply(&mut self, entry: &Entry, wal_dir: &Place) -> Result<(), Error> {
+    pub(crate) fn apply(&mut self, entry: &Entry, wal_dir: &Place) -> Result<(), Error> {
         let keyspace = &mut self.keyspace;
         match &entry.payload {
             Payload::Command(bytes) if command::is_valid(bytes) => {

@@ -10,8 +10,8 @@ use crate::sources::{assert_none, production};
 const LAYERS: &[(&str, &str)] = &[
     (
         "src",
-        "cli aof node api_client transport tls config persist lua router replica limits raft \
-         vital allocator",
+        "cli aof node api_client transport tls config archive persist lua router replica limits \
+         raft vital allocator",
     ),
     ("storage/src/keyspace", "engine commands spec rdb db users values primitives"),
     (

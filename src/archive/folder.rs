@@ -1,0 +1,188 @@
+//! One cluster's folder in an archive: its listings, and the reading and writing of its objects.
+
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
+use std::fmt;
+use std::io::{self, Read, Write};
+
+use raftkv_storage::keyspace::View;
+use raftkv_storage::types::{ClusterId, Index};
+
+use super::container::{Packer, Unpacker};
+use super::error::Error;
+use super::keys::Keys;
+use super::names::{BASES, Base, Chunk, LOG, Point, group_path};
+use super::store::{Listing, Pending, Store, Upload};
+use crate::persist::backup::{self, Backup, Origin};
+
+const LISTINGS_AHEAD: usize = 8;
+
+pub(super) type Download = Box<dyn Read + Send>;
+
+/// The bases and the log of one cluster. It displays as its path or URL.
+#[derive(Clone, Debug)]
+pub struct Folder {
+    pub(super) store: Store,
+    pub(super) keys: Keys,
+    pub(super) id: ClusterId,
+}
+
+impl fmt::Display for Folder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", &*self.store)
+    }
+}
+
+impl Folder {
+    /// Returns the cluster's id.
+    #[must_use]
+    pub fn id(&self) -> ClusterId {
+        self.id
+    }
+
+    /// Lists the bases, oldest first.
+    pub fn bases(&self) -> Result<Vec<Base>, Error> {
+        let objects = self.store.join(BASES).list().wait()?.objects;
+        let parse = |(name, bytes): (String, u64)| {
+            Point::parse(&name).map(|Point { index, time_ms }| Base { index, time_ms, bytes })
+        };
+        let mut bases: Vec<_> = objects.into_iter().filter_map(parse).collect();
+        bases.sort_unstable();
+        Ok(bases)
+    }
+
+    /// Returns about how many bytes of log are stored after an index.
+    pub fn log_bytes_after(&self, index: Index) -> Result<u64, Error> {
+        let mut groups = self.groups()?;
+        groups.drain(..groups.partition_point(|group| group.index <= index).saturating_sub(1));
+        Chunks::new(self, groups).try_fold(0, |bytes: u64, chunk| {
+            chunk
+                .map(|chunk| bytes.saturating_add(if chunk.last > index { chunk.bytes } else { 0 }))
+        })
+    }
+
+    /// Stores a view as a base.
+    pub fn put_base(&self, origin: &Origin, view: View, log_time_ms: u64) -> Result<Base, Error> {
+        let time_ms = origin.created_ms.max(log_time_ms);
+        let mut writer = self.create_base(origin.meta.last.index, time_ms)?;
+        let written = backup::write(origin, view, |bytes| writer.write_all(&bytes));
+        written.map_err(|error| Error::from_io(&writer.object, error))?;
+        writer.finish()
+    }
+
+    /// Begins a base, to which the caller writes a backup that ends with entry `index`. `time_ms`
+    /// is the later of the wall clock and the backup's log time.
+    pub fn create_base(&self, index: Index, time_ms: u64) -> Result<BaseWriter, Error> {
+        let base = Base { index, time_ms, bytes: 0 };
+        Ok(BaseWriter { packer: self.create(&base.path())?, object: self.url(&base.path()), base })
+    }
+
+    /// Lists the groups of the log, oldest first. A group may be empty.
+    pub(super) fn groups(&self) -> Result<Vec<Point>, Error> {
+        let folders = self.store.join(LOG).list().wait()?.folders;
+        let mut groups: Vec<_> = folders.iter().filter_map(|name| Point::parse(name)).collect();
+        groups.sort_unstable();
+        Ok(groups)
+    }
+
+    pub(super) fn is_empty(&self) -> Result<bool, Error> {
+        Ok(self.bases()?.is_empty()
+            && Chunks::new(self, self.groups()?).next().transpose()?.is_none())
+    }
+
+    pub(super) fn url(&self, path: &str) -> String {
+        self.store.join(path).to_string()
+    }
+
+    pub(super) fn create(&self, path: &str) -> Result<Packer<Upload>, Error> {
+        let upload = self.store.join(path).create()?;
+        Packer::new(upload, &format!("{}/{path}", self.id), &self.keys)
+            .map_err(|error| Error::from_io(&self.url(path), error))
+    }
+
+    pub(super) fn unpack(&self, path: &str, input: Download) -> Result<Unpacker<Download>, Error> {
+        Unpacker::new(input, &self.url(path), &self.keys)?.named(&format!("{}/{path}", self.id))
+    }
+
+    /// Opens a base, and passes it to `read`.
+    pub(super) fn read_base<T>(
+        &self,
+        base: Base,
+        read: impl FnOnce(Backup) -> Result<T, raftkv_storage::Error>,
+    ) -> Result<T, Error> {
+        let (path, object) = (base.path(), self.url(&base.path()));
+        let failed = |error| Error::from_storage(&object, error);
+        let input = self.unpack(&path, self.store.join(&path).read(base.bytes)?)?;
+        let backup = Backup::open(object.as_ref(), input).map_err(failed)?;
+        let meta = &backup.summary().origin.meta;
+        if meta.last.index != base.index || meta.configuration.cluster != Some(self.id) {
+            return Err(Error::damaged(&object, "it holds a backup of another index or cluster"));
+        }
+        read(backup).map_err(failed)
+    }
+}
+
+/// A base that is being written. Dropping it discards the base.
+pub struct BaseWriter {
+    packer: Packer<Upload>,
+    object: String,
+    base: Base,
+}
+
+impl BaseWriter {
+    /// Makes the base durable and visible.
+    pub fn finish(self) -> Result<Base, Error> {
+        let upload = self.packer.finish().map_err(|error| Error::from_io(&self.object, error))?;
+        Ok(Base { bytes: upload.finish()?, ..self.base })
+    }
+}
+
+impl Write for BaseWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.packer.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.packer.flush()
+    }
+}
+
+/// The chunks of some groups, in order. Only the groups that overlap the position are in memory.
+pub(super) struct Chunks {
+    store: Store,
+    unlisted: VecDeque<Point>,
+    ahead: VecDeque<(Point, Pending<Listing>)>,
+    listed: BinaryHeap<Reverse<Chunk>>,
+}
+
+impl Chunks {
+    /// `groups` are in ascending order.
+    pub(super) fn new(folder: &Folder, groups: Vec<Point>) -> Self {
+        let (store, unlisted) = (folder.store.clone(), groups.into());
+        Self { store, unlisted, ahead: VecDeque::new(), listed: BinaryHeap::new() }
+    }
+}
+
+impl Iterator for Chunks {
+    type Item = Result<Chunk, Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            while self.ahead.len() < LISTINGS_AHEAD
+                && let Some(group) = self.unlisted.pop_front()
+            {
+                self.ahead.push_back((group, self.store.join(&group_path(group)).list()));
+            }
+            let first = self.listed.peek().map_or(Index::MAX, |chunk| chunk.0.first);
+            let Some((group, listing)) = self.ahead.pop_front_if(|it| it.0.index <= first) else {
+                return self.listed.pop().map(|chunk| Ok(chunk.0));
+            };
+            let objects = match listing.wait() {
+                Ok(listing) => listing.objects,
+                Err(error) => return Some(Err(error)),
+            };
+            let chunks = objects.iter().filter_map(|(name, size)| Chunk::parse(group, name, *size));
+            self.listed.extend(chunks.map(Reverse));
+        }
+    }
+}

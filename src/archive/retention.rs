@@ -1,0 +1,62 @@
+//! Retention: removes what no restore to a time after the cutoff needs.
+//!
+//! The newest intact base before the cutoff stays, with everything after it. Older bases go first
+//! and the log last, so that an interruption leaves no base without its log.
+
+use super::error::Error;
+use super::folder::{Chunks, Folder};
+use super::names::{BASES, Base, Chunk, group_path};
+use crate::persist::backup::Backup;
+
+/// The objects that retention has removed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Pruned {
+    /// The number of bases.
+    pub bases: usize,
+    /// The number of chunks and idle markers.
+    pub chunks: usize,
+}
+
+impl Folder {
+    /// Applies retention. If the base that should stay is damaged, an older one stays instead, and
+    /// the damage is the result.
+    pub fn prune(&self, cutoff_ms: u64) -> Result<Pruned, Error> {
+        let bases = self.bases()?;
+        let before = bases.iter().rposition(|it| it.time_ms <= cutoff_ms).map_or(0, |at| at + 1);
+        let (mut kept, mut damage) = (0, None);
+        for at in (1..before).rev() {
+            match self.read_base(bases[at], Backup::verify) {
+                Ok(_) => kept = at,
+                Err(error) if error.is_about_content() => damage = damage.or(Some(error)),
+                Err(error) => return Err(error),
+            }
+            if kept > 0 {
+                break;
+            }
+        }
+        let names = bases[..kept].iter().map(|base| base.point().name());
+        self.store.join(BASES).delete(names.collect())?;
+        let chunks = if before > 0 { self.prune_log(bases[kept])? } else { 0 };
+        damage.map_or(Ok(Pruned { bases: kept, chunks }), Err)
+    }
+
+    /// Removes the log before the oldest base, one group at a time.
+    fn prune_log(&self, base: Base) -> Result<usize, Error> {
+        let is_obsolete = |chunk: &Chunk| match chunk.is_marker() {
+            true => chunk.end() < base.point(),
+            false => chunk.last <= base.index,
+        };
+        let mut removed = 0;
+        for group in self.groups()? {
+            if group.index > base.index + 1 {
+                break;
+            }
+            let chunks = Chunks::new(self, vec![group]).collect::<Result<Vec<_>, _>>()?;
+            let names: Vec<_> = chunks.into_iter().filter(is_obsolete).map(Chunk::name).collect();
+            removed += names.len();
+            self.store.join(&group_path(group)).delete(names)?;
+        }
+        Ok(removed)
+    }
+}

@@ -1,0 +1,123 @@
+//! Blocking access to a tree of immutable objects, in a directory or in an object store.
+//!
+//! An object appears atomically, and is durable when its upload has finished. Listings have no
+//! order. No conditional write is needed, and no modification time decides what is restored.
+
+mod directory;
+mod objects;
+mod runtime;
+mod s3;
+
+use std::fmt::{self, Debug};
+use std::io::{self, Read, Write};
+use std::sync::Arc;
+
+use object_store::ObjectStore;
+
+use self::directory::Directory;
+use self::objects::Objects;
+pub(super) use self::runtime::Pending;
+pub(crate) use self::s3::{Credentials, S3Settings};
+use super::error::Error;
+use super::keys::Keys;
+use super::location::Location;
+
+/// The keys and credentials for a location. The default has none.
+#[derive(Clone, Debug, Default)]
+pub struct Access {
+    /// The keys that encrypt and decrypt objects.
+    pub keys: Keys,
+    pub(crate) s3: Option<S3Settings>,
+}
+
+/// One place in a tree of objects: a folder or an object, which need not exist.
+#[derive(Clone, Debug)]
+pub(super) struct Store(Arc<dyn Backend>);
+
+/// The direct children of a folder.
+#[derive(Debug, Default)]
+pub(super) struct Listing {
+    pub(super) folders: Vec<String>,
+    /// Names and sizes.
+    pub(super) objects: Vec<(String, u64)>,
+}
+
+/// The operations of a [`Store`]. It displays as its path or URL.
+pub(super) trait Backend: Debug + fmt::Display + Send + Sync {
+    /// Returns the place at a relative path.
+    fn join(&self, path: &str) -> Store;
+    /// Begins to list this folder. A missing folder is empty.
+    fn list(&self) -> Pending<Listing>;
+    /// Returns the size of this object, if it exists.
+    fn size(&self) -> Result<Option<u64>, Error>;
+    /// Begins to download this object, which has `size` bytes.
+    fn read(&self, size: u64) -> Result<Box<dyn Read + Send>, Error>;
+    /// Begins to write this object.
+    fn create(&self) -> Result<Upload, Error>;
+    /// Deletes objects from this folder. Missing ones are ignored.
+    fn delete(&self, names: Vec<String>) -> Result<(), Error>;
+}
+
+impl Store {
+    pub(super) fn open(location: &Location, access: &Access) -> Result<Self, Error> {
+        let url = location.to_string();
+        match location {
+            Location::Path(path) => Ok(Self(Arc::new(Directory(path.clone())))),
+            Location::S3 { bucket, prefix } => {
+                let settings = access.s3.as_ref().ok_or_else(|| "no credentials".to_owned());
+                let client = settings.and_then(|settings| settings.client(bucket));
+                let client = client.map_err(|it| Error::Refused(format!("cannot use {url}: {it}")));
+                Ok(Self::in_objects(Arc::new(client?), &format!("s3://{bucket}")).join(prefix))
+            }
+        }
+    }
+
+    /// Returns the root of an object store. `url` stands for it in errors.
+    pub(super) fn in_objects(store: Arc<dyn ObjectStore>, url: &str) -> Self {
+        Self(Arc::new(Objects::new(store, url)))
+    }
+}
+
+impl std::ops::Deref for Store {
+    type Target = dyn Backend;
+
+    fn deref(&self) -> &Self::Target {
+        &*self.0
+    }
+}
+
+/// An object that is being written. Dropping it discards the object.
+pub struct Upload {
+    sink: Box<dyn Sink>,
+    bytes: u64,
+    /// An upload with a failed write must not be completed.
+    failure: Option<Error>,
+}
+
+trait Sink: Send {
+    fn append(&mut self, bytes: &[u8]) -> Result<(), Error>;
+    fn commit(self: Box<Self>) -> Result<(), Error>;
+}
+
+impl Upload {
+    fn new(sink: impl Sink + 'static) -> Self {
+        Self { sink: Box::new(sink), bytes: 0, failure: None }
+    }
+
+    /// Makes the object durable and visible. Returns its size.
+    pub fn finish(self) -> Result<u64, Error> {
+        self.failure.map_or_else(|| self.sink.commit(), Err).map(|()| self.bytes)
+    }
+}
+
+impl Write for Upload {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.failure = self.failure.take().or_else(|| self.sink.append(bytes).err());
+        self.bytes += bytes.len() as u64;
+        self.failure.clone().map_or(Ok(bytes.len()), |error| Err(error.into()))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,66 @@
+//! The thread that runs all requests to object stores, so that their callers can block.
+
+use std::future::pending;
+use std::io;
+use std::sync::{Mutex, PoisonError, mpsc};
+use std::time::Duration;
+
+use tokio::runtime::{Builder, Handle};
+use tokio::task::AbortHandle;
+
+use crate::archive::error::Error;
+
+/// A request that is under way. Dropping it cancels the request.
+#[derive(Debug)]
+pub(in crate::archive) struct Pending<T> {
+    result: mpsc::Receiver<Result<T, Error>>,
+    task: Option<AbortHandle>,
+}
+
+impl<T: Send + 'static> Pending<T> {
+    pub(super) fn ready(result: Result<T, Error>) -> Self {
+        let (sender, receiver) = mpsc::channel();
+        let _ = sender.send(result);
+        Self { result: receiver, task: None }
+    }
+
+    pub(super) fn spawn(request: impl Future<Output = Result<T, Error>> + Send + 'static) -> Self {
+        let runtime = match runtime() {
+            Ok(runtime) => runtime,
+            Err(error) => return Self::ready(Err(Error::store("start", "the S3 client", error))),
+        };
+        let (sender, result) = mpsc::channel();
+        let task = runtime.spawn(async move { drop(sender.send(request.await)) });
+        Self { result, task: Some(task.abort_handle()) }
+    }
+
+    pub(in crate::archive) fn wait(self) -> Result<T, Error> {
+        let failed = |_| Error::store("run", "the S3 client", "its task has panicked");
+        self.result.recv().map_err(failed)?
+    }
+
+    /// Lets a request whose result does not matter run for a while.
+    pub(super) fn wait_at_most(self, limit: Duration) {
+        drop(self.result.recv_timeout(limit));
+    }
+}
+
+impl<T> Drop for Pending<T> {
+    fn drop(&mut self) {
+        self.task.iter().for_each(AbortHandle::abort);
+    }
+}
+
+/// Starts the thread on first use. It lasts as long as the process.
+fn runtime() -> io::Result<Handle> {
+    static RUNTIME: Mutex<Option<Handle>> = Mutex::new(None);
+    let mut started = RUNTIME.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(handle) = &*started {
+        return Ok(handle.clone());
+    }
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let handle = runtime.handle().clone();
+    let thread = std::thread::Builder::new().name("archive-io".to_owned());
+    thread.spawn(move || runtime.block_on(pending::<()>()))?;
+    Ok(started.insert(handle).clone())
+}
