@@ -107,11 +107,21 @@ impl Catalog {
         Ok(loaded)
     }
 
-    /// Passes each entry after the first base to `visit`, with its log time. Applies none. Returns
-    /// the reasons why entries were left out.
-    pub fn scan(&self, visit: &mut dyn FnMut(&Entry, u64) -> bool) -> Result<Vec<String>, Error> {
+    /// Reads the beginning of the newest base, which shows whether the keys fit.
+    pub fn check_newest_base(&self) -> Result<(), Error> {
+        self.bases().last().map_or(Ok(()), |base| self.folder().read_base(*base, |_| Ok(())))
+    }
+
+    /// Passes entries to `visit` with their log times, and applies none. It begins at the last base
+    /// before `since_ms`. Returns the errors of the objects that it had to skip.
+    pub fn scan(
+        &self,
+        since_ms: u64,
+        visit: &mut dyn FnMut(&Entry, u64),
+    ) -> Result<Vec<String>, Error> {
         let (mut skipped, mut position) = (Verified::default(), None);
-        for (base, through) in self.stretches() {
+        let earlier = self.bases().iter().take_while(|base| base.time_ms < since_ms).count();
+        for (base, through) in self.stretches().skip(earlier.saturating_sub(1)) {
             let read_clock = |backup: Backup| {
                 let preamble = &backup.summary().preamble;
                 let offset_ms = preamble.cluster.clock_offset_ms;
@@ -125,11 +135,11 @@ impl Catalog {
             let result = LogReader::new(self, base.index, through).read(&mut |entry| {
                 let time_ms = clock.time_of(entry).unwrap_or(clock.time_ms);
                 clock.advance(entry);
-                if visit(entry, time_ms) { Ok(true) } else { Err(Error::Interrupted) }
+                visit(entry, time_ms);
+                Ok(true)
             });
             position = skipped.note(result)?.map(|_| (through, clock));
         }
-        self.gaps().iter().for_each(|gap| skipped.add(format!("gap: {gap}")));
         Ok(skipped.problems)
     }
 

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use raftkv_storage::fs::Place;
 use raftkv_storage::keyspace::Keyspace;
-use raftkv_storage::types::{Entry, EntryId, Index, NodeId, SnapshotMeta};
+use raftkv_storage::types::{ClusterId, Entry, EntryId, Index, NodeId, SnapshotMeta};
 
 use super::catalog::{Catalog, Plan, Target, unreachable};
 use super::clock::LogClock;
@@ -30,6 +30,8 @@ pub struct Replayed {
     pub keyspace: Keyspace,
     /// The last applied entry, and the members at that time.
     pub meta: SnapshotMeta,
+    /// The archived cluster.
+    pub cluster: ClusterId,
     /// The base from which the log was replayed.
     pub base: Base,
     /// Damage that other objects made up for.
@@ -106,7 +108,7 @@ impl Catalog {
         }
         let meta = state.meta().expect("a base has a configuration");
         let warnings = damage.iter().map(|it| format!("{it}; other objects were used")).collect();
-        Ok(Replayed { keyspace: state.keyspace, meta, base, warnings })
+        Ok(Replayed { keyspace: state.keyspace, meta, cluster: self.folder().id(), base, warnings })
     }
 
     /// Loads the newest readable base from which the target can be reached. Also returns the errors

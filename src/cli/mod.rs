@@ -1,5 +1,6 @@
 //! The command-line interface, with one module per subcommand.
 
+mod archive;
 pub mod backup;
 pub mod certs;
 pub mod cluster;
@@ -47,7 +48,7 @@ pub enum Command {
     Cluster(cluster::ClusterArgs),
     /// Copy all data of a running cluster to a file
     Backup(backup::BackupArgs),
-    /// Create the data directory of a new one-node cluster from a backup
+    /// Create the data directory of a new one-node cluster from a backup or an archive
     Restore(restore::RestoreArgs),
     /// Write all data of a running cluster to an RDB file for Redis or Valkey
     Export(export::ExportArgs),
@@ -61,10 +62,31 @@ pub enum Command {
     Man(man::ManArgs),
 }
 
+/// A Raft-replicated key-value store that serves the Redis protocol and HTTP.
+#[derive(Debug, Parser)]
+#[command(version, max_term_width = 100)]
+struct Program {
+    #[command(subcommand)]
+    command: AnyCommand,
+}
+
+// `Command` is public and exhaustive, so further subcommands go here.
+#[derive(Debug, Subcommand)]
+enum AnyCommand {
+    #[command(flatten)]
+    Public(Box<Command>),
+    /// Show, verify or search a log archive (read-only)
+    #[command(display_order = 6)]
+    Archive(Box<archive::ArchiveArgs>),
+}
+
 /// Runs the program with the process' arguments, environment and configuration file.
 #[must_use]
 pub fn main() -> std::process::ExitCode {
-    invocation::main(Cli::run)
+    invocation::main(|Program { command }| match command {
+        AnyCommand::Public(command) => Cli { command: *command }.run(),
+        AnyCommand::Archive(args) => archive::run(&args),
+    })
 }
 
 impl Cli {
@@ -81,8 +103,10 @@ impl Cli {
             Command::Export(args) => export::run(&args),
             Command::Recover(args) => recover::run(&args),
             Command::Import(args) => import::run(&args),
-            Command::Completions(args) => completions::run(&args, invocation::definition::<Self>()),
-            Command::Man(args) => man::run(&args, invocation::definition::<Self>()),
+            Command::Completions(args) => {
+                completions::run(&args, invocation::definition::<Program>())
+            }
+            Command::Man(args) => man::run(&args, invocation::definition::<Program>()),
         }
     }
 }

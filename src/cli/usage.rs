@@ -13,7 +13,8 @@ pub(super) fn describe(error: &clap::Error, program: &Command, args: &[OsString]
     let has_password = args.iter().any(|arg| {
         let arg = arg.to_string_lossy();
         let flag = arg.split('=').next().unwrap_or_default();
-        flag == "--requirepass" || flag.starts_with("--") && flag.ends_with("-password")
+        let is_secret = flag.ends_with("-password") || flag.ends_with("-secret-access-key");
+        flag == "--requirepass" || flag.starts_with("--") && is_secret
     });
     let word = error.get(ContextKind::InvalidSubcommand).or(error.get(ContextKind::InvalidArg));
     let word = word.map(ToString::to_string).unwrap_or_default();

@@ -2,16 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::{Duration, UNIX_EPOCH};
 
 use raftkv_storage::types::NodeId;
 use serde_json::{Value, json};
 
+use crate::archive::{self, timestamp};
 use crate::cli::output::print_note;
 use crate::persist::backup::{FORMAT, Summary};
-
-/// The end of the year 9999, after which RFC 3339 has no dates.
-const TIME_MS_MAX: u64 = 253_402_300_799_999;
 
 pub(crate) fn json(file: &Path, summary: &Summary, bytes: u64) -> Value {
     let Summary { origin, keys, preamble } = summary;
@@ -52,11 +49,6 @@ pub(crate) fn names(nodes: &BTreeSet<NodeId>) -> Vec<&str> {
     nodes.iter().map(NodeId::as_str).collect()
 }
 
-fn timestamp(unix_ms: u64) -> String {
-    let time = UNIX_EPOCH + Duration::from_millis(unix_ms.min(TIME_MS_MAX));
-    humantime::format_rfc3339_millis(time).to_string()
-}
-
 pub(crate) fn warn_if_stale(Summary { origin, .. }: &Summary) {
     if !origin.is_stale {
         return;
@@ -73,11 +65,15 @@ pub(crate) fn warn_if_stale(Summary { origin, .. }: &Summary) {
 
 /// Adds the next step to an error that shows a damaged backup.
 pub(crate) fn advise(error: raftkv_storage::Error) -> anyhow::Error {
+    if let raftkv_storage::Error::Io { source, .. } = &error
+        && let Some(cause) = source.get_ref().and_then(|it| it.downcast_ref::<archive::Error>())
+    {
+        return cause.clone().into();
+    }
     if !error.is_damage() {
         return error.into();
     }
     anyhow::anyhow!(
-        "{error}; the file is damaged, truncated, compressed or not from 'raftkv backup': use an \
-         intact, uncompressed backup"
+        "{error}; the file is damaged, truncated or not from 'raftkv backup': use an intact backup"
     )
 }

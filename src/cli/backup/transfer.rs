@@ -6,6 +6,8 @@ use std::cell::Cell;
 use std::io::{self, IsTerminal, Read};
 use std::os::fd::AsFd;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -15,6 +17,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
+use crate::archive::{self, Access, Location};
 use crate::cli::output::Progress;
 use crate::cli::runtime;
 
@@ -53,6 +56,24 @@ impl Signals {
             _ = interrupt.recv() => bail!("interrupted by SIGINT"),
             _ = terminate.recv() => bail!("interrupted by SIGTERM"),
         }
+    }
+}
+
+/// Runs blocking work on another thread. A signal sets its flag, after which it should clean up.
+pub(crate) async fn until_signal<T: Send + 'static>(
+    work: impl FnOnce(&AtomicBool) -> anyhow::Result<T> + Send + 'static,
+) -> anyhow::Result<T> {
+    let (mut signals, stop) = (Signals::install()?, Arc::new(AtomicBool::new(false)));
+    let flag = Arc::clone(&stop);
+    let mut task = tokio::task::spawn_blocking(move || work(&flag));
+    let error = match signals.interrupt(&mut task).await {
+        Ok(result) => return result?,
+        Err(error) => error,
+    };
+    stop.store(true, Ordering::Relaxed);
+    match timeout(CLEANUP_TIMEOUT, task).await {
+        Ok(Ok(Ok(result))) => Ok(result),
+        _ => Err(error),
     }
 }
 
@@ -141,4 +162,42 @@ pub(crate) async fn from_file<T: Send + 'static>(
     };
     let name = name.to_owned();
     run(verb, &mut Signals::install()?, next, move |input| consume(&name, input)).await
+}
+
+/// As [`from_file`], from a path or URL. `consume` gets the bytes without compression or encryption.
+pub(crate) async fn from_backup<T: Send + 'static>(
+    verb: &str,
+    location: &Location,
+    access: &Access,
+    consume: impl FnOnce(&Path, Box<dyn Read + Send>) -> anyhow::Result<T> + Send + 'static,
+) -> anyhow::Result<(T, u64)> {
+    if let Some(path) = location.as_path() {
+        let keys = access.keys.clone();
+        let unpack = move |name: &Path, input| {
+            consume(name, archive::unpack(&name.to_string_lossy(), input, &keys)?)
+        };
+        return from_file(verb, path, unpack).await;
+    }
+    let (name, location, access) = (location.to_string(), location.clone(), access.clone());
+    let (sender, mut chunks) = mpsc::channel(CHUNKS_MAX);
+    let download = tokio::task::spawn_blocking(move || {
+        let mut input = archive::open_backup(&location, &access)?;
+        loop {
+            let mut chunk = Vec::new();
+            let length = input.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
+            if length == 0 || sender.blocking_send(Bytes::from(chunk)).is_err() {
+                return anyhow::Ok(());
+            }
+        }
+    });
+    let mut download = Some(download);
+    let next = async || {
+        let chunk = chunks.recv().await;
+        if let Some(download) = download.take_if(|_| chunk.is_none()) {
+            download.await??;
+        }
+        Ok(chunk)
+    };
+    let consume = move |input| consume(name.as_ref(), Box::new(input));
+    run(verb, &mut Signals::install()?, next, consume).await
 }

@@ -92,7 +92,8 @@ pub fn create_from_snapshot(
     marker.remove()
 }
 
-fn check_unused(dir: &Place) -> Result<(), Error> {
+/// Fails if [`create_from_snapshot`] would refuse the directory because of its content.
+pub fn check_unused(dir: &Place) -> Result<(), Error> {
     let entries = match dir.kind()? {
         Kind::File => return Err(Error::refused(dir, "not a directory; check --data-dir")),
         Kind::Directory if !dir.join(RESTORING).is_present()? => dir.list()?,
