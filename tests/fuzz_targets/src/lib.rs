@@ -7,6 +7,7 @@
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
 pub mod aof;
+pub mod archive;
 pub mod commands;
 mod common;
 pub mod forwarding;
@@ -27,7 +28,7 @@ pub mod waiting;
 pub type Target = fn(&[u8]);
 
 /// All targets, by the names of their programs and corpora.
-pub const TARGETS: [(&str, Target); 13] = [
+pub const TARGETS: [(&str, Target); 14] = [
     ("resp_scanner", resp_scanner::run),
     ("http_bodies", http_bodies::run),
     ("raft_messages", raft_messages::run),
@@ -37,6 +38,7 @@ pub const TARGETS: [(&str, Target); 13] = [
     ("restore", restore::run),
     ("rdb_file", rdb_file::run),
     ("aof", aof::run),
+    ("archive", archive::run),
     ("transactions", transactions::run),
     ("waiting", waiting::run),
     ("forwarding", forwarding::run),

@@ -71,7 +71,7 @@ fn read(place: &Place) -> Result<(SnapshotMeta, Vec<u8>), String> {
 
 /// Changes bytes, and returns whether it has. Only by masks and by repetition: whoever could choose
 /// the bytes would find the checksums that go with them.
-fn damage(bytes: &mut Vec<u8>, input: &mut Input<'_>) -> bool {
+pub(crate) fn damage(bytes: &mut Vec<u8>, input: &mut Input<'_>) -> bool {
     let before = bytes.clone();
     for _ in 0..=input.below(4) {
         let at = input.below(1 << 16) % bytes.len().max(1);

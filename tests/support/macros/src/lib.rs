@@ -8,7 +8,7 @@
 //! | Need | Met if |
 //! |---|---|
 //! | `redis-7.0` | `redis-server` on the `PATH` has that version |
-//! | `redis-8.8`, `valkey-9.1` and so on | `.ci/install-servers` has put it in `RAFTKV_SERVERS` |
+//! | `redis-8.8`, `seaweedfs-4.18` and so on | `.ci/install-servers` has put it in `RAFTKV_SERVERS` |
 //! | `mount-namespaces` | `unshare` can make one |
 //! | `open-files` | The limit can be raised to 16,000 |
 //! | `raftkv` | Always |
@@ -90,7 +90,7 @@ fn missing(need: &str) -> Option<String> {
         ),
         "open-files" => (succeeds("ulimit -n 16000"), "a limit of 16,000 open files".into()),
         server if server.contains('.') => {
-            let has_server = |root| Path::new(&root).join(server).join("bin/redis-server").exists();
+            let has_server = |root| Path::new(&root).join(server).join("bin").exists();
             let what = format!("{server} in RAFTKV_SERVERS; see .ci/install-servers");
             (env::var_os("RAFTKV_SERVERS").is_some_and(has_server), what)
         }

@@ -13,6 +13,7 @@ mod ports;
 mod probes;
 pub mod redis;
 pub mod relay;
+pub mod seaweed;
 pub mod shim;
 
 use std::borrow::BorrowMut;

@@ -1,0 +1,12 @@
+//! The log archive without a running cluster: its objects, retention, replay and the offline tools.
+
+#![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
+
+mod container;
+mod faulty_store;
+mod history;
+mod replay;
+mod retention;
+mod s3;
+mod tools;
+mod transfers;
