@@ -134,9 +134,11 @@ fn assert_told(before: &mut [Vec<Reply>], db: &mut Db, what: &str) -> usize {
 fn import_and_flush(before: &mut [Vec<Reply>], db: &mut Db) {
     let file = rdb::file("REDIS0010", &[&[0], &rdb::string(b"b")[..], &rdb::string(b"v")].concat());
     let records = rdb::records(&file, rdb::limits(1)).unwrap();
-    let mut steps = [Batch::new(), Batch::new(), Batch::new()];
+    let mut steps = [(); 5].map(|()| Batch::new());
     rdb::parts(&records).for_each(|part| part.push_to(&mut steps[1]));
     steps[2].push(import::flush(), &[]);
+    rdb::parts(&records).for_each(|part| part.push_restore_to(&mut steps[3]));
+    steps[4].push(import::flush(), &[]);
     for (expected, commands) in (0..).zip(&steps) {
         let kind = if expected == 0 { StepKind::Begin } else { StepKind::Continue };
         let (token, holds_expiry, replaces) = (expected + 1, false, true);
@@ -144,7 +146,7 @@ fn import_and_flush(before: &mut [Vec<Reply>], db: &mut Db) {
         db.execute(import::decode_request(&step.encode(commands)).unwrap());
         assert_eq!(assert_told(before, db, "a step"), commands.len());
     }
-    db.execute(import::end(1, 3));
+    db.execute(import::end(1, 5));
 }
 
 #[test]
@@ -174,7 +176,7 @@ fn every_changed_key_is_reported() {
     assert!(assert_told(&mut before, &mut db, "RESTORE") > 0);
     changing.insert("restore");
     import_and_flush(&mut before, &mut db);
-    changing.extend(["rdb.part", "import.flush"]);
+    changing.extend(["rdb.part", "import.restore", "import.flush"]);
     for action in [Action::Put(Branch::Success, None), Action::Delete(Branch::Success)] {
         db.execute(txn::batch(&[txn::Step { action, key: b"a".to_vec(), value: Vec::new() }]));
         assert_eq!(assert_told(&mut before, &mut db, "a transaction"), 1);

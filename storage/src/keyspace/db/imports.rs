@@ -4,9 +4,10 @@
 //! section = (id u64 | record)*                                            ids ascend
 //! record  = token u64 | start u64 | stepped_ms u64 | old_dbs u16 | shared_dbs u16 | flags u8
 //!         | length u32 | position | length u32 | failure | count u8 | foreign*
-//!         | unshared_until u64?                                           little-endian
+//!         | unshared_until u64? | kept u64?                               little-endian
 //! foreign = u64: database << 60 | key hash                                ascending
 //! flags   = 1 replays · 2 holds_expiry · 4 has_client_writes · 8 has unshared_until (level 6)
+//!         · 16 has kept (level 6)
 //! ```
 //!
 //! An import that replays commands needs its keys to outlive their deadlines, because a command
@@ -31,6 +32,11 @@ const RECORDS_MAX: usize = 256;
 pub(crate) const FOREIGN_KEYS_MAX: usize = 64;
 /// The limit for a position, and for the text of a failure.
 pub(crate) const TEXT_BYTES_MAX: usize = 1024;
+
+/// Returns the key under which an import collects the parts of a value until it is complete.
+pub(crate) fn staging_key(id: u64) -> Vec<u8> {
+    format!("raftkv-import:{id:016x}").into_bytes()
+}
 
 /// A set of databases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -106,6 +112,8 @@ pub struct Record {
     pub(crate) unshared_until: Index,
     /// The log time of the last step.
     pub stepped_ms: u64,
+    /// The number of existing keys that `import.restore` has left unchanged.
+    pub kept: u64,
 }
 
 impl Record {
@@ -147,24 +155,23 @@ impl Record {
         output.extend([self.token, self.start, self.stepped_ms].map(u64::to_le_bytes).concat());
         output.extend([self.old_dbs.0, self.shared_dbs.0].map(u16::to_le_bytes).concat());
         let flags = [self.replays, self.holds_expiry, self.has_client_writes].map(u8::from);
-        let has_index = self.unshared_until != 0;
-        output.push(flags[0] | flags[1] << 1 | flags[2] << 2 | u8::from(has_index) << 3);
+        let optional = [self.unshared_until, self.kept];
+        let [has_index, has_kept] = optional.map(|number| u8::from(number != 0));
+        output.push(flags[0] | flags[1] << 1 | flags[2] << 2 | has_index << 3 | has_kept << 4);
         for text in [&self.position[..], self.failure.as_deref().unwrap_or("").as_bytes()] {
             output.extend((text.len() as u32).to_le_bytes());
             output.extend_from_slice(text);
         }
         output.push(self.foreign_keys.len() as u8);
         output.extend(self.foreign_keys.iter().flat_map(|key| key.0.to_le_bytes()));
-        if has_index {
-            output.extend(self.unshared_until.to_le_bytes());
-        }
+        output.extend(optional.into_iter().filter(|it| *it != 0).flat_map(u64::to_le_bytes));
     }
 
     pub(crate) fn decode(input: &mut &[u8]) -> io::Result<Self> {
         let (token, start, stepped_ms) = (read_u64(input)?, read_u64(input)?, read_u64(input)?);
         let old_dbs = DbSet(u16::from_le_bytes(read_array(input)?));
         let shared_dbs = DbSet(u16::from_le_bytes(read_array(input)?));
-        let [flags @ 0..16] = read_array(input)? else {
+        let [flags @ 0..32] = read_array(input)? else {
             return Err(corrupt("unknown import flags"));
         };
         let position = read_bytes(input, TEXT_BYTES_MAX)?;
@@ -181,7 +188,12 @@ impl Record {
         if flags & 8 != 0 && unshared_until == 0 {
             return Err(corrupt("an import's last unshared index is zero"));
         }
+        let kept = if flags & 16 != 0 { read_u64(input)? } else { 0 };
+        if flags & 16 != 0 && kept == 0 {
+            return Err(corrupt("an import's count of kept keys is zero"));
+        }
         Ok(Self {
+            kept,
             unshared_until,
             foreign_keys,
             token,

@@ -88,13 +88,16 @@ impl Preamble {
 
     /// Validates the keys that follow, holding one at a time. Returns their number.
     pub fn check_keys(&self, input: &mut impl Read) -> io::Result<u64> {
-        read_keys(input, |_, _, _| ())
+        read_keys(input, |_, _, _| Ok(()))
     }
 
     /// As [`Preamble::check_keys`], and also returns the keyspace digest.
     pub fn digest_keys(&self, input: &mut impl Read) -> io::Result<(u64, u128)> {
         let mut digest = Digest::new(&self.cluster, self.time_ms);
-        let keys = read_keys(input, |db, key, item| digest.add(&selector(db), key, &item))?;
+        let keys = read_keys(input, |db, key, item| {
+            digest.add(&selector(db), key, &item);
+            Ok(())
+        })?;
         Ok((keys, digest.sum))
     }
 }
@@ -142,16 +145,19 @@ pub(crate) fn read_from(input: &mut impl Read) -> io::Result<(Database, u64, Ind
     let Preamble { time_ms, applied, cluster } = Preamble::read_from(input)?;
     let mut database = Database::default();
     *database.cluster_mut() = cluster;
-    read_keys(input, |db, key, item| _ = database.put(db, key, item))?;
+    read_keys(input, |db, key, item| {
+        database.put(db, key, item);
+        Ok(())
+    })?;
     // Loading does not count as changing keys.
     database.recorder.changes.reset();
     Ok((database, time_ms, applied))
 }
 
 /// Decodes each key and passes it to `visit`. Returns their number.
-fn read_keys(
+pub(crate) fn read_keys(
     input: &mut impl Read,
-    mut visit: impl FnMut(DbIndex, &[u8], Written<'_>),
+    mut visit: impl FnMut(DbIndex, &[u8], Written<'_>) -> io::Result<()>,
 ) -> io::Result<u64> {
     let mut count = 0;
     let mut last: Option<(u64, Vec<u8>)> = None;
@@ -188,7 +194,7 @@ fn read_keys(
         }
         last = place;
         let (_, key) = last.as_ref().ok_or_else(|| corrupt("no key"))?;
-        visit(db, key, Written { value: value.as_value(), version, deadline });
+        visit(db, key, Written { value: value.as_value(), version, deadline })?;
         count += 1;
     }
     let announced = read_u64(input)?;

@@ -132,8 +132,22 @@ impl View {
     pub fn export(
         self,
         options: ExportOptions,
+        sink: impl FnMut(Vec<u8>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        self.export_matching(options, |_| true, sink)
+    }
+
+    /// As [`View::export`], with only the keys whose name `is_wanted` accepts.
+    ///
+    /// # Errors
+    ///
+    /// The first error of `sink`.
+    pub fn export_matching(
+        self,
+        options: ExportOptions,
+        mut is_wanted: impl FnMut(&[u8]) -> bool,
         mut sink: impl FnMut(Vec<u8>) -> io::Result<()>,
     ) -> io::Result<()> {
-        export::write(self.state, options, &mut sink)
+        export::write(self.state, options, &mut is_wanted, &mut sink)
     }
 }

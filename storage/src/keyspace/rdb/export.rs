@@ -8,8 +8,10 @@ use std::io;
 use super::crc64::{self, Digest};
 use super::encoding::{put_length, put_string};
 use super::stream;
-use crate::keyspace::db::item::Item;
-use crate::keyspace::db::snapshot::Snapshot;
+use crate::keyspace::db::cluster_state::ClusterState;
+use crate::keyspace::db::snapshot::{Preamble, Snapshot, read_keys};
+use crate::keyspace::primitives::db_index::DbIndex;
+use crate::keyspace::primitives::deadline::Deadline;
 use crate::keyspace::values::collection::Collection;
 use crate::keyspace::values::content::Content;
 use crate::keyspace::values::hash::Hash;
@@ -56,45 +58,65 @@ pub struct ExportOptions {
     pub omits_keys: bool,
     /// Leaves out the function libraries.
     pub omits_functions: bool,
+    /// Keeps the idempotent producers, released entries and consumers' active times of streams. The
+    /// file then has version 14, of Redis 8.8, whatever the format.
+    pub keeps_stream_state: bool,
 }
 
 /// Writes the state as an RDB file, and passes it to `sink` in non-empty chunks.
 pub(crate) fn write(
     snapshot: Snapshot,
     options: ExportOptions,
+    is_wanted: &mut dyn FnMut(&[u8]) -> bool,
     sink: &mut dyn FnMut(Vec<u8>) -> io::Result<()>,
 ) -> io::Result<()> {
-    let header: &[u8] = match options.format {
-        _ if options.omits_keys || !has_field_deadlines(&snapshot) => b"REDIS0010",
-        Format::Redis => b"REDIS0012",
-        Format::Valkey => b"VALKEY080",
-    };
+    let has_field_deadlines = !options.omits_keys && has_field_deadlines(&snapshot);
     let Snapshot { tables, cluster, now, .. } = snapshot;
-    let output = Output { checksum: crc64::digest(), sink };
-    let mut file =
-        File { buffer: header.to_vec(), output, format: options.format, now, omitted: 0 };
-    file.aux("ctime", &(now / 1000).to_string());
+    let mut file = File::begin(options, has_field_deadlines, now, sink);
     file.aux("used-mem", &tables.used_memory().to_string());
-    for source in cluster.scripts.libraries().values().filter(|_| !options.omits_functions) {
-        file.buffer.push(LIBRARY);
-        file.string(source)?;
-    }
+    file.libraries(&cluster)?;
     let expiring: Vec<usize> = tables.iter().map(|(_, table)| table.deadlines.len()).collect();
     // Each key is released once it is written, so that concurrent writes keep fewer old versions.
     for (db, store) in tables.into_stores().into_iter().filter(|_| !options.omits_keys) {
-        file.buffer.push(SELECT);
-        file.length(db.get().into());
+        file.select(db);
         file.buffer.push(TABLE_SIZES);
         file.length(store.len());
         file.length(expiring[usize::from(db.get())]);
         for items in store {
-            items.iter().filter(|item| item.is_live(now)).try_for_each(|item| file.item(item))?;
+            for item in items.iter().filter(|item| item.is_live(now) && is_wanted(item.key())) {
+                file.item(item.key(), item.value(), item.deadline())?;
+            }
         }
     }
-    if file.omitted > 0 {
-        file.aux("raftkv-omitted-producers", &file.omitted.to_string());
-    }
     file.finish()
+}
+
+impl Preamble {
+    /// As [`View::export_matching`](crate::keyspace::View::export_matching), for the encoded keys
+    /// that follow. It holds one at a time, and returns the number of all of them.
+    pub fn export_keys(
+        &self,
+        input: &mut impl io::Read,
+        options: ExportOptions,
+        mut is_wanted: impl FnMut(&[u8]) -> bool,
+        mut sink: impl FnMut(Vec<u8>) -> io::Result<()>,
+    ) -> io::Result<u64> {
+        let (now, mut selected) = (self.time_ms, None);
+        let mut file = File::begin(options, !options.omits_keys, now, &mut sink);
+        file.libraries(&self.cluster)?;
+        let keys = read_keys(input, |db, key, item| {
+            let deadline = item.deadline.map(Deadline::ms);
+            let has_expired = deadline.is_some_and(|it| it <= now) || item.value.has_expired(now);
+            if options.omits_keys || has_expired || !is_wanted(key) {
+                return Ok(());
+            }
+            if selected.replace(db) != Some(db) {
+                file.select(db);
+            }
+            file.item(key, item.value, deadline)
+        })?;
+        file.finish().map(|()| keys)
+    }
 }
 
 /// Returns whether an unexpired field of any hash has a deadline.
@@ -139,7 +161,7 @@ impl Output<'_> {
 struct File<'a> {
     buffer: Vec<u8>,
     output: Output<'a>,
-    format: Format,
+    options: ExportOptions,
     /// The log time, which decides what has expired.
     now: u64,
     /// The number of streams whose idempotent producers are left out. They would need a version
@@ -147,7 +169,41 @@ struct File<'a> {
     omitted: u64,
 }
 
-impl File<'_> {
+impl<'a> File<'a> {
+    fn begin(
+        mut options: ExportOptions,
+        may_have_field_deadlines: bool,
+        now: u64,
+        sink: &'a mut dyn FnMut(Vec<u8>) -> io::Result<()>,
+    ) -> Self {
+        if options.keeps_stream_state {
+            options.format = Format::Redis;
+        }
+        let header: &[u8] = match options.format {
+            _ if options.keeps_stream_state => b"REDIS0014",
+            _ if !may_have_field_deadlines => b"REDIS0010",
+            Format::Redis => b"REDIS0012",
+            Format::Valkey => b"VALKEY080",
+        };
+        let output = Output { checksum: crc64::digest(), sink };
+        let mut file = Self { buffer: header.to_vec(), output, options, now, omitted: 0 };
+        file.aux("ctime", &(now / 1000).to_string());
+        file
+    }
+
+    fn libraries(&mut self, cluster: &ClusterState) -> io::Result<()> {
+        let is_wanted = !self.options.omits_functions;
+        cluster.scripts.libraries().values().filter(|_| is_wanted).try_for_each(|source| {
+            self.buffer.push(LIBRARY);
+            self.string(source)
+        })
+    }
+
+    fn select(&mut self, db: DbIndex) {
+        self.buffer.push(SELECT);
+        self.length(db.get().into());
+    }
+
     fn length(&mut self, length: usize) {
         put_length(&mut self.buffer, length as u64);
     }
@@ -175,13 +231,12 @@ impl File<'_> {
         self.string(key)
     }
 
-    fn item(&mut self, item: &Item) -> io::Result<()> {
-        if let Some(deadline) = item.deadline() {
+    fn item(&mut self, key: &[u8], value: Value<'_>, deadline: Option<u64>) -> io::Result<()> {
+        if let Some(deadline) = deadline {
             self.buffer.push(DEADLINE_MS);
             self.buffer.extend(signed(deadline).to_le_bytes());
         }
-        let key = item.key();
-        match item.value() {
+        match value {
             Value::Str(string) => {
                 self.key(STRING, key)?;
                 self.string(string.as_bytes())
@@ -208,10 +263,12 @@ impl File<'_> {
             }
             Value::Collection(Collection::Hash(hash)) => self.hash(key, hash),
             Value::Collection(Collection::Stream(value)) => {
-                self.omitted += u64::from(value.producers().is_some());
-                self.key(stream::RDB_TYPE, key)?;
+                let is_full = self.options.keeps_stream_state;
+                let rdb_type = if is_full { stream::FULL_RDB_TYPE } else { stream::RDB_TYPE };
+                self.omitted += u64::from(!is_full && value.producers().is_some());
+                self.key(rdb_type, key)?;
                 let flush = &mut |buffer: &mut Vec<u8>| self.output.drain(buffer);
-                stream::write(&mut self.buffer, value, stream::RDB_TYPE, flush)
+                stream::write(&mut self.buffer, value, rdb_type, flush)
             }
         }
     }
@@ -222,7 +279,7 @@ impl File<'_> {
     /// ```
     fn hash(&mut self, key: &[u8], hash: &Hash) -> io::Result<()> {
         let earliest = earliest_deadline(hash, self.now);
-        let format = earliest.map(|_| self.format);
+        let format = earliest.map(|_| self.options.format);
         let earliest = earliest.unwrap_or(0).min(REDIS_FIELD_DEADLINE_MAX);
         match format {
             None => self.key(HASH, key)?,
@@ -248,7 +305,10 @@ impl File<'_> {
         Ok(())
     }
 
-    fn finish(self) -> io::Result<()> {
+    fn finish(mut self) -> io::Result<()> {
+        if self.omitted > 0 {
+            self.aux("raftkv-omitted-producers", &self.omitted.to_string());
+        }
         let Self { mut buffer, output: Output { mut checksum, sink }, .. } = self;
         buffer.push(END);
         checksum.update(&buffer);

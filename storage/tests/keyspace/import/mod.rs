@@ -4,6 +4,7 @@ mod client_writes;
 mod existing_keys;
 mod expiry;
 mod requests;
+mod restore;
 mod steps;
 
 use raftkv_storage::keyspace::DbIndex;

@@ -58,7 +58,7 @@ fn decode_request_refuses_other_internal_commands() {
         }
     }
     assert_eq!(alone, ["exists", "import.state", "import.end", "function"]);
-    assert_eq!(in_step, ["exists", "rdb.part", "import.flush", "import.claim"]);
+    assert_eq!(in_step, ["exists", "rdb.part", "import.flush", "import.claim", "import.restore"]);
 }
 
 #[test]

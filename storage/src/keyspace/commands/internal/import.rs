@@ -11,7 +11,9 @@
 
 use super::import_queries;
 use crate::keyspace::commands::events;
-use crate::keyspace::db::imports::{DbSet, FOREIGN_KEYS_MAX, KeyId, Record, Scope, TEXT_BYTES_MAX};
+use crate::keyspace::db::imports::{
+    DbSet, FOREIGN_KEYS_MAX, KeyId, Record, Scope, TEXT_BYTES_MAX, staging_key,
+};
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::tables::Tables;
@@ -28,6 +30,7 @@ pub(crate) const STEP: u16 = 142;
 pub(crate) const FLUSH: u16 = 143;
 pub(crate) const CLAIM: u16 = 144;
 pub(crate) const END: u16 = 145;
+pub(crate) const RESTORE: u16 = 151;
 
 /// The step starts a new record.
 pub(crate) const BEGINS: u64 = 1;
@@ -116,9 +119,22 @@ fn step(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
         record.unshared_until = writer.index;
     }
     writer.database.change().ok_or(Reply::Null)?.cluster_mut().imports.insert(id, record);
+    if has_level_6 && flags & BEGINS != 0 {
+        discard_staged(writer, id);
+    }
     let (replaces, undoes) = (flags & REPLACES != 0, has_level_6 && flags & UNDOES != 0);
     writer.import = Scope { id: Some(id), replaces, undoes, ..Scope::default() };
     Ok(Reply::Ok)
+}
+
+/// Deletes the incomplete value that `import.restore` may have left in any database.
+fn discard_staged(writer: &mut Writer<'_>, id: u64) {
+    let key = staging_key(id);
+    for db in DbIndex::all() {
+        if writer.database.tables().get(db).store.get(&key).is_some() {
+            writer.in_db(db, |writer| events::delete(writer, &key));
+        }
+    }
 }
 
 /// `import.end id token`: forgets a finished import.
@@ -135,7 +151,7 @@ fn own_record<'a>(writer: &'a Writer<'_>) -> Option<&'a Record> {
     writer.database.cluster().imports.get(writer.import.id?)
 }
 
-fn own_record_mut<'a>(writer: &'a mut Writer<'_>) -> Option<&'a mut Record> {
+pub(super) fn own_record_mut<'a>(writer: &'a mut Writer<'_>) -> Option<&'a mut Record> {
     let id = writer.import.id?;
     writer.database.change()?.cluster_mut().imports.get_mut(id)
 }
@@ -300,10 +316,10 @@ impl<'a> ForeignWrite<'a> {
     }
 }
 
-/// Deletes the old keys that a command of an import names.
+/// Deletes the old keys that a command of an import names. `import.restore` decides for itself.
 fn claim_keys(writer: &mut Writer<'_>, spec: &Spec, args: &Args<'_>) -> Result<(), Reply> {
     let db = writer.db;
-    if !own_record(writer).is_some_and(|record| record.old_dbs.contains(db)) {
+    if spec.id == RESTORE || !own_record(writer).is_some_and(|it| it.old_dbs.contains(db)) {
         return Ok(());
     }
     for key in spec.keys(args.from(0)).map(|place| args.at(place)) {

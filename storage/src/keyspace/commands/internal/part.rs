@@ -3,14 +3,20 @@
 //!
 //! The first part replaces the key. A later part adds to it, and creates it if it is missing. The
 //! last part sets the deadline, so a key cannot expire while it is incomplete.
+//!
+//! `import.restore` takes the same arguments, and is for keys that clients are using. It keeps an
+//! existing key unless the step replaces. It collects the parts of a value under the import's
+//! staging key, so that clients neither see nor change an incomplete value.
 
+use super::import;
 use crate::keyspace::commands::events;
+use crate::keyspace::db::imports::{HOLD_MS, staging_key};
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::scratch;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::deadline::Deadline;
 use crate::keyspace::primitives::event_classes::EventClasses;
-use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::rdb::part::element::Type;
 use crate::keyspace::rdb::part::merge::{Merge, build};
 use crate::keyspace::rdb::part::validate::{self, PartError};
@@ -27,13 +33,19 @@ use crate::keyspace::values::stream::Stream;
 use crate::keyspace::values::value::Value;
 use crate::keyspace::values::zset::Zset;
 
-pub(crate) const SPECS: &[Spec] = &[Spec::write(140, "rdb.part", 4, store)
-    .with(&[F::INTERNAL, F::DENYOOM])
-    .keys_at(1, 1, 1)
-    .key_flags(&["OW update"])
-    .needs(Needs::Command("restore"))
-    .work(work)
-    .gated(|_| FeatureLevel::V4)];
+pub(crate) const SPECS: &[Spec] = &[
+    takes_part(Spec::write(140, "rdb.part", 4, store)).gated(|_| FeatureLevel::V4),
+    takes_part(Spec::write(import::RESTORE, "import.restore", 4, restore))
+        .gated(|_| FeatureLevel::V6),
+];
+
+const fn takes_part(spec: Spec) -> Spec {
+    spec.with(&[F::INTERNAL, F::DENYOOM])
+        .keys_at(1, 1, 1)
+        .key_flags(&["OW update"])
+        .needs(Needs::Command("restore"))
+        .work(work)
+}
 
 /// This many payload bytes of a collection count as one element of work.
 const COLLECTION_BYTES_PER_ELEMENT: usize = 16;
@@ -43,7 +55,8 @@ fn work(args: &[&[u8]], _: usize) -> usize {
     at(args, 2).len() / if is_string { BYTES_PER_ELEMENT } else { COLLECTION_BYTES_PER_ELEMENT }
 }
 
-fn store(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+/// Checks the arguments, and returns the header.
+fn validated(writer: &Writer<'_>, args: &Args<'_>) -> Result<Header, Reply> {
     let (key, payload) = (args.at(0), args.at(2));
     let header = Header::parse(args.at(1)).ok_or(PartError::Damaged("the header is malformed"));
     let header = header.map_err(refuse)?;
@@ -52,7 +65,61 @@ fn store(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     scratch::check(validate::working_memory(header.value_type, payload), budget)?;
     validate::payload(header.value_type, payload, writer.value_bytes_max).map_err(refuse)?;
     validate::level(header.value_type, payload, writer.database.cluster().level).map_err(refuse)?;
-    let deadline = header.deadline.filter(|_| header.is_last).map(|ms| Deadline::new(ms, true));
+    Ok(header)
+}
+
+fn store(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    let header = validated(writer, args)?;
+    write(writer, args.at(0), header, args.at(2))
+}
+
+fn restore(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    let (key, header, payload) = (args.at(0), validated(writer, args)?, args.at(2));
+    let id = writer.import.id.ok_or(SYNTAX)?;
+    if header.is_first && header.is_last {
+        return if keeps(writer, key) {
+            Ok(Reply::Ok)
+        } else {
+            write(writer, key, header, payload)
+        };
+    }
+    let staging = &staging_key(id);
+    if !header.is_first && writer.get(staging).is_none() {
+        return Err(Reply::error("ERR its earlier parts have expired, or a client deleted them"));
+    }
+    write(writer, staging, Header { is_last: false, ..header }, payload)?;
+    if !header.is_last {
+        // The deadline frees the memory if the importer is killed.
+        writer.set_deadline(staging, Some(Deadline::relative(writer.now.saturating_add(HOLD_MS))));
+    } else if let Some(item) = events::delete(writer, staging)
+        && !keeps(writer, key)
+    {
+        writer.put(key, item.value(), final_deadline(header));
+        notify_complete(writer, key);
+    }
+    Ok(Reply::Ok)
+}
+
+/// Returns whether an existing key stays, and counts it in the import's record.
+fn keeps(writer: &mut Writer<'_>, key: &[u8]) -> bool {
+    let is_kept = !writer.import.replaces && writer.get(key).is_some();
+    if is_kept && let Some(record) = import::own_record_mut(writer) {
+        record.kept = record.kept.saturating_add(1);
+    }
+    is_kept
+}
+
+fn final_deadline(header: Header) -> Option<Deadline> {
+    header.deadline.filter(|_| header.is_last).map(|ms| Deadline::new(ms, true))
+}
+
+fn write(
+    writer: &mut Writer<'_>,
+    key: &[u8],
+    header: Header,
+    payload: &[u8],
+) -> Result<Reply, Reply> {
+    let deadline = final_deadline(header);
     if deadline.is_some_and(|deadline| deadline.ms() <= writer.expiry_time) {
         events::delete(writer, key);
         return Ok(Reply::Ok);
@@ -72,10 +139,16 @@ fn store(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     if header.is_last && !header.is_first {
         writer.set_deadline(key, deadline);
     }
-    if header.is_last && writer.notifies(EventClasses::GENERIC) && writer.get(key).is_some() {
-        writer.notify(EventClasses::GENERIC, "restore", key);
+    if header.is_last {
+        notify_complete(writer, key);
     }
     Ok(Reply::Ok)
+}
+
+fn notify_complete(writer: &mut Writer<'_>, key: &[u8]) {
+    if writer.notifies(EventClasses::GENERIC) && writer.get(key).is_some() {
+        writer.notify(EventClasses::GENERIC, "restore", key);
+    }
 }
 
 fn merge<T: Merge>(writer: &mut Writer<'_>, key: &[u8], payload: &[u8]) -> Result<(), Reply> {

@@ -1,7 +1,7 @@
 //! The requests of `raftkv import`, and the check of a request that arrives over HTTP.
 
 use crate::keyspace::commands::internal::import::{
-    BEGINS, CLAIM, END, FLUSH, HOLDS_EXPIRY, PAUSES, REPLACES, STATE, STEP, UNDOES,
+    BEGINS, CLAIM, END, FLUSH, HOLDS_EXPIRY, PAUSES, REPLACES, RESTORE, STATE, STEP, UNDOES,
 };
 use crate::keyspace::commands::table::by_id;
 use crate::keyspace::db::imports::{DbSet, Record};
@@ -18,7 +18,7 @@ use crate::keyspace::spec::flags::Flags;
 #[non_exhaustive]
 pub enum StepKind {
     /// Starts the import, or starts it again. The keys that exist count as old, so this step
-    /// should have no commands.
+    /// should have no commands. It discards a partly restored value.
     Begin,
     /// Continues it, unless it has failed.
     Continue,
@@ -177,7 +177,7 @@ pub fn decode_request(bytes: &[u8]) -> Option<Batch> {
         let is_allowed = match spec.id {
             STEP => is_step && position == 0,
             STATE | END => batch.len() == 1,
-            FLUSH | CLAIM => is_step,
+            FLUSH | CLAIM | RESTORE => is_step,
             _ if spec.name == "rdb.part" => is_step,
             _ if spec.flags.contains(Flags::INTERNAL) => false,
             _ if spec.is_scripting() => spec.name == "function" && batch.len() == 1,

@@ -15,7 +15,7 @@ pub(crate) mod merge;
 pub(crate) mod validate;
 
 use crate::keyspace::primitives::db_index::DbIndex;
-use element::{Chunk, Type};
+use element::{Chunk, Element, Elements, Type};
 use validate::PartError;
 
 /// The longest key, as on every other path into the keyspace.
@@ -122,6 +122,15 @@ impl Part {
         validate::size("a key", self.key.len(), KEY_BYTES_MAX)?;
         validate::payload(self.value_type, &self.payload, limits.value_bytes_max)?;
         validate::size("a part", self.bytes(), limits.part_bytes_max)
+    }
+
+    /// Returns whether the key, or each hash field in this part, has expired at `now_ms`.
+    #[must_use]
+    pub fn has_expired(&self, now_ms: u64) -> bool {
+        let is_due = |deadline: Option<u64>| deadline.is_some_and(|it| it <= now_ms);
+        let is_expired = |it| matches!(it, Element::Field { deadline, .. } if is_due(deadline));
+        is_due(self.deadline_ms)
+            || self.value_type == Type::Hash && Elements(&self.payload).all(is_expired)
     }
 
     /// Returns a hash of the part's content, or `None` if all of it has expired at `now_ms`.
