@@ -118,7 +118,12 @@ impl SourceArgs {
                 self.source_cacert.is_some() || self.source_cert.is_some()
             }
             "rediss" | "valkeys" => true,
-            _ => return Err(wrong("must start with redis://, rediss:// or redis+sentinel://")),
+            _ => {
+                return Err(wrong(
+                    "must start with redis://, rediss:// or redis+sentinel://, or for a backup or \
+                     an archive with s3:// or file://",
+                ));
+            }
         };
         let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
         let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));

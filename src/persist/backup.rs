@@ -10,6 +10,7 @@ use std::io::{self, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 
 use raftkv_storage::fs::Place;
+use raftkv_storage::keyspace::rdb_file::ExportOptions;
 use raftkv_storage::keyspace::{Keyspace, Preamble, View};
 use raftkv_storage::snapshot::{Encoder, SnapshotReader};
 use raftkv_storage::types::{EntryId, NodeId, SnapshotMeta};
@@ -107,6 +108,20 @@ impl Backup {
             check_end(input, keyspace.view().len() as u64, keys).map(|()| keyspace)
         };
         Ok(State::new(load().map_err(Error::reading(&name))?, Some(origin.meta)))
+    }
+
+    /// Encodes the wanted keys as an RDB file. The output is valid only if this succeeds.
+    pub(crate) fn export(
+        self,
+        options: ExportOptions,
+        is_wanted: impl FnMut(&[u8]) -> bool,
+        sink: impl FnMut(Vec<u8>) -> io::Result<()>,
+    ) -> Result<(), Error> {
+        let mut input = BufReader::with_capacity(BUFFER_BYTES, self.reader);
+        let exported = self.summary.preamble.export_keys(&mut input, options, is_wanted, sink);
+        exported
+            .and_then(|keys| check_end(input, keys, self.summary.keys))
+            .map_err(Error::reading(&self.name))
     }
 
     /// Creates the data directory of a one-node cluster. Returns the entry that its log follows.

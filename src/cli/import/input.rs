@@ -13,13 +13,16 @@ use flate2::read::MultiGzDecoder;
 use raftkv_storage::keyspace::rdb_file::{FileReader, Record};
 
 use super::cluster::Limits;
+use super::patterns::Patterns;
 use crate::aof::{self, Unit, manifest};
-use crate::cli::output::{Progress, print_note};
+use crate::cli::output::{CodedError, Progress, print_note};
 
 /// An auxiliary field of the importer's own RDB data: its deadlines are only approximate.
 pub(super) const RELATIVE_TTLS: &[u8] = b"raftkv-relative-ttls";
 const BUFFER_BYTES: usize = 256 << 10;
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
+/// The first bytes of RDB data, an AOF, a backup, gzip, Zstandard and pzstd.
+const KNOWN_STARTS: [&[u8]; 8] = [b"RE", b"VA", b"*", b"#", b"ra", b"\x1f\x8b", b"\x28\xb5", b"P*"];
 const OTHER_COMPRESSIONS: [&[u8]; 5] =
     [b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh", b"PK", b"\x04\"M\x18"];
 
@@ -44,6 +47,8 @@ struct Opened {
 pub(crate) struct Input {
     pub(super) name: String,
     files: Vec<Opened>,
+    /// The other keys are left out of every read.
+    pub(super) patterns: Patterns,
 }
 
 /// Creates a file that is deleted when the process ends.
@@ -56,26 +61,36 @@ pub(super) fn temporary_file() -> anyhow::Result<File> {
 #[error("cannot write a temporary file in {}; set TMPDIR", std::env::temp_dir().display())]
 pub(super) struct NoTemporarySpace;
 
+/// Returns whether the path is the manifest of an AOF, or a directory with one.
+pub(super) fn is_aof(path: &Path) -> bool {
+    match path.is_dir() && path != "-" {
+        true => manifests(path).is_ok_and(|found| !found.is_empty()),
+        false => path.as_os_str().as_bytes().to_ascii_lowercase().ends_with(b".manifest"),
+    }
+}
+
+/// Opens one file, or standard input for `-`. Also returns its name.
+pub(super) fn open_single(path: &Path) -> anyhow::Result<(String, File)> {
+    if path == "-" {
+        ensure!(!io::stdin().is_terminal(), "standard input is a terminal; pipe a file into it");
+        return Ok(("standard input".to_owned(), spool(io::stdin().lock())?));
+    }
+    let name = path.display().to_string();
+    if [".incr.aof", ".base.aof", ".base.rdb"].iter().any(|end| name.ends_with(end)) {
+        print_note("warning: this is one part of an AOF; its directory has all parts");
+    }
+    Ok((name, open(path)?))
+}
+
 impl Input {
-    /// Opens a file, an AOF directory or its manifest. `-` is standard input.
-    pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
-        if path == Path::new("-") {
-            ensure!(
-                !io::stdin().is_terminal(),
-                "standard input is a terminal; pipe a file into it"
-            );
-            return Self::of_file("standard input".to_owned(), spool(io::stdin().lock())?);
-        }
-        let name = path.display().to_string();
+    /// Opens the files of an AOF, given its directory or its manifest.
+    pub(super) fn open_aof(path: &Path) -> anyhow::Result<Self> {
         let manifest = match path.is_dir() {
-            true => find_manifest(path)?,
-            false if name.to_ascii_lowercase().ends_with(".manifest") => path.to_owned(),
-            false => {
-                if [".incr.aof", ".base.aof", ".base.rdb"].iter().any(|end| name.ends_with(end)) {
-                    print_note("warning: this is one part of an AOF; its directory has all parts");
-                }
-                return Self::of_file(name, open(path)?);
-            }
+            true => match &manifests(path)?[..] {
+                [manifest] => manifest.clone(),
+                _ => bail!("{path:?} has several AOF manifests; give the path of one"),
+            },
+            false => path.to_owned(),
         };
         let mut text = Vec::new();
         open(&manifest)?.take(MANIFEST_BYTES_MAX + 1).read_to_end(&mut text)?;
@@ -86,32 +101,41 @@ impl Input {
         let names = names.map_err(|it| anyhow!("{} is damaged: {it}", manifest.display()))?;
         let paths = names.iter().map(|name| manifest.with_file_name(OsStr::from_bytes(name)));
         let files = paths.map(|path| Opened::new(format!("{path:?}"), open(&path)?));
-        Ok(Self { name, files: files.collect::<anyhow::Result<_>>()? })
+        Ok(Self::new(path.display().to_string(), files.collect::<anyhow::Result<_>>()?))
     }
 
     pub(super) fn of_file(name: String, file: File) -> anyhow::Result<Self> {
         let file = Opened::new(name.clone(), file)?;
         ensure!(file.length > 0, "{name} is empty");
-        Ok(Self { name, files: vec![file] })
+        Ok(Self::new(name, vec![file]))
     }
 
     pub(super) fn join(name: String, inputs: Vec<Self>) -> Self {
-        Self { name, files: inputs.into_iter().flat_map(|input| input.files).collect() }
+        Self::new(name, inputs.into_iter().flat_map(|input| input.files).collect())
+    }
+
+    fn new(name: String, files: Vec<Opened>) -> Self {
+        Self { name, files, patterns: Patterns::default() }
+    }
+
+    pub(super) fn matching(self, patterns: &Patterns) -> Self {
+        Self { patterns: patterns.clone(), ..self }
     }
 
     pub(super) fn bytes(&self) -> u64 {
         self.files.iter().map(|file| file.length).sum()
     }
 
-    /// Passes every item to `visit`, and returns a checksum of the files. `activity` names the
-    /// progress lines.
+    /// Passes every chosen item to `visit`, and returns a checksum of the files and the patterns.
+    /// `activity` names the progress lines.
     pub(super) fn read(
         &self,
         activity: &str,
         limits: Limits,
         mut visit: impl FnMut(Item) -> anyhow::Result<()>,
     ) -> anyhow::Result<u64> {
-        let (done, checksum, mut progress) = (Cell::new(0), Cell::new(0), Progress::start());
+        let (done, mut progress) = (Cell::new(0), Progress::start());
+        let checksum = Cell::new(self.patterns.checksum());
         let (total, mut shown, mut keys, mut commands) = (self.bytes(), 0, 0u64, 0);
         for file in &self.files {
             let raw = Counted { file, offset: 0, done: &done, checksum: &checksum };
@@ -126,7 +150,14 @@ impl Input {
                     let counts = if commands > 0 { format!("{commands} commands") } else { counts };
                     progress.update(format_args!("{activity}: {percent} %, {counts}"));
                 }
-                visit(item)
+                match &item {
+                    Item::Record(record) if !self.patterns.chooses(record) => Ok(()),
+                    Item::Unit(_) if !self.patterns.is_empty() => bail!(CodedError::usage(
+                        "--match cannot choose among the commands of an AOF, which may name \
+                         several keys; import an RDB file, or a server that has loaded the AOF"
+                    )),
+                    _ => visit(item),
+                }
             })?;
         }
         Ok(total << 32 | u64::from(checksum.get()))
@@ -149,27 +180,20 @@ fn open(path: &Path) -> anyhow::Result<File> {
 fn spool(mut stream: impl Read) -> anyhow::Result<File> {
     let (mut file, mut start) = (temporary_file()?, Vec::new());
     (&mut stream).take(2).read_to_end(&mut start)?;
-    let is_known =
-        matches!(start[..], [b'R', b'E'] | [b'V', b'A'] | [b'*' | b'#', _] | [0x1f, 0x8b]);
+    let is_known = KNOWN_STARTS.iter().any(|known| start.starts_with(known));
     let mut rest = stream.take(if is_known { u64::MAX } else { 64 });
     io::copy(&mut start.chain(&mut rest), &mut file).context(NoTemporarySpace)?;
     Ok(file)
 }
 
-fn find_manifest(directory: &Path) -> anyhow::Result<PathBuf> {
+fn manifests(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let entries = fs::read_dir(directory).with_context(|| format!("cannot read {directory:?}"))?;
     let paths = entries.map(|entry| entry.map(|it| it.path())).collect::<io::Result<Vec<_>>>()?;
-    let is_manifest = |path: &&PathBuf| {
+    let is_manifest = |path: &PathBuf| {
         let name = path.file_name().unwrap_or_default().as_bytes();
         name.ends_with(b".manifest") && !name.starts_with(b"temp-")
     };
-    match paths.iter().filter(is_manifest).collect::<Vec<_>>()[..] {
-        [manifest] => Ok(manifest.clone()),
-        [] => bail!(
-            "{directory:?} has no AOF manifest; give an RDB or AOF file, or Redis' appendonlydir"
-        ),
-        _ => bail!("{directory:?} has several AOF manifests; give the path of one"),
-    }
+    Ok(paths.into_iter().filter(is_manifest).collect())
 }
 
 fn read_file(

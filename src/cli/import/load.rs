@@ -82,7 +82,7 @@ pub(super) fn resumable(steps: &Steps, state: &State, survey: &Survey) -> Option
 
 /// Visits the items from number `first` on, without expired and unsupported keys. `visit` also gets
 /// the item's number.
-fn read_from(
+pub(super) fn read_from(
     first: u64,
     (input, survey, activity): (&Input, &Survey, &str),
     (limits, replays): (Limits, bool),
@@ -234,7 +234,7 @@ fn refuse(conflicts: &[String]) -> anyhow::Result<()> {
 }
 
 /// Loads the libraries before any key, because only the cluster can compile them.
-fn load_libraries(steps: &mut Steps, survey: &Survey) -> anyhow::Result<()> {
+pub(super) fn load_libraries(steps: &mut Steps, survey: &Survey) -> anyhow::Result<()> {
     let mut sources = survey.libraries.values().peekable();
     while let Some(first) = sources.next() {
         let (mut group, mut bytes) = (vec![first], first.len());

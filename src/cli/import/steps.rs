@@ -39,7 +39,12 @@ pub(super) fn recorded(record: &Record) -> (&str, &str) {
 
 /// Returns whether a step must be sent before so many bytes are added to it.
 pub(super) fn is_full_for(batch: &Batch, bytes: usize) -> bool {
-    batch.len() >= STEP_COMMANDS || !batch.is_empty() && batch.size() + bytes > STEP_BYTES
+    is_full(batch.len(), batch.size(), bytes)
+}
+
+/// As [`is_full_for`], for a step with this number and size of commands.
+pub(super) fn is_full(commands: usize, size: usize, bytes: usize) -> bool {
+    commands >= STEP_COMMANDS || commands > 0 && size + bytes > STEP_BYTES
 }
 
 /// Adds the writes among these operations.

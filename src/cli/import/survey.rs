@@ -75,6 +75,9 @@ impl Survey {
             Item::Record(record) => survey.add_record(record, limits),
             Item::Unit(unit) => unit.operations.into_iter().try_for_each(|it| survey.add(it)),
         })?;
+        if !input.patterns.is_empty() && survey.keys() == 0 && survey.unsupported.is_empty() {
+            print_note(format_args!("warning: --match chooses no key of {}", input.name));
+        }
         let has_commands = survey.commands > 0 || survey.has_unsupported_commands;
         if survey.unsupported.is_empty() || may_skip && !has_commands {
             return Ok(survey);
@@ -186,8 +189,12 @@ impl Survey {
     }
 
     /// Returns the number of keys in RDB data, including expired ones.
-    fn keys(&self) -> u64 {
+    pub(super) fn keys(&self) -> u64 {
         self.types.values().map(|(keys, _)| keys).sum()
+    }
+
+    pub(super) fn unsupported_keys(&self) -> usize {
+        self.unsupported.len()
     }
 
     /// Returns the counts of a finished import.

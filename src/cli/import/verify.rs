@@ -189,7 +189,7 @@ pub(super) fn compare(
 ) -> anyhow::Result<Comparison> {
     let mut file = temporary_file()?;
     cluster.export(&mut file).context("cannot export the cluster's data")?;
-    let export = Input::of_file("the cluster".to_owned(), file)?;
+    let export = Input::of_file("the cluster".to_owned(), file)?.matching(&source.patterns);
     let now = cluster.time_ms() + CLOCK_MARGIN_MS;
     let files = (0..PARTITIONS).map(|_| temporary_file().map(BufWriter::new));
     let mut partitions = Partitions(files.collect::<anyhow::Result<_>>()?);

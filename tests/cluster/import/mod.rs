@@ -1,5 +1,6 @@
-//! `raftkv import` against real Redis and Valkey servers.
+//! `raftkv import` from real Redis and Valkey servers, and from backups.
 
+mod backups;
 mod content;
 mod failover;
 mod files;
