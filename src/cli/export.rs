@@ -9,8 +9,9 @@ use raftkv_storage::keyspace::rdb_file::{FileReader, Limits, Record};
 use serde_json::json;
 
 use super::backup::{download, transfer};
-use super::output::{Progress, Report, print_note};
+use super::output::{CodedError, Progress, Report, print_note};
 use super::remote::{self, Target};
+use crate::archive::{Access, Location};
 
 /// The records are only counted, so these merely bound the reader's memory.
 const LIMITS: Limits =
@@ -49,10 +50,16 @@ struct Contents {
 
 /// Runs the command and prints its result.
 pub fn run(args: &ExportArgs) -> anyhow::Result<()> {
-    download::finish(&args.file, args.target.json, transfer::block_on(export(args)))
+    download::run(&args.file, args.target.json, |file| transfer::block_on(export(args, &file)))
 }
 
-async fn export(args: &ExportArgs) -> anyhow::Result<Report> {
+async fn export(args: &ExportArgs, file: &Location) -> anyhow::Result<Report> {
+    ensure!(
+        file.as_path().is_some(),
+        CodedError::usage(format!(
+            "cannot export to {file}: give a file, or - and a pipe. 'raftkv backup' writes to S3"
+        ))
+    );
     let endpoint = &args.target.endpoint()?;
     let path = match args.format {
         Format::Redis => "/export",
@@ -63,7 +70,8 @@ async fn export(args: &ExportArgs) -> anyhow::Result<Report> {
         Progress::start().during(&format!("waiting for {endpoint} to start the export"), call).await
     };
     let (Contents { version, keys, databases, libraries, omitted }, bytes) =
-        download::save("export", &args.file, endpoint, Box::pin(request), verify).await?;
+        download::save("export", (file, Access::default()), endpoint, Box::pin(request), verify)
+            .await?;
     if omitted > 0 {
         print_note(format_args!(
             "warning: {omitted} streams are exported without their idempotent producers and \
@@ -80,11 +88,11 @@ async fn export(args: &ExportArgs) -> anyhow::Result<Report> {
         text: format!(
             "exported {keys} keys to {} ({bytes} bytes; databases: {}, function libraries: \
              {libraries})\nRDB version {version} needs {servers}",
-            download::name(&args.file),
+            download::name(file),
             databases.len(),
         ),
         json: json!({
-            "file": args.file.to_string_lossy(),
+            "file": file.to_string(),
             "bytes": bytes,
             "rdb_version": version,
             "keys": keys,

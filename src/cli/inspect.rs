@@ -3,10 +3,13 @@
 use std::io::{BufWriter, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
+use anyhow::ensure;
 use raftkv_storage::{Error, snapshot, wal};
 
 use super::backup::{summary, transfer};
 use super::output::{self, Report};
+use crate::archive::{self, Location};
+use crate::config::{StoreArgs, store};
 use crate::persist::backup::Backup;
 
 /// The arguments of `raftkv inspect`.
@@ -31,11 +34,14 @@ enum Target {
     },
     /// Verify a backup and print its metadata, key count and keyspace digest
     Backup {
-        /// Backup file, or - for standard input
-        file: PathBuf,
+        /// Backup file or s3:// URL, or - for standard input. It may be compressed or encrypted
+        #[arg(value_name = "FILE|URL", value_parser = store::location())]
+        file: Location,
         /// Print the result, or the error, as JSON
         #[arg(long)]
         json: bool,
+        #[command(flatten)]
+        store: Box<StoreArgs>,
     },
 }
 
@@ -45,8 +51,8 @@ pub fn run(args: &InspectArgs) -> anyhow::Result<()> {
     let result = match &args.target {
         Target::Wal { path } => wal::inspect(path, &mut out),
         Target::Snapshot { path } => inspect_snapshot(path, &mut out),
-        Target::Backup { file, json } => {
-            return output::finish(*json, transfer::block_on(inspect_backup(file)));
+        Target::Backup { file, json, store } => {
+            return output::finish(*json, transfer::block_on(inspect_backup(file, store)));
         }
     };
     // Keep the output that precedes an error.
@@ -59,14 +65,19 @@ pub fn run(args: &InspectArgs) -> anyhow::Result<()> {
     }
 }
 
-async fn inspect_backup(file: &Path) -> anyhow::Result<Report> {
+async fn inspect_backup(file: &Location, store: &StoreArgs) -> anyhow::Result<Report> {
+    let (access, is_stdin) = (store.resolve(file)?, file.as_path().is_some_and(|it| it == "-"));
+    ensure!(
+        is_stdin || !archive::is_archive(file, &access)?,
+        "there is no backup with the name {file}; for an archive, use 'raftkv archive verify'"
+    );
     let verify = |name: &Path, input| {
         let backup = Backup::open(name, input).map_err(summary::advise)?;
         Ok((backup.summary().clone(), backup.verify().map_err(summary::advise)?))
     };
-    let ((found, digest), bytes) = transfer::from_file("verified", file, verify).await?;
+    let ((found, digest), bytes) = transfer::from_backup("verified", file, &access, verify).await?;
     summary::warn_if_stale(&found);
-    let mut json = summary::json(file, &found, bytes);
+    let mut json = summary::json(file.to_string().as_ref(), &found, bytes);
     json["digest"] = format!("{digest:032x}").into();
     let fields = "format created cluster members index term log_time feature_level stale keys \
                   bytes digest";

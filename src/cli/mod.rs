@@ -46,7 +46,7 @@ pub enum Command {
     Inspect(inspect::InspectArgs),
     /// Administer a running cluster
     Cluster(cluster::ClusterArgs),
-    /// Copy all data of a running cluster to a file
+    /// Copy all data of a running cluster to a file or to S3
     Backup(backup::BackupArgs),
     /// Create the data directory of a new one-node cluster from a backup or an archive
     Restore(restore::RestoreArgs),
@@ -54,7 +54,7 @@ pub enum Command {
     Export(export::ExportArgs),
     /// After quorum loss, turn a stopped node into a new one-node cluster
     Recover(recover::RecoverArgs),
-    /// Copy an RDB file, an AOF or a running Redis or Valkey server into a cluster
+    /// Copy keys into a running cluster from a backup, an archive, Redis or Valkey
     Import(Box<import::ImportArgs>),
     /// Print the completion script for a shell
     Completions(completions::CompletionsArgs),

@@ -108,7 +108,8 @@ pub(super) async fn serve(
     let _sampling = sampler::start(&shared);
     let (handle, requests) = Handle::new(known, Arc::clone(&shared));
     tls_transition::follow(&config, shared.tls.as_ref(), &handle)?;
-    let _schedule = shared.backup_schedule.start(config.backups(), handle.clone().into())?;
+    let keys = crate::archive::Keys::default();
+    let _schedule = shared.backup_schedule.start(config.backups(), keys, handle.clone().into())?;
     // Clients that connect while the log is replayed get an error, rather than a long wait.
     let servers = Servers::start(listeners, &handle, &config, &shared)?;
     shared.host.supervisor.loading();

@@ -8,19 +8,25 @@ pub(super) mod summary;
 mod token;
 pub(super) mod transfer;
 
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use anyhow::Context;
 
 use super::output::{Progress, Report};
 use super::remote::{self, Target};
 use crate::api_client::{Download, Endpoint, Error};
+use crate::archive::{Access, Archive, Location};
+use crate::config::StoreArgs;
 use crate::persist::backup::Backup;
 
 /// The arguments of `raftkv backup`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct BackupArgs {
-    /// File to write, or - for standard output. An existing file is replaced only on success
+    /// File or `s3://BUCKET/KEY` to write, or - for standard output. An existing one is replaced
+    /// only on success. In a directory, or a prefix that ends with /, the name has the time
     file: PathBuf,
     /// Take the state that the node has, which may lack recent writes. Without a quorum, run it on
     /// the node's machine with access to its data directory, or give --token-file
@@ -31,14 +37,47 @@ pub struct BackupArgs {
     token_file: Option<PathBuf>,
     #[command(flatten)]
     target: Target,
+    #[command(flatten)]
+    store: Box<StoreArgs>,
 }
 
 /// Runs the command and prints its result.
 pub fn run(args: &BackupArgs) -> anyhow::Result<()> {
-    download::finish(&args.file, args.target.json, transfer::block_on(back_up(args)))
+    download::run(&args.file, args.target.json, |location| {
+        let access = args.store.resolve(&location)?;
+        let location = with_name(location, &args.file, &access)?;
+        transfer::block_on(back_up(args, &location, access))
+    })
 }
 
-async fn back_up(args: &BackupArgs) -> anyhow::Result<Report> {
+/// Adds a generated name to a directory or a prefix. `argument` is the location as it was given.
+fn with_name(location: Location, argument: &Path, access: &Access) -> anyhow::Result<Location> {
+    // Some file systems and tools reject colons.
+    let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string().replace(':', "-");
+    let name = format!("raftkv-{time}.backup");
+    // An object with the name of an archive would hide it. The user may not be allowed to list.
+    let has_archive = || {
+        let clusters = Archive::open(&location, access).and_then(|archive| archive.clusters());
+        clusters.is_ok_and(|clusters| !clusters.is_empty())
+    };
+    let has_slash = argument.as_os_str().as_encoded_bytes().ends_with(b"/");
+    Ok(match &location {
+        Location::Path(dir) if has_slash || destination::names_directory(dir) => {
+            let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+            created.with_context(|| format!("cannot create {}", dir.display()))?;
+            dir.join(name).into()
+        }
+        Location::S3 { bucket, prefix } if prefix.is_empty() => {
+            Location::S3 { bucket: bucket.clone(), prefix: name }
+        }
+        Location::S3 { bucket, prefix } if has_slash || has_archive() => {
+            Location::S3 { bucket: bucket.clone(), prefix: format!("{prefix}/{name}") }
+        }
+        _ => location,
+    })
+}
+
+async fn back_up(args: &BackupArgs, location: &Location, access: Access) -> anyhow::Result<Report> {
     let mut endpoint = args.target.endpoint()?;
     if let Some(path) = &args.token_file {
         endpoint = endpoint.with_node_token(&token::read(path).context("--token-file")?);
@@ -52,14 +91,16 @@ async fn back_up(args: &BackupArgs) -> anyhow::Result<Report> {
         Ok(summary)
     };
     let request = Box::pin(request(endpoint, args.stale));
-    let (summary, bytes) = download::save("backup", &args.file, endpoint, request, verify).await?;
+    let is_encrypted = !access.keys.is_empty();
+    let save = download::save("backup", (location, access), endpoint, request, verify);
+    let (summary, bytes) = save.await?;
     summary::warn_if_stale(&summary);
     let (keys, index) = (summary.keys, summary.origin.meta.last.index);
-    let name = download::name(&args.file);
-    Ok(Report {
-        text: format!("backed up {keys} keys at index {index} to {name} ({bytes} bytes)"),
-        json: summary::json(&args.file, &summary, bytes),
-    })
+    let (name, form) = (download::name(location), if is_encrypted { ", encrypted" } else { "" });
+    let mut json = summary::json(location.to_string().as_ref(), &summary, bytes);
+    json["encrypted"] = is_encrypted.into();
+    let text = format!("backed up {keys} keys at index {index} to {name} ({bytes} bytes{form})");
+    Ok(Report { text, json })
 }
 
 async fn request(endpoint: &Endpoint, allows_stale: bool) -> Result<Download, Error> {

@@ -1,10 +1,10 @@
-//! The files of scheduled backups: names, atomic creation and retention.
+//! The files of scheduled backups: names, encryption, atomic creation and retention.
 //!
 //! A name is `raftkv-TIME-NODE-CLUSTER.backup`. A schedule touches only the files with its own node
 //! and cluster id, so nodes and clusters can share a directory.
 
 use std::fs::{self, DirBuilder, File};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -15,6 +15,7 @@ use raftkv_storage::fs::{DirectReader, FileWriter};
 use raftkv_storage::types::{ClusterId, NodeId};
 use tokio::sync::mpsc;
 
+use crate::archive::{self, Keys, Packer};
 use crate::persist::backup::Backup;
 
 const PREFIX: &str = "raftkv-";
@@ -29,11 +30,13 @@ pub(super) fn create(dir: &Path) -> io::Result<()> {
 pub(super) struct Directory {
     dir: PathBuf,
     suffix: String,
+    /// Without any, the files are plain backups.
+    keys: Keys,
 }
 
 impl Directory {
-    pub(super) fn new(dir: PathBuf, node: NodeId, cluster: ClusterId) -> Self {
-        Self { dir, suffix: format!("-{node}-{cluster}.backup") }
+    pub(super) fn new(dir: PathBuf, node: NodeId, cluster: ClusterId, keys: Keys) -> Self {
+        Self { dir, suffix: format!("-{node}-{cluster}.backup"), keys }
     }
 
     fn name(&self, time: SystemTime) -> String {
@@ -72,12 +75,18 @@ impl Directory {
         let mut builder = tempfile::Builder::new();
         let temporary = builder.prefix(&name).rand_bytes(0).tempfile_in(&self.dir)?;
         // The log may be on the same disk, so write in small synced steps.
-        let mut writer = FileWriter::new(Box::new(temporary.reopen()?))?;
-        while let Some(chunk) = chunks.blocking_recv() {
-            writer.write(&chunk)?;
+        let mut file = Paced(FileWriter::new(Box::new(temporary.reopen()?))?);
+        let mut chunks = std::iter::from_fn(|| chunks.blocking_recv());
+        if self.keys.is_empty() {
+            chunks.try_for_each(|chunk| file.write_all(&chunk))?;
+        } else {
+            let mut packer = Packer::new(&mut file, "", &self.keys)?;
+            chunks.try_for_each(|chunk| packer.write_all(&chunk))?;
+            packer.finish()?;
         }
-        writer.finish()?;
+        file.0.finish()?;
         let written = DirectReader::new(Box::new(temporary.reopen()?))?;
+        let written = archive::unpack(&temporary.path().to_string_lossy(), written, &self.keys)?;
         Backup::open(temporary.path(), written)?.verify_checksums()?;
         let path = self.dir.join(self.name(time));
         temporary.persist(&path).map_err(|failed| failed.error)?;
@@ -98,14 +107,31 @@ impl Directory {
     }
 }
 
+/// Lets a [`Packer`] write to a [`FileWriter`].
+struct Paced(FileWriter);
+
+impl Write for Paced {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
+    use raftkv_storage::keyspace::Keyspace;
+    use raftkv_storage::types::{Configuration, EntryId, SnapshotMeta};
+
     use super::*;
+    use crate::persist::backup::{self, Origin};
 
     fn directory(dir: &Path, node: &str, cluster: u128) -> Directory {
-        Directory::new(dir.into(), node.parse().unwrap(), ClusterId(cluster))
+        Directory::new(dir.into(), node.parse().unwrap(), ClusterId(cluster), Keys::default())
     }
 
     #[test]
@@ -122,6 +148,23 @@ mod tests {
         own.retain(2, &dir.path().join(own.name(at(2)))).unwrap();
         assert_eq!(own.list().unwrap(), [at(4), at(2)]);
         assert!(foreign.iter().all(|name| dir.path().join(name).exists()));
+    }
+
+    #[test]
+    fn backup_is_encrypted_if_there_are_keys() {
+        let (dir, keys) = (tempfile::tempdir().unwrap(), Keys::parse(&[7; 32]).unwrap());
+        let (sender, chunks) = mpsc::channel(8);
+        let voters = Configuration::bootstrap(["A".parse().unwrap()]);
+        let configuration = Configuration { cluster: Some(ClusterId(1)), ..voters };
+        let meta = SnapshotMeta { last: EntryId { index: 1, term: 1 }, configuration };
+        let origin = Origin { meta, created_ms: 0, is_stale: false, unapplied: 0 };
+        let send = move |chunk: Vec<u8>| sender.try_send(chunk.into()).map_err(io::Error::other);
+        backup::write(&origin, Keyspace::default().view(), send).unwrap();
+        let directory = Directory { keys: keys.clone(), ..directory(dir.path(), "A", 1) };
+        let path = directory.store(UNIX_EPOCH, chunks).unwrap();
+        let unpack = |keys| archive::unpack("backup", File::open(&path).unwrap(), keys);
+        Backup::open(&path, unpack(&keys).unwrap()).unwrap().verify().unwrap();
+        assert!(matches!(unpack(&Keys::default()), Err(archive::Error::Key { .. })));
     }
 
     #[test]
