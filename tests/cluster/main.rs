@@ -39,6 +39,7 @@ mod operator;
 mod pipelines;
 mod pubsub;
 mod recipes;
+mod recovery;
 mod redis_replies;
 mod repair;
 mod restore;
