@@ -16,7 +16,7 @@ pub(crate) fn url_host(host: &str) -> String {
     if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }
 
-pub(super) fn parse_peers<T>(
+pub(crate) fn parse_peers<T>(
     flag: &'static str,
     list: &str,
     parse: impl Fn(&str) -> Result<T, String>,

@@ -53,8 +53,8 @@ pub struct ServeArgs {
     /// Directory for the write-ahead log and snapshots; created if missing
     #[arg(long, env = "RAFTKV_DATA_DIR", value_name = "DIR")]
     pub data_dir: PathBuf,
-    /// Comma-separated gRPC addresses of the other founding nodes. Omit for a single-node cluster,
-    /// and with --join
+    /// Comma-separated gRPC addresses of the nodes, the same on all. An empty node joins their
+    /// cluster, or founds one with them. Omit for a single-node cluster
     #[arg(long, env = "RAFTKV_GRPC_PEERS", default_value = "", value_name = "ID=HOST:PORT,…")]
     pub grpc_peers: String,
     /// Comma-separated HTTP URLs to use in redirects. By default each node advertises its own, so
@@ -453,6 +453,7 @@ mod tests {
             ("--sentinel-port 8001", "--sentinel-port: must differ"),
             ("--sentinel-master-name=", "--sentinel-master-name"),
             ("--learner", "--learner: needs --join"),
+            ("--replace-dead-after 1m", "--replace-dead-after: needs --learner"),
             ("--join=", "--join"),
             ("--join ftp://a:1", "is not an http:// URL"),
             ("--join https://a:1", "--join: an https:// URL needs --tls-cert-file"),

@@ -28,14 +28,25 @@ pub struct OperationsArgs {
     #[command(flatten)]
     pub(super) defaulted: Defaulted,
     /// Join a running cluster through these comma-separated HTTP addresses of its nodes. The node
-    /// starts as a learner, and is promoted when it has caught up. It never founds a cluster
+    /// starts as a learner, and is promoted when it has caught up. If the list has this node's own
+    /// address, and all nodes in it are empty, they found a cluster
     #[arg(long, env = unless_empty("RAFTKV_JOIN"), value_name = "URL,…")]
     #[arg(value_delimiter = ',', value_parser = parse_endpoint, help_heading = "Membership")]
     join: Vec<String>,
+    /// Never found a cluster while a node in --grpc-peers is missing. If this node is removed, wait
+    /// instead of exiting; once its id is added again, delete its old data and join
+    #[arg(long, env = "RAFTKV_AUTO_JOIN", value_parser = FalseyValueParser::new())]
+    #[arg(help_heading = "Membership")]
+    auto_join: bool,
     /// With --join: stay a learner (a read replica without a vote) until `raftkv cluster promote`
     #[arg(long, env = "RAFTKV_LEARNER", value_parser = FalseyValueParser::new())]
     #[arg(help_heading = "Membership")]
     learner: bool,
+    /// With --learner: be a spare, which replaces a voter that has been unreachable for this long,
+    /// in seconds or with a unit (10m). That voter is removed
+    #[arg(long, env = unless_empty("RAFTKV_REPLACE_DEAD_AFTER"), value_name = "TIME")]
+    #[arg(value_parser = time_in(1_000..=YEAR_MS, 1_000), help_heading = "Membership")]
+    replace_dead_after: Option<u64>,
     /// IP address or host name at which peers and clients reach this node, for containers and NAT
     /// [default: --host]
     #[arg(long, env = unless_empty("RAFTKV_ADVERTISE_HOST"), value_name = "HOST")]
@@ -81,6 +92,9 @@ impl OperationsArgs {
         if self.learner && self.join.is_empty() {
             return Err(invalid("--learner", "needs --join: a learner cannot found a cluster"));
         }
+        if self.replace_dead_after.is_some() && !self.learner {
+            return Err(invalid("--replace-dead-after", "needs --learner: give it to the spare"));
+        }
         if security.tls.is_none() && self.join.iter().any(|url| url.starts_with("https:")) {
             let reason = "an https:// URL needs --tls-cert-file, --tls-key-file and \
                           --tls-ca-cert-file";
@@ -90,6 +104,8 @@ impl OperationsArgs {
         Ok(MembershipConfig {
             join: self.join.iter().map(url).collect(),
             stays_learner: self.learner,
+            replace_after_ms: self.replace_dead_after.unwrap_or(0),
+            auto_join: self.auto_join,
             advertise_host: self.advertise_host.clone(),
             own_grpc,
         })

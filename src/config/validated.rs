@@ -56,6 +56,10 @@ pub struct MembershipConfig {
     pub join: Vec<String>,
     /// Whether the node stays a learner until an operator promotes it.
     pub stays_learner: bool,
+    /// `--replace-dead-after`; zero if this learner is no spare.
+    pub replace_after_ms: u64,
+    /// Whether founding needs all founders, and a removed node waits to be added again.
+    pub auto_join: bool,
     /// `--advertise-host`, without brackets for IPv6.
     pub advertise_host: Option<String>,
     /// This node's own entry in `--grpc-peers`, as `HOST:PORT`.

@@ -19,7 +19,7 @@ use super::peers::{advertise, reports, subscriptions};
 use super::request::Control;
 use super::servers::{Servers, listen};
 use super::shared::{Shared, StopRequest};
-use super::startup::{self, Joiner, Links, Loaded, directory, restoration};
+use super::startup::{self, Joiner, Links, Loaded, auto_join, directory, restoration};
 use super::{sampler, tls_transition, users};
 use crate::config::Config;
 use crate::tls::reload;
@@ -129,6 +129,7 @@ pub(super) async fn serve(
     on_serving(&handle, Bound { grpc: grpc.address, http, resp });
 
     let (data_dir, owns_process) = (config.data_dir.clone(), shared.host.owns_process);
+    let waits_if_removed = config.membership().auto_join;
     let serving = async move {
         let stopping = async {
             let result = wait_and_drain(stop, joiner, &config, &handle, &shared).await;
@@ -141,8 +142,10 @@ pub(super) async fn serve(
         }
     };
     let request = Box::pin(drive(driver, sources, owns_process, serving)).await?;
-    if let Some(StopRequest::Adopt(origin)) = request {
-        bail!(restoration::adopt(data_dir, origin).await?);
+    match request {
+        Some(StopRequest::Adopt(origin)) => bail!(restoration::adopt(data_dir, origin).await?),
+        Some(StopRequest::Removed { .. }) if waits_if_removed => bail!(restoration::Restart),
+        _ => {}
     }
     tracing::info!("stopped");
     Ok(request)
@@ -241,7 +244,12 @@ async fn wait_and_drain(
     shared: &Shared,
 ) -> anyhow::Result<Option<StopRequest>> {
     let is_reconfigured = shared.contacts.borrow().caller.iter().any(|own| own.is_reconfigured);
-    let refused = async { joiner?.supervise(handle, is_reconfigured).await.err() };
+    let refused = async {
+        match joiner {
+            Some(joiner) => joiner.supervise(config, handle, is_reconfigured).await.err(),
+            None => auto_join::run(config, handle, shared).await.err(),
+        }
+    };
     let (request, scope) = tokio::select! {
         scope = stop => (None, scope),
         request = shared.stop_requested() => (Some(request), Stop::Alone),

@@ -18,6 +18,7 @@ pub(crate) mod console;
 mod disk;
 mod driver;
 mod embedded;
+mod founding;
 mod group_commit;
 mod handle;
 mod host;

@@ -24,6 +24,7 @@ use tokio::time::Instant;
 use tonic::transport::Endpoint;
 
 use super::backup;
+use super::founding;
 use super::group_commit::GroupCommit;
 use super::host::Host;
 use super::io_threads::IoThreads;
@@ -66,6 +67,7 @@ pub(super) struct Shared {
     pub(super) contacts: watch::Sender<Contacts>,
     /// The peers in the flags that a restored cluster lacks.
     pub(super) awaited: watch::Sender<Contacts>,
+    pub(super) founding: founding::Gate,
     pub(super) sentinels: PeerTable,
     pub(super) saves: Saves,
     pub(super) backup_streams: backup::Streams,
@@ -106,6 +108,7 @@ impl Shared {
             script_monitor: Arc::new(script_monitor),
             contacts: watch::Sender::default(),
             awaited: watch::Sender::default(),
+            founding: founding::Gate::default(),
             sentinels: PeerTable::default(),
             saves: Saves::new(),
             backup_streams: backup::Streams::new(),

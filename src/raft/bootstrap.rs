@@ -6,6 +6,11 @@
 //! - Any sign of a log or a leader: the cluster is established, and the server recovers.
 //! - All other voters are empty: no acknowledged entry exists, so none was lost.
 //! - A majority is empty and the rest stay silent for a grace period: it may found the cluster.
+//!   This is unsafe if the silent ones hold the only data, and [`Founding::needs_all`] forbids it.
+//!
+//! With `needs_all`, no second cluster is founded while a voter has data. A first leader needs the
+//! votes of a majority. One of them has acknowledged any committed entry, so it has lost its disk
+//! since. It votes only after it has then seen every other voter empty.
 //!
 //! Invariant: the server stays in term zero until it has decided. A stored term without the
 //! recovery mark therefore identifies a founder, which keeps its vote even if it has no entry yet.
@@ -36,25 +41,68 @@ pub(super) struct Bootstrap {
     elapsed: u32,
 }
 
+/// The caller's conditions for founding a cluster.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Founding {
+    /// Every other voter must be empty, however long that takes to learn.
+    pub(crate) needs_all: bool,
+    /// The server does not decide yet, and tells no peer that it is empty.
+    pub(crate) is_held: bool,
+}
+
 impl Raft {
+    pub(crate) fn set_founding(&mut self, founding: Founding) {
+        self.founding = founding;
+    }
+
+    /// Returns whether this server has neither taken part in founding a cluster nor found one.
+    pub(crate) fn is_blank(&self) -> bool {
+        self.term() == 0 && !self.is_recovering()
+    }
+
+    /// Takes proof from outside of Raft that the cluster exists.
+    pub(crate) fn note_established(&mut self) {
+        if self.is_blank() {
+            self.become_follower(0);
+            self.begin_recovery();
+        }
+    }
+
+    /// Returns the voters without whose answer this server founds no cluster.
+    pub(crate) fn awaited_founders(&self) -> Vec<NodeId> {
+        let Some(bootstrap) = self.bootstrap.as_ref().filter(|_| self.founding.needs_all) else {
+            return Vec::new();
+        };
+        self.other_voters().into_iter().filter(|id| !bootstrap.empty.contains(id)).collect()
+    }
+
+    fn is_founding_held(&self) -> bool {
+        self.founding.is_held && self.is_blank()
+    }
+
     /// Returns whether this server must stay out of elections because the cluster may exist.
     pub(super) fn awaits_bootstrap(&self) -> bool {
-        self.bootstrap.as_ref().is_some_and(|bootstrap| {
+        let is_undecided = |bootstrap: &Bootstrap| {
             let is_empty = |id| id == self.id || bootstrap.empty.contains(&id);
-            bootstrap.elapsed < self.options.election_ticks.end.saturating_mul(GRACE_TIMEOUTS)
+            self.founding.needs_all
+                || bootstrap.elapsed
+                    < self.options.election_ticks.end.saturating_mul(GRACE_TIMEOUTS)
                 || !quorum_reached(self.configuration(), is_empty)
-        })
+        };
+        self.is_founding_held() || self.bootstrap.as_ref().is_some_and(is_undecided)
     }
 
     /// Probes the voters that have not answered.
     pub(super) fn tick_bootstrap(&mut self) {
-        let Some(bootstrap) = &mut self.bootstrap else { return };
+        let is_held = self.is_founding_held();
+        let Some(bootstrap) = self.bootstrap.as_mut().filter(|_| !is_held) else { return };
         let is_due = bootstrap.elapsed.is_multiple_of(self.options.probe_ticks());
         bootstrap.elapsed = bootstrap.elapsed.wrapping_add(1);
         if is_due {
             let answered = bootstrap.empty.clone();
             self.send_probes(PROBE_TERM, EntryId::default(), &answered);
         }
+        self.end_bootstrap();
     }
 
     /// Learns from a message whether the cluster exists. Returns whether the message is consumed.
@@ -86,12 +134,15 @@ impl Raft {
     }
 
     fn note_empty(&mut self, peer: NodeId) {
-        let voters = self.other_voters();
         let Some(bootstrap) = &mut self.bootstrap else { return };
         bootstrap.empty.insert(peer);
-        if voters.iter().all(|voter| bootstrap.empty.contains(voter)) {
-            self.bootstrap = None;
-        }
+        self.end_bootstrap();
+    }
+
+    /// Decides that the cluster is new, if all other voters are empty.
+    fn end_bootstrap(&mut self) {
+        let (voters, is_held) = (self.other_voters(), self.is_founding_held());
+        self.bootstrap.take_if(|it| !is_held && voters.iter().all(|id| it.empty.contains(id)));
     }
 
     /// Answers a pre-vote from a server in term zero if this server knows of no cluster either: an
@@ -104,7 +155,8 @@ impl Raft {
         }
         // A candidate may be counting a vote that the sender has forgotten.
         let is_candidate = matches!(self.role, RoleState::Candidate { .. });
-        if is_candidate || (term != PROBE_TERM && self.awaits_bootstrap()) {
+        let waits = self.is_founding_held() || (term != PROBE_TERM && self.awaits_bootstrap());
+        if is_candidate || waits {
             if term != PROBE_TERM {
                 let reason =
                     if is_candidate { Refusal::StaleTerm(term) } else { Refusal::Bootstrapping };

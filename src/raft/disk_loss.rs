@@ -65,7 +65,7 @@ impl Raft {
     }
 
     /// Gives up voting until the log has caught up, and raises the fence.
-    pub(super) fn begin_recovery(&mut self) {
+    pub(crate) fn begin_recovery(&mut self) {
         let nonce = self.random.next();
         self.bootstrap = None;
         self.recovering = Some(Recovering::new(nonce));

@@ -140,6 +140,7 @@ use progress::Progress;
 use random::Random;
 use recovery::Recovering;
 
+pub(crate) use bootstrap::Founding;
 pub use events::{Cause, ElectionEvent, Refusal, Unfitness};
 pub use membership::{Change, ChangeError};
 pub use message::{Envelope, Message, Round};
@@ -194,6 +195,7 @@ pub struct Raft {
     /// See [`Raft::set_reconfigured`].
     is_reconfigured: bool,
     bootstrap: Option<bootstrap::Bootstrap>,
+    founding: Founding,
     fence: Option<disk_loss::Fence>,
     /// See [`Raft::set_may_campaign`].
     may_campaign: bool,
@@ -289,6 +291,7 @@ impl Raft {
             detects_disk_loss: false,
             is_reconfigured: false,
             bootstrap: None,
+            founding: Founding::default(),
             fence: None,
             may_campaign: true,
             election_elapsed: 0,

@@ -48,7 +48,7 @@ use raftkv_storage::keyspace::feed::Recorder;
 use raftkv_storage::keyspace::pubsub::Audience;
 use raftkv_storage::keyspace::waits::{BlockedCall, Call};
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, View};
-use raftkv_storage::members::{Addresses, ClusterStatus, MemberRequest, Roster};
+use raftkv_storage::members::{Addresses, ClusterStatus, Incarnation, MemberRequest, Roster};
 use raftkv_storage::types::{
     Configuration, Entry, EntryId, Index, NodeId, Payload, SnapshotMeta, Term,
 };
@@ -73,7 +73,9 @@ pub use crate::deprecated::{HeavyReads, Turn};
 pub(crate) use applier::AuditEvent;
 pub use applier::{Done, KeyCounts, Work};
 pub use control::LocalFacts;
-pub(crate) use control::{Origin, Restoration, Sighting, SplitGuard, Standing};
+pub(crate) use control::{
+    LISTENING_MS, Origin, Outlook, Restoration, Sighting, SplitGuard, Standing, admits,
+};
 pub use effects::Effects;
 pub use outbox::{OffloadedReads, Outcome, RequestId};
 pub(crate) use peers::holds;
@@ -670,7 +672,7 @@ impl Replica {
 
     /// Takes the facts about the process that affect [`Replica::health`]. Call it before each tick.
     pub fn set_local_facts(&mut self, facts: LocalFacts) {
-        self.control.monitor.set_local_facts(facts);
+        self.control.set_local_facts(facts);
     }
 
     /// Returns this node's report for a peer, which learns from it whether it was removed.
@@ -742,6 +744,24 @@ impl Replica {
         self.control.change_members(request, change, &mut self.common);
     }
 
+    /// Makes an empty node listen for an existing cluster before it founds one. With `needs_all`,
+    /// it also waits until all other founders are known to be empty, and not only a majority.
+    #[must_use]
+    pub fn with_founding_guard(mut self, needs_all: bool) -> Self {
+        self.control.guard_founding(needs_all, &mut self.common.raft);
+        self
+    }
+
+    /// Returns what this node knows of the other founders, unless it has a log.
+    pub(crate) fn outlook(&self) -> Option<Outlook> {
+        self.control.outlook(&self.common.raft)
+    }
+
+    /// Takes a poll from a cluster that has changed its members, and lists this node.
+    pub(crate) fn note_established(&mut self) {
+        self.common.raft.note_established();
+    }
+
     /// Turns on the split guard. The caller must then also poll the peers that it awaits.
     pub(crate) fn with_split_guard(mut self, split_guard: SplitGuard) -> Self {
         self.control.set_split_guard(split_guard, &self.common.raft);
@@ -767,6 +787,50 @@ impl Replica {
     #[must_use]
     pub fn cluster_status(&self) -> ClusterStatus {
         self.control.status(&self.report(), &self.common, &self.applier)
+    }
+}
+
+/// Incarnations, which let a removed id join again.
+impl Replica {
+    /// Sets the stored incarnation of this node, and lets removed ids join from feature level 6.
+    ///
+    /// The caller must then send [`Replica::incarnation`] with every message and report, step only
+    /// what [`Replica::admits`], and ignore the reports of lower incarnations than the roster's.
+    #[must_use]
+    pub fn with_incarnation(mut self, incarnation: Incarnation) -> Self {
+        self.control.set_incarnation(incarnation, &mut self.common.raft);
+        self
+    }
+
+    /// Returns this node's incarnation.
+    #[must_use]
+    pub fn incarnation(&self) -> Incarnation {
+        self.control.incarnation.number
+    }
+
+    /// Returns the incarnation to give in a poll; `None` while this node may still become any.
+    #[must_use]
+    pub fn claimed_incarnation(&self) -> Option<Incarnation> {
+        self.control.incarnation.claimed(&self.common.raft)
+    }
+
+    /// Returns whether a message from this incarnation of its sender may be stepped.
+    #[must_use]
+    pub fn admits(&self, envelope: &Envelope, sender: Incarnation) -> bool {
+        admits(&envelope.message, sender, self.roster().incarnation(envelope.from))
+    }
+
+    /// Takes this node's incarnation in the roster of a peer that polls it. If that changes
+    /// [`Replica::incarnation`], the caller must store it durably before it sends anything.
+    pub fn learn_incarnation(&mut self, from: NodeId, given: Incarnation) {
+        self.control.learn_incarnation(from, given, &mut self.common.raft);
+    }
+
+    /// Like [`Replica::report_for`], for a peer with this [`Replica::claimed_incarnation`].
+    #[must_use]
+    pub fn report_for_incarnation(&self, peer: NodeId, claimed: Option<Incarnation>) -> Report {
+        let is_removed = claimed.is_some_and(|claimed| claimed < self.roster().incarnation(peer));
+        Report { is_recipient_removed: is_removed, ..self.report() }
     }
 }
 

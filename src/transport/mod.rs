@@ -30,10 +30,11 @@ mod timeouts;
 pub mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
 use raftkv_storage::fs::Place;
+use raftkv_storage::members::{Incarnation, Roster};
 use raftkv_storage::types::{ClusterId, NodeId, SnapshotMeta};
 use tokio::sync::{Notify, mpsc};
 use tonic::transport::Endpoint;
@@ -94,6 +95,8 @@ impl Transport {
         let shared = Arc::new(Shared {
             node,
             cluster: RwLock::new(cluster),
+            incarnation: AtomicU32::new(0),
+            incarnations: RwLock::default(),
             silent: RwLock::default(),
             peers: RwLock::new(peers.clone()),
             has_changing_peers: AtomicBool::new(false),
@@ -171,6 +174,13 @@ impl Transport {
         *self.shared.cluster.write().unwrap_or_else(PoisonError::into_inner) = Some(cluster);
     }
 
+    /// Sets the incarnation that this node's messages carry, and those expected of its peers.
+    pub(crate) fn set_incarnations(&self, own: Incarnation, roster: &Roster) {
+        self.shared.incarnation.store(own, Ordering::Relaxed);
+        let known = &self.shared.incarnations;
+        *known.write().unwrap_or_else(PoisonError::into_inner) = roster.incarnations();
+    }
+
     /// Sets the unresponsive members that heartbeats report to followers.
     pub fn set_silent(&self, silent: BTreeSet<NodeId>) {
         *self.shared.silent.write().unwrap_or_else(PoisonError::into_inner) = silent;
@@ -232,7 +242,9 @@ impl Transport {
                 let header = Header { cluster: self.shared.cluster(), from, to, term };
                 for message in parts::split(prev, entries, commit) {
                     if let Some(peer) = self.peers.get(&to) {
-                        peer.send_append(wire::append_entries(header, message));
+                        let mut request = wire::append_entries(header, message);
+                        wire::stamp(&mut request.header, self.shared.incarnation());
+                        peer.send_append(request);
                     }
                 }
                 return;
@@ -244,7 +256,8 @@ impl Transport {
             Message::Heartbeat { .. } => self.shared.silent(),
             _ => BTreeSet::new(),
         };
-        match wire::encode(envelope, self.shared.cluster(), &silent) {
+        let outgoing = wire::encode(envelope, self.shared.cluster(), &silent);
+        match outgoing.stamped(self.shared.incarnation()) {
             Outgoing::RequestVoteResponse(response) => responses.vote(to, response),
             Outgoing::AppendEntriesResponse(response) => responses.append(to, response),
             Outgoing::InstallSnapshotResponse(response) => responses.install(to, response),

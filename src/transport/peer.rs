@@ -163,13 +163,15 @@ impl Peer {
                 Err(_) => link.note_missed_vote(&Status::unavailable("vote request timed out")),
             }
             match answer {
-                Ok(Ok(response)) => match wire::decode_request_vote_response(response.into_inner())
-                {
-                    Ok((header, envelope)) => shared.deliver_from(link.id, header, envelope).await,
-                    Err(malformed) => {
-                        tracing::warn!(peer = %link.id, %malformed, "invalid vote response")
+                Ok(Ok(response)) => {
+                    let sender = wire::incarnation(response.get_ref().header.as_ref());
+                    match wire::decode_request_vote_response(response.into_inner()) {
+                        Ok(decoded) => shared.deliver_from(link.id, sender, decoded).await,
+                        Err(malformed) => {
+                            tracing::warn!(peer = %link.id, %malformed, "invalid vote response")
+                        }
                     }
-                },
+                }
                 Ok(Err(status)) => {
                     link.connector.note_failure();
                     link.report(&shared, &status).await;
@@ -206,8 +208,9 @@ impl Peer {
             link.sends_snapshot.store(false, Ordering::Release);
             let delivered = answer.is_ok();
             let _ = shared.inbound.send(Inbound::SnapshotSent { to: link.id, delivered }).await;
+            let sender = wire::incarnation(answer.as_ref().ok().and_then(|it| it.header.as_ref()));
             match answer.map(wire::decode_install_snapshot_response) {
-                Ok(Ok((header, envelope))) => shared.deliver_from(link.id, header, envelope).await,
+                Ok(Ok(decoded)) => shared.deliver_from(link.id, sender, decoded).await,
                 Ok(Err(malformed)) => {
                     tracing::warn!(peer = %link.id, %malformed, "invalid snapshot response")
                 }
@@ -344,6 +347,7 @@ impl Link {
             if answer.message.is_none() {
                 continue;
             }
+            let sender = wire::incarnation(answer.header.as_ref());
             let (header, envelope) = wire::decode_append_entries_response(answer)
                 .map_err(|malformed| Status::invalid_argument(malformed.to_string()))?;
             if matches!(envelope.message, Message::AppendEntriesRejected { .. }) {
@@ -351,7 +355,7 @@ impl Link {
             }
             reconnect.answered = true;
             self.note_reachable();
-            shared.deliver_from(self.id, header, envelope).await;
+            shared.deliver_from(self.id, sender, (header, envelope)).await;
         }
         Err(Status::aborted("the peer closed the stream"))
     }
@@ -442,7 +446,8 @@ fn read_chunks(
         }
         let done = offset + read == length;
         let (data, is_urgent) = (Bytes::from(data), urgency.is_due(offset, length));
-        let chunk = wire::encode_chunk(header, first.take(), offset, data, done, is_urgent);
+        let mut chunk = wire::encode_chunk(header, first.take(), offset, data, done, is_urgent);
+        wire::stamp(&mut chunk.header, urgency.shared.incarnation());
         if sender.blocking_send(chunk).is_err() {
             return Ok(());
         }

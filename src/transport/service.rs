@@ -4,6 +4,7 @@
 use std::sync::{Arc, Mutex};
 
 use raftkv_storage::background::{Schedule, Throttle};
+use raftkv_storage::members::Incarnation;
 use raftkv_storage::snapshot::SnapshotReceiver;
 use raftkv_storage::types::{NodeId, SnapshotMeta, Term};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -56,11 +57,12 @@ fn admit(
     shared: &Shared,
     identity: &Identity,
     header: Header,
+    sender: Incarnation,
     responses: &mpsc::Sender<AppendResponse>,
     leader: &mut Option<NodeId>,
 ) -> Result<(), Status> {
     identity.check_sender(header.from)?;
-    shared.check(header)?;
+    shared.check(header, sender)?;
     if leader.is_some_and(|leader| leader != header.from) {
         return Err(Status::invalid_argument("the sender of a stream cannot change"));
     }
@@ -93,9 +95,10 @@ async fn receive_appends(
         if request.message.is_none() {
             continue;
         }
+        let sender = wire::incarnation(request.header.as_ref());
         if let Some(proto::append_entries_request::Message::Part(part)) = request.message {
             let header = Header::decode(request.header.clone()).map_err(malformed)?;
-            admit(shared, identity, header, responses, leader)?;
+            admit(shared, identity, header, sender, responses, leader)?;
             latest = Some(header);
             request.message = assembly.add(part).map_err(malformed)?;
             if request.message.is_none() {
@@ -104,7 +107,7 @@ async fn receive_appends(
             }
         }
         let (header, envelope, silent) = wire::decode_append_entries(request).map_err(malformed)?;
-        admit(shared, identity, header, responses, leader)?;
+        admit(shared, identity, header, sender, responses, leader)?;
         latest = Some(header);
         shared.deliver(Inbound::Message(envelope)).await?;
         // Sent after the heartbeat, from which Raft learns the leader's id.
@@ -155,10 +158,10 @@ impl Raft for Service {
         request: Request<proto::RequestVoteRequest>,
     ) -> Result<Response<proto::RequestVoteResponse>, Status> {
         let (identity, request) = (Identity::of(&request), request.into_inner());
-        let pre = request.pre;
+        let (pre, sender) = (request.pre, wire::incarnation(request.header.as_ref()));
         let (header, envelope) = wire::decode_request_vote(request).map_err(malformed)?;
         identity.check_sender(header.from)?;
-        self.shared.check(header)?;
+        self.shared.check(header, sender)?;
         let response = self.shared.responses.expect_vote(header.from, pre);
         self.shared.deliver(Inbound::Message(envelope)).await?;
         let response =
@@ -208,7 +211,7 @@ impl Raft for Service {
         let first = first.ok_or_else(|| malformed(Malformed("no chunk")))?;
         let header = Header::decode(first.header.clone()).map_err(malformed)?;
         identity.check_sender(header.from)?;
-        self.shared.check(header)?;
+        self.shared.check(header, wire::incarnation(first.header.as_ref()))?;
         let meta = wire::decode_snapshot_meta(first.meta.clone()).map_err(malformed)?;
         let (permit, superseded) = self.begin_transfer(header.term).await?;
         tracing::info!(from = %header.from, snapshot = %meta.last, "receiving snapshot");

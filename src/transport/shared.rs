@@ -2,10 +2,11 @@
 //! checks that both directions apply.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
 use raftkv_storage::fs::Place;
+use raftkv_storage::members::Incarnation;
 use raftkv_storage::types::{ClusterId, NodeId, SnapshotMeta};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc};
@@ -19,6 +20,7 @@ use super::responses::Responses;
 use super::timeouts::Timeouts;
 use super::wire::Header;
 use crate::raft::Envelope;
+use crate::replica::admits;
 use crate::tls::node::NodeTls;
 
 /// The gRPC metadata key under which a node gives its cluster id when it rejects another cluster.
@@ -31,6 +33,10 @@ pub(super) struct Shared {
     /// Known once an entry that carries it is committed. From then on every header includes it, and
     /// other cluster ids are rejected.
     pub(super) cluster: RwLock<Option<ClusterId>>,
+    pub(super) incarnation: AtomicU32,
+    /// The roster's incarnations, unless zero. The event loop's queue is FIFO, so a message that
+    /// passes an outdated check is still stepped before any from the id's next incarnation.
+    pub(super) incarnations: RwLock<BTreeMap<NodeId, Incarnation>>,
     /// The members that this node, as leader, has not heard from recently.
     pub(super) silent: RwLock<BTreeSet<NodeId>>,
     pub(super) peers: RwLock<BTreeMap<NodeId, Endpoint>>,
@@ -57,6 +63,15 @@ pub(super) struct Shared {
 impl Shared {
     pub(super) fn cluster(&self) -> Option<ClusterId> {
         *self.cluster.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn incarnation(&self) -> Incarnation {
+        self.incarnation.load(Ordering::Relaxed)
+    }
+
+    fn incarnation_of(&self, id: NodeId) -> Incarnation {
+        let known = self.incarnations.read().unwrap_or_else(PoisonError::into_inner);
+        known.get(&id).copied().unwrap_or(0)
     }
 
     pub(super) fn peers(&self) -> RwLockReadGuard<'_, BTreeMap<NodeId, Endpoint>> {
@@ -88,18 +103,23 @@ impl Shared {
         self.snapshot.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Rejects a message that is addressed to another node, or comes from another cluster.
+    /// Rejects a message that is addressed to another node, or comes from another cluster or from
+    /// a removed incarnation.
     ///
     /// An unknown sender with this cluster's id is accepted, because this node may have missed a
     /// membership change (thesis §4.1). An empty node has no id to compare. It accepts any, unless
     /// it is founding a cluster alone.
-    pub(super) fn check(&self, header: Header) -> Result<(), Status> {
+    pub(super) fn check(&self, header: Header, sender: Incarnation) -> Result<(), Status> {
         if header.to != self.node {
             let reason = format!("this is node {}, not {}", self.node, header.to);
             return Err(Status::failed_precondition(reason));
         }
         let cluster = self.cluster();
         self.check_cluster(cluster, header)?;
+        if sender < self.incarnation_of(header.from) {
+            let reason = format!("node {} was removed from the cluster", header.from);
+            return Err(Status::permission_denied(reason));
+        }
         let may_be_member = self.has_changing_peers.load(Ordering::Relaxed)
             && header.cluster.is_some()
             && (cluster.is_some() || !self.peers().is_empty());
@@ -128,8 +148,16 @@ impl Shared {
     }
 
     /// Delivers a response from `peer` to the event loop, if its header is valid.
-    pub(super) async fn deliver_from(&self, peer: NodeId, header: Header, envelope: Envelope) {
-        if header.from != peer || self.check(header).is_err() {
+    pub(super) async fn deliver_from(
+        &self,
+        peer: NodeId,
+        sender: Incarnation,
+        (header, envelope): (Header, Envelope),
+    ) {
+        if !admits(&envelope.message, sender, self.incarnation_of(peer)) {
+            return;
+        }
+        if header.from != peer || self.check(header, sender).is_err() {
             tracing::warn!(
                 %peer, from = %header.from, to = %header.to,
                 "dropped a response with the wrong node or cluster id; check --grpc-peers"

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use raftkv_storage::members::Incarnation;
 use raftkv_storage::types::{
     ClusterId, Configuration, Entry, EntryId, NodeId, Payload, SnapshotMeta,
 };
@@ -47,7 +48,7 @@ impl Header {
         let header = header.ok_or(Malformed("no header"))?;
         Ok(Self {
             cluster: decode_cluster(&header.cluster)?,
-            from: decode_node(&header.from)?,
+            from: decode_node(split_sender(&header.from)?.0)?,
             to: decode_node(&header.to)?,
             term: header.term,
         })
@@ -67,6 +68,24 @@ impl Header {
     }
 }
 
+/// Splits a header's `from`: a node id and, unless that is zero, `#` and its incarnation.
+fn split_sender(from: &str) -> Result<(&str, Incarnation), Malformed> {
+    let Some((id, number)) = from.split_once('#') else { return Ok((from, 0)) };
+    Ok((id, number.parse().map_err(|_| Malformed("invalid incarnation"))?))
+}
+
+/// Returns the sender's incarnation. [`Header::decode`] rejects a malformed one.
+pub(super) fn incarnation(header: Option<&proto::Header>) -> Incarnation {
+    header.and_then(|header| split_sender(&header.from).ok()).map_or(0, |(_, number)| number)
+}
+
+/// Adds the sender's incarnation to a header. It is zero below feature level 6.
+pub(super) fn stamp(header: &mut Option<proto::Header>, incarnation: Incarnation) {
+    if let Some(header) = header.as_mut().filter(|_| incarnation > 0) {
+        header.from = format!("{}#{incarnation}", header.from);
+    }
+}
+
 /// An encoded envelope, by the gRPC call that carries it.
 #[derive(Debug)]
 pub enum Outgoing {
@@ -82,6 +101,21 @@ pub enum Outgoing {
     InstallSnapshot,
     /// Answers an InstallSnapshot call.
     InstallSnapshotResponse(proto::InstallSnapshotResponse),
+}
+
+impl Outgoing {
+    pub(super) fn stamped(mut self, incarnation: Incarnation) -> Self {
+        let header = match &mut self {
+            Self::RequestVote(it) => &mut it.header,
+            Self::RequestVoteResponse(it) => &mut it.header,
+            Self::AppendEntries(it) => &mut it.header,
+            Self::AppendEntriesResponse(it) => &mut it.header,
+            Self::InstallSnapshotResponse(it) => &mut it.header,
+            Self::InstallSnapshot => return self,
+        };
+        stamp(header, incarnation);
+        self
+    }
 }
 
 /// Encodes an envelope for its gRPC call. A heartbeat also lists the unresponsive (`silent`)

@@ -4,7 +4,8 @@
 //! holds the rest, and only follows the configuration: no quorum depends on it.
 //!
 //! ```text
-//! roster    = is_reconfigured u8 | count u16 | member* | count u16 | removed node*
+//! roster    = is_reconfigured u8 | count u16 | member* | count u16 | removed node* | [returns]
+//! returns   = count u16 | (node | incarnation u32)+                            feature level 6
 //! member    = node | awaits_promotion u8 | addresses | founding addresses      ids ascend
 //! addresses = (length u16 | UTF-8){3}                                          gRPC, HTTP, RESP
 //! ```
@@ -21,6 +22,9 @@ use crate::types::{Index, NodeId, Term};
 pub const MEMBERS_MAX: usize = 64;
 /// The number of removed node ids that are remembered.
 const REMOVED_MAX: usize = 4096;
+
+/// Tells apart the members that have had one node id: the number of its earlier removals.
+pub type Incarnation = u32;
 
 /// The addresses that a node advertises. An empty one is unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
@@ -86,6 +90,8 @@ pub struct Roster {
     pub members: BTreeMap<NodeId, MemberRecord>,
     /// Oldest first.
     removed: VecDeque<NodeId>,
+    /// The incarnation that each id had when it last joined, unless that is zero.
+    returns: BTreeMap<NodeId, Incarnation>,
 }
 
 impl Roster {
@@ -95,7 +101,7 @@ impl Roster {
         Self { is_reconfigured: true, ..Self::default() }
     }
 
-    /// Returns whether a node was removed. Its id cannot be used again.
+    /// Returns whether a node was removed, and its id has not joined again.
     #[must_use]
     pub fn is_removed(&self, id: NodeId) -> bool {
         self.removed.contains(&id)
@@ -104,10 +110,37 @@ impl Roster {
     /// Replaces a member's record by a tombstone.
     pub fn remove(&mut self, id: NodeId) {
         self.members.remove(&id);
-        if self.removed.len() >= REMOVED_MAX {
-            self.removed.pop_front();
+        if self.removed.len() >= REMOVED_MAX
+            && let Some(oldest) = self.removed.pop_front()
+        {
+            self.returns.remove(&oldest);
         }
         self.removed.push_back(id);
+    }
+
+    /// Drops the tombstone of an id that is a member again. Its incarnation stays the same.
+    pub fn readmit(&mut self, id: NodeId) {
+        if self.is_removed(id) {
+            self.returns.insert(id, self.incarnation(id));
+            self.removed.retain(|removed| *removed != id);
+        }
+    }
+
+    /// Returns the incarnation of the present or next member with this id. All lower ones are
+    /// removed.
+    #[must_use]
+    pub fn incarnation(&self, id: NodeId) -> Incarnation {
+        self.returns.get(&id).map_or(0, |last| *last).saturating_add(self.is_removed(id).into())
+    }
+
+    /// Returns each [`Roster::incarnation`] that is not zero.
+    #[must_use]
+    pub fn incarnations(&self) -> BTreeMap<NodeId, Incarnation> {
+        let mut all = self.returns.clone();
+        for id in &self.removed {
+            all.insert(*id, self.returns.get(id).map_or(1, |last| last.saturating_add(1)));
+        }
+        all
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -126,6 +159,13 @@ impl Roster {
         }
         out.extend(length(self.removed.len()));
         self.removed.iter().for_each(|id| put_node(&mut out, Some(*id)));
+        if !self.returns.is_empty() {
+            out.extend(length(self.returns.len()));
+            for (id, incarnation) in &self.returns {
+                put_node(&mut out, Some(*id));
+                out.extend(incarnation.to_le_bytes());
+            }
+        }
         out
     }
 
@@ -140,6 +180,9 @@ impl Roster {
         }
         for _ in 0..fields.u16()? {
             roster.remove(fields.node()??);
+        }
+        for _ in 0..fields.u16().unwrap_or(0) {
+            roster.returns.insert(fields.node()??, fields.u32()?);
         }
         (roster.encode() == bytes).then_some(roster)
     }
@@ -202,6 +245,9 @@ pub struct ClusterStatus {
     pub required_maxmemory: Option<u64>,
     /// The members, ordered by id.
     pub members: Vec<MemberStatus>,
+    /// How often each id has been removed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub removals: BTreeMap<String, u32>,
 }
 
 /// One row of a [`ClusterStatus`].
@@ -249,5 +295,26 @@ mod tests {
         assert_eq!(Roster::decode(&bytes), Some(roster));
         assert!((0..bytes.len()).all(|end| Roster::decode(&bytes[..end]).is_none()));
         assert_eq!(Roster::decode(&[&bytes[..], &[0]].concat()), None);
+    }
+
+    #[test]
+    fn incarnation_counts_removals_until_the_tombstone_is_dropped() {
+        let (mut roster, id) = (Roster::default(), "D".parse().unwrap());
+        for expected in [1, 2] {
+            roster.remove(id);
+            assert_eq!(roster.incarnations(), [(id, expected)].into());
+            roster.readmit(id);
+            assert_eq!((roster.incarnation(id), roster.is_removed(id)), (expected, false));
+            assert_eq!(Roster::decode(&roster.encode()).as_ref(), Some(&roster));
+        }
+        let remove_others = |roster: &mut Roster| {
+            (0..REMOVED_MAX).for_each(|n| roster.remove(format!("n{n}").parse().unwrap()));
+        };
+        let mut with_member = roster.clone();
+        remove_others(&mut with_member);
+        assert_eq!(with_member.incarnation(id), 2);
+        roster.remove(id);
+        remove_others(&mut roster);
+        assert_eq!(roster.incarnation(id), 0);
     }
 }

@@ -192,37 +192,18 @@ fn repair_without_any_peer_changes_nothing_and_a_second_cluster_is_logged() {
 }
 
 #[test]
-fn empty_node_with_peer_flags_is_told_to_join() {
-    let mut cluster = grown(&[&["--learner"]]);
-    let peers = format!("--grpc-peers=A={}", cluster.nodes[0].address(Port::Grpc));
-    let stranger = cluster.add_node(Host::default(), &[&peers]);
-    cluster.start_all();
-    cluster.nodes[stranger].wait_for_log("--join instead of --grpc-peers");
-    assert_eq!(cluster.nodes[0].cluster_status().unwrap().members.len(), 2);
-}
-
-#[test]
-fn empty_nodes_beside_a_grown_cluster_found_no_second_one() {
+fn empty_nodes_that_name_a_member_join_its_cluster() {
     let mut cluster = grown(&[&["--learner"]]);
     let strangers = [0, 1].map(|_| cluster.add_node(Host::default(), &[]));
     let entry =
         |at: usize| format!("{}={}", cluster.nodes[at].id, cluster.nodes[at].address(Port::Grpc));
     let peers = format!("--grpc-peers={}", [0, strangers[0], strangers[1]].map(entry).join(","));
     for at in strangers {
-        cluster.nodes[at].set_flags(&[&peers, "--routing=forward"]);
+        cluster.nodes[at].set_flags(&[&peers]);
     }
     cluster.start_all();
-    // A forwarded write waits for a leader until its deadline.
-    let reply = wait_for("the node to load", || {
-        Some(cluster.nodes[strangers[0]].say("SET key split"))
-            .filter(|it| !it.starts_with("LOADING"))
-    });
-    assert!(reply.starts_with("CLUSTERDOWN"), "{reply}");
-
-    let endpoint = cluster.nodes[0].endpoint();
     for at in strangers {
-        cluster.nodes[at].set_flags(&["--join", &endpoint]);
-        cluster.nodes[at].restart();
+        assert_eq!(cluster.nodes[at].read("key"), "kept");
     }
     assert_settled(&cluster);
 }

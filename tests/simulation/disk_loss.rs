@@ -39,11 +39,14 @@ impl World {
         let founders = self.plan.nodes;
         let is_marked = at >= founders || founders < 3;
         let empty = self.servers[..founders].iter().filter(|server| !server.has_joined).count();
-        if !self.may_replace_disk(at) || (!is_marked && empty >= founders / 2) {
+        // If founding needs all founders, one with data is enough.
+        let empty_max = if self.plan.reuses_ids { founders - 1 } else { founders / 2 };
+        if !self.may_replace_disk(at) || (!is_marked && empty >= empty_max) {
             return false;
         }
         let node = &mut self.servers[at].node;
         (node.starts_recovering, node.must_join) = (is_marked, at >= founders);
+        node.incarnation = 0;
         self.lose_state(at);
         self.servers[at].disk.remove_all();
         true
@@ -87,7 +90,7 @@ impl World {
     }
 
     /// Stops a server, releases it from its promises, and schedules its restart.
-    fn lose_state(&mut self, at: usize) {
+    pub(crate) fn lose_state(&mut self, at: usize) {
         self.crash(at, Survival::KeepAll);
         self.servers[at].expect_recovery();
         self.checks.votes.loses_disk(self.names[at], self.checks.elections.last_term());

@@ -7,10 +7,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use raftkv::raft::{Envelope, Message};
+use raftkv_storage::members::Incarnation;
 use raftkv_test_support::random::Random;
 
 /// Messages that are kept to be replayed.
 const OLD_MAX: usize = 64;
+
+/// An old message, with its recipient and its sender's incarnation.
+type Replay = (usize, Envelope, Incarnation);
 
 /// One way from one node to another.
 pub(crate) type Link = (usize, usize);
@@ -58,7 +62,7 @@ pub(crate) struct Network {
     pub(crate) client_delay: u64,
     /// When the last message of a link arrives.
     last: BTreeMap<Link, u64>,
-    old: VecDeque<(usize, Envelope)>,
+    old: VecDeque<Replay>,
 }
 
 impl Network {
@@ -149,16 +153,21 @@ impl Network {
 
     /// Stops replaying what has been sent to a node so far.
     pub(crate) fn forget_messages_to(&mut self, node: usize) {
-        self.old.retain(|(to, _)| *to != node);
+        self.old.retain(|(to, ..)| *to != node);
     }
 
     /// Keeps some messages, and now and then returns one of long ago.
-    pub(crate) fn replay(&mut self, to: usize, envelope: &Envelope) -> Option<(usize, Envelope)> {
+    pub(crate) fn replay(
+        &mut self,
+        to: usize,
+        envelope: &Envelope,
+        sender: Incarnation,
+    ) -> Option<Replay> {
         if self.replay_per_mille == 0 {
             return None;
         }
         if self.random.one_in(4) {
-            self.old.push_back((to, envelope.clone()));
+            self.old.push_back((to, envelope.clone(), sender));
         }
         let full = self.old.len() > OLD_MAX;
         if full && self.random.per_mille(self.replay_per_mille) {

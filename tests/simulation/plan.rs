@@ -224,6 +224,8 @@ pub(crate) struct Plan {
     /// The number of founders.
     pub(crate) nodes: usize,
     pub(crate) changes_members: bool,
+    /// Whether removed ids join again, and founding needs all founders.
+    pub(crate) reuses_ids: bool,
     pub(crate) focus: Option<Focus>,
     /// The time between two ticks of a server.
     pub(crate) tick: u64,
@@ -334,6 +336,7 @@ impl Plan {
             seed,
             nodes,
             changes_members: false,
+            reuses_ids: false,
             focus: None,
             tick: tick * MS,
             options,

@@ -18,6 +18,7 @@ use raftkv_storage::fs::Place;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::defragment::{self, Cursor};
 use raftkv_storage::keyspace::pubsub::Messages;
+use raftkv_storage::members::Incarnation;
 use raftkv_storage::snapshot::Received;
 use raftkv_storage::types::{ClusterId, Index, NodeId, SnapshotMeta, Term};
 use raftkv_storage::wal::Reader;
@@ -159,13 +160,13 @@ impl World {
             // A turn that was under way takes in what has arrived meanwhile.
             let behind = match event {
                 ServerEvent::Turn => 1,
-                ServerEvent::Message(_) if server.reads_peers_late => 2,
+                ServerEvent::Message(..) if server.reads_peers_late => 2,
                 ServerEvent::Poll { .. } | ServerEvent::Report { .. } => 2,
                 _ => 0,
             };
             return self.at(ready + behind, Event::Server(at, life, event));
         }
-        let is_step = matches!(event, ServerEvent::Message(_) | ServerEvent::Write);
+        let is_step = matches!(event, ServerEvent::Message(..) | ServerEvent::Write);
         if is_step && self.crash_in_bootstrap(at) {
             return;
         }
@@ -192,13 +193,7 @@ impl World {
         let Some(process) = &mut server.process else { return };
         match event {
             ServerEvent::Tick => self.tick(at),
-            ServerEvent::Message(envelope) => {
-                self.trace.note(self.now, &[4, at as u64, envelope.term], || show(&envelope));
-                if let Some(backup) = &mut server.backup {
-                    backup.observe(&envelope);
-                }
-                process.replica.step(envelope);
-            }
+            ServerEvent::Message(envelope, sender) => self.receive(at, envelope, sender),
             ServerEvent::Snapshot { from, term, meta, bytes } => {
                 if self.receive_snapshot(at, from, term, meta, &bytes) {
                     self.turn(at);
@@ -213,7 +208,9 @@ impl World {
             ServerEvent::StreamEnded(peer) => {
                 process.replica.report_stream_ended(self.names[peer]);
             }
-            ServerEvent::Poll { from, sent_us } => return self.answer_poll(at, from, sent_us),
+            ServerEvent::Poll { from, sent_us, incarnations } => {
+                return self.answer_poll(at, from, sent_us, incarnations);
+            }
             ServerEvent::Report { from, sent_us, report } => {
                 self.end_poll(at, from, sent_us, report.map(|report| *report));
             }
@@ -253,6 +250,20 @@ impl World {
         self.turn_soon(at);
     }
 
+    fn receive(&mut self, at: usize, envelope: Envelope, sender: Incarnation) {
+        let server = &mut self.servers[at];
+        let Some(process) = &mut server.process else { return };
+        // Other runs show that Raft alone is safe while no id returns.
+        if self.plan.reuses_ids && !process.replica.admits(&envelope, sender) {
+            return;
+        }
+        self.trace.note(self.now, &[4, at as u64, envelope.term], || show(&envelope));
+        if let Some(backup) = &mut server.backup {
+            backup.observe(&envelope);
+        }
+        process.replica.step(envelope);
+    }
+
     /// Sees to it that a turn is taken, once what else arrives meanwhile has arrived.
     pub(crate) fn turn_soon(&mut self, at: usize) {
         self.drain_router(at);
@@ -270,7 +281,7 @@ impl World {
     fn lost_event(&mut self, at: usize, event: ServerEvent) {
         if let ServerEvent::Request { client, id, .. } = event {
             self.reply(at, client, id, Some(Err(Error::NoLeader)));
-        } else if let ServerEvent::Poll { from, sent_us } = event {
+        } else if let ServerEvent::Poll { from, sent_us, .. } = event {
             self.transmit(at, from, ServerEvent::Report { from: at, sent_us, report: None });
         } else if let ServerEvent::ToLeader(from, _) = event {
             self.transmit(at, from, ServerEvent::Unreachable(at));
@@ -495,12 +506,14 @@ impl World {
         if is_dialed(&envelope.message) && self.network.no_dial.contains(&(at, to)) {
             return;
         }
-        if let Some((to, old)) = self.network.replay(to, &envelope) {
-            self.notify(to, MS, ServerEvent::Message(old));
+        let sender = self.servers[at].node.incarnation;
+        if let Some((to, old, sender)) = self.network.replay(to, &envelope, sender) {
+            self.notify(to, MS, ServerEvent::Message(old, sender));
         }
+        self.copy_to_remnant(at, &envelope, sender);
         for time in self.network.route(self.now, (at, to)) {
             let life = self.servers[to].life;
-            let event = ServerEvent::Message(envelope.clone());
+            let event = ServerEvent::Message(envelope.clone(), sender);
             self.at(time, Event::Server(to, life, event));
         }
     }

@@ -300,6 +300,9 @@ impl World {
         if self.plan.stored_log.is_some() {
             replica = replica.with_stored_log(replayed.clone());
         }
+        if self.plan.reuses_ids {
+            replica = replica.with_incarnation(server.node.incarnation).with_founding_guard(true);
+        }
         if self.plan.changes_members {
             replica.advertise(server.node.addresses.clone());
         }
@@ -381,7 +384,12 @@ impl World {
 
     /// Ends a process, and with it its connections.
     pub(crate) fn crash(&mut self, at: usize, survival: Survival) {
-        let Some(process) = self.servers[at].process.take() else { return };
+        self.end_process(at, survival);
+    }
+
+    /// Like [`World::crash`]. Returns the process' replica.
+    pub(crate) fn end_process(&mut self, at: usize, survival: Survival) -> Option<Replica> {
+        let process = self.servers[at].process.take()?;
         let name = self.names[at];
         self.trace.note(self.now, &[3, at as u64, survival as u64], || {
             format!("{name} dies: {survival:?}")
@@ -404,8 +412,8 @@ impl World {
         }
         // The disk first: what is dropped with the process must not write any more.
         self.servers[at].disk.crash(survival);
-        drop(process);
         self.servers[at].fails_by = None;
         self.servers[at].life += 1;
+        Some(process.replica)
     }
 }

@@ -11,6 +11,7 @@ use raftkv::replica::{Report, RequestId, Work};
 use raftkv::router::{Frame, ToFollower, ToLeader};
 use raftkv_frontends::Error;
 use raftkv_storage::keyspace::{self, View};
+use raftkv_storage::members::Incarnation;
 use raftkv_storage::types::{NodeId, SnapshotMeta, Term};
 use raftkv_test_support::linearizability::{Clock, History};
 use raftkv_test_support::random::Random;
@@ -62,7 +63,8 @@ pub(crate) enum Event {
 #[derive(Debug)]
 pub(crate) enum ServerEvent {
     Tick,
-    Message(Envelope),
+    /// A message, and its sender's incarnation.
+    Message(Envelope, Incarnation),
     /// A snapshot has arrived: from whom, in which term, its bytes.
     Snapshot {
         from: usize,
@@ -79,12 +81,14 @@ pub(crate) enum ServerEvent {
     Poll {
         from: usize,
         sent_us: u64,
+        /// The caller's incarnation, and the recipient's in the caller's roster.
+        incarnations: (Option<Incarnation>, Incarnation),
     },
     /// The answer to a poll; `None` if the peer does not run.
     Report {
         from: usize,
         sent_us: u64,
-        report: Option<Box<Report>>,
+        report: Option<Box<(Report, Incarnation)>>,
     },
     /// The stream from a server has ended.
     StreamEnded(usize),
@@ -128,7 +132,7 @@ impl ServerEvent {
     /// Returns whether the event carries a timestamp or is assigned one.
     pub(crate) fn needs_time(&self) -> bool {
         match self {
-            Self::Message(envelope) => matches!(envelope.message, Message::AppendEntries { .. }),
+            Self::Message(envelope, _) => matches!(envelope.message, Message::AppendEntries { .. }),
             Self::Request { request, .. } => !request.only_reads(),
             Self::Snapshot { .. } | Self::Poll { .. } | Self::Report { .. } => true,
             Self::ToLeader(..) | Self::Scripts(_) | Self::Wake | Self::ChangeMembers(_) => true,
@@ -195,7 +199,7 @@ impl World {
             queue: Queue::new(),
             random: Random::for_part(plan.seed, "world"),
             network: Network::new(plan.seed, plan.latency.clone()),
-            checks: Checks { members: Members::new(&names), ..Checks::default() },
+            checks: Checks { members: Members::new(&names, plan.reuses_ids), ..Checks::default() },
             names,
             servers,
             clients: Client::all(&plan),

@@ -54,6 +54,12 @@ pub trait Admin: Send + Sync + 'static {
         None
     }
 
+    /// Returns `None` unless this node has `--join` and knows of no cluster that it belongs to.
+    /// The value is whether it agrees to found one.
+    fn may_found(&self) -> Option<bool> {
+        None
+    }
+
     /// Carries out an operator's request. The reply is an integer, or an error with the reason for
     /// a refusal.
     fn administer(&self, _action: AdminAction) -> Pending<'_, Reply> {

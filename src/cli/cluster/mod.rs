@@ -1,5 +1,6 @@
 //! `raftkv cluster`: administrative commands, sent to any node over HTTP.
 
+mod set_members;
 mod status;
 
 use raftkv_storage::types::NodeId;
@@ -18,7 +19,7 @@ pub struct ClusterArgs {
     action: Action,
 }
 
-#[derive(Clone, Copy, Debug, clap::Subcommand)]
+#[derive(Clone, Debug, clap::Subcommand)]
 enum Action {
     /// Show each member's role, readiness, alarms, lag, version and addresses, and how many more
     /// failures the cluster tolerates. Fails if there is no leader
@@ -28,14 +29,21 @@ enum Action {
         #[arg(long)]
         check: bool,
     },
+    /// Remove the members that a list does not name, except read replicas, and add the missing
+    /// ones as learners that vote once they have caught up. Repeating it is harmless
+    SetMembers {
+        /// All wanted members, as in --grpc-peers
+        #[arg(value_name = "ID=HOST:PORT,…", value_parser = set_members::Wanted::parse)]
+        members: set_members::Wanted,
+    },
     #[command(flatten)]
     Change(Change),
 }
 
 #[derive(Clone, Copy, Debug, clap::Subcommand)]
 pub(super) enum Change {
-    /// Remove a member, unless no live quorum would be left. The node exits, and its id cannot be
-    /// used again
+    /// Remove a member, unless no live quorum would be left. The node exits. Its id can join again
+    /// with an empty data directory
     Remove {
         /// The node to remove
         id: NodeId,
@@ -63,6 +71,14 @@ pub fn run(args: &ClusterArgs) -> anyhow::Result<()> {
     super::runtime::start()?.block_on(async {
         match args.action {
             Action::Status { check } => status::run(&args.target, check).await,
+            Action::SetMembers { ref members } => {
+                let changing = async { set_members::run(members, &args.target.endpoint()?).await };
+                let mut progress = Progress::start();
+                output::finish(
+                    args.target.json,
+                    progress.during("changing the members", changing).await,
+                )
+            }
             Action::Change(change) => {
                 output::finish(args.target.json, change.run(&args.target).await)
             }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftkv_frontends::Member;
-use raftkv_storage::members::{Addresses, ClusterStatus, Roster};
+use raftkv_storage::members::{Addresses, ClusterStatus, Incarnation, Roster};
 use raftkv_storage::types::{ClusterId, Configuration, NodeId};
 
 use super::cluster::ClusterView;
@@ -26,22 +26,30 @@ pub(crate) struct Members {
     configuration: Configuration,
     roster: Arc<Roster>,
     leader: Option<NodeId>,
+    /// The first member that has called an empty node whose flags name no other.
+    finder: Option<NodeId>,
     is_outdated: bool,
     has_logged_second_cluster: bool,
-    has_logged_missing_join: bool,
 }
 
 impl Members {
     pub(crate) fn new(id: NodeId, addresses: Addresses, book: AddressBook) -> Self {
         Self {
             book,
-            own: Caller { id, cluster: None, is_reconfigured: false, addresses },
+            own: Caller {
+                id,
+                cluster: None,
+                is_reconfigured: false,
+                addresses,
+                incarnation: None,
+                recipient_incarnation: 0,
+            },
             configuration: Configuration::bootstrap([]),
             roster: Arc::default(),
             leader: None,
+            finder: None,
             is_outdated: true,
             has_logged_second_cluster: false,
-            has_logged_missing_join: false,
         }
     }
 
@@ -55,13 +63,16 @@ impl Members {
     ) {
         let is_current = Arc::ptr_eq(&self.roster, replica.roster())
             && (self.leader, self.own.cluster) == (replica.raft().leader(), view.identity())
+            && self.own.incarnation == replica.claimed_incarnation()
             && self.configuration == *replica.raft().configuration();
         if std::mem::take(&mut self.is_outdated) || !is_current {
             replica.advertise(self.own.addresses.clone());
             self.follow(replica, view.identity());
+            transport.set_incarnations(replica.incarnation(), &self.roster);
         }
         if self.book.take_changed() {
-            let contacts = Contacts { caller: Some(self.own.clone()), routes: self.book.routes() };
+            let (caller, routes) = (Some(self.own.clone()), self.book.routes());
+            let contacts = Contacts { caller, routes, incarnations: self.roster.incarnations() };
             transport.set_peers(contacts.endpoints());
             shared.contacts.send_replace(contacts);
             shared.sentinels.set_learners(self.configuration.learners.clone());
@@ -78,7 +89,9 @@ impl Members {
         self.configuration.clone_from(configuration);
         (self.roster, self.leader) = (Arc::clone(replica.roster()), replica.raft().leader());
         (self.own.cluster, self.own.is_reconfigured) = (cluster, self.roster.is_reconfigured);
+        self.own.incarnation = replica.claimed_incarnation();
         let mut peers = configuration.members();
+        peers.extend(self.finder.filter(|_| configuration.cluster.is_none()));
         // A lagging log may not list the leader yet.
         peers.extend(self.leader);
         peers.remove(&self.own.id);
@@ -116,6 +129,30 @@ impl Members {
         cluster.is_some() && cluster == self.own.cluster
     }
 
+    fn is_removed(&self, id: NodeId, incarnation: Incarnation) -> bool {
+        incarnation < self.roster.incarnation(id)
+    }
+
+    /// Tells the replica what a poll shows about this node's membership.
+    pub(super) fn note_caller(&mut self, caller: &Caller, replica: &mut Replica) {
+        if self.is_foreign(caller.cluster) || caller.cluster.is_none() || !caller.is_reconfigured {
+            return;
+        }
+        if replica.raft().is_blank() {
+            tracing::warn!(
+                peer = %caller.id,
+                "the data directory is empty, but this node is a member; rejoining"
+            );
+            replica.note_established();
+            // The transport of a node without peers accepts no leader.
+            if self.configuration.members().len() == 1 {
+                (self.finder, self.is_outdated) = (Some(caller.id), true);
+                self.book.add_hint(caller.id, caller.addresses.clone());
+            }
+        }
+        replica.learn_incarnation(caller.id, caller.recipient_incarnation);
+    }
+
     /// Answers a poll, and takes the caller's addresses as a hint.
     pub(super) fn answer_poll(&mut self, caller: Option<&Caller>, replica: &Replica) -> NodeReport {
         let report = match caller {
@@ -123,25 +160,27 @@ impl Members {
                 self.log_second_cluster(caller);
                 replica.report()
             }
-            Some(&Caller { id, cluster, ref addresses, .. }) => {
-                if self.is_ours(cluster) {
+            Some(&Caller { id, cluster, ref addresses, incarnation, .. }) => {
+                if self.is_ours(cluster) && !self.is_removed(id, incarnation.unwrap_or(0)) {
                     self.book.add_hint(id, addresses.clone());
                 }
-                replica.report_for(id)
+                replica.report_for_incarnation(id, incarnation)
             }
             None => replica.report(),
         };
         // Founders know each other from their flags.
         let hints = self.book.unlogged().filter(|_| self.own.is_reconfigured).collect();
         let standing = Some(replica.split_guard().standing(replica.raft()));
-        NodeReport { node: self.own.id, cluster: self.own.cluster, report, hints, standing }
+        let (node, cluster, incarnation) = (self.own.id, self.own.cluster, replica.incarnation());
+        NodeReport { node, cluster, incarnation, report, hints, standing }
     }
 
-    /// Returns the result of a poll for the replica. Another node's answer counts as none.
+    /// Returns the result of a poll for the replica. The answer of another node, or of a removed
+    /// incarnation, counts as none.
     pub(super) fn check_poll(&mut self, peer: NodeId, address: &str, result: PollResult) -> Polled {
         let (is_verified, polled) = match result {
+            Ok(answer) if self.is_removed(peer, answer.incarnation) => (false, Polled::Unreachable),
             Ok(answer) if answer.node == peer && !self.is_foreign(answer.cluster) => {
-                self.log_missing_join(&answer);
                 let (is_verified, own) = (self.is_ours(answer.cluster), self.own.id);
                 for (id, at) in answer.hints.into_iter().filter(|(id, _)| is_verified && *id != own)
                 {
@@ -186,23 +225,6 @@ impl Members {
                 "another cluster lists this node as a member; if this node lost its data, it has \
                  founded a second cluster: stop it, move its data directory away and start it \
                  with --join"
-            );
-        }
-    }
-
-    fn log_missing_join(&mut self, NodeReport { node, report, standing, .. }: &NodeReport) {
-        let is_stranger = !report.members.contains(&self.own.id)
-            && !report.is_recipient_removed
-            && !standing.iter().any(|it| it.awaited.contains(&self.own.id));
-        if self.own.cluster.is_none()
-            && report.is_reconfigured
-            && is_stranger
-            && !std::mem::replace(&mut self.has_logged_missing_join, true)
-        {
-            tracing::error!(
-                peer = %node,
-                "this node is not a member of the peer's cluster: start it with an empty data \
-                 directory and --join instead of --grpc-peers"
             );
         }
     }

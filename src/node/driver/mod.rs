@@ -49,6 +49,8 @@ use super::backup;
 use super::clock;
 use super::console;
 use super::disk::{Disk, Done};
+use super::markers::incarnation;
+use super::peers::contacts::Caller;
 use super::peers::reports::ReportEvent;
 use super::request::{Control, Request, Responder};
 use super::shared::Shared;
@@ -272,7 +274,7 @@ impl Driver {
             }
             Event::Done(done) => self.handle_done(done)?,
             Event::Taken(taken) => self.handle_taken(taken),
-            Event::Report(report) => self.handle_report(report),
+            Event::Report(report) => self.handle_report(report)?,
             Event::Applied(Ok(done)) => self.replica.finish(*done),
             Event::LogRead(Ok((read, entries))) => self.replica.finish_log_read(read, entries),
             // A panic is as fatal on a worker as it is here.
@@ -381,6 +383,7 @@ impl Driver {
         self.replica.tick(is_hung);
         self.monitor.tick(&mut self.replica, self.now);
         self.transfer.start_if_outranked(&mut self.replica, self.now);
+        self.shared.founding.publish(self.replica.outlook(), self.replica.raft());
         self.removal.tick(&mut self.replica, &self.shared, self.now);
         self.cluster.set_suspended(self.replica.split_guard().is_suspended());
         self.named_peers.tick(self.replica.split_guard(), self.cluster.identity(), &self.shared);
@@ -489,9 +492,12 @@ impl Driver {
         !is_backlogged && !self.snapshots.is_overdue(raft.bytes_since_snapshot())
     }
 
-    fn handle_report(&mut self, event: ReportEvent) {
+    fn handle_report(&mut self, event: ReportEvent) -> Result<(), Fatal> {
         match event {
             ReportEvent::Requested { caller, reply } => {
+                if let Some(caller) = &caller {
+                    self.note_caller(caller)?;
+                }
                 let mut answer = self.members.answer_poll(caller.as_deref(), &self.replica);
                 answer.report.can_lead &= !self.transfer.is_stopping();
                 let _ = reply.send(answer);
@@ -501,6 +507,19 @@ impl Driver {
                 let polled = self.members.check_poll(peer, &address, result);
                 self.replica.handle_polled(peer, sent_us, polled);
             }
+        }
+        Ok(())
+    }
+
+    /// Only a node with an empty log changes its incarnation, so the sync delays no request.
+    fn note_caller(&mut self, caller: &Caller) -> Result<(), Fatal> {
+        let before = self.replica.incarnation();
+        self.members.note_caller(caller, &mut self.replica);
+        match (caller.cluster, self.replica.incarnation()) {
+            (Some(cluster), now) if now != before => {
+                incarnation::store(&self.shared.data_dir, cluster, now).map_err(Fatal::Incarnation)
+            }
+            _ => Ok(()),
         }
     }
 
@@ -540,6 +559,7 @@ impl Driver {
                 && raft.leader().is_some_and(lacks_address),
             forwarding_silence_ms: self.pipeline.leader_silence_ms(),
             alarms: alarms.into_iter().flatten().collect(),
+            founding_hold: self.shared.founding.reason(),
         }
     }
 

@@ -45,7 +45,8 @@ impl NamedPeers {
         // A poll from a reconfigured cluster would tell the recipient that it is a member.
         let caller = shared.contacts.borrow().caller.clone();
         let caller = caller.map(|own| Caller { is_reconfigured: false, ..own });
-        Contacts { caller, routes: awaited.map(|(id, at)| (*id, route(at))).collect() }
+        let routes = awaited.map(|(id, at)| (*id, route(at))).collect();
+        Contacts { caller, routes, ..Contacts::default() }
     }
 
     /// A lost update is harmless: the guard derives it again from the log and the polls.

@@ -348,6 +348,10 @@ impl Admin for Handle {
         self.shared.host.playground_url.get().cloned()
     }
 
+    fn may_found(&self) -> Option<bool> {
+        self.shared.founding.offer()
+    }
+
     fn administer(&self, action: AdminAction) -> Pending<'_, Reply> {
         let outcome = timeout(self.shared.request_timeout(), self.submit_admin(action));
         Box::pin(async { outcome.await.unwrap_or(Err(Error::Unknown)) })

@@ -7,12 +7,13 @@
 //! A node writes it before it first appends to a restored log. It holds the cluster id, so it stops
 //! applying when the directory gets a new one.
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use raftkv_storage::types::{ClusterId, EntryId};
 
+use super::file::replace;
 use crate::replica::{Origin, Restoration};
 
 const FILE_NAME: &str = "RESTORED";
@@ -54,10 +55,5 @@ pub(crate) fn store(data_dir: &Path, cluster: ClusterId, state: Restoration) -> 
     let origin = state.origin.map(|Origin { voter, last, payload_hash, .. }| {
         format!(" {voter} {} {} {payload_hash:032x}", last.term, last.index)
     });
-    let temporary = data_dir.join(format!("{FILE_NAME}.tmp"));
-    let mut file = File::create(&temporary)?;
-    writeln!(file, "{cluster} {status}{}", origin.unwrap_or_default())?;
-    file.sync_all()?;
-    fs::rename(temporary, data_dir.join(FILE_NAME))?;
-    File::open(data_dir)?.sync_all()
+    replace(data_dir, FILE_NAME, &format!("{cluster} {status}{}", origin.unwrap_or_default()))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use raftkv_storage::members::Addresses;
+use raftkv_storage::members::{Addresses, Incarnation};
 use raftkv_storage::types::{ClusterId, NodeId};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
@@ -18,6 +18,10 @@ pub(crate) struct Caller {
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) is_reconfigured: bool,
     pub(crate) addresses: Addresses,
+    /// `None` if the node is empty, and may still become any incarnation.
+    pub(crate) incarnation: Option<Incarnation>,
+    /// In a received poll, the recipient's incarnation in the caller's roster.
+    pub(crate) recipient_incarnation: Incarnation,
 }
 
 /// The information needed to call the peers. Empty until the log is loaded.
@@ -25,6 +29,8 @@ pub(crate) struct Caller {
 pub(crate) struct Contacts {
     pub(crate) caller: Option<Caller>,
     pub(crate) routes: BTreeMap<NodeId, Route>,
+    /// The roster's incarnations, unless zero.
+    pub(crate) incarnations: BTreeMap<NodeId, Incarnation>,
 }
 
 impl Contacts {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use raftkv_storage::health::Problem;
 use raftkv_storage::keyspace::FeatureLevel;
-use raftkv_storage::members::Addresses;
+use raftkv_storage::members::{Addresses, Incarnation};
 use raftkv_storage::types::{ClusterId, EntryId, INDEX_LIMIT, NodeId};
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::{Code, Request, Response, Status};
@@ -50,6 +50,7 @@ const CODE_BYTES_MAX: usize = 40;
 pub(crate) struct NodeReport {
     pub(crate) node: NodeId,
     pub(crate) cluster: Option<ClusterId>,
+    pub(crate) incarnation: Incarnation,
     pub(crate) report: Report,
     /// Other members' addresses that the log lacks.
     pub(crate) hints: Vec<(NodeId, Addresses)>,
@@ -125,7 +126,9 @@ impl Poller {
 
     fn next_request(&self, contacts: &Contacts) -> Option<(String, proto::ReportRequest)> {
         let address = contacts.routes.get(&self.peer)?.probe.clone();
-        Some((address, encode_caller(contacts.caller.clone()?, self.peer)))
+        let recipient_incarnation = contacts.incarnations.get(&self.peer).copied().unwrap_or(0);
+        let caller = Caller { recipient_incarnation, ..contacts.caller.clone()? };
+        Some((address, encode_caller(caller, self.peer)))
     }
 
     /// Polls once. The connection is kept only if the peer has answered: otherwise it may be dead,
@@ -198,7 +201,8 @@ impl Reports for Service {
     }
 }
 
-fn encode(NodeReport { node, cluster, report, hints, standing }: NodeReport) -> proto::Report {
+fn encode(answer: NodeReport) -> proto::Report {
+    let NodeReport { node, cluster, incarnation, report, hints, standing } = answer;
     let hint = |(id, at): (NodeId, Addresses)| proto::Hint {
         node: id.to_string(),
         grpc_address: at.grpc,
@@ -213,9 +217,11 @@ fn encode(NodeReport { node, cluster, report, hints, standing }: NodeReport) -> 
     proto::Report {
         node: node.to_string(),
         cluster: cluster.map(|id| id.to_string()).unwrap_or_default(),
+        incarnation,
         supported_level: report.settings.supported_level.0,
         priority: report.settings.priority,
         maxmemory: report.settings.maxmemory,
+        replace_after_ms: report.settings.replace_after_ms,
         required_maxmemory: report.required_maxmemory,
         members: report.members.iter().map(ToString::to_string).collect(),
         value_bytes_max: report.value_bytes_max,
@@ -344,6 +350,7 @@ fn decode(wire: &proto::Report) -> Option<NodeReport> {
             supported_level: FeatureLevel(wire.supported_level),
             priority: wire.priority,
             maxmemory: wire.maxmemory,
+            replace_after_ms: wire.replace_after_ms,
         },
         members: wire.members.iter().map(|id| id.parse().ok()).collect::<Option<_>>()?,
         required_maxmemory: wire.required_maxmemory,
@@ -371,7 +378,7 @@ fn decode(wire: &proto::Report) -> Option<NodeReport> {
     };
     let hints = wire.hints.iter().take(REPORTED_HINTS_MAX).filter_map(hint).collect();
     let standing = wire.standing.as_ref().map(|wire| decode_standing(wire, cluster));
-    Some(NodeReport { node, cluster, report, hints, standing })
+    Some(NodeReport { node, cluster, incarnation: wire.incarnation, report, hints, standing })
 }
 
 fn encode_caller(caller: Caller, recipient: NodeId) -> proto::ReportRequest {
@@ -383,13 +390,23 @@ fn encode_caller(caller: Caller, recipient: NodeId) -> proto::ReportRequest {
         grpc_address: caller.addresses.grpc,
         http_url: caller.addresses.http,
         resp_address: caller.addresses.resp,
+        incarnation: caller.incarnation.unwrap_or(0),
+        incarnation_open: caller.incarnation.is_none(),
+        recipient_incarnation: caller.recipient_incarnation,
     }
 }
 
 fn decode_caller(wire: &proto::ReportRequest) -> Option<Box<Caller>> {
     let (id, cluster) = decode_identity(&wire.node, &wire.cluster)?;
     let addresses = checked_addresses(&wire.grpc_address, &wire.http_url, &wire.resp_address);
-    Some(Box::new(Caller { id, cluster, is_reconfigured: wire.reconfigured, addresses }))
+    Some(Box::new(Caller {
+        id,
+        cluster,
+        is_reconfigured: wire.reconfigured,
+        addresses,
+        incarnation: (!wire.incarnation_open).then_some(wire.incarnation),
+        recipient_incarnation: wire.recipient_incarnation,
+    }))
 }
 
 fn decode_identity(node: &str, cluster: &str) -> Option<(NodeId, Option<ClusterId>)> {

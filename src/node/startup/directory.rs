@@ -15,20 +15,18 @@ use tokio::sync::mpsc;
 
 use crate::config::Config;
 use crate::node::markers::removed;
-use crate::node::peers::advertise::to_member;
 use crate::node::peers::contacts::Caller;
 use crate::node::peers::reports::ReportEvent;
 use crate::node::servers::grpc::GrpcServer;
 use crate::persist;
 use crate::raft::Replayed;
+use crate::replica::LISTENING_MS;
 use crate::tls::node::NodeTls;
 use crate::transport::network::Network;
 
-/// How long an empty founder listens for an existing cluster: three poll intervals.
-const FOUNDING_DELAY: Duration = Duration::from_millis(300);
+const FOUNDING_DELAY: Duration = Duration::from_millis(LISTENING_MS);
 /// How long `--repair` waits for a member, if the flags name none.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(3);
-const SUGGESTION_INTERVAL: Duration = Duration::from_secs(3);
 const NO_PEER: &str = "--repair: needs another node to recover from, but --grpc-peers names none \
                        and no member has called; start the other members, or add --join";
 
@@ -70,8 +68,13 @@ fn lock(config: &Config) -> anyhow::Result<DataDir> {
     let (path, node) = (&config.data_dir, config.node);
     let open = if config.repair { DataDir::open_for_repair } else { DataDir::open };
     let data_dir = open(path, node).map_err(|error| advise(error, config))?;
-    if removed::is_set(path, data_dir.cluster()) {
+    let is_removed = removed::is_set(path, data_dir.cluster());
+    if is_removed && !config.membership().auto_join {
         bail!("{}: node {node} was removed from its cluster; {}", path.display(), removed::ADVICE);
+    }
+    if !is_removed && is_new(&data_dir) {
+        // A crash has interrupted the discarding of a removed node's data.
+        removed::clear(path);
     }
     Ok(data_dir)
 }
@@ -99,7 +102,8 @@ async fn wait_for_member(
     caller?.cluster
 }
 
-async fn next_member(
+/// Waits for a poll from a reconfigured cluster that lists this node.
+pub(super) async fn next_member(
     polls: &mut mpsc::Receiver<ReportEvent>,
     known: Option<ClusterId>,
 ) -> Option<Box<Caller>> {
@@ -109,22 +113,6 @@ async fn next_member(
             && caller.cluster.is_some_and(|id| known.is_none_or(|known| known == id))
         {
             return Some(caller);
-        }
-    }
-}
-
-/// While a join makes no progress, logs the address of a member that lists this node. The node does
-/// not follow it: after a restore, that member may be a remnant of the old cluster.
-pub(super) async fn suggest_join_address(polls: &mut mpsc::Receiver<ReportEvent>) -> ! {
-    loop {
-        tokio::time::sleep(SUGGESTION_INTERVAL).await;
-        if let Some(caller) = next_member(polls, None).await {
-            tracing::warn!(
-                peer = %caller.id,
-                "a running cluster lists this node as a member; if the --join nodes are gone, \
-                 restart it with --join {}",
-                to_member(caller.id, &caller.addresses).http_url
-            );
         }
     }
 }

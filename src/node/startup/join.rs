@@ -5,20 +5,24 @@
 //! cluster at those addresses, once the node's log lists other members.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{anyhow, ensure};
+use anyhow::{Context, anyhow, ensure};
 use raftkv_frontends::backend::{Admin, Store};
-use raftkv_storage::members::{Addresses, ClusterStatus, MemberStatus};
+use raftkv_storage::members::{Addresses, ClusterStatus, Incarnation, MemberStatus};
 use raftkv_storage::types::{ClusterId, NodeId};
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::rejoin::mark_removed;
 use crate::api_client::{self, Access, Endpoint, Trust};
 use crate::config::Config;
+use crate::config::credentials::Credentials;
 use crate::node::handle::Handle;
+use crate::node::markers::incarnation;
 use crate::node::peers::advertise;
 use crate::node::peers::reports::{checked_addresses, parse_cluster_id};
 use crate::node::request::Control;
@@ -35,7 +39,9 @@ const LOG_INTERVAL: Duration = Duration::from_secs(3);
 /// This node as a client of the `--join` nodes.
 pub(crate) struct Joiner {
     node: NodeId,
+    data_dir: PathBuf,
     endpoints: Vec<Endpoint>,
+    access: Access,
     tls: Option<Arc<NodeTls>>,
     stays_learner: bool,
     maxmemory: u64,
@@ -43,6 +49,8 @@ pub(crate) struct Joiner {
     /// The gRPC address of a wildcard host is empty until a join is accepted.
     addresses: Addresses,
     has_logged_other_cluster: bool,
+    /// When [`Joiner::join_if_absent`] may log a problem again.
+    log_at: Instant,
 }
 
 /// The state of this node's log.
@@ -68,23 +76,39 @@ impl Log {
 impl Joiner {
     /// Returns `None` without `--join`.
     pub(super) fn new(config: &Config, tls: Option<Arc<NodeTls>>) -> anyhow::Result<Option<Self>> {
-        let membership = config.membership();
-        let credentials = config.join_credentials().cloned();
-        let access = Access { credentials, trust: tls.clone().map(Trust::Node) };
-        let endpoint =
-            |url: &String| url.parse().map(|it: Endpoint| it.with_access(access.clone()));
-        let endpoints: Result<_, _> = membership.join.iter().map(endpoint).collect();
-        let joiner = Self {
+        let mut joiner = Self::without_endpoints(config, tls);
+        joiner.set_endpoints(&config.membership().join)?;
+        Ok(Some(joiner).filter(|joiner| !joiner.endpoints.is_empty()))
+    }
+
+    pub(super) fn without_endpoints(config: &Config, tls: Option<Arc<NodeTls>>) -> Self {
+        let default_user = || config.users().requirepass.clone().map(Credentials::of_default_user);
+        let credentials = config.join_credentials().cloned().or_else(default_user);
+        Self {
             node: config.node,
-            endpoints: endpoints.map_err(|reason| anyhow!("--join: {reason}"))?,
+            data_dir: config.data_dir.clone(),
+            endpoints: Vec::new(),
+            access: Access { credentials, trust: tls.clone().map(Trust::Node) },
             tls,
-            stays_learner: membership.stays_learner,
+            stays_learner: config.membership().stays_learner,
             maxmemory: config.limits.maxmemory(),
             grpc_port: config.grpc_port,
             addresses: advertise::own(config),
             has_logged_other_cluster: false,
-        };
-        Ok(Some(joiner).filter(|joiner| !joiner.endpoints.is_empty()))
+            log_at: Instant::now(),
+        }
+    }
+
+    pub(super) fn set_endpoints(&mut self, urls: &[String]) -> anyhow::Result<()> {
+        let endpoint =
+            |url: &String| url.parse().map(|it: Endpoint| it.with_access(self.access.clone()));
+        let endpoints: Result<_, _> = urls.iter().map(endpoint).collect();
+        self.endpoints = endpoints.map_err(|reason| anyhow!("--join: {reason}"))?;
+        Ok(())
+    }
+
+    pub(super) fn endpoints(&self) -> &[Endpoint] {
+        &self.endpoints
     }
 
     pub(super) fn addresses(&self) -> Addresses {
@@ -103,8 +127,12 @@ impl Joiner {
                     Ok((cluster, address)) => {
                         tracing::info!(%cluster, via = %endpoint, address, "joined the cluster");
                         self.addresses.grpc = address;
-                        if self.tls.is_some() {
-                            self.trust_members(Self::view(endpoint.clone()).await.iter());
+                        let view = Self::view(endpoint.clone()).await;
+                        self.trust_members(view.iter());
+                        // Without the view, the leader's first poll gives the incarnation.
+                        if let Some(number @ 1..) = view.map(|(_, view)| self.removals(&view)) {
+                            incarnation::store(&self.data_dir, cluster, number)
+                                .context("cannot write the INCARNATION file")?;
                         }
                         return Ok(cluster);
                     }
@@ -117,6 +145,49 @@ impl Joiner {
                 }
             }
             sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Joins once, if the nodes that answer lead one cluster that serves and lacks this node.
+    /// Returns whether it has joined.
+    pub(super) async fn join_if_absent(&mut self, own: Option<ClusterId>) -> anyhow::Result<bool> {
+        let mut views = self.views().await;
+        views.retain(|(_, view)| is_leaders(view));
+        let Some((endpoint, view)) = views.first() else {
+            if let Some(via) = self.endpoints.first().filter(|_| Instant::now() >= self.log_at) {
+                let answer = timeout(CHECK_TIMEOUT, via.get("/cluster/status")).await;
+                if let Ok(Err(error)) = answer
+                    && error.is_about_access()
+                {
+                    tracing::warn!(
+                        %via, code = error.code(),
+                        "cannot join the cluster of --grpc-peers; give this node its --requirepass \
+                         and CA, or use --join with --user and --password"
+                    );
+                }
+                self.log_at = Instant::now() + LOG_INTERVAL;
+            }
+            return Ok(false);
+        };
+        // A restored cluster that waits for its peers chooses them itself.
+        let mut reasons = view.members.iter().filter_map(|row| row.not_ready.as_ref());
+        if reasons.any(|reason| reason.code == "awaiting_peers")
+            || views.iter().any(|(_, it)| it.cluster != view.cluster || self.own_row(it).is_some())
+            || own.is_some_and(|own| cluster_of(view) != Some(own))
+        {
+            return Ok(false);
+        }
+        self.check_memory(endpoint).await?;
+        match self.request(endpoint).await {
+            Ok((cluster, address)) => {
+                tracing::info!(%cluster, via = %endpoint, address, "joined the cluster");
+                self.trust_members(views.iter());
+                Ok(true)
+            }
+            Err(error) if error.is_refusal() => {
+                Err(anyhow!("--grpc-peers: the cluster at {endpoint} refused this node: {error}"))
+            }
+            Err(_) => Ok(false),
         }
     }
 
@@ -157,11 +228,10 @@ impl Joiner {
     /// peers. Returns the views of those in the same cluster.
     pub(super) async fn check(
         &mut self,
+        config: &Config,
         cluster: ClusterId,
         log: Log,
     ) -> anyhow::Result<Vec<ClusterStatus>> {
-        let cluster_of = |view: &ClusterStatus| view.cluster.as_deref().and_then(parse_cluster_id);
-        let is_leaders = |view: &ClusterStatus| view.leader.as_ref() == Some(&view.reported_by);
         let (ours, others): (Vec<_>, Vec<_>) =
             self.views().await.into_iter().partition(|(_, view)| cluster_of(view) == Some(cluster));
         self.trust_members(ours.iter());
@@ -179,13 +249,23 @@ impl Joiner {
                 tracing::error!("{message}");
             }
         }
+        let own = incarnation::load(&self.data_dir, Some(cluster));
+        let own = own.context("cannot read the INCARNATION file")?;
+        // An empty node can still become the member that has its id now.
+        let shows_removal = |view: &ClusterStatus| {
+            self.removals(view) > own
+                && (log != Log::Empty || is_leaders(view) && self.own_row(view).is_none())
+        };
+        if ours.iter().any(|(_, view)| shows_removal(view)) {
+            return Err(mark_removed(config, cluster));
+        }
         if let Some((endpoint, view)) = ours.iter().find(|(_, view)| is_leaders(view)) {
             // Without a log this node polls no peer, so only a join can correct its address.
             let is_misplaced =
                 |row: &MemberStatus| log == Log::Empty && row.addresses.grpc != self.addresses.grpc;
             // A view may be stale, but a refusal is final. Outdated credentials are no refusal: a
-            // member does not need them.
-            if self.own_row(view).is_none_or(is_misplaced)
+            // member does not need them. A change in progress may be this node's removal.
+            if self.own_row(view).map_or(!view.change_in_progress, is_misplaced)
                 && let Err(error) = self.request(endpoint).await
                 && error.is_refusal()
                 && !error.is_about_access()
@@ -219,9 +299,14 @@ impl Joiner {
         view.members.iter().find(|row| row.id == self.node.as_str())
     }
 
+    fn removals(&self, view: &ClusterStatus) -> Incarnation {
+        view.removals.get(self.node.as_str()).copied().unwrap_or(0)
+    }
+
     /// Repeats the check while the node serves, until it has a log and a leader.
     pub(crate) async fn supervise(
         mut self,
+        config: &Config,
         handle: &Handle,
         is_reconfigured: bool,
     ) -> anyhow::Result<()> {
@@ -236,7 +321,7 @@ impl Joiner {
             }
             let Some(cluster) = local.cluster else { continue };
             let log = Log::with_members(has_log.then_some(local.members.len()));
-            let views = self.check(cluster, log).await?;
+            let views = self.check(config, cluster, log).await?;
             for hint in views.iter().filter_map(reporter) {
                 handle.notify(Control::Hint(Box::new(hint))).await;
             }
@@ -252,6 +337,14 @@ impl Joiner {
             }
         }
     }
+}
+
+fn cluster_of(view: &ClusterStatus) -> Option<ClusterId> {
+    view.cluster.as_deref().and_then(parse_cluster_id)
+}
+
+fn is_leaders(view: &ClusterStatus) -> bool {
+    view.leader.as_ref() == Some(&view.reported_by)
 }
 
 /// Returns the node whose view this is, with its addresses. They are current even if it has moved.

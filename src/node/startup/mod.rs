@@ -1,8 +1,11 @@
 //! Start-up: loads the data directory, joins a cluster if asked to, and assembles the event loop.
 
+pub(super) mod auto_join;
 pub(super) mod directory;
 mod join;
+pub(super) mod rejoin;
 pub(super) mod restoration;
+mod seeds;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +14,7 @@ use std::time::SystemTime;
 use anyhow::{Context, bail};
 use raftkv_frontends::Cluster;
 use raftkv_storage::data_dir::DataDir;
-use raftkv_storage::members::Addresses;
+use raftkv_storage::members::{Addresses, Incarnation};
 use raftkv_storage::types::Configuration;
 use tokio::sync::{mpsc, watch};
 use tonic::service::Routes;
@@ -20,7 +23,7 @@ use super::disk::Disk;
 use super::driver::{
     ClusterView, Driver, Forwarding, LogReads, Members, Monitor, NamedPeers, Parts, Sources, TICK,
 };
-use super::markers::diverged;
+use super::markers::{diverged, incarnation, removed};
 use super::peers::address_book::AddressBook;
 use super::peers::reports::ReportEvent;
 use super::peers::{advertise, contacts};
@@ -35,6 +38,7 @@ use crate::router::Router;
 use crate::transport::{Timeouts, Transport};
 pub(super) use join::Joiner;
 use join::Log;
+use seeds::Start;
 
 /// Messages from peers that wait for the loop; when it is full, the peers' streams wait.
 const INBOUND_MAX: usize = 4096;
@@ -61,43 +65,68 @@ pub(super) async fn load(
     data_dir: DataDir,
     mut links: Links,
 ) -> anyhow::Result<Loaded> {
+    let shared = Arc::clone(&links.shared);
+    if removed::is_set(&config.data_dir, data_dir.cluster()) {
+        let tls = shared.tls.as_deref();
+        let waiting = rejoin::wait_and_discard(config, data_dir, tls, &mut links.reports);
+        bail!(shared.host.supervisor.joining(waiting).await?);
+    }
     let (mut opened, replayed) =
         directory::recover(config, data_dir, options(config).lease_grant_us()).await?;
     let last = persist::last_configuration(&opened.recovered).filter(|last| last.cluster.is_some());
     let log = Log::with_members(last.map(|last| last.members().len()));
-    let logged = last.and_then(|last| last.cluster);
-    let mut joiner = Joiner::new(config, links.shared.tls.clone())?;
-    match (&mut joiner, opened.data_dir.cluster().or(logged)) {
-        (Some(joiner), Some(cluster)) => drop(joiner.check(cluster, log).await?),
-        (Some(joiner), None) => {
-            let cluster = tokio::select! {
-                joined = links.shared.host.supervisor.joining(joiner.join()) => joined?,
-                never = directory::suggest_join_address(&mut links.reports) => never,
-            };
-            directory::enter_cluster(&mut opened.data_dir, cluster)?;
-            opened.recovered.is_recovering = true;
+    let mut cluster = opened.data_dir.cluster().or(last.and_then(|last| last.cluster));
+    let mut joiner = Joiner::new(config, shared.tls.clone())?;
+    match (&mut joiner, cluster) {
+        (Some(joiner), Some(cluster)) => drop(joiner.check(config, cluster, log).await?),
+        (Some(seeking), None) => {
+            let (has_lost_log, polls) = (opened.recovered.is_recovering, &mut links.reports);
+            let start =
+                seeds::join_or_found(config, seeking, has_lost_log, &shared.founding, polls);
+            match shared.host.supervisor.joining(start).await? {
+                Start::Join(joined) => {
+                    directory::enter_cluster(&mut opened.data_dir, joined)?;
+                    (cluster, opened.recovered.is_recovering) = (Some(joined), true);
+                }
+                Start::Found => joiner = None,
+            }
         }
         (None, None) if opened.recovered.is_recovering && config.peers.is_empty() => {
             bail!("this node has no log and knows no other member: start it with --join");
         }
         (None, _) => {}
     }
-    let addresses = joiner.as_ref().map_or_else(|| advertise::own(config), Joiner::addresses);
-    let guard = restoration::guard(config, &opened).await?;
-    let (driver, sources, services) = assemble(config, opened, replayed, guard, addresses, links)?;
+    let incarnation = match cluster.is_some() || opened.recovered.is_recovering {
+        true => incarnation::load(&config.data_dir, cluster),
+        false => Ok(0),
+    };
+    let own = Own {
+        addresses: joiner.as_ref().map_or_else(|| advertise::own(config), Joiner::addresses),
+        incarnation: incarnation.context("cannot read the INCARNATION file")?,
+        bootstrap: bootstrap(config, joiner.is_some()),
+        guard: restoration::guard(config, &opened, joiner.is_some()).await?,
+    };
+    let (driver, sources, services) = assemble(config, opened, replayed, own, links)?;
     Ok(Loaded { driver, sources, services, joiner })
+}
+
+/// This node's place in its cluster.
+struct Own {
+    addresses: Addresses,
+    incarnation: Incarnation,
+    bootstrap: Configuration,
+    guard: SplitGuard,
 }
 
 fn assemble(
     config: &Config,
     opened: persist::Opened,
     replayed: Replayed,
-    guard: SplitGuard,
-    addresses: Addresses,
+    Own { addresses, incarnation, bootstrap, guard }: Own,
     Links { cluster, shared, requests, reports }: Links,
 ) -> anyhow::Result<(Driver, Sources, Routes)> {
     let snapshot_dir = opened.data_dir.snapshot_dir();
-    let (options, bootstrap) = (options(config), bootstrap(config));
+    let options = options(config);
     let (inbound_sender, inbound) = mpsc::channel(INBOUND_MAX);
     let (done_sender, done) = mpsc::unbounded_channel();
     let (taken_sender, taken) = mpsc::unbounded_channel();
@@ -112,11 +141,9 @@ fn assemble(
             .with_stored_log(replayed)
             .with_limits(limits)
             .with_split_guard(guard)
-            .with_settings(Settings {
-                priority: config.priority,
-                maxmemory: limits.maxmemory(),
-                ..Settings::default()
-            })
+            .with_incarnation(incarnation)
+            .with_founding_guard(needs_all_founders(config))
+            .with_settings(settings(config))
             .with_diverged_at(*diverged_at.borrow());
     check_members(config, &replica)?;
     // The id in the log may be uncommitted. That of the directory is final.
@@ -175,21 +202,36 @@ fn configure_transport(transport: &Transport, replica: &Replica, shared: &Shared
     }
 }
 
+fn settings(config: &Config) -> Settings {
+    let (priority, maxmemory) = (config.priority, config.limits.maxmemory());
+    let replace_after_ms = config.membership().replace_after_ms;
+    Settings { priority, maxmemory, replace_after_ms, ..Settings::default() }
+}
+
+fn needs_all_founders(config: &Config) -> bool {
+    config.membership().auto_join || !config.membership().join.is_empty()
+}
+
 /// Returns the members to assume while the log is empty.
-fn bootstrap(config: &Config) -> Configuration {
-    let founders = config.members.iter().filter(|_| config.membership().join.is_empty());
+fn bootstrap(config: &Config, is_joining: bool) -> Configuration {
+    let founders = config.members.iter().filter(|_| !is_joining);
     Configuration::bootstrap(founders.map(|member| member.id).chain([config.node]))
 }
 
-/// Refuses a founder's flags if they name other nodes than a cluster that has never changed.
+/// Refuses a founder's flags if they name other nodes than a cluster that has never changed. With
+/// `--auto-join` they may name more: those nodes are about to join, and found nothing without it.
 fn check_members(config: &Config, replica: &Replica) -> anyhow::Result<()> {
-    let (known, flags) = (replica.raft().configuration(), &bootstrap(config));
+    let (known, flags) = (replica.raft().configuration(), &bootstrap(config, false));
     let is_founder = config.membership().join.is_empty() && known.is_voter(config.node);
     let names = |configuration: &Configuration| {
         let members = configuration.members();
         members.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
     };
-    if is_founder && !replica.roster().is_reconfigured && known.members() != flags.members() {
+    let agree = match config.membership().auto_join {
+        true => known.members().is_subset(&flags.members()),
+        false => known.members() == flags.members(),
+    };
+    if is_founder && !replica.roster().is_reconfigured && !agree {
         bail!(
             "{}: this data directory belongs to a cluster of {}, but the flags name {}; check \
              --grpc-peers and --data-dir",

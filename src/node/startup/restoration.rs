@@ -12,14 +12,18 @@ use crate::node::markers::restored;
 use crate::persist::{Opened, adoption};
 use crate::replica::{Origin, Restoration, SplitGuard};
 
-/// The error with which a node ends after an adoption. It is not a failure.
+/// The error with which a node ends in order to start again, as after an adoption. It is not a
+/// failure.
 #[derive(Debug, thiserror::Error)]
-#[error("this node has moved into the cluster that its peers restored; start it again")]
+#[error("this node has changed its cluster or its membership; start it again")]
 pub(crate) struct Restart;
 
 /// Returns the node's guard, once the state that it starts with is durable.
-pub(super) async fn guard(config: &Config, opened: &Opened) -> anyhow::Result<SplitGuard> {
-    let has_join_flag = !config.membership().join.is_empty();
+pub(super) async fn guard(
+    config: &Config,
+    opened: &Opened,
+    has_join_flag: bool,
+) -> anyhow::Result<SplitGuard> {
     let guard =
         |state| SplitGuard::new(config.peers.keys().copied().collect(), has_join_flag, state);
     let Some(cluster) = opened.data_dir.cluster() else { return Ok(guard(Restoration::default())) };

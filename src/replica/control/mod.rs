@@ -5,9 +5,13 @@
 //! | `monitor` | peer reports, divergence detection, leader priority and fitness, readiness |
 //! | `admin` | operator requests, and the replicated feature level, clock offset and memory limit |
 //! | `membership` | the roster, membership requests and learners that are catching up |
+//! | `incarnation` | removed nodes whose id has joined again |
+//! | `founding` | whether a node without data founds a cluster, or joins one |
 //! | `split_guard` | the peers that a restored cluster needs before it serves |
 
 mod admin;
+mod founding;
+mod incarnation;
 mod membership;
 mod monitor;
 mod split_guard;
@@ -16,7 +20,8 @@ use std::sync::Arc;
 
 use raftkv_storage::health::{AdminAction, Health};
 use raftkv_storage::keyspace::{Keyspace, View};
-use raftkv_storage::members::{ClusterStatus, MemberRequest, Roster};
+use raftkv_storage::members::{ClusterStatus, Incarnation, MemberRequest, Roster};
+use raftkv_storage::types::NodeId;
 
 use super::applier::Applier;
 use super::classify::Service;
@@ -27,10 +32,14 @@ use super::writes::Writes;
 use crate::raft::{Envelope, Message, Raft, Refusal, Write};
 
 use admin::Admin;
+use founding::FoundingGuard;
+use incarnation::OwnIncarnation;
 use membership::Membership;
 use monitor::Monitor;
 
 pub(super) use admin::note_offloaded;
+pub(crate) use founding::{LISTENING_MS, Outlook};
+pub(crate) use incarnation::admits;
 pub use monitor::readiness::LocalFacts;
 pub(crate) use split_guard::SplitGuard;
 pub(crate) use split_guard::standing::{Origin, Restoration, Sighting, Standing};
@@ -40,6 +49,8 @@ pub(crate) use split_guard::standing::{Origin, Restoration, Sighting, Standing};
 pub(crate) struct Control {
     pub(crate) monitor: Monitor,
     pub(super) split_guard: SplitGuard,
+    founding: Option<FoundingGuard>,
+    pub(super) incarnation: OwnIncarnation,
     admin: Admin,
     membership: Membership,
     /// The view that the last tick found due for hashing.
@@ -52,7 +63,41 @@ impl Control {
         monitor.follow_members(&mut common.raft, &mut common.clock);
         let membership = Membership::new(&common.raft, keyspace);
         let (split_guard, admin) = (SplitGuard::default(), Admin::default());
-        Self { monitor, split_guard, admin, membership, digest_job: None }
+        let (founding, incarnation) = (None, OwnIncarnation::new(0));
+        Self { monitor, split_guard, founding, incarnation, admin, membership, digest_job: None }
+    }
+
+    pub(super) fn guard_founding(&mut self, needs_all: bool, raft: &mut Raft) {
+        self.founding = Some(FoundingGuard::new(needs_all, raft));
+    }
+
+    pub(super) fn outlook(&self, raft: &Raft) -> Option<Outlook> {
+        self.founding.as_ref()?.outlook(raft, self.monitor.peers())
+    }
+
+    pub(super) fn set_local_facts(&mut self, facts: LocalFacts) {
+        if let Some(founding) = &mut self.founding {
+            founding.set_held(facts.founding_hold.is_some());
+        }
+        self.monitor.set_local_facts(facts);
+    }
+
+    pub(super) fn set_incarnation(&mut self, incarnation: Incarnation, raft: &mut Raft) {
+        self.incarnation = OwnIncarnation::new(incarnation);
+        self.membership.allow_returns();
+        self.check_incarnation(raft);
+    }
+
+    pub(super) fn learn_incarnation(&mut self, from: NodeId, given: Incarnation, raft: &mut Raft) {
+        if self.incarnation.learn(from, given, raft) {
+            self.monitor.set_removed(raft);
+        }
+    }
+
+    fn check_incarnation(&mut self, raft: &mut Raft) {
+        if self.membership.allows_returns() && self.incarnation.is_superseded(raft, self.roster()) {
+            self.monitor.set_removed(raft);
+        }
     }
 
     pub(super) fn set_split_guard(&mut self, mut split_guard: SplitGuard, raft: &Raft) {
@@ -80,7 +125,11 @@ impl Control {
     pub(super) fn tick(&mut self, disk_hangs: bool, common: &mut Common, applier: &Applier) {
         let Common { raft, clock, .. } = common;
         self.monitor.follow_members(raft, clock);
-        self.membership.tick(raft);
+        self.check_incarnation(raft);
+        if let Some(founding) = &mut self.founding {
+            founding.tick(raft, self.monitor.peers());
+        }
+        self.membership.tick(raft, self.monitor.peers());
         let roster = self.membership.roster();
         let admissible = self.split_guard.tick(raft, roster, clock.monotonic_ms());
         self.membership.admit(admissible);
@@ -98,7 +147,11 @@ impl Control {
 
     /// Passes a message to Raft, except for the votes and vote requests that must not count yet.
     pub(super) fn step(&mut self, envelope: Envelope, common: &mut Common) {
-        let campaigns = matches!(envelope.message, Message::RequestVote { pre: false, .. });
+        // A candidate with a later log may have joined again, in entries that this log lacks.
+        let campaigns = matches!(
+            envelope.message,
+            Message::RequestVote { pre: false, last, .. } if last <= common.raft.last()
+        );
         if campaigns && self.roster().is_removed(envelope.from) {
             common.raft.note_refusal(envelope.from, false, Refusal::Removed);
         } else {
@@ -192,6 +245,8 @@ impl Control {
         let mut status =
             membership::cluster_status(raft, self.roster(), self.monitor.peers(), own, level);
         let users = common.leadership.as_ref().map(|leadership| leadership.users(raft, applier));
+        let removals = self.roster().incarnations().into_iter();
+        status.removals = removals.map(|(id, count)| (id.to_string(), count)).collect();
         status.users_revision = users.map(|users| users.revision());
         status
     }

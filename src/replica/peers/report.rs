@@ -19,11 +19,18 @@ pub struct Settings {
     pub priority: u32,
     /// The most bytes of data that the node can hold; zero for no limit.
     pub maxmemory: u64,
+    /// As a learner, the node replaces a voter that has been dead for this long; zero for never.
+    pub replace_after_ms: u64,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { supported_level: FeatureLevel::LATEST, priority: 0, maxmemory: 0 }
+        Self {
+            supported_level: FeatureLevel::LATEST,
+            priority: 0,
+            maxmemory: 0,
+            replace_after_ms: 0,
+        }
     }
 }
 

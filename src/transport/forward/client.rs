@@ -15,7 +15,7 @@ use super::packets::{self, PACKET_BYTES_MAX, PACKETS_QUEUED, Reader};
 use crate::router::{Frame, ToLeader};
 use crate::transport::connector::Connector;
 use crate::transport::shared::{Shared, stopping};
-use crate::transport::wire::Header;
+use crate::transport::wire::{self, Header};
 use crate::vital::vital;
 
 /// The size limit of the replies to one request.
@@ -39,8 +39,10 @@ impl Client {
         let endpoint = shared.peers().get(&peer).cloned();
         let connector = endpoint.map(|endpoint| shared.connector(peer, endpoint));
         let header = Header { cluster: shared.cluster(), from: shared.node, to: peer, term: 0 };
+        let mut first = Packet { header: header.encode(), ..Packet::default() };
+        wire::stamp(&mut first.header, shared.incarnation());
         tokio::spawn(vital("forwarding-client", async move {
-            let event = match run(connector, header, queued, &events).await {
+            let event = match run(peer, connector, first, queued, &events).await {
                 Ok(()) => Event::Unreachable,
                 Err(status) if status.code() == Code::Unimplemented => Event::Unsupported,
                 Err(status) => {
@@ -66,15 +68,16 @@ impl Client {
 }
 
 async fn run(
+    peer: NodeId,
     connector: Option<Connector>,
-    header: Header,
+    first: Packet,
     mut queued: mpsc::UnboundedReceiver<Queued>,
     events: &Events,
 ) -> Result<(), Status> {
     let connector =
         connector.ok_or_else(|| Status::unavailable("the leader's address is unknown"))?;
     let (outgoing, body) = mpsc::channel(PACKETS_QUEUED);
-    packets::send(Packet { header: header.encode(), ..Packet::default() }, &outgoing).await?;
+    packets::send(first, &outgoing).await?;
     let mut client =
         ForwardingClient::new(connector.new_channel()).max_decoding_message_size(PACKET_BYTES_MAX);
     let opening = client.forward(ReceiverStream::new(body));
@@ -89,7 +92,7 @@ async fn run(
         let mut reader = Reader::new(RESPONSE_BYTES_MAX);
         while let Some(packet) = incoming.message().await? {
             let responses = Event::Responses(reader.read(packet).await?);
-            events.send((header.to, responses)).await.map_err(|_| stopping())?;
+            events.send((peer, responses)).await.map_err(|_| stopping())?;
         }
         Ok(())
     };

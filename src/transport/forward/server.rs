@@ -15,7 +15,7 @@ use super::events::{Event, Events};
 use super::packets::{self, PACKET_BYTES_MAX, PACKETS_QUEUED, Reader};
 use crate::transport::identity::Identity;
 use crate::transport::shared::{Shared, stopping};
-use crate::transport::wire::Header;
+use crate::transport::wire::{self, Header};
 
 pub(crate) type Server = ForwardingServer<Service>;
 
@@ -60,9 +60,11 @@ impl Service {
     async fn identify(&self, incoming: &mut Streaming<Packet>) -> Result<NodeId, Status> {
         let first = tokio::time::timeout(self.shared.timeouts.stall(), incoming.message()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("no header arrived"))??;
-        let header = Header::decode(first.and_then(|packet| packet.header))
+        let header = first.and_then(|packet| packet.header);
+        let sender = wire::incarnation(header.as_ref());
+        let header = Header::decode(header)
             .map_err(|malformed| Status::invalid_argument(malformed.to_string()))?;
-        self.shared.check(header)?;
+        self.shared.check(header, sender)?;
         // A leader knows all members, and the router keeps state for each sender.
         self.shared.check_peer(header.from)?;
         Ok(header.from)

@@ -238,6 +238,18 @@ impl DataDir {
         unreachable!("ran out of quarantine directory names")
     }
 
+    /// Deletes the log, the snapshots and the identity. After a crash, the directory is new, or
+    /// still has its identity, so that the call can be repeated.
+    pub fn discard(mut self) -> Result<(), Error> {
+        for dir in [self.wal_dir(), self.snapshot_dir()] {
+            dir.purge_files(|_| true)?;
+            dir.purge()?;
+        }
+        self.create_vote(HardState::default(), false, 0)?;
+        self.identity_file().remove()?;
+        self.vote_file().remove()
+    }
+
     fn create_vote(
         &mut self,
         hard_state: HardState,

@@ -103,13 +103,13 @@ fn joiners_wait_for_a_cluster_and_never_found_one() {
 }
 
 #[test]
-fn ids_of_members_and_of_removed_nodes_are_refused() {
+fn ids_of_members_are_refused() {
     let mut cluster = Cluster::ready(1, &[]);
     let [b, _] = join_all(&mut cluster, 0, [&[], &["--learner"]]);
     remove(&mut cluster, b, b);
     let (endpoint, at) = (cluster.nodes[0].endpoint(), cluster.add_joiner(0, &[]));
     let node = &mut cluster.nodes[at];
-    for (id, reason) in [("A", "already a member"), ("C", "already a member"), ("B", "removed")] {
+    for (id, reason) in [("A", "already a member"), ("C", "already a member")] {
         node.id = id.to_owned();
         node.set_flags(&["--join", &endpoint]);
         assert_eq!(start_and_exit(node, reason), Some(1));

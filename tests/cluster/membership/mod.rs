@@ -4,8 +4,10 @@ mod discovery;
 mod history;
 mod joining;
 mod learners;
+mod one_list;
 mod removal;
 mod replacement;
+mod returning;
 mod snapshots;
 
 use raftkv_test_support::process::{Cluster, Node, wait_for, wait_until};

@@ -57,8 +57,7 @@ fn removed_nodes_exit_after_a_restart_and_cause_no_election() {
         node.remove_flag(ONE_LEADER);
         node.add_flag("--election-timeout-ms=100");
         assert!(matches!(start_and_exit(node, "removed"), Some(0 | 1)));
-        node.wipe();
-        assert!(matches!(start_and_exit(node, "removed"), Some(0 | 1)));
+        assert_eq!(start_and_exit(node, "removed"), Some(1));
     }
     assert_members(&cluster, "AB", "");
     assert_eq!(cluster.nodes[cluster.leader()].number("term"), term);

@@ -63,3 +63,13 @@ fn founder_with_original_flags_follows_a_leader_it_never_heard_of() {
     cluster.nodes[d].kill();
     cluster.put("key", "written by C and E");
 }
+
+#[test]
+fn spare_replaces_a_dead_voter() {
+    let mut cluster = Cluster::ready(3, &[]);
+    cluster.join(0, &["--learner", "--replace-dead-after=3s"]);
+    cluster.nodes[1].kill();
+    assert_members(&cluster, "ACD", "");
+    cluster.nodes[0].kill();
+    cluster.put("key", "written by C and D");
+}

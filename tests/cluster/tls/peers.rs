@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
 use raftkv_test_support::needs;
-use raftkv_test_support::process::{Cluster, FORWARD, ONE_LEADER, TIMEOUT, wait_for};
+use raftkv_test_support::process::{Cluster, FORWARD, Host, ONE_LEADER, Port, TIMEOUT, wait_for};
 use rustls::ClientConfig;
 use tokio::net::TcpStream;
 use tonic::transport::Endpoint;
@@ -144,4 +144,24 @@ fn node_with_an_openssl_certificate_joins_by_snapshot_and_forwards() {
     assert!(pki.cli(node, &["backup", &pki.path("backup")]).is_ok());
     let status = pki.cli(node, &["cluster", "status"]).unwrap();
     assert_eq!(status.matches("https://").count(), 2, "{status}");
+}
+
+#[needs("openssl")]
+#[test]
+fn unlisted_node_with_an_openssl_certificate_and_a_password_joins_through_its_peer_list() {
+    let pki = Pki::new("--client app");
+    let mut cluster = Cluster::stopped(1, &[]);
+    let host = Host { address: Ipv4Addr::new(127, 0, 0, 2), ..Host::default() };
+    let b = cluster.add_node(host, &[]);
+    // As in a container, all nodes have the same HTTP port.
+    cluster.nodes[b].http = cluster.nodes[0].http;
+    let peers = format!("--grpc-peers=A={}", cluster.nodes[0].address(Port::Grpc));
+    for node in &mut cluster.nodes {
+        pki.issue(&node.id, &node.id, "ca", &format!("subjectAltName=IP:{}", node.host.address));
+        node.set_flags(&[&peers, "--auto-join", "--requirepass=secret"]);
+        pki.configure(node);
+        node.start();
+    }
+    let transfer = ["cluster", "transfer-leader", "B", "--password=secret"];
+    wait_for("B to vote", || pki.cli(&cluster.nodes[0], &transfer).ok());
 }

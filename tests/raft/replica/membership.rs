@@ -343,3 +343,29 @@ fn learner_below_the_feature_level_gets_no_entries() {
     assert_eq!(cluster.replica(node("D")).raft().last().index, 0);
     assert_eq!(cluster.alarms(node("A")), ["version_too_old"]);
 }
+
+#[test]
+fn spare_replaces_a_voter_that_stays_dead_and_a_read_replica_does_not() {
+    let mut cluster = founded(3);
+    add(&mut cluster, "D", true);
+    start_empty(&mut cluster, "E");
+    let mut settings = Settings::default();
+    settings.replace_after_ms = 3_000;
+    cluster.configure(node("E"), |replica| replica.with_settings(settings));
+    assert_eq!(ask(&mut cluster, join("E", "E", true)), Ok(1));
+    // Two short outages do not add up.
+    for _ in 0..2 {
+        cluster.tick(200);
+        cluster.cut_off.insert(node("C"));
+        cluster.tick(250);
+        cluster.cut_off.clear();
+    }
+    cluster.tick(50);
+    assert_eq!(members(&mut cluster), "ABCde");
+    cluster.cut_off.insert(node("C"));
+    cluster.tick(400);
+    assert_eq!(members(&mut cluster), "ABdE");
+    cluster.cut_off.insert(node("B"));
+    cluster.tick(400);
+    assert_eq!(members(&mut cluster), "ABdE");
+}

@@ -9,6 +9,8 @@ mod dedup;
 mod deprecated;
 mod elections;
 mod fitness;
+mod founding;
+mod incarnations;
 mod key_counts;
 mod listings;
 mod long_entries;

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use raftkv::replica::Replica;
 use raftkv_storage::keyspace::admin::decode_roster;
-use raftkv_storage::members::Roster;
+use raftkv_storage::members::{Incarnation, Roster};
 use raftkv_storage::types::{Configuration, Entry, EntryId, Index, NodeId, Payload};
 
 use super::logs::Logs;
@@ -40,15 +40,17 @@ pub(crate) struct Members {
     rosters: BTreeMap<EntryId, Roster>,
     /// Each server's configuration at the end of its last turn.
     in_force: BTreeMap<NodeId, EntryId>,
+    reuses_ids: bool,
 }
 
 impl Members {
-    pub(crate) fn new(founders: &[NodeId]) -> Self {
+    pub(crate) fn new(founders: &[NodeId], reuses_ids: bool) -> Self {
         let bootstrap = Rc::new(Configuration::bootstrap(founders.iter().copied()));
         Self {
             configurations: [(EntryId::default(), bootstrap)].into(),
             rosters: [(EntryId::default(), Roster::default())].into(),
             in_force: BTreeMap::new(),
+            reuses_ids,
         }
     }
 
@@ -89,6 +91,13 @@ impl Members {
             && all.any(|(id, earlier)| is_member(earlier, node) && logs.is_committed(*id))
     }
 
+    /// Counts the committed removals of an id.
+    pub(crate) fn removals(&self, node: NodeId, logs: &Logs) -> Incarnation {
+        let committed = self.configurations.iter().filter(|(id, _)| logs.is_committed(**id));
+        let listed: Vec<_> = committed.map(|(_, it)| is_member(it, node)).collect();
+        listed.windows(2).map(|pair| Incarnation::from(pair == [true, false])).sum()
+    }
+
     /// Checks a written entry. If it is a new change of members, returns the configuration before.
     pub(crate) fn record(
         &mut self,
@@ -104,7 +113,7 @@ impl Members {
             }
             Payload::Command(payload) if !self.rosters.contains_key(&entry.id) => {
                 let roster = decode_roster(payload)?;
-                let is_early = |id: &NodeId| roster.is_removed(*id) && !self.is_removed(*id, logs);
+                let is_early = |id: &NodeId| roster.incarnation(*id) > self.removals(*id, logs);
                 if let Some(id) = self.all().flat_map(|logged| logged.members()).find(is_early) {
                     violation!("tombstone", "{node} logs one for {id} before its removal commits");
                 }
@@ -133,9 +142,10 @@ impl Members {
             let mut known = self.configurations.iter().filter(|(it, _)| it.index <= id.index);
             known.any(|(it, earlier)| is_member(earlier, member) && logs.is_committed(*it))
         };
-        if let Some(id) =
-            new.members().into_iter().find(|id| !is_member(old, *id) && was_member(*id))
-        {
+        let (logged, roster) = last(&self.rosters, |id| logs.holds(node, id));
+        let may_return = |id| self.reuses_ids && roster.is_removed(id) && logs.is_committed(logged);
+        let is_wrong = |id: &NodeId| !is_member(old, *id) && was_member(*id) && !may_return(*id);
+        if let Some(id) = new.members().into_iter().find(is_wrong) {
             violation!("tombstone", "{node} adds {id}, which was removed");
         }
         Rc::clone(old)

@@ -122,7 +122,7 @@ impl World {
     }
 
     /// Cuts the links between these servers and all others.
-    fn partition(&mut self, side: &BTreeSet<usize>) {
+    pub(super) fn partition(&mut self, side: &BTreeSet<usize>) {
         self.trace.note(self.now, &[16], || {
             format!("cut off: {:?}", side.iter().map(|at| self.names[*at]).collect::<Vec<_>>())
         });

@@ -5,12 +5,14 @@
 mod faults;
 mod nodes;
 mod requests;
+mod returns;
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use raftkv::raft::Envelope;
 use raftkv_storage::keyspace::FeatureLevel;
-use raftkv_storage::members::MemberRequest;
+use raftkv_storage::members::{Incarnation, MemberRequest};
 use raftkv_storage::types::Configuration;
 use raftkv_test_support::random::Random;
 
@@ -39,6 +41,9 @@ pub(crate) enum Step {
     WipeBeside(usize, BTreeSet<usize>),
     /// A server exits because it was removed.
     Exit(usize),
+    TickRemnant(usize),
+    /// A message for the remnant of its recipient, and the sender's incarnation.
+    ToRemnant(Envelope, Incarnation),
 }
 
 impl Plan {
@@ -54,9 +59,16 @@ impl Plan {
             _ => fault.is_membership() && random.one_in(2),
         };
         self.faults.extend(Fault::ALL.iter().filter(is_drawn));
+        self.reuses_ids = self.seed % 40 == 35 || self.seed % 60 == 10;
+        if self.reuses_ids {
+            self.faults.push(Fault::WipeDisk);
+        }
         self.faults.sort();
         self.faults.dedup();
         self.nodes = random.pick(&[1, 2, 3, self.nodes, self.nodes]);
+        if self.reuses_ids && !random.one_in(4) {
+            self.nodes = 3;
+        }
         self.keeps_clock_majority &= self.nodes >= 3;
         // A change takes some election timeouts. Fewer requests make up for the extra nodes.
         self.chaos = 15 * SECOND + 30 * self.election();
@@ -70,6 +82,8 @@ impl World {
         match step {
             Step::Exit(at) => self.exit_removed(at),
             _ if !self.chaos => {}
+            Step::TickRemnant(at) => self.tick_remnant(at),
+            Step::ToRemnant(envelope, sender) => self.step_remnant(envelope, sender),
             Step::Operate => self.operate_members(),
             Step::Interrupt => self.interrupt_change(),
             Step::WipeBeside(victim, side) => self.wipe_beside(victim, side),
@@ -86,6 +100,7 @@ impl World {
         let gap = self.member_random.below_u64(gap_max);
         self.after(gap, Event::Membership(Step::Operate));
         if self.member_random.one_in(8)
+            && !self.plan.reuses_ids
             && let Some(at) = self.choose(Self::is_removed)
         {
             self.decommission(at);
@@ -95,6 +110,9 @@ impl World {
             self.servers[leader].replica().map(|replica| replica.keyspace().cluster().level);
         if level.is_some_and(|level| level < FeatureLevel::V3) {
             self.continue_upgrade();
+        }
+        if self.plan.reuses_ids {
+            self.operate_returns(level);
         }
         let (_, actions) = self.plan.split_faults();
         if actions.is_empty() {

@@ -1,7 +1,8 @@
 //! Node lifecycle: joining, moving, exit after removal, and the state in which a run must end.
 
+use raftkv::replica::Replica;
 use raftkv_storage::keyspace::FeatureLevel;
-use raftkv_storage::members::{Addresses, MemberRequest};
+use raftkv_storage::members::{Addresses, Incarnation, MemberRequest};
 use raftkv_storage::types::{Configuration, Index};
 use raftkv_test_support::disk::Survival;
 use raftkv_test_support::random::Random;
@@ -25,6 +26,10 @@ pub(crate) struct Node {
     pub(crate) must_join: bool,
     /// It is never told of its removal, so it keeps campaigning.
     pub(crate) misses_removal: bool,
+    /// The content of its `INCARNATION` file.
+    pub(crate) incarnation: Incarnation,
+    /// The last removed process with its id.
+    pub(super) remnant: Option<Box<Replica>>,
     pub(super) stays_learner: bool,
     is_decommissioned: bool,
 }
@@ -36,6 +41,8 @@ impl Node {
             starts_recovering: at >= plan.nodes,
             must_join: at >= plan.nodes,
             misses_removal: Random::for_part(plan.seed, &format!("removal {at}")).one_in(3),
+            incarnation: 0,
+            remnant: None,
             stays_learner: false,
             is_decommissioned: false,
         }
@@ -76,6 +83,9 @@ impl World {
         let mut server = Server::new(&self.plan, at);
         server.settings.supported_level = FeatureLevel::LATEST;
         server.node.stays_learner = stays_learner;
+        if stays_learner && self.plan.reuses_ids {
+            server.settings.replace_after_ms = 2 * self.plan.election() / MS;
+        }
         self.servers.push(server);
         self.names.push(Server::name(at));
         self.start_after(at, 0);
@@ -134,12 +144,24 @@ impl World {
 
     /// Returns whether a server's removal is committed.
     pub(super) fn is_removed(&self, at: usize) -> bool {
-        self.checks.members.is_removed(self.names[at], &self.checks.logs)
+        let is_absent = self.checks.members.is_removed(self.names[at], &self.checks.logs);
+        if !self.plan.reuses_ids {
+            return is_absent;
+        }
+        let server = &self.servers[at];
+        let has_log = server.replica().is_some_and(|replica| replica.raft().last().index > 0);
+        !server.node.must_join && (is_absent || has_log && self.is_superseded(at))
+    }
+
+    /// Returns whether the removal of a server's incarnation is committed.
+    fn is_superseded(&self, at: usize) -> bool {
+        let removals = self.checks.members.removals(self.names[at], &self.checks.logs);
+        removals > self.servers[at].node.incarnation
     }
 
     /// Checks a server that has just been told of its removal, and schedules its exit.
     pub(crate) fn learn_of_removal(&mut self, at: usize) {
-        if !self.is_removed(at) {
+        if !self.is_superseded(at) {
             violation!("tombstone", "{} is told that it was removed", self.names[at]);
         }
         let delay = self.member_random.below_u64(SECOND);
@@ -148,7 +170,11 @@ impl World {
 
     /// Stops a removed server. A supervisor may restart it.
     pub(super) fn exit_removed(&mut self, at: usize) {
-        if self.chaos && self.member_random.one_in(2) {
+        if self.plan.reuses_ids && (self.chaos || !self.is_removed(at)) {
+            if self.servers[at].replica().is_some_and(Replica::is_removed) {
+                self.crash_and_restart(at, Survival::KeepAll);
+            }
+        } else if self.chaos && self.member_random.one_in(2) {
             self.crash_and_restart(at, Survival::KeepAll);
         } else {
             self.decommission(at);
@@ -192,6 +218,9 @@ impl World {
             let Some(process) = process else { return Some(format!("{id} does not start")) };
             let work = if !process.changes.is_empty() {
                 "does not answer a membership request"
+            } else if self.plan.reuses_ids && self.is_removed(at) {
+                // An empty server is not told, because it may join again.
+                return None;
             } else if !is_member(configuration, id) {
                 let known = &process.replica.raft().configuration().members();
                 let can_learn = (known & &configuration.members()).into_iter().any(is_running);

@@ -81,6 +81,12 @@ impl World {
     /// Finds the pending request for each difference between two configurations.
     fn check_requested(&mut self, at: usize, old: &Configuration, new: &Configuration) {
         let name = self.names[at];
+        let is_spare = |id: &NodeId| self.servers[self.position(*id)].settings.replace_after_ms > 0;
+        if old.voters.len() == new.voters.len() && new.voters.difference(&old.voters).any(is_spare)
+        {
+            // A spare replaces a voter without a request.
+            return;
+        }
         for id in &old.members() | &new.members() {
             let server = self.position(id);
             let roles = [old, new].map(|of| (of.learners.contains(&id), of.voters.contains(&id)));

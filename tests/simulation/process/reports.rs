@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use raftkv::replica::{Checkpoint, Polled, Report};
 use raftkv_storage::keyspace::View;
+use raftkv_storage::members::Incarnation;
 
 use crate::check::members::is_member;
 use crate::check::violation;
@@ -68,15 +69,35 @@ impl World {
         }
         let timeout = self.plan.election() * 5 / 2;
         poll.due = self.now + timeout;
-        self.transmit(at, peer, ServerEvent::Poll { from: at, sent_us });
+        let given = process.replica.roster().incarnation(self.names[peer]);
+        let incarnations = (process.replica.claimed_incarnation(), given);
+        self.transmit(at, peer, ServerEvent::Poll { from: at, sent_us, incarnations });
     }
 
-    pub(super) fn answer_poll(&mut self, at: usize, to: usize, sent_us: u64) {
-        let report =
-            self.servers[at].replica().map(|replica| match self.servers[to].node.misses_removal {
-                true => Box::new(replica.report()),
-                false => Box::new(replica.report_for(self.names[to])),
-            });
+    pub(super) fn answer_poll(
+        &mut self,
+        at: usize,
+        to: usize,
+        sent_us: u64,
+        (claimed, given): (Option<Incarnation>, Incarnation),
+    ) {
+        let (caller, server) = (self.names[to], &mut self.servers[at]);
+        if let Some(process) = server.process.as_mut().filter(|_| self.plan.reuses_ids) {
+            let was_removed = process.replica.is_removed();
+            process.replica.learn_incarnation(caller, given);
+            server.node.incarnation = process.replica.incarnation();
+            if process.replica.is_removed() && !was_removed {
+                self.learn_of_removal(at);
+            }
+        }
+        let report = self.servers[at].replica().map(|replica| {
+            let report = match self.servers[to].node.misses_removal {
+                true => replica.report(),
+                false if self.plan.reuses_ids => replica.report_for_incarnation(caller, claimed),
+                false => replica.report_for(caller),
+            };
+            Box::new((report, replica.incarnation()))
+        });
         self.transmit(at, to, ServerEvent::Report { from: at, sent_us, report });
     }
 
@@ -86,13 +107,16 @@ impl World {
         at: usize,
         from: usize,
         sent_us: u64,
-        report: Option<Report>,
+        report: Option<(Report, Incarnation)>,
     ) {
         let server = &mut self.servers[at];
         let Some(process) = &mut server.process else { return };
         let (replica, reports) = (&mut process.replica, &mut process.reports);
         let poll = reports.polls.get_mut(&from).filter(|poll| poll.sent_us == Some(sent_us));
         let Some(poll) = poll else { return };
+        let known = replica.roster().incarnation(self.names[from]);
+        let report = report.filter(|(_, sender)| *sender >= known || !self.plan.reuses_ids);
+        let report = report.map(|(report, _)| report);
         let round_trip = server.clock.monotonic_us(self.now) - sent_us;
         let was_slow = round_trip > ROUND_TRIP_MAX;
         if report.is_some() {

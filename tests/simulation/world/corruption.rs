@@ -93,6 +93,7 @@ pub(crate) fn plan(seed: u64) -> Plan {
     Plan {
         nodes: 3,
         changes_members: false,
+        reuses_ids: false,
         focus: None,
         tick: 10 * MS,
         options,

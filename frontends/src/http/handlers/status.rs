@@ -82,6 +82,16 @@ struct Probe<'a> {
     /// The leader's ID, for `/readyz`.
     #[serde(skip_serializing_if = "Option::is_none")]
     leader: Option<&'a str>,
+    /// For `/livez`, on a node with `--join` that has no data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    empty: Option<EmptyNode<'a>>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct EmptyNode<'a> {
+    id: &'a str,
+    /// Whether it agrees to found a cluster.
+    may_found: bool,
 }
 
 impl<'a> Leader<'a> {
@@ -175,7 +185,10 @@ pub(crate) async fn status(
 pub(crate) async fn livez(State(app): State<Arc<App>>) -> Result<Response, Failure> {
     match timeout(app.options.probe_timeout, app.backend.admin.status(false)).await {
         Ok(Ok(_) | Err(Error::Unavailable(Unavailable::Loading))) => {
-            Ok(response::json(StatusCode::OK, body::text(&Probe { status: "live", leader: None })?))
+            let (node, may_found) = (app.backend.cluster().node, app.backend.admin.may_found());
+            let empty = may_found.map(|may_found| EmptyNode { id: node.as_str(), may_found });
+            let live = body::text(&Probe { status: "live", leader: None, empty })?;
+            Ok(response::json(StatusCode::OK, live))
         }
         Ok(Err(error)) => Err(Failure::Store(error)),
         Err(_) => Err(Failure::Stalled),
@@ -210,7 +223,8 @@ pub(crate) async fn readyz(State(app): State<Arc<App>>) -> Result<Response, Fail
         let cluster = Arc::clone(&updates.borrow());
         match readiness::check(&cluster, &health.unwrap_or_default(), routing, &app.access) {
             Ok(leader) => {
-                let ready = body::text(&Probe { status: "ready", leader: Some(leader.as_str()) })?;
+                let leader = Some(leader.as_str());
+                let ready = body::text(&Probe { status: "ready", leader, empty: None })?;
                 return Ok(response::json(StatusCode::OK, ready));
             }
             Err(reason) if reason.is_settling && Instant::now() < deadline => {

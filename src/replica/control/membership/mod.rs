@@ -10,6 +10,7 @@
 mod catch_up;
 mod plan;
 mod rosters;
+mod spares;
 mod status;
 
 use std::sync::Arc;
@@ -24,11 +25,13 @@ use crate::raft::{Change, Raft, Role, Write};
 use crate::replica::clock::Clock;
 use crate::replica::context::Context;
 use crate::replica::outbox::{Outbox, RequestId, not_done};
+use crate::replica::peers::Peers;
 use crate::replica::writes::Writes;
 
 use catch_up::CatchUp;
 use plan::{Obstacle, Planner, Step};
 use rosters::Rosters;
+use spares::DeadVoters;
 pub(super) use status::cluster_status;
 
 /// How long a request waits for an obstacle to disappear.
@@ -62,11 +65,14 @@ enum Stage {
 pub(super) struct Membership {
     rosters: Rosters,
     catch_up: CatchUp,
+    dead_voters: DeadVoters,
     pending: Vec<Pending>,
     /// The nodes to add without a request.
     admissible: Vec<(NodeId, Addresses)>,
     /// Limits [`Membership::advance`] to once per tick or request.
     is_due: bool,
+    /// Whether the caller checks incarnations, without which no removed id may join again.
+    allows_returns: bool,
 }
 
 impl Membership {
@@ -75,7 +81,24 @@ impl Membership {
         let mut rosters = Rosters::new(keyspace);
         rosters.splice(raft.unapplied());
         let (pending, admissible) = (Vec::new(), Vec::new());
-        Self { rosters, catch_up: CatchUp::default(), pending, admissible, is_due: true }
+        let (catch_up, dead_voters) = (CatchUp::default(), DeadVoters::default());
+        Self {
+            rosters,
+            catch_up,
+            dead_voters,
+            pending,
+            admissible,
+            is_due: true,
+            allows_returns: false,
+        }
+    }
+
+    pub(super) fn allow_returns(&mut self) {
+        self.allows_returns = true;
+    }
+
+    pub(super) fn allows_returns(&self) -> bool {
+        self.allows_returns
     }
 
     pub(super) fn roster(&self) -> &Arc<Roster> {
@@ -91,7 +114,8 @@ impl Membership {
         self.rosters.compact(raft.committed());
     }
 
-    pub(super) fn tick(&mut self, raft: &Raft) {
+    pub(super) fn tick(&mut self, raft: &Raft, peers: &Peers) {
+        self.dead_voters.tick(raft, peers);
         self.catch_up.tick(raft);
         self.is_due = true;
     }
@@ -169,6 +193,7 @@ impl Membership {
             roster.remove(*id);
         }
         for id in members {
+            roster.readmit(id);
             let record = roster.members.entry(id).or_default();
             record.awaits_promotion &= !configuration.is_voter(id);
             if let Some(addresses) = cx.peers.addresses_of(id, cx.raft) {
@@ -206,11 +231,13 @@ impl Membership {
             peers: cx.peers,
             catch_up,
             since_ms,
+            allows_returns: self.allows_returns && cx.applier.proposal_level() >= FeatureLevel::V6,
             data_bytes: cx.applier.keyspace().used_memory(),
         }
     }
 
-    /// Promotes, in one change, all learners that await promotion and are ready for it.
+    /// Promotes, in one change, all learners that await promotion and are ready for it. If there
+    /// is none, lets a spare replace a dead voter.
     fn promote_learners(&mut self, writes: &Writes, cx: &mut Context<'_>) {
         let planner = self.planner(cx.clock.monotonic_ms().saturating_sub(REPORT_AGE_MS_MAX), cx);
         let waiting = self.roster().members.iter().filter(|(_, member)| member.awaits_promotion);
@@ -218,6 +245,8 @@ impl Membership {
         let changes: Vec<_> =
             waiting.map(|(id, _)| *id).filter(is_ready).map(Change::Promote).collect();
         if !changes.is_empty() {
+            self.change_members(&changes, writes, cx);
+        } else if let Some(changes) = self.dead_voters.replacement(&planner) {
             self.change_members(&changes, writes, cx);
         }
     }

@@ -39,6 +39,8 @@ pub(super) struct Planner<'a> {
     pub(super) catch_up: &'a CatchUp,
     /// A member is live only if it has answered a poll that began after this monotonic time.
     pub(super) since_ms: u64,
+    /// Whether a removed id may join again.
+    pub(super) allows_returns: bool,
     pub(super) data_bytes: u64,
 }
 
@@ -58,6 +60,7 @@ impl Planner<'_> {
     fn join(&self, id: NodeId, at: &Addresses, stays_learner: bool) -> Result<Step, Obstacle> {
         self.check_join(id, &at.grpc).map_err(Permanent)?;
         let mut roster = self.roster.clone();
+        roster.readmit(id);
         let is_new = !roster.members.contains_key(&id);
         let record = roster.members.entry(id).or_default();
         record.addresses = at.or(&record.addresses);
@@ -71,10 +74,10 @@ impl Planner<'_> {
 
     fn check_join(&self, id: NodeId, grpc: &str) -> Result<(), String> {
         let members = &self.roster.members;
-        if self.roster.is_removed(id) {
+        if self.roster.is_removed(id) && !self.allows_returns {
             return Err(format!(
-                "node {id} was removed from this cluster, and its id cannot be used again: join \
-                 with a new --node-id and an empty data directory"
+                "node {id} was removed from this cluster, and its id cannot be used again below \
+                 feature level 6: run 'raftkv cluster upgrade', or join with a new --node-id"
             ));
         }
         if let Some((other, _)) =

@@ -25,10 +25,14 @@ pub(crate) fn cluster_status(
     status.feature_level = level.0;
     status.required_maxmemory =
         Some(own.required_maxmemory).filter(|_| raft.role() == Role::Leader);
-    status.change_in_progress = raft.leader().is_some() && raft.is_changing_members();
+    // A removal ends with its tombstone.
+    let members = raft.configuration().members();
+    let lacks_tombstone = roster.members.keys().any(|id| !members.contains(id));
+    status.change_in_progress =
+        raft.leader().is_some() && (raft.is_changing_members() || lacks_tombstone);
     status.quorum = own.health.as_ref().map(|health| health.has_quorum);
     status.failures_tolerated = own.health.as_ref().map(|health| health.failures_tolerated);
-    for id in raft.configuration().members() {
+    for id in members {
         let (report, is_reachable) = match peers.get(id) {
             _ if id == raft.id() => (Some(own), true),
             peer => (peer.and_then(Peer::report), peer.is_some_and(Peer::is_reachable)),

@@ -71,6 +71,11 @@ impl Monitor {
         self.is_removed
     }
 
+    pub(super) fn set_removed(&mut self, raft: &mut Raft) {
+        self.is_removed = true;
+        self.update_candidacy(raft);
+    }
+
     /// Adapts the peer table, the clock quorum and the disk loss fence to the current members.
     pub(super) fn follow_members(&mut self, raft: &mut Raft, clock: &mut Clock) {
         let members = raft.configuration().members();
@@ -188,7 +193,7 @@ impl Monitor {
         self.is_suspended = is_suspended;
     }
 
-    pub(crate) fn set_local_facts(&mut self, facts: LocalFacts) {
+    pub(super) fn set_local_facts(&mut self, facts: LocalFacts) {
         self.readiness.set_facts(facts);
     }
 

@@ -50,6 +50,10 @@ pub struct LocalFacts {
     pub forwarding_silence_ms: Option<u64>,
     /// The alarms of the parts outside the replica.
     pub alarms: Vec<Alarm>,
+    /// A reason not to found a cluster. It needs [`Replica::with_founding_guard`].
+    ///
+    /// [`Replica::with_founding_guard`]: crate::replica::Replica::with_founding_guard
+    pub founding_hold: Option<String>,
 }
 
 /// A duration that grows with the election timeout.
@@ -140,15 +144,21 @@ impl Readiness {
         let stalled = self.progress.is_commit_stalled(inputs) && quorum.exists;
         let lasting = Reason::of_disk(inputs.disk)
             .into_iter()
+            .chain(self.founding_hold(inputs))
             .chain(stalled.then_some(Reason::CommitStalled));
         health.alarms.extend(lasting.map(|it| Alarm::new(it.code(), None, it.to_string())));
         let mut outages = self.outages.alarms(inputs, &quorum);
         // Founders with different member lists elect no leader, and that alarm has the remedy.
-        if health.alarms.iter().any(|alarm| alarm.code == "members_mismatch") {
+        if health.alarms.iter().any(|it| matches!(it.code, "members_mismatch" | "founding_held")) {
             outages.retain(|alarm| alarm.code != "no_leader");
         }
         health.alarms.extend(outages);
         health.alarms.extend(self.facts.alarms.iter().cloned());
+    }
+
+    fn founding_hold(&self, inputs: Inputs<'_>) -> Option<Reason> {
+        let hold = self.facts.founding_hold.as_ref().filter(|_| inputs.raft.is_blank());
+        hold.cloned().map(Reason::FoundingHeld)
     }
 
     fn quorum(&self, inputs: Inputs<'_>) -> Quorum {
@@ -180,7 +190,8 @@ impl Readiness {
             return Some(Reason::AwaitingPeers);
         }
         let Some(leader) = raft.leader() else {
-            return Some(Reason::NoLeader(outages::explain_no_leader(inputs, quorum)));
+            let no_leader = || Reason::NoLeader(outages::explain_no_leader(inputs, quorum));
+            return Some(self.founding_hold(inputs).unwrap_or_else(no_leader));
         };
         if !quorum.exists {
             return Some(Reason::NoQuorum(outages::explain_no_quorum(quorum)));

@@ -107,7 +107,15 @@ pub(super) fn explain_no_quorum(quorum: &Quorum) -> String {
 }
 
 pub(super) fn explain_no_leader(inputs: Inputs<'_>, quorum: &Quorum) -> String {
-    if is_joining(inputs.raft) || inputs.serving_peer().is_some() {
+    let awaited = inputs.raft.awaited_founders();
+    if !awaited.is_empty() && inputs.serving_peer().is_none() {
+        let names: Vec<_> = awaited.iter().map(NodeId::as_str).collect();
+        format!(
+            "this node is empty, and founds a cluster only when all nodes in --grpc-peers have \
+             agreed (missing: {}), because they may hold data; start them, or see their logs",
+            names.join(", ")
+        )
+    } else if is_joining(inputs.raft) || inputs.serving_peer().is_some() {
         "no leader is known: none has reached this node; if this lasts, check that the other nodes \
          can connect to its gRPC port"
             .to_owned()

@@ -44,6 +44,8 @@ pub(super) enum Reason {
     )]
     AwaitingPeers,
     #[error("{0}")]
+    FoundingHeld(String),
+    #[error("{0}")]
     NoLeader(String),
     #[error("{0}")]
     NoQuorum(String),
@@ -99,6 +101,7 @@ impl Reason {
             Self::DiskOverloaded => "disk_overloaded",
             Self::Recovering => "recovering",
             Self::AwaitingPeers => "awaiting_peers",
+            Self::FoundingHeld(_) => "founding_held",
             Self::NoLeader(_) | Self::LeaderAddressUnknown(_) => "no_leader",
             Self::NoQuorum(_) => "no_quorum",
             Self::LeaderNotReady(..) => "leader_not_ready",

@@ -1,0 +1,146 @@
+//! The same flags on every node: founding, growing, scaling and lost disks.
+
+use raftkv_test_support::process::client::http_get;
+use raftkv_test_support::process::{Cluster, Host, Node, Port, assert_says, wait_until};
+
+use super::assert_members;
+
+/// Returns stopped nodes without flags.
+fn nodes(count: usize) -> Cluster {
+    Cluster::on(vec![Host::default(); count], tempfile::tempdir().unwrap())
+}
+
+fn peer_list(nodes: &[Node]) -> String {
+    let entry = |node: &Node| format!("{}={}", node.id, node.address(Port::Grpc));
+    nodes.iter().map(entry).collect::<Vec<_>>().join(",")
+}
+
+fn join_list(nodes: &[Node]) -> String {
+    nodes.iter().map(Node::endpoint).collect::<Vec<_>>().join(",")
+}
+
+fn set_flags(cluster: &mut Cluster, flags: &[&str]) {
+    cluster.nodes.iter_mut().for_each(|node| node.set_flags(flags));
+}
+
+fn probe(node: &Node, path: &str) -> String {
+    let body = http_get(node.http, path).map(|(_, body)| body).unwrap_or_default();
+    String::from_utf8(body).unwrap()
+}
+
+/// Founds a cluster and writes a key.
+fn found(cluster: &mut Cluster, voters: &str) {
+    cluster.start_all();
+    assert_members(cluster, voters, "");
+    cluster.put("key", "kept");
+    cluster.settle();
+}
+
+fn restart_empty(nodes: &mut [Node]) {
+    nodes.iter_mut().for_each(Node::wipe);
+    nodes.iter_mut().for_each(Node::start);
+}
+
+#[test]
+fn wiped_founders_find_the_nodes_that_their_list_does_not_name() {
+    let mut cluster = nodes(5);
+    let peers = peer_list(&cluster.nodes[..3]);
+    set_flags(&mut cluster, &["--grpc-peers", &peers, "--auto-join"]);
+    found(&mut cluster, "ABCDE");
+    restart_empty(&mut cluster.nodes[..3]);
+    for node in &cluster.nodes[..3] {
+        node.wait_for_status("recovering", true);
+    }
+    assert!(!cluster.nodes.iter().any(Node::leads));
+}
+
+#[test]
+fn wiped_majority_waits_for_the_node_that_is_down() {
+    let mut cluster = Cluster::ready(3, &["--auto-join", "--election-timeout-ms=100"]);
+    cluster.nodes[2].kill();
+    restart_empty(&mut cluster.nodes[..2]);
+    // The alarm takes far longer than a majority would wait.
+    cluster.nodes[0].wait_for_log("missing: C");
+    assert_says(&probe(&cluster.nodes[1], "/readyz"), "missing: C");
+    assert_eq!(cluster.nodes[0].number("term"), 0);
+    cluster.nodes[2].start();
+    cluster.nodes[0].wait_for_status("recovering", true);
+}
+
+#[test]
+fn one_join_list_founds_a_cluster_only_if_all_its_nodes_are_empty() {
+    let mut cluster = nodes(4);
+    let urls = join_list(&cluster.nodes[..3]);
+    set_flags(&mut cluster, &["--join", &urls]);
+    found(&mut cluster, "ABCD");
+    restart_empty(&mut cluster.nodes[..1]);
+    assert_eq!(cluster.nodes[0].read("key"), "kept");
+
+    cluster.kill_all();
+    restart_empty(&mut cluster.nodes[..2]);
+    for node in &cluster.nodes[..2] {
+        wait_until("an offer", || probe(node, "/livez").contains(r#""may_found":true"#));
+    }
+    assert_eq!(cluster.nodes[0].status().unwrap()["loading"], true);
+    restart_empty(&mut cluster.nodes[2..]);
+    assert_members(&cluster, "ABCD", "");
+}
+
+#[test]
+fn wiped_sole_founder_with_its_own_address_in_join_recovers() {
+    let mut cluster = nodes(3);
+    let url = cluster.nodes[0].endpoint();
+    set_flags(&mut cluster, &["--join", &url]);
+    found(&mut cluster, "ABC");
+    restart_empty(&mut cluster.nodes[..1]);
+    assert_eq!(cluster.nodes[0].read("key"), "kept");
+}
+
+#[test]
+fn both_lists_together_found_a_cluster() {
+    let mut cluster = nodes(4);
+    let (peers, url) = (peer_list(&cluster.nodes[..3]), cluster.nodes[0].endpoint());
+    set_flags(&mut cluster, &["--grpc-peers", &peers, "--join", &url]);
+    found(&mut cluster, "ABCD");
+}
+
+/// Changes the number of replicas as the Helm chart does.
+fn scale(cluster: &mut Cluster, replicas: usize) {
+    let peers = peer_list(&cluster.nodes[..replicas]);
+    let set_members = |node: &Node| node.cli(&["cluster", "set-members", &peers]);
+    wait_until("the change", || set_members(&cluster.nodes[0]).is_ok());
+    assert_says(&set_members(&cluster.nodes[0]).unwrap(), "already");
+    // A removed node that restarts with its old flags stays out.
+    for node in cluster.nodes[replicas..].iter_mut().filter(|node| node.is_running()) {
+        node.wait_for_log("removed from the cluster, and waits");
+        node.restart();
+        wait_until("the wait", || node.log_of_this_run().contains("and waits"));
+        assert_says(&probe(node, "/livez"), "live");
+        node.kill();
+    }
+    set_flags(cluster, &["--grpc-peers", &peers, "--auto-join"]);
+    cluster.nodes[..replicas].iter_mut().filter(|node| !node.is_running()).for_each(Node::start);
+    assert_members(cluster, &"ABCDE"[..replicas], "");
+}
+
+#[test]
+fn replicas_go_up_down_and_up_with_retained_and_deleted_volumes() {
+    let mut cluster = nodes(5);
+    let peers = peer_list(&cluster.nodes[..3]);
+    set_flags(&mut cluster, &["--grpc-peers", &peers, "--auto-join"]);
+    cluster.nodes[..3].iter_mut().for_each(Node::start);
+    cluster.put("key", "kept");
+    scale(&mut cluster, 5);
+    // E never learns of its removal.
+    cluster.nodes[4].kill();
+    scale(&mut cluster, 3);
+    scale(&mut cluster, 1);
+    cluster.nodes[2].wipe();
+    scale(&mut cluster, 5);
+    cluster.assert_converged();
+    assert!(cluster.nodes.iter().all(|node| node.read("key") == "kept"));
+
+    let error = cluster.nodes[0].cli(&["cluster", "set-members", "Z=127.0.0.1:1"]).unwrap_err();
+    assert_says(&error, "names no voter");
+    assert_members(&cluster, "ABCDE", "");
+}
