@@ -81,7 +81,7 @@ fn one_join_list_founds_a_cluster_only_if_all_its_nodes_are_empty() {
     for node in &cluster.nodes[..2] {
         wait_until("an offer", || probe(node, "/livez").contains(r#""may_found":true"#));
     }
-    assert_eq!(cluster.nodes[0].status().unwrap()["loading"], true);
+    assert_eq!(cluster.nodes[0].readiness().unwrap(), "loading");
     restart_empty(&mut cluster.nodes[2..]);
     assert_members(&cluster, "ABCD", "");
 }
