@@ -244,6 +244,10 @@ impl World {
             self.must_settle_members();
         }
         let partial_failure = self.must_serve_through_partial_failure();
+        if self.plan.reuses_ids {
+            // A spare may have replaced the server that failed.
+            self.must_settle_members();
+        }
         self.must_stop_imports();
         self.must_agree();
         self.must_expire();
