@@ -14,8 +14,9 @@ COPY tests tests
 RUN CARGO_PROFILE_PACKAGED_STRIP=debuginfo cargo build --profile packaged --locked --bin raftkv
 
 FROM debian:bookworm-slim
-# For health checks.
-RUN apt-get update && apt-get install -y --no-install-recommends curl && rm -rf /var/lib/apt/lists/*
+# The certificates verify object stores, and curl is for health checks.
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates curl \
+ && rm -rf /var/lib/apt/lists/*
 # A new volume takes its owner from the directory on which it is mounted.
 RUN groupadd --gid 10001 raftkv \
  && useradd --no-log-init --uid 10001 --gid raftkv --home-dir /var/lib/raftkv \

@@ -1,6 +1,19 @@
-# Three nodes with TLS and a password. Create the Secrets raftkv-tls and raftkv-password first, and
-# set the image to your registry's; see ../install.md.
-
+# Generated from the chart in helm/ by .ci/generate-manifests. Create the Secrets raftkv-tls and
+# raftkv-password first, and set the image to your registry's; see ../kubernetes.md.
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: raftkv
+  labels:
+    app.kubernetes.io/name: raftkv
+    app.kubernetes.io/instance: "raftkv"
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: raftkv
+---
 # The names at which the nodes reach each other: raftkv-0.raftkv-peers and so on.
 apiVersion: v1
 kind: Service
@@ -8,6 +21,8 @@ metadata:
   name: raftkv-peers
   labels:
     app.kubernetes.io/name: raftkv
+    app.kubernetes.io/instance: "raftkv"
+    app.kubernetes.io/component: peers
 spec:
   clusterIP: None
   # A pod is ready only once there is a leader, and an election needs these names.
@@ -25,24 +40,14 @@ metadata:
   name: raftkv
   labels:
     app.kubernetes.io/name: raftkv
+    app.kubernetes.io/instance: "raftkv"
 spec:
+  type: ClusterIP
   selector:
     app.kubernetes.io/name: raftkv
   ports:
     - {name: resp, port: 7001, targetPort: resp}
     - {name: http, port: 8001, targetPort: http}
----
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: raftkv
-  labels:
-    app.kubernetes.io/name: raftkv
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels:
-      app.kubernetes.io/name: raftkv
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -50,9 +55,9 @@ metadata:
   name: raftkv
   labels:
     app.kubernetes.io/name: raftkv
+    app.kubernetes.io/instance: "raftkv"
 spec:
   serviceName: raftkv-peers
-  # Changing this number does not change the members; see ../install.md.
   replicas: 3
   # The default would wait for the first pod to be ready, which it cannot be alone.
   # Rolling updates still replace one pod at a time.
@@ -64,37 +69,57 @@ spec:
   template:
     metadata:
       labels:
+        app.kubernetes.io/instance: raftkv
         app.kubernetes.io/name: raftkv
       annotations:
-        prometheus.io/scrape: "true"
-        prometheus.io/scheme: https
-        prometheus.io/port: "8001"
         prometheus.io/path: /metrics
+        prometheus.io/port: "8001"
+        prometheus.io/scheme: https
+        prometheus.io/scrape: "true"
     spec:
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 60
+      enableServiceLinks: false
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
         seccompProfile:
           type: RuntimeDefault
-      # A preference, so that a test cluster with one machine works. In production, require it.
+      terminationGracePeriodSeconds: 60
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: raftkv
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels:
-                    app.kubernetes.io/name: raftkv
+          - podAffinityTerm:
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/name: raftkv
+              topologyKey: kubernetes.io/hostname
+            weight: 100
       containers:
         - name: raftkv
-          image: raftkv:0.1.0
-          args: [serve]
+          image: "raftkv:0.1.0"
+          imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          # The first three pods found the cluster, and the others join it.
+          command:
+            - sh
+            - -c
+            - |
+              case $RAFTKV_NODE_ID in *-[3-8]) export RAFTKV_JOIN=https://raftkv:8001 ;; esac
+              exec raftkv serve
           env:
             - name: RAFTKV_NODE_ID
               valueFrom:
@@ -105,9 +130,7 @@ spec:
             - name: RAFTKV_ADVERTISE_HOST
               value: $(RAFTKV_NODE_ID).raftkv-peers
             - name: RAFTKV_GRPC_PEERS
-              value: "raftkv-0=raftkv-0.raftkv-peers:9001,\
-                raftkv-1=raftkv-1.raftkv-peers:9001,\
-                raftkv-2=raftkv-2.raftkv-peers:9001"
+              value: raftkv-0=raftkv-0.raftkv-peers:9001,raftkv-1=raftkv-1.raftkv-peers:9001,raftkv-2=raftkv-2.raftkv-peers:9001
             - name: RAFTKV_ROUTING
               value: forward
             - name: RAFTKV_DATA_DIR
@@ -117,9 +140,9 @@ spec:
             - name: RAFTKV_TLS_CA_CERT_FILE
               value: /etc/raftkv/tls/ca.pem
             - name: RAFTKV_TLS_CERT_FILE
-              value: /etc/raftkv/tls/$(RAFTKV_NODE_ID).pem
+              value: /etc/raftkv/tls/node.pem
             - name: RAFTKV_TLS_KEY_FILE
-              value: /etc/raftkv/tls/$(RAFTKV_NODE_ID).key
+              value: /etc/raftkv/tls/node.key
             # For `raftkv cluster` and `raftkv backup` inside a pod.
             - name: RAFTKV_ENDPOINT
               value: https://localhost:8001
@@ -151,26 +174,31 @@ spec:
             preStop:
               exec:
                 command: [sleep, "5"]
-          # A node derives maxmemory and its buffer sizes from the memory limit. There is no CPU
-          # limit, because throttling delays heartbeats.
           resources:
-            requests: {cpu: 500m, memory: 1Gi}
-            limits: {memory: 1Gi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
+            limits:
+              memory: 1Gi
+            requests:
+              cpu: 500m
+              memory: 1Gi
           volumeMounts:
             - {name: data, mountPath: /var/lib/raftkv}
-            - {name: tls, mountPath: /etc/raftkv/tls, readOnly: true}
             - {name: password, mountPath: /etc/raftkv/password, readOnly: true}
+            # Only this pod's files. They keep their contents until the pod restarts.
+            - {name: tls, mountPath: /etc/raftkv/tls/ca.pem, subPath: ca.pem, readOnly: true}
+            - name: tls
+              mountPath: /etc/raftkv/tls/node.pem
+              subPathExpr: $(RAFTKV_NODE_ID).pem
+              readOnly: true
+            - name: tls
+              mountPath: /etc/raftkv/tls/node.key
+              subPathExpr: $(RAFTKV_NODE_ID).key
+              readOnly: true
       volumes:
         # 288 is mode 0440.
-        - name: tls
-          secret: {secretName: raftkv-tls, defaultMode: 288}
         - name: password
-          secret: {secretName: raftkv-password, defaultMode: 288}
+          secret: {secretName: "raftkv-password", defaultMode: 288}
+        - name: tls
+          secret: {secretName: "raftkv-tls", defaultMode: 288}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -9,7 +9,7 @@ const HEADER_BYTES: usize = 12;
 const TYPE_A: [u8; 2] = [0, 1];
 const NXDOMAIN: u8 = 3;
 
-type Records = BTreeMap<String, Vec<Ipv4Addr>>;
+pub(super) type Records = BTreeMap<String, Vec<Ipv4Addr>>;
 
 #[derive(Default)]
 struct State {
@@ -51,6 +51,11 @@ impl Dns {
     /// a container engine forwards them to a server that it cannot reach.
     pub(super) fn set(&self, name: &str, addresses: &[Ipv4Addr]) {
         self.0.lock().unwrap().records.insert(name.to_owned(), addresses.to_vec());
+    }
+
+    /// Replaces all records.
+    pub(super) fn set_all(&self, records: Records) {
+        self.0.lock().unwrap().records = records;
     }
 }
 

@@ -10,6 +10,12 @@ pub(super) fn checkout(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
 }
 
+/// Returns the directory of the programs that `.ci/install-kubernetes` installs under this name.
+pub(super) fn installed(name: &str) -> PathBuf {
+    let root = std::env::var_os("RAFTKV_SERVERS");
+    root.map_or_else(|| checkout("target/servers"), PathBuf::from).join(name).join("bin")
+}
+
 pub(super) fn read(path: impl AsRef<Path>) -> String {
     let path = path.as_ref();
     std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
@@ -35,9 +41,12 @@ pub(super) fn output(command: &mut Command) -> String {
 
 /// Returns the documents of a YAML file in the checkout.
 pub(super) fn yaml(path: &str) -> Vec<Value> {
-    let script =
-        "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(open(sys.argv[1])))))";
-    let json = output(Command::new("/usr/bin/python3").args(["-c", script]).arg(checkout(path)));
+    parse_yaml(&read(checkout(path)))
+}
+
+pub(super) fn parse_yaml(text: &str) -> Vec<Value> {
+    let script = "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(sys.argv[1]))))";
+    let json = output(Command::new("/usr/bin/python3").args(["-c", script, text]));
     serde_json::from_str(&json).unwrap()
 }
 
@@ -55,9 +64,9 @@ pub(super) fn strings(list: &Value) -> Vec<String> {
     items(list).iter().map(|item| text(item).to_owned()).collect()
 }
 
-/// Returns the shell block after `<!-- name -->` in the installation manual.
+/// Returns the shell block after `<!-- name -->` in the installation manuals.
 pub(super) fn manual_commands(name: &str) -> String {
-    let page = read(checkout("docs/install.md"));
+    let page = read(checkout("docs/install.md")) + &read(checkout("docs/kubernetes.md"));
     let (_, rest) = page.split_once(&format!("<!-- {name} -->\n```sh\n")).expect(name);
     rest.split_once("```").unwrap().0.to_owned()
 }

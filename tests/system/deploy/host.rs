@@ -51,11 +51,16 @@ impl Host {
         ip(&format!("-n {link} link set lo up"));
         let host = Self { name: name.into(), address, link, directory: sandbox.new_directory() };
         host.mount_root(layer);
-        let search = format!("search {DOMAIN} svc.cluster.local cluster.local");
-        host.write("/etc/resolv.conf", &format!("nameserver {GATEWAY}\n{search}\noptions ndots:5"));
+        host.set_domain(DOMAIN);
         host.write("/etc/hosts", &format!("127.0.0.1 localhost\n{address} {name}\n"));
         host.write("/etc/nsswitch.conf", "passwd: files\ngroup: files\nhosts: files dns\n");
         host
+    }
+
+    /// Sets the first entry of the DNS search list.
+    pub(super) fn set_domain(&self, domain: &str) {
+        let search = format!("search {domain} svc.cluster.local cluster.local");
+        self.write("/etc/resolv.conf", &format!("nameserver {GATEWAY}\n{search}\noptions ndots:5"));
     }
 
     fn mount_root(&self, layer: Option<&Path>) {
@@ -89,9 +94,14 @@ impl Host {
         fs::set_permissions(self.path(path), fs::Permissions::from_mode(0o644)).unwrap();
     }
 
-    /// Mounts a directory of the test in the host.
+    /// Mounts a directory or a file of the test in the host.
     pub(super) fn bind(&self, source: &Path, path: &str, is_read_only: bool) {
-        fs::create_dir_all(self.path(path)).unwrap();
+        if source.is_file() {
+            fs::create_dir_all(self.path(path).parent().unwrap()).unwrap();
+            self.write(path, "");
+        } else {
+            fs::create_dir_all(self.path(path)).unwrap();
+        }
         let options = if is_read_only { "bind,ro" } else { "bind" };
         output(Command::new("mount").args(["-o", options]).arg(source).arg(self.path(path)));
     }
@@ -180,13 +190,23 @@ impl Process {
         kill_process(Pid::from_raw(self.pid()).unwrap(), signal).unwrap();
     }
 
+    /// Sends SIGTERM to a container that may have exited already.
+    pub(super) fn terminate(&self) {
+        assert!(self.is_init);
+        let _ = Command::new("pkill").args(["-P", &self.child.id().to_string()]).status();
+    }
+
+    pub(super) fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.child.try_wait().unwrap()
+    }
+
     #[track_caller]
     pub(super) fn assert_running(&mut self) {
-        assert_eq!(self.child.try_wait().unwrap(), None, "the process has exited");
+        assert_eq!(self.exit_status(), None, "the process has exited");
     }
 
     pub(super) fn wait(&mut self) -> ExitStatus {
-        wait_for("the process to exit", || self.child.try_wait().unwrap())
+        wait_for("the process to exit", || self.exit_status())
     }
 
     /// Waits for the exit, and panics unless its status is 0.

@@ -33,7 +33,8 @@ impl Image {
         let (mut entrypoint, mut arguments) = (Vec::new(), Vec::new());
         for (instruction, rest) in instructions(run) {
             match (instruction, &rest.split(' ').collect::<Vec<_>>()[..]) {
-                ("RUN", ["apt-get", ..]) | ("EXPOSE" | "VOLUME", _) => {}
+                ("RUN", ["apt-get", words @ ..]) => assert!(words.contains(&"ca-certificates")),
+                ("EXPOSE" | "VOLUME", _) => {}
                 ("RUN", _) => drop(host.shell(rest)),
                 ("COPY", ["--from=build", from, to]) => {
                     assert_eq!(*from, built);

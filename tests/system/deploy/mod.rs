@@ -2,13 +2,15 @@
 //!
 //! ```text
 //! cargo test --test system -- deploy --all
-//! cargo test --test system -- deploy --only kubernetes
+//! cargo test --test system -- deploy --only helm
 //! ```
 //!
-//! A plain `cargo test` checks only the crates. The other cases need root, a Debian system and the
-//! tools in [`sandbox`]. They use no systemd and no container engine: each reads the unit or the
-//! manifest, and runs its commands as its user, with its environment and mounts.
+//! A plain `cargo test` checks only the crates and what the chart renders. The other cases need
+//! root, a Debian system, the tools in [`sandbox`] and `.ci/install-kubernetes`. They use no
+//! systemd and no container engine: each reads the unit or the manifest, and runs its commands as
+//! its user, with its environment and mounts.
 
+mod chart;
 mod client;
 mod compose;
 mod crates;
@@ -31,11 +33,15 @@ use sandbox::Sandbox;
 
 type Case = (&'static str, fn(&Sandbox));
 
-const CASES: [Case; 4] = [
+const CASES: [Case; 8] = [
     ("crates", |_| crates::check()),
     ("packages", packages::run),
     ("compose", compose::run),
-    ("kubernetes", kubernetes::run),
+    ("chart", |_| chart::check()),
+    ("manifest", kubernetes::manifest::run),
+    ("helm", kubernetes::release::run),
+    ("runbooks", kubernetes::runbooks::run),
+    ("options", kubernetes::options::run),
 ];
 
 const USAGE: &str = "\
@@ -68,7 +74,8 @@ fn arguments() -> Result<Option<Vec<Case>>, String> {
 pub(crate) fn main() -> ExitCode {
     command_line::run(arguments(), |cases| {
         if cases.is_empty() {
-            return play("crates", crates::check);
+            let outcomes = [play("crates", crates::check), check_chart_if_possible()];
+            return outcomes.into_iter().find(|it| *it != ExitCode::SUCCESS).unwrap_or_default();
         }
         if let Some(sandbox) = Sandbox::current() {
             let (name, case) = cases[0];
@@ -77,6 +84,14 @@ pub(crate) fn main() -> ExitCode {
         // The cases mostly wait, so they run at once.
         Sandbox::run_each(cases.iter().map(|(name, _)| ["deploy", "--only", name]))
     })
+}
+
+fn check_chart_if_possible() -> ExitCode {
+    if documents::installed("helm").exists() || std::env::var_os("CI").is_some() {
+        return play("chart", chart::check);
+    }
+    println!("ignored: chart (needs .ci/install-kubernetes --helm-only)");
+    ExitCode::SUCCESS
 }
 
 fn play(name: &str, case: impl FnOnce()) -> ExitCode {

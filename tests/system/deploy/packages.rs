@@ -42,6 +42,8 @@ fn check_documentation(host: &Host, prefix: &str) {
     let licences = host.shell(&format!("zcat {prefix}/share/doc/raftkv/third-party-licences.gz"));
     assert!(licences.contains("==== tokio ") && licences.contains("Tokio Contributors"));
     assert!(host.path(&format!("{prefix}/share/doc/raftkv/docs/install.md")).exists());
+    let chart = host.path(&format!("{prefix}/share/doc/raftkv/docs/deploy/helm"));
+    output(Command::new("diff").arg("-r").arg(chart).arg(checkout("docs/deploy/helm")));
 }
 
 /// Follows the manual, and runs a single node with the unchanged configuration.

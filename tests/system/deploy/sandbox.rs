@@ -3,10 +3,10 @@
 //! The suite runs itself again inside them, with its files on a tmpfs and one bridge that leads
 //! nowhere else. When it exits, the kernel ends its processes and drops its mounts and links.
 
-use std::cell::Cell;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
+use std::sync::atomic::{AtomicU8, Ordering};
 
 use super::dns::Dns;
 use super::documents::{output, try_output};
@@ -19,7 +19,7 @@ pub(super) const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 1);
 
 pub(super) struct Sandbox {
     directory: PathBuf,
-    last_number: Cell<u8>,
+    last_number: AtomicU8,
     pub(super) dns: Dns,
 }
 
@@ -59,13 +59,12 @@ impl Sandbox {
         ip("link add switch up address 02:00:00:00:00:01 type bridge");
         ip(&format!("address add {GATEWAY}/24 dev switch"));
         let dns = Dns::start(GATEWAY);
-        Self { directory, last_number: Cell::new(1), dns }
+        Self { directory, last_number: AtomicU8::new(1), dns }
     }
 
     /// Returns a number from 2 on that has not been returned before.
     pub(super) fn next_number(&self) -> u8 {
-        self.last_number.update(|number| number + 1);
-        self.last_number.get()
+        self.last_number.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     pub(super) fn new_directory(&self) -> PathBuf {

@@ -1,0 +1,6 @@
+apiVersion: v2
+name: raftkv
+description: A replicated key-value store that speaks the Redis protocol and HTTP
+type: application
+version: 0.1.0
+appVersion: 0.1.0

@@ -1,0 +1,219 @@
+# Generated from docs/monitoring/alerts.yml by .ci/generate-manifests; do not edit.
+# Prometheus alert rules for raftkv. docs/monitoring.md says what to do about each alert.
+#
+# The rules work with any job name. Targets with the same `job`, `cluster` and `namespace` labels
+# count as one cluster; their other labels, such as `pod`, may differ and change. An alert about
+# one node carries that node's target labels.
+groups:
+  - name: raftkv-availability
+    rules:
+      - alert: RaftkvNoLeader
+        expr: raftkv_has_leader == 0 unless raftkv_loading == 1
+        for: 15s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} knows no leader"
+          description: Check that a majority of voters runs and can reach each other's gRPC ports.
+
+      - alert: RaftkvLeaderNotReady
+        expr: raftkv_ready == 0 and ignoring (role) raftkv_role{role="leader"} == 1
+        for: 15s
+        labels:
+          severity: critical
+        annotations:
+          summary: "The leader {{ $labels.instance }} cannot serve"
+          description: Its /readyz has the reason, such as full or hung disks on a majority of voters.
+
+      # Targets that leave service discovery have no `up` series, so no other rule sees them.
+      - alert: RaftkvClusterAbsent
+        expr: >-
+          group by (job, cluster, namespace) (last_over_time(raftkv_ready[1d]))
+          unless group by (job, cluster, namespace) (raftkv_ready)
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No node of a cluster in the job {{ $labels.job }} can be scraped"
+          description: All nodes are down or have left service discovery. Silence this for a deleted cluster.
+
+      # Counts targets, because a replaced pod returns with other labels. RaftkvNodeDown covers
+      # the targets in the second operand.
+      - alert: RaftkvNodeMissing
+        expr: >-
+          count by (job, cluster, namespace) (raftkv_ready or (up == 0 and last_over_time(raftkv_ready[1d])))
+          < min by (job, cluster, namespace) (raftkv_voters > 0)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A cluster in the job {{ $labels.job }} has more voters than its {{ $value }} targets"
+          description: A node has left service discovery, or was never scraped. No other alert covers it.
+
+      # The second operand selects the targets that have served raftkv metrics within a day.
+      - alert: RaftkvNodeDown
+        expr: up == 0 and last_over_time(raftkv_ready[1d])
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot be scraped"
+          description: The node is down, or rejects the credentials. The targets page shows the error.
+
+      - alert: RaftkvPeerDown
+        expr: raftkv_peer_up == 0 and ignoring (peer, role) raftkv_role{role="leader"} == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The leader {{ $labels.instance }} cannot reach {{ $labels.peer }}"
+          description: The cluster may tolerate one failure less. Start or replace that node.
+
+      - alert: RaftkvNotReady
+        expr: >-
+          raftkv_ready == 0 and (raftkv_has_leader == 1 or raftkv_loading == 1)
+          unless raftkv_diverged == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is not ready"
+          description: The node is still loading, joining or recovering. Read its /readyz and its log.
+
+      # A rolling restart of five nodes changes the leader up to five times.
+      - alert: RaftkvFrequentLeaderChanges
+        expr: increase(raftkv_leader_changes_total[15m]) > 6
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} saw {{ $value | printf "%.0f" }} leader changes in 15 minutes'
+          description: The logs say why each election began. Look for CPU starvation or a slow network.
+
+      - alert: RaftkvFollowerLagging
+        expr: raftkv_peer_lag_entries > 10000 and raftkv_peer_up == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.peer }} is {{ $value | humanize }} entries behind {{ $labels.instance }}"
+          description: Check the follower's disk, CPU and network.
+
+  - name: raftkv-resources
+    rules:
+      - alert: RaftkvSlowFsync
+        expr: histogram_quantile(0.9, rate(raftkv_fsync_duration_seconds_bucket[5m])) > 0.1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A tenth of log syncs on {{ $labels.instance }} take over {{ $value | humanizeDuration }}"
+          description: The disk is overloaded, throttled or failing.
+
+      - alert: RaftkvSlowCommits
+        expr: histogram_quantile(0.9, rate(raftkv_commit_duration_seconds_bucket[5m])) > 0.25
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A tenth of commits on {{ $labels.instance }} take over {{ $value | humanizeDuration }}"
+          description: Check the disks of a majority, the network between nodes, and SLOWLOG.
+
+      - alert: RaftkvMemoryHigh
+        expr: raftkv_memory_used_bytes / (raftkv_memory_limit_bytes > 0) > 0.9
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The data on {{ $labels.instance }} uses {{ $value | humanizePercentage }} of maxmemory"
+          description: raftkv does not evict keys. Delete keys or raise maxmemory.
+
+      - alert: RaftkvOutOfMemory
+        expr: raftkv_alarm{alarm="out_of_memory"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The data on {{ $labels.instance }} exceeds maxmemory"
+          description: Writes that add data are refused. Delete keys or raise maxmemory.
+
+      # Under a tenth of the disk is free, or too little for a log segment and a new snapshot.
+      - alert: RaftkvDiskLow
+        expr: >-
+          raftkv_disk_available_bytes < raftkv_disk_total_bytes / 10
+          or raftkv_disk_available_bytes < raftkv_memory_used_bytes + 128 * 1024 * 1024
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of disk space left"
+          description: A node with a full disk cannot store writes. Free space or enlarge the volume.
+
+  - name: raftkv-integrity
+    rules:
+      - alert: RaftkvDiverged
+        expr: raftkv_diverged == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "The data on {{ $labels.instance }} differs from the majority's"
+          description: Stop the node, move its data directory away and start it again.
+
+      - alert: RaftkvClockSkew
+        expr: abs(raftkv_clock_skew_seconds) > 0.5
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The clocks of {{ $labels.instance }} and {{ $labels.peer }} differ by {{ $value | humanizeDuration }}"
+          description: Check NTP on both nodes.
+
+      - alert: RaftkvSnapshotFailed
+        expr: increase(raftkv_snapshot_failures_total[15m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} failed to write a snapshot"
+          description: The log cannot be compacted without one. Read the node's log, and check its disk.
+
+      - alert: RaftkvBackupFailed
+        expr: raftkv_alarm{alarm="backup_failed"} == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Scheduled backups fail on {{ $labels.instance }}"
+          description: The alarm in /status has the error. Check the backup directory and the quorum.
+
+      # Any node's backup counts for its cluster. Keep the threshold above your backup interval.
+      # The range outlasts a restart, which forgets manual backups.
+      - alert: RaftkvBackupOld
+        expr: >
+          time()
+          - topk by (job, cluster, namespace) (1, max_over_time(raftkv_last_backup_timestamp_seconds[7d]))
+          > 26 * 3600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The newest backup, from {{ $labels.instance }}, is {{ $value | humanizeDuration }} old"
+          description: Check --backup-interval, or the job that runs raftkv backup.
+
+      - alert: RaftkvCertificateExpiring
+        expr: raftkv_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A TLS certificate of {{ $labels.instance }} has under 14 days left"
+          description: The node's log names the certificate and its file. Renew it; no restart is needed.
+
+      # Every alarm that has no rule of its own.
+      - alert: RaftkvAlarm
+        expr: raftkv_alarm{alarm!~"diverged|out_of_memory|backup_failed|certificate_expiry|clock_skew|no_leader"} == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has raised the alarm {{ $labels.alarm }}"
+          description: The alarm in /status has the details. docs/monitoring.md lists the next steps.

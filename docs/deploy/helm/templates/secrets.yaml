@@ -1,0 +1,50 @@
+{{- /*
+Generated Secrets. An upgrade reads them back from the API server, and keeps what they hold. Like the
+claims, they outlive the release.
+*/}}
+{{- define "raftkv.secret" }}
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ .name }}
+  labels: {{- include "raftkv.labels" .root | nindent 4 }}
+  annotations:
+    helm.sh/resource-policy: keep
+data: {{- toYaml .data | nindent 2 }}
+{{- end }}
+
+{{- if not .Values.auth.existingSecret }}
+{{- $name := include "raftkv.passwordSecret" . }}
+{{- $password := lookup "v1" "Secret" .Release.Namespace $name | dig "data" "password" (randAlphaNum 43 | b64enc) }}
+{{- include "raftkv.secret" (dict "root" . "name" $name "data" (dict "password" $password)) }}
+{{- end }}
+
+{{- if not (or .Values.tls.existingSecret .Values.tls.certManager.enabled) }}
+{{- $name := include "raftkv.name" . }}
+{{- $data := (lookup "v1" "Secret" .Release.Namespace (print $name "-tls")).data | default dict }}
+
+{{- /* The CA's key has a Secret of its own, which no pod mounts. */}}
+{{- $stored := (lookup "v1" "Secret" .Release.Namespace (print $name "-ca")).data }}
+{{- $ca := dict }}
+{{- if $stored }}
+{{- $ca = buildCustomCert (get $stored "ca.pem") (get $stored "ca.key") }}
+{{- else if $data }}
+{{- fail (printf "the Secret %s-tls exists, but %s-ca with its CA does not. Set tls.existingSecret=%s-tls to keep it, or delete it and then all pods to change the CA" $name $name $name) }}
+{{- else }}
+{{- $ca = genCAWithKey (print $name " CA") 7300 (genPrivateKey "ecdsa") }}
+{{- end }}
+{{- include "raftkv.secret" (dict "root" . "name" (print $name "-ca") "data" (dict "ca.pem" (b64enc $ca.Cert) "ca.key" (b64enc $ca.Key))) }}
+
+{{- $settings := include "raftkv.certificateSettings" . | b64enc }}
+{{- if or (ne (get $data "settings") $settings) (ne (get $data "ca.pem") (b64enc $ca.Cert)) }}
+{{- $data = dict "settings" $settings "ca.pem" (b64enc $ca.Cert) }}
+{{- range include "raftkv.possiblePods" . | splitList " " }}
+{{- $hosts := include "raftkv.hosts" (list $ .) | fromJsonArray }}
+{{- $issued := genSignedCertWithKey . (list "127.0.0.1" "::1") $hosts (int $.Values.tls.days) $ca (genPrivateKey "ecdsa") }}
+{{- $_ := set $data (print . ".pem") (b64enc $issued.Cert) }}
+{{- $_ := set $data (print . ".key") (b64enc $issued.Key) }}
+{{- end }}
+{{- end }}
+{{- include "raftkv.secret" (dict "root" . "name" (print $name "-tls") "data" $data) }}
+{{- end }}

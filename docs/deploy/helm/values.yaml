@@ -1,0 +1,106 @@
+# The number of nodes, from 1 to 9. Three tolerate one failure, and five tolerate two. Change it with
+# `helm upgrade`, which removes the members before their pods; `kubectl scale` does not.
+replicas: 3
+
+# The name of the StatefulSet and the client Service, at most 30 characters. The default is derived
+# from the release's name. It cannot be changed later, because node IDs contain it.
+fullnameOverride: ""
+
+image:
+  # Build it from docs/deploy/Dockerfile.
+  repository: raftkv
+  # The default is the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+auth:
+  # A Secret whose key `password` is the password of the user `default`. Without one, the chart
+  # generates NAME-password.
+  existingSecret: ""
+
+# Without `existingSecret` or `certManager`, the chart generates a CA and the certificates.
+tls:
+  # Further DNS names at which clients reach the nodes.
+  extraHosts: []
+  # The lifetime of generated certificates.
+  days: 3650
+  # Raise this to replace the generated certificates and restart the pods. The CA stays.
+  generation: 1
+  # A Secret with ca.pem, and with POD.pem and POD.key for each pod, as `raftkv certs` writes them.
+  # Restart the pods after you change it.
+  existingSecret: ""
+  # One Certificate for each pod, renewed without a restart. A sidecar without a port hands the node
+  # its own key, and can read the others. Needs cert-manager and Kubernetes 1.29.
+  certManager:
+    enabled: false
+    # An issuer that fills in ca.crt, such as {kind: ClusterIssuer, name: internal}. Whoever can use
+    # it can act as a node. Without one, the chart creates a CA for this release.
+    issuerRef: {}
+    duration: 2160h
+
+# The size and the class cannot be changed here later; edit the claims instead. Claims are kept after
+# scaling down and after `helm uninstall`.
+persistence:
+  size: 10Gi
+  storageClass: ""
+
+# A node derives maxmemory and its buffer sizes from the memory limit: 1 GiB gives a maxmemory of
+# 332 MiB. There is no CPU limit, because throttling delays heartbeats.
+resources:
+  requests: {cpu: 500m, memory: 1Gi}
+  limits: {memory: 1Gi}
+
+# Spreading pods evenly over zones, and one to a machine, is `preferred`, so that a test cluster with
+# one machine works. In production, make it `required`.
+spread:
+  zones: preferred
+  machines: preferred
+
+podDisruptionBudget:
+  enabled: true
+
+service:
+  type: ClusterIP
+  annotations: {}
+
+# These need the Prometheus operator.
+metrics:
+  serviceMonitor:
+    enabled: false
+    # The labels by which your Prometheus selects it.
+    labels: {}
+    interval: 15s
+    # A Secret whose key `token` is USER:PASSWORD, for a user who may run INFO. Without one,
+    # Prometheus gets the password of `default`.
+    existingSecret: ""
+  # The rules of docs/monitoring/alerts.yml. They cover all clusters, so one release is enough.
+  prometheusRule:
+    enabled: false
+    labels: {}
+
+# Runs the pods without their nodes, for `raftkv restore` and `raftkv recover`.
+maintenance: false
+
+# Further settings, such as [{name: RAFTKV_LOG_FORMAT, value: json}]; see `raftkv serve --help`.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+
+podAnnotations: {}
+podLabels: {}
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+# An existing ServiceAccount. The nodes do not call the Kubernetes API.
+serviceAccountName: ""
+priorityClassName: ""
+nodeSelector: {}
+tolerations: []
+affinity: {}
+clusterDomain: cluster.local

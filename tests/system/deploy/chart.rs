@@ -1,0 +1,88 @@
+//! What the Helm chart renders, without an API server.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+use raftkv_storage::types::NodeId;
+use raftkv_test_support::process::assert_says;
+use serde_json::{Value, json};
+
+use super::documents::{checkout, installed, items, output, parse_yaml, text, try_output, yaml};
+
+pub(super) fn check() {
+    output(Command::new(checkout(".ci/generate-manifests")).arg("--check"));
+    helm("lint --strict").unwrap();
+    let chart = &yaml("docs/deploy/helm/Chart.yaml")[0];
+    assert_eq!(chart["appVersion"], env!("CARGO_PKG_VERSION"));
+    assert!(yaml("docs/deploy/kubernetes.yaml").iter().all(|it| it["kind"] != "Secret"));
+    pods_are_spread_and_disrupted_one_at_a_time();
+    any_release_name_gives_valid_and_distinct_names();
+    bad_values_are_named();
+    prometheus_rule_has_the_alert_rules();
+}
+
+fn helm(words: &str) -> Result<String, String> {
+    let mut helm = Command::new(installed("helm").join("helm"));
+    helm.env_clear().args(["--kubeconfig", "/dev/null"]).args(words.split(' '));
+    try_output(helm.arg(checkout("docs/deploy/helm")))
+}
+
+/// Returns the first object of a kind.
+fn render(kind: &str, arguments: &str) -> Value {
+    let objects = parse_yaml(&helm(&format!("template {arguments}")).unwrap());
+    objects.into_iter().find(|object| object["kind"] == kind).expect(kind)
+}
+
+fn pods_are_spread_and_disrupted_one_at_a_time() {
+    let selector = json!({"matchLabels": {"app.kubernetes.io/name": "raftkv"}});
+    let budget = render("PodDisruptionBudget", "raftkv");
+    assert_eq!(budget["spec"], json!({"maxUnavailable": 1, "selector": selector}));
+    let set = render("StatefulSet", "raftkv --set spread.zones=required,spread.machines=required");
+    let pod = &set["spec"]["template"]["spec"];
+    let zones = json!({
+        "topologyKey": "topology.kubernetes.io/zone",
+        "maxSkew": 1,
+        "whenUnsatisfiable": "DoNotSchedule",
+        "labelSelector": selector,
+    });
+    assert_eq!(items(&pod["topologySpreadConstraints"]), [zones]);
+    assert_eq!(
+        pod["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"],
+        json!([{"topologyKey": "kubernetes.io/hostname", "labelSelector": selector}])
+    );
+}
+
+fn any_release_name_gives_valid_and_distinct_names() {
+    let long = ["a", "b"].map(|last| "x".repeat(52) + last);
+    let releases = ["raftkv", "a-b", "a.b", "1", "true", &long[0], &long[1]];
+    let mut selectors = BTreeSet::new();
+    for release in releases {
+        let set = render("StatefulSet", release);
+        let name = text(&set["metadata"]["name"]);
+        assert!(format!("{name}-8").parse::<NodeId>().is_ok(), "{name}");
+        assert!(name.starts_with(char::is_lowercase) && !name.contains('.'), "{name}");
+        assert_eq!(set["metadata"]["labels"]["app.kubernetes.io/instance"], release);
+        assert!(selectors.insert(set["spec"]["selector"].to_string()), "{name}");
+    }
+}
+
+fn bad_values_are_named() {
+    for (values, error) in [
+        ("replicas=0", "/replicas"),
+        ("replicas=10", "/replicas"),
+        ("replicas=three", "/replicas"),
+        ("replicaCount=5", "replicaCount"),
+        ("persistence.size=10", "/persistence/size"),
+        ("fullnameOverride=longer-than-a-node-id-may-ever-be", "/fullnameOverride"),
+        ("tls.existingSecret=own,tls.certManager.enabled=true", "choose one"),
+    ] {
+        let failure = helm(&format!("template raftkv --set {values}")).unwrap_err();
+        // The first line repeats the command.
+        assert_says(failure.split_once('\n').unwrap().1, error);
+    }
+}
+
+fn prometheus_rule_has_the_alert_rules() {
+    let rule = render("PrometheusRule", "raftkv --set metrics.prometheusRule.enabled=true");
+    assert_eq!(rule["spec"], yaml("docs/monitoring/alerts.yml")[0]);
+}

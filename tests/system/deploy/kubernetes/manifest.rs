@@ -1,0 +1,41 @@
+//! The plain manifest, applied over the last one that was written by hand.
+
+use std::process::Command;
+
+use super::workstation::{Workstation, addresses, with_cluster};
+use crate::deploy::client::Client;
+use crate::deploy::documents::{checkout, output, text};
+use crate::deploy::sandbox::Sandbox;
+
+const RELEASED: &str = "97fd1d86:docs/deploy/kubernetes.yaml";
+
+pub(in crate::deploy) fn run(sandbox: &Sandbox) {
+    with_cluster(sandbox, |shell| {
+        let old = output(Command::new("git").args(["show", RELEASED]).current_dir(checkout(".")));
+        shell.run("mv docs/deploy/kubernetes.yaml new.yaml");
+        std::fs::write(shell.directory.join("docs/deploy/kubernetes.yaml"), old).unwrap();
+        shell.follow("manifest");
+        let client = shell.client("certs/ca.pem", &shell.run("cat certs/password"));
+        client.check_writes(&["raftkv:7001".into()], "old");
+
+        shell.run("kubectl apply -f new.yaml");
+        shell.wait_for_members("raftkv", 3);
+        client.check_key(&addresses(3), "old:raftkv:7001", "old");
+        assert_eq!(shell.run("kubectl exec raftkv-0 -- ls /etc/raftkv/tls | grep key"), "node.key");
+        let annotations = &shell.get("pod raftkv-0")["metadata"]["annotations"];
+        let [scheme, port, path] =
+            ["scheme", "port", "path"].map(|it| text(&annotations[format!("prometheus.io/{it}")]));
+        assert!(
+            client.get(&format!("{scheme}://raftkv:{port}{path}")).unwrap().contains("raftkv_")
+        );
+        replace_leader(shell, &client);
+    });
+}
+
+/// The leader's machine disappears. Its pod returns with the same volume and a new address.
+fn replace_leader(shell: &Workstation<'_>, client: &Client) {
+    let leader = client.leader("raftkv");
+    shell.run(&format!("kubectl delete pod {leader} --force"));
+    shell.wait_for_members("raftkv", 3);
+    client.check_writes(&addresses(3), "replaced");
+}

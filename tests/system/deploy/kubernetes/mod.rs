@@ -1,0 +1,15 @@
+//! The Helm chart and the plain manifest, against a real API server and its controllers.
+//!
+//! There is no scheduler, kubelet or kube-proxy: [`kubelet`] takes their place, and runs each pod
+//! in namespaces. The cases use the real `helm` and `kubectl`, mostly as docs/kubernetes.md does.
+
+mod container;
+mod control_plane;
+mod kubelet;
+pub(super) mod manifest;
+pub(super) mod options;
+mod pod;
+pub(super) mod release;
+pub(super) mod runbooks;
+mod volumes;
+mod workstation;

@@ -1,0 +1,57 @@
+//! A release with the default values: installation, upgrades, scaling and reinstallation.
+
+use serde_json::Value;
+
+use super::workstation::{Workstation, addresses, with_cluster};
+use crate::deploy::client::Client;
+use crate::deploy::documents::items;
+use crate::deploy::sandbox::Sandbox;
+
+const UPGRADE: &str = "helm upgrade raftkv docs/deploy/helm --reuse-values";
+
+pub(in crate::deploy) fn run(sandbox: &Sandbox) {
+    with_cluster(sandbox, |shell| {
+        shell.follow("install");
+        let client = shell.client_of_release();
+        client.check_writes(&["raftkv:7001".into()], "first");
+        client.check_protected("raftkv.default.svc.cluster.local");
+        let keys = "kubectl exec raftkv-1 -- grep -rl 'PRIVATE KEY' /etc/raftkv";
+        assert_eq!(shell.run(keys), "/etc/raftkv/tls/node.key");
+
+        let generated = secrets(shell);
+        scale(shell, &client);
+        assert!(secrets(shell) == generated, "an upgrade changed a Secret");
+        renew_certificates(shell, &client);
+
+        shell.run("helm uninstall raftkv; kubectl wait --for=delete pods --all --timeout=60s");
+        shell.follow("install");
+        client.check_key(&addresses(3), "first:raftkv:7001", "first");
+    });
+}
+
+fn secrets(shell: &Workstation<'_>) -> Vec<Value> {
+    let list = shell.get("secrets raftkv-password raftkv-ca raftkv-tls");
+    items(&list["items"]).iter().map(|secret| secret["data"].clone()).collect()
+}
+
+fn scale(shell: &Workstation<'_>, client: &Client) {
+    let first_pod = || shell.get("pod raftkv-0")["metadata"]["uid"].clone();
+    let before = first_pod();
+    shell.follow("scale");
+    shell.wait_for_members("raftkv", 5);
+    client.check_key(&addresses(5), "first:raftkv:7001", "first");
+    assert_eq!(first_pod(), before, "scaling restarted a pod");
+    shell.run("for n in 4 3; do kubectl exec raftkv-0 -- raftkv cluster remove raftkv-$n; done");
+    shell.run(&format!("{UPGRADE} --set replicas=3"));
+    shell.wait_for_members("raftkv", 3);
+}
+
+/// The pods restart with new certificates, which the client's CA still verifies.
+fn renew_certificates(shell: &Workstation<'_>, client: &Client) {
+    let certificate = || shell.run("kubectl exec raftkv-0 -- cat /etc/raftkv/tls/node.pem");
+    let before = certificate();
+    shell.run(&format!("{UPGRADE} --set tls.generation=2"));
+    shell.wait_for_members("raftkv", 3);
+    assert_ne!(certificate(), before);
+    client.check_writes(&addresses(3), "renewed");
+}
