@@ -14,6 +14,17 @@ spec:
     matchLabels:
       app.kubernetes.io/name: raftkv
 ---
+# Not in the pod template, so that scaling restarts no pod.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: raftkv-members
+  labels:
+    app.kubernetes.io/name: raftkv
+    app.kubernetes.io/instance: "raftkv"
+data:
+  members: raftkv-0=raftkv-0.raftkv-peers:9001,raftkv-1=raftkv-1.raftkv-peers:9001,raftkv-2=raftkv-2.raftkv-peers:9001
+---
 # The names at which the nodes reach each other: raftkv-0.raftkv-peers and so on.
 apiVersion: v1
 kind: Service
@@ -113,13 +124,7 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-          # The first three pods found the cluster, and the others join it.
-          command:
-            - sh
-            - -c
-            - |
-              case $RAFTKV_NODE_ID in *-[3-8]) export RAFTKV_JOIN=https://raftkv:8001 ;; esac
-              exec raftkv serve
+          args: [serve]
           env:
             - name: RAFTKV_NODE_ID
               valueFrom:
@@ -130,7 +135,11 @@ spec:
             - name: RAFTKV_ADVERTISE_HOST
               value: $(RAFTKV_NODE_ID).raftkv-peers
             - name: RAFTKV_GRPC_PEERS
-              value: raftkv-0=raftkv-0.raftkv-peers:9001,raftkv-1=raftkv-1.raftkv-peers:9001,raftkv-2=raftkv-2.raftkv-peers:9001
+              valueFrom:
+                configMapKeyRef: {name: raftkv-members, key: members}
+            # A removed pod waits, and joins again when it is among the members again.
+            - name: RAFTKV_REJOIN
+              value: "true"
             - name: RAFTKV_ROUTING
               value: forward
             - name: RAFTKV_DATA_DIR

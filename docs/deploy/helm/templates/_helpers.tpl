@@ -44,6 +44,14 @@ neither restarts a pod nor races with the update of a Secret.
 {{- if not .Values.tls.existingSecret }}.{{ .Release.Namespace }}.svc{{ end }}
 {{- end }}
 
+{{/* The ID and gRPC address of each replica. */}}
+{{- define "raftkv.members" -}}
+{{- range until (int .Values.replicas) }}
+{{- $pod := printf "%s-%d" (include "raftkv.name" $) . }}
+{{- if . }},{{ end }}{{ $pod }}={{ $pod }}.{{ include "raftkv.peersDomain" $ }}:9001
+{{- end }}
+{{- end }}
+
 {{/* The DNS names in a pod's certificate, as JSON. Takes the root context and the pod's name. */}}
 {{- define "raftkv.hosts" -}}
 {{- $root := first . }}

@@ -1,5 +1,4 @@
 {{- $name := include "raftkv.name" . }}
-{{- $domain := include "raftkv.peersDomain" . }}
 {{- $certManager := .Values.tls.certManager.enabled }}
 {{- $annotations := dict }}
 {{- if not .Values.metrics.serviceMonitor.enabled }}
@@ -72,22 +71,20 @@ spec:
           {{- if .Values.maintenance }}
           command: [sh, -c, "trap exit TERM; sleep infinity & wait"]
           {{- else }}
-          # The first three pods found the cluster, and the others join it.
-          command:
-            - sh
-            - -c
-            - |
-              case $RAFTKV_NODE_ID in *-[3-8]) export RAFTKV_JOIN=https://{{ $name }}:8001 ;; esac
-              exec raftkv serve
+          args: [serve]
           {{- end }}
           env:
             {{- include "raftkv.nodeId" . | nindent 12 }}
             - name: RAFTKV_HOST
               value: 0.0.0.0
             - name: RAFTKV_ADVERTISE_HOST
-              value: $(RAFTKV_NODE_ID).{{ $domain }}
+              value: $(RAFTKV_NODE_ID).{{ include "raftkv.peersDomain" . }}
             - name: RAFTKV_GRPC_PEERS
-              value: {{ range until (min 3 .Values.replicas | int) }}{{ if . }},{{ end }}{{ $name }}-{{ . }}={{ $name }}-{{ . }}.{{ $domain }}:9001{{ end }}
+              valueFrom:
+                configMapKeyRef: {name: {{ $name }}-members, key: members}
+            # A removed pod waits, and joins again when it is among the members again.
+            - name: RAFTKV_REJOIN
+              value: "true"
             - name: RAFTKV_ROUTING
               value: forward
             - name: RAFTKV_DATA_DIR

@@ -5,6 +5,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
+use super::control_plane::get;
 use super::kubelet::Kubelet;
 use super::volumes::{Volumes, secret};
 use crate::deploy::documents::{items, output, strings, text, try_output};
@@ -103,9 +104,14 @@ fn add_variables(variables: &mut Variables, pod: &Value, spec: &Value) {
         variables.extend(data.into_iter().map(|(key, it)| (key, String::from_utf8(it).unwrap())));
     }
     for variable in items(&spec["env"]) {
-        let value = match variable["valueFrom"]["fieldRef"]["fieldPath"] == "metadata.name" {
-            true => name.to_owned(),
-            false => expand(text(&variable["value"]), variables),
+        let value = if let Some(source) = variable["valueFrom"].get("configMapKeyRef") {
+            let path =
+                format!("/api/v1/namespaces/{namespace}/configmaps/{}", text(&source["name"]));
+            text(&get(&path).unwrap()["data"][text(&source["key"])]).to_owned()
+        } else if variable["valueFrom"]["fieldRef"]["fieldPath"] == "metadata.name" {
+            name.to_owned()
+        } else {
+            expand(text(&variable["value"]), variables)
         };
         variables.insert(text(&variable["name"]).into(), value);
     }

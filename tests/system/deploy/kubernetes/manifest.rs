@@ -29,6 +29,10 @@ pub(in crate::deploy) fn run(sandbox: &Sandbox) {
             client.get(&format!("{scheme}://raftkv:{port}{path}")).unwrap().contains("raftkv_")
         );
         replace_leader(shell, &client);
+        for count in [4, 3] {
+            scale(shell, count);
+            client.check_key(&addresses(count), "old:raftkv:7001", "old");
+        }
     });
 }
 
@@ -38,4 +42,15 @@ fn replace_leader(shell: &Workstation<'_>, client: &Client) {
     shell.run(&format!("kubectl delete pod {leader} --force"));
     shell.wait_for_members("raftkv", 3);
     client.check_writes(&addresses(3), "replaced");
+}
+
+fn scale(shell: &Workstation<'_>, count: usize) {
+    let members = (0..count).map(|n| format!("raftkv-{n}=raftkv-{n}.raftkv-peers:9001"));
+    let members = members.collect::<Vec<_>>().join(",");
+    shell.run(&format!(
+        "kubectl patch configmap raftkv-members -p 'data: {{members: \"{members}\"}}'
+         kubectl exec raftkv-0 -- raftkv cluster set-members {members}
+         kubectl scale statefulset/raftkv --replicas={count}"
+    ));
+    shell.wait_for_members("raftkv", count);
 }

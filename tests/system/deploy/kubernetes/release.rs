@@ -40,10 +40,18 @@ fn scale(shell: &Workstation<'_>, client: &Client) {
     shell.follow("scale");
     shell.wait_for_members("raftkv", 5);
     client.check_key(&addresses(5), "first:raftkv:7001", "first");
-    assert_eq!(first_pod(), before, "scaling restarted a pod");
-    shell.run("for n in 4 3; do kubectl exec raftkv-0 -- raftkv cluster remove raftkv-$n; done");
+    // Each step down loses the old quorum, and each step up finds the claims of removed members.
+    for (step, count) in [2, 5, 1, 3].into_iter().enumerate() {
+        shell.run(&format!("{UPGRADE} --set replicas={count}"));
+        shell.wait_for_members("raftkv", count);
+        client.check_writes(&addresses(count), &format!("step{step}"));
+    }
+    shell.run("helm rollback raftkv");
+    shell.wait_for_members("raftkv", 1);
     shell.run(&format!("{UPGRADE} --set replicas=3"));
     shell.wait_for_members("raftkv", 3);
+    client.check_key(&addresses(3), "first:raftkv:7001", "first");
+    assert_eq!(first_pod(), before, "scaling restarted a pod");
 }
 
 /// The pods restart with new certificates, which the client's CA still verifies.

@@ -1,6 +1,6 @@
 //! The runbooks of docs/kubernetes.md, in one cluster.
 
-use raftkv_test_support::process::wait_until;
+use raftkv_test_support::process::{assert_says, wait_until};
 
 use super::workstation::{Workstation, addresses, with_cluster};
 use crate::deploy::client::Client;
@@ -18,7 +18,9 @@ pub(in crate::deploy) fn run(sandbox: &Sandbox) {
         // The backup now has an outdated password, and the upgrades below must keep the new one.
         let client = rotate_password(shell, &client);
         restore(shell, &client);
-        replace_volume(shell, &client);
+        replace_volumes(shell, "raftkv-0");
+        shell.wait_for_members("raftkv", 3);
+        lose_quorum(shell, &client);
     });
 }
 
@@ -45,11 +47,25 @@ fn restore(shell: &Workstation<'_>, client: &Client) {
     assert_eq!(client.redis(SERVICE, "DBSIZE").unwrap(), "1");
 }
 
-fn replace_volume(shell: &Workstation<'_>, client: &Client) {
-    shell.run("kubectl delete pvc/data-raftkv-0 pod/raftkv-0");
-    wait_until("a new pod", || {
-        !shell.run("kubectl get pod raftkv-0 --ignore-not-found").is_empty()
-    });
+fn replace_volumes(shell: &Workstation<'_>, pods: &str) {
+    let each = |kind: &str| pods.split(' ').map(|it| format!(" {kind}{it}")).collect::<String>();
+    shell.run(&format!("kubectl delete{}{}", each("pvc/data-"), each("pod/")));
+    for pod in pods.split(' ') {
+        let phase =
+            format!("kubectl get pod {pod} --ignore-not-found -o jsonpath={{.status.phase}}");
+        wait_until("a new pod", || shell.run(&phase) == "Running");
+    }
+}
+
+/// The two empty pods must not found a cluster, or the survivor's data would not be the only one.
+fn lose_quorum(shell: &Workstation<'_>, client: &Client) {
+    client.check_writes(&addresses(3), "survives");
+    replace_volumes(shell, "raftkv-0 raftkv-1");
+    assert!(client.get("https://raftkv-0.raftkv-peers:8001/readyz").is_err());
+    shell.follow("stop");
+    assert_says(&shell.run("kubectl exec raftkv-2 -- raftkv recover || true"), "last");
+    shell.follow("recover");
+    shell.follow("start");
     shell.wait_for_members("raftkv", 3);
-    client.check_key(&addresses(3), "saved:raftkv:7001", "saved");
+    client.check_key(&addresses(3), "survives:raftkv-0.raftkv-peers:7001", "survives");
 }

@@ -1,0 +1,78 @@
+{{- $name := include "raftkv.name" . -}}
+# Not in the pod template, so that scaling restarts no pod.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-members
+  labels: {{- include "raftkv.labels" . | nindent 4 }}
+data:
+  members: {{ include "raftkv.members" . }}
+
+{{- /*
+The Job changes the members before the StatefulSet changes, while the pods that leave still count for
+the quorum. An upgrade that keeps `replicas` skips it if no node can serve, so that it can repair a
+broken cluster. Only the live StatefulSet tells, and `helm template` cannot read that.
+*/}}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $isNeeded := not $live }}
+{{- if dig "status" "replicas" 0 $live }}
+{{- $isInMaintenance := or .Values.maintenance (not (first $live.spec.template.spec.containers).readinessProbe) }}
+{{- $isServing := and $live.status.readyReplicas (not $isInMaintenance) }}
+{{- $isNeeded = or $isServing (ne (int $live.spec.replicas) (int .Values.replicas)) }}
+{{- end }}
+{{- $ca := include "raftkv.caCertificate" . | fromYaml }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}-set-members
+  labels: {{- include "raftkv.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-rollback{{ if $isNeeded }},pre-upgrade{{ end }}
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: 2
+  # Under Helm's default timeout, so that it never changes the members after Helm has given up.
+  activeDeadlineSeconds: 240
+  template:
+    metadata:
+      # Another name, so that the Services and the disruption budget do not select it.
+      labels: {{- merge (dict "app.kubernetes.io/name" (print $name "-set-members")) (include "raftkv.labels" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
+    spec:
+      {{- include "raftkv.pod" . | nindent 6 }}
+      restartPolicy: Never
+      containers:
+        - name: set-members
+          {{- include "raftkv.container" . | nindent 10 }}
+          command:
+            - sh
+            - -c
+            - |
+              {{- if not $live }}
+              # Argo CD also runs this hook before there are any pods or Secrets.
+              getent hosts {{ include "raftkv.peersDomain" . }} || exit 0
+              {{- end }}
+              exec raftkv cluster set-members {{ include "raftkv.members" . }}
+          env:
+            - name: RAFTKV_ENDPOINT
+              value: {{ range until (int .Values.replicas) }}{{ if . }},{{ end }}https://{{ $name }}-{{ . }}.{{ $name }}-peers:8001{{ end }}
+            - name: RAFTKV_PASSWORD_FILE
+              value: /etc/raftkv/password
+            - name: RAFTKV_TLS_CA_CERT_FILE
+              value: /etc/raftkv/ca.pem
+          {{- include "raftkv.smallResources" . | nindent 10 }}
+          volumeMounts:
+            - {name: credentials, mountPath: /etc/raftkv, readOnly: true}
+      volumes:
+        - name: credentials
+          projected:
+            defaultMode: 288
+            sources:
+              - secret:
+                  name: {{ include "raftkv.passwordSecret" . | quote }}
+                  optional: true
+                  items: [{key: password, path: password}]
+              - secret:
+                  name: {{ quote $ca.name }}
+                  optional: true
+                  items: [{key: {{ $ca.key }}, path: ca.pem}]
