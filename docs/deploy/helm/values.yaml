@@ -64,6 +64,26 @@ service:
   type: ClusterIP
   annotations: {}
 
+# Continuous archiving for point-in-time recovery; see docs/recovery.md. Set `url` or `existingClaim`.
+archive:
+  # s3://BUCKET/PREFIX, with a prefix of its own for each release.
+  url: ""
+  # A ReadWriteMany claim for an archive in a directory.
+  existingClaim: ""
+  # For a store other than AWS, such as https://s3.example.com.
+  endpoint: ""
+  region: ""
+  # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. A web identity needs only
+  # `serviceAccountName`.
+  credentialsSecret: ""
+  # Takes credentials from the cloud's metadata service instead.
+  instanceCredentials: false
+  # A Secret whose key `key` encrypts the archive and backups. Keep a copy outside the cluster.
+  keySecret: ""
+  retain: 7d
+  # If all volumes are empty, restores the end of the archive. Otherwise the nodes wait.
+  restore: false
+
 # These need the Prometheus operator.
 metrics:
   serviceMonitor:

@@ -74,6 +74,8 @@ fn bad_values_are_named() {
         ("replicaCount=5", "replicaCount"),
         ("persistence.size=10", "/persistence/size"),
         ("fullnameOverride=longer-than-a-node-id-may-ever-be", "/fullnameOverride"),
+        ("archive.url=bucket/prefix", "/archive/url"),
+        ("archive.restore=true", "without an archive"),
         ("tls.existingSecret=own,tls.certManager.enabled=true", "choose one"),
     ] {
         let failure = helm(&format!("template raftkv --set {values}")).unwrap_err();

@@ -33,7 +33,7 @@ use sandbox::Sandbox;
 
 type Case = (&'static str, fn(&Sandbox));
 
-const CASES: [Case; 8] = [
+const CASES: [Case; 9] = [
     ("crates", |_| crates::check()),
     ("packages", packages::run),
     ("compose", compose::run),
@@ -41,6 +41,7 @@ const CASES: [Case; 8] = [
     ("manifest", kubernetes::manifest::run),
     ("helm", kubernetes::release::run),
     ("runbooks", kubernetes::runbooks::run),
+    ("archive", kubernetes::archive::run),
     ("options", kubernetes::options::run),
 ];
 

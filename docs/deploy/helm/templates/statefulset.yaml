@@ -102,9 +102,14 @@ spec:
               value: https://localhost:8001
             - name: RAFTKV_PASSWORD_FILE
               value: /etc/raftkv/password/password
+            {{- include "raftkv.archiveVariables" . | replace "\n" "\n            " }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+          {{- with .Values.archive.credentialsSecret }}
+          envFrom:
+            - secretRef: {name: {{ quote . }}}
+          {{- end }}
           ports:
             - {name: resp, containerPort: 7001}
             - {name: http, containerPort: 8001}
@@ -149,6 +154,12 @@ spec:
               readOnly: true
             {{- end }}
             {{- end }}
+            {{- if .Values.archive.existingClaim }}
+            - {name: archive, mountPath: /mnt/archive}
+            {{- end }}
+            {{- if .Values.archive.keySecret }}
+            - {name: archive-key, mountPath: /etc/raftkv/archive, readOnly: true}
+            {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -175,6 +186,14 @@ spec:
         {{- else }}
         - name: tls
           secret: {secretName: {{ include "raftkv.tlsSecret" . | quote }}, defaultMode: 288}
+        {{- end }}
+        {{- with .Values.archive.existingClaim }}
+        - name: archive
+          persistentVolumeClaim: {claimName: {{ quote . }}}
+        {{- end }}
+        {{- with .Values.archive.keySecret }}
+        - name: archive-key
+          secret: {secretName: {{ quote . }}, defaultMode: 288}
         {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}

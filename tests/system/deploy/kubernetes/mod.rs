@@ -3,6 +3,7 @@
 //! There is no scheduler, kubelet or kube-proxy: [`kubelet`] takes their place, and runs each pod
 //! in namespaces. The cases use the real `helm` and `kubectl`, mostly as docs/kubernetes.md does.
 
+pub(super) mod archive;
 mod container;
 mod control_plane;
 mod kubelet;
