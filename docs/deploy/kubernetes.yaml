@@ -188,7 +188,6 @@ spec:
               memory: 1Gi
             requests:
               cpu: 500m
-              memory: 1Gi
           volumeMounts:
             - {name: data, mountPath: /var/lib/raftkv}
             - {name: password, mountPath: /etc/raftkv/password, readOnly: true}

@@ -46,9 +46,9 @@ persistence:
   storageClass: ""
 
 # A node derives maxmemory and its buffer sizes from the memory limit: 1 GiB gives a maxmemory of
-# 332 MiB. There is no CPU limit, because throttling delays heartbeats.
+# 332 MiB, and is also requested. There is no CPU limit, because throttling delays heartbeats.
 resources:
-  requests: {cpu: 500m, memory: 1Gi}
+  requests: {cpu: 500m}
   limits: {memory: 1Gi}
 
 # Spreading pods evenly over zones, and one to a machine, is `preferred`, so that a test cluster with
