@@ -13,6 +13,7 @@ x-container: &container
 
 x-environment: &environment
   RAFTKV_GRPC_PEERS: A=raftkv-a:9001,B=raftkv-b:9001,C=raftkv-c:9001
+  RAFTKV_AUTO_JOIN: "true"
   RAFTKV_ROUTING: forward
   RAFTKV_REQUIREPASS_FILE: /etc/raftkv/password
   RAFTKV_TLS_CA_CERT_FILE: /etc/raftkv/ca.pem

@@ -137,8 +137,8 @@ spec:
             - name: RAFTKV_GRPC_PEERS
               valueFrom:
                 configMapKeyRef: {name: raftkv-members, key: members}
-            # A removed pod waits, and joins again when it is among the members again.
-            - name: RAFTKV_REJOIN
+            # An empty pod joins the others, or founds the cluster if all are empty.
+            - name: RAFTKV_AUTO_JOIN
               value: "true"
             - name: RAFTKV_ROUTING
               value: forward

@@ -117,7 +117,7 @@ fn configure(host: &Host, id: &str) {
         "cd certs\n{}",
         manual_commands("secrets").replace("A.", &format!("{id}."))
     ));
-    let unused = if id == "D" { "grpc-peers" } else { "join" };
+    let unused = if id == "D" { r"\(grpc-peers\|auto-join\)" } else { "join" };
     let script = format!(r#"/^#{unused} /d; s/^#\([a-z]\)/\1/; /^node-id/s/"A"/"{id}"/"#);
     host.shell(&format!("sed -i '{script}' {CONFIGURATION}"));
 }
