@@ -82,7 +82,6 @@ pub(crate) fn main() -> ExitCode {
             let (name, case) = cases[0];
             return play(name, || case(&sandbox));
         }
-        // The cases mostly wait, so they run at once.
         Sandbox::run_each(cases.iter().map(|(name, _)| ["deploy", "--only", name]))
     })
 }

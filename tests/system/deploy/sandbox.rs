@@ -6,6 +6,7 @@
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use super::dns::Dns;
@@ -14,6 +15,8 @@ use super::documents::{output, try_output};
 /// Names the directory for the tmpfs, once the suite is inside.
 const DIRECTORY: &str = "RAFTKV_DEPLOY_DIRECTORY";
 const PACKAGES: &str = "curl dpkg-dev iproute2 openssl procps python3-yaml redis-tools";
+/// With more Kubernetes clusters than this on two cores, the nodes miss their timeouts.
+const CONCURRENT_RUNS: usize = 2;
 /// The address of the bridge and of the DNS server.
 pub(super) const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 1);
 
@@ -29,24 +32,31 @@ impl Sandbox {
         std::env::var_os(DIRECTORY).map(|directory| Self::prepare(directory.into()))
     }
 
-    /// Runs this program with each list of arguments, concurrently and in separate namespaces.
-    pub(super) fn run_each<'a>(runs: impl Iterator<Item = [&'a str; 3]>) -> ExitCode {
+    /// Runs this program with each list of arguments, a few at a time, in separate namespaces.
+    pub(super) fn run_each<'a>(runs: impl Iterator<Item = [&'a str; 3]> + Send) -> ExitCode {
         let installed = try_output(Command::new("dpkg").arg("-s").args(PACKAGES.split(' ')));
         if installed.is_err() || !rustix::process::geteuid().is_root() {
             println!("FAILED: needs root and the Debian packages {PACKAGES}");
             return ExitCode::FAILURE;
         }
         let directory = tempfile::tempdir().unwrap();
-        let start = |arguments| {
+        let start = |arguments: [&str; 3]| {
             let mut command = Command::new("setpriv");
             command
                 .args("--pdeathsig KILL unshare --net --pid --kill-child --mount-proc".split(' '));
             command.arg(std::env::current_exe().unwrap()).args(arguments);
             command.env(DIRECTORY, directory.path()).spawn().unwrap()
         };
-        let mut children: Vec<_> = runs.map(start).collect();
-        let failures = children.iter_mut().map(|it| it.wait().unwrap()).filter(|it| !it.success());
-        if failures.count() == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+        let runs = Mutex::new(runs);
+        let count_failures = || {
+            let runs = std::iter::from_fn(|| runs.lock().unwrap().next());
+            runs.filter(|run| !start(*run).wait().unwrap().success()).count()
+        };
+        let failures: usize = std::thread::scope(|scope| {
+            let lanes = [(); CONCURRENT_RUNS].map(|()| scope.spawn(count_failures));
+            lanes.map(|lane| lane.join().unwrap()).iter().sum()
+        });
+        if failures == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
 
     fn prepare(directory: PathBuf) -> Self {
