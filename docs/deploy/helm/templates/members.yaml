@@ -31,7 +31,7 @@ metadata:
     helm.sh/hook: pre-rollback{{ if $isNeeded }},pre-upgrade{{ end }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
-  backoffLimit: 2
+  backoffLimit: 4
   # Under Helm's default timeout, so that it never changes the members after Helm has given up.
   activeDeadlineSeconds: 240
   template:
