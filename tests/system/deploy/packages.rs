@@ -42,6 +42,8 @@ fn check_documentation(host: &Host, prefix: &str) {
     let licences = host.shell(&format!("zcat {prefix}/share/doc/raftkv/third-party-licences.gz"));
     assert!(licences.contains("==== tokio ") && licences.contains("Tokio Contributors"));
     assert!(host.path(&format!("{prefix}/share/doc/raftkv/docs/install.md")).exists());
+    let chart = host.path(&format!("{prefix}/share/doc/raftkv/docs/deploy/helm"));
+    output(Command::new("diff").arg("-r").arg(chart).arg(checkout("docs/deploy/helm")));
 }
 
 /// Follows the manual, and runs a single node with the unchanged configuration.
@@ -115,7 +117,7 @@ fn configure(host: &Host, id: &str) {
         "cd certs\n{}",
         manual_commands("secrets").replace("A.", &format!("{id}."))
     ));
-    let unused = if id == "D" { "grpc-peers" } else { "join" };
+    let unused = if id == "D" { r"\(grpc-peers\|auto-join\)" } else { "join" };
     let script = format!(r#"/^#{unused} /d; s/^#\([a-z]\)/\1/; /^node-id/s/"A"/"{id}"/"#);
     host.shell(&format!("sed -i '{script}' {CONFIGURATION}"));
 }
