@@ -22,6 +22,7 @@ use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use client::{Resp, Value, http_get};
@@ -530,13 +531,25 @@ impl Drop for Node {
 pub fn run_to_end(mut command: impl BorrowMut<Command>) -> Output {
     let command = command.borrow_mut();
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    // A full pipe would block the command.
+    let stdout = read_on_thread(child.stdout.take().unwrap());
+    let stderr = read_on_thread(child.stderr.take().unwrap());
     let deadline = Instant::now() + TIMEOUT;
-    while child.try_wait().unwrap().is_none() {
-        if Instant::now() > deadline {
-            let _ = child.kill();
-            panic!("the command did not end: {:?}", child.wait_with_output());
-        }
+    while child.try_wait().unwrap().is_none() && Instant::now() <= deadline {
         std::thread::sleep(Duration::from_millis(5));
     }
-    child.wait_with_output().unwrap()
+    let has_ended = child.try_wait().unwrap().is_some();
+    let _ = child.kill();
+    let (status, stdout) = (child.wait().unwrap(), stdout.join().unwrap());
+    let output = Output { status, stdout, stderr: stderr.join().unwrap() };
+    assert!(has_ended, "the command did not end: {output:?}");
+    output
+}
+
+fn read_on_thread(mut pipe: impl std::io::Read + Send + 'static) -> JoinHandle<Vec<u8>> {
+    std::thread::spawn(move || {
+        let mut bytes = Vec::new();
+        pipe.read_to_end(&mut bytes).unwrap();
+        bytes
+    })
 }
