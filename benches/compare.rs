@@ -45,6 +45,7 @@ fn main() -> Fallible<()> {
         Part::Forward => variants::forward(options),
         Part::Acl => variants::acl(options),
         Part::Tls => variants::tls(options),
+        Part::Archive => variants::archive(options),
         Part::Sweep => sweep::compare(options),
     })
 }

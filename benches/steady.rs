@@ -8,6 +8,7 @@
 
 mod common;
 mod steady {
+    pub(crate) mod archive;
     pub(crate) mod backup;
     pub(crate) mod memory;
     pub(crate) mod scale;
@@ -20,7 +21,7 @@ use clap::{Parser, ValueEnum, value_parser};
 use crate::common::Fallible;
 use crate::common::machine::describe;
 use crate::common::report::publish;
-use crate::steady::{backup, memory, scale, soak};
+use crate::steady::{archive, backup, memory, scale, soak};
 
 /// Measures raftkv with much data.
 #[derive(Parser)]
@@ -59,6 +60,8 @@ enum Part {
     Memory,
     /// Backup and restore, compared with Redis' SAVE and load
     Backup,
+    /// Replay of the log archive, against the rate at which its writes were accepted
+    Archive,
 }
 
 fn parse_gigabytes(text: &str) -> Result<f64, &'static str> {
@@ -78,6 +81,7 @@ fn main() -> Fallible<()> {
             if publishes { publish("docs/performance.md", "steady", &table) } else { Ok(()) }
         }
         Part::Soak => sizes(&[1.0]).iter().try_for_each(|it| soak::measure_soak(*it, minutes)),
+        Part::Archive => archive::measure_replay(sizes(&[0.1, 1.0])),
         Part::Memory => memory::measure_memory(),
         Part::Backup => sizes(&[1.0]).iter().try_for_each(|it| backup::measure_backup(*it, rounds)),
     })

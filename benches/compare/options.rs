@@ -96,6 +96,8 @@ pub(crate) enum Part {
     Acl,
     /// TLS against plaintext
     Tls,
+    /// With an archive in a local directory against without
+    Archive,
     /// SET, GET and both, with the systems and parameters below
     Sweep,
 }

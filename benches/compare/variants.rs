@@ -49,6 +49,12 @@ pub(crate) fn tls(options: &Options) -> Fallible<()> {
     against_default("TLS against plaintext", peer.named("with TLS"), options)
 }
 
+pub(crate) fn archive(options: &Options) -> Fallible<()> {
+    let dir = tempfile::tempdir()?;
+    let peer = start_with(&format!("--archive={}", dir.path().display()))?;
+    against_default("With an archive against without", peer.named("with an archive"), options)
+}
+
 fn start_with(flag: &str) -> Fallible<Peer> {
     Ok(Peer::start(System::Raftkv, Setup { flags: &[flag], ..THREE_NODES })?.named(flag))
 }

@@ -10,9 +10,10 @@ use tokio::task::spawn_blocking;
 
 use super::backup::{summary, transfer};
 use super::output::{self, Progress, Report};
-use super::restore::{PEERS_NOTE, new_cluster, wait_for_clock};
+use super::restore::{PEERS_NOTE, wait_for_clock};
 use crate::config::environment::unless_empty;
 use crate::persist::forced_recovery::ForcedRecovery;
+use crate::persist::new_cluster::NewCluster;
 
 const UNCONFIRMED: &str = "nothing was changed. Choose the survivor with the highest last term, \
     then the highest last index; stop all other nodes; then repeat this command there with --yes";
@@ -47,7 +48,7 @@ async fn recover(args: &RecoverArgs) -> anyhow::Result<Report> {
     if !is_confirmed {
         return Ok(report);
     }
-    let (node, old, new) = (recovery.survivor.node, recovery.last, new_cluster());
+    let (node, old, new) = (recovery.survivor.node, recovery.last, NewCluster::draw());
     let commit = spawn_blocking(move || recovery.commit(new));
     let first = progress.during("writing the new snapshot", commit).await?;
     let first = first.context("recovery is incomplete, and safe to repeat")?;

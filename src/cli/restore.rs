@@ -1,13 +1,11 @@
 //! `raftkv restore`: creates the data directory of a new one-node cluster from a backup or an
 //! archive.
 
-use std::hash::{BuildHasher, RandomState};
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::ensure;
 use raftkv_storage::data_dir;
-use raftkv_storage::types::{ClusterId, EntryId, NodeId};
+use raftkv_storage::types::{EntryId, NodeId};
 use serde_json::{Value, json};
 
 use super::backup::{summary, transfer};
@@ -99,7 +97,7 @@ async fn from_backup(args: &RestoreArgs, access: &Access) -> anyhow::Result<Rest
             name.display()
         );
         let backup = Backup::open(name, input).map_err(summary::advise)?;
-        let (source, new) = (backup.summary().clone(), new_cluster());
+        let (source, new) = (backup.summary().clone(), NewCluster::draw());
         let first = backup.restore(&dir.clone().into(), node, new).map_err(summary::advise)?;
         if source.preamble.cluster.users.revision() > 0 {
             users_marker::store(&dir);
@@ -135,19 +133,11 @@ async fn from_archive(args: RestoreArgs, access: Access) -> anyhow::Result<Resto
             "digest": digest,
         });
         let lines = format!("from cluster {cluster} at index {index} ({time}), digest {digest}\n");
-        let new = new_cluster();
+        let new = NewCluster::draw();
         let first = replayed.create_directory(&dir, args.node_id, new)?;
         Ok(Restored { new, old, first, keys, lines, source })
     })
     .await
-}
-
-/// Draws a cluster id and reads the clock.
-pub(super) fn new_cluster() -> NewCluster {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let random = || u128::from(RandomState::new().hash_one(now));
-    let wall_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
-    NewCluster { id: ClusterId(random() << 64 | random()), wall_ms }
 }
 
 /// Waits until any later restore would start above the new cluster, or warns if the clock is wrong.

@@ -190,6 +190,7 @@ impl ServeArgs {
                 resp_port_is_automatic,
                 membership,
                 backups,
+                self.operations.archive.check()?,
                 security,
                 limits,
             ),

@@ -2,6 +2,7 @@
 
 use raftkv_frontends::Routing;
 
+use super::archive::ArchiveConfig;
 use super::environment::port_variable;
 use super::security::Security;
 use super::users::UsersArgs;
@@ -61,6 +62,7 @@ impl CommonArgs {
         resp_port_is_automatic: bool,
         membership: MembershipConfig,
         backups: Option<BackupSchedule>,
+        archive: Option<ArchiveConfig>,
         security: Security,
         limits: Limits,
     ) -> ClientConfig {
@@ -76,6 +78,7 @@ impl CommonArgs {
             sentinel_master_name: self.sentinel_master_name,
             membership,
             backups,
+            archive,
             security,
         }
     }

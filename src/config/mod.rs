@@ -4,6 +4,7 @@
 //! Validation runs before the data directory is touched or a port is opened.
 
 pub(crate) mod addresses;
+mod archive;
 mod args;
 mod builder;
 mod common;
@@ -22,6 +23,7 @@ pub(crate) mod tls;
 pub(crate) mod users;
 mod validated;
 
+pub(crate) use archive::ArchiveConfig;
 pub(crate) use args::value_bytes;
 pub use args::{LogFormat, ServeArgs};
 pub use builder::ConfigBuilder;

@@ -1,4 +1,4 @@
-//! The flags of `raftkv serve` for joining a cluster, scheduled backups and TLS.
+//! The flags of `raftkv serve` for joining a cluster, scheduled backups, the archive and TLS.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,6 +8,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
 
 use super::addresses::{parse_advertised_host, parse_endpoint, with_https};
+use super::archive::ArchiveArgs;
 use super::credentials::CredentialsArgs;
 use super::environment::unless_empty;
 use super::error::{ConfigError, invalid};
@@ -69,6 +70,8 @@ pub struct OperationsArgs {
     tls: TlsArgs,
     #[command(flatten)]
     credentials: CredentialsArgs,
+    #[command(flatten)]
+    pub(super) archive: ArchiveArgs,
 }
 
 impl OperationsArgs {
@@ -114,10 +117,15 @@ impl OperationsArgs {
     pub(super) fn backups(&self) -> Result<Option<BackupSchedule>, ConfigError> {
         let reason = "needs --backup-dir, without which no backups are taken";
         match &self.backup_dir {
+            Some(dir) if dir.to_string_lossy().contains("://") => Err(invalid(
+                "--backup-dir",
+                "takes a directory, not a URL; for S3, use --archive or 'raftkv backup URL'",
+            )),
             Some(dir) => Ok(Some(BackupSchedule {
                 dir: dir.clone(),
                 interval: Duration::from_millis(self.backup_interval.unwrap_or(HOUR_MS)),
                 retain: self.backup_retain.unwrap_or(BACKUP_RETAIN_DEFAULT),
+                keys: self.archive.keys()?,
             })),
             None if self.backup_interval.is_some() => Err(invalid("--backup-interval", reason)),
             None if self.backup_retain.is_some() => Err(invalid("--backup-retain", reason)),

@@ -77,10 +77,14 @@ pub struct StoreArgs {
 impl StoreArgs {
     /// Reads the files and variables that a location needs. Makes no request.
     pub fn resolve(&self, location: &Location) -> Result<Access, ConfigError> {
-        let keys = self.archive_key_file.as_deref().map(Keys::read).transpose();
-        let keys = keys.map_err(|reason| invalid("--archive-key-file", reason))?;
+        let keys = self.keys()?;
         let s3 = location.as_path().is_none().then(|| self.s3(location)).transpose()?;
-        Ok(Access { keys: keys.unwrap_or_default(), s3 })
+        Ok(Access { keys, s3 })
+    }
+
+    pub(super) fn keys(&self) -> Result<Keys, ConfigError> {
+        let keys = self.archive_key_file.as_deref().map(Keys::read).transpose();
+        Ok(keys.map_err(|reason| invalid("--archive-key-file", reason))?.unwrap_or_default())
     }
 
     fn s3(&self, location: &Location) -> Result<S3Settings, ConfigError> {

@@ -8,10 +8,12 @@ use std::time::Duration;
 use raftkv_frontends::{Member, Routing};
 use raftkv_storage::types::NodeId;
 
+use super::archive::ArchiveConfig;
 use super::credentials::Credentials;
 use super::security::Security;
 use super::tls::TlsConfig;
 use super::users::UsersConfig;
+use crate::archive::Keys;
 use crate::limits::Limits;
 
 /// How a leader confirms its leadership before it serves a read.
@@ -45,6 +47,7 @@ pub struct ClientConfig {
     pub(crate) sentinel_master_name: String,
     pub(super) membership: MembershipConfig,
     pub(super) backups: Option<BackupSchedule>,
+    pub(super) archive: Option<ArchiveConfig>,
     pub(super) security: Security,
 }
 
@@ -76,6 +79,8 @@ pub struct BackupSchedule {
     pub interval: Duration,
     /// The number of backups to keep; at least one.
     pub retain: usize,
+    /// Empty if the backups are not encrypted.
+    pub(crate) keys: Keys,
 }
 
 /// A node's configuration: complete, and free of contradictions.
@@ -132,6 +137,10 @@ impl Config {
     #[must_use]
     pub fn users(&self) -> &UsersConfig {
         &self.clients.security.users
+    }
+
+    pub(crate) fn archive(&self) -> Option<&ArchiveConfig> {
+        self.clients.archive.as_ref()
     }
 
     pub(crate) fn tls(&self) -> Option<&TlsConfig> {

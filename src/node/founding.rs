@@ -32,7 +32,6 @@ pub(crate) struct Gate {
     offer: watch::Sender<Option<bool>>,
 }
 
-#[allow(dead_code, reason = "for the archive")]
 impl Gate {
     /// Keeps this node, and those that name it, from founding a cluster. It still joins one. Call
     /// it before the log is loaded. Anyone can read the reason from `/readyz`.

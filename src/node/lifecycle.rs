@@ -11,7 +11,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tonic::service::Routes;
 
-use super::driver::{Driver, Sources};
+use super::archive::FoundingCheck;
+use super::driver::{Driver, Sources, TICK};
 use super::handle::Handle;
 use super::host::Host;
 use super::markers::removed;
@@ -22,6 +23,7 @@ use super::shared::{Shared, StopRequest};
 use super::startup::{self, Joiner, Links, Loaded, auto_join, directory, restoration};
 use super::{sampler, tls_transition, users};
 use crate::config::Config;
+use crate::tls::node::NodeTls;
 use crate::tls::reload;
 use crate::transport::Timeouts;
 use crate::transport::connector::{Connector, Traffic};
@@ -82,12 +84,7 @@ pub(super) async fn serve(
     // A caller may have lowered the segment size of a checked configuration.
     config.limits = config.limits.within_segment(config.wal_segment_bytes);
     startup::check_peers(&config)?;
-    let loaded = config.tls().map(|files| reload::start(config.node, files, host.owns_process));
-    let (tls, _reloading) = loaded.transpose()?.unzip();
-    if let Some(tls) = &tls {
-        tls_transition::begin(&config, tls);
-        advertise::use_certified_host(&mut config, &tls.current().certificate);
-    }
+    let (tls, _reloading) = start_tls(&mut config, &host)?.unzip();
     let mut stop = Box::pin(stop);
     let (report_events, mut reports) = mpsc::channel(reports::EVENTS_MAX);
     let opening = async {
@@ -108,8 +105,8 @@ pub(super) async fn serve(
     let _sampling = sampler::start(&shared);
     let (handle, requests) = Handle::new(known, Arc::clone(&shared));
     tls_transition::follow(&config, shared.tls.as_ref(), &handle)?;
-    let keys = crate::archive::Keys::default();
-    let _schedule = shared.backup_schedule.start(config.backups(), keys, handle.clone().into())?;
+    let _schedule = shared.backup_schedule.start(config.backups(), handle.clone().into())?;
+    let founding_check = FoundingCheck::start(&config, &data_dir, &shared);
     // Clients that connect while the log is replayed get an error, rather than a long wait.
     let servers = Servers::start(listeners, &handle, &config, &shared)?;
     shared.host.supervisor.loading();
@@ -121,20 +118,19 @@ pub(super) async fn serve(
     };
     driver.set_loaded();
     users::start(&config, &handle);
+    let uploader = driver.archiver().map(|archiver| archiver.start(handle.clone()));
     let services = start_peer_tasks(&config, &handle, &shared, report_events, services);
-    tracing::info!(
-        node = %config.node, grpc = config.grpc_port, http = config.http_port,
-        resp = config.resp_port, sentinel = config.clients.sentinel_port, "serving"
-    );
-    shared.host.supervisor.serving(handle.cluster());
+    announce(&config, &handle, &shared.host);
     on_serving(&handle, Bound { grpc: grpc.address, http, resp });
 
-    let (data_dir, owns_process) = (config.data_dir.clone(), shared.host.owns_process);
-    let waits_if_removed = config.membership().auto_join;
+    let (ending, owns_process) = (config.clone(), shared.host.owns_process);
     let serving = async move {
         let stopping = async {
             let result = wait_and_drain(stop, joiner, &config, &handle, &shared).await;
             servers.stop().await;
+            if let Some(uploader) = uploader {
+                uploader.finish(TICK).await;
+            }
             result
         };
         tokio::select! {
@@ -143,8 +139,39 @@ pub(super) async fn serve(
         }
     };
     let request = Box::pin(drive(driver, sources, owns_process, serving)).await?;
+    finish(request, ending, founding_check).await
+}
+
+/// Loads the certificates. They are reloaded until the second value is dropped.
+fn start_tls(
+    config: &mut Config,
+    host: &Host,
+) -> anyhow::Result<Option<(Arc<NodeTls>, impl Sized + use<>)>> {
+    let Some(files) = config.tls() else { return Ok(None) };
+    let (tls, reloading) = reload::start(config.node, files, host.owns_process)?;
+    tls_transition::begin(config, &tls);
+    advertise::use_certified_host(config, &tls.current().certificate);
+    Ok(Some((tls, reloading)))
+}
+
+fn announce(config: &Config, handle: &Handle, host: &Host) {
+    tracing::info!(
+        node = %config.node, grpc = config.grpc_port, http = config.http_port,
+        resp = config.resp_port, sentinel = config.clients.sentinel_port, "serving"
+    );
+    host.supervisor.serving(handle.cluster());
+}
+
+/// Carries out a stop request that concerns the closed data directory.
+async fn finish(
+    request: Option<StopRequest>,
+    config: Config,
+    founding_check: FoundingCheck,
+) -> anyhow::Result<Option<StopRequest>> {
+    let (waits_if_removed, dir) = (config.membership().auto_join, config.data_dir);
     match request {
-        Some(StopRequest::Adopt(origin)) => bail!(restoration::adopt(data_dir, origin).await?),
+        Some(StopRequest::Adopt(origin)) => bail!(restoration::adopt(dir, origin).await?),
+        Some(StopRequest::Restore) => bail!(founding_check.restore(dir, config.node).await?),
         Some(StopRequest::Removed { .. }) if waits_if_removed => bail!(restoration::Restart),
         _ => {}
     }
@@ -259,6 +286,8 @@ async fn wait_and_drain(
     if let Some(StopRequest::Adopt(origin)) = request {
         let (cluster, peer) = (origin.cluster, origin.voter);
         tracing::info!(%cluster, %peer, "a peer has restored the same data; restarting in its cluster");
+        return Ok(request);
+    } else if matches!(request, Some(StopRequest::Restore)) {
         return Ok(request);
     }
     tracing::info!("stopping");

@@ -12,6 +12,7 @@
 //! The event loop shares its thread, the *Raft thread*, with the traffic between nodes. Client
 //! connections run there too, unless the node has I/O threads.
 
+mod archive;
 mod backup;
 mod clock;
 pub(crate) mod console;

@@ -47,6 +47,8 @@ pub(super) enum StopRequest {
     Removed { drains: bool },
     /// The node restarts in this cluster, which was restored from the same data.
     Adopt(Origin),
+    /// The node restarts with the data that it has replayed from the archive.
+    Restore,
 }
 
 pub(super) struct Shared {

@@ -8,8 +8,9 @@
 //! million entries a second, so every log stays below the clock index, and every new cluster starts
 //! above all earlier ones. That lasts for more than a century within [`INDEX_LIMIT`].
 
+use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use raftkv_storage::fs::Place;
 use raftkv_storage::keyspace::{ClusterState, FeatureLevel, Keyspace, View};
@@ -38,6 +39,14 @@ pub struct NewCluster {
 }
 
 impl NewCluster {
+    /// Draws a cluster id and reads the clock.
+    pub(crate) fn draw() -> Self {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let random = || u128::from(RandomState::new().hash_one(now));
+        let wall_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+        Self { id: ClusterId(random() << 64 | random()), wall_ms }
+    }
+
     fn clock_index(self) -> Index {
         self.wall_ms.saturating_sub(EPOCH_MS).saturating_mul(1_000)
     }

@@ -72,7 +72,7 @@ use writes::Writes;
 pub use crate::deprecated::{HeavyReads, Turn};
 pub(crate) use applier::AuditEvent;
 pub use applier::{Done, KeyCounts, Work};
-pub use control::LocalFacts;
+pub use control::{ArchiveDuty, ArchiveEnd, ArchiveTask, LocalFacts};
 pub(crate) use control::{
     LISTENING_MS, Origin, Outlook, Restoration, Sighting, SplitGuard, Standing, admits,
 };
@@ -653,6 +653,23 @@ impl Replica {
     /// See [`Raft::finish_log_read`].
     pub fn finish_log_read(&mut self, read: LogRead, entries: Vec<Entry>) {
         self.common.raft.finish_log_read(read, entries);
+    }
+
+    /// Turns on the bookkeeping for a log archive. After each tick, the caller must then perform
+    /// [`Replica::archive_task`], and keep the log above its [floor](ArchiveTask::log_floor).
+    pub fn enable_archive(&mut self) {
+        self.control.archiving = Some(Default::default());
+    }
+
+    /// Returns what to upload; `None` without an archive.
+    #[must_use]
+    pub fn archive_task(&self) -> Option<ArchiveTask> {
+        self.control.archive_task(&self.common)
+    }
+
+    /// Reports that a restore from the archive can reach this index.
+    pub fn set_archived(&mut self, index: Index) {
+        self.control.archiving.iter_mut().for_each(|archiving| archiving.advance(index));
     }
 
     /// Returns whether unapplied entries have filled the log's memory, so that it must not grow.

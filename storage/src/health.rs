@@ -158,6 +158,9 @@ pub struct Alarm {
 impl Alarm {
     /// The codes of all alarms that a node can raise.
     pub const CODES: &'static [&'static str] = &[
+        "archive_failed",
+        "archive_gap",
+        "archive_lagging",
         "awaiting_peers",
         "backup_failed",
         "certificate_expiry",

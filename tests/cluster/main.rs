@@ -7,6 +7,7 @@
 
 mod addresses;
 mod admin_commands;
+mod archiving;
 mod audit;
 mod backup;
 mod bad_input;

@@ -199,6 +199,15 @@ groups:
           summary: "The newest backup, from {{ $labels.instance }}, is {{ $value | humanizeDuration }} old"
           description: Check --backup-interval, or the job that runs raftkv backup.
 
+      - alert: RaftkvArchiveLagging
+        expr: raftkv_archive_lag_seconds > 60
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The log archive is {{ $value | humanizeDuration }} behind on {{ $labels.instance }}"
+          description: Later writes would be lost with the disks. The leader's alarms in /status have the cause.
+
       - alert: RaftkvCertificateExpiring
         expr: raftkv_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 5m
@@ -210,7 +219,7 @@ groups:
 
       # Every alarm that has no rule of its own.
       - alert: RaftkvAlarm
-        expr: raftkv_alarm{alarm!~"diverged|out_of_memory|backup_failed|certificate_expiry|clock_skew|no_leader"} == 1
+        expr: raftkv_alarm{alarm!~"diverged|out_of_memory|backup_failed|archive_lagging|certificate_expiry|clock_skew|no_leader"} == 1
         for: 5m
         labels:
           severity: warning

@@ -233,6 +233,24 @@ impl Scrape {
         )
     }
 
+    fn archive(&self, out: &mut Output<'_>) -> fmt::Result {
+        let metrics = &*self.metrics;
+        let Some(lag_ms) = metrics.archive_lag_ms.get() else { return Ok(()) };
+        let help = "The age of the oldest committed entry that the log archive lacks.";
+        let mut lag = out.describe("archive_lag_seconds", help, MetricType::Gauge)?;
+        lag.encode_gauge(&(lag_ms as f64 / 1e3))?;
+        out.optional(
+            "archived_index",
+            "The highest index that can be restored from the log archive.",
+            metrics.archived_index.get(),
+        )?;
+        out.counter(
+            "archive_failures_total",
+            "Failed attempts to extend or prune the log archive.",
+            metrics.archive_failures.total(),
+        )
+    }
+
     fn requests(&self, out: &mut Output<'_>) -> fmt::Result {
         let metrics = &*self.metrics;
         let clients = [("resp", metrics.resp_clients.get()), ("http", metrics.http_clients.get())];
@@ -313,6 +331,7 @@ impl Collector for Scrape {
             Self::health(health, out)?;
         }
         self.storage(out)?;
+        self.archive(out)?;
         self.requests(out)
     }
 }

@@ -54,6 +54,12 @@ pub struct Metrics {
     pub snapshot_failures: Counter,
     /// Scheduled backups that have failed.
     pub backup_failures: Counter,
+    /// Failed requests to the log archive.
+    pub archive_failures: Counter,
+    /// The age of the oldest committed entry that is not in the log archive, in milliseconds.
+    pub archive_lag_ms: Gauge,
+    /// The highest index that can be restored from the log archive.
+    pub archived_index: Gauge,
     /// The voters of the configuration in force.
     pub voters: Gauge,
     /// The free space of the data directory's file system, for an unprivileged process.
@@ -117,6 +123,9 @@ impl Default for Metrics {
             snapshots_sent: Counter::default(),
             snapshot_failures: Counter::default(),
             backup_failures: Counter::default(),
+            archive_failures: Counter::default(),
+            archive_lag_ms: Gauge::default(),
+            archived_index: Gauge::default(),
             voters: Gauge::default(),
             disk_available_bytes: Gauge::default(),
             disk_total_bytes: Gauge::default(),

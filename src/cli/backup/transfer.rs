@@ -164,7 +164,7 @@ pub(crate) async fn from_file<T: Send + 'static>(
     run(verb, &mut Signals::install()?, next, move |input| consume(&name, input)).await
 }
 
-/// As [`from_file`], from a path or URL. `consume` gets the bytes without compression or encryption.
+/// As [`from_file`], from a path or URL. `consume` gets decrypted, decompressed bytes.
 pub(crate) async fn from_backup<T: Send + 'static>(
     verb: &str,
     location: &Location,

@@ -13,7 +13,6 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep};
 
 use super::directory::{self, Directory};
-use crate::archive::Keys;
 use crate::config::BackupSchedule;
 
 const ALARM: &str = "backup_failed";
@@ -28,12 +27,10 @@ const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct Schedule(watch::Sender<Option<Alarm>>);
 
 impl Schedule {
-    /// Checks the directory, and takes backups until the result is dropped. They are encrypted if
-    /// there are `keys`.
+    /// Checks the directory, and takes backups until the result is dropped.
     pub(crate) fn start(
         &self,
         config: Option<&BackupSchedule>,
-        keys: Keys,
         backend: Backend,
     ) -> anyhow::Result<JoinSet<()>> {
         let mut task = JoinSet::new();
@@ -41,7 +38,7 @@ impl Schedule {
             directory::create(dir)
                 .and_then(|()| tempfile::tempfile_in(dir))
                 .with_context(|| format!("--backup-dir: cannot write to {}", dir.display()))?;
-            task.spawn(self.clone().run(config.clone(), keys, backend));
+            task.spawn(self.clone().run(config.clone(), backend));
         }
         Ok(task)
     }
@@ -51,10 +48,8 @@ impl Schedule {
         self.0.borrow().clone()
     }
 
-    async fn run(self, config: BackupSchedule, keys: Keys, backend: Backend) {
-        let Some(directory) = wait_for_cluster(&config, keys, &*backend.store).await else {
-            return;
-        };
+    async fn run(self, config: BackupSchedule, backend: Backend) {
+        let Some(directory) = wait_for_cluster(&config, &*backend.store).await else { return };
         let (age, metrics) = (newest_age(directory.clone()).await, &backend.services.metrics);
         if let Some(time) = age.and_then(|age| SystemTime::now().checked_sub(age)) {
             metrics.last_backup_s.set_time(time);
@@ -89,14 +84,10 @@ impl Schedule {
 }
 
 /// Waits until the node has loaded its data and knows its cluster id.
-async fn wait_for_cluster(
-    config: &BackupSchedule,
-    keys: Keys,
-    store: &dyn Store,
-) -> Option<Directory> {
+async fn wait_for_cluster(config: &BackupSchedule, store: &dyn Store) -> Option<Directory> {
     let mut changes = store.cluster();
     let known = changes.wait_for(|known| !known.loading && known.cluster.is_some()).await.ok()?;
-    Some(Directory::new(config.dir.clone(), known.node, known.cluster?, keys))
+    Some(Directory::new(config.dir.clone(), known.node, known.cluster?, config.keys.clone()))
 }
 
 /// Returns the age of the newest backup that is not dated in the future.

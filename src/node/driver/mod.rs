@@ -45,6 +45,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinError;
 use tokio::time::{Instant, MissedTickBehavior};
 
+use super::archive::Archiver;
 use super::backup;
 use super::clock;
 use super::console;
@@ -97,6 +98,7 @@ pub(super) struct Parts {
     pub(super) replica: Replica,
     pub(super) disk: Disk,
     pub(super) log_reads: LogReads,
+    pub(super) archiver: Option<Archiver>,
     pub(super) transport: Transport,
     pub(super) forwarding: Forwarding,
     pub(super) snapshots: Snapshots,
@@ -113,6 +115,7 @@ pub(super) struct Driver {
     replica: Replica,
     disk: Disk,
     log_reads: LogReads,
+    archiver: Option<Archiver>,
     transport: Transport,
     snapshots: Snapshots,
     workers: Workers,
@@ -162,6 +165,7 @@ impl Driver {
             replica,
             disk: parts.disk,
             log_reads: parts.log_reads,
+            archiver: parts.archiver,
             transport: parts.transport,
             snapshots: parts.snapshots,
             workers: Workers::new(Arc::clone(&shared.metrics)),
@@ -185,6 +189,10 @@ impl Driver {
         self.cluster.set_suspended(self.replica.split_guard().is_suspended());
         self.members.sync(&mut self.replica, &mut self.cluster, &mut self.transport, &self.shared);
         self.cluster.set_loaded();
+    }
+
+    pub(super) fn archiver(&self) -> Option<Archiver> {
+        self.archiver.clone()
     }
 
     /// Blocks until the disk thread exits. Returns whether all queued writes are durable.
@@ -389,6 +397,7 @@ impl Driver {
         self.named_peers.tick(self.replica.split_guard(), self.cluster.identity(), &self.shared);
         self.scripts.supervise(&mut self.replica);
         self.heap.tick(&mut self.replica, self.now);
+        self.archiver.iter().for_each(|archiver| archiver.tick(&mut self.replica));
         let raft = self.replica.raft();
         self.monitor.log_lost_peers(raft, &self.cluster.current().members);
         self.workers.purge_if_due(self.now);
@@ -422,12 +431,16 @@ impl Driver {
         }
     }
 
-    /// Drops the segments that Raft no longer needs. A full disk retains none for followers.
+    /// Drops the segments that neither Raft nor the archive needs. A full disk retains none for
+    /// followers.
     fn compact_log(&mut self) {
         let (active, silent) =
             if self.disk.is_full() { (0, 0) } else { self.snapshots.retention_bytes() };
         self.replica.set_log_retention(active, silent);
-        self.disk.compact(self.replica.raft().log_floor());
+        let space_bytes = if self.disk.is_full() { 0 } else { self.snapshots.log_space_bytes() };
+        let archived = self.archiver.as_ref().map(|it| it.log_floor(&self.replica, space_bytes));
+        let floor = self.replica.raft().log_floor();
+        self.disk.compact(archived.map_or(floor, |archived| archived.min(floor)));
     }
 
     fn handle_taken(&mut self, taken: Taken) {
@@ -438,7 +451,7 @@ impl Driver {
             self.compact_log();
             self.replica.compact(meta.last);
             self.disk.set_snapshot(meta.last.index);
-            self.disk.compact(self.replica.raft().log_floor());
+            self.compact_log();
             self.transport.set_snapshot(path, meta);
         }
     }
@@ -552,13 +565,14 @@ impl Driver {
         let lacks_address = |leader| cluster.member(leader).is_none_or(|it| it.http_url.is_empty());
         let certificate = self.shared.tls.as_ref().and_then(|tls| tls.current().expiry_alarm());
         let alarms = [self.shared.backup_schedule.alarm(), self.heap.alarm(), certificate];
+        let archive = self.archiver.iter().flat_map(Archiver::alarms);
         LocalFacts {
             is_stopping: self.transfer.is_stopping(),
             is_locked: self.shared.access.is_locked(),
             lacks_leader_address: self.shared.routing == Routing::Redirect
                 && raft.leader().is_some_and(lacks_address),
             forwarding_silence_ms: self.pipeline.leader_silence_ms(),
-            alarms: alarms.into_iter().flatten().collect(),
+            alarms: alarms.into_iter().flatten().chain(archive).collect(),
             founding_hold: self.shared.founding.reason(),
         }
     }

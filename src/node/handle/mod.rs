@@ -26,7 +26,8 @@ use raftkv_storage::types::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
-use super::backup::Content;
+use super::archive::Source;
+use super::backup::{Content, Frozen};
 use super::request::{
     BlockedClient, BlockingRequest, Control, Request, Responder, Ticket, timeout_error,
 };
@@ -93,8 +94,7 @@ impl Handle {
     }
 
     fn stream(&self, content: Content) -> Pending<'_, Download> {
-        let frozen = self.query(|reply| Request::Control(Control::Freeze { reply }));
-        Box::pin(self.shared.backup_streams.start(self, content, frozen))
+        Box::pin(self.shared.backup_streams.start(self, content, self.freeze()))
     }
 
     fn check_loaded(&self) -> Result<(), Error> {
@@ -258,6 +258,12 @@ impl From<Handle> for Backend {
     fn from(handle: Handle) -> Self {
         let services = handle.shared.services();
         Self::new(handle, services)
+    }
+}
+
+impl Source for Handle {
+    fn freeze(&self) -> impl Future<Output = Result<Frozen, Error>> + Send {
+        self.query(|reply| Request::Control(Control::Freeze { reply }))
     }
 }
 

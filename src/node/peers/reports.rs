@@ -245,6 +245,7 @@ fn encode(answer: NodeReport) -> proto::Report {
         reachable: (report.reachable)
             .map(|ids| proto::Nodes { ids: ids.iter().map(ToString::to_string).collect() }),
         standing: standing.map(encode_standing),
+        archived_index: report.archived,
     }
 }
 
@@ -370,6 +371,7 @@ fn decode(wire: &proto::Report) -> Option<NodeReport> {
         reachable: (wire.reachable.as_ref())
             .map(|nodes| nodes.ids.iter().filter_map(|id| id.parse().ok()).collect()),
         health: wire.health.as_ref().map(|health| Box::new(decode_health(health))),
+        archived: wire.archived_index,
     };
     let (node, cluster) = decode_identity(&wire.node, &wire.cluster)?;
     let hint = |wire: &proto::Hint| {

@@ -188,6 +188,11 @@ impl Snapshots {
         (active, active.min(to_usize(self.last_bytes)))
     }
 
+    /// Returns the disk space that the retained log may take.
+    pub(crate) fn log_space_bytes(&self) -> u64 {
+        if self.has_failed { 0 } else { self.log_space_bytes as u64 }
+    }
+
     /// Returns at which length of the log a snapshot is due.
     fn limit(&self) -> usize {
         to_usize(self.last_bytes).min(self.log_bytes_max).max(self.log_bytes)

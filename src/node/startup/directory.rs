@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use raftkv_storage::data_dir::DataDir;
+use raftkv_storage::data_dir::{self, DataDir};
 use raftkv_storage::types::ClusterId;
 use raftkv_storage::wal::WalOptions;
 use tokio::sync::mpsc;
@@ -66,6 +66,9 @@ pub(crate) async fn open(
 
 fn lock(config: &Config) -> anyhow::Result<DataDir> {
     let (path, node) = (&config.data_dir, config.node);
+    if config.archive().is_some_and(|archive| archive.restores) {
+        data_dir::discard_interrupted_restore(&path.clone().into())?;
+    }
     let open = if config.repair { DataDir::open_for_repair } else { DataDir::open };
     let data_dir = open(path, node).map_err(|error| advise(error, config))?;
     let is_removed = removed::is_set(path, data_dir.cluster());

@@ -19,6 +19,7 @@ use raftkv_storage::types::Configuration;
 use tokio::sync::{mpsc, watch};
 use tonic::service::Routes;
 
+use super::archive::Archiver;
 use super::disk::Disk;
 use super::driver::{
     ClusterView, Driver, Forwarding, LogReads, Members, Monitor, NamedPeers, Parts, Sources, TICK,
@@ -136,7 +137,7 @@ fn assemble(
             .with_saves(shared.saves.clone());
     let newest = opened.snapshot.zip(replayed.snapshot().cloned());
     let diverged_at = diverged::open(&config.data_dir).context("cannot read the DIVERGED file")?;
-    let replica =
+    let mut replica =
         Replica::new(config.node, options, bootstrap, opened.recovered, opened.keyspace, seed())
             .with_stored_log(replayed)
             .with_limits(limits)
@@ -146,6 +147,10 @@ fn assemble(
             .with_settings(settings(config))
             .with_diverged_at(*diverged_at.borrow());
     check_members(config, &replica)?;
+    let archiver = config.archive().cloned().map(|archive| {
+        replica.enable_archive();
+        Archiver::new(archive, opened.wal.reader(), Arc::clone(&shared.metrics))
+    });
     // The id in the log may be uncommitted. That of the directory is final.
     let identity = opened.data_dir.cluster();
     cluster.send_modify(|cluster| Arc::make_mut(cluster).cluster = identity);
@@ -183,6 +188,7 @@ fn assemble(
         replica,
         disk,
         log_reads,
+        archiver,
         transport,
         forwarding,
         snapshots,

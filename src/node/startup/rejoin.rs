@@ -67,7 +67,6 @@ pub(super) async fn wait_and_discard(
 }
 
 /// Empties the data directory of a stopped node. After a crash, the call can be repeated.
-#[allow(dead_code, reason = "for the archive")]
 pub(crate) fn discard(path: &Path, node: NodeId) -> anyhow::Result<()> {
     discard_open(path, DataDir::open(path, node)?)?;
     // A directory that rejoins keeps this file, without which it would accept plaintext for a time.

@@ -7,7 +7,8 @@
 //!
 //! - A lower incarnation than the roster's is removed for good. Its messages are dropped.
 //! - A higher one shows that this log lags. The sender may lead or campaign (thesis §4.1), but it
-//!   is not the member that this configuration lists, so its votes and responses are dropped.
+//!   is not the member that this configuration lists, so its votes and acknowledgements are
+//!   dropped.
 //! - A node that learns of a higher incarnation of its own id is removed, unless its log is empty.
 //! - A node with an empty log takes the incarnation that its leader gives it, and recovers like a
 //!   member that has lost its disk. Until then the leader drops its messages, so it stays fenced,

@@ -8,8 +8,10 @@
 //! | `incarnation` | removed nodes whose id has joined again |
 //! | `founding` | whether a node without data founds a cluster, or joins one |
 //! | `split_guard` | the peers that a restored cluster needs before it serves |
+//! | `archive` | the uploader's duty, the archive's lag, and the log that is kept for it |
 
 mod admin;
+mod archive;
 mod founding;
 mod incarnation;
 mod membership;
@@ -32,12 +34,14 @@ use super::writes::Writes;
 use crate::raft::{Envelope, Message, Raft, Refusal, Write};
 
 use admin::Admin;
+use archive::Archiving;
 use founding::FoundingGuard;
 use incarnation::OwnIncarnation;
 use membership::Membership;
 use monitor::Monitor;
 
 pub(super) use admin::note_offloaded;
+pub use archive::{ArchiveDuty, ArchiveEnd, ArchiveTask};
 pub(crate) use founding::{LISTENING_MS, Outlook};
 pub(crate) use incarnation::admits;
 pub use monitor::readiness::LocalFacts;
@@ -49,6 +53,8 @@ pub(crate) use split_guard::standing::{Origin, Restoration, Sighting, Standing};
 pub(crate) struct Control {
     pub(crate) monitor: Monitor,
     pub(super) split_guard: SplitGuard,
+    /// `None` if this node has no archive configured.
+    pub(super) archiving: Option<Archiving>,
     founding: Option<FoundingGuard>,
     pub(super) incarnation: OwnIncarnation,
     admin: Admin,
@@ -64,7 +70,16 @@ impl Control {
         let membership = Membership::new(&common.raft, keyspace);
         let (split_guard, admin) = (SplitGuard::default(), Admin::default());
         let (founding, incarnation) = (None, OwnIncarnation::new(0));
-        Self { monitor, split_guard, founding, incarnation, admin, membership, digest_job: None }
+        Self {
+            monitor,
+            split_guard,
+            archiving: None,
+            founding,
+            incarnation,
+            admin,
+            membership,
+            digest_job: None,
+        }
     }
 
     pub(super) fn guard_founding(&mut self, needs_all: bool, raft: &mut Raft) {
@@ -136,9 +151,17 @@ impl Control {
         self.monitor.set_suspended(self.split_guard.is_suspended());
         self.monitor.set_disk_hangs(disk_hangs);
         self.monitor.tick(raft, applier, clock);
+        if let Some(archiving) = &mut self.archiving {
+            archiving.tick(raft, self.monitor.peers(), clock.monotonic_ms());
+        }
         if let Some(view) = self.monitor.take_digest_work() {
             self.digest_job = Some(view);
         }
+    }
+
+    pub(super) fn archive_task(&self, Common { raft, clock, .. }: &Common) -> Option<ArchiveTask> {
+        let clocks_ms = (clock.monotonic_ms(), clock.now_ms());
+        Some(self.archiving.as_ref()?.task(raft, self.monitor.peers(), clocks_ms))
     }
 
     pub(crate) fn take_digest_job(&mut self) -> Option<View> {
@@ -217,7 +240,9 @@ impl Control {
         let Common { raft, clock, limits, .. } = common;
         let health = self.diagnose(writes, common, applier.keyspace());
         let health = HealthReport::new(health, raft).map(Box::new);
-        Report { health, ..self.monitor.report(raft, applier, self.roster(), clock, *limits) }
+        let archived = self.archiving.as_ref().map(Archiving::archived);
+        let report = self.monitor.report(raft, applier, self.roster(), clock, *limits);
+        Report { health, archived, ..report }
     }
 
     /// Returns the health of this replica, and its view of the others.
@@ -236,6 +261,9 @@ impl Control {
         let mut health = self.monitor.health(raft, keyspace, self.roster(), clock, *limits);
         writes.check(raft, keyspace, self.monitor.peers(), &mut health);
         self.split_guard.check(raft, &mut health);
+        if let Some(archiving) = &self.archiving {
+            archiving.check(clock.monotonic_ms(), &mut health);
+        }
         health
     }
 

@@ -89,6 +89,8 @@ pub struct Report {
     pub required_maxmemory: u64,
     /// Its readiness and alarms; `None` if it runs a release that does not report them.
     pub(crate) health: Option<Box<HealthReport>>,
+    /// The highest index that it knows to be in the log archive; `None` if it has no archive.
+    pub(crate) archived: Option<Index>,
 }
 
 /// The part of a node's [`Health`] that the other members need.

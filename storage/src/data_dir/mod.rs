@@ -16,7 +16,7 @@ mod identity;
 mod reseed;
 
 use self::identity::{FORMAT, FORMAT_MAX, Identity};
-pub use self::reseed::{Survivor, check_unused, create_from_snapshot};
+pub use self::reseed::{Survivor, check_unused, create_from_snapshot, discard_interrupted_restore};
 use crate::error::Error;
 use crate::fs::{Check, Guard, Place};
 use crate::snapshot;

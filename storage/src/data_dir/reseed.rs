@@ -116,6 +116,15 @@ fn remove_restored_files(dir: &Place) -> Result<(), Error> {
     dir.purge_files(|name| names.contains(&name))
 }
 
+/// Empties a directory that holds an interrupted restore. Leaves any other directory alone.
+pub fn discard_interrupted_restore(dir: &Place) -> Result<(), Error> {
+    if dir.kind()? != Kind::Directory {
+        return Ok(());
+    }
+    let _lock = lock(dir)?;
+    if dir.join(RESTORING).is_present()? { abandon_restore(dir, true) } else { Ok(()) }
+}
+
 fn abandon_restore(dir: &Place, keeps_dir: bool) -> Result<(), Error> {
     remove_restored_files(dir)?;
     for name in ["snapshots", "wal", RESTORING, "LOCK"] {

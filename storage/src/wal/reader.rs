@@ -105,6 +105,14 @@ impl Reader {
         self.extents().base
     }
 
+    /// Returns the size of the entries after an index, rounded up to whole extents.
+    #[must_use]
+    pub fn bytes_after(&self, index: Index) -> u64 {
+        let extents = self.extents();
+        let later = extents.list.iter().rev().take_while(|extent| extent.last > index);
+        later.map(|extent| extent.bytes.len() as u64).sum()
+    }
+
     /// Reads consecutive entries from `from` on and up to `through`: at least one, and at most a
     /// megabyte or the records of one sync. Blocks on the disk.
     ///

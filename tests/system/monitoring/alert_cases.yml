@@ -269,6 +269,17 @@ tests:
         exp_samples:
           - {labels: '{alertname="RaftkvBackupFailed", instance="bad"}', value: 1}
 
+  - name: RaftkvArchiveLagging
+    interval: 1m
+    input_series:
+      - {series: 'raftkv_archive_lag_seconds{instance="bad"}', values: '0+60x20'}
+      - {series: 'raftkv_archive_lag_seconds{instance="good"}', values: '1x20'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{alertname="RaftkvArchiveLagging", instance="bad"}', value: 1}
+
   - name: RaftkvBackupOld
     interval: 1m
     input_series:

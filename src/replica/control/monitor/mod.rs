@@ -166,6 +166,7 @@ impl Monitor {
             disk: self.disk(),
             reachable: Some(self.reachable().collect()),
             health: None,
+            archived: None,
             required_maxmemory: self
                 .peers
                 .required_maxmemory(raft, applier.keyspace().used_memory()),

@@ -8,7 +8,7 @@
 //! | Need | Met if |
 //! |---|---|
 //! | `redis-7.0` | `redis-server` on the `PATH` has that version |
-//! | `redis-8.8`, `seaweedfs-4.18` and so on | `.ci/install-servers` has put it in `RAFTKV_SERVERS` |
+//! | `redis-8.8`, `seaweedfs-4.18`, … | `.ci/install-servers` has put it in `RAFTKV_SERVERS` |
 //! | `mount-namespaces` | `unshare` can make one |
 //! | `open-files` | The limit can be raised to 16,000 |
 //! | `raftkv` | Always |

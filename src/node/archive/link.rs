@@ -1,0 +1,163 @@
+//! The state that the uploader shares with the event loop, and its blocking calls to the store.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow};
+use raftkv_frontends::backend::Store;
+use raftkv_frontends::metrics::Metrics;
+use raftkv_frontends::{Alarm, Error};
+use raftkv_storage::types::{ClusterId, Index};
+use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
+
+use crate::archive::{Folder, Location};
+use crate::config::ArchiveConfig;
+use crate::node::backup::Frozen;
+use crate::replica::ArchiveTask;
+
+/// A failure raises the alarm once retries have not ended it for this long.
+const ALARM_DELAY: Duration = Duration::from_secs(3);
+
+/// The node, as the uploader needs it.
+pub(crate) trait Source: Store + Send + Sync + 'static {
+    /// Returns the applied state.
+    fn freeze(&self) -> impl Future<Output = Result<Frozen, Error>> + Send;
+}
+
+/// The event loop's latest instructions.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Input {
+    pub(super) task: ArchiveTask,
+    pub(super) cluster: Option<ClusterId>,
+    pub(super) clock_offset_ms: i64,
+}
+
+/// The two activities of the uploader, which fail and recover independently.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Activity {
+    Log,
+    Bases,
+}
+
+/// The uploader's progress.
+#[derive(Debug, Default)]
+pub(super) struct Status {
+    /// The highest index that a restore can reach.
+    pub(super) archived: Index,
+    /// The index of the base that the log waits for, and will continue from.
+    pub(super) pending_base: Index,
+    /// The end of the archive, while this node uploads and the archive is not empty.
+    pub(super) end: Option<Index>,
+    /// The start and the latest cause of each activity's failure.
+    failures: [Option<(Instant, String)>; 2],
+}
+
+impl Status {
+    /// `log_base` is the index up to which the log on disk has been dropped.
+    pub(super) fn alarms(&self, location: &Location, log_base: Index) -> Vec<Alarm> {
+        let failure = self.failures.iter().flatten().find(|it| it.0.elapsed() >= ALARM_DELAY);
+        let failed = failure.map(|(_, cause)| {
+            let message = format!("archiving to {location} fails, and is being retried: {cause}");
+            Alarm::new("archive_failed", None, message)
+        });
+        let gap = self.end.filter(|end| *end < log_base).map(|end| {
+            let message = format!(
+                "the archive has a gap after index {end}, because the log was dropped before it \
+                 could be uploaded; it continues from a new base once the store works. To outlast \
+                 longer outages, raise --archive-log-bytes or the free disk space"
+            );
+            Alarm::new("archive_gap", None, message)
+        });
+        failed.into_iter().chain(gap).collect()
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Link {
+    input: watch::Sender<Input>,
+    status: Mutex<Status>,
+}
+
+impl Link {
+    pub(super) fn input(&self) -> Input {
+        *self.input.borrow()
+    }
+
+    /// Wakes the uploader only if its duty or cluster has changed.
+    pub(super) fn set_input(&self, new: Input) {
+        self.input.send_if_modified(|input| {
+            let old = std::mem::replace(input, new);
+            (old.task.duty, old.cluster) != (new.task.duty, new.cluster)
+        });
+    }
+
+    pub(super) fn status(&self) -> MutexGuard<'_, Status> {
+        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Everything that the uploader's activities use.
+pub(super) struct Context<S> {
+    pub(super) config: Arc<ArchiveConfig>,
+    pub(super) folder: Folder,
+    pub(super) node: S,
+    /// The stored bytes of log since the newest base.
+    pub(super) log_bytes: AtomicU64,
+    /// Held while a base is written, so that only one view of the keyspace is kept for that.
+    pub(super) base_lock: tokio::sync::Mutex<()>,
+    link: Arc<Link>,
+    metrics: Arc<Metrics>,
+}
+
+impl<S> Context<S> {
+    /// Waits until the cluster has an id, which names its folder.
+    pub(super) async fn wait_for_cluster(
+        config: Arc<ArchiveConfig>,
+        link: Arc<Link>,
+        metrics: Arc<Metrics>,
+        node: S,
+    ) -> Self {
+        let mut inputs = link.input.subscribe();
+        let known = inputs.wait_for(|input| input.cluster.is_some()).await.map(|it| it.cluster);
+        let folder = config.archive.cluster(known.ok().flatten().expect("the link is the sender"));
+        let (log_bytes, base_lock) = Default::default();
+        Self { config, folder, node, log_bytes, base_lock, link, metrics }
+    }
+
+    pub(super) fn input(&self) -> Input {
+        self.link.input()
+    }
+
+    /// Returns a receiver that changes with the duty.
+    pub(super) fn duties(&self) -> watch::Receiver<Input> {
+        self.link.input.subscribe()
+    }
+
+    pub(super) fn status(&self) -> MutexGuard<'_, Status> {
+        self.link.status()
+    }
+
+    /// Records the result of an attempt. The event loop logs the alarm.
+    pub(super) fn report(&self, activity: Activity, result: anyhow::Result<()>) {
+        let failure = &mut self.status().failures[activity as usize];
+        let since = failure.take().map_or_else(Instant::now, |(since, _)| since);
+        if let Err(error) = result {
+            self.metrics.archive_failures.add(1);
+            tracing::debug!(?activity, "archiving failed: {error:#}");
+            *failure = Some((since, format!("{error:#}")));
+        }
+    }
+}
+
+/// Runs a blocking call on a thread of its own. A hung store must not occupy the worker threads,
+/// which snapshots need, nor keep an embedded node from stopping.
+pub(super) async fn offload<T: Send + 'static>(
+    call: impl FnOnce() -> T + Send + 'static,
+) -> anyhow::Result<T> {
+    let (sender, result) = oneshot::channel();
+    let thread = std::thread::Builder::new().name("archive".into());
+    thread.spawn(move || drop(sender.send(call()))).context("cannot start a thread")?;
+    result.await.map_err(|_| anyhow!("the archive thread panicked"))
+}

@@ -1,0 +1,116 @@
+//! The log archive on a running node (`--archive`). The replica decides who uploads what.
+//!
+//! The event loop only exchanges a few numbers with the uploader on each tick, so no write waits
+//! for the archive. The uploader reads committed entries back from the log on disk.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `log` | Uploads chunks and markers, and a base wherever the log cannot continue the archive |
+//! | `bases` | Takes periodic bases, and applies the retention |
+//! | `founding` | Keeps empty nodes from founding a cluster beside the archive, or restores it |
+//! | `link` | The state that these share with the event loop; blocking calls and their failures |
+
+mod bases;
+mod founding;
+mod link;
+mod log;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftkv_frontends::Alarm;
+use raftkv_frontends::metrics::Metrics;
+use raftkv_storage::types::Index;
+use raftkv_storage::wal::Reader;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::config::ArchiveConfig;
+use crate::replica::Replica;
+use crate::vital::vital;
+pub(super) use founding::FoundingCheck;
+pub(super) use link::Source;
+use link::{Context, Input, Link};
+
+/// The default of `--archive-log-bytes` is twice the data, and at least this.
+const LOG_BYTES_MIN: u64 = 4 << 30;
+/// How long a stopping node tries to upload its last entries.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The event loop's side of the archive.
+#[derive(Clone, Debug)]
+pub(crate) struct Archiver {
+    config: Arc<ArchiveConfig>,
+    link: Arc<Link>,
+    reader: Reader,
+    metrics: Arc<Metrics>,
+}
+
+impl Archiver {
+    pub(crate) fn new(config: ArchiveConfig, reader: Reader, metrics: Arc<Metrics>) -> Self {
+        Self { config: config.into(), link: Arc::default(), reader, metrics }
+    }
+
+    /// Passes the uploader's progress to the replica, and the replica's task to the uploader.
+    pub(crate) fn tick(&self, replica: &mut Replica) {
+        replica.set_archived(self.link.status().archived);
+        let Some(task) = replica.archive_task() else { return };
+        self.metrics.archive_lag_ms.set(task.lag_ms);
+        self.metrics.archived_index.set(task.archived);
+        let cluster = replica.raft().committed_configuration().cluster;
+        let clock_offset_ms = replica.keyspace().cluster().clock_offset_ms;
+        self.link.set_input(Input { task, cluster, clock_offset_ms });
+    }
+
+    /// Returns the index up to which the log may be dropped, if it can have `space_bytes` of disk.
+    pub(crate) fn log_floor(&self, replica: &Replica, space_bytes: u64) -> Index {
+        let Some(mut task) = replica.archive_task() else { return Index::MAX };
+        task.archived = task.archived.max(self.link.status().pending_base);
+        let automatic = replica.keyspace().used_memory().saturating_mul(2).max(LOG_BYTES_MIN);
+        let bytes_max = self.config.log_bytes.unwrap_or(automatic);
+        task.log_floor(self.reader.bytes_after(task.archived), bytes_max, space_bytes)
+    }
+
+    pub(crate) fn alarms(&self) -> Vec<Alarm> {
+        self.link.status().alarms(&self.config.location, self.reader.base().index)
+    }
+
+    /// Starts uploading.
+    pub(super) fn start(self, source: impl Source) -> Uploader {
+        let (stop, stopped) = watch::channel(false);
+        let (mut task, link) = (JoinSet::new(), Arc::clone(&self.link));
+        task.spawn(vital("archive-uploader", async move {
+            let Self { config, link, reader, metrics } = self;
+            let cx = Context::wait_for_cluster(config, link, metrics, source).await;
+            tokio::select! {
+                () = log::run(&cx, reader, stopped) => {}
+                never = bases::run(&cx) => never,
+            }
+        }));
+        Uploader { link, stop, task }
+    }
+}
+
+/// The running uploader. It ends when dropped.
+#[derive(Debug)]
+pub(super) struct Uploader {
+    link: Arc<Link>,
+    stop: watch::Sender<bool>,
+    task: JoinSet<()>,
+}
+
+impl Uploader {
+    /// Uploads the entries that the archive still lacks, in case the whole cluster is stopping.
+    /// `tick` is the time that the event loop needs to report the last of them.
+    pub(super) async fn finish(mut self, tick: Duration) {
+        sleep(tick * 2).await;
+        if self.link.input().cluster.is_none() {
+            return;
+        }
+        self.stop.send_replace(true);
+        if timeout(FLUSH_TIMEOUT, self.task.join_next()).await.is_err() {
+            tracing::warn!("stopping before the archive has all committed entries");
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Log archive bookkeeping: which node uploads, how far the archive lags, and how much log to keep.
+//!
+//! Committed entries are the same on every node, so two uploaders are harmless and these rules need
+//! no agreement. The archived index spreads through node reports, and every node keeps its log from
+//! there, so that any successor can continue the archive without a gap.
+
+use std::collections::VecDeque;
+
+use raftkv_storage::health::{Alarm, Health};
+use raftkv_storage::types::{EntryId, Index, NodeId};
+
+use crate::raft::Raft;
+use crate::replica::peers::Peers;
+
+/// Up to this lag, the log is kept even if the disk is short of space.
+const GRACE_MS: u64 = 10_000;
+const LAG_ALARM_MS: u64 = 30_000;
+/// The resolution of the lag: this many milliseconds, or this fraction of it.
+const RESOLUTION_MS: u64 = 100;
+const RESOLUTION_DIVISOR: u64 = 32;
+
+/// What a node should upload.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ArchiveDuty {
+    /// Nothing: another node uploads.
+    #[default]
+    Standby,
+    /// Only entries that continue the archive, because no leader may ever upload them.
+    Flush,
+    /// Entries, bases and markers.
+    Upload,
+}
+
+/// The input of a node's uploader.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ArchiveTask {
+    /// What to upload.
+    pub duty: ArchiveDuty,
+    /// The last entry that is both committed and durable on this node. The log on disk may be
+    /// uploaded up to here if it contains this entry.
+    pub through: EntryId,
+    /// The last index of the log, committed or not.
+    pub last_index: Index,
+    /// The highest index that any node has reported as archived.
+    pub archived: Index,
+    /// The age of the oldest committed entry above `archived`, counted from this node's start at
+    /// the earliest; zero if there is none.
+    pub lag_ms: u64,
+    /// The log time.
+    pub now_ms: u64,
+}
+
+impl ArchiveTask {
+    /// Returns the index up to which the archive lets the log be dropped. `kept_bytes` is the size
+    /// of the log above `archived`, `bytes_max` its limit, and `space_bytes` what the disk affords.
+    #[must_use]
+    pub fn log_floor(&self, kept_bytes: u64, bytes_max: u64, space_bytes: u64) -> Index {
+        let limit = if self.lag_ms < GRACE_MS { bytes_max } else { bytes_max.min(space_bytes) };
+        if kept_bytes <= limit { self.archived } else { Index::MAX }
+    }
+}
+
+/// The last entry and the newest base in an archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ArchiveEnd {
+    log: Option<Index>,
+    base: Option<Index>,
+}
+
+impl ArchiveEnd {
+    /// Takes the index of each, if there is one.
+    #[must_use]
+    pub fn new(log: Option<Index>, base: Option<Index>) -> Self {
+        Self { log, base }
+    }
+
+    /// Returns the highest index that can be restored.
+    #[must_use]
+    pub fn last(self) -> Option<Index> {
+        self.base.and(self.base.max(self.log))
+    }
+
+    /// Returns the index after which a node continues the archive, if its log has the entries above
+    /// `log_base`. `None` means that it must store a base first.
+    #[must_use]
+    pub fn continuation(self, log_base: Index) -> Option<Index> {
+        let ends = [self.base.and(self.log), self.last()];
+        ends.into_iter().flatten().find(|end| *end >= log_base)
+    }
+}
+
+/// The progress of the archive, on a node that has one configured.
+#[derive(Debug, Default)]
+pub(crate) struct Archiving {
+    archived: Index,
+    /// Runs of committed entries above `archived`: the last index of each, and the monotonic time
+    /// at which its first was committed.
+    waiting: VecDeque<(Index, u64)>,
+}
+
+impl Archiving {
+    pub(super) fn archived(&self) -> Index {
+        self.archived
+    }
+
+    /// Records that a restore can reach this index.
+    pub(crate) fn advance(&mut self, index: Index) {
+        self.archived = self.archived.max(index);
+        while self.waiting.pop_front_if(|(last, _)| *last <= self.archived).is_some() {}
+    }
+
+    pub(super) fn tick(&mut self, raft: &Raft, peers: &Peers, now_ms: u64) {
+        self.note_committed(raft.committed(), now_ms);
+        self.advance(peers.reports().filter_map(|report| report.archived).max().unwrap_or(0));
+    }
+
+    fn note_committed(&mut self, committed: Index, now_ms: u64) {
+        let resolution_ms = RESOLUTION_MS.max(self.lag_ms(now_ms) / RESOLUTION_DIVISOR);
+        match self.waiting.back_mut() {
+            Some((last, _)) if *last >= committed => {}
+            Some((last, since_ms)) if now_ms < *since_ms + resolution_ms => *last = committed,
+            _ if committed > self.archived => self.waiting.push_back((committed, now_ms)),
+            _ => {}
+        }
+    }
+
+    fn lag_ms(&self, now_ms: u64) -> u64 {
+        self.waiting.front().map_or(0, |(_, since_ms)| now_ms.saturating_sub(*since_ms))
+    }
+
+    /// `clocks_ms` are the monotonic time and the log time.
+    pub(super) fn task(&self, raft: &Raft, peers: &Peers, clocks_ms: (u64, u64)) -> ArchiveTask {
+        let index = raft.committed().min(raft.persisted_index());
+        ArchiveTask {
+            duty: duty(raft, peers),
+            through: raft.term_at(index).map(|term| EntryId { term, index }).unwrap_or_default(),
+            last_index: raft.last().index,
+            archived: self.archived,
+            lag_ms: self.lag_ms(clocks_ms.0),
+            now_ms: clocks_ms.1,
+        }
+    }
+
+    pub(super) fn check(&self, now_ms: u64, health: &mut Health) {
+        let lag_ms = self.lag_ms(now_ms);
+        if lag_ms >= LAG_ALARM_MS {
+            let message = format!(
+                "the archive is {} s behind: the writes after index {} cannot be restored from it \
+                 yet; see the leader's alarms, and check the store and its bandwidth",
+                lag_ms / 1_000,
+                self.archived
+            );
+            health.alarms.push(Alarm::new("archive_lagging", None, message));
+        }
+    }
+}
+
+/// The leader uploads. If it has no archive configured, the first node that has one does.
+fn duty(raft: &Raft, peers: &Peers) -> ArchiveDuty {
+    let archives = |id: NodeId| peers.current_report(id).is_some_and(|it| it.archived.is_some());
+    let Some(leader) = raft.leader() else { return ArchiveDuty::Flush };
+    let is_substitute = || {
+        let leader_lacks_archive = peers.get(leader).is_some() && !archives(leader);
+        leader_lacks_archive && !peers.iter().any(|(id, _)| id < raft.id() && archives(id))
+    };
+    if leader == raft.id() || is_substitute() { ArchiveDuty::Upload } else { ArchiveDuty::Standby }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lag_is_the_age_of_the_oldest_unarchived_entry() {
+        let mut archiving = Archiving::default();
+        for second in 1..=5 {
+            archiving.note_committed(second * 10, second * 1_000);
+        }
+        for (archived, lag_ms) in [(0, 5_000), (9, 5_000), (10, 4_000), (45, 1_000), (50, 0)] {
+            archiving.advance(archived);
+            assert_eq!(archiving.lag_ms(6_000), lag_ms, "at index {archived}");
+        }
+        archiving.note_committed(50, 7_000);
+        assert_eq!(archiving.lag_ms(100_000), 0, "an idle cluster has no lag");
+    }
+
+    #[test]
+    fn log_continues_from_the_last_chunk_or_else_from_a_later_base() {
+        for (log, base, log_base, expected) in [
+            (None, None, 0, None),
+            (Some(9), None, 0, None),
+            (None, Some(5), 5, Some(5)),
+            (Some(9), Some(5), 9, Some(9)),
+            (Some(9), Some(5), 10, None),
+            (Some(3), Some(5), 3, Some(3)),
+            (Some(3), Some(5), 4, Some(5)),
+        ] {
+            let end = ArchiveEnd::new(log, base);
+            assert_eq!(end.continuation(log_base), expected, "{end:?} above {log_base}");
+        }
+    }
+
+    #[test]
+    fn long_outage_takes_little_memory() {
+        let mut archiving = Archiving::default();
+        (1..=1_000_000).for_each(|second| archiving.note_committed(second, second * 1_000));
+        assert!(archiving.waiting.len() < 500, "{} samples", archiving.waiting.len());
+    }
+
+    #[test]
+    fn log_is_kept_up_to_its_limit_and_briefly_despite_a_full_disk() {
+        let task = |lag_ms| ArchiveTask { archived: 7, lag_ms, ..ArchiveTask::default() };
+        assert_eq!(task(GRACE_MS).log_floor(100, 100, 100), 7);
+        assert_eq!(task(0).log_floor(101, 100, 1_000), Index::MAX);
+        assert_eq!(task(GRACE_MS - 1).log_floor(100, 100, 0), 7);
+        assert_eq!(task(GRACE_MS).log_floor(100, 100, 99), Index::MAX);
+    }
+}
