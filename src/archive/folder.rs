@@ -51,13 +51,14 @@ impl Folder {
         Ok(bases)
     }
 
-    /// Returns about how many bytes of log are stored after an index.
+    /// Returns about how many bytes of entries are stored after an index.
     pub fn log_bytes_after(&self, index: Index) -> Result<u64, Error> {
         let mut groups = self.groups()?;
         groups.drain(..groups.partition_point(|group| group.index <= index).saturating_sub(1));
         Chunks::new(self, groups).try_fold(0, |bytes: u64, chunk| {
-            chunk
-                .map(|chunk| bytes.saturating_add(if chunk.last > index { chunk.bytes } else { 0 }))
+            let chunk = chunk?;
+            let is_replayed = chunk.last > index && !chunk.is_marker();
+            Ok(bytes.saturating_add(if is_replayed { chunk.bytes } else { 0 }))
         })
     }
 

@@ -166,11 +166,15 @@ fn restore_reads_compressed_and_encrypted_backups() {
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(&plain).unwrap();
     let zstd = zstd::encode_all(&plain[..], 1).unwrap();
-    for bytes in [gzip.finish().unwrap(), zstd, pack(&plain, &keys(1))] {
+    for (bytes, truncated) in [
+        (gzip.finish().unwrap(), "unexpected end of file"),
+        (zstd, "incomplete frame"),
+        (pack(&plain, &keys(1)), "file is damaged"),
+    ] {
         fs::write(shell.path("file"), &bytes).unwrap();
         assert_eq!(shell.restore("file --archive-key-file key")["index"], 30);
         fs::write(shell.path("file"), &bytes[..bytes.len() - 1]).unwrap();
-        shell.assert_fails(&format!("{RESTORE} file --archive-key-file key"), "file is damaged");
+        shell.assert_fails(&format!("{RESTORE} file --archive-key-file key"), truncated);
     }
     shell.assert_fails(&format!("{RESTORE} file"), "file is encrypted");
     let base = tree(&shell.path("archive")).swap_remove(3);
