@@ -14,6 +14,9 @@ use super::error::Error;
 use super::folder::{Chunks, Download, Folder};
 use super::names::Chunk;
 
+/// A chunk, and the result of opening it.
+type Fetched = (Chunk, Result<Download, Error>);
+
 const CHUNKS_AHEAD: usize = 32;
 const BYTES_AHEAD: u64 = 16 << 20;
 
@@ -88,7 +91,7 @@ impl<'a> LogReader<'a> {
     }
 
     /// Takes the next chunk. Afterwards `ahead` begins with the one that follows, if there is one.
-    fn next_chunk(&mut self) -> Result<Option<(Chunk, Result<Download, Error>)>, Error> {
+    fn next_chunk(&mut self) -> Result<Option<Fetched>, Error> {
         let bytes = |ahead: &VecDeque<(Chunk, _)>| {
             ahead.iter().map(|(chunk, _)| chunk.bytes.min(BYTES_AHEAD)).sum::<u64>()
         };
