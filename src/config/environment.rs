@@ -69,7 +69,10 @@ fn explain(name: &str, known: &[&str]) -> Option<String> {
         return None;
     }
     let distance = |known: &&str| strsim::damerau_levenshtein(&given, &letters(known));
-    let is_close = |known: &&str| distance(known) <= if known.len() > 12 { 2 } else { 1 };
+    // Each edit brings in at most one new letter. This test is much cheaper than the distance.
+    let is_related = |known: &str| given.chars().filter(|it| !known.contains(*it)).count() <= 2;
+    let is_close =
+        |known: &&str| is_related(known) && distance(known) <= if known.len() > 12 { 2 } else { 1 };
     // Only a part of the name, such as RAFTKV_ELECTION_TIMEOUT, or the name without its prefix.
     let is_part = |known: &&str| {
         let is_start = given.len() >= 10 && known.starts_with(&format!("{upper}_"));
