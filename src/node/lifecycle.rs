@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tonic::service::Routes;
 
-use super::archive::FoundingCheck;
+use super::archive_check::FoundingCheck;
 use super::driver::{Driver, Sources, TICK};
 use super::handle::Handle;
 use super::host::Host;

@@ -153,7 +153,7 @@ impl<S> Context<S> {
 
 /// Runs a blocking call on a thread of its own. A hung store must not occupy the worker threads,
 /// which snapshots need, nor keep an embedded node from stopping.
-pub(super) async fn offload<T: Send + 'static>(
+pub(crate) async fn offload<T: Send + 'static>(
     call: impl FnOnce() -> T + Send + 'static,
 ) -> anyhow::Result<T> {
     let (sender, result) = oneshot::channel();

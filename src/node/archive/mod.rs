@@ -7,11 +7,9 @@
 //! |---|---|
 //! | `log` | Uploads chunks and markers, and a base wherever the log cannot continue the archive |
 //! | `bases` | Takes periodic bases, and applies the retention |
-//! | `founding` | Keeps empty nodes from founding a cluster beside the archive, or restores it |
 //! | `link` | The state that these share with the event loop; blocking calls and their failures |
 
 mod bases;
-mod founding;
 mod link;
 mod log;
 
@@ -29,9 +27,8 @@ use tokio::time::{sleep, timeout};
 use crate::config::ArchiveConfig;
 use crate::replica::Replica;
 use crate::vital::vital;
-pub(super) use founding::FoundingCheck;
-pub(super) use link::Source;
 use link::{Context, Input, Link};
+pub(super) use link::{Source, offload};
 
 /// The default of `--archive-log-bytes` is twice the data, and at least this.
 const LOG_BYTES_MIN: u64 = 4 << 30;

@@ -14,7 +14,7 @@ use raftkv_storage::types::NodeId;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
-use super::link::offload;
+use super::archive::offload;
 use crate::archive::{Replayed, Target};
 use crate::config::{ArchiveConfig, Config};
 use crate::node::founding::{Due, Gate};
@@ -45,7 +45,7 @@ pub(crate) struct FoundingCheck(JoinSet<Option<Replayed>>);
 
 impl FoundingCheck {
     /// Holds founding if the node has an archive and no cluster. Call it before the log is loaded.
-    pub(in crate::node) fn start(config: &Config, dir: &DataDir, shared: &Arc<Shared>) -> Self {
+    pub(super) fn start(config: &Config, dir: &DataDir, shared: &Arc<Shared>) -> Self {
         let mut check = Self::default();
         if let Some(config) = config.archive().filter(|_| dir.cluster().is_none()) {
             shared.founding.hold(CHECKING.to_owned());
