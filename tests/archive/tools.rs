@@ -168,7 +168,7 @@ fn restore_reads_compressed_and_encrypted_backups() {
     let zstd = zstd::encode_all(&plain[..], 1).unwrap();
     for (bytes, truncated) in [
         (gzip.finish().unwrap(), "unexpected end of file"),
-        (zstd, "incomplete frame"),
+        (zstd, "file is damaged"),
         (pack(&plain, &keys(1)), "file is damaged"),
     ] {
         fs::write(shell.path("file"), &bytes).unwrap();
