@@ -19,7 +19,7 @@ const LAG_ALARM_MS: u64 = 30_000;
 const RESOLUTION_MS: u64 = 100;
 const RESOLUTION_DIVISOR: u64 = 32;
 
-/// What a node should upload.
+/// The role of a node in uploading the archive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ArchiveDuty {
@@ -36,7 +36,7 @@ pub enum ArchiveDuty {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ArchiveTask {
-    /// What to upload.
+    /// The role of this node.
     pub duty: ArchiveDuty,
     /// The last entry that is both committed and durable on this node. The log on disk may be
     /// uploaded up to here if it contains this entry.

@@ -18,7 +18,7 @@ use crate::replica::peers::report::Report;
 /// How long an empty founder listens for an existing cluster: three poll intervals.
 pub(crate) const LISTENING_MS: u64 = 300;
 
-/// What a node without a log knows of the nodes in its flags.
+/// The state of the nodes in its flags, as seen by a node without a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Outlook {
     /// It has neither taken part in founding a cluster nor found one.

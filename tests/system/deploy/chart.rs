@@ -1,4 +1,4 @@
-//! What the Helm chart renders, without an API server.
+//! Checks of the rendered Helm chart that need no API server.
 
 use std::collections::BTreeSet;
 use std::process::Command;
