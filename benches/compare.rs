@@ -9,6 +9,7 @@ mod common;
 mod compare {
     pub(crate) mod bullmq;
     pub(crate) mod commands;
+    pub(crate) mod documents;
     pub(crate) mod etcd {
         pub(crate) mod listing;
         pub(crate) mod transactions;
@@ -28,7 +29,7 @@ use clap::Parser;
 use crate::common::Fallible;
 use crate::common::machine::describe;
 use crate::compare::options::{Options, Part};
-use crate::compare::{commands, etcd, fan_out, headline, sweep, variants};
+use crate::compare::{commands, documents, etcd, fan_out, headline, sweep, variants};
 
 fn main() -> Fallible<()> {
     let options = &Options::parse();
@@ -36,6 +37,7 @@ fn main() -> Fallible<()> {
     options.parts.iter().try_for_each(|part| match part {
         Part::Headline => headline::compare(options),
         Part::Commands => commands::compare(options),
+        Part::Json => documents::compare(options),
         Part::Pubsub => fan_out::compare(options),
         Part::Txn => etcd::transactions::compare(options),
         Part::Listing => etcd::listing::compare(options),

@@ -78,6 +78,8 @@ pub(crate) enum Part {
     Headline,
     /// Time per command of every family, in pipelines and at two sizes, against Redis
     Commands,
+    /// JSON.SET of one field in a document of 1 MB against one of 1 KB
+    Json,
     /// PUBLISH to 100 subscribers, against Redis
     Pubsub,
     /// Compare-and-swap over HTTP, against etcd

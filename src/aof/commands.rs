@@ -193,6 +193,7 @@ fn layout_of(command: &Command) -> Option<(usize, usize)> {
     let (leading, group) = match &command.name[..] {
         b"del" | b"unlink" => (0, 1),
         b"mset" => (0, 2),
+        b"json.mset" => (0, 3),
         b"rpush" | b"lpush" | b"rpushx" | b"lpushx" | b"sadd" | b"srem" | b"hdel" | b"zrem"
         | b"pfadd" | b"xdel" => (1, 1),
         b"hset" | b"hmset" => (1, 2),

@@ -7,6 +7,7 @@ mod commands;
 pub mod manifest;
 mod operation;
 mod reader;
+mod search;
 
 pub use commands::{Error, Limits};
 pub use operation::{LibraryChange, Operation};

@@ -7,6 +7,7 @@ use raftkv_storage::keyspace::script::parse_libraries;
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Keyspace, Reply};
 
 use super::commands::{Command, Limits, size_of_args};
+use super::search;
 
 const KEY_BYTES_MAX: usize = 64 << 10;
 
@@ -25,6 +26,8 @@ pub enum Operation {
     },
     /// A change to the function libraries.
     Library(LibraryChange),
+    /// A change to the source's search indexes, which an import leaves out.
+    SearchIndex,
     /// A command that the cluster cannot run.
     Unsupported {
         /// Its database.
@@ -42,7 +45,7 @@ impl Operation {
         let content = match self {
             Self::Write { args, .. } => size_of_args(args),
             Self::Library(LibraryChange::Load(text) | LibraryChange::Delete(text)) => text.len(),
-            Self::Library(LibraryChange::Flush) => 0,
+            Self::Library(LibraryChange::Flush) | Self::SearchIndex => 0,
             Self::Unsupported { key, reason, .. } => key.len() + reason.len(),
         };
         size_of::<Self>() + content
@@ -61,10 +64,15 @@ pub enum LibraryChange {
 }
 
 /// Adds the operations of a command that runs in database `db`.
-pub(super) fn translate(command: Command, db: u64, limits: Limits, output: &mut Vec<Operation>) {
+pub(super) fn translate(
+    command: Command,
+    db: u64,
+    cluster: (Limits, FeatureLevel),
+    output: &mut Vec<Operation>,
+) {
     let name = command.name.clone();
     let first = command.args.first().map(|arg| arg[..arg.len().min(KEY_BYTES_MAX)].to_vec());
-    if let Err(problem) = try_translate(command, db, limits, output) {
+    if let Err(problem) = try_translate(command, db, cluster, output) {
         let reason = format!("{}: {problem}", name.to_ascii_uppercase().escape_ascii());
         output.push(Operation::Unsupported { db, key: first.unwrap_or_default(), reason });
     }
@@ -73,7 +81,7 @@ pub(super) fn translate(command: Command, db: u64, limits: Limits, output: &mut 
 fn try_translate(
     Command { name, args, is_oversized, .. }: Command,
     db: u64,
-    limits: Limits,
+    (limits, level): (Limits, FeatureLevel),
     output: &mut Vec<Operation>,
 ) -> Result<(), String> {
     let flush = |db| Operation::Write { db, spec: import::flush(), args: Vec::new() };
@@ -91,6 +99,13 @@ fn try_translate(
         }
         // The old owner's DEL of the key could reach the cluster after this command.
         b"restore-asking" => return Err("the source has been resharded".to_owned()),
+        name if search::changes_only_indexes(name, &args) => {
+            output.push(Operation::SearchIndex);
+            return Ok(());
+        }
+        name if search::action(name).is_some() => {
+            return Err("search commands that change keys cannot be imported".to_owned());
+        }
         name => name,
     };
     let db = DbIndex::new(db).ok_or("only databases 0 to 15 exist")?;
@@ -102,6 +117,10 @@ fn try_translate(
     let spec = spec.ok_or("the command is not supported")?;
     let words: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
     check(spec, &words, limits)?;
+    let needed = spec.required_level(&words);
+    if needed > level {
+        return Err(format!("it needs feature level {needed}; run 'raftkv cluster upgrade'"));
+    }
     if let Some((db, key)) = other_database(name, &words)? {
         output.push(Operation::Write { db, spec: import::claim(), args: vec![key.to_vec()] });
     }

@@ -40,7 +40,8 @@ impl<R: BufRead> Reader<R> {
     }
 
     /// Sets the feature level of the cluster that will run the operations; the default is 4. Below
-    /// level 6, the commands and options for idempotent producers are dropped.
+    /// level 6, the commands and options for idempotent producers are dropped, and its other
+    /// commands are unsupported.
     #[must_use]
     pub fn for_level(self, level: FeatureLevel) -> Self {
         Self { level, ..self }
@@ -116,9 +117,9 @@ impl<R: BufRead> Reader<R> {
             (b"xcfgset" | b"xidmprecord", _) if self.level < FeatureLevel::V6 => {}
             (b"xadd", _) if self.level < FeatureLevel::V6 => {
                 remove_producer(&mut command.args);
-                translate(command, self.db, self.limits, all);
+                translate(command, self.db, (self.limits, self.level), all);
             }
-            _ => translate(command, self.db, self.limits, all),
+            _ => translate(command, self.db, (self.limits, self.level), all),
         }
         Ok(())
     }

@@ -90,7 +90,7 @@ fn restore_payload_is_checked() {
 #[test]
 fn unsupported_command_is_named_with_its_key_and_reading_continues() {
     for (command, expected) in [
-        ("JSON.SET k $ 1", "0 'k' JSON.SET: the command is not supported"),
+        ("BF.ADD k 1", "0 'k' BF.ADD: the command is not supported"),
         ("GET k", "0 'k' GET: the command is not supported"),
         ("RESTORE-ASKING k 0 x", "0 'k' RESTORE-ASKING: the source has been resharded"),
         ("CONFIG SET a b", "0 'SET' CONFIG: the command is not supported"),
@@ -155,4 +155,28 @@ fn idempotent_producers_are_kept_from_feature_level_6_on() {
         units.map(|unit| show(&unit)).collect::<Vec<_>>(),
         ["0 xadd s MAXLEN = 5 IDMP p m 1-1 f v", "0 xcfgset s IDMP-MAXSIZE 2"]
     );
+}
+
+#[test]
+fn json_commands_need_feature_level_6() {
+    let commands = "JSON.SET k $ [0.5] FPHA BF16; JSON.MSET a $ 1 b . 2; JSON.NUMINCRBY a $ 1";
+    let input = log(commands);
+    let mut reader = Reader::new(&input[..], 0, 0, LIMITS).for_level(FeatureLevel::V6);
+    let current = std::iter::from_fn(|| reader.next_unit().unwrap()).map(|unit| show(&unit));
+    assert_eq!(
+        current.collect::<Vec<_>>(),
+        ["0 json.set k $ [0.5] FPHA BF16", "0 json.mset a $ 1 b . 2", "0 json.numincrby a $ 1"]
+    );
+    let refusal = "0 'k' JSON.SET: it needs feature level 6; run 'raftkv cluster upgrade'";
+    assert_eq!(units(commands)[0], refusal);
+}
+
+#[test]
+fn search_commands_are_skipped_unless_they_change_keys() {
+    let skipped = "FT.CREATE i SCHEMA f GEO; FT._CREATEIFNX i SCHEMA f TAG; _FT.ALIASADD a i; \
+                   FT.DROPINDEX dd; FT.DROP i KEEPDOCS";
+    assert_eq!(units(skipped), ["index"; 5]);
+    for unit in units("FT.DROPINDEX i dd; FT._DROPIFX i; FT.SUGADD k word 1") {
+        assert!(unit.ends_with("search commands that change keys cannot be imported"), "{unit}");
+    }
 }

@@ -19,6 +19,7 @@ mod deployment;
 mod dev;
 mod disk_loss;
 mod disk_space;
+mod documents;
 mod embedded;
 mod export;
 mod failover;

@@ -20,6 +20,7 @@ use raftkv_storage::types::Index;
 use serde::de::{self, DeserializeOwned, Deserializer, Unexpected, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
+use serde_json::value::RawValue;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Duration, timeout};
 
@@ -196,12 +197,19 @@ fn with_field<T: DeserializeOwned>(json: &[u8], error: &serde_json::Error) -> St
 }
 
 /// The parsed body of a PUT.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Put {
     /// The value.
     pub(super) value: Bytes,
     /// The time to live.
     pub(super) ttl_ms: Option<u64>,
+    /// Whether the value is the text of a JSON document.
+    pub(super) is_document: bool,
+}
+
+/// Deserialises a field for which `null` is a value.
+fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Box<RawValue>>, D::Error> {
+    Deserialize::deserialize(field).map(Some)
 }
 
 impl Put {
@@ -212,21 +220,26 @@ impl Put {
         struct Fields {
             value: Option<String>,
             value_base64: Option<String>,
+            #[serde(default, deserialize_with = "present")]
+            document: Option<Box<RawValue>>,
             ttl_ms: Option<WholeNumber>,
         }
         let example =
             r#"{"value":"x"}; for a raw value send Content-Type: application/octet-stream"#;
         let fields: Fields = parse_object(json, example)?;
         let invalid = |message: &str| Failure::Invalid("invalid_body", message.to_owned());
-        let value = match (fields.value, fields.value_base64) {
-            (Some(text), None) => Bytes::from(text),
-            (None, Some(base64)) => BASE64
+        let is_document = fields.document.is_some();
+        let value = match (fields.value, fields.value_base64, fields.document) {
+            (None, None, Some(document)) => Bytes::from(String::from(Box::<str>::from(document))),
+            (_, _, Some(_)) => return Err(invalid("give either a value or a document")),
+            (Some(text), None, _) => Bytes::from(text),
+            (None, Some(base64), _) => BASE64
                 .decode(base64)
                 .map_err(|error| invalid(&format!("value_base64: {error}")))?
                 .into(),
             _ => return Err(invalid("give either value or value_base64")),
         };
-        Ok(Self { value, ttl_ms: fields.ttl_ms.map(|WholeNumber(ttl_ms)| ttl_ms) })
+        Ok(Self { value, ttl_ms: fields.ttl_ms.map(|WholeNumber(ttl_ms)| ttl_ms), is_document })
     }
 
     /// Validates the fields that both forms of the body have.

@@ -65,6 +65,14 @@ pub(super) struct Database {
 }
 
 #[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct DocumentPath {
+    /// A place in a JSON document, as for JSON.GET and JSON.SET.
+    #[param(min_length = 1, nullable = false)]
+    path: Option<String>,
+}
+
+#[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
 pub(super) struct IdempotencyKey {
     /// Makes the write safe to repeat: it is applied once, and a repeat gets the first reply.
@@ -131,13 +139,14 @@ pub(super) struct LastEventId {
     last_event_id: Option<String>,
 }
 
-/// A value as text or as base64, and an optional time to live.
+/// A string as text or as base64, or a JSON document, and an optional time to live.
 #[derive(ToSchema)]
 #[serde(untagged)]
 #[schema(examples(json!({"value": "hi", "ttl_ms": 60_000})))]
 pub(super) enum NewValue {
     Text(TextValue),
     Binary(BinaryValue),
+    Document(DocumentValue),
 }
 
 #[derive(ToSchema)]
@@ -155,6 +164,18 @@ pub(super) struct BinaryValue {
     value_base64: Base64,
     #[schema(schema_with = null, required = false)]
     value: (),
+    ttl_ms: Option<Ttl>,
+}
+
+#[derive(ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct DocumentValue {
+    /// Any JSON value.
+    document: serde_json::Value,
+    #[schema(schema_with = null, required = false)]
+    value: (),
+    #[schema(schema_with = null, required = false)]
+    value_base64: (),
     ttl_ms: Option<Ttl>,
 }
 
@@ -182,6 +203,9 @@ pub(super) struct Item {
     value: String,
     #[schema(required = false)]
     value_base64: Base64,
+    /// The JSON document, or the result of `path`. Only a read of one key has it.
+    #[schema(required = false)]
+    document: serde_json::Value,
     /// The log index of the key's last write.
     version: u64,
     /// The remaining time to live, if the key expires.

@@ -6,6 +6,7 @@ mod api;
 mod command;
 mod common;
 mod databases;
+mod documents;
 mod errors;
 mod idempotency;
 mod legacy;

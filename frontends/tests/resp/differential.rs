@@ -166,7 +166,7 @@ fn check_random(mut both: Both, protocol: &str) {
     let rounds: usize = rounds.unwrap_or(1_500);
     let mut random = Random(seed());
     both.hello(protocol);
-    for mut generator in crate::generators::all() {
+    for mut generator in crate::generators::core() {
         both.check_line("FLUSHALL");
         generator.setup.iter().for_each(|command| both.check(command));
         for _ in 0..rounds {
@@ -214,7 +214,7 @@ fn watched_keys_are_touched_by_the_same_commands(server: &str) {
     let mut both = Both::start(server);
     let mut random = Random(seed());
     let (mut touched, mut known) = (0, 0);
-    for mut generator in crate::generators::all() {
+    for mut generator in crate::generators::core() {
         both.check_line("FLUSHALL");
         generator.setup.iter().for_each(|command| both.check(command));
         for _ in 0..500 {

@@ -23,6 +23,8 @@ const UNSUPPORTED_MAX: usize = 4_000_000;
 /// A Redis Cluster has no more shards than slots.
 const SNAPSHOTS_MAX: usize = 16384;
 const KEY_BYTES_SHOWN: usize = 1024;
+pub(super) const NO_SEARCH_INDEXES: &str =
+    "warning: the source's search indexes are not imported; create them again with FT.CREATE";
 
 /// The counts, libraries and unsupported keys of the files.
 #[derive(Debug, Default)]
@@ -41,6 +43,7 @@ pub(super) struct Survey {
     pub(super) replication_id: Option<String>,
     unsupported: HashSet<u128>,
     has_unsupported_commands: bool,
+    has_search_indexes: bool,
 }
 
 /// Names a key for people.
@@ -113,15 +116,30 @@ impl Survey {
                 let is_id = value.len() == 40 && value.iter().all(u8::is_ascii_hexdigit);
                 self.replication_id = String::from_utf8(value).ok().filter(|_| is_id);
             }
-            Record::Aux { name, value } if name == b"module-aux" => {
-                let module = value.escape_ascii();
-                print_note(format_args!(
-                    "warning: the data of module {module} beside the keys is not imported"
-                ));
-            }
+            Record::Aux { name, value } if name == b"module-aux" => self.skip_module_data(&value),
             _ => {}
         }
         Ok(())
+    }
+
+    /// Warns of the data that a module keeps beside the keys, by the name of its type.
+    fn skip_module_data(&mut self, name: &[u8]) {
+        match name {
+            // Documents are complete without it.
+            b"ReJSON-RL" => {}
+            // The indexes and dictionaries of RediSearch, and the indexes of valkey-search.
+            b"ft_index0" | b"scdtype00" | b"Vk-Search" => self.skip_search_indexes(),
+            _ => print_note(format_args!(
+                "warning: the data of module {} beside the keys is not imported",
+                name.escape_ascii()
+            )),
+        }
+    }
+
+    fn skip_search_indexes(&mut self) {
+        if !std::mem::replace(&mut self.has_search_indexes, true) {
+            print_note(NO_SEARCH_INDEXES);
+        }
     }
 
     fn add_part(&mut self, part: &Part, limits: Limits) -> anyhow::Result<()> {
@@ -151,6 +169,10 @@ impl Survey {
                 Ok(())
             }
             Operation::Library(change) => self.change_library(change),
+            Operation::SearchIndex => {
+                self.skip_search_indexes();
+                Ok(())
+            }
             Operation::Unsupported { db, key, reason } => {
                 self.has_unsupported_commands = true;
                 self.refuse(db, &key, reason)

@@ -118,8 +118,8 @@ pub mod http {
     pub use super::commands::internal::listing::{PAGE_BYTES, PAGE_ITEMS_MAX};
     pub use super::commands::internal::versions::Versions;
     pub use super::engine::requests::http::{
-        Found, Outcome, delete, delete_if, deleted, found, get, list, list_matching, listed, put,
-        put_if, revision, written,
+        Found, Outcome, delete, delete_if, deleted, found, get, get_document, is_document, list,
+        list_matching, listed, put, put_document, put_if, revision, written,
     };
 }
 

@@ -98,7 +98,7 @@ fn add_large_values(db: &mut Db) {
 fn every_server_loads_an_export_of_random_data(server: &str) {
     let (mut db, mut random) = (current(), Random(crate::keyspace_support::seed()));
     add_large_values(&mut db);
-    for (number, mut generator) in (1..16).cycle().zip(generators::all()) {
+    for (number, mut generator) in (1..16).cycle().zip(generators::core()) {
         for _ in 0..1500 {
             let args = generator.draw(&mut random);
             if !args[0].starts_with(b"FLUSH") {

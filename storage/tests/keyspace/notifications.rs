@@ -179,7 +179,7 @@ fn random_commands_in_several_databases_notify_as_in_redis(server: &str) {
     let mut both = Subscribed::new(Pair::start(server));
     let rounds = std::env::var("ROUNDS").map_or(1000, |rounds| rounds.parse().unwrap());
     let mut random = Random(seed());
-    for mut generator in generators::all() {
+    for mut generator in generators::core() {
         both.reset("KEAnmoc");
         let mut messages = 0;
         for round in 0..rounds {

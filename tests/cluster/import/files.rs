@@ -183,7 +183,7 @@ fn damaged_or_unsupported_input_writes_nothing() {
     refused(b"{\"json\": true}\n", &["RDB"]);
     let set = "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n";
     refused(format!("{set}*1\r\n$5\r\nMULTI\r\n{set}").as_bytes(), &["offset 27", "truncated"]);
-    refused(format!("{set}*2\r\n$8\r\nJSON.DEL\r\n$1\r\nj\r\n").as_bytes(), &["\"j\"", "JSON.DEL"]);
+    refused(format!("{set}*2\r\n$6\r\nTS.DEL\r\n$1\r\nj\r\n").as_bytes(), &["\"j\"", "TS.DEL"]);
 
     server.run(&["SETRANGE large 2000000 x", "SELECT 17", "SET far v"]);
     let listed =

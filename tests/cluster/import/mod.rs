@@ -2,6 +2,7 @@
 
 mod backups;
 mod content;
+mod documents;
 mod failover;
 mod files;
 mod follow;

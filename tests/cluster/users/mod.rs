@@ -1,6 +1,7 @@
 //! Passwords and ACLs on real clusters.
 
 mod coverage;
+mod documents;
 mod lifecycle;
 mod paths;
 mod reports;

@@ -13,6 +13,9 @@ mod common;
 pub mod forwarding;
 pub mod http_bodies;
 mod input;
+pub mod json_commands;
+pub mod json_paths;
+pub mod json_payloads;
 pub mod log_recovery;
 pub mod lua_libraries;
 pub mod raft_messages;
@@ -28,7 +31,7 @@ pub mod waiting;
 pub type Target = fn(&[u8]);
 
 /// All targets, by the names of their programs and corpora.
-pub const TARGETS: [(&str, Target); 14] = [
+pub const TARGETS: [(&str, Target); 17] = [
     ("resp_scanner", resp_scanner::run),
     ("http_bodies", http_bodies::run),
     ("raft_messages", raft_messages::run),
@@ -43,4 +46,7 @@ pub const TARGETS: [(&str, Target); 14] = [
     ("waiting", waiting::run),
     ("forwarding", forwarding::run),
     ("lua_libraries", lua_libraries::run),
+    ("json_paths", json_paths::run),
+    ("json_commands", json_commands::run),
+    ("json_payloads", json_payloads::run),
 ];

@@ -93,7 +93,7 @@ pub(crate) fn level_4(input: &mut Input<'_>, keyspace: &Keyspace, stamp: EntryHe
     if keyspace.cluster().level < FeatureLevel::V4 {
         return AdminEntry::Upgrade(FeatureLevel::V4).batch();
     }
-    let mut generators = generators::all();
+    let mut generators = generators::core();
     let choice = input.below(generators.len() + 1);
     let Some(generator) = generators.get_mut(choice) else {
         return level_3(input, keyspace, stamp);

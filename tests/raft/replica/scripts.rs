@@ -163,7 +163,8 @@ fn random_batch(generator: &mut Generator, random: &mut Random, databases: usize
 #[test]
 fn applying_effects_reproduces_the_speculative_state() {
     let mut random = Random::for_part(seed(), "effects");
-    for (level, databases, maxmemory) in [(1, 1, 0), (2, 1, 600), (3, 2, 0), (4, 2, 0), (4, 2, 600)]
+    for (level, databases, maxmemory) in
+        [(1, 1, 0), (2, 1, 600), (3, 2, 0), (4, 2, 0), (4, 2, 600), (6, 2, 0)]
     {
         for mut generator in generators::all() {
             let mut db = Db::new();

@@ -42,6 +42,8 @@ const IMPORTER_SEEDS: [u64; 6] = [5, 30, 36, 55, 63, 97];
 const RETRIER_SEEDS: [u64; 8] = [20, 29, 33, 38, 57, 77, 90, 96];
 /// The remainders modulo 200 of the seeds with joined batches. Only application runs can run them.
 const PIPELINER_SEEDS: [u64; 10] = [110, 112, 116, 117, 136, 150, 152, 156, 170, 176];
+/// The remainders modulo 100 of the seeds with JSON documents.
+const DOCUMENT_SEEDS: [u64; 8] = [18, 21, 32, 42, 53, 64, 79, 98];
 
 /// What such clients do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,8 +133,15 @@ impl Work {
         if PIPELINER_SEEDS.contains(&(seed % 200)) {
             drawn.extend([Self::Pipeliner; 2]);
         }
+        if has_documents(seed) {
+            drawn.extend([Self::Types; 2]);
+        }
         drawn
     }
+}
+
+fn has_documents(seed: u64) -> bool {
+    DOCUMENT_SEEDS.contains(&(seed % 100))
 }
 
 /// How a request has ended, as far as its client knows.
@@ -169,7 +178,7 @@ impl Worker {
     pub(crate) fn new(work: Work, plan: &Plan, at: usize) -> Self {
         let random = Random::for_part(plan.seed, &format!("worker {at}"));
         match work {
-            Work::Types => Self::Types(Types::new(random)),
+            Work::Types => Self::Types(Types::new(random, has_documents(plan.seed))),
             Work::Queues => Self::Queues(Queues::new(random, at)),
             Work::Transactions => Self::Transactions(Transactions::new(random)),
             Work::Publisher => Self::Publisher(Publisher::new(random, at)),

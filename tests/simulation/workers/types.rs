@@ -2,7 +2,7 @@
 //! of replies is checked here; the purpose is to detect replicas that diverge.
 
 use raftkv_storage::keyspace::rdb_file::Part;
-use raftkv_storage::keyspace::{Reply, View};
+use raftkv_storage::keyspace::{FeatureLevel, Reply, View};
 use raftkv_test_support::generators::{self, Generator};
 use raftkv_test_support::keyspace::rdb;
 use raftkv_test_support::random::Random;
@@ -18,7 +18,7 @@ const TYPES: usize = 3;
 const COMMAND_BYTES_MAX: usize = 1_500;
 
 /// What a client can be told of a key: what the digest leaves out shows here.
-const READS: [&str; 12] = [
+const READS: [&str; 13] = [
     "TYPE KEY",
     "OBJECT ENCODING KEY",
     "PEXPIRETIME KEY",
@@ -31,6 +31,7 @@ const READS: [&str; 12] = [
     "ZRANGE KEY 0 -1 WITHSCORES",
     "XRANGE KEY - +",
     "XINFO STREAM KEY FULL",
+    "JSON.GET KEY",
 ];
 
 /// Shapes of sets, beside those that are compared with Redis.
@@ -61,14 +62,18 @@ pub(crate) struct Types {
 }
 
 impl Types {
-    pub(crate) fn new(mut random: Random) -> Self {
+    pub(crate) fn new(mut random: Random, has_documents: bool) -> Self {
         let mut draw = || {
-            let mut all = generators::all();
+            let mut all = generators::core();
             let places: Vec<usize> = (0..all.len()).collect();
             all.swap_remove(random.pick(&places))
         };
+        let mut types: Vec<_> = (0..TYPES).map(|_| draw()).collect();
+        if has_documents {
+            types[1..].fill_with(generators::documents);
+        }
         Self {
-            types: (0..TYPES).map(|_| draw()).collect(),
+            types,
             draws: Random(random.next()),
             asked: Asked::Commands { replies: 0, is_guarded: false },
             dump: None,
@@ -200,7 +205,9 @@ impl Types {
     fn import(&mut self) -> Commands {
         let entry = rdb::entry(&self.key(), &self.dump.clone().unwrap_or_default());
         let limits = rdb::limits(self.draws.below(200));
-        let records = rdb::records(&rdb::file("REDIS0012", &entry), limits).unwrap();
+        // A cluster that has dumped a document is at level 6.
+        let level = if entry[0] == rdb::MODULE_TYPE { FeatureLevel::V6 } else { FeatureLevel::V4 };
+        let records = rdb::records_at(level, &rdb::file("REDIS0012", &entry), limits).unwrap();
         self.parts = rdb::parts(&records).cloned().collect();
         self.next_parts()
     }

@@ -45,7 +45,10 @@ test("every type is shown, a page at a time", async (t) => {
   redis("hset hash colour red size large");
   redis("sadd set red green");
   redis("xadd stream 1-1 event login");
+  redis("json.set document $ [9007199254740993,[true]]");
   const page = await openKeys(t, { colorScheme: "dark" });
+  await select(page, "document");
+  await page.locator("pre", { hasText: "9007199254740993," }).waitFor();
   for (const [key, row] of [
     ["hash", "size large"],
     ["set", "green"],

@@ -10,13 +10,14 @@ use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
-use raftkv_storage::keyspace::DbIndex;
 use raftkv_storage::keyspace::acl::Denial;
 use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::keyspace::{DbIndex, http};
 use raftkv_storage::types::Index;
 
 use super::commands::{self, Listed};
 use super::conditions::Preconditions;
+use super::documents;
 use crate::http::app::App;
 use crate::http::auth::Requester;
 use crate::http::body::{self, Budget, Deleted, Item, MAX_TTL_MS, Put, WholeNumber};
@@ -42,8 +43,10 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 
 /// Set a key
 ///
-/// Replaces a value of any type, and removes the old time to live. A raw value has its time to live
-/// in the query parameter `ttl_ms`, which a JSON request must not have.
+/// A string replaces a value of any type, and a `document` only another document. Both remove the
+/// old time to live. A raw value has its time to live in the query parameter `ttl_ms`, which a JSON
+/// request must not have. With the query parameter `path`, a `document` without `ttl_ms` is stored
+/// at that place in the key's document, as by JSON.SET.
 #[utoipa::path(
     put, path = "/kv/{key}", tag = "data", operation_id = "put_key",
     params(
@@ -56,6 +59,8 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
     responses(
         (status = 200, description = "The key as written", body = schema::Item,
          headers(("ETag" = String, description = "The version in quotes"))),
+        (status = 404, description = "`not_found`: `path` matches nothing"),
+        (status = 409, description = "`not_leader`, or `wrong_type` if the key is no document"),
         (status = 412, description = "`precondition_failed`: `version` is the current version"),
     )
 )]
@@ -70,9 +75,11 @@ pub(crate) async fn put(
     let conditions = Preconditions::parse_for_write(&head.headers)?;
     let form = Form::sent(&head.headers)?;
     // A JSON request has its TTL in the body.
-    let [db, ttl_ms] = match form {
-        Form::Json => params::query(&head.uri, ["db"]).map(|[db]| [db, None])?,
-        Form::Bytes => params::query(&head.uri, ["db", "ttl_ms"])?,
+    let [db, path, ttl_ms] = match form {
+        Form::Json => {
+            params::query(&head.uri, ["db", "path"]).map(|[db, path]| [db, path, None])?
+        }
+        Form::Bytes => params::query(&head.uri, ["db", "ttl_ms"]).map(|[db, ms]| [db, None, ms])?,
     };
     let db = params::database(db.as_deref())?;
     let ttl_ms = ttl_ms.as_deref().map(parse_ttl).transpose()?;
@@ -86,31 +93,47 @@ pub(crate) async fn put(
     let put = body::offload_if_large(bytes.len(), &app.budget, move || {
         let put = match form {
             Form::Json => Put::parse(&bytes)?,
-            Form::Bytes => Put { value: bytes, ttl_ms },
+            Form::Bytes => Put { value: bytes, ttl_ms, is_document: false },
         };
         put.check(max_value_bytes)
     })
     .await?;
+    documents::check_put(app, &put, path.as_deref(), &head.uri).await?;
     let idempotency = Idempotency::of(app, requester, &head, &received.bytes).await?;
     let attempt = |versions| {
-        let (key, value, ttl_ms, uri) = (key.clone(), put.value.clone(), put.ttl_ms, &head.uri);
+        let (key, path, uri) = (key.clone(), path.clone(), &head.uri);
+        let Put { value, ttl_ms, is_document } = put.clone();
         async move {
             let bytes = value.len();
-            let encode = move || Ok(commands::put_if(&key, &value, ttl_ms, &versions));
+            let encode = move || match is_document {
+                true => Ok(http::put_document(&key, path.as_deref(), &value, ttl_ms, &versions)),
+                false => Ok(commands::put_if(&key, &value, ttl_ms, &versions)),
+            };
             let batch = body::offload_if_large(bytes, &app.budget, encode).await?;
-            let batch = keyed(batch, idempotency);
-            commands::read_put(&app.execute(requester, db, batch, uri).await?)
+            let replies = app.execute(requester, db, keyed(batch, idempotency), uri).await?;
+            if is_document { documents::read_put(&replies) } else { commands::read_put(&replies) }
         }
     };
     let version = conditions.write(idempotency.is_some(), attempt).await?;
-    let text = text(key.clone(), put.value, version, put.ttl_ms, &app.budget).await?;
-    let response = body::respond("application/json", text, &app.budget);
-    // The write has succeeded, so a value that cannot be echoed is omitted.
-    let response = response.or_else(|_| {
-        let short = Item { key: &key, value: None, version, ttl_ms: put.ttl_ms };
-        Ok(response::json(StatusCode::OK, body::text(&short)?))
-    })?;
-    Ok(tagged(response, version))
+    Ok(tagged(written(key, put, version, &app.budget).await?, version))
+}
+
+/// Returns the response to a successful PUT. It omits a document, and a string that exceeds the
+/// budget.
+async fn written(
+    key: Bytes,
+    Put { value, ttl_ms, is_document }: Put,
+    version: Index,
+    budget: &Budget,
+) -> Result<Response, Failure> {
+    if !is_document
+        && let text = text(key.clone(), value, version, ttl_ms, budget).await?
+        && let Ok(response) = body::respond("application/json", text, budget)
+    {
+        return Ok(response);
+    }
+    let short = Item { key: &key, value: None, version, ttl_ms };
+    Ok(response::json(StatusCode::OK, body::text(&short)?))
 }
 
 /// Returns the only batch of a request, with the request's idempotency key if it has one.
@@ -144,10 +167,13 @@ fn parse_ttl(ttl_ms: &[u8]) -> Result<u64, Failure> {
     })
 }
 
-/// Read a string key
+/// Read a string or a JSON document
 #[utoipa::path(
     get, path = "/kv/{key}", tag = "data", operation_id = "get_key",
-    params(schema::KeyPath, schema::Database, schema::IfMatch, schema::IfNoneMatchForRead),
+    params(
+        schema::KeyPath, schema::Database, schema::DocumentPath, schema::IfMatch,
+        schema::IfNoneMatchForRead,
+    ),
     responses(
         (status = 200, description = "The key, or its raw value if `Accept` asks for that",
          content(
@@ -156,7 +182,7 @@ fn parse_ttl(ttl_ms: &[u8]) -> Result<u64, Failure> {
          headers(("ETag" = String, description = "The version in quotes"))),
         (status = 304, description = "`If-None-Match` has the current version"),
         (status = 404, description = "`not_found`"),
-        (status = 409, description = "`not_leader`, or `wrong_type` if the key is not a string"),
+        (status = 409, description = "`not_leader`, or `wrong_type` for a key of another type"),
         (status = 412, description = "`precondition_failed`: `version` is the current version"),
     )
 )]
@@ -167,11 +193,19 @@ pub(crate) async fn get(
 ) -> Result<Response, Failure> {
     let (uri, headers) = (request.uri(), request.headers());
     let key = params::key(uri)?;
-    let [db] = params::query(uri, ["db"])?;
+    let [db, path] = params::query(uri, ["db", "path"])?;
     let db = params::database(db.as_deref())?;
     let conditions = Preconditions::parse(headers)?;
-    let reply = commands::read_get(&app.execute(requester, db, commands::get(&key), uri).await?)?;
-    let Some(found) = reply else { return Err(Failure::NotFound(key)) };
+    let mut replies = Vec::new();
+    if path.is_none() {
+        replies = app.execute(requester, db, commands::get(&key), uri).await?;
+    }
+    // A document takes a second read, because it needs another permission and working memory.
+    if path.is_some() || replies.iter().any(http::is_document) {
+        let read = documents::read(app, requester, (db, &key), path.as_deref(), uri);
+        replies = Box::pin(read).await?;
+    }
+    let Some(found) = commands::read_get(&replies)? else { return Err(Failure::NotFound(key)) };
     let Some(value) = found.value else { return Err(Failure::WrongType) };
     if !conditions.admit(found.version) {
         return Err(Failure::Precondition(Some(found.version)));
@@ -180,6 +214,12 @@ pub(crate) async fn get(
         StatusCode::NOT_MODIFIED.into_response()
     } else if Form::wanted(headers) == Form::Bytes {
         body::respond("application/octet-stream", value, &app.budget)?
+    } else if replies.iter().any(http::is_document) {
+        let (version, ttl_ms, bytes) = (found.version, found.ttl_ms, value.len());
+        let work =
+            move || documents::text(&Item { key: &key, value: None, version, ttl_ms }, &value);
+        let text = body::offload_if_large(bytes, &app.budget, work).await?;
+        body::respond("application/json", text, &app.budget)?
     } else {
         let text = text(key, value, found.version, found.ttl_ms, &app.budget).await?;
         body::respond("application/json", text, &app.budget)?

@@ -6,6 +6,7 @@ pub(super) mod command;
 mod commands;
 mod conditions;
 pub(super) mod console;
+mod documents;
 pub(super) mod import;
 pub(super) mod kv;
 pub(super) mod members;

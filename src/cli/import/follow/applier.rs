@@ -16,7 +16,7 @@ use crate::aof::{self, LibraryChange, Operation, Reader, Unit};
 use crate::cli::import::cluster::{Limits, checked};
 use crate::cli::import::source::{Shard, Spool};
 use crate::cli::import::steps::{Steps, add_writes, is_full_for};
-use crate::cli::import::survey::describe;
+use crate::cli::import::survey::{NO_SEARCH_INDEXES, describe};
 use crate::cli::output::print_note;
 
 /// How many commands of one shard are read before it is the next one's turn.
@@ -45,6 +45,7 @@ pub(super) struct Applier<'a> {
     /// `None` for a shard without a connection.
     streams: Vec<Option<Stream>>,
     writes: Writes,
+    has_warned_of_indexes: bool,
 }
 
 impl Drop for Applier<'_> {
@@ -61,8 +62,9 @@ impl<'a> Applier<'a> {
         steps: &mut Steps,
     ) -> anyhow::Result<Self> {
         let streams = position.places.iter().map(|_| None).collect();
+        let (writes, has_warned_of_indexes) = (Writes::default(), false);
         let mut applier =
-            Self { link, position, committed: None, streams, writes: Writes::default() };
+            Self { link, position, committed: None, streams, writes, has_warned_of_indexes };
         applier.commit(steps)?;
         let (Position { places, slot_map, extras }, mut shared) =
             (&applier.position, link.shared());
@@ -192,6 +194,11 @@ impl<'a> Applier<'a> {
             match operation {
                 Operation::Write { .. } => _ = self.link.commands.fetch_add(1, SeqCst),
                 Operation::Library(change) => self.change_library(change, steps)?,
+                Operation::SearchIndex => {
+                    if !std::mem::replace(&mut self.has_warned_of_indexes, true) {
+                        print_note(NO_SEARCH_INDEXES);
+                    }
+                }
                 Operation::Unsupported { db, key, reason } => {
                     return Err(self.abandon(steps, anyhow!("{}: {reason}", describe(db, key))));
                 }

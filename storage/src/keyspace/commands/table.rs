@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use super::internal::{
-    admin, http, import, listing, locks, part, serve, sizes, slots, txn, users, watch,
+    admin, documents, http, import, listing, locks, part, serve, sizes, slots, txn, users, watch,
 };
 use super::{
     bitmaps, dump, expire, generic, geo, hashes, hyperloglog, lists, pubsub, scripting, server,
@@ -22,6 +22,7 @@ const SPECS: &[&[Spec]] = &[
     server::SPECS,
     session::SPECS,
     http::SPECS,
+    documents::SPECS,
     listing::SPECS,
     txn::SPECS,
     import::SPECS,

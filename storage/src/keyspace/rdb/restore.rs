@@ -1,9 +1,11 @@
 //! Decodes the payload of RESTORE. From feature level 4 on, a value is decoded as one large part.
 
+use std::io::BufRead;
+
 use super::decode::foreign::{KEY_METADATA, skip_key_metadata};
 use super::decode::source::{Fault, Source};
 use super::decode::types::{Dialect, Encoding};
-use super::decode::{Bounds, Decoder, Refusal, Step};
+use super::decode::{Bounds, Decoder, Refusal, Step, document};
 use super::encoding::{Input, bad_data, unpacked_bytes_max};
 use super::part::{merge, validate};
 use super::{legacy, payload};
@@ -11,6 +13,10 @@ use crate::keyspace::db::cluster_state::ClusterState;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::scratch;
 use crate::keyspace::primitives::reply::{Reply, TOO_LONG};
+use crate::keyspace::values::collection::Collection;
+use crate::keyspace::values::json::document::Document;
+use crate::keyspace::values::json::error::JsonError;
+use crate::keyspace::values::json::limits::DOCUMENT_BYTES_MAX;
 use crate::keyspace::values::value::Owned;
 
 /// Without compression, a value takes at most this many times its size as a part.
@@ -31,6 +37,11 @@ pub(crate) fn deserialize(
     }
     let bytes_max = unpacked_bytes_max(value_bytes_max, cluster) + EXPANSION_MAX * body.len();
     let bytes_max = bytes_max.min(PART_BYTES_MAX);
+    let mut source = Source::new(body);
+    let encoding = read_encoding(&mut source, dialect).map_err(|_| bad_data())?;
+    if let Encoding::Module = encoding {
+        return module_value(&mut source, cluster, bytes_max).map(Some);
+    }
     let bounds = Bounds {
         string_bytes_max: value_bytes_max,
         element_bytes_max: bytes_max,
@@ -39,11 +50,10 @@ pub(crate) fn deserialize(
         chunk_bytes_max: bytes_max,
         level: cluster.level,
     };
-    let (value_type, part) = match decode(body, dialect, bounds).map_err(|_| bad_data())? {
+    let step = Decoder::new(encoding, bounds).next(&mut source).map_err(|_| bad_data())?;
+    let (value_type, part) = match step {
         Step::Chunk(value_type, chunk) if chunk.is_last => (value_type, chunk.payload),
-        Step::Refused(refusal @ Refusal::Type(_)) => {
-            return Err(Reply::error(format!("ERR Bad data format: {refusal}")));
-        }
+        Step::Refused(refusal @ Refusal::Type(_)) => return Err(unsupported(&refusal)),
         Step::Chunk(..) | Step::Refused(_) => return Err(TOO_LONG),
         Step::Empty => return Err(bad_data()),
     };
@@ -56,12 +66,44 @@ pub(crate) fn deserialize(
     })
 }
 
-fn decode(body: &[u8], dialect: Dialect, bounds: Bounds) -> Result<Step, Fault> {
-    let mut source = Source::new(body);
+/// Returns the feature level that RESTORE needs for a payload, by its version and its type.
+pub(crate) fn required_level(payload: &[u8]) -> FeatureLevel {
+    let mut source = Source::new(payload);
+    let is_document = matches!(read_encoding(&mut source, Dialect::Redis), Ok(Encoding::Module))
+        && source.number().is_ok_and(document::is_document);
+    if is_document { FeatureLevel::V6 } else { payload::payload_level(payload) }
+}
+
+/// Decodes a JSON document, and refuses the values of other modules.
+fn module_value(
+    source: &mut Source<impl BufRead>,
+    cluster: &ClusterState,
+    text_bytes_max: usize,
+) -> Result<Owned, Reply> {
+    let footprint_max = cluster.working_memory().min(DOCUMENT_BYTES_MAX);
+    let read = document::read(source, cluster.level, text_bytes_max, footprint_max);
+    let root = read.map_err(|_| bad_data())?.map_err(|refusal| match refusal {
+        // The reply of the releases that have no documents.
+        Refusal::DocumentLevel => unsupported(&Refusal::Type("module type ReJSON-RL".to_owned())),
+        Refusal::Document(JsonError::TooLarge(_)) if footprint_max < DOCUMENT_BYTES_MAX => {
+            scratch::NO_WORKING_MEMORY
+        }
+        Refusal::Document(error) => error.into(),
+        Refusal::Size { .. } => TOO_LONG,
+        refusal => unsupported(&refusal),
+    })?;
+    Ok(Owned::Collection(Collection::Document(Document::new(root)?)))
+}
+
+fn unsupported(refusal: &Refusal) -> Reply {
+    Reply::error(format!("ERR Bad data format: {refusal}"))
+}
+
+fn read_encoding(source: &mut Source<impl BufRead>, dialect: Dialect) -> Result<Encoding, Fault> {
     let mut type_byte = source.byte()?;
     if (type_byte, dialect) == (KEY_METADATA, Dialect::Redis) {
-        skip_key_metadata(&mut source)?;
+        skip_key_metadata(source)?;
         type_byte = source.byte()?;
     }
-    Decoder::new(Encoding::of(type_byte, dialect)?, bounds).next(&mut source)
+    Encoding::of(type_byte, dialect)
 }

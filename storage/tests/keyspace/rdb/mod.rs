@@ -1,5 +1,6 @@
 //! RDB files, imported parts, and the payloads of servers newer than Redis 7.0.
 
+mod documents;
 mod file;
 mod parts;
 mod restore;

@@ -6,6 +6,7 @@ pub mod databases;
 pub mod geo;
 pub mod hashes;
 pub mod hyperloglog;
+pub mod json;
 pub mod lists;
 pub mod sets;
 pub mod sort;
@@ -45,6 +46,16 @@ impl Generator {
 
 /// Returns the commands of all types.
 pub fn all() -> Vec<Generator> {
+    core().into_iter().chain([documents()]).collect()
+}
+
+/// Returns the JSON commands, which need feature level 6.
+pub fn documents() -> Generator {
+    Generator { name: "json", setup: Vec::new(), shapes: json::SHAPES, fill: Box::new(json::fill) }
+}
+
+/// Returns the commands of the types that Redis has without modules.
+pub fn core() -> Vec<Generator> {
     let of = |name, shapes, fill: fn(&str, &mut Random) -> Vec<Vec<u8>>| Generator {
         name,
         setup: Vec::new(),

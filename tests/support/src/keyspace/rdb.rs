@@ -2,11 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::rdb_file::{FileReader, Limits, Part, ReadError, Record};
+use raftkv_storage::keyspace::{FeatureLevel, Reply};
 
 use super::Db;
+
+/// The RDB type of a module's value, such as a JSON document.
+pub const MODULE_TYPE: u8 = 7;
 
 /// The sum of the fingerprints of each key, by database and key.
 pub type Fingerprints = BTreeMap<(u8, Vec<u8>), u128>;
@@ -47,9 +50,24 @@ pub fn string(bytes: &[u8]) -> Vec<u8> {
     }
 }
 
+/// Returns the type byte and value of a JSON document in a version of the module's encoding.
+pub fn document(version: u64, content: &[u8]) -> Vec<u8> {
+    let id = (0x45e2_5238_df91_2c00 | version).to_be_bytes();
+    [&[MODULE_TYPE, 0x81], &id[..], &[5], &string(content), &[0]].concat()
+}
+
 /// Returns all records of a file.
 pub fn records(file: &[u8], limits: Limits) -> Result<Vec<Record>, ReadError> {
-    let mut reader = FileReader::new(file, limits)?;
+    records_at(FeatureLevel::V4, file, limits)
+}
+
+/// As [`records`], for a cluster at this feature level.
+pub fn records_at(
+    level: FeatureLevel,
+    file: &[u8],
+    limits: Limits,
+) -> Result<Vec<Record>, ReadError> {
+    let mut reader = FileReader::new(file, limits)?.for_level(level);
     std::iter::from_fn(|| reader.next_record().transpose()).collect()
 }
 

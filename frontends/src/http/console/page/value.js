@@ -13,6 +13,7 @@ import { text } from "./resp.js";
 const EDITABLE_BYTES_MAX = 256 << 10;
 const PART_BYTES = 32 << 10;
 const STRING_BYTES_MAX = 257 << 20;
+const JSON_TYPE = "ReJSON-RL";
 const PAGE_ELEMENTS = 100;
 const CELL_BYTES_MAX = 1000;
 const ESCAPES_HINT = "Escapes: \\xHH, \\n, \\r, \\t and \\\\";
@@ -39,8 +40,8 @@ export function keyPanel(target) {
     if (type === "none") {
       parts.push(html("p", { class: "muted" }, "The key does not exist."));
     } else {
-      const value = type === "string" ? await stringValue(context) : await elements(context, type);
-      parts.push(...value, ttlForm(context, ttl), footer(context));
+      const show = type === "string" ? stringValue : type === JSON_TYPE ? documentValue : elements;
+      parts.push(...(await show(context, type)), ttlForm(context, ttl), footer(context));
     }
     const hadFocus = body.contains(document.activeElement);
     body.replaceChildren(...parts);
@@ -175,6 +176,35 @@ function fileButtons({ db, key, status, reload }) {
   picker.addEventListener("change", () => status.run(replace));
   const choose = button("Replace from file", () => picker.click());
   return [button("Download", () => status.run(download)), choose, picker];
+}
+
+/**
+ * Shows a JSON document. The node formats it, because JavaScript would round large integers.
+ * @param {Context} context
+ * @returns {Promise<HTMLElement[]>}
+ */
+async function documentValue(context) {
+  const { db, key } = context;
+  const summary = html("p", { class: "muted" }, "JSON document");
+  const format = ["INDENT", "  ", "NEWLINE", "\n", "SPACE", " "];
+  /** @type {string} */
+  let formatted;
+  try {
+    formatted = text(await call(db, ["JSON.GET", key, ...format]));
+  } catch (error) {
+    if (!(error instanceof ApiError && error.code === "too_large")) throw error;
+    return [summary, html("p", {}, "It is too large to show. Read parts of it with JSON.GET.")];
+  }
+  const pages = await pager(context, "0", async (position) => {
+    const start = Number(position);
+    // A page ends with a line, unless that is longer than the page.
+    const lineEnd = formatted.lastIndexOf("\n", start + PART_BYTES) + 1;
+    const isLast = start + PART_BYTES >= formatted.length;
+    const end = isLast || lineEnd <= start ? start + PART_BYTES : lineEnd;
+    const content = html("pre", { tabindex: 0 }, formatted.slice(start, end));
+    return { content, next: isLast ? null : String(end) };
+  });
+  return [summary, pages];
 }
 
 /**

@@ -72,18 +72,21 @@ pub(super) fn map<const N: usize>(fields: [(&'static str, Reply); N]) -> Reply {
 fn put_command(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let (key, value, ttl_ms) = (args.at(0), args.at(1), args.at(2));
     check(writer, key, args.at(3))?;
-    let deadline = match ttl_ms {
-        b"" => None,
-        ttl_ms => Some(
-            parse_u64(ttl_ms)
-                .and_then(|ttl_ms| writer.now.checked_add(ttl_ms))
-                .filter(|deadline| i64::try_from(*deadline).is_ok())
-                .map(Deadline::relative)
-                .ok_or(Reply::error("INVALIDTTL the deadline is out of range"))?,
-        ),
-    };
+    let deadline = deadline(writer, ttl_ms)?;
     events::set(writer, key, value, deadline);
     Ok(map([("version", number::reply(writer.index))]))
+}
+
+/// Returns the deadline for a TTL argument, which is empty for none.
+pub(super) fn deadline(writer: &Writer<'_>, ttl_ms: &[u8]) -> Result<Option<Deadline>, Reply> {
+    if ttl_ms.is_empty() {
+        return Ok(None);
+    }
+    parse_u64(ttl_ms)
+        .and_then(|ttl_ms| writer.now.checked_add(ttl_ms))
+        .filter(|deadline| i64::try_from(*deadline).is_ok())
+        .map(|deadline| Some(Deadline::relative(deadline)))
+        .ok_or(Reply::error("INVALIDTTL the deadline is out of range"))
 }
 
 fn delete_command(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
@@ -96,7 +99,7 @@ fn delete_command(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Rep
 }
 
 /// Fails with the key's version, which is zero for a missing key, if a condition does not hold.
-fn check(writer: &Writer<'_>, key: &[u8], condition: &[u8]) -> Result<(), Reply> {
+pub(super) fn check(writer: &Writer<'_>, key: &[u8], condition: &[u8]) -> Result<(), Reply> {
     if condition.is_empty() {
         return Ok(());
     }
@@ -117,6 +120,10 @@ pub(super) fn shown(reader: &Reader<'_>, item: &Item) -> Reply {
         Value::Str(bytes) => Reply::Bulk(bytes.to_bytes()),
         Value::Collection(_) => Reply::Null,
     };
+    shown_with(reader, item, value)
+}
+
+pub(super) fn shown_with(reader: &Reader<'_>, item: &Item, value: Reply) -> Reply {
     let ttl_ms = item.deadline().map_or(Reply::Null, |at| number::reply(reader.left(at)));
     map([
         ("key", Reply::Bulk(item.key_bytes())),

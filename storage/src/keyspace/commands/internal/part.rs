@@ -2,7 +2,8 @@
 //! value.
 //!
 //! The first part replaces the key. A later part adds to it, and creates it if it is missing. The
-//! last part sets the deadline, so a key cannot expire while it is incomplete.
+//! last part sets the deadline, so a key cannot expire while it is incomplete. A later part of a
+//! JSON document fails if a client has changed its place.
 //!
 //! `import.restore` takes the same arguments, and is for keys that clients are using. It keeps an
 //! existing key unless the step replaces. It collects the parts of a value under the import's
@@ -18,6 +19,7 @@ use crate::keyspace::primitives::deadline::Deadline;
 use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::rdb::part::element::Type;
+use crate::keyspace::rdb::part::fragment::Fragment;
 use crate::keyspace::rdb::part::merge::{Merge, build};
 use crate::keyspace::rdb::part::validate::{self, PartError};
 use crate::keyspace::rdb::part::{Header, KEY_BYTES_MAX};
@@ -26,7 +28,11 @@ use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::permission::Needs;
 use crate::keyspace::spec::work::BYTES_PER_ELEMENT;
+use crate::keyspace::values::collection::Collection;
 use crate::keyspace::values::hash::Hash;
+use crate::keyspace::values::json::document::Document;
+use crate::keyspace::values::json::error::JsonError;
+use crate::keyspace::values::json::limits::DOCUMENT_BYTES_MAX;
 use crate::keyspace::values::list::List;
 use crate::keyspace::values::set::Set;
 use crate::keyspace::values::stream::Stream;
@@ -58,9 +64,15 @@ fn work(args: &[&[u8]], _: usize) -> usize {
 /// Checks the arguments, and returns the header.
 fn validated(writer: &Writer<'_>, args: &Args<'_>) -> Result<Header, Reply> {
     let (key, payload) = (args.at(0), args.at(2));
-    let header = Header::parse(args.at(1)).ok_or(PartError::Damaged("the header is malformed"));
-    let header = header.map_err(refuse)?;
+    let has_documents = writer.database.cluster().level >= FeatureLevel::V6;
+    let header = Header::parse(args.at(1))
+        .filter(|header| has_documents || header.value_type != Type::Document)
+        .ok_or_else(|| refuse(PartError::Damaged("the header is malformed")))?;
     validate::size("a key", key.len(), KEY_BYTES_MAX).map_err(refuse)?;
+    if header.value_type == Type::Document {
+        // Its payload is checked as it is parsed.
+        return Ok(header);
+    }
     let budget = writer.database.cluster().working_memory();
     scratch::check(validate::working_memory(header.value_type, payload), budget)?;
     validate::payload(header.value_type, payload, writer.value_bytes_max).map_err(refuse)?;
@@ -130,6 +142,7 @@ fn write(
         Type::Zset if !header.is_first => merge::<Zset>(writer, key, payload)?,
         Type::Hash if !header.is_first => merge::<Hash>(writer, key, payload)?,
         Type::Stream if !header.is_first => merge::<Stream>(writer, key, payload)?,
+        Type::Document => write_fragment(writer, key, header, payload)?,
         value_type => match build(value_type, payload, writer.expiry_time) {
             None => writer.put_argument(key, payload, deadline),
             Some(empty) if empty.content().should_delete() => drop(events::delete(writer, key)),
@@ -157,6 +170,32 @@ fn merge<T: Merge>(writer: &mut Writer<'_>, key: &[u8], payload: &[u8]) -> Resul
     }
     let expiry_time = writer.expiry_time;
     writer.edit(key, |collection: &mut T| (collection.merge(payload, expiry_time), true))
+}
+
+/// Begins a document, or continues one that is as the earlier fragments have left it.
+fn write_fragment(
+    writer: &mut Writer<'_>,
+    key: &[u8],
+    header: Header,
+    payload: &[u8],
+) -> Result<(), Reply> {
+    let footprint_max = writer.database.cluster().working_memory().min(DOCUMENT_BYTES_MAX);
+    let fragment = Fragment::parse(payload, footprint_max).map_err(refuse)?;
+    if header.is_first {
+        let document = Collection::Document(fragment.into_document().map_err(refuse)?);
+        writer.put(key, Value::Collection(&document), final_deadline(header));
+        return Ok(());
+    }
+    let root = writer.kind::<Document>(key)?.map(Document::root);
+    let Some((root, location)) = root.and_then(|root| Some((root, fragment.locate(root)?))) else {
+        return Err(Reply::error("ERR a client has changed the incomplete JSON document"));
+    };
+    if root.footprint() + fragment.footprint() > DOCUMENT_BYTES_MAX {
+        return Err(JsonError::TooLarge(DOCUMENT_BYTES_MAX).into());
+    }
+    writer.edit(key, |document: &mut Document| {
+        (document.edit(|root| fragment.append(root, &location)), true)
+    })
 }
 
 fn refuse(error: PartError) -> Reply {

@@ -8,6 +8,7 @@ use crate::keyspace::commands::table::internal;
 use crate::keyspace::engine::batch::Batch;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::primitives::scalar::Scalar;
+use crate::keyspace::values::json::document::Document;
 use crate::types::Index;
 
 /// The result of a conditional write or delete.
@@ -54,6 +55,35 @@ pub fn put_if(key: &[u8], value: &[u8], ttl_ms: Option<u64>, versions: &Versions
 #[must_use]
 pub fn get(key: &[u8]) -> Batch {
     batch("http.get", &[key])
+}
+
+/// Builds the batch that stores JSON text as a document, which loses its deadline without `ttl_ms`.
+/// With a path it acts as JSON.SET, and the reply is null if that sets nothing. It needs feature
+/// level 6.
+#[must_use]
+pub fn put_document(
+    key: &[u8],
+    path: Option<&[u8]>,
+    text: &[u8],
+    ttl_ms: Option<u64>,
+    versions: &Versions,
+) -> Batch {
+    let ttl_ms = ttl_ms.map(|ttl_ms| ttl_ms.to_string()).unwrap_or_default();
+    let path = path.unwrap_or_default();
+    batch("http.json-put", &[key, path, text, ttl_ms.as_bytes(), &versions.to_arg()])
+}
+
+/// As [`get`], but the value is a document's text, or JSON.GET's reply for a path. It needs feature
+/// level 6.
+#[must_use]
+pub fn get_document(key: &[u8], path: Option<&[u8]>) -> Batch {
+    batch("http.json-get", &[key, path.unwrap_or(b".")])
+}
+
+/// Returns whether the reply to [`get`] or [`get_document`] is for a JSON document.
+#[must_use]
+pub fn is_document(reply: &Reply) -> bool {
+    field(reply, "type").is_some_and(|name| is_status(name, Document::TYPE_NAME))
 }
 
 /// Builds the batch that deletes a key.
@@ -173,12 +203,15 @@ fn item(reply: &Reply) -> Option<Found> {
 
 fn field<'a>(reply: &'a Reply, name: &str) -> Option<&'a Reply> {
     let Reply::Map(pairs) = reply else { return None };
-    // A forwarded or deduplicated reply has been decoded, which turns names into scalars.
-    let is_named = |key: &Reply| match key {
-        Reply::Simple(key) => *key == name,
-        key => matches!(Scalar::of(key), Some(Scalar::Status(key)) if key == name),
-    };
-    pairs.iter().find(|(key, _)| is_named(key)).map(|(_, value)| value)
+    pairs.iter().find(|(key, _)| is_status(key, name)).map(|(_, value)| value)
+}
+
+/// A forwarded or deduplicated reply has been decoded, which turns a status into a scalar.
+fn is_status(reply: &Reply, text: &str) -> bool {
+    match reply {
+        Reply::Simple(status) => *status == text,
+        reply => matches!(Scalar::of(reply), Some(Scalar::Status(status)) if status == text),
+    }
 }
 
 fn integer(reply: &Reply) -> Option<i64> {

@@ -6,6 +6,9 @@ use std::io::BufRead;
 use super::source::{Fault, Skipped, Source};
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::rdb::part::element::{Chunk, Element, Type};
+use crate::keyspace::rdb::part::fragment;
+use crate::keyspace::values::json::error::JsonError;
+use crate::keyspace::values::json::value::Json;
 
 /// Limits for decoding a value.
 #[derive(Clone, Copy, Debug)]
@@ -32,6 +35,15 @@ pub(crate) enum Refusal {
     Size { what: &'static str, bytes: u64, limit: usize },
     #[error("database {0} does not exist; the highest is 15")]
     Database(u64),
+    #[error("a JSON document needs feature level 6; run 'raftkv cluster upgrade'")]
+    DocumentLevel,
+    #[error(
+        "ReJSON-RL in encoding version 0, of RedisJSON 1, is not supported; load and save it with \
+         RedisJSON 2"
+    )]
+    FirstDocumentVersion,
+    #[error("{}", .0.to_string().trim_start_matches("ERR "))]
+    Document(JsonError),
 }
 
 /// The next result of decoding a value.
@@ -159,6 +171,22 @@ impl Chunker {
             Element::Consumer(it) => Element::Consumer(it.repeated()).put(&mut self.consumer),
             _ => {}
         }
+    }
+
+    /// Takes a whole JSON document. Each of its fragments is a chunk.
+    pub(super) fn push_document(&mut self, root: &Json) {
+        let Bounds { chunk_bytes, chunk_bytes_max, .. } = self.bounds;
+        // The other half is for the fragment's place.
+        let payloads = fragment::cut(root, chunk_bytes.min(chunk_bytes_max / 2));
+        let longest = payloads.iter().map(Vec::len).max().unwrap_or(0);
+        self.limit("an element", longest as u64, chunk_bytes_max);
+        if self.is_refused() {
+            return;
+        }
+        let chunk = |(start, payload)| Chunk { payload, start, is_last: false };
+        self.full.extend((0..).zip(payloads).map(chunk));
+        let last = self.full.pop_back().expect("a document has a fragment");
+        (self.payload, self.start, self.count) = (last.payload, last.start, last.start + 1);
     }
 
     /// Returns whether the decoder should pause, because a chunk is ready.

@@ -1,4 +1,4 @@
-//! Skips the data that raftkv has no type for: that of modules, and arrays.
+//! Skips the data that raftkv has no type for: arrays, and that of modules other than JSON.
 //!
 //! ```text
 //! module value = module ID | item* | 0
@@ -15,30 +15,25 @@ use super::source::{Fault, Source};
 /// Redis' opcode for the metadata that modules attach to the next key.
 pub(crate) const KEY_METADATA: u8 = 243;
 
-/// A type of value that raftkv does not have.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Foreign {
-    Module,
-    Array,
-}
-
-impl Foreign {
-    /// Skips a value, and returns the name of its type.
-    pub(super) fn skip(self, source: &mut Source<impl BufRead>) -> Result<String, Fault> {
-        match self {
-            Self::Module => Ok(format!("module type {}", skip_module(source)?)),
-            Self::Array => skip_array(source).map(|()| "type array".to_owned()),
-        }
-    }
-}
-
-/// Skips a module's value or auxiliary data, and returns the name of its type.
+/// Skips a module's auxiliary data, and returns the name of its type.
 pub(crate) fn skip_module(source: &mut Source<impl BufRead>) -> Result<String, Fault> {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    // Nine characters of six bits, and ten bits of version.
     let id = source.number()?;
-    skip_items(source)?;
-    Ok((0..9).map(|at| char::from(ALPHABET[(id >> (58 - 6 * at)) as usize % 64])).collect())
+    skip_module_items(source, id)?;
+    Ok(module_name(id))
+}
+
+/// Returns the name in a module ID: nine characters of six bits, before ten bits of version.
+pub(super) fn module_name(id: u64) -> String {
+    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    (0..9).map(|at| char::from(ALPHABET[(id >> (58 - 6 * at)) as usize % 64])).collect()
+}
+
+/// Skips the remaining items of the module with this ID. An error names it.
+pub(super) fn skip_module_items(source: &mut Source<impl BufRead>, id: u64) -> Result<(), Fault> {
+    skip_items(source).map_err(|fault| match fault {
+        Fault::Damaged(reason) => Fault::Other(format!("{reason} of type {}", module_name(id))),
+        other => other,
+    })
 }
 
 pub(crate) fn skip_key_metadata(source: &mut Source<impl BufRead>) -> Result<(), Fault> {
@@ -62,7 +57,7 @@ fn skip_items(source: &mut Source<impl BufRead>) -> Result<(), Fault> {
     }
 }
 
-fn skip_array(source: &mut Source<impl BufRead>) -> Result<(), Fault> {
+pub(super) fn skip_array(source: &mut Source<impl BufRead>) -> Result<(), Fault> {
     let count = source.count()?;
     if source.number()? != 0 {
         source.number()?;

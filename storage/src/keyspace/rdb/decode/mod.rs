@@ -1,11 +1,14 @@
 //! Streaming decoder of RDB values in every encoding up to Redis 8.8 and Valkey 9.1.
 //!
 //! It turns a value into [elements](super::part::element), in chunks of bounded size. It holds at
-//! most one listpack, ziplist or intset in memory, and never allocates by a length that it has not
-//! seen the bytes for. A value that raftkv cannot hold is read to its end and reported.
+//! most one listpack, ziplist, intset or JSON document in memory, and never allocates by a length
+//! that it has not seen the bytes for. A value that raftkv cannot hold is read to its end and
+//! reported.
 
+mod cbor;
 mod chunks;
 mod collection;
+pub(super) mod document;
 pub(super) mod foreign;
 pub(super) mod node;
 pub(super) mod source;
@@ -15,12 +18,16 @@ pub(super) mod types;
 use std::io::BufRead;
 
 use super::part::element::Type;
+use crate::keyspace::values::json::limits::DOCUMENT_BYTES_MAX;
 use chunks::Chunker;
 pub(super) use chunks::{Bounds, Refusal, Step};
 use collection::CollectionDecoder;
 use source::{Fault, Source};
 use stream::StreamDecoder;
 use types::Encoding;
+
+/// The longest JSON text. Escapes can make it longer than its document's footprint.
+const TEXT_BYTES_MAX: usize = 2 * DOCUMENT_BYTES_MAX;
 
 /// Decodes one value.
 #[derive(Debug)]
@@ -34,6 +41,8 @@ enum State {
     Start(Encoding),
     Collection(Box<CollectionDecoder>),
     Stream(Box<StreamDecoder>),
+    /// The chunker has all of it.
+    Document,
 }
 
 impl Decoder {
@@ -57,9 +66,20 @@ impl Decoder {
         loop {
             let (value_type, has_more) = match &mut self.state {
                 State::Start(Encoding::String) => return chunker.string(source),
-                State::Start(Encoding::Foreign(foreign)) => {
-                    return Ok(Step::Refused(Refusal::Type(foreign.skip(source)?)));
+                State::Start(Encoding::Array) => {
+                    foreign::skip_array(source)?;
+                    return Ok(Step::Refused(Refusal::Type("type array".to_owned())));
                 }
+                State::Start(Encoding::Module) => {
+                    let level = chunker.bounds.level;
+                    match document::read(source, level, TEXT_BYTES_MAX, DOCUMENT_BYTES_MAX)? {
+                        Ok(root) => chunker.push_document(&root),
+                        Err(refusal) => return Ok(Step::Refused(refusal)),
+                    }
+                    self.state = State::Document;
+                    continue;
+                }
+                State::Document => (Type::Document, false),
                 State::Start(Encoding::Collection(layout)) => {
                     let decoder = CollectionDecoder::new(*layout, source)?;
                     self.state = State::Collection(Box::new(decoder));

@@ -3,7 +3,6 @@
 //! Redis and Valkey share the formats up to version 11. From there on they assign type bytes
 //! independently, and Valkey counts its versions from 80.
 
-use super::foreign::Foreign;
 use super::source::Fault;
 use crate::keyspace::rdb::part::element::Type;
 
@@ -36,7 +35,10 @@ pub(crate) enum Encoding {
     String,
     Collection(Layout),
     Stream(StreamForm),
-    Foreign(Foreign),
+    /// A JSON document, or another module's value.
+    Module,
+    /// The array type of Redis 8.8, which raftkv does not have.
+    Array,
 }
 
 /// The encoding of a list, set, sorted set or hash.
@@ -114,7 +116,7 @@ impl Encoding {
             (4, _) => plain(Type::Hash, Strings),
             (5, _) => plain(Type::Zset, Strings),
             (6, _) => return Err(Fault::Damaged("a module value of a Redis 4.0 preview")),
-            (7, _) => Self::Foreign(Foreign::Module),
+            (7, _) => Self::Module,
             (9, _) => plain(Type::Hash, Packed(Zipmap)),
             (10, _) => plain(Type::List, Packed(Ziplist)),
             (11, _) => plain(Type::Set, Packed(Intset)),
@@ -135,7 +137,7 @@ impl Encoding {
             (25, Dialect::Redis) => layout(Type::Hash, Packed(Listpack), Deadlines::WithEarliest),
             (26, Dialect::Redis) => Self::Stream(StreamForm::Producers),
             (27, Dialect::Redis) => Self::Stream(StreamForm::Released),
-            (28, Dialect::Redis) => Self::Foreign(Foreign::Array),
+            (28, Dialect::Redis) => Self::Array,
             _ => return Err(Fault::Other(format!("unknown value type {type_byte}"))),
         })
     }

@@ -18,6 +18,7 @@
 //! Elements 11 to 14 need feature level 6.
 
 use crate::keyspace::primitives::varint;
+use crate::keyspace::values::json::document::Document;
 use crate::keyspace::values::stream::id::Id;
 use crate::keyspace::values::stream::producers::{Receipt, Window};
 
@@ -30,14 +31,16 @@ pub(crate) enum Type {
     Zset = 3,
     Hash = 4,
     Stream = 5,
+    /// Its payload is a [fragment](super::fragment) instead of elements.
+    Document = 6,
 }
 
 impl Type {
-    pub(super) const ALL: [Self; 6] =
-        [Self::String, Self::List, Self::Set, Self::Zset, Self::Hash, Self::Stream];
+    pub(super) const ALL: [Self; 7] =
+        [Self::String, Self::List, Self::Set, Self::Zset, Self::Hash, Self::Stream, Self::Document];
 
     pub(super) fn name(self) -> &'static str {
-        ["string", "list", "set", "zset", "hash", "stream"][self as usize]
+        ["string", "list", "set", "zset", "hash", "stream", Document::TYPE_NAME][self as usize]
     }
 }
 

@@ -1,20 +1,28 @@
 //! Fingerprints of parts, for comparing the data of two servers.
 //!
 //! Each element is hashed alone, and the hashes are summed. The sum therefore ignores the order of
-//! elements and the cuts between parts. An element of a list is hashed with its index.
+//! elements and the cuts between parts. An element of a list is hashed with its index, and a
+//! value in a JSON document with its place.
 
 use std::hash::Hasher;
 
 use siphasher::sip128::{Hasher128, SipHasher13};
 
 use super::element::{Element, Elements, Type};
+use super::fragment::Fragment;
 use crate::keyspace::rdb::value::FIELD_DEADLINE_MAX;
 use crate::keyspace::values::hyperloglog::{Registers, View};
+use crate::keyspace::values::json::limits::DOCUMENT_BYTES_MAX;
+use crate::keyspace::values::json::precision::Precision;
+use crate::keyspace::values::json::value::Json;
 
 /// Implements [`Part::fingerprint`](super::Part::fingerprint).
 pub(super) fn of(value_type: Type, payload: &[u8], start: u64, now_ms: u64) -> Option<u128> {
     if value_type == Type::String {
         return Some(of_string(payload));
+    }
+    if value_type == Type::Document {
+        return Some(of_fragment(payload));
     }
     let (mut group, mut consumer) = ([0; 16], None);
     let mut sum = None;
@@ -70,6 +78,48 @@ fn of_string(string: &[u8]) -> u128 {
         }
     }
     hash(b'$', &[string])
+}
+
+/// The order of members does not count, because servers need not keep it through a deletion.
+fn of_fragment(payload: &[u8]) -> u128 {
+    let Ok(fragment) = Fragment::parse(payload, DOCUMENT_BYTES_MAX) else { return 0 };
+    if fragment.is_root() {
+        return of_json(0, &fragment.value);
+    }
+    of_children(fragment.place.fold(0, child_place), fragment.start, &fragment.value)
+}
+
+fn child_place(parent: u128, step: &[u8]) -> u128 {
+    hash(b'/', &[&parent.to_le_bytes(), step])
+}
+
+fn of_json(place: u128, value: &Json) -> u128 {
+    let of = |kind, content: &[u8]| hash(kind, &[&place.to_le_bytes(), content]);
+    match value {
+        Json::Null => of(b'N', &[]),
+        Json::Bool(value) => of(b'B', &[(*value).into()]),
+        Json::Int(number) => of(b'I', &number.to_le_bytes()),
+        Json::Uint(number) => of(b'U', &number.to_le_bytes()),
+        Json::Float(number) => {
+            // FPHA stores the shortest decimal of a 32-bit float, and a snapshot its exact value.
+            let is_narrow = f64::from(*number as f32).to_bits() == number.to_bits();
+            let shortest = is_narrow.then(|| Precision::Fp32.round(*number)).flatten();
+            of(b'F', &shortest.unwrap_or(*number).to_le_bytes())
+        }
+        Json::Str(text) => of(b'S', text.as_bytes()),
+        Json::Array(_) => of(b'A', &[]).wrapping_add(of_children(place, 0, value)),
+        Json::Object(_) => of(b'O', &[]).wrapping_add(of_children(place, 0, value)),
+    }
+}
+
+/// Sums the children of a container. Those of an array have the indexes from `start` on.
+fn of_children(place: u128, start: u64, container: &Json) -> u128 {
+    let of = |step: &str, child| of_json(child_place(place, step.as_bytes()), child);
+    if let Json::Object(object) = container {
+        return object.iter().map(|(name, child)| of(name, child)).fold(0, u128::wrapping_add);
+    }
+    let elements = (u128::from(start)..).zip(container.children());
+    elements.map(|(index, child)| of(&index.to_string(), child)).fold(0, u128::wrapping_add)
 }
 
 fn hash(kind: u8, fields: &[&[u8]]) -> u128 {

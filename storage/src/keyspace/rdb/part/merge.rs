@@ -36,6 +36,7 @@ pub(crate) fn build(value_type: Type, payload: &[u8], expiry_time: u64) -> Optio
     }
     match value_type {
         Type::String => None,
+        Type::Document => unreachable!("a document has fragments instead of elements"),
         Type::List => build::<List>(payload, expiry_time),
         Type::Set => build::<Set>(payload, expiry_time),
         Type::Zset => build::<Zset>(payload, expiry_time),

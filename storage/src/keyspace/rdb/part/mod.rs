@@ -3,7 +3,7 @@
 //! ```text
 //! arguments = key | header | payload
 //! header    = type u8 | flags u8 | deadline u64?        flags: 1 first part · 2 last part
-//! payload   = the bytes of a string  ·  element*
+//! payload   = the bytes of a string  ·  element*  ·  a fragment of a JSON document
 //! ```
 //!
 //! Parts are logged, so this format must never change. They are not compressed, so that the data
@@ -11,6 +11,7 @@
 
 pub(crate) mod element;
 mod fingerprint;
+pub(crate) mod fragment;
 pub(crate) mod merge;
 pub(crate) mod validate;
 

@@ -1,8 +1,10 @@
 //! Validates the payload of a part, which is untrusted. [`merge`](super::merge) relies on it.
 
 use super::element::{Element, Elements, Texts, Type};
+use super::fragment::Fragment;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::scratch::SORTED;
+use crate::keyspace::values::json::limits::DOCUMENT_BYTES_MAX;
 use crate::keyspace::values::stream::id::Id;
 
 /// A name or ID in a vector.
@@ -34,7 +36,7 @@ pub(crate) fn size(what: &'static str, bytes: usize, limit: usize) -> Result<(),
 /// Returns the temporary memory that checking and merging a payload takes.
 pub(crate) fn working_memory(value_type: Type, payload: &[u8]) -> usize {
     let each = match value_type {
-        Type::String | Type::List => return 0,
+        Type::String | Type::List | Type::Document => return 0,
         Type::Set | Type::Hash | Type::Stream => NAME_BYTES,
         Type::Zset => SORTED,
     };
@@ -51,6 +53,9 @@ pub(crate) fn working_memory(value_type: Type, payload: &[u8]) -> usize {
 pub(crate) fn payload(value_type: Type, payload: &[u8], bytes_max: usize) -> Result<(), PartError> {
     if value_type == Type::String {
         return size("a string", payload.len(), bytes_max);
+    }
+    if value_type == Type::Document {
+        return Fragment::parse(payload, DOCUMENT_BYTES_MAX).map(drop);
     }
     let (mut elements, mut names) = (Elements(payload), Vec::new());
     let mut stream = StreamOrder::default();

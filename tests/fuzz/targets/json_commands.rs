@@ -1,0 +1,4 @@
+//! libFuzzer entry point of the `json_commands` target.
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| raftkv_fuzz_targets::json_commands::run(data));
