@@ -11,7 +11,7 @@ use crate::lua::vm::stack::Stack;
 pub(super) fn push_reply(stack: &mut Stack<'_>, reply: &Reply, protocol: Protocol) {
     use Protocol::{Resp2, Resp3};
     let push = |stack: &mut Stack<'_>, item: &Reply| push_reply(stack, item, protocol);
-    match (reply, protocol) {
+    match (reply.in_protocol(protocol == Resp3), protocol) {
         (Reply::Ok, _) => push_status(stack, b"OK"),
         (Reply::Simple(text), _) => push_status(stack, text.as_bytes()),
         (Reply::Error(text), _) => push_error(stack, text),

@@ -150,10 +150,14 @@ impl Encoder {
     /// Encodes a scalar, or the header of an aggregate. Returns a value that is too large to copy.
     fn encode(&mut self, reply: Reply, protocol: Protocol, out: &mut BytesMut) -> Option<Bytes> {
         let resp3 = protocol == Protocol::Resp3;
-        if matches!(reply, Reply::ByKey(_))
-            && let Some(scalar) = Scalar::of(&reply)
-        {
-            return self.scalar(scalar, resp3, out);
+        if matches!(reply, Reply::ByKey(_)) {
+            if let Some(scalar) = Scalar::of(&reply) {
+                return self.scalar(scalar, resp3, out);
+            }
+            if reply.shapes().is_some() {
+                self.pending.push(Pending::One(reply.into_protocol(resp3)));
+                return None;
+            }
         }
         match reply {
             Reply::Ok => out.extend_from_slice(b"+OK\r\n"),

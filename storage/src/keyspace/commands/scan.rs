@@ -130,7 +130,7 @@ impl<'a> Options<'a> {
                     options.count = count.min(COUNT_MAX);
                 }
                 (b"MATCH", _) => options.pattern = Some(value()?),
-                (b"TYPE", Target::Keys) => options.type_name = Some(value()?.to_ascii_lowercase()),
+                (b"TYPE", Target::Keys) => options.type_name = Some(value()?.to_vec()),
                 (b"NOVALUES", Target::Hash) | (b"NOSCORES", Target::Zset) if is_v4 => {
                     options.names_only = true;
                 }
@@ -149,7 +149,8 @@ impl<'a> Options<'a> {
     }
 
     fn wants(&self, item: &Item, steps: &mut u64) -> bool {
-        let has_type = |name: &Vec<u8>| name == item.value().type_name().as_bytes();
+        let has_type =
+            |name: &Vec<u8>| name.eq_ignore_ascii_case(item.value().type_name().as_bytes());
         self.type_name.as_ref().is_none_or(has_type) && self.wants_name(item.key(), steps)
     }
 

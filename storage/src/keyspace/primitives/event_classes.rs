@@ -24,7 +24,7 @@ bitflags::bitflags! {
         const EVICTED = 1 << 7;
         /// `t`
         const STREAM = 1 << 8;
-        /// `d`: never occurs, since there are no modules.
+        /// `d`: JSON commands, which come from a module in Redis.
         const MODULE = 1 << 9;
         /// `A`: all of the above.
         const ALL = (1 << 10) - 1;

@@ -1,8 +1,8 @@
-//! RESP scalar types that only scripts produce.
+//! RESP scalar types that only scripts produce, and replies with one shape per protocol.
 //!
 //! [`Reply`] is an exhaustive public enum, so it cannot gain variants. These types are carried as a
 //! [`Reply::ByKey`] of one pair with an integer key, which no command returns. Encoders must try
-//! [`Scalar::of`] before they treat such a reply as a map.
+//! [`Reply::shapes`] and [`Scalar::of`] before they treat such a reply as a map.
 
 use bytes::Bytes;
 
@@ -12,6 +12,7 @@ const STATUS: i64 = 0;
 const BOOLEAN: i64 = 1;
 const BIG_NUMBER: i64 = 2;
 const VERBATIM: i64 = 3;
+const BY_PROTOCOL: i64 = 4;
 
 /// A reply type without a variant in [`Reply`]. Encoders replace line breaks in one-line types.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,5 +55,39 @@ impl From<Scalar> for Reply {
             }
         };
         Self::ByKey(vec![(Self::Integer(tag), value)])
+    }
+}
+
+impl Reply {
+    /// Returns a reply whose shapes in RESP2 and RESP3 are unrelated. Neither may be an error.
+    #[must_use]
+    pub fn by_protocol(resp2: Self, resp3: Self) -> Self {
+        Self::ByKey(vec![(Self::Integer(BY_PROTOCOL), Self::Array(vec![resp2, resp3]))])
+    }
+
+    /// Returns the arguments of [`Reply::by_protocol`], if it has made this reply.
+    #[must_use]
+    pub fn shapes(&self) -> Option<&[Self; 2]> {
+        let Self::ByKey(pairs) = self else { return None };
+        let [(Self::Integer(BY_PROTOCOL), Self::Array(shapes))] = &pairs[..] else { return None };
+        shapes[..].try_into().ok()
+    }
+
+    /// Returns its shape in a protocol. Nested replies are not converted.
+    #[must_use]
+    pub fn in_protocol(&self, is_resp3: bool) -> &Self {
+        self.shapes().map_or(self, |shapes| &shapes[usize::from(is_resp3)])
+    }
+
+    /// As [`Reply::in_protocol`], by value.
+    #[must_use]
+    pub fn into_protocol(mut self, is_resp3: bool) -> Self {
+        if self.shapes().is_some()
+            && let Self::ByKey(pairs) = &mut self
+            && let Some((_, Self::Array(mut shapes))) = pairs.pop()
+        {
+            return shapes.swap_remove(usize::from(is_resp3));
+        }
+        self
     }
 }

@@ -262,6 +262,11 @@ impl<'a> File<'a> {
                 })
             }
             Value::Collection(Collection::Hash(hash)) => self.hash(key, hash),
+            Value::Collection(Collection::Document(document)) => {
+                self.key(super::value::MODULE, key)?;
+                super::value::put_document(&mut self.buffer, document);
+                self.output.drain(&mut self.buffer)
+            }
             Value::Collection(Collection::Stream(value)) => {
                 let is_full = self.options.keeps_stream_state;
                 let rdb_type = if is_full { stream::FULL_RDB_TYPE } else { stream::RDB_TYPE };

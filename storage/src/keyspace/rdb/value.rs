@@ -26,6 +26,8 @@ use super::stream;
 use crate::keyspace::values::collection::Collection;
 use crate::keyspace::values::content::Content;
 use crate::keyspace::values::hash::Hash;
+use crate::keyspace::values::json::document::Document;
+use crate::keyspace::values::json::text::to_text;
 use crate::keyspace::values::list::List;
 use crate::keyspace::values::set::{Member, Set};
 use crate::keyspace::values::value::Value;
@@ -34,6 +36,7 @@ pub(super) const STRING: u8 = 0;
 pub(super) const SET: u8 = 2;
 pub(super) const HASH: u8 = 4;
 pub(super) const ZSET: u8 = 5;
+pub(super) const MODULE: u8 = 7;
 pub(super) const INTSET: u8 = 11;
 pub(super) const LIST_OF_NODES: u8 = 18;
 pub(super) const HASH_WITH_DEADLINES: u8 = 24;
@@ -67,7 +70,19 @@ pub(super) fn put(output: &mut Vec<u8>, value: Value<'_>, expiry_time: u64) {
         }
         Value::Collection(Collection::Hash(hash)) => put_hash(output, hash, expiry_time),
         Value::Collection(Collection::Stream(stream)) => stream::put(output, stream),
+        Value::Collection(Collection::Document(document)) => {
+            output.push(MODULE);
+            put_document(output, document);
+        }
     }
+}
+
+/// Writes a module value in version 3 of RedisJSON's encoding: its ID, one string, and the end.
+pub(super) fn put_document(output: &mut Vec<u8>, document: &Document) {
+    put_length(output, 0x45e2_5238_df91_2c03);
+    put_length(output, 5);
+    put_string(output, &to_text(document.root()));
+    put_length(output, 0);
 }
 
 fn put_hash(output: &mut Vec<u8>, hash: &Hash, expiry_time: u64) {

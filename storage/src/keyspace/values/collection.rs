@@ -6,6 +6,7 @@ use std::io::{self, Read};
 
 use super::content::Content;
 use super::hash::Hash;
+use super::json::document::Document;
 use super::list::List;
 use super::relocation::Relocation;
 use super::set::Set;
@@ -22,6 +23,7 @@ pub(crate) enum Collection {
     Set(Set),
     Zset(Zset),
     Stream(Stream),
+    Document(Document),
 }
 
 /// A concrete collection type, with conversions to and from [`Collection`].
@@ -55,7 +57,7 @@ macro_rules! impl_kind {
     )*};
 }
 
-impl_kind!(Hash, List, Set, Zset, Stream);
+impl_kind!(Hash, List, Set, Zset, Stream, Document);
 
 impl Collection {
     /// Returns the type-independent interface of the value.
@@ -66,6 +68,7 @@ impl Collection {
             Self::Set(set) => set,
             Self::Zset(zset) => zset,
             Self::Stream(stream) => stream,
+            Self::Document(document) => document,
         }
     }
 
@@ -84,6 +87,7 @@ impl Collection {
             Set::TAG => Set::read_from(input).map(Self::Set),
             Zset::TAG => Zset::read_from(input).map(Self::Zset),
             Stream::TAG => Stream::read_from(input).map(Self::Stream),
+            Document::TAG => Document::read_from(input).map(Self::Document),
             _ => Err(corrupt(format!("unknown value type {tag}"))),
         }
     }
@@ -96,6 +100,7 @@ impl Collection {
             Self::Set(set) => set.relocate(relocation),
             Self::Zset(zset) => zset.relocate(relocation),
             Self::Stream(stream) => stream.relocate(relocation),
+            Self::Document(document) => document.relocate(relocation),
         }
     }
 }

@@ -19,6 +19,12 @@ pub(crate) const GROUP: usize = 1024;
 pub(crate) const CONSUMER: usize = 256;
 /// A pending stream entry, in the lists of its group and of its consumer.
 pub(crate) const PENDING: usize = 88;
+/// A JSON value in its container, and its share of the container's tree.
+pub(crate) const JSON_VALUE: usize = 20;
+/// The root of a JSON array or object.
+pub(crate) const JSON_CONTAINER: usize = 72;
+/// A member in the index of a large JSON object.
+pub(crate) const JSON_INDEX_ENTRY: usize = 24;
 
 /// Adds the average rounding to an allocator size class.
 fn rounded(bytes: usize) -> usize {
@@ -41,4 +47,14 @@ pub(crate) fn string(length: usize) -> usize {
 /// Small entries share leaves, which are partly empty. A large entry fills its own.
 pub(crate) fn sequence(entries: usize, packed_bytes: usize) -> usize {
     SEQUENCE + rounded(packed_bytes) + (packed_bytes / 2).min(entries.saturating_mul(256))
+}
+
+/// The allocations of a JSON string.
+pub(crate) fn json_string(length: usize) -> usize {
+    40 + rounded(length)
+}
+
+/// A member of a JSON object, without its value.
+pub(crate) fn json_name(length: usize) -> usize {
+    40 + rounded(length)
 }

@@ -1,7 +1,7 @@
-//! Value types: strings, hashes, lists, sets, sorted sets, streams and HyperLogLogs.
+//! Value types: strings, hashes, lists, sets, sorted sets, streams, HyperLogLogs and JSON.
 //!
-//! Collections are built on the copy-on-write [`sequence`], so a clone is O(1). This layer knows no
-//! keys.
+//! Collections are copy-on-write trees, most of them a [`sequence`], so a clone is O(1). This layer
+//! knows no keys.
 
 pub(super) mod collection;
 pub(super) mod content;
@@ -10,6 +10,7 @@ pub(super) mod deadlines;
 pub(super) mod footprint;
 pub(super) mod hash;
 pub(super) mod hyperloglog;
+pub(super) mod json;
 pub(super) mod list;
 pub(super) mod long_str;
 pub(super) mod members;

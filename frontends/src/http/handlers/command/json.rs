@@ -22,7 +22,7 @@ impl Serialize for Json<'_> {
             }
             None => {}
         }
-        match self.0 {
+        match self.0.in_protocol(true) {
             Reply::Ok => serializer.serialize_str("OK"),
             Reply::Simple(text) => serializer.serialize_str(text),
             Reply::Null | Reply::NullArray => serializer.serialize_unit(),

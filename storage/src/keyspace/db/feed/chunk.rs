@@ -12,7 +12,7 @@ const EVENT_BYTES_MIN: usize = 512;
 /// A chunk of this weight is full. The history evicts whole chunks.
 const WEIGHT_MAX: usize = 128 << 10;
 
-const TYPE_NAMES: [&str; 6] = ["string", "hash", "list", "set", "zset", "stream"];
+const TYPE_NAMES: [&str; 7] = ["string", "hash", "list", "set", "zset", "stream", "ReJSON-RL"];
 
 /// One item of the feed.
 #[derive(Clone, Copy, Debug)]

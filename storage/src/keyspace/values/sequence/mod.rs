@@ -1,4 +1,4 @@
-//! Copy-on-write counted B-tree of byte strings, on which every collection type is built.
+//! Copy-on-write counted B-tree of byte strings, on which all collections but JSON are built.
 //!
 //! ```text
 //! root ─┬─ 412 ─┬─ 40 ─ leaf   a b c …      above: how many entries are below each child
