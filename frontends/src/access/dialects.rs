@@ -11,10 +11,9 @@ use super::file::NameCheck;
 const DATABASES: &str = "Database permissions are not supported: a user has access to all \
                          databases. Restrict it by key patterns, and remove this rule";
 
-/// The categories of arrays and of the modules that come with Redis and Valkey.
-const FOREIGN_CATEGORIES: &str = "@array @bloom @cms @cuckoo @json @search @tdigest @timeseries \
-                                  @topk @vectorset";
-/// The prefixes of those modules' commands.
+/// The categories of arrays and of the other modules that come with Redis and Valkey.
+const FOREIGN_CATEGORIES: &str = "@array @bloom @cms @cuckoo @tdigest @timeseries @topk @vectorset";
+/// The prefixes of the commands of all their modules.
 const MODULES: &str = "_ft bf cf cms ft json search tdigest timeseries topk ts";
 const FOREIGN_COMMANDS: &str = "arcount ardel ardelrange arget argetrange argrep arinfo arinsert \
     arlastitems arlen armget armset arnext arop arring arscan arseek arset client|import-source \
@@ -121,8 +120,8 @@ mod tests {
         let plain = parsed("on ~a (~b +get)").unwrap();
         for rules in [
             "on ALLDBS ~a (~b alldbs +get)",
-            "on resetdbs db=1 alldbs ~a (alldbs ~b +get -@json)",
-            "on db=0,1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16 +@search ~a (~b +get)",
+            "on resetdbs db=1 alldbs ~a (alldbs ~b +get -@bloom)",
+            "on db=0,1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16 +@topk ~a (~b +get)",
         ] {
             assert_eq!(parsed(rules).as_ref(), Ok(&plain), "{rules}");
         }

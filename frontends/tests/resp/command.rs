@@ -11,7 +11,7 @@ use raftkv_test_support::process::codec::{Decode, FrameKind, RangeFrame};
 use raftkv_test_support::process::redis::{CURRENT, Redis};
 
 use crate::conversation::resp3;
-use crate::differences::{is_added, specs};
+use crate::differences::{is_added, is_module, specs};
 use crate::support::{Memory, ask, talk, words};
 
 #[tokio::test]
@@ -372,7 +372,7 @@ const KEYED: &str = "zunionstore d 2 a b|zunion 2 a b|zinterstore d 2 a b|zdiffs
 #[tokio::test]
 async fn command_answers_as_redis_does() {
     let redis = Redis::start(CURRENT);
-    let specs: Vec<_> = specs().filter(|spec| !is_added(spec)).collect();
+    let specs: Vec<_> = specs().filter(|spec| !is_added(spec) && !is_module(spec)).collect();
     let names: BTreeSet<_> = specs.iter().map(|spec| spec.name).collect();
     let mut calls: Vec<String> = CALLS.split('|').map(|call| format!("COMMAND {call}")).collect();
     calls.extend(specs.iter().map(|spec| format!("COMMAND INFO {}", spec.name)));

@@ -33,6 +33,11 @@ pub(crate) fn is_added(spec: &Spec) -> bool {
     names(&differences().added).any(|name| name == spec.name)
 }
 
+/// Returns whether Redis has a command in a module, which the server of these tests lacks.
+pub(crate) fn is_module(spec: &Spec) -> bool {
+    matches!(spec.group, "json" | "search")
+}
+
 fn names<'a>(remarks: &'a [Remark]) -> impl Iterator<Item = &'static str> + use<'a> {
     remarks.iter().flat_map(|remark| remark.names.iter().copied())
 }
@@ -83,14 +88,15 @@ fn every_command_of_redis_is_accounted_for() {
     let is_here = |name: &str| specs().any(|spec| spec.name == name);
     let forgotten = |name: &&String| !is_here(name) && !is_absent(&differences, name);
     assert_eq!(theirs.iter().filter(forgotten).collect::<Vec<_>>(), [] as [&String; 0]);
-    let unknown = specs().filter(|spec| !is_added(spec) && !theirs.contains(spec.name));
+    let unknown =
+        specs().filter(|spec| !is_added(spec) && !is_module(spec) && !theirs.contains(spec.name));
     assert_eq!(unknown.map(|spec| spec.name).collect::<Vec<_>>(), [] as [&str; 0]);
     let unknown = names(&differences.absent).filter(|name| !theirs.contains(*name));
     assert_eq!(unknown.collect::<Vec<_>>(), [] as [&str; 0]);
 }
 
 /// Redis' command groups and their titles, in the order of the page.
-const GROUPS: [(&str, &str); 16] = [
+const GROUPS: [(&str, &str); 17] = [
     ("string", "Strings"),
     ("bitmap", "Bitmaps"),
     ("hyperloglog", "HyperLogLog"),
@@ -100,6 +106,7 @@ const GROUPS: [(&str, &str); 16] = [
     ("sorted-set", "Sorted sets"),
     ("geo", "Geospatial"),
     ("stream", "Streams"),
+    ("json", "[JSON](json.md)"),
     ("generic", "Keys"),
     ("transactions", "Transactions"),
     ("connection", "Connection"),

@@ -11,6 +11,7 @@ mod diagnosis;
 mod differences;
 mod differential;
 mod fairness;
+mod json;
 mod login;
 mod options;
 mod pipeline;

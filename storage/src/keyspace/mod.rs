@@ -63,7 +63,9 @@ pub mod acl {
     pub use super::users::caller::{Caller, Revoked};
     pub use super::users::change::{Change, Definitions, Operation};
     pub use super::users::password::Hash;
-    pub use super::users::rule::{CATEGORIES, NameCheck, RuleError, Rules, UNKNOWN_NAME};
+    pub use super::users::rule::{
+        CATEGORIES, MODULE_CATEGORIES, NameCheck, RuleError, Rules, UNKNOWN_NAME,
+    };
     pub use super::users::selector::{Selector, literal_prefix, matches};
     pub use super::users::table::{DEFAULT_USER, Users, check_name};
     pub use super::users::user::User;

@@ -58,6 +58,14 @@ const PICKY: &[(&str, &str)] = &[
          ZREMRANGEBYRANK a 0 0; ZREMRANGEBYSCORE a 1 1",
     ),
     ("ZADD a 1 x 1 y", "ZREMRANGEBYLEX a [x [x"),
+    ("DEL a", "JSON.SET a $ 1; JSON.MSET a $ 1 b $ 2; JSON.MERGE a $ 1"),
+    (
+        "JSON.SET a $ [1,true,[1]]",
+        "JSON.DEL a $[0]; JSON.FORGET a; JSON.CLEAR a; JSON.NUMINCRBY a $[0] 1; \
+         JSON.NUMMULTBY a $[0] 2; JSON.TOGGLE a $[1]; JSON.ARRAPPEND a $ 1; \
+         JSON.ARRINSERT a $ 0 1; JSON.ARRPOP a; JSON.ARRTRIM a $ 0 0",
+    ),
+    (r#"JSON.SET a $ "\x22\x22""#, r#"JSON.STRAPPEND a "\x22x\x22""#),
     ("XADD a 1-1 f v", "XDEL a 1-1; XTRIM a MAXLEN 0"),
     ("XADD a 1 f v", "XDELEX a IDS 1 1"),
     ("XADD a 1 f v;XGROUP CREATE a g 0;XCLAIM a g c 0 1 FORCE", "XACKDEL a g IDS 1 1"),
@@ -100,6 +108,7 @@ fn seen(db: &Db, key: &str) -> Vec<Reply> {
         "SMEMBERS KEY",
         "ZRANGE KEY 0 -1 WITHSCORES",
         "XRANGE KEY - +",
+        "JSON.GET KEY",
         "TYPE KEY",
         "PEXPIRETIME KEY",
     ] {

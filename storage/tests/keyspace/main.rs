@@ -25,6 +25,7 @@ mod http;
 mod hyperloglog;
 mod idempotency;
 mod import;
+mod json;
 mod level_four;
 mod level_six;
 mod limits;

@@ -112,6 +112,11 @@ fn numbers_in_the_log_never_change() {
             "416=publish 417=spublish",
             "420=eval 421=evalsha 422=eval_ro 423=evalsha_ro 424=fcall 425=fcall_ro 426=script",
             "427=function 428=script.change",
+            "440=json.set 441=json.get 442=json.mget 443=json.mset 444=json.merge 445=json.del",
+            "446=json.forget 447=json.type 448=json.clear 449=json.numincrby 450=json.nummultby",
+            "451=json.toggle 452=json.strappend 453=json.strlen 454=json.arrappend",
+            "455=json.arrindex 456=json.arrinsert 457=json.arrlen 458=json.arrpop",
+            "459=json.arrtrim 460=json.objkeys 461=json.objlen 462=json.resp 463=json.debug",
         ]
         .join(" ")
     );

@@ -29,7 +29,8 @@ const SMALL_WRITES: &str = "append bitfield bitop blmove blpop brpop brpoplpush 
     psetex publish rename renamenx restore rpoplpush rpush rpushx sadd set setbit setex setnx \
     setrange smove spublish srem swapdb unlink xack xackdel xadd xdel xdelex xgroup xsetid xtrim \
     zadd zincrby zrem zremrangebylex zremrangebyrank zremrangebyscore increx xcfgset xidmprecord \
-    xnack";
+    xnack json.arrappend json.arrinsert json.clear json.del json.forget json.merge json.mset \
+    json.nummultby json.numincrby json.set json.strappend json.toggle json.arrtrim";
 
 /// Calls with a large reply. `@` stands for many names.
 const LARGE_READS: &[&str] = &[
@@ -49,6 +50,16 @@ const LARGE_READS: &[&str] = &[
     "HSCAN h 0 COUNT 1000000",
     "HTTL h FIELDS 2000 @",
     "HVALS h",
+    "JSON.ARRINDEX j $.* 1",
+    "JSON.ARRLEN j $.*",
+    "JSON.DEBUG MEMORY j $.*",
+    "JSON.GET j INDENT ... $ $.*",
+    "JSON.MGET j j $",
+    "JSON.OBJKEYS j",
+    "JSON.OBJLEN j $.*",
+    "JSON.RESP j",
+    "JSON.STRLEN j $.*",
+    "JSON.TYPE j $.*",
     "KEYS *",
     "LCS text text IDX",
     "LPOS l m COUNT 0",
@@ -90,10 +101,11 @@ fn expanded(lines: &str) -> Batch {
 
 fn filled() -> Db {
     let mut db = Db::upgraded();
+    db.run("JSON.SET j $ {}");
     for n in 0..ELEMENTS {
         let writes = format!(
             "SET m{n} v;RPUSH l m m m m m m m m;HSET h m{n} v;SADD s m{n};ZADD z 0 m{n};\
-             GEOADD g 0.{n} 0 m{n};XADD x * f v;APPEND text x"
+             GEOADD g 0.{n} 0 m{n};XADD x * f v;APPEND text x;JSON.SET j $.m{n} [{n}]"
         );
         writes.split(';').for_each(|line| drop(db.run(line)));
     }

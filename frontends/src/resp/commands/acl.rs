@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use raftkv_storage::keyspace::acl::{
-    CATEGORIES, Change, DEFAULT_USER, Denial, Hash, NO_AUTH, Operation, Rules, Selector,
-    UNKNOWN_NAME, User, Users, check_name,
+    CATEGORIES, Change, DEFAULT_USER, Denial, Hash, MODULE_CATEGORIES, NO_AUTH, Operation, Rules,
+    Selector, UNKNOWN_NAME, User, Users, check_name,
 };
 use raftkv_storage::keyspace::command::{self as table, Batch};
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
@@ -57,7 +57,7 @@ impl Acl<'_> {
             }
             ("users", []) => strings(self.users()?.iter().map(|(name, _)| name)),
             ("whoami", []) => Reply::bulk(self.login.caller().ok_or(NO_AUTH)?.name()),
-            ("cat", []) => strings(CATEGORIES.iter().map(|name| &name[1..])),
+            ("cat", []) => strings(categories().map(|name| &name[1..])),
             ("cat", [category]) => commands_in(category)?,
             ("genpass", []) => generate_password(Some(256))?,
             ("genpass", [bits]) => generate_password(scanner::integer(bits))?,
@@ -253,14 +253,20 @@ fn describe(user: &User) -> Reply {
     Reply::Map(all)
 }
 
+fn categories() -> impl Iterator<Item = &'static str> {
+    CATEGORIES.into_iter().chain(MODULE_CATEGORIES.map(|(name, _)| name))
+}
+
 /// ACL CAT with a category.
 fn commands_in(name: &[u8]) -> Result<Reply, Reply> {
     let is_meant = |known: &&str| known.as_bytes()[1..].eq_ignore_ascii_case(name);
     let unknown =
         || Reply::error_quoting("ERR Unknown category '", &name[..name.len().min(128)], "'");
-    let category = CATEGORIES.iter().position(is_meant).ok_or_else(unknown)?;
+    let category = categories().find(is_meant).ok_or_else(unknown)?;
     let specs = table::all().iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
-    Ok(strings(specs.filter(|spec| spec.flags.is_in_category(category)).map(|spec| spec.name)))
+    Ok(strings(
+        specs.filter(|spec| spec.categories().any(|it| it == category)).map(|spec| spec.name),
+    ))
 }
 
 /// ACL GENPASS.

@@ -1,5 +1,5 @@
 //! HELP replies, and the texts for the containers that have no module here: MODULE, OBJECT,
-//! MEMORY, XGROUP and XINFO.
+//! MEMORY, XGROUP, XINFO and JSON.DEBUG.
 
 use raftkv_storage::keyspace::Reply;
 
@@ -40,7 +40,7 @@ pub(super) const MEMORY_HELP: &[&str] = &[
 pub(super) const MODULE_HELP: &[&str] = &[
     "MODULE <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "LIST",
-    "    Return an empty list: modules cannot be loaded.",
+    "    Return the modules whose commands are built in. No others can be loaded.",
     "HELP",
     "    Prints this help.",
 ];
@@ -73,6 +73,14 @@ pub(super) const XINFO_HELP: &[&str] = &[
     "    Show the stream consumer groups.",
     "STREAM <key> [FULL [COUNT <count>]",
     "    Show information about the stream.",
+    "HELP",
+    "    Prints this help.",
+];
+
+pub(super) const JSON_DEBUG_HELP: &[&str] = &[
+    "JSON.DEBUG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "MEMORY <key> [<path>]",
+    "    Return the bytes that the selected values count toward the memory limit.",
     "HELP",
     "    Prints this help.",
 ];

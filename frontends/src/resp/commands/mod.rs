@@ -32,7 +32,7 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
 
 use acl::Acl;
-use help::{MEMORY_HELP, MODULE_HELP, OBJECT_HELP, XGROUP_HELP, XINFO_HELP, help};
+use help::{JSON_DEBUG_HELP, MEMORY_HELP, MODULE_HELP, OBJECT_HELP, XGROUP_HELP, XINFO_HELP, help};
 use outcome::Outcome;
 
 use super::session::Session;
@@ -99,6 +99,7 @@ pub(super) async fn run(
         "info" => info::run(shared, client, args).await,
         "monitor" => return monitor::start(session, shared, client),
         "memory" if subcommand == "stats" => Box::pin(info::memory::stats(shared, client)).await,
+        "module" if subcommand == "list" => Box::pin(version::module_list(&shared.backend)).await,
         "role" => info::role(shared).await,
         "cluster" => cluster::run(shared, client, &session.login, subcommand, &args[1..]).await,
         "failover" => failover::to_replica(shared, &cluster::seen_by(shared, client), args).await,
@@ -125,12 +126,12 @@ fn run_stateless(shared: &Shared, spec: &Spec, subcommand: &str, args: &[&[u8]])
         "time" => basic::time(),
         "object" => help(OBJECT_HELP),
         "memory" => help(MEMORY_HELP),
+        "json.debug" => help(JSON_DEBUG_HELP),
         "xgroup" => help(XGROUP_HELP),
         "xinfo" => help(XINFO_HELP),
         "command" => command::run(args.first().map(|_| subcommand), args),
         "slowlog" => slowlog::run(&shared.metrics.slowlog, subcommand, args),
         "latency" => latency::run(&shared.metrics, subcommand, &args[1..]),
-        "module" if subcommand == "list" => Reply::Array(Vec::new()),
         "module" => help(MODULE_HELP),
         "psync" => sync::NO_REPLICAS,
         "lastsave" => persistence::last_save(shared),

@@ -13,6 +13,7 @@ mod geo;
 mod hashes;
 mod hyperloglog;
 pub(super) mod internal;
+mod json;
 mod lists;
 mod pubsub;
 mod scan;

@@ -6,8 +6,8 @@ use super::internal::{
     admin, http, import, listing, locks, part, serve, sizes, slots, txn, users, watch,
 };
 use super::{
-    bitmaps, dump, expire, generic, geo, hashes, hyperloglog, lists, pubsub, scripting, server,
-    session, sets, sort, streams, strings, zsets,
+    bitmaps, dump, expire, generic, geo, hashes, hyperloglog, json, lists, pubsub, scripting,
+    server, session, sets, sort, streams, strings, zsets,
 };
 use crate::keyspace::spec::command::{Handler, Spec};
 use crate::keyspace::spec::flags::Flags;
@@ -40,6 +40,7 @@ const SPECS: &[&[Spec]] = &[
     bitmaps::SPECS,
     hyperloglog::SPECS,
     geo::SPECS,
+    json::SPECS,
     admin::SPECS,
     users::SPECS,
     pubsub::SPECS,

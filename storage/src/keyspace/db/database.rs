@@ -103,7 +103,7 @@ impl Database {
 
     /// Frees a large value off the event loop. A worker thread frees it at once: a pipeline that
     /// overwrites one key many times must not hold every version.
-    fn discard(&mut self, large: impl Any + Send) {
+    pub(crate) fn discard(&mut self, large: impl Any + Send) {
         if !self.is_offloaded {
             self.garbage.push(Box::new(large));
         }

@@ -26,7 +26,7 @@ impl FeatureLevel {
     pub const V5: Self = Self(5);
     /// Adds the clock offset, which keeps relative TTLs when the wall clocks are stepped, and
     /// limits the working memory of XCLAIM and of all reads whose replies are recorded. Adds the
-    /// commands and options that Redis 8.6 and 8.8 gave the existing types.
+    /// commands and options that Redis 8.6 and 8.8 gave the existing types, and the JSON type.
     pub const V6: Self = Self(6);
     /// The highest level that this build can apply.
     pub const LATEST: Self = Self::V6;

@@ -88,6 +88,7 @@ pub(crate) struct CostHints {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MemoryUse {
     pub(crate) grows: Growth,
+    multiplies_if: Option<Condition>,
     pub(crate) scratch: Option<Estimate>,
     pub(crate) delivery_scratch: Option<Estimate>,
     pub(crate) demand: Demand,
@@ -490,7 +491,12 @@ impl Spec {
     pub(crate) fn growth(&self, args: &[&[u8]]) -> Growth {
         let spec = args.first().and_then(|name| self.subcommand(name)).unwrap_or(self);
         match spec.memory.grows {
-            Growth::None if spec.flags.contains(Flags::DENYOOM) => Growth::Arguments,
+            Growth::None if spec.flags.contains(Flags::DENYOOM) => {
+                match spec.memory.multiplies_if {
+                    Some(multiplies) if multiplies(args) => Growth::Derived,
+                    _ => Growth::Arguments,
+                }
+            }
             growth => growth,
         }
     }

@@ -3,6 +3,7 @@
 use super::command::Spec;
 use super::flags::Flags;
 use crate::keyspace::primitives::reply::{Reply, SHOWN_BYTES};
+use crate::keyspace::users::rule::module_category;
 use crate::keyspace::users::selector::Selector;
 use crate::keyspace::users::user::User;
 
@@ -92,6 +93,13 @@ impl Denial {
             Self::Key(_, name) | Self::Channel(_, name) => name,
             Self::Pattern(_) => b"*",
         }
+    }
+}
+
+impl Spec {
+    /// Returns the ACL categories, with their `@`: those of its flags, and that of its module.
+    pub fn categories(&self) -> impl Iterator<Item = &'static str> + use<> {
+        self.flags.categories().chain(module_category(self.name).map(|(name, _)| name))
     }
 }
 

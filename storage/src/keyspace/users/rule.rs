@@ -36,6 +36,18 @@ pub const CATEGORIES: [&str; 21] = [
     "@scripting",
 ];
 
+/// The categories that come from modules in Redis, each with a pattern for its commands' names.
+///
+/// A rule is stored with the pattern in place of a command name. Older releases accept that and
+/// find no such command, so these categories need no feature level.
+pub const MODULE_CATEGORIES: [(&str, &str); 2] = [("@json", "json.*"), ("@search", "ft.*")];
+
+/// Returns the module category of a command, and its pattern.
+pub(crate) fn module_category(command: &str) -> Option<(&'static str, &'static str)> {
+    let is_its = |(_, pattern): &(&str, &str)| command.starts_with(pattern.trim_end_matches('*'));
+    MODULE_CATEGORIES.into_iter().find(is_its)
+}
+
 /// A rule about a user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
@@ -163,7 +175,7 @@ impl Rules {
         })
     }
 
-    /// Returns one canonical word per rule.
+    /// Returns one canonical word per rule, as the log and snapshots store it.
     pub(crate) fn words(&self) -> Vec<Vec<u8>> {
         self.0.iter().map(Rule::word).collect()
     }
@@ -207,8 +219,17 @@ impl Rule {
             Self::Sanitize(false) => "skip-sanitize-payload".into(),
             Self::Reset => "reset".into(),
             Self::ClearSelectors => "clearselectors".into(),
-            Self::AddSelector(permissions) => [b"(", &join(permissions)[..], b")"].concat(),
+            Self::AddSelector(permissions) => selector(permissions, Permission::word),
             Self::Root(permission) => permission.word(),
+        }
+    }
+
+    /// As [`Rule::word`], for people.
+    pub(crate) fn text(&self) -> Vec<u8> {
+        match self {
+            Self::AddSelector(permissions) => selector(permissions, Permission::text),
+            Self::Root(permission) => permission.text(),
+            other => other.word(),
         }
     }
 }
@@ -260,6 +281,17 @@ impl Permission {
             .into(),
         }
     }
+
+    /// As [`Permission::word`], with the names of module categories.
+    fn text(&self) -> Vec<u8> {
+        let mut word = self.word();
+        if let Self::Commands(_, Target::Command(name, None)) = self
+            && let Some((category, _)) = MODULE_CATEGORIES.iter().find(|(_, it)| it == name)
+        {
+            word.splice(1.., category.bytes());
+        }
+        word
+    }
 }
 
 impl KeyPattern {
@@ -279,6 +311,9 @@ impl KeyPattern {
 
 impl Target {
     fn parse(allows: bool, name: &str, check: NameCheck<'_>) -> Result<Self, &'static str> {
+        if let Some((_, pattern)) = MODULE_CATEGORIES.iter().find(|(known, _)| *known == name) {
+            return Ok(Self::Command((*pattern).to_owned(), None));
+        }
         if name.starts_with('@') {
             let at = CATEGORIES.iter().position(|known| *known == name);
             return at.map(Self::Category).ok_or(UNKNOWN_NAME);
@@ -298,7 +333,11 @@ pub(crate) fn has_separator(text: &[u8]) -> bool {
     text.iter().any(|byte| matches!(byte, b' ' | b'\t'..=b'\r' | 0))
 }
 
-/// Joins the words of rules with spaces.
+fn selector(permissions: &[Permission], word: fn(&Permission) -> Vec<u8>) -> Vec<u8> {
+    [b"(", &Vec::from_iter(permissions.iter().map(word)).join(&b' ')[..], b")"].concat()
+}
+
+/// Joins the texts of rules with spaces.
 pub(crate) fn join(permissions: &[Permission]) -> Vec<u8> {
-    permissions.iter().map(Permission::word).collect::<Vec<_>>().join(&b' ')
+    permissions.iter().map(Permission::text).collect::<Vec<_>>().join(&b' ')
 }

@@ -1,6 +1,6 @@
 //! Selector: a set of commands, keys and channels. A call must fit into one selector as a whole.
 
-use super::rule::{KeyPattern, Permission, Target, join};
+use super::rule::{KeyPattern, Permission, Target, join, module_category};
 use crate::keyspace::primitives::glob;
 
 /// The handling of command rules that repeat the effect of the `+@all` or `-@all` before them.
@@ -112,6 +112,9 @@ impl Selector {
         };
         let decisive = self.commands.iter().rfind(|(_, target)| match target {
             Target::Category(category) => is_in(*category),
+            Target::Command(command, None) if command.ends_with('*') => {
+                module_category(name).is_some_and(|(_, pattern)| pattern == command)
+            }
             Target::Command(command, first) => {
                 command == name && first.as_ref().is_none_or(is_first)
             }

@@ -48,7 +48,7 @@ impl User {
             self.apply(rule, all_channels, redundant).map_err(|reason| match rule {
                 // The entry has only the hash, and clients usually name the password.
                 Rule::RemovePassword(_) => RuleError::new(b"<", reason),
-                _ => RuleError::new(&rule.word(), reason),
+                _ => RuleError::new(&rule.text(), reason),
             })?;
         }
         Ok(self)
@@ -131,7 +131,7 @@ impl User {
     /// Returns the rules as ACL LIST shows them.
     #[must_use]
     pub fn describe(&self) -> Vec<u8> {
-        self.rules().words().join(&b' ')
+        Vec::from_iter(self.rules().0.iter().map(Rule::text)).join(&b' ')
     }
 
     /// Returns the rules that build this user from a new one.

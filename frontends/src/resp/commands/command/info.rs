@@ -12,7 +12,7 @@ pub(super) fn entry(spec: &Spec) -> Reply {
         Reply::Integer(spec.first_key.into()),
         Reply::Integer(spec.last_key.into()),
         Reply::Integer(spec.key_step.into()),
-        simple_set(spec.flags.categories()),
+        simple_set(spec.categories()),
         Reply::Set(spec.tips.iter().map(Reply::bulk).collect()),
         Reply::Set(key_specs(spec)),
         match spec.subcommands {

@@ -78,7 +78,7 @@ fn list(options: &[&[u8]]) -> Reply {
         if steps == 0 { TOO_MANY_STEPS } else { fitting }
     } else if by.eq_ignore_ascii_case(b"aclcat") {
         let is_wanted = |name: &str| name.as_bytes()[1..].eq_ignore_ascii_case(value);
-        names(&mut |spec| spec.flags.categories().any(is_wanted))
+        names(&mut |spec| spec.categories().any(is_wanted))
     } else {
         errors::syntax()
     }

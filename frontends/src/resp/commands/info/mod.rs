@@ -8,6 +8,7 @@ use std::fmt::{self, Write};
 use std::time::Instant;
 
 use raftkv_storage::health::Health;
+use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::platform;
 use raftkv_storage::types::{DatabaseSize, Index};
@@ -37,7 +38,7 @@ pub(super) fn mode_name(shared: &Shared) -> &'static str {
 struct Sources<'a> {
     shared: &'a Shared,
     node: NodeStatus,
-    redis_version: String,
+    level: FeatureLevel,
     /// The key counts, if they are not to be those of `node`.
     counts: Option<KeyCounts>,
 }
@@ -59,7 +60,7 @@ const SECTIONS: [Section; 14] = [
     ("Stats", stats),
     ("Replication", replication),
     ("CPU", cpu),
-    ("Modules", |_, _| Ok(())),
+    ("Modules", modules),
     ("Commandstats", |sources, text| commands::write_calls(sources.shared, text)),
     ("Errorstats", error_stats),
     ("Latencystats", |sources, text| commands::write_percentiles(sources.shared, text)),
@@ -98,8 +99,8 @@ fn is_shown(section: &str, args: &[&[u8]]) -> bool {
 async fn describe(shared: &Shared, counts: Option<KeyCounts>, args: &[&[u8]]) -> Reply {
     shared.scripts.collect_calls(&shared.metrics);
     let node = shared.backend.status().await;
-    let redis_version = version::current(&shared.backend).await;
-    let sources = Sources { shared, node, redis_version, counts };
+    let level = version::level(&shared.backend).await;
+    let sources = Sources { shared, node, level, counts };
     let mut text = String::new();
     for (name, write) in SECTIONS {
         if !is_shown(name, args) {
@@ -114,6 +115,15 @@ async fn describe(shared: &Shared, counts: Option<KeyCounts>, args: &[&[u8]]) ->
         write(&sources, &mut text).expect("writing to a String cannot fail");
     }
     Reply::Verbatim(text.into())
+}
+
+fn modules(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
+    version::modules(sources.level).try_for_each(|(name, version)| {
+        write!(
+            text,
+            "module:name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[]\r\n"
+        )
+    })
 }
 
 fn server(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
@@ -141,7 +151,7 @@ fn server(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
          executable:\r\n\
          config_file:\r\n\
          io_threads_active:{}\r\n",
-        sources.redis_version,
+        version::text(sources.level),
         mode_name(shared),
         std::env::consts::OS,
         std::env::consts::ARCH,

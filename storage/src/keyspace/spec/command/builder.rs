@@ -59,6 +59,7 @@ impl Spec {
             },
             memory: MemoryUse {
                 grows: Growth::None,
+                multiplies_if: None,
                 scratch: None,
                 delivery_scratch: None,
                 demand: Demand::Small,
@@ -313,6 +314,13 @@ impl Spec {
     /// Sets how the memory limit treats the command.
     pub(crate) const fn grows(mut self, growth: Growth) -> Self {
         self.memory.grows = growth;
+        self
+    }
+
+    /// Selects the calls of a `DENYOOM` command that can add many times the size of their
+    /// arguments. They are rolled back at the ceiling, like [`Growth::Derived`].
+    pub(crate) const fn multiplies_if(mut self, condition: Condition) -> Self {
+        self.memory.multiplies_if = Some(condition);
         self
     }
 

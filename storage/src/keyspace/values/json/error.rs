@@ -15,8 +15,8 @@ pub(crate) enum JsonError {
     TooDeep,
     #[error("ERR the JSON document would take more than {0} bytes; split it into several keys")]
     TooLarge(usize),
-    #[error("ERR the JSON text would be longer than {0} bytes; select fewer values or indent less")]
-    TextTooLong(usize),
+    #[error("ERR the reply would be larger than {0} bytes; select fewer values or indent less")]
+    OutputTooLarge(usize),
     #[error("ERR the path is longer than {PATH_BYTES_MAX} bytes")]
     PathTooLong,
     #[error(

@@ -21,7 +21,7 @@ pub(crate) const STEPS_MAX: usize = 10_000_000;
 pub(crate) const MATCHES_MAX: usize = 1 << 20;
 
 /// Comparing, hashing or copying this many bytes is one step.
-pub(crate) const BYTES_PER_STEP: usize = 64;
+pub(super) const BYTES_PER_STEP: usize = 64;
 
 /// The steps and matches that a command has left.
 #[derive(Debug)]

@@ -143,7 +143,8 @@ impl Object {
         member.value
     }
 
-    pub(super) fn edit<R>(&mut self, position: usize, change: impl FnOnce(&mut Json) -> R) -> R {
+    /// Changes the value at a position, which must exist.
+    pub(crate) fn edit<R>(&mut self, position: usize, change: impl FnOnce(&mut Json) -> R) -> R {
         Arc::make_mut(&mut self.0).ordered.edit(position, |member| change(&mut member.value))
     }
 

@@ -151,6 +151,6 @@ impl<'a> Printer<'a> {
     }
 
     fn too_long(&self) -> JsonError {
-        JsonError::TextTooLong(self.output.bytes_max)
+        JsonError::OutputTooLarge(self.output.bytes_max)
     }
 }

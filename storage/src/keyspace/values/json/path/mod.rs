@@ -57,10 +57,15 @@ pub(crate) struct Match<'a> {
 impl Path {
     /// Parses a path of either dialect.
     pub(crate) fn parse(text: &[u8]) -> Result<Self, JsonError> {
+        Self::parse_within(text, &mut Budget::default())
+    }
+
+    /// As [`Path::parse`], for a command with several paths. Compiling a pattern takes steps.
+    pub(crate) fn parse_within(text: &[u8], budget: &mut Budget) -> Result<Self, JsonError> {
         if text.len() > PATH_BYTES_MAX {
             return Err(JsonError::PathTooLong);
         }
-        parser::parse(text)
+        parser::parse(text, budget)
     }
 
     /// Returns whether a text is plainly a path of names and indexes, without parsing it. Such a
@@ -77,13 +82,14 @@ impl Path {
         })
     }
 
-    /// Returns whether a text is plainly a path that reaches each value at most once, without
-    /// parsing it. The steps of other paths can grow exponentially with their length.
-    pub(crate) fn is_single_pass(text: &[u8]) -> bool {
+    /// Estimates how often a path can reach the same value, without parsing it. Unions and `..`
+    /// multiply that, and `$` in a filter or `=~` repeat much work for each value.
+    pub(crate) fn passes(text: &[u8]) -> usize {
         let count = |part: &[u8]| text.windows(part.len()).filter(|it| *it == part).count();
-        count(b"..") <= 1
-            && count(b"$") <= usize::from(text.starts_with(b"$"))
-            && count(b",") + count(b"=~") == 0
+        let roots = if text.contains(&b'?') { count(b"$") } else { 0 };
+        let filtered = roots.saturating_sub(text.starts_with(b"$").into()) + count(b"=~");
+        let doublings = count(b",") + 7 * (count(b"..").saturating_sub(1) + filtered);
+        2usize.saturating_pow(doublings.try_into().unwrap_or(u32::MAX))
     }
 
     pub(crate) fn is_legacy(&self) -> bool {

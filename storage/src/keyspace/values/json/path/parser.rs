@@ -33,12 +33,19 @@ const OPERATORS: [(&str, Operator, bool); 7] = [
     ("=~", Operator::Matches, false),
 ];
 
-pub(super) fn parse(text: &[u8]) -> Parsed<Path> {
+pub(super) fn parse(text: &[u8], budget: &mut Budget) -> Parsed<Path> {
     let text = str::from_utf8(text).map_err(|error| JsonError::PathSyntax {
         position: error.valid_up_to() + 1,
         expected: "UTF-8",
     })?;
-    let mut parser = Parser { len: text.len(), rest: text, ..Parser::default() };
+    let mut parser = Parser {
+        len: text.len(),
+        rest: text,
+        filters: 0,
+        parentheses: 0,
+        has_regex: false,
+        budget,
+    };
     // A legacy name may begin with a dollar sign.
     let is_legacy = !matches!(text.as_bytes(), [b'$'] | [b'$', b'.' | b'[', ..]);
     let mut segments = Vec::new();
@@ -55,7 +62,6 @@ pub(super) fn parse(text: &[u8]) -> Parsed<Path> {
     Ok(Path { segments, is_legacy, has_regex: parser.has_regex })
 }
 
-#[derive(Default)]
 struct Parser<'a> {
     /// The length of the whole text.
     len: usize,
@@ -64,8 +70,7 @@ struct Parser<'a> {
     filters: usize,
     parentheses: usize,
     has_regex: bool,
-    /// Bounds the work of compiling regular expressions.
-    budget: Budget,
+    budget: &'a mut Budget,
 }
 
 impl<'a> Parser<'a> {
@@ -254,7 +259,7 @@ impl<'a> Parser<'a> {
         self.has_regex |= operator == Operator::Matches;
         let condition = match (operator, self.operand()?) {
             (Operator::Matches, Operand::Literal(Json::Str(text))) => {
-                Condition::Matches(left, Pattern::compile(&text, &mut self.budget)?)
+                Condition::Matches(left, Pattern::compile(&text, self.budget)?)
             }
             (_, right) => Condition::Compares(left, operator, right),
         };
