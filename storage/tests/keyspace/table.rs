@@ -117,6 +117,7 @@ fn numbers_in_the_log_never_change() {
             "451=json.toggle 452=json.strappend 453=json.strlen 454=json.arrappend",
             "455=json.arrindex 456=json.arrinsert 457=json.arrlen 458=json.arrpop",
             "459=json.arrtrim 460=json.objkeys 461=json.objlen 462=json.resp 463=json.debug",
+            "478=http.json-put 479=http.json-get",
         ]
         .join(" ")
     );

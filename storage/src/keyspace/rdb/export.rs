@@ -1,13 +1,15 @@
 //! Streaming writer of RDB files, for exports. [`super::file`] describes the format.
 //!
 //! Collections are written element by element in the plain encodings, which every server converts
-//! to its own as it loads them. So memory use is one chunk, or one stream node.
+//! to its own as it loads them. So memory use is one chunk, one stream node, or the text of
+//! one JSON document.
 
 use std::io;
 
 use super::crc64::{self, Digest};
 use super::encoding::{put_length, put_string};
 use super::stream;
+use super::value::{DOCUMENT_MODULE_ID, MODULE, MODULE_END, MODULE_STRING};
 use crate::keyspace::db::cluster_state::ClusterState;
 use crate::keyspace::db::snapshot::{Preamble, Snapshot, read_keys};
 use crate::keyspace::primitives::db_index::DbIndex;
@@ -15,6 +17,7 @@ use crate::keyspace::primitives::deadline::Deadline;
 use crate::keyspace::values::collection::Collection;
 use crate::keyspace::values::content::Content;
 use crate::keyspace::values::hash::Hash;
+use crate::keyspace::values::json::text::to_text;
 use crate::keyspace::values::value::Value;
 
 const CHUNK_BYTES: usize = 128 << 10;
@@ -263,9 +266,12 @@ impl<'a> File<'a> {
             }
             Value::Collection(Collection::Hash(hash)) => self.hash(key, hash),
             Value::Collection(Collection::Document(document)) => {
-                self.key(super::value::MODULE, key)?;
-                super::value::put_document(&mut self.buffer, document);
-                self.output.drain(&mut self.buffer)
+                self.key(MODULE, key)?;
+                put_length(&mut self.buffer, DOCUMENT_MODULE_ID);
+                put_length(&mut self.buffer, MODULE_STRING);
+                self.string(&to_text(document.root()))?;
+                put_length(&mut self.buffer, MODULE_END);
+                Ok(())
             }
             Value::Collection(Collection::Stream(value)) => {
                 let is_full = self.options.keeps_stream_state;

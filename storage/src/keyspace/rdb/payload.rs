@@ -7,7 +7,7 @@
 use super::crc64::crc64;
 use super::decode::types::Dialect;
 use super::stream;
-use super::value::{self, HASH_WITH_DEADLINES};
+use super::value::{self, HASH_WITH_DEADLINES, MODULE};
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::primitives::reply::{Reply, TOO_LONG};
 use crate::keyspace::values::value::Value;
@@ -35,6 +35,8 @@ pub(crate) fn serialize(value: Value<'_>, expiry_time: u64) -> Result<Vec<u8>, R
     let mut payload = Vec::with_capacity(capacity + 4 * CHECKSUM_BYTES);
     value::put(&mut payload, value, expiry_time);
     let version = match payload[0] {
+        // Escapes can make a document's text longer than its content.
+        MODULE if payload.len() > PAYLOAD_BYTES_MAX => return Err(TOO_LONG),
         HASH_WITH_DEADLINES => DEADLINES_VERSION,
         stream::FULL_RDB_TYPE => STREAM_VERSION,
         _ => VERSION,

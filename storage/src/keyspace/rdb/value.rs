@@ -7,6 +7,7 @@
 //! 3  sorted set  length | (string | score as text, its length u8: 253 NaN, 254 inf, 255 -inf)*
 //! 4  hash      length | (string | string)*
 //! 5  sorted set  length | (string | score f64)*
+//! 7  JSON document  module ID | 5 | string: its text | 0
 //! 9  hash      string: a zipmap
 //! 10 list      string: a ziplist of elements
 //! 11 set       string: bytes of a number u32 | length u32 | number*
@@ -26,7 +27,6 @@ use super::stream;
 use crate::keyspace::values::collection::Collection;
 use crate::keyspace::values::content::Content;
 use crate::keyspace::values::hash::Hash;
-use crate::keyspace::values::json::document::Document;
 use crate::keyspace::values::json::text::to_text;
 use crate::keyspace::values::list::List;
 use crate::keyspace::values::set::{Member, Set};
@@ -43,6 +43,12 @@ pub(super) const HASH_WITH_DEADLINES: u8 = 24;
 
 /// The latest deadline of a field that Redis loads. Valkey allows later ones.
 pub(super) const FIELD_DEADLINE_MAX: u64 = (1 << 48) - 1;
+
+/// `ReJSON-RL` in encoding version 3, which RedisJSON and valkey-json both read.
+pub(super) const DOCUMENT_MODULE_ID: u64 = 0x45e2_5238_df91_2c03;
+/// The tags of the items in a module's value.
+pub(super) const MODULE_END: u64 = 0;
+pub(super) const MODULE_STRING: u64 = 5;
 
 /// The kinds of nodes of a list.
 pub(super) const NODE_ELEMENT: u64 = 1;
@@ -72,17 +78,12 @@ pub(super) fn put(output: &mut Vec<u8>, value: Value<'_>, expiry_time: u64) {
         Value::Collection(Collection::Stream(stream)) => stream::put(output, stream),
         Value::Collection(Collection::Document(document)) => {
             output.push(MODULE);
-            put_document(output, document);
+            put_length(output, DOCUMENT_MODULE_ID);
+            put_length(output, MODULE_STRING);
+            put_string(output, &to_text(document.root()));
+            put_length(output, MODULE_END);
         }
     }
-}
-
-/// Writes a module value in version 3 of RedisJSON's encoding: its ID, one string, and the end.
-pub(super) fn put_document(output: &mut Vec<u8>, document: &Document) {
-    put_length(output, 0x45e2_5238_df91_2c03);
-    put_length(output, 5);
-    put_string(output, &to_text(document.root()));
-    put_length(output, 0);
 }
 
 fn put_hash(output: &mut Vec<u8>, hash: &Hash, expiry_time: u64) {

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::keyspace::commands::internal::documents::KEEPS_TTL;
 use crate::keyspace::commands::internal::http::Condition;
 use crate::keyspace::commands::internal::versions::Versions;
 use crate::keyspace::commands::table::internal;
@@ -58,8 +59,8 @@ pub fn get(key: &[u8]) -> Batch {
 }
 
 /// Builds the batch that stores JSON text as a document, which loses its deadline without `ttl_ms`.
-/// With a path it acts as JSON.SET, and the reply is null if that sets nothing. It needs feature
-/// level 6.
+/// With a path it acts as JSON.SET, and ignores `ttl_ms`; the reply is null if that sets nothing.
+/// It needs feature level 6.
 #[must_use]
 pub fn put_document(
     key: &[u8],
@@ -69,7 +70,7 @@ pub fn put_document(
     versions: &Versions,
 ) -> Batch {
     let ttl_ms = ttl_ms.map(|ttl_ms| ttl_ms.to_string()).unwrap_or_default();
-    let path = path.unwrap_or_default();
+    let (path, ttl_ms) = path.map_or((&b"$"[..], &*ttl_ms), |path| (path, KEEPS_TTL));
     batch("http.json-put", &[key, path, text, ttl_ms.as_bytes(), &versions.to_arg()])
 }
 
@@ -77,7 +78,12 @@ pub fn put_document(
 /// level 6.
 #[must_use]
 pub fn get_document(key: &[u8], path: Option<&[u8]>) -> Batch {
-    batch("http.json-get", &[key, path.unwrap_or(b".")])
+    // A legacy path such as `indent` would be an option.
+    let path = match path.unwrap_or(b".") {
+        name if name.iter().all(u8::is_ascii_alphabetic) => [b".", name].concat(),
+        path => path.to_vec(),
+    };
+    batch("http.json-get", &[key, &path])
 }
 
 /// Returns whether the reply to [`get`] or [`get_document`] is for a JSON document.
