@@ -31,6 +31,7 @@ mod heap;
 mod http_commands;
 mod import;
 mod io_threads;
+mod json;
 mod large_values;
 mod long_commands;
 mod membership;

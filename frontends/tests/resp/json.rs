@@ -1,6 +1,6 @@
 //! JSON replies in RESP2 and RESP3, and what clients ask to find the type.
 
-use raftkv_frontends::cluster::Routing;
+use raftkv_frontends::Routing;
 
 use crate::conversation::{assert_contains, resp3};
 use crate::support::{Memory, ask};

@@ -17,6 +17,8 @@ use crate::keyspace::values::json::value::Json;
 
 /// Removed values of this total weight are freed off the event loop.
 const LARGE_WEIGHT: usize = 8 << 10;
+/// The working memory of a match: its location, its result and its reply.
+const MATCH_BYTES: usize = 256;
 
 /// The limits and the removed values of one write.
 #[derive(Debug)]
@@ -69,9 +71,10 @@ impl Targets {
 
 impl Editor {
     pub(super) fn new(writer: &Writer<'_>) -> Self {
+        let memory_left = writer.database.cluster().working_memory();
         Self {
-            budget: Budget::default(),
-            memory_left: writer.database.cluster().working_memory(),
+            budget: Budget::with_matches(memory_left / MATCH_BYTES),
+            memory_left,
             added_bytes: 0,
             added_depth: 0,
             garbage: Vec::new(),

@@ -1,7 +1,6 @@
 //! Errors of JSON text and paths. Their texts are the replies to clients.
 
-use super::limits::{DEPTH_MAX, FILTERS_MAX, MATCHES_MAX, PARENTHESES_MAX};
-use super::limits::{PATH_BYTES_MAX, STEPS_MAX};
+use super::limits::{DEPTH_MAX, FILTERS_MAX, PARENTHESES_MAX, PATH_BYTES_MAX, STEPS_MAX};
 use crate::keyspace::primitives::reply::Reply;
 
 /// As in Redis, the two syntax errors have no error code.
@@ -26,8 +25,8 @@ pub(crate) enum JsonError {
     PathTooDeep,
     #[error("ERR the path takes more than {STEPS_MAX} steps; use a more specific path")]
     TooManySteps,
-    #[error("ERR the path has more than {MATCHES_MAX} matches; use a more specific path")]
-    TooManyMatches,
+    #[error("ERR the path has more than {0} matches; use a more specific path")]
+    TooManyMatches(usize),
     #[error("ERR invalid regular expression in the path: {0}")]
     Regex(String),
 }

@@ -23,27 +23,36 @@ pub(crate) const MATCHES_MAX: usize = 1 << 20;
 /// Comparing, hashing or copying this many bytes is one step.
 pub(super) const BYTES_PER_STEP: usize = 64;
 
-/// The steps and matches that a command has left.
+/// The steps that a command has left, and the matches that it has found.
 #[derive(Debug)]
 pub(crate) struct Budget {
     steps: usize,
     matches: usize,
+    matches_max: usize,
 }
 
 impl Default for Budget {
     fn default() -> Self {
-        Self { steps: STEPS_MAX, matches: MATCHES_MAX }
+        Self::with_matches(MATCHES_MAX)
     }
 }
 
 impl Budget {
+    /// Returns a budget with a lower limit of matches.
+    pub(crate) fn with_matches(matches_max: usize) -> Self {
+        Self { steps: STEPS_MAX, matches: 0, matches_max: matches_max.min(MATCHES_MAX) }
+    }
+
     pub(crate) fn spend(&mut self, steps: usize) -> Result<(), JsonError> {
         self.steps = self.steps.checked_sub(steps).ok_or(JsonError::TooManySteps)?;
         Ok(())
     }
 
     pub(super) fn count_match(&mut self) -> Result<(), JsonError> {
-        self.matches = self.matches.checked_sub(1).ok_or(JsonError::TooManyMatches)?;
+        self.matches += 1;
+        if self.matches > self.matches_max {
+            return Err(JsonError::TooManyMatches(self.matches_max));
+        }
         Ok(())
     }
 }
