@@ -441,7 +441,7 @@ mod tests {
         for (tree, model) in clones {
             assert!(tree.iter_from(0).eq(&model));
             assert_eq!(tree.len(), model.len());
-            assert_eq!(tree.footprint(), model.iter().map(Entry::footprint).sum());
+            assert_eq!(tree.footprint(), model.iter().map(Entry::footprint).sum::<usize>());
         }
     }
 
