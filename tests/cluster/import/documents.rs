@@ -64,7 +64,7 @@ fn large_document_returns_from_a_backup_an_export_and_a_live_node() {
     let (source, node) = (&old.nodes[0], &new.nodes[0]);
     let item = format!(r#"{{"id":9007199254740993,"text":"{}"}}"#, "x".repeat(4000));
     let large = format!(r#"{{"z":1.0,"items":[{}],"a":null}}"#, vec![item; 600].join(","));
-    assert_eq!(source.call(&["JSON.SET", "large", "$", &large]).text(), Some("OK"));
+    assert_eq!(source.resp().call(&["JSON.SET", "large", "$", &large]).unwrap().text(), Some("OK"));
     call(&mut source.resp(), "PEXPIREAT large 4102444800000");
     let saved = ["backup", "export"].map(|kind| {
         let path = old.dir().join(kind).display().to_string();

@@ -117,7 +117,7 @@ fn damaged_value_is_refused_without_trusting_its_lengths() {
 
 #[test]
 fn unknown_version_and_deep_nesting_are_refused_by_name() {
-    let nested = |depth| cbor(&format!("{}80", "81".repeat(depth - 1)));
+    let nested = |depth: usize| cbor(&format!("{}80", "81".repeat(depth - 1)));
     assert_eq!(restored(&nested(128)).len(), 256);
     let deep_text = document(3, ["[", "]"].map(|it| it.repeat(129)).concat().as_bytes());
     for (value, part) in [

@@ -123,7 +123,7 @@ impl<'a> Converter<'a> {
             86 => self.numbers(|bytes| Float(f64::from_le_bytes(bytes))),
             // A bfloat16 is the upper half of a binary32.
             65_536 => {
-                self.numbers(|[low, high]| Float(f32::from_le_bytes([0, 0, low, high]).into()))
+                self.numbers::<2>(|[low, high]| Float(f32::from_le_bytes([0, 0, low, high]).into()))
             }
             _ => Err(NOT_JSON),
         }

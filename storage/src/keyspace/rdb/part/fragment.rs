@@ -148,7 +148,7 @@ fn cut_container(container: &Json, place: &[u8], bytes: usize, payloads: &mut Ve
         if run.len() + label.len() + text.len() > bytes {
             flush(&mut run, position, payloads);
         }
-        [&label, text, b","].into_iter().for_each(|piece| run.extend_from_slice(piece));
+        [&label[..], text, b","].into_iter().for_each(|piece| run.extend_from_slice(piece));
         if whole.is_none() {
             flush(&mut run, position + 1, payloads);
             let (mut place, index) = (place.to_vec(), position.to_string());
