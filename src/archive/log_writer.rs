@@ -19,6 +19,8 @@ const GROUP_CHUNKS_MAX: usize = 1_000;
 pub struct LogWriter {
     folder: Folder,
     end: Option<Index>,
+    /// The chunk with the last entry, as listed.
+    found: Option<Chunk>,
     /// The group that is being filled, and the number of its chunks.
     group: Option<(Point, usize)>,
     /// The cluster's clock offset after the last chunk.
@@ -28,17 +30,21 @@ pub struct LogWriter {
 impl Folder {
     /// Finds the end of the log, and returns a writer.
     pub fn log_writer(&self) -> Result<LogWriter, Error> {
-        let mut end = None;
+        let (mut end, mut found) = (None, None::<Chunk>);
         // A deposed leader may have continued the last group but one.
         for groups in self.groups()?.rchunks(2) {
             for chunk in Chunks::new(self, groups.to_vec()) {
-                end = end.max(Some(chunk?.last));
+                let chunk = chunk?;
+                end = end.max(Some(chunk.last));
+                if !chunk.is_marker() && found.is_none_or(|it| it.last < chunk.last) {
+                    found = Some(chunk);
+                }
             }
             if end.is_some() {
                 break;
             }
         }
-        Ok(LogWriter { folder: self.clone(), end, group: None, offset_ms: None })
+        Ok(LogWriter { folder: self.clone(), end, found, group: None, offset_ms: None })
     }
 }
 
@@ -47,6 +53,30 @@ impl LogWriter {
     #[must_use]
     pub fn end(&self) -> Option<Index> {
         self.end
+    }
+
+    /// Returns whether the listed log ends with a different entry at the index of this one. Then
+    /// the caller's log has another history, and must not continue it. An unreadable chunk proves
+    /// nothing.
+    pub fn conflicts_with(&self, entry: &Entry) -> Result<bool, Error> {
+        let Some(chunk) = self.found.filter(|it| it.last == entry.id.index) else {
+            return Ok(false);
+        };
+        match self.read_last(chunk) {
+            Ok(last) => Ok(last != *entry),
+            Err(Error::Damaged { .. } | Error::Missing { .. } | Error::Key { .. }) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn read_last(&self, chunk: Chunk) -> Result<Entry, Error> {
+        let path = chunk.path();
+        let download = self.folder.store.join(&path).read(chunk.bytes)?;
+        let mut input = self.folder.unpack(&path, download)?;
+        let mut read = |index| entries::read(&mut input, index);
+        let skipped = (chunk.first..chunk.last).try_for_each(|index| read(index).map(drop));
+        let last = skipped.and_then(|()| read(chunk.last));
+        last.map_err(|error| Error::from_io(&self.folder.url(&path), error))
     }
 
     /// Stores consecutive committed entries, and returns the stored size. `clock_offset_ms` is the

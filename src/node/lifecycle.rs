@@ -12,7 +12,7 @@ use tokio::task::spawn_blocking;
 use tonic::service::Routes;
 
 use super::archive_check::FoundingCheck;
-use super::driver::{Driver, Sources, TICK};
+use super::driver::{Driver, Sources};
 use super::handle::Handle;
 use super::host::Host;
 use super::markers::removed;
@@ -129,7 +129,7 @@ pub(super) async fn serve(
             let result = wait_and_drain(stop, joiner, &config, &handle, &shared).await;
             servers.stop().await;
             if let Some(uploader) = uploader {
-                uploader.finish(TICK).await;
+                uploader.finish().await;
             }
             result
         };

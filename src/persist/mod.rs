@@ -10,6 +10,7 @@
 
 pub(crate) mod adoption;
 pub mod backup;
+mod committed;
 pub mod forced_recovery;
 pub mod new_cluster;
 mod received;
@@ -23,6 +24,7 @@ use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::snapshot::Received;
 use raftkv_storage::types::{ClusterId, Entry, EntryId, Index, Payload, SnapshotMeta};
 
+pub use self::committed::read_committed;
 pub use self::received::ReceivedSnapshot;
 pub(crate) use self::recovery::last_configuration;
 pub use self::recovery::{Opened, recover, recover_within, repair, repair_within, restore};

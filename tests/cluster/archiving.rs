@@ -200,9 +200,8 @@ fn bases_are_taken_periodically_and_old_ones_are_pruned() {
     assert_eq!(store.digest_at(index), Ok(live));
 }
 
-#[test]
-fn rolled_back_cluster_does_not_continue_the_archived_log() {
-    let store = Store::new();
+/// Returns a stopped cluster whose directory lacks the last 20 archived writes.
+fn rolled_back(store: &Store) -> Cluster {
     let mut cluster = store.cluster(1, &[]);
     let copy = cluster.dir().join("copy");
     let node = &mut cluster.nodes[0];
@@ -216,6 +215,29 @@ fn rolled_back_cluster_does_not_continue_the_archived_log() {
 
     fs::remove_dir_all(&node.data_dir).unwrap();
     fs::rename(&copy, &node.data_dir).unwrap();
+    cluster
+}
+
+#[test]
+fn rolled_back_cluster_that_has_passed_the_end_of_the_archive_does_not_continue_it() {
+    let store = Store::new();
+    let mut cluster = rolled_back(&store);
+    let node = &mut cluster.nodes[0];
+    store.set_working(false);
+    node.start();
+    node.wait_for_write();
+    (0..40).for_each(|_| drop(node.run("INCR second")));
+    store.set_working(true);
+    wait_until_archived(node);
+    let (index, live) = digest(node);
+    assert_eq!(store.digest_at(index), Ok(live));
+}
+
+#[test]
+fn rolled_back_cluster_does_not_continue_the_archived_log() {
+    let store = Store::new();
+    let mut cluster = rolled_back(&store);
+    let node = &mut cluster.nodes[0];
     node.start();
     node.wait_for_alarm("archive_failed", true);
     (0..40).for_each(|_| drop(node.run("INCR second")));

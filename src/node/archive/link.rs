@@ -9,7 +9,7 @@ use raftkv_frontends::backend::Store;
 use raftkv_frontends::metrics::Metrics;
 use raftkv_frontends::{Alarm, Error};
 use raftkv_storage::types::{ClusterId, Index};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::archive::{Folder, Location};
@@ -30,6 +30,7 @@ pub(crate) trait Source: Store + Send + Sync + 'static {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Input {
     pub(super) task: ArchiveTask,
+    pub(super) committed: Index,
     pub(super) cluster: Option<ClusterId>,
     pub(super) clock_offset_ms: i64,
 }
@@ -77,6 +78,7 @@ impl Status {
 #[derive(Debug, Default)]
 pub(super) struct Link {
     input: watch::Sender<Input>,
+    ticked: Notify,
     status: Mutex<Status>,
 }
 
@@ -91,6 +93,13 @@ impl Link {
             let old = std::mem::replace(input, new);
             (old.task.duty, old.cluster) != (new.task.duty, new.cluster)
         });
+        self.ticked.notify_waiters();
+    }
+
+    /// Waits for the event loop's next tick, and returns its input.
+    pub(super) async fn next_input(&self) -> Input {
+        self.ticked.notified().await;
+        self.input()
     }
 
     pub(super) fn status(&self) -> MutexGuard<'_, Status> {
@@ -128,6 +137,10 @@ impl<S> Context<S> {
 
     pub(super) fn input(&self) -> Input {
         self.link.input()
+    }
+
+    pub(super) async fn next_input(&self) -> Input {
+        self.link.next_input().await
     }
 
     /// Returns a receiver that changes with the duty.

@@ -7,18 +7,21 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
-use raftkv_storage::types::{Entry, EntryId, Index};
+use raftkv_storage::types::{EntryId, Index};
 use raftkv_storage::wal::Reader;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::bases;
 use super::link::{Activity, Context, Source, offload};
 use crate::archive::LogWriter;
 use crate::node::snapshots::read_barrier;
+use crate::persist::read_committed;
 use crate::replica::{ArchiveDuty, ArchiveEnd};
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The time between attempts to store a base that the log needs. Each freezes the keyspace.
+const BASE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// A chunk ends with the read that passes this size.
 const CHUNK_BYTES: usize = 16 << 20;
 /// The time between markers, after the first that follows a chunk.
@@ -27,15 +30,15 @@ const MARKER_INTERVAL: Duration = Duration::from_secs(10);
 const SLOW_CALL: Duration = Duration::from_secs(7);
 /// After this many failed reads in a row, a base replaces the entries.
 const READ_FAILURES_MAX: u32 = 10;
-/// Longer than a tick, so that the event loop reports its state again.
-const REPORT_DELAY: Duration = Duration::from_millis(50);
 
 /// The end of the archive, as listed and then extended by this node.
 struct Position {
     writer: LogWriter,
     base: Option<Index>,
-    /// Set if the archive continues beyond the leader's log, so it cannot be this log's beginning.
+    /// Set if the archive has entries that the leader's log lacks, as after a rollback of all disks.
     is_foreign: bool,
+    /// Set once the archive's last entry has been compared with this log.
+    is_compared: bool,
     marker_due: Instant,
 }
 
@@ -52,6 +55,8 @@ struct Uploader<'a, S> {
     read_failures: u32,
     /// The entries up to this index cannot be read.
     unreadable: Index,
+    /// Set while attempts to store a base fail.
+    lacks_base: bool,
 }
 
 /// Uploads until `stop` is set, and then once more.
@@ -60,7 +65,8 @@ pub(super) async fn run(
     reader: Reader,
     mut stop: watch::Receiver<bool>,
 ) {
-    let mut uploader = Uploader { cx, reader, position: None, read_failures: 0, unreadable: 0 };
+    let mut uploader =
+        Uploader { cx, reader, position: None, read_failures: 0, unreadable: 0, lacks_base: false };
     let mut duties = cx.duties();
     loop {
         let (started, is_stopping) = (Instant::now(), *stop.borrow_and_update());
@@ -79,9 +85,11 @@ pub(super) async fn run(
             }
             return;
         }
+        uploader.lacks_base &= result.is_err();
+        let interval = if uploader.lacks_base { BASE_RETRY_INTERVAL } else { INTERVAL };
         cx.report(Activity::Log, result);
         tokio::select! {
-            () = sleep_until(started + INTERVAL) => {}
+            () = sleep_until(started + interval) => {}
             _ = duties.changed() => {}
             _ = stop.changed() => {}
         }
@@ -95,6 +103,9 @@ impl<S: Source> Uploader<'_, S> {
         let task = self.cx.input().task;
         if after >= task.through.index && duty == ArchiveDuty::Upload {
             return self.mark_idle(after, task.now_ms).await;
+        }
+        if after < task.through.index {
+            self.compare_end(after, task.through).await?;
         }
         while after < task.through.index {
             after = self.upload_chunk(after, task.through).await?;
@@ -116,7 +127,8 @@ impl<S: Source> Uploader<'_, S> {
         let list = move || anyhow::Ok((folder.log_writer()?, folder.bases()?.pop()));
         let (writer, base) = self.call(list).await??;
         let (base, marker_due) = (base.map(|base| base.index), Instant::now());
-        let mut position = Position { writer, base, is_foreign: false, marker_due };
+        let mut position =
+            Position { writer, base, is_foreign: false, is_compared: false, marker_due };
         let (end, task) = (position.end().last(), self.cx.input().task);
         position.is_foreign = foreign == Some(position.end())
             || end > Some(task.last_index) && self.is_log_behind(end).await;
@@ -131,19 +143,46 @@ impl<S: Source> Uploader<'_, S> {
         }
         self.publish();
         if self.continuation().is_none() && duty == ArchiveDuty::Upload {
-            if let Some(end) = end {
+            // The base must lie beyond the other history, or a restore would replay that on it.
+            if is_foreign && !self.synchronize().await {
+                bail!("cannot take a base without a quorum");
+            }
+            let is_retry = std::mem::replace(&mut self.lacks_base, true);
+            if let Some(end) = end.filter(|_| !is_retry) {
                 tracing::warn!(after = end, "the archive has a gap; taking a new base");
             }
             let base = bases::take(self.cx, |index| self.cx.status().pending_base = index).await?;
             if let Some(position) = &mut self.position {
                 (position.base, position.is_foreign) = (Some(base.index), false);
             }
+            self.lacks_base = false;
             if is_foreign {
                 self.unreadable = base.index;
             }
             self.publish();
         }
         Ok(self.continuation())
+    }
+
+    /// Fails if the archive and this log differ at `end`. The next attempt then takes a base.
+    async fn compare_end(&mut self, end: Index, through: EntryId) -> anyhow::Result<()> {
+        if self.position.as_ref().is_some_and(|position| position.is_compared) {
+            return Ok(());
+        }
+        let reader = self.reader.clone();
+        // The entry may have been compacted.
+        let compare = move |writer: &mut LogWriter| {
+            let own = read_committed(&reader, end.saturating_sub(1), through, 1);
+            own.map_or(Ok(false), |own| writer.conflicts_with(&own[0]))
+        };
+        let conflicts = self.write(compare).await??;
+        if let Some(position) = &mut self.position {
+            (position.is_foreign, position.is_compared) = (conflicts, !conflicts);
+        }
+        if conflicts {
+            bail!("its entry {end} differs from this cluster's, whose disks were rolled back");
+        }
+        Ok(())
     }
 
     /// Returns whether this log ends before `end` even after a read barrier.
@@ -155,7 +194,7 @@ impl<S: Source> Uploader<'_, S> {
     async fn synchronize(&self) -> bool {
         let is_confirmed =
             matches!(timeout(INTERVAL, read_barrier(&self.cx.node)).await, Ok(Ok(())));
-        sleep(REPORT_DELAY).await;
+        self.cx.next_input().await;
         is_confirmed
     }
 
@@ -175,7 +214,7 @@ impl<S: Source> Uploader<'_, S> {
     async fn upload_chunk(&mut self, after: Index, through: EntryId) -> anyhow::Result<Index> {
         let (reader, offset_ms) = (self.reader.clone(), self.cx.input().clock_offset_ms);
         let stored = self.write(move |writer| {
-            let entries = read_chunk(&reader, after, through)?;
+            let entries = read_committed(&reader, after, through, CHUNK_BYTES)?;
             let last = after + entries.len() as Index;
             anyhow::Ok(writer.put_chunk(&entries, offset_ms).map(|bytes| (last, bytes)))
         });
@@ -225,20 +264,4 @@ impl<S: Source> Uploader<'_, S> {
         self.cx.report(Activity::Log, Err(anyhow!("a request has taken over {SLOW_CALL:?}")));
         call.await
     }
-}
-
-/// Reads one chunk of the entries after an index. Blocks on the disk.
-fn read_chunk(reader: &Reader, after: Index, through: EntryId) -> anyhow::Result<Vec<Entry>> {
-    // By Log Matching, a log that contains `through` has only committed entries before it.
-    let found = reader.read(through.index, through.index)?;
-    if found.first().map(|entry| entry.id) != Some(through) {
-        bail!("entry {through} is not in the log on disk yet");
-    }
-    let (mut entries, mut bytes) = (Vec::new(), 0);
-    while after + (entries.len() as Index) < through.index && bytes < CHUNK_BYTES {
-        let more = reader.read(after + entries.len() as Index + 1, through.index)?;
-        bytes += more.iter().map(|it| it.payload.size() + size_of::<Entry>()).sum::<usize>();
-        entries.extend(more);
-    }
-    Ok(entries)
 }

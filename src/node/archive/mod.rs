@@ -22,7 +22,7 @@ use raftkv_storage::types::Index;
 use raftkv_storage::wal::Reader;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::config::ArchiveConfig;
 use crate::replica::Replica;
@@ -57,7 +57,8 @@ impl Archiver {
         self.metrics.archived_index.set(task.archived);
         let cluster = replica.raft().committed_configuration().cluster;
         let clock_offset_ms = replica.keyspace().cluster().clock_offset_ms;
-        self.link.set_input(Input { task, cluster, clock_offset_ms });
+        let committed = replica.raft().committed();
+        self.link.set_input(Input { task, committed, cluster, clock_offset_ms });
     }
 
     /// Returns the index up to which the log may be dropped, if it can have `space_bytes` of disk.
@@ -99,15 +100,22 @@ pub(super) struct Uploader {
 
 impl Uploader {
     /// Uploads the entries that the archive still lacks, in case the whole cluster is stopping.
-    /// `tick` is the time that the event loop needs to report the last of them.
-    pub(super) async fn finish(mut self, tick: Duration) {
-        sleep(tick * 2).await;
-        if self.link.input().cluster.is_none() {
-            return;
-        }
-        self.stop.send_replace(true);
-        if timeout(FLUSH_TIMEOUT, self.task.join_next()).await.is_err() {
+    pub(super) async fn finish(mut self) {
+        if timeout(FLUSH_TIMEOUT, self.flush()).await.is_err() {
             tracing::warn!("stopping before the archive has all committed entries");
         }
+    }
+
+    async fn flush(&mut self) {
+        let Input { committed, cluster, .. } = self.link.next_input().await;
+        if cluster.is_none() {
+            return;
+        }
+        // The other nodes may have committed entries that this disk has not synced yet.
+        while self.link.input().task.through.index < committed {
+            self.link.next_input().await;
+        }
+        self.stop.send_replace(true);
+        self.task.join_next().await;
     }
 }
