@@ -15,6 +15,7 @@
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
 mod applications;
+mod archive;
 mod check;
 mod clients;
 mod commands;

@@ -23,6 +23,7 @@ use raftkv_storage::snapshot::Received;
 use raftkv_storage::types::{ClusterId, Index, NodeId, SnapshotMeta, Term};
 use raftkv_storage::wal::Reader;
 
+use crate::archive::Uploader;
 use crate::check::states::States;
 use crate::check::watchers::NodeFeed;
 use crate::membership::PendingChange;
@@ -46,6 +47,7 @@ pub(crate) struct Process {
     feed: NodeFeed,
     writer: Writer,
     pub(crate) reader: Reader,
+    pub(crate) uploader: Uploader,
     pub(crate) queue: Queue,
     /// Jobs that came while the disk was busy.
     pub(crate) jobs: Vec<Job>,
@@ -93,6 +95,7 @@ impl Process {
             feed,
             writer,
             reader,
+            uploader: Uploader::default(),
             queue: Queue::default(),
             jobs: Vec::new(),
             needs_sync: false,
@@ -312,6 +315,7 @@ impl World {
             process.is_taking_snapshot = true;
             Box::new(process.replica.snapshot())
         });
+        self.tick_archive(at);
         self.compact_stored_log(at);
         self.tick_reports(at);
         self.answer_late(at);

@@ -300,6 +300,9 @@ impl World {
         if self.plan.stored_log.is_some() {
             replica = replica.with_stored_log(replayed.clone());
         }
+        if self.archive.as_ref().is_some_and(|archive| archive.is_configured(at)) {
+            replica.enable_archive();
+        }
         if self.plan.reuses_ids {
             replica = replica.with_incarnation(server.node.incarnation).with_founding_guard(true);
         }

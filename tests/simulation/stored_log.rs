@@ -42,15 +42,17 @@ impl World {
         }
     }
 
-    /// Drops the log that neither the server nor its followers need.
+    /// Drops the log that neither the server, its followers nor the archive need.
     pub(crate) fn compact_stored_log(&mut self, at: usize) {
+        let archived = self.archive_floor(at);
         let (Some(stored), Some(process)) = (self.plan.stored_log, &mut self.servers[at].process)
         else {
             return;
         };
         process.replica.set_log_retention(stored.active_bytes, stored.silent_bytes);
         process.queue.set_snapshot(process.snapshot.as_ref().map_or(0, |(_, it)| it.last.index));
-        process.jobs.extend(process.queue.compact(process.replica.raft().log_floor()));
+        let floor = process.replica.raft().log_floor().min(archived);
+        process.jobs.extend(process.queue.compact(floor));
     }
 
     pub(crate) fn start_log_reads(&mut self, at: usize, reads: Vec<LogRead>) {

@@ -17,6 +17,7 @@ use raftkv_test_support::linearizability::{Clock, History};
 use raftkv_test_support::random::Random;
 
 use crate::applications::{Coverage, Encoder};
+use crate::archive::Archive;
 use crate::check::Checks;
 use crate::check::members::Members;
 use crate::check::watchers::Watchers;
@@ -166,6 +167,7 @@ pub(crate) struct World {
     /// What has become of reads on leases.
     pub(crate) leases: Tally,
     pub(crate) encoder: Encoder,
+    pub(crate) archive: Option<Archive>,
     pub(crate) coverage: Coverage,
 }
 
@@ -213,6 +215,7 @@ impl World {
             work_random: Random::for_part(plan.seed, "work"),
             leases: Tally::default(),
             encoder: Encoder::new(plan.seed, plan.applications),
+            archive: Archive::draw(&plan),
             coverage: Coverage::default(),
             plan: Rc::new(plan),
         }
@@ -251,6 +254,7 @@ impl World {
         self.must_stop_imports();
         self.must_agree();
         self.must_expire();
+        self.must_archive();
         self.checks.ttls.check(&self.plan, &self.checks.logs);
         Summary { partial_failure, ..self.finish() }
     }

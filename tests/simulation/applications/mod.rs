@@ -93,6 +93,7 @@ pub(crate) struct Coverage {
     /// The reads of evicted entries, and the starts that applied entries straight from the disk.
     pub(crate) log_reads: u64,
     pub(crate) replays: u64,
+    pub(crate) archived_entries: u64,
 }
 
 impl Coverage {
@@ -106,6 +107,7 @@ impl Coverage {
         self.split_entries += other.split_entries;
         self.log_reads += other.log_reads;
         self.replays += other.replays;
+        self.archived_entries += other.archived_entries;
     }
 
     pub(crate) fn is_complete(&self) -> bool {
@@ -119,10 +121,11 @@ impl Coverage {
             split_entries,
             log_reads,
             replays,
+            archived_entries,
         } = *self;
         ![retried_writes, retried_pops, compared_tips, deposed_jobs, messages, split_entries]
             .contains(&0)
-            && log_reads.min(replays).min(serving_pipelines) > 0
+            && log_reads.min(replays).min(serving_pipelines).min(archived_entries) > 0
     }
 }
 
@@ -138,6 +141,7 @@ impl fmt::Display for Coverage {
             split_entries,
             log_reads,
             replays,
+            archived_entries,
         } = self;
         write!(
             formatter,
@@ -145,7 +149,8 @@ impl fmt::Display for Coverage {
              {compared_tips} script states compared, {deposed_jobs} script jobs outlived their \
              leader, {serving_pipelines} pipelines served blocked clients, \
              {messages} messages delivered, {split_entries} watches resumed within an \
-             entry, {log_reads} log reads, {replays} logs replayed from the disk"
+             entry, {log_reads} log reads, {replays} logs replayed from the disk, \
+             {archived_entries} entries archived"
         )
     }
 }

@@ -4,21 +4,29 @@
 //! be `n`. The last two have deadlines that pass between steps. The importer repeats a step whose
 //! outcome is unknown, sends earlier steps again, and restarts from the recorded position. After a
 //! failure it begins a new *generation*, with other keys.
+//!
+//! In some runs each step also restores a third of a list, as the import of a backup does. A list
+//! must appear whole with its last part, and not before.
 
 use std::collections::BTreeMap;
 
 use raftkv_storage::keyspace::import::{self, State, Step, StepKind};
 use raftkv_storage::keyspace::memory::TRANSACTION_OUT_OF_MEMORY;
+use raftkv_storage::keyspace::rdb_file::Part;
 use raftkv_storage::keyspace::{Reply, View};
+use raftkv_test_support::keyspace::{Db, rdb};
 use raftkv_test_support::random::Random;
 
 use super::{Heard, Tally, read, read_batch};
 use crate::applications::Encoder;
 use crate::check::violation;
 use crate::commands::{Commands, words};
+use crate::plan::{Fault, Plan};
 
 /// No other workload uses this database.
 const SELECT: &str = "SELECT 12";
+/// The elements of a restored list, and so the number of its parts.
+const PARTS: i64 = 3;
 
 /// The progress after a step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,6 +55,7 @@ enum Asked {
 pub(crate) struct Importer {
     random: Random,
     id: u64,
+    restores: bool,
     asked: Asked,
     /// The recorded position and whether the import can continue from it, if the importer knows.
     known: Option<(Position, bool)>,
@@ -62,10 +71,14 @@ pub(crate) struct Importer {
 }
 
 impl Importer {
-    pub(crate) fn new(random: Random, id: u64) -> Self {
+    pub(crate) fn new(random: Random, id: u64, plan: &Plan) -> Self {
+        // An old release, a full memory or a clock that jumps may rightly refuse a part.
+        let may_refuse = [Fault::RollingUpgrade, Fault::FullMemory];
+        let may_refuse = may_refuse.iter().any(|fault| plan.faults.contains(fault));
         Self {
             random,
             id,
+            restores: plan.seed > 100 && !may_refuse && !plan.has_wrong_clocks(),
             asked: Asked::State,
             known: None,
             pending: None,
@@ -108,9 +121,10 @@ impl Importer {
 
     fn step_after(&mut self, last: Position, can_continue: bool) -> Sent {
         let token = self.random.next() | 1;
+        let is_staging = self.restores && last.count % PARTS != 0;
         let (kind, position) = if !can_continue {
             (StepKind::Begin, Position { token, generation: token, count: 0 })
-        } else if self.is_stopping || self.random.one_in(50) {
+        } else if self.is_stopping && !is_staging || !self.is_stopping && self.random.one_in(50) {
             (StepKind::Pause, Position { token, ..last })
         } else {
             (StepKind::Continue, Position { token, count: last.count + 1, ..last })
@@ -126,7 +140,11 @@ impl Importer {
             format!("HPEXPIRE hash{generation} {ttl_ms} FIELDS 1 field"),
         ];
         let commands = lines.iter().filter(|_| kind == StepKind::Continue).map(|line| words(line));
-        let batch = Commands::Pipeline(commands.collect()).batch(&mut Encoder::plain());
+        let mut batch = Commands::Pipeline(commands.collect()).batch(&mut Encoder::plain());
+        if self.restores && kind == StepKind::Continue {
+            let key = format!("restored{generation}-{}", (count - 1) / PARTS);
+            parts_of(&key)[((count - 1) % PARTS) as usize].push_restore_to(&mut batch);
+        }
         let text = format!("{generation} {count}");
         let step = Step {
             id: self.id,
@@ -176,7 +194,9 @@ impl Importer {
     fn acknowledge(&mut self, replies: &[Reply]) {
         let Sent { request, kind, position } = self.pending.take().expect("a step was sent");
         if kind == StepKind::Continue {
-            if replies.len() != 6 || replies[..4] != [position.count; 4].map(Reply::Integer) {
+            if replies.get(6..) != Some(if self.restores { &[Reply::Ok] } else { &[] })
+                || replies[..4] != [position.count; 4].map(Reply::Integer)
+            {
                 violation!("import", "{replies:?} to step {}", position.count);
             }
             self.tally.import_steps += 1;
@@ -209,8 +229,27 @@ impl Importer {
             if found != [Reply::Array((1..=count).map(number).collect()), counter] {
                 violation!("import", "{found:?} after {count} steps");
             }
+            for list in (0..=count / PARTS).filter(|_| self.restores) {
+                let range = format!("LRANGE restored{generation}-{list} 0 -1");
+                let found = read(view, &Commands::Pipeline([SELECT, &range].map(words).into()));
+                let length = if list < count / PARTS { PARTS } else { 0 };
+                if found != [Reply::Array((1..=length).map(number).collect())] {
+                    violation!("import", "list {list} is {found:?} after {count} steps");
+                }
+            }
         }
     }
+}
+
+/// Returns the parts of a list with this key, one for each element.
+fn parts_of(key: &str) -> Vec<Part> {
+    let mut source = Db::upgraded();
+    let commands = [SELECT, &format!("RPUSH {key} 1 2 3")].map(words);
+    source.execute(Commands::Pipeline(commands.into()).batch(&mut Encoder::plain()));
+    let mut file = Vec::new();
+    let sink = |chunk: Vec<u8>| std::io::Write::write_all(&mut file, &chunk);
+    source.keyspace.view().export_matching(Default::default(), |_| true, sink).unwrap();
+    rdb::parts(&rdb::records(&file, rdb::limits(1)).unwrap()).cloned().collect()
 }
 
 /// Returns the position in a reply to `import.state`, and whether the import can continue.

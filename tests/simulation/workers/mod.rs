@@ -175,7 +175,7 @@ impl Worker {
             Work::Publisher => Self::Publisher(Publisher::new(random, at)),
             Work::Databases => Self::Databases(Databases::new(random)),
             Work::Revoker => Self::Revoker(Revoker::new(random)),
-            Work::Importer => Self::Importer(Importer::new(random, at as u64)),
+            Work::Importer => Self::Importer(Importer::new(random, at as u64, plan)),
             Work::Pipeliner => Self::Pipeliner(Pipeliner::new(random, at)),
             Work::Producer => Self::Producer(Producer::new(random, at)),
             Work::Consumer => Self::Queues(Queues::consumer(random, at)),
