@@ -60,7 +60,7 @@ enum Part {
     Memory,
     /// Backup and restore, compared with Redis' SAVE and load
     Backup,
-    /// Replay of the log archive, against the rate at which its writes were accepted
+    /// Replay of the log archive against the rate of its writes, and the writes that it lacks
     Archive,
 }
 
@@ -81,7 +81,7 @@ fn main() -> Fallible<()> {
             if publishes { publish("docs/performance.md", "steady", &table) } else { Ok(()) }
         }
         Part::Soak => sizes(&[1.0]).iter().try_for_each(|it| soak::measure_soak(*it, minutes)),
-        Part::Archive => archive::measure_replay(sizes(&[0.1, 1.0])),
+        Part::Archive => archive::measure_replay(sizes(&[0.1, 1.0])).and(archive::measure_loss()),
         Part::Memory => memory::measure_memory(),
         Part::Backup => sizes(&[1.0]).iter().try_for_each(|it| backup::measure_backup(*it, rounds)),
     })

@@ -1,21 +1,23 @@
-//! Replay of the log archive: its speed against the writes', and its memory at several sizes.
+//! The log archive: the speed and memory of a replay, and the writes that are lost with all disks.
 //!
-//! Pipelined clients overwrite the same keys, so the archive grows and the data does not.
+//! Clients overwrite the same keys, so the archive grows and the data does not.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use raftkv_test_support::process::program;
+use raftkv_test_support::process::client::Resp;
+use raftkv_test_support::process::{Cluster, program};
 
 use super::servers::status_of;
 use crate::common::Fallible;
-use crate::common::load::{Load, fill};
+use crate::common::load::{Load, fill, measure};
 use crate::common::machine::{files_below, memory_of};
 use crate::common::peers::{Peer, Setup, System, THREE_NODES};
 use crate::common::report::rounded;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
+const LOSS_ROUNDS: u32 = 10;
 
 /// Prints one row for each size of the written keys and values.
 pub(crate) fn measure_replay(sizes: &[f64]) -> Fallible<()> {
@@ -48,6 +50,39 @@ pub(crate) fn measure_replay(sizes: &[f64]) -> Fallible<()> {
         );
     }
     Ok(())
+}
+
+/// Kills all nodes under load, at moments spread over the upload interval, and restores.
+pub(crate) fn measure_loss() -> Fallible<()> {
+    let load_time = |round| Duration::from_secs(2) + Duration::from_secs(1) * round / LOSS_ROUNDS;
+    let rounds = (0..LOSS_ROUNDS).map(|round| lost_seconds(load_time(round)));
+    let mut lost = rounds.collect::<Fallible<Vec<_>>>()?;
+    lost.sort_by(f64::total_cmp);
+    let (median, worst) = (lost[lost.len() / 2], lost[lost.len() - 1]);
+    println!("\nWrites lost with all disks: a median of {median:.2} s, and at most {worst:.2} s");
+    Ok(())
+}
+
+/// Returns the time from the first acknowledged write that a restore lacks to the last one.
+fn lost_seconds(load_time: Duration) -> Fallible<f64> {
+    let dir = tempfile::tempdir()?;
+    let flag = format!("--archive={}", dir.path().display());
+    let mut peer = Peer::start(System::Raftkv, Setup { flags: &[&flag], ..THREE_NODES })?;
+    let mut client = Resp::connect(peer.address())?;
+    let counter = std::thread::spawn(move || {
+        let increment = || client.call(&["INCR", "acknowledged"]).ok().filter(|it| !it.is_error());
+        Vec::from_iter(std::iter::from_fn(increment).map(|_| Instant::now()))
+    });
+    measure(&peer, Load::plain(load_time))?;
+    peer.cluster().kill_all();
+    let acknowledged = counter.join().map_err(|_| "the counting client panicked")?;
+
+    let mut restored = Cluster::stopped(1, &[]);
+    restored.nodes[0].restore(dir.path())?;
+    restored.start_all();
+    let kept: usize = restored.run("GET acknowledged").text().unwrap_or("0").parse()?;
+    let lost = acknowledged.get(kept).zip(acknowledged.last());
+    Ok(lost.map_or(0.0, |(first, last)| (*last - *first).as_secs_f64()))
 }
 
 /// Deletes the later bases, so that a restore replays the whole log. Returns the size of that log.
