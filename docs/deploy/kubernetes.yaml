@@ -190,6 +190,7 @@ spec:
               cpu: 500m
           volumeMounts:
             - {name: data, mountPath: /var/lib/raftkv}
+            - {name: tmp, mountPath: /tmp}
             - {name: password, mountPath: /etc/raftkv/password, readOnly: true}
             # Only this pod's files. They keep their contents until the pod restarts.
             - {name: tls, mountPath: /etc/raftkv/tls/ca.pem, subPath: ca.pem, readOnly: true}
@@ -202,6 +203,9 @@ spec:
               subPathExpr: $(RAFTKV_NODE_ID).key
               readOnly: true
       volumes:
+        # For `raftkv import` inside a pod.
+        - name: tmp
+          emptyDir: {}
         # 288 is mode 0440.
         - name: password
           secret: {secretName: "raftkv-password", defaultMode: 288}

@@ -1,5 +1,6 @@
 # The number of nodes, from 1 to 9. Three tolerate one failure, and five tolerate two. Change it with
-# `helm upgrade`, which removes the members before their pods; `kubectl scale` does not.
+# `helm upgrade`, which removes the members before their pods; `kubectl scale` does not. The limit is the
+# number of certificates that are generated in advance, so that scaling restarts no pod.
 replicas: 3
 
 # The name of the StatefulSet and the client Service, at most 30 characters. The default is derived

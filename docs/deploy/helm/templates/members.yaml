@@ -52,7 +52,7 @@ spec:
               # Argo CD also runs this hook before there are any pods or Secrets.
               getent hosts {{ include "raftkv.peersDomain" . }} || exit 0
               {{- end }}
-              exec raftkv cluster set-members {{ include "raftkv.members" . }}
+              exec raftkv cluster set-members --timeout 1m {{ include "raftkv.members" . }}
           env:
             - name: RAFTKV_ENDPOINT
               value: {{ range until (int .Values.replicas) }}{{ if . }},{{ end }}https://{{ $name }}-{{ . }}.{{ $name }}-peers:8001{{ end }}

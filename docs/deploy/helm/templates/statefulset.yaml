@@ -141,6 +141,7 @@ spec:
           resources: {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/raftkv}
+            - {name: tmp, mountPath: /tmp}
             - {name: password, mountPath: /etc/raftkv/password, readOnly: true}
             {{- if $certManager }}
             - {name: tls, mountPath: /etc/raftkv/tls, readOnly: true}
@@ -164,6 +165,9 @@ spec:
             {{- toYaml . | nindent 12 }}
             {{- end }}
       volumes:
+        # For `raftkv import` inside a pod.
+        - name: tmp
+          emptyDir: {}
         # 288 is mode 0440.
         - name: password
           secret: {secretName: {{ include "raftkv.passwordSecret" . | quote }}, defaultMode: 288}

@@ -38,6 +38,7 @@ pub(in crate::deploy) fn run(sandbox: &Sandbox) {
         shell.run(&format!("{INSTALL},archive.restore=true"));
         shell.wait_for_members("raftkv", 3);
         client.check_key(&addresses(3), "archived:raftkv:7001", "archived");
+        undo(shell, &client);
         restore_by_hand(shell, &client);
     });
 }
@@ -52,6 +53,14 @@ fn wait_for_upload(client: &Client) -> u64 {
     let index = metric("raftkv_commit_index ").unwrap();
     wait_until("the upload", || metric("raftkv_archived_index ") >= Some(index));
     index
+}
+
+fn undo(shell: &Workstation<'_>, client: &Client) {
+    wait_for_upload(client);
+    assert_eq!(client.redis("raftkv:7001", "FLUSHALL").unwrap(), "OK");
+    wait_for_upload(client);
+    shell.follow("undo");
+    client.check_key(&addresses(3), "archived:raftkv:7001", "archived");
 }
 
 fn restore_by_hand(shell: &Workstation<'_>, client: &Client) {
