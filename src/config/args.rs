@@ -460,6 +460,7 @@ mod tests {
             ("--join https://a:1", "--join: an https:// URL needs --tls-cert-file"),
             ("--join a:1 --user u", "--user: needs --password"),
             ("--password p", "--password: is only used by --join"),
+            ("--auto-join --password p", "to make clients authenticate, use --requirepass"),
             ("--requirepass=", "--requirepass: is empty"),
             ("--requirepass p --requirepass-file f", "cannot be used with --requirepass-file"),
             ("--tls-key-file k", "needs --tls-cert-file and --tls-ca-cert-file"),

@@ -61,7 +61,8 @@ impl CredentialsArgs {
     /// Refuses a password flag on a node that joins nothing: it would protect nothing. Variables
     /// may be meant for the tools.
     pub(super) fn check_unused(&self) -> Result<(), ConfigError> {
-        let reason = "is only used by --join; to make clients authenticate, use --requirepass";
+        let reason = "is only used by --join, or by --auto-join on a node with users; to make \
+                      clients authenticate, use --requirepass";
         match self.password().given_as_flags() {
             [true, _] => Err(invalid("--password", reason)),
             [_, true] => Err(invalid("--password-file", reason)),

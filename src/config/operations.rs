@@ -80,7 +80,9 @@ impl OperationsArgs {
     }
 
     pub(super) fn security(&self, users: UsersConfig) -> Result<Security, ConfigError> {
-        let join_credentials = match self.joins() {
+        // A founder without users must not mistake --password for its protection.
+        let has_users = users.requirepass.is_some() || users.acl_file.is_some();
+        let join_credentials = match self.joins() || self.auto_join && has_users {
             true => self.credentials.check(users.requirepass.as_ref())?,
             false => self.credentials.check_unused().map(|()| None)?,
         };

@@ -17,7 +17,7 @@ const NO_PASSWORD: &str =
 pub(super) struct Security {
     pub(super) users: UsersConfig,
     pub(super) tls: Option<TlsConfig>,
-    /// Set only with `--join`.
+    /// Set only with `--join` or `--auto-join`.
     pub(super) join_credentials: Option<Credentials>,
 }
 

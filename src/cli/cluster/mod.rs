@@ -3,12 +3,15 @@
 mod set_members;
 mod status;
 
+use std::time::Duration;
+
 use raftkv_storage::types::NodeId;
 use serde_json::{Value, json};
 
 use super::output::{self, Progress, Report};
 use super::remote::{self, Target};
 use crate::api_client::{Endpoint, printable};
+use crate::limits::units::time_in;
 
 /// The arguments of `raftkv cluster`.
 #[derive(Clone, Debug, clap::Args)]
@@ -35,6 +38,10 @@ enum Action {
         /// All wanted members, as in --grpc-peers
         #[arg(value_name = "ID=HOST:PORT,…", value_parser = set_members::Wanted::parse)]
         members: set_members::Wanted,
+        /// How long to keep trying while the cluster has no leader or its members are busy
+        #[arg(long, value_name = "TIME", default_value = "20s")]
+        #[arg(value_parser = time_in(0..=86_400_000, 1_000))]
+        timeout: u64,
     },
     #[command(flatten)]
     Change(Change),
@@ -71,8 +78,10 @@ pub fn run(args: &ClusterArgs) -> anyhow::Result<()> {
     super::runtime::start()?.block_on(async {
         match args.action {
             Action::Status { check } => status::run(&args.target, check).await,
-            Action::SetMembers { ref members } => {
-                let changing = async { set_members::run(members, &args.target.endpoint()?).await };
+            Action::SetMembers { ref members, timeout } => {
+                let timeout = Duration::from_millis(timeout);
+                let changing =
+                    async { set_members::run(members, args.target.endpoint()?, timeout).await };
                 let mut progress = Progress::start();
                 output::finish(
                     args.target.json,

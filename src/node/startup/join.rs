@@ -161,8 +161,9 @@ impl Joiner {
                 {
                     tracing::warn!(
                         %via, code = error.code(),
-                        "cannot join the cluster of --grpc-peers; give this node its --requirepass \
-                         and CA, or use --join with --user and --password"
+                        "cannot join the cluster of --grpc-peers; give this node the cluster's CA, \
+                         and its --requirepass or else an administrator's --user and \
+                         --password-file, which need --join, or --auto-join and --aclfile"
                     );
                 }
                 self.log_at = Instant::now() + LOG_INTERVAL;

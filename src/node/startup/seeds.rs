@@ -94,8 +94,15 @@ async fn survey(
     gate: &Gate,
     found: &OnceLock<ClusterId>,
 ) -> Start {
+    let (log_at, mut logged) = (Instant::now() + SUGGESTION_INTERVAL, None);
     loop {
         sleep(Duration::from_millis(LISTENING_MS)).await;
+        // Until the node has loaded, it raises no alarm.
+        if let Some(reason) = gate.reason().filter(|_| Instant::now() >= log_at)
+            && logged.replace(reason.clone()).as_ref() != Some(&reason)
+        {
+            tracing::warn!("this node is empty, and no --join node serves a cluster; {reason}");
+        }
         let agrees = || !has_lost_log && found.get().is_none();
         gate.set_offer(Some(agrees()));
         let calls: JoinSet<_> = endpoints.iter().cloned().map(ask).collect();

@@ -1,7 +1,12 @@
 //! The same flags on every node: founding, growing, scaling and lost disks.
 
+use std::fs::{self, File};
+use std::process::Command;
+
 use raftkv_test_support::process::client::http_get;
-use raftkv_test_support::process::{Cluster, Host, Node, Port, assert_says, wait_until};
+use raftkv_test_support::process::{
+    Cluster, Host, Node, Port, Process, assert_says, cli, program, wait_for, wait_until,
+};
 
 use super::assert_members;
 
@@ -87,6 +92,18 @@ fn one_join_list_founds_a_cluster_only_if_all_its_nodes_are_empty() {
 }
 
 #[test]
+fn every_node_of_a_join_list_says_that_the_archive_holds_data() {
+    let mut cluster = nodes(2);
+    let (urls, archive) = (join_list(&cluster.nodes), cluster.dir().join("archive"));
+    let archive = archive.to_str().unwrap();
+    set_flags(&mut cluster, &["--join", &urls, "--archive", archive]);
+    found(&mut cluster, "AB");
+    wait_until("a base", || cli(&["archive", "status", archive]).is_ok());
+    restart_empty(&mut cluster.nodes);
+    cluster.nodes.iter().for_each(|node| node.wait_for_log("--archive-restore"));
+}
+
+#[test]
 fn wiped_sole_founder_with_its_own_address_in_join_recovers() {
     let mut cluster = nodes(3);
     let url = cluster.nodes[0].endpoint();
@@ -104,11 +121,44 @@ fn both_lists_together_found_a_cluster() {
     found(&mut cluster, "ABCD");
 }
 
+#[test]
+fn later_node_logs_in_as_a_user_of_the_acl_file() {
+    let mut cluster = nodes(2);
+    let (peers, file) = (peer_list(&cluster.nodes[..1]), cluster.dir().join("users.acl"));
+    fs::write(&file, "user default off\nuser admin on >secret ~* &* +@all\n").unwrap();
+    let login = ["--user=admin", "--password=secret"];
+    let flags = ["--grpc-peers", &peers, "--auto-join", "--aclfile", file.to_str().unwrap()];
+    set_flags(&mut cluster, &[&flags[..], &login].concat());
+    cluster.nodes[0].start();
+    wait_until("the founder", || probe(&cluster.nodes[0], "/readyz").contains(r#""ready""#));
+    cluster.nodes[1].start();
+    wait_until("the second voter", || {
+        let status = cluster.nodes[0].cli(&[&["cluster", "status", "--json"][..], &login].concat());
+        status.is_ok_and(|status| status.matches(r#""voter":true"#).count() == 2)
+    });
+}
+
+#[test]
+fn set_members_outlasts_a_member_that_seems_to_be_down() {
+    let cluster = Cluster::ready(3, &[]);
+    let (leader, log) = (cluster.settle(), cluster.dir().join("set-members.log"));
+    let [kept, slow] = [leader, (leader + 1) % 3].map(|at| &cluster.nodes[at]);
+    let list = [kept, slow].map(|node| peer_list(std::slice::from_ref(node))).join(",");
+    slow.pause();
+    let mut command = Command::new(program());
+    command.args(["cluster", "set-members", &list, "--endpoint", &kept.endpoint()]);
+    let mut process = Process::spawn(command.stderr(File::create(&log).unwrap()));
+    wait_until("a refusal", || fs::read_to_string(&log).unwrap().contains("no live quorum"));
+    slow.resume();
+    assert!(wait_for("the end", || process.0.try_wait().unwrap()).success());
+    wait_until("the removal", || kept.cluster_status().is_some_and(|it| it.members.len() == 2));
+}
+
 /// Changes the number of replicas as the Helm chart does.
 fn scale(cluster: &mut Cluster, replicas: usize) {
     let peers = peer_list(&cluster.nodes[..replicas]);
     let set_members = |node: &Node| node.cli(&["cluster", "set-members", &peers]);
-    wait_until("the change", || set_members(&cluster.nodes[0]).is_ok());
+    set_members(&cluster.nodes[0]).unwrap();
     assert_says(&set_members(&cluster.nodes[0]).unwrap(), "already");
     // A removed node that restarts with its old flags stays out.
     for node in cluster.nodes[replicas..].iter_mut().filter(|node| node.is_running()) {
@@ -142,5 +192,7 @@ fn replicas_go_up_down_and_up_with_retained_and_deleted_volumes() {
 
     let error = cluster.nodes[0].cli(&["cluster", "set-members", "Z=127.0.0.1:1"]).unwrap_err();
     assert_says(&error, "names no voter");
+    let twice = format!("A={0},Z={0}", cluster.nodes[0].address(Port::Grpc));
+    cluster.nodes[0].cli(&["cluster", "set-members", &twice]).unwrap_err();
     assert_members(&cluster, "ABCDE", "");
 }
