@@ -48,6 +48,8 @@
 pub mod allocator;
 pub mod aof;
 mod api_client;
+// Public only for the tests and the fuzzer, and without a promise of compatibility.
+#[doc(hidden)]
 pub mod archive;
 pub mod cli;
 pub mod config;

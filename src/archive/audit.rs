@@ -6,7 +6,7 @@ use super::catalog::Catalog;
 use super::clock::LogClock;
 use super::error::Error;
 use super::log_reader::LogReader;
-use super::names::Base;
+use super::names::{Base, Point, timestamp};
 use super::replay::{Progress, apply};
 use crate::persist::backup::Backup;
 use crate::persist::replay::State;
@@ -50,18 +50,28 @@ impl Catalog {
     /// Reads every object that a restore can use, replays the log from each base to the next, and
     /// compares the digests.
     pub fn verify(&self, progress: &mut Progress<'_>) -> Result<Verified, Error> {
+        self.verify_since(0, progress)
+    }
+
+    /// As [`Catalog::verify`], from the last base at or before a time.
+    pub(crate) fn verify_since(
+        &self,
+        since_ms: u64,
+        progress: &mut Progress<'_>,
+    ) -> Result<Verified, Error> {
+        let first = self.bases().iter().rposition(|base| base.time_ms <= since_ms).unwrap_or(0);
         let (mut verified, mut replayed, place) = (Verified::default(), None, self.place());
         if self.bases().is_empty() {
             verified.add(format!("{} has no base, so no point can be restored", self.folder()));
         }
-        for (base, through) in self.stretches() {
+        for (base, through) in self.stretches().skip(first) {
             let before = replayed.take().filter(|state: &State| state.last.index == base.index);
             let Some(mut state) = self.verify_base(base, before, &mut verified)? else { continue };
             let mut visit = |it: &Entry| apply(&mut state, it, &place, progress).map(|()| true);
             let result = LogReader::new(self, base.index, through).with_markers().read(&mut visit);
             verified.entries += state.last.index - base.index;
             let result = result.map_err(|error| match error {
-                Error::Damaged { .. } | Error::Missing { .. } | Error::Key { .. } => {
+                _ if error.is_about_object() => {
                     let valid = state.last.index;
                     Error::Refused(format!("{error}; the nearest valid point is index {valid}"))
                 }
@@ -72,8 +82,11 @@ impl Catalog {
             }
             replayed = Some(state);
         }
-        for gap in self.gaps() {
-            verified.add(format!("gap: {gap}; the nearest valid point is {}", gap.after));
+        for gap in self.gaps().iter().filter(|gap| gap.after.index >= self.bases()[first].index) {
+            let skip =
+                |base: Point| format!("; --since {} skips this gap", timestamp(base.time_ms));
+            let advice = gap.before.map(skip).unwrap_or_default();
+            verified.add(format!("gap: {gap}; the nearest valid point is {}{advice}", gap.after));
         }
         verified.end = replayed.map(|state| (state.last.index, state.keyspace.view().digest()));
         Ok(verified)

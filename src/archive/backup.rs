@@ -1,7 +1,6 @@
 //! Single backups at a path or URL: plain, compressed with gzip or Zstandard, or in a container.
 
-use std::fs::File;
-use std::io::{Cursor, Read};
+use std::io::{self, Cursor, Read};
 
 use flate2::read::MultiGzDecoder;
 
@@ -12,7 +11,7 @@ use super::location::Location;
 use super::store::{Access, Store, Upload};
 
 /// Returns whether a location is a directory or a prefix, rather than a single backup.
-pub fn is_archive(location: &Location, access: &Access) -> Result<bool, Error> {
+pub(crate) fn is_archive(location: &Location, access: &Access) -> Result<bool, Error> {
     match location {
         Location::Path(path) => Ok(path.is_dir()),
         Location::S3 { prefix, .. } if prefix.is_empty() => Ok(true),
@@ -27,17 +26,35 @@ pub fn is_archive(location: &Location, access: &Access) -> Result<bool, Error> {
     }
 }
 
-/// Opens a backup, and returns its plain bytes.
-pub fn open_backup(location: &Location, access: &Access) -> Result<Box<dyn Read + Send>, Error> {
-    let object = location.to_string();
-    let input: Box<dyn Read + Send> = match location.as_path() {
-        Some(path) => Box::new(File::open(path).map_err(|it| Error::store("read", &object, it))?),
-        None => {
-            let store = Store::open(location, access)?;
-            store.read(store.size()?.ok_or_else(|| Error::Missing { object: object.clone() })?)?
-        }
-    };
-    unpack(&object, input, &access.keys)
+/// Opens a backup in a store, and returns its plain bytes. With keys, it must be encrypted.
+pub(crate) fn open_backup(location: &Location, access: &Access) -> Result<Unpacked, Error> {
+    let (object, store) = (location.to_string(), Store::open(location, access)?);
+    let size = store.size()?.ok_or_else(|| Error::Missing { object: object.clone() })?;
+    let input = unpack(&object, store.read(size)?, &access.keys)?;
+    input.check_encrypted(&access.keys).map(|()| input)
+}
+
+/// The plain bytes of a file. Its errors wrap an [`Error`].
+pub struct Unpacked {
+    object: String,
+    input: Box<dyn Read + Send>,
+    is_encrypted: bool,
+}
+
+impl Unpacked {
+    /// Fails if the keys demand an encryption that the file lacks.
+    pub(crate) fn check_encrypted(&self, keys: &Keys) -> Result<(), Error> {
+        if self.is_encrypted { Ok(()) } else { keys.check_unencrypted(&self.object) }
+    }
+}
+
+impl Read for Unpacked {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        self.input.read(bytes).map_err(|error| match error.kind() {
+            io::ErrorKind::Interrupted => error,
+            _ => Error::from_io(&self.object, error).into(),
+        })
+    }
 }
 
 /// Removes the compression or the container that the first bytes show. Any other input passes
@@ -46,20 +63,26 @@ pub fn unpack(
     object: &str,
     mut input: impl Read + Send + 'static,
     keys: &Keys,
-) -> Result<Box<dyn Read + Send>, Error> {
+) -> Result<Unpacked, Error> {
     let failed = |error| Error::from_io(object, error);
     let mut start = Vec::new();
     input.by_ref().take(MAGIC.len() as u64).read_to_end(&mut start).map_err(failed)?;
     let input = Cursor::new(start.clone()).chain(input);
-    Ok(match start[..] {
+    let mut is_encrypted = false;
+    let input: Box<dyn Read + Send> = match start[..] {
         [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(input)),
         // A Zstandard frame, or the skippable frame with which pzstd begins.
         [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
             Box::new(zstd::Decoder::new(input).map_err(failed)?)
         }
-        _ if start == MAGIC => Box::new(Unpacker::new(input, object, keys)?),
+        _ if start == MAGIC => {
+            let container = Unpacker::new(input, object, keys)?;
+            is_encrypted = container.is_encrypted();
+            Box::new(container)
+        }
         _ => Box::new(input),
-    })
+    };
+    Ok(Unpacked { object: object.to_owned(), input, is_encrypted })
 }
 
 /// Begins to write one object, which appears or replaces another only when it is complete.

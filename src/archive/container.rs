@@ -151,6 +151,10 @@ impl<R: Read> Unpacker<R> {
         Ok(Self { input, object, name, chain, decompressor, content, taken: 0, end: None })
     }
 
+    pub(super) fn is_encrypted(&self) -> bool {
+        self.chain.key.is_some()
+    }
+
     /// Fails unless the object was written under this name.
     pub(super) fn named(self, name: &str) -> Result<Self, Error> {
         if self.name == name.as_bytes() {

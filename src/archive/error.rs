@@ -43,6 +43,15 @@ pub enum Error {
         /// The keys that were given instead.
         reason: String,
     },
+    /// The object is not encrypted, although keys were given.
+    #[error(
+        "{object} is not encrypted, so it may be forged (if it is from before the key was added, \
+         give --archive-allow-unencrypted)"
+    )]
+    Unencrypted {
+        /// Its path or URL.
+        object: String,
+    },
     /// Two chunks hold different entries at one index.
     #[error("{object} and a chunk that it overlaps differ at index {index}")]
     Conflict {
@@ -91,9 +100,20 @@ impl Error {
         }
     }
 
+    /// Returns whether one object cannot be read.
+    pub(super) fn is_about_object(&self) -> bool {
+        matches!(
+            self,
+            Self::Damaged { .. }
+                | Self::Missing { .. }
+                | Self::Key { .. }
+                | Self::Unencrypted { .. }
+        )
+    }
+
     /// Returns whether the error concerns the content of the archive, so that other objects may
     /// still be usable.
-    pub(super) fn is_about_content(&self) -> bool {
+    pub(crate) fn is_about_content(&self) -> bool {
         !matches!(self, Self::Store { .. } | Self::Interrupted)
     }
 }

@@ -102,7 +102,24 @@ impl Folder {
     }
 
     pub(super) fn unpack(&self, path: &str, input: Download) -> Result<Unpacker<Download>, Error> {
-        Unpacker::new(input, &self.url(path), &self.keys)?.named(&format!("{}/{path}", self.id))
+        let object = self.url(path);
+        let input = Unpacker::new(input, &object, &self.keys)?;
+        if !input.is_encrypted() {
+            self.keys.check_unencrypted(&object)?;
+        }
+        input.named(&format!("{}/{path}", self.id))
+    }
+
+    pub(super) fn with_keys(&self, keys: Keys) -> Self {
+        Self { keys, ..self.clone() }
+    }
+
+    /// Returns whether a base begins intact, and is encrypted as a new one would be.
+    pub fn has_current_key(&self, base: Base) -> Result<bool, Error> {
+        match self.with_keys(self.keys.current()).read_base(base, |_| Ok(())) {
+            Err(error) if error.is_about_object() => Ok(false),
+            other => other.map(|()| true),
+        }
     }
 
     /// Opens a base, and passes it to `read`.

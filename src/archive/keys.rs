@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
+use raftkv_frontends::text::decode_lines;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
@@ -23,8 +24,12 @@ pub(super) const WRAPPED_BYTES: usize = ID_BYTES + NONCE_LEN + KEY_BYTES + TAG_B
 
 /// The keys of a key file. The first encrypts, and all decrypt. The default has none.
 #[derive(Clone, Default)]
-pub struct Keys(Arc<[Key]>);
+pub struct Keys {
+    keys: Arc<[Key]>,
+    allows_unencrypted: bool,
+}
 
+#[derive(Clone)]
 struct Key {
     /// A fingerprint, which names the key in objects and in errors.
     id: [u8; ID_BYTES],
@@ -34,6 +39,9 @@ struct Key {
 impl Keys {
     /// Reads a key file. An error never quotes its content.
     pub fn read(path: &Path) -> Result<Self, String> {
+        if path.to_str().and_then(decode).is_some() && !path.exists() {
+            return Err("expected the path of a file, not the key itself".to_owned());
+        }
         let mut bytes = Vec::new();
         File::open(path)
             .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
@@ -46,32 +54,56 @@ impl Keys {
     /// Parses 32 raw bytes, or lines of `[LABEL:]KEY` in hexadecimal or Base64, and `#` comments.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
         if let Ok(raw) = bytes.try_into() {
-            return Ok(Self([Key::new(raw)].into()));
+            return Ok(Self { keys: [Key::new(raw)].into(), allows_unencrypted: false });
         }
         if bytes.len() as u64 > FILE_BYTES_MAX {
             return Err(format!("it is larger than {FILE_BYTES_MAX} bytes"));
         }
-        let text = String::from_utf8_lossy(bytes);
-        let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
-        let keys = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
-        let keys = keys.map(|(number, line)| {
-            let key = line.rsplit([':', ' ', '\t']).next().and_then(decode);
-            key.map(Key::new).ok_or(format!("line {number} is not 32 bytes in hex or Base64"))
+        let text = decode_lines(bytes);
+        let text = String::from_utf8_lossy(&text);
+        let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
+        let keys = (1..).zip(lines).filter(|(_, line)| !line.is_empty()).map(|(number, line)| {
+            let mut words = line.rsplit([':', ' ', '\t']).map(decode);
+            match words.next().flatten() {
+                None => Err(format!("line {number} is not 32 bytes in hex or Base64")),
+                Some(_) if words.any(|key| key.is_some()) => {
+                    Err(format!("line {number} has several keys, which need a line each"))
+                }
+                Some(key) => Ok(Key::new(key)),
+            }
         });
-        let keys = Self(keys.collect::<Result<_, _>>()?);
+        let keys = Self { keys: keys.collect::<Result<_, _>>()?, allows_unencrypted: false };
         if keys.is_empty() { Err("it has no key".to_owned()) } else { Ok(keys) }
     }
 
     /// Returns whether there is no key, so that objects are written unencrypted.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.keys.is_empty()
+    }
+
+    /// Sets whether unencrypted objects are read although there are keys.
+    #[must_use]
+    pub fn allowing_unencrypted(self, allows_unencrypted: bool) -> Self {
+        Self { allows_unencrypted, ..self }
+    }
+
+    /// Refuses an unencrypted object if there are keys: anyone who can write to the store could
+    /// have made it.
+    pub(super) fn check_unencrypted(&self, object: &str) -> Result<(), Error> {
+        let is_allowed = self.is_empty() || self.allows_unencrypted;
+        if is_allowed { Ok(()) } else { Err(Error::Unencrypted { object: object.to_owned() }) }
+    }
+
+    /// Returns only the key that encrypts.
+    pub(super) fn current(&self) -> Self {
+        Self { keys: self.keys.iter().take(1).cloned().collect(), allows_unencrypted: false }
     }
 
     /// Draws a key for one object, and appends its wrapped form to the `header` that it
     /// authenticates.
     pub(super) fn wrap_new(&self, header: &mut Vec<u8>) -> io::Result<Option<LessSafeKey>> {
-        let Some(key) = self.0.first() else { return Ok(None) };
+        let Some(key) = self.keys.first() else { return Ok(None) };
         let failed = |_| io::Error::other("cannot create an encryption key");
         let (mut secret, mut nonce) = ([0; KEY_BYTES], [0; NONCE_LEN]);
         SystemRandom::new().fill(&mut secret).map_err(failed)?;
@@ -88,7 +120,7 @@ impl Keys {
     pub(super) fn unwrap_from(&self, object: &str, header: &[u8]) -> Result<LessSafeKey, Error> {
         let (before, wrapped) = header.split_at(header.len() - WRAPPED_BYTES);
         let (id, wrapped) = wrapped.split_at(ID_BYTES);
-        let Some(key) = self.0.iter().find(|key| key.id == id) else {
+        let Some(key) = self.keys.iter().find(|key| key.id == id) else {
             let reason = match self.is_empty() {
                 true => "give its file with --archive-key-file".to_owned(),
                 false => format!("wrong key, --archive-key-file has only {}", self.ids()),
@@ -105,7 +137,7 @@ impl Keys {
     }
 
     fn ids(&self) -> String {
-        self.0.iter().map(|key| hex(&key.id)).collect::<Vec<_>>().join(", ")
+        self.keys.iter().map(|key| hex(&key.id)).collect::<Vec<_>>().join(", ")
     }
 }
 

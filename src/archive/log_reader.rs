@@ -62,16 +62,15 @@ impl<'a> LogReader<'a> {
     /// Visits the range. Returns the errors of the chunks that were not needed.
     pub(super) fn read(mut self, visit: &mut Visitor<'_>) -> Result<Vec<Error>, Error> {
         while let Some((chunk, download)) = self.next_chunk()? {
-            if chunk.first > self.visited + 1 || !self.is_in_range(chunk) {
+            if chunk.first > self.visited + 1 {
+                break;
+            }
+            if !self.is_in_range(chunk) {
                 continue;
             }
             self.repeated = self.repeated.split_off(&chunk.first);
             match download.and_then(|download| self.read_chunk(chunk, download, visit)) {
-                Err(
-                    error @ (Error::Damaged { .. } | Error::Missing { .. } | Error::Key { .. }),
-                ) => {
-                    self.damage.push((chunk.last, error));
-                }
+                Err(error) if error.is_about_object() => self.damage.push((chunk.last, error)),
                 other => other?,
             }
         }

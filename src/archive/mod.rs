@@ -27,7 +27,8 @@ use object_store::ObjectStore;
 use raftkv_storage::types::ClusterId;
 
 pub use self::audit::Verified;
-pub use self::backup::{create_object, is_archive, open_backup, unpack};
+pub use self::backup::{Unpacked, create_object, unpack};
+pub(crate) use self::backup::{is_archive, open_backup};
 pub use self::catalog::{Catalog, Gap, Period, Target};
 pub use self::container::{MAGIC, Packer};
 pub use self::error::Error;
@@ -99,7 +100,7 @@ impl Archive {
             }
             _ => Err(Error::Refused(format!(
                 "found no archive or backup at {url}; give the location that 'raftkv serve \
-                 --archive' was given"
+                 --archive' was given, or the full name of one backup"
             ))),
         }
     }

@@ -5,7 +5,7 @@
 
 use super::error::Error;
 use super::folder::{Chunks, Folder};
-use super::names::{BASES, Base, Chunk, group_path};
+use super::names::{BASES, Base, Chunk, Point, group_path};
 use crate::persist::backup::Backup;
 
 /// The objects that retention has removed.
@@ -25,8 +25,10 @@ impl Folder {
         let bases = self.bases()?;
         let before = bases.iter().rposition(|it| it.time_ms <= cutoff_ms).map_or(0, |at| at + 1);
         let (mut kept, mut damage) = (0, None);
+        // Bases from before the key was added expire too.
+        let reader = self.with_keys(self.keys.clone().allowing_unencrypted(true));
         for at in (1..before).rev() {
-            match self.read_base(bases[at], Backup::verify) {
+            match reader.read_base(bases[at], Backup::verify) {
                 Ok(_) => kept = at,
                 Err(error) if error.is_about_content() => damage = damage.or(Some(error)),
                 Err(error) => return Err(error),
@@ -37,21 +39,22 @@ impl Folder {
         }
         let names = bases[..kept].iter().map(|base| base.point().name());
         self.store.join(BASES).delete(names.collect())?;
-        let chunks = if before > 0 { self.prune_log(bases[kept])? } else { 0 };
+        let chunks = if before > 0 { self.prune_log(bases[kept], cutoff_ms)? } else { 0 };
         damage.map_or(Ok(Pruned { bases: kept, chunks }), Err)
     }
 
-    /// Removes the log before the oldest base, one group at a time.
-    fn prune_log(&self, base: Base) -> Result<usize, Error> {
+    /// Removes the log before the oldest base, one group at a time. An idle cluster takes no new
+    /// base, so its markers also expire by their time, except in the newest group.
+    fn prune_log(&self, base: Base, cutoff_ms: u64) -> Result<usize, Error> {
+        let groups = self.groups()?;
+        let has_expired = |it: &Chunk| it.time_ms < cutoff_ms && Some(&it.group) != groups.last();
         let is_obsolete = |chunk: &Chunk| match chunk.is_marker() {
-            true => chunk.end() < base.point(),
+            true => chunk.end() < base.point() || has_expired(chunk),
             false => chunk.last <= base.index,
         };
         let mut removed = 0;
-        for group in self.groups()? {
-            if group.index > base.index + 1 {
-                break;
-            }
+        let last = Point { index: base.index + 1, time_ms: cutoff_ms };
+        for &group in groups.iter().take_while(|group| **group <= last) {
             let chunks = Chunks::new(self, vec![group]).collect::<Result<Vec<_>, _>>()?;
             let names: Vec<_> = chunks.into_iter().filter(is_obsolete).map(Chunk::name).collect();
             removed += names.len();

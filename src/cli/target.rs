@@ -43,8 +43,16 @@ impl TargetArgs {
         access: &Access,
         stop: &AtomicBool,
     ) -> anyhow::Result<Replayed> {
-        let catalog =
-            Archive::open(location, access)?.choose(self.archived_cluster, self.target())?;
+        let archive = Archive::open(location, access)?;
+        let catalog = archive.choose(self.archived_cluster, self.target())?;
+        // The newest cluster may be only a trial restore of an old state.
+        if !self.is_given() && archive.clusters()?.len() > 1 {
+            print_note(format_args!(
+                "note: the archive holds several clusters, of which {} is the newest; 'raftkv \
+                 archive status' lists them, and --cluster chooses another",
+                catalog.folder().id()
+            ));
+        }
         let mut show = show_progress("replayed");
         let replayed = catalog.replay(self.target(), &mut |index| {
             show(index);

@@ -97,12 +97,17 @@ pub(super) fn check_import_source(matches: &ArgMatches) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Removes `USER:PASSWORD` from a quoted URL, such as one that clap has refused.
+/// Removes `USER:PASSWORD` and the query from a quoted URL, such as one that clap has refused.
 pub(super) fn hide_url_credentials(message: &str) -> String {
-    match (message.find(['\'', '"']), message.rfind('@')) {
+    let hide_query = |part: &str| match part.split_once('?') {
+        Some((url, _)) if url.contains("://") && !url.contains(' ') => format!("{url}?..."),
+        _ => part.to_owned(),
+    };
+    let message = match (message.find(['\'', '"']), message.rfind('@')) {
         (Some(start), Some(end)) if start < end && message[start..end].contains(':') => {
             format!("{}...{}", &message[..=start], &message[end..])
         }
         _ => message.to_owned(),
-    }
+    };
+    Vec::from_iter(message.split('\'').map(hide_query)).join("'")
 }

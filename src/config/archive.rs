@@ -18,7 +18,7 @@ pub(super) struct ArchiveArgs {
     /// Continuously store the log here, for point-in-time recovery: s3://BUCKET/PREFIX, or a
     /// directory that all nodes share
     #[arg(long, env = unless_empty("RAFTKV_ARCHIVE"), value_name = "URL")]
-    #[arg(value_parser = store::location())]
+    #[arg(value_parser = store::location(), hide_env_values = true)]
     archive: Option<Location>,
     /// How far back a restore from the archive must reach [default: 7d]
     #[arg(long, env = unless_empty("RAFTKV_ARCHIVE_RETAIN"), value_name = "TIME")]

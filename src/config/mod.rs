@@ -31,6 +31,7 @@ pub use common::CommonArgs;
 pub use error::ConfigError;
 pub use operations::OperationsArgs;
 pub use secret::Secret;
+#[doc(hidden)]
 pub use store::StoreArgs;
 pub use users::UsersConfig;
 pub use validated::{BackupSchedule, ClientConfig, Config, MembershipConfig, ReadMode};

@@ -7,6 +7,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use clap::builder::{FalseyValueParser, OsStringValueParser, TypedValueParser};
+use raftkv_frontends::text::decode_lines;
 use reqwest::Url;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -38,9 +39,14 @@ pub struct StoreArgs {
     #[arg(long, env = unless_empty("RAFTKV_ARCHIVE_KEY_FILE"), value_name = "FILE")]
     #[arg(help_heading = HEADING)]
     archive_key_file: Option<PathBuf>,
+    /// With keys, also read objects that are not encrypted, such as those from before the key was
+    /// added. Anyone who can write to the store can forge them
+    #[arg(long, env = "RAFTKV_ARCHIVE_ALLOW_UNENCRYPTED", help_heading = HEADING)]
+    #[arg(value_parser = FalseyValueParser::new())]
+    archive_allow_unencrypted: bool,
     /// URL of an S3-compatible store [default: AWS_ENDPOINT_URL, or AWS]
     #[arg(long, env = unless_empty("RAFTKV_ARCHIVE_ENDPOINT"), value_name = "URL")]
-    #[arg(help_heading = HEADING)]
+    #[arg(hide_env_values = true, help_heading = HEADING)]
     archive_endpoint: Option<String>,
     /// Region of the bucket [default: AWS_REGION, or us-east-1]
     #[arg(long, env = unless_empty("RAFTKV_ARCHIVE_REGION"), value_name = "NAME")]
@@ -84,7 +90,8 @@ impl StoreArgs {
 
     pub(super) fn keys(&self) -> Result<Keys, ConfigError> {
         let keys = self.archive_key_file.as_deref().map(Keys::read).transpose();
-        Ok(keys.map_err(|reason| invalid("--archive-key-file", reason))?.unwrap_or_default())
+        let keys = keys.map_err(|reason| invalid("--archive-key-file", reason))?;
+        Ok(keys.unwrap_or_default().allowing_unencrypted(self.archive_allow_unencrypted))
     }
 
     fn s3(&self, location: &Location) -> Result<S3Settings, ConfigError> {
@@ -123,9 +130,11 @@ impl StoreArgs {
         if let (None, None, Some(file)) = (&id, &secret, &self.archive_credentials_file) {
             return read_profile(file);
         }
-        // A session token belongs to the key beside it.
-        let token = variable("AWS_SESSION_TOKEN").filter(|_| id.is_none());
-        let id = id.or_else(|| variable("AWS_ACCESS_KEY_ID"));
+        let standard_id = variable("AWS_ACCESS_KEY_ID");
+        let id = id.or_else(|| standard_id.clone());
+        // A session token belongs to the key beside it, if there is one.
+        let has_other_key = standard_id.is_some() && standard_id != id;
+        let token = variable("AWS_SESSION_TOKEN").filter(|_| !has_other_key);
         let secret = secret.or_else(|| variable("AWS_SECRET_ACCESS_KEY"));
         if id.is_some() || secret.is_some() {
             return static_credentials(id, secret, token).map_err(|reason| invalid(KEY_ID, reason));
@@ -183,7 +192,7 @@ fn static_credentials(
 /// Reads one profile of an AWS credentials file.
 fn read_profile(path: &Path) -> Result<Credentials, ConfigError> {
     let failed = |reason: String| invalid("--archive-credentials-file", reason);
-    let bytes = read_file(path).map_err(failed)?;
+    let bytes = decode_lines(&read_file(path).map_err(failed)?);
     let text = String::from_utf8_lossy(&bytes);
     let section = format!("[{}]", variable("AWS_PROFILE").as_deref().unwrap_or("default"));
     let lines = text.lines().map(str::trim).skip_while(|line| *line != section).skip(1);
@@ -202,7 +211,8 @@ fn read_profile(path: &Path) -> Result<Credentials, ConfigError> {
 }
 
 fn read_authorities(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read_file(path)?).collect();
+    let text = decode_lines(&read_file(path)?);
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
     let found = found.ok().filter(|found| !found.is_empty());
     found.ok_or_else(|| format!("{} has no certificate in PEM format", path.display()))
 }

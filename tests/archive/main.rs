@@ -5,6 +5,7 @@
 mod container;
 mod faulty_store;
 mod history;
+mod https;
 mod replay;
 mod retention;
 mod s3;

@@ -1,7 +1,9 @@
 //! Retention, also when it is interrupted or runs during a restore.
 
-use raftkv::archive::Archive;
+use std::sync::Arc;
+
 use raftkv::archive::Target::{End, Index, Time};
+use raftkv::archive::{Archive, Folder, Keys};
 use raftkv_test_support::process::assert_says;
 
 use crate::faulty_store::FaultyStore;
@@ -90,6 +92,48 @@ fn idle_cluster_loses_only_old_markers() {
     history.assert_restores(Time(time_of(500)), 61);
     history.change_leader();
     assert_eq!(history.writer.end(), Some(61));
+}
+
+#[test]
+fn markers_of_a_cluster_that_stays_idle_expire_without_a_new_base() {
+    let (store, mut history) = History::in_memory(10);
+    history.put_bases(&[10]);
+    for day in 1..=20 {
+        history.change_leader();
+        history.writer.put_marker(10, time_of(100 * day)).unwrap();
+    }
+    history.folder.prune(time_of(1_050)).unwrap();
+    assert_eq!(store.paths("/log/").len(), 10);
+    store.take_count("");
+    history.folder.prune(time_of(1_050)).unwrap();
+    assert_eq!(store.take_count("list"), 2, "newer groups are not listed");
+    history.folder.prune(time_of(5_000)).unwrap();
+    assert_eq!(store.paths("/log/").len(), 1);
+    history.assert_restores(Time(time_of(2_000)), 10);
+}
+
+#[test]
+fn objects_from_before_the_key_expire() {
+    let store = FaultyStore::default();
+    let archive = |keys| Archive::in_store(Arc::new(store.clone()), keys);
+    let mut plain = History::new(&archive(Keys::default()), 7);
+    plain.grow_to(30);
+    plain.put_log(2..=30, 10);
+    plain.put_bases(&[1, 15]);
+    let mut keyed = History::new(&archive(keys(1)), 7);
+    keyed.grow_to(30);
+    let new = keyed.try_base(30).unwrap();
+    keyed.assert_restores(End, 30);
+    assert_eq!(keyed.folder.prune(time_of(20)).unwrap().bases, 1);
+
+    let old = keyed.folder.bases().unwrap()[0];
+    let rotated = Keys::parse(format!("{}\n{}", "02".repeat(32), "01".repeat(32)).as_bytes());
+    let rotated = archive(rotated.unwrap()).cluster(keyed.folder.id());
+    let fits = |folder: &Folder| [old, new].map(|base| folder.has_current_key(base).unwrap());
+    assert_eq!(
+        [&plain.folder, &keyed.folder, &rotated].map(fits),
+        [[true, false], [false, true], [false, false]]
+    );
 }
 
 #[test]

@@ -57,6 +57,10 @@ fn archive_and_backup_work_in_a_real_bucket() {
     assert_eq!((pruned.bases, pruned.chunks), (1, 5));
     assert_says(&shell.run(&format!("archive verify {URL}/")), "replayed 3 entries");
     check_errors(&shell, &backup);
+    let mut upload = create_object(&backup.parse().unwrap(), &access).unwrap();
+    upload.write_all(&backup_of(&history)).unwrap();
+    upload.finish().unwrap();
+    shell.assert_fails(&format!("{RESTORE} {backup}"), "is not encrypted");
     check_credential_files(&mut shell);
 }
 
@@ -114,4 +118,9 @@ fn unusable_endpoint_is_an_error_without_secrets() {
         let line = format!("archive status {URL} --archive-endpoint {endpoint}");
         assert!(!shell.assert_fails(&line, cause).contains("hunter2"));
     }
+    let line = format!("archive status {URL}?secret_access_key=hunter2");
+    assert!(!shell.assert_fails(&line, "takes no options").contains("hunter2"));
+    let variables = ["RAFTKV_ARCHIVE", "RAFTKV_ARCHIVE_ENDPOINT"];
+    shell.env = variables.map(|name| (name, "s3://id:hunter2@bucket".into())).into();
+    assert!(!(shell.run("serve --help") + &shell.run("archive status --help")).contains("hunter2"));
 }

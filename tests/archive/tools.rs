@@ -166,11 +166,8 @@ fn restore_reads_compressed_and_encrypted_backups() {
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(&plain).unwrap();
     let zstd = zstd::encode_all(&plain[..], 1).unwrap();
-    for (bytes, truncated) in [
-        (gzip.finish().unwrap(), "unexpected end of file"),
-        (zstd, "file is damaged"),
-        (pack(&plain, &keys(1)), "file is damaged"),
-    ] {
+    let truncated = "file is damaged: it is truncated";
+    for bytes in [gzip.finish().unwrap(), zstd, pack(&plain, &keys(1))] {
         fs::write(shell.path("file"), &bytes).unwrap();
         assert_eq!(shell.restore("file --archive-key-file key")["index"], 30);
         fs::write(shell.path("file"), &bytes[..bytes.len() - 1]).unwrap();
@@ -179,6 +176,47 @@ fn restore_reads_compressed_and_encrypted_backups() {
     shell.assert_fails(&format!("{RESTORE} file"), "file is encrypted");
     let base = tree(&shell.path("archive")).swap_remove(3);
     assert_eq!(shell.restore(&format!("{} --archive-key-file key", base.display()))["index"], 1);
+}
+
+#[test]
+fn keys_refuse_an_unencrypted_chunk_or_cluster() {
+    let (shell, restore) = (Shell::new(), format!("{RESTORE} archive --archive-key-file key"));
+    shell.history(true);
+    let keyless = Archive::open(&shell.path("archive").into(), &Access::default()).unwrap();
+    let mut forged = History::new(&keyless, 7);
+    forged.grow_to(31);
+    forged.put_log(31..=31, 1);
+    assert_says(&shell.assert_fails(&restore, "is not encrypted"), "use --to-index 30");
+    shell.assert_fails("archive verify archive --archive-key-file key", "is not encrypted");
+    let allowed = "archive --archive-key-file key --archive-allow-unencrypted";
+    assert_eq!(shell.restore(allowed)["index"], 31);
+
+    let mut newer = History::new(&keyless, 8);
+    newer.clock_ms += 100_000;
+    newer.grow_to(5);
+    newer.put_bases(&[5]);
+    let notes = shell.assert_fails(&restore, "--archive-allow-unencrypted");
+    assert_says(&notes, &format!("several clusters, of which {} is", newer.folder.id()));
+
+    fs::write(shell.path("file"), backup_of(&newer)).unwrap();
+    let (is_success, _, notes) = shell.output("inspect backup file --archive-key-file key");
+    assert!(is_success && notes.contains("warning: file is not encrypted"), "{notes}");
+}
+
+#[test]
+fn key_file_is_read_as_editors_save_it_and_no_key_is_shown() {
+    let (shell, [key, other]) = (Shell::new(), ["01", "02"].map(|it| it.repeat(32)));
+    let status = "archive status archive --archive-key-file";
+    shell.history(true);
+    let utf16 =
+        Vec::from_iter(format!("\u{feff}{key}\r\n").encode_utf16().flat_map(u16::to_le_bytes));
+    for text in [utf16, format!("{other} # new\r{key} # old\r").into()] {
+        fs::write(shell.path("edited"), text).unwrap();
+        shell.run(&format!("{status} edited"));
+    }
+    fs::write(shell.path("edited"), format!("{other} {key}")).unwrap();
+    shell.assert_fails(&format!("{status} edited"), "line 1 has several keys");
+    assert!(!shell.assert_fails(&format!("{status} {key}"), "not the key itself").contains(&key));
 }
 
 #[test]
@@ -203,6 +241,11 @@ fn status_and_verify_report_gaps_and_damage() {
     shell.assert_fails("archive find archive --key k --archive-key-file key", "is damaged");
     fs::remove_file(&chunk).unwrap();
     shell.assert_fails(verify, "entry 12 is missing");
+    let since = "--since 2027-01-15T08:00:25.000Z";
+    shell.assert_fails(verify, since);
+    assert_says(&shell.run(&format!("{verify} {since}")), "replayed 5 entries");
+    shell.assert_fails(&format!("{verify} --since 2027-01-15T08:00:24Z"), "entry 12 is missing");
+    shell.assert_fails(&format!("{verify} --since 2028-01-01T00:00Z"), "ends before");
     let gaps = &shell.json("archive status archive")["clusters"][0]["gaps"];
     assert_eq!((&gaps[0]["after"]["index"], &gaps[0]["before"]["index"]), (&11.into(), &25.into()));
     let failed: Value = serde_json::from_str(&shell.output(&format!("{verify} --json")).1).unwrap();
@@ -246,7 +289,9 @@ fn find_sees_every_kind_of_write_to_a_key() {
         (&33.into(), &1.into())
     );
     assert_eq!(shell.run("archive find archive --since 2027-01-15T08:00:35Z").lines().count(), 2);
-    assert_eq!(shell.run("archive find archive --key absent"), "no match\n");
+    let (_, found, notes) = shell.output("archive find archive --key absent");
+    assert_eq!(found, "no match\n");
+    assert_says(&notes, "to index 36 (2027-01-15T08:00:36.000Z)");
     for (command, cause) in [("FLUSHAL", "unknown"), ("GET", "change data"), ("EVAL", "script")] {
         shell.assert_fails(&format!("archive find archive --command {command}"), cause);
     }

@@ -66,3 +66,19 @@ fn new_leader_lists_only_the_newest_groups() {
     let third = store.read(&store.paths("22-0000000000000030")[0]).len() as u64;
     assert_eq!(history.folder.log_bytes_after(21).unwrap(), third);
 }
+
+#[test]
+fn damaged_chunk_ends_the_download() {
+    let (store, mut history) = History::in_memory(200);
+    history.put_bases(&[1]);
+    for first in 2..=200 {
+        history.change_leader();
+        history.put_log(first..=first, 1);
+    }
+    store.flip_a_bit(&store.paths("/log/")[0]);
+    let catalog = history.folder.catalog().unwrap();
+    store.take_count("");
+    catalog.replay(End, &mut |_| true).unwrap_err();
+    let listings = store.take_count("list");
+    assert!(listings < 100, "{listings} groups were listed");
+}

@@ -97,6 +97,25 @@ fn backup_is_encrypted_with_a_key_and_named_in_a_directory() {
 }
 
 #[test]
+fn added_or_rotated_key_alone_restores_the_end() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    let mut cluster = Cluster::ready(1, &["--archive", &path("archive")]);
+    wait_until("the first base", || cli(&["archive", "status", &path("archive")]).is_ok());
+    cluster.nodes[0].add_flag(&format!("--archive-key-file={}", path("key")));
+    for digits in ["ab", "cd"] {
+        fs::write(path("key"), digits.repeat(32)).unwrap();
+        cluster.nodes[0].restart();
+        cluster.put(digits, "value");
+        wait_until("a restore with the new key", || {
+            let _ = fs::remove_dir_all(path("data"));
+            let source = ["restore", &path("archive"), "--archive-key-file", &path("key")];
+            cli(&[&source[..], &["--node-id=A", "--data-dir", &path("data")]].concat()).is_ok()
+        });
+    }
+}
+
+#[test]
 fn url_is_never_taken_for_a_local_path() {
     let (cluster, dir) = (Cluster::ready(1, &[]), tempfile::tempdir().unwrap());
     for (command, url) in [("backup", "gs://b/x"), ("export", "gs://b/x"), ("export", "s3://b/x")] {

@@ -15,8 +15,10 @@ use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt};
 use super::{Backend, Listing, Pending, Sink, Store, Upload};
 use crate::archive::error::Error;
 
-/// S3 takes at most 10,000 parts, so an object has at most 78 GiB.
 const PART_BYTES: usize = 8 << 20;
+/// S3 takes at most 10,000 parts, so those after the first half are larger. That allows 664 GiB.
+const SMALL_PARTS: usize = 5_000;
+const LARGE_PART_BYTES: usize = 128 << 20;
 const RANGE_BYTES: u64 = 4 << 20;
 const RANGES_AHEAD: usize = 2;
 const RANGE_ATTEMPTS: usize = 3;
@@ -136,7 +138,13 @@ impl Backend for Objects {
 
     fn create(&self) -> Result<Upload, Error> {
         let object = self.clone();
-        Ok(Upload::new(Parts { object, buffer: Vec::new(), upload: None, in_flight: None }))
+        Ok(Upload::new(Parts {
+            object,
+            buffer: Vec::new(),
+            sent: 0,
+            upload: None,
+            in_flight: None,
+        }))
     }
 
     fn delete(&self, names: Vec<String>) -> Result<(), Error> {
@@ -199,11 +207,18 @@ impl Read for Download {
 struct Parts {
     object: Objects,
     buffer: Vec<u8>,
+    /// The number of parts before the buffer.
+    sent: usize,
     upload: Option<Arc<tokio::sync::Mutex<Box<dyn MultipartUpload>>>>,
     in_flight: Option<Pending<()>>,
 }
 
 impl Parts {
+    /// Returns how many more bytes the current part takes.
+    fn free_bytes(&self) -> usize {
+        (if self.sent < SMALL_PARTS { PART_BYTES } else { LARGE_PART_BYTES }) - self.buffer.len()
+    }
+
     fn send_part(&mut self) -> Result<(), Error> {
         self.in_flight.take().map(Pending::wait).transpose()?;
         let upload = match &self.upload {
@@ -217,6 +232,7 @@ impl Parts {
         let part = std::mem::take(&mut self.buffer).into();
         let send = |_| async move { upload.lock().await.put_part(part).await };
         self.in_flight = Some(self.object.request("write", send));
+        self.sent += 1;
         Ok(())
     }
 }
@@ -224,10 +240,10 @@ impl Parts {
 impl Sink for Parts {
     fn append(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
         while !bytes.is_empty() {
-            if self.buffer.len() == PART_BYTES {
+            if self.free_bytes() == 0 {
                 self.send_part()?;
             }
-            let (now, later) = bytes.split_at(bytes.len().min(PART_BYTES - self.buffer.len()));
+            let (now, later) = bytes.split_at(bytes.len().min(self.free_bytes()));
             self.buffer.extend_from_slice(now);
             bytes = later;
         }
@@ -263,6 +279,18 @@ impl Drop for Parts {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn late_parts_are_larger() {
+        let object = Objects::new(Arc::new(object_store::memory::InMemory::new()), "store:");
+        let (object, sent) = (Objects { path: "base".into(), ..object }, SMALL_PARTS - 1);
+        let mut parts = Parts { object, buffer: Vec::new(), sent, upload: None, in_flight: None };
+        parts.append(&vec![7; 3 * PART_BYTES]).unwrap();
+        assert_eq!((parts.sent, parts.buffer.len()), (SMALL_PARTS, 2 * PART_BYTES));
+        let object = parts.object.clone();
+        Box::new(parts).commit().unwrap();
+        assert_eq!(object.size().unwrap(), Some(3 * PART_BYTES as u64));
+    }
 
     #[test]
     fn error_omits_the_request_that_a_response_repeats() {

@@ -147,6 +147,12 @@ pub(super) fn run(catalogs: &[Catalog], filter: &Filter) -> anyhow::Result<Findi
             "note: for the state before the last match, use {cluster}--to-index {before}"
         ));
     }
+    for period in catalogs.iter().flat_map(Catalog::periods).filter(|_| matches.is_empty()) {
+        print_note(format_args!(
+            "note: the log is archived from {} to {}",
+            period.first, period.last
+        ));
+    }
     let text = match matches.is_empty() {
         true => "no match".to_owned(),
         false => Vec::from_iter(matches.iter().map(|it| it.line(has_several))).join("\n"),

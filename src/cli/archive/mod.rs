@@ -9,7 +9,7 @@ use raftkv_storage::types::ClusterId;
 use serde_json::Value;
 
 use super::output::{self, Report};
-use super::target::cluster_id;
+use super::target::{cluster_id, parse_time};
 use crate::archive::{Access, Archive, Catalog, Location};
 use crate::config::environment::unless_empty;
 use crate::config::{StoreArgs, store};
@@ -25,7 +25,14 @@ enum Tool {
     /// Print the periods that can be restored, and the gaps
     Status(Source),
     /// Read every object, replay the log from each base to the next, and compare the digests
-    Verify(Source),
+    Verify {
+        /// Only what a restore to this time or a later one needs, such as the part after a known
+        /// gap. It needs a zone: 2027-01-31T09:30:00Z
+        #[arg(long, value_name = "TIME", value_parser = parse_time)]
+        since: Option<u64>,
+        #[command(flatten)]
+        source: Source,
+    },
     /// Print the index and time of logged commands, to choose the target of a restore
     Find {
         #[command(flatten)]
@@ -39,6 +46,7 @@ enum Tool {
 struct Source {
     /// The archive: a directory or s3://BUCKET/PREFIX
     #[arg(env = unless_empty("RAFTKV_ARCHIVE"), value_parser = store::location())]
+    #[arg(hide_env_values = true)]
     url: Location,
     /// Id of one cluster in the archive [default: all]
     #[arg(long, value_name = "ID", value_parser = cluster_id)]
@@ -66,10 +74,11 @@ struct Findings {
 
 /// Runs the command and prints its result.
 pub(super) fn run(args: &ArchiveArgs) -> anyhow::Result<()> {
-    let (Tool::Status(source) | Tool::Verify(source) | Tool::Find { source, .. }) = &args.tool;
+    let (Tool::Status(source) | Tool::Verify { source, .. } | Tool::Find { source, .. }) =
+        &args.tool;
     let findings = source.open().and_then(|(catalogs, access)| match &args.tool {
         Tool::Status(_) => status::run(&catalogs, &access),
-        Tool::Verify(_) => verify::run(&catalogs),
+        Tool::Verify { since, .. } => verify::run(&catalogs, since.unwrap_or(0)),
         Tool::Find { filter, .. } => find::run(&catalogs, filter),
     });
     let Findings { mut report, problems } = match findings {

@@ -1,17 +1,23 @@
 //! `raftkv archive verify`: proves by replay that an archive can be restored.
 
+use anyhow::ensure;
 use serde_json::json;
 
 use super::Findings;
-use crate::archive::{Catalog, Verified};
+use crate::archive::{Catalog, Verified, timestamp};
 use crate::cli::output::Report;
 use crate::cli::target::show_progress;
 
-pub(super) fn run(catalogs: &[Catalog]) -> anyhow::Result<Findings> {
+pub(super) fn run(catalogs: &[Catalog], since_ms: u64) -> anyhow::Result<Findings> {
     let (mut lines, mut clusters, mut problems) = (Vec::new(), Vec::new(), Vec::new());
     let mut show = show_progress("verified");
-    for catalog in catalogs {
-        let verified = catalog.verify(&mut |index| {
+    let is_wanted = |it: &&Catalog| it.end().is_none_or(|end| end.time_ms >= since_ms);
+    ensure!(
+        catalogs.iter().any(|it| is_wanted(&it)),
+        "the archive ends before the time of --since"
+    );
+    for catalog in catalogs.iter().filter(is_wanted) {
+        let verified = catalog.verify_since(since_ms, &mut |index| {
             show(index);
             true
         })?;
@@ -35,7 +41,8 @@ pub(super) fn run(catalogs: &[Catalog]) -> anyhow::Result<Findings> {
         problems.extend(verified.problems);
     }
     if problems.is_empty() {
-        lines.push("OK: the archive is complete and valid".to_owned());
+        let since = (since_ms > 0).then(|| format!(" since {}", timestamp(since_ms)));
+        lines.push(format!("OK: the archive is complete and valid{}", since.unwrap_or_default()));
     }
     let report = Report { text: lines.join("\n"), json: json!({ "clusters": clusters }) };
     Ok(Findings { report, problems })

@@ -17,8 +17,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::archive::{self, Access, Location};
-use crate::cli::output::Progress;
+use crate::archive::{self, Access, Keys, Location};
+use crate::cli::output::{Progress, print_note};
 use crate::cli::runtime;
 
 const CHUNK_BYTES: usize = 256 << 10;
@@ -174,7 +174,7 @@ pub(crate) async fn from_backup<T: Send + 'static>(
     if let Some(path) = location.as_path() {
         let keys = access.keys.clone();
         let unpack = move |name: &Path, input| {
-            consume(name, archive::unpack(&name.to_string_lossy(), input, &keys)?)
+            consume(name, unpack_file(&name.to_string_lossy(), input, &keys)?)
         };
         return from_file(verb, path, unpack).await;
     }
@@ -200,4 +200,17 @@ pub(crate) async fn from_backup<T: Send + 'static>(
     };
     let consume = move |input| consume(name.as_ref(), Box::new(input));
     run(verb, &mut Signals::install()?, next, consume).await
+}
+
+/// Returns the plain bytes of a local file. The user has chosen it, so it need not be encrypted.
+pub(crate) fn unpack_file(
+    name: &str,
+    input: impl Read + Send + 'static,
+    keys: &Keys,
+) -> anyhow::Result<Box<dyn Read + Send>> {
+    let input = archive::unpack(name, input, keys)?;
+    if input.check_encrypted(keys).is_err() {
+        print_note(format_args!("warning: {name} is not encrypted, so no key authenticates it"));
+    }
+    Ok(Box::new(input))
 }

@@ -15,6 +15,7 @@ use raftkv_storage::keyspace::rdb_file::{FileReader, Record};
 use super::cluster::Limits;
 use super::patterns::Patterns;
 use crate::aof::{self, Unit, manifest};
+use crate::archive;
 use crate::cli::output::{CodedError, Progress, print_note};
 
 /// An auxiliary field of the importer's own RDB data: its deadlines are only approximate.
@@ -23,8 +24,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
 /// The first bytes of RDB data, an AOF, a backup, gzip, Zstandard and pzstd.
 const KNOWN_STARTS: [&[u8]; 8] = [b"RE", b"VA", b"*", b"#", b"ra", b"\x1f\x8b", b"\x28\xb5", b"P*"];
-const OTHER_COMPRESSIONS: [&[u8]; 5] =
-    [b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh", b"PK", b"\x04\"M\x18"];
+const OTHER_COMPRESSIONS: [&[u8]; 4] = [b"\xfd7zXZ", b"BZh", b"PK", b"\x04\"M\x18"];
 
 /// A record of RDB data, or a unit of an AOF.
 pub(super) enum Item {
@@ -177,13 +177,16 @@ fn open(path: &Path) -> anyhow::Result<File> {
 }
 
 /// Copies a stream to a temporary file. It stops at once if the stream has no known format.
-fn spool(mut stream: impl Read) -> anyhow::Result<File> {
+pub(super) fn spool(mut stream: impl Read) -> anyhow::Result<File> {
     let (mut file, mut start) = (temporary_file()?, Vec::new());
     (&mut stream).take(2).read_to_end(&mut start)?;
     let is_known = KNOWN_STARTS.iter().any(|known| start.starts_with(known));
     let mut rest = stream.take(if is_known { u64::MAX } else { 64 });
-    io::copy(&mut start.chain(&mut rest), &mut file).context(NoTemporarySpace)?;
-    Ok(file)
+    match io::copy(&mut start.chain(&mut rest), &mut file).map_err(io::Error::downcast) {
+        Ok(_) => Ok(file),
+        Err(Ok::<archive::Error, _>(error)) => Err(error.into()),
+        Err(Err(error)) => Err(error).context(NoTemporarySpace),
+    }
 }
 
 fn manifests(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
@@ -205,11 +208,14 @@ fn read_file(
     let (mut raw, mut name) = (BufReader::with_capacity(BUFFER_BYTES, raw), name.to_owned());
     let start = raw.fill_buf().with_context(|| format!("cannot read {name}"))?;
     if OTHER_COMPRESSIONS.iter().any(|magic| start.starts_with(magic)) {
-        bail!("{name} is compressed, but not with gzip; decompress it to standard input");
+        bail!("{name} is compressed, but not with gzip or zstd; decompress it to standard input");
     }
     let mut content: Box<dyn Read + '_> = if start.starts_with(b"\x1f\x8b") {
         name += " (decompressed)";
         Box::new(MultiGzDecoder::new(raw))
+    } else if start.starts_with(b"\x28\xb5\x2f\xfd") || start.starts_with(b"P*M\x18") {
+        name += " (decompressed)";
+        Box::new(zstd::Decoder::with_buffer(raw)?)
     } else {
         Box::new(raw)
     };

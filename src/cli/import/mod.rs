@@ -54,8 +54,8 @@ use verify::Tolerance;
 #[derive(Clone, Debug, clap::Args)]
 pub struct ImportArgs {
     /// A raftkv backup or archive (a path or `s3://BUCKET/PREFIX`), an RDB or AOF file (also
-    /// gzipped), an AOF directory, - for standard input, or a running server, Sentinel or Redis
-    /// Cluster node as `redis://HOST:PORT` or `rediss://HOST:PORT`
+    /// with gzip or zstd), an AOF directory, - for standard input, or a running server, Sentinel or
+    /// Redis Cluster node as `redis://HOST:PORT` or `rediss://HOST:PORT`
     source: PathBuf,
     /// Import only the keys that match this glob, as in KEYS, and no function libraries. It may be
     /// repeated, and does not apply to an AOF

@@ -16,6 +16,7 @@ use super::input::{self, Input, NoTemporarySpace, temporary_file};
 use super::patterns::Patterns;
 use crate::archive::{self, Archive, Keys, Location};
 use crate::cli::backup::summary;
+use crate::cli::backup::transfer::unpack_file;
 use crate::cli::output::{CodedError, Progress, print_note};
 use crate::cli::target::TargetArgs;
 use crate::config::StoreArgs;
@@ -59,19 +60,28 @@ impl Stored {
                     return Ok(Self::Redis(Input::of_file(name, file)?));
                 }
                 file.rewind()?;
-                Saved::Backup { content: archive::unpack(&name, file, &access()?.keys)?, name }
+                Saved::Backup { content: unpack_file(&name, file, &access()?.keys)?, name }
             }
             None => match access()? {
                 access if archive::is_archive(&location, &access)? => {
                     Saved::Archive(location, access.into())
                 }
-                access => Saved::Backup {
-                    content: archive::open_backup(&location, &access)?,
-                    name: location.to_string(),
-                },
+                access => return Self::of_object(&location, &access),
             },
         };
         Ok(Self::Raftkv(saved))
+    }
+
+    /// Opens a backup in a store, or downloads an RDB or AOF file.
+    fn of_object(location: &Location, access: &archive::Access) -> anyhow::Result<Self> {
+        let (name, mut start) = (location.to_string(), Vec::new());
+        let mut content = archive::open_backup(location, access)?;
+        content.by_ref().take(BACKUP_MAGIC.len() as u64).read_to_end(&mut start)?;
+        let (is_backup, content) = (start == BACKUP_MAGIC, io::Cursor::new(start).chain(content));
+        Ok(match is_backup {
+            true => Self::Raftkv(Saved::Backup { name, content: Box::new(content) }),
+            false => Self::Redis(Input::of_file(name, input::spool(content)?)?),
+        })
     }
 }
 

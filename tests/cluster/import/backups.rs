@@ -10,6 +10,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Resp, Value};
+use raftkv_test_support::process::seaweed::{BUCKET, Seaweed};
 use raftkv_test_support::process::{Cluster, Node, program, wait_for};
 use serde_json::{Value as Json, json};
 
@@ -165,6 +166,40 @@ fn interrupted_import_leaves_no_partial_value_and_can_be_repeated() {
 }
 
 #[test]
+fn import_continues_through_a_failover() {
+    let (mut cluster, leader) = start_cluster(3, &[]);
+    let (mut resp, follower) = (cluster.nodes[leader].resp(), (leader + 1) % 3);
+    ["a", "b", "c"].into_iter().for_each(|key| add_long_list(&mut resp, key));
+    let file = back_up(&cluster, &[]);
+    call(&mut resp, "FLUSHALL");
+    let importer = Importer::start(&cluster.nodes[follower], file.to_str().unwrap(), &[]);
+    wait_for("the first step", || (call(&mut resp, "DBSIZE") != Value::Integer(0)).then_some(()));
+    cluster.nodes[leader].kill();
+    assert_says(&importer.end().unwrap(), &["imported 3 keys"]);
+    let node = &cluster.nodes[cluster.leader()];
+    run(node, &["DEL leader?"]);
+    assert_says(&import(node, &file, &["--verify"]).unwrap(), &["verified: 3 keys"]);
+}
+
+#[needs("seaweedfs-4.18")]
+#[test]
+fn rdb_file_is_read_with_zstd_and_from_s3() {
+    let ((cluster, _), store) = (start_cluster(1, &[]), Seaweed::start());
+    let (node, file) = (&cluster.nodes[0], cluster.dir().join("dump.rdb"));
+    run(node, &["MSET a 1 b 2"]);
+    node.cli(&["export", file.to_str().unwrap()]).unwrap();
+    let compressed = zstd::encode_all(File::open(&file).unwrap(), 1).unwrap();
+    fs::write(&file, &compressed).unwrap();
+    run(node, &["FLUSHALL"]);
+    import(node, &file, &["--match=a"]).unwrap();
+    assert_eq!(keys(node), "a");
+    store.put("dump.rdb.zst", &compressed);
+    let (url, flags) = (format!("s3://{BUCKET}/dump.rdb.zst"), store.flags());
+    import(node, url.as_ref(), &[&flags[0], &flags[1], &flags[2], "--match=b"]).unwrap();
+    assert_eq!(keys(node), "a b");
+}
+
+#[test]
 fn compressed_encrypted_and_piped_backups_are_read_and_damaged_ones_write_nothing() {
     let (cluster, _) = start_cluster(1, &[]);
     let (node, key) = (&cluster.nodes[0], cluster.dir().join("key"));
@@ -177,7 +212,8 @@ fn compressed_encrypted_and_piped_backups_are_read_and_damaged_ones_write_nothin
     assert_says(&import(node, &file, &[]).unwrap_err(), &["--archive-key-file"]);
     let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
     gzip.write_all(&plain).unwrap();
-    for bytes in [plain, gzip.finish().unwrap(), encrypted] {
+    let zstd = zstd::encode_all(&plain[..], 1).unwrap();
+    for bytes in [plain, gzip.finish().unwrap(), zstd, encrypted] {
         run(node, &["FLUSHALL"]);
         let mut flipped = bytes.clone();
         flipped[bytes.len() - 30] ^= 1;

@@ -20,6 +20,7 @@ pub struct Seaweed {
     pub process: Process,
     /// The address of the S3 API.
     pub address: SocketAddr,
+    filer: SocketAddr,
     /// The directory with its data and its log.
     pub dir: TempDir,
 }
@@ -54,7 +55,13 @@ impl Seaweed {
             http_get(address, "/status").is_ok()
                 && http(filer, "PUT", &probe, &[0; 4096]).is_ok_and(|(status, _)| status == 201)
         });
-        Self { process, address, dir }
+        Self { process, address, filer, dir }
+    }
+
+    /// Stores an object in the bucket.
+    pub fn put(&self, key: &str, bytes: &[u8]) {
+        let path = format!("/buckets/{BUCKET}/{key}");
+        assert_eq!(http(self.filer, "PUT", &path, bytes).unwrap().0, 201);
     }
 
     /// Returns the standard variables with which a client reaches it.
