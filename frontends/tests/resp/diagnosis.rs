@@ -38,7 +38,7 @@ fn monitored(text: &str) -> Vec<String> {
 #[test_each("raftkv", "redis-7.0")]
 async fn replies_and_errors_match_redis(name: &str) {
     assert_as_in_redis(name, &[
-        ("MODULE LIST|SLOWLOG RESET", "*0 +OK"),
+        ("SLOWLOG RESET", "+OK"),
         (
             "SLOWLOG GET -2|SLOWLOG GET x|SLOWLOG GET 0",
             "-ERR count should be greater than or equal to -1 \

@@ -10,6 +10,8 @@ use super::float::grisu;
 pub const SHOWN_BYTES: usize = 128;
 
 /// The reply to one command. The variants are RESP3's types; RESP2 and JSON each map them to fewer.
+///
+/// A few JSON and search commands have one shape per protocol: call [`Reply::in_protocol`] first.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
     /// `+OK`.

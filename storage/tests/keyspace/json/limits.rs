@@ -125,8 +125,10 @@ fn writes_that_multiply_their_arguments_stop_at_the_memory_ceiling() {
             JSON.SET k $[*] "{long}" -> OOM command not allowed when used memory > 'maxmemory'.
             JSON.STRAPPEND k $[*] "{long}{long}{long}" -> OOM command needs more working memory…
             JSON.SET big $ [{arrays}] -> OOM command not allowed…
+            JSON.DEL k $[{all}] -> ERR the path has more than 262144 matches…
             "#,
             arrays = many("[]", 200_000),
+            all = many("*", 300),
         ),
     );
     let mut transaction = batch(&format!(r#"JSON.SET other $ 1; JSON.SET k $[*] "{long}""#));

@@ -105,8 +105,11 @@ fn matched_bytes(root: &Json, path: &[u8]) -> usize {
     // Looking into a small document would cost more than reserving all of it.
     const SMALL_BYTES: usize = 4 << 10;
     let found = (root.footprint() > SMALL_BYTES).then(|| plain_match(root, path)).flatten();
-    let all = || root.footprint().saturating_mul(passes(path)).min(output_bytes_max(root));
-    found.map_or_else(all, Json::footprint)
+    found.map_or_else(|| all_bytes(root, passes(path)), Json::footprint)
+}
+
+fn all_bytes(root: &Json, passes: usize) -> usize {
+    root.footprint().saturating_mul(passes).min(output_bytes_max(root))
 }
 
 /// Estimates a reply with the content of each match. A part takes two values' footprint.
@@ -128,6 +131,8 @@ pub(super) fn text_of_get(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> 
 
 pub(super) fn text_of_mget(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     let (path, keys) = args.split_last()?;
-    let text = |key| root(reader, key).map_or(0, |root| 2 * matched_bytes(root, path));
-    Some(keys.iter().map(|key| PART + text(key)).sum())
+    // Evaluating the path for thousands of keys would stall the event loop.
+    let passes = (keys.len() > 64).then(|| passes(path));
+    let matched = |root| passes.map_or_else(|| matched_bytes(root, path), |it| all_bytes(root, it));
+    Some(keys.iter().map(|key| PART + 2 * root(reader, key).map_or(0, matched)).sum())
 }
