@@ -2,12 +2,14 @@
 
 use bytes::Bytes;
 
+use crate::keyspace::commands::internal::documents::KEEPS_TTL;
 use crate::keyspace::commands::internal::http::Condition;
 use crate::keyspace::commands::internal::versions::Versions;
 use crate::keyspace::commands::table::internal;
 use crate::keyspace::engine::batch::Batch;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::primitives::scalar::Scalar;
+use crate::keyspace::values::json::document::Document;
 use crate::types::Index;
 
 /// The result of a conditional write or delete.
@@ -54,6 +56,40 @@ pub fn put_if(key: &[u8], value: &[u8], ttl_ms: Option<u64>, versions: &Versions
 #[must_use]
 pub fn get(key: &[u8]) -> Batch {
     batch("http.get", &[key])
+}
+
+/// Builds the batch that stores JSON text as a document, which loses its deadline without `ttl_ms`.
+/// With a path it acts as JSON.SET, and ignores `ttl_ms`; the reply is null if that sets nothing.
+/// It needs feature level 6.
+#[must_use]
+pub fn put_document(
+    key: &[u8],
+    path: Option<&[u8]>,
+    text: &[u8],
+    ttl_ms: Option<u64>,
+    versions: &Versions,
+) -> Batch {
+    let ttl_ms = ttl_ms.map(|ttl_ms| ttl_ms.to_string()).unwrap_or_default();
+    let (path, ttl_ms) = path.map_or((&b"$"[..], &*ttl_ms), |path| (path, KEEPS_TTL));
+    batch("http.json-put", &[key, path, text, ttl_ms.as_bytes(), &versions.to_arg()])
+}
+
+/// As [`get`], but the value is a document's text, or JSON.GET's reply for a path. It needs feature
+/// level 6.
+#[must_use]
+pub fn get_document(key: &[u8], path: Option<&[u8]>) -> Batch {
+    // A legacy path such as `indent` would be an option.
+    let path = match path.unwrap_or(b".") {
+        name if name.iter().all(u8::is_ascii_alphabetic) => [b".", name].concat(),
+        path => path.to_vec(),
+    };
+    batch("http.json-get", &[key, &path])
+}
+
+/// Returns whether the reply to [`get`] or [`get_document`] is for a JSON document.
+#[must_use]
+pub fn is_document(reply: &Reply) -> bool {
+    field(reply, "type").is_some_and(|name| is_status(name, Document::TYPE_NAME))
 }
 
 /// Builds the batch that deletes a key.
@@ -173,12 +209,15 @@ fn item(reply: &Reply) -> Option<Found> {
 
 fn field<'a>(reply: &'a Reply, name: &str) -> Option<&'a Reply> {
     let Reply::Map(pairs) = reply else { return None };
-    // A forwarded or deduplicated reply has been decoded, which turns names into scalars.
-    let is_named = |key: &Reply| match key {
-        Reply::Simple(key) => *key == name,
-        key => matches!(Scalar::of(key), Some(Scalar::Status(key)) if key == name),
-    };
-    pairs.iter().find(|(key, _)| is_named(key)).map(|(_, value)| value)
+    pairs.iter().find(|(key, _)| is_status(key, name)).map(|(_, value)| value)
+}
+
+/// A forwarded or deduplicated reply has been decoded, which turns a status into a scalar.
+fn is_status(reply: &Reply, text: &str) -> bool {
+    match reply {
+        Reply::Simple(status) => *status == text,
+        reply => matches!(Scalar::of(reply), Some(Scalar::Status(status)) if status == text),
+    }
 }
 
 fn integer(reply: &Reply) -> Option<i64> {
