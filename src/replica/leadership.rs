@@ -21,7 +21,7 @@ pub(super) struct Leadership {
     inherited_users: Option<Users>,
     /// The latest default `maxmemory` in the log, applied or not.
     pub(super) logged_maxmemory: Option<u64>,
-    /// The entry in flight that advances log time past the next key expiry.
+    /// The entry in flight that advances log time past the next key expiry, or builds an index.
     pub(super) time_entry: Option<EntryId>,
     pub(super) reservations: Reservations,
 }

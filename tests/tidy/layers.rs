@@ -13,7 +13,7 @@ const LAYERS: &[(&str, &str)] = &[
         "cli aof node api_client transport tls config archive persist lua router replica limits \
          raft vital allocator",
     ),
-    ("storage/src/keyspace", "engine commands spec rdb db users values primitives"),
+    ("storage/src/keyspace", "engine commands spec rdb db search users values primitives"),
     (
         "storage/src/keyspace/rdb",
         "restore file export functions payload legacy decode part value stream ziplist intset \
@@ -43,6 +43,7 @@ const ACYCLIC: &[&str] = &[
     "storage/src/keyspace/commands",
     "storage/src/keyspace/db",
     "storage/src/keyspace/engine",
+    "storage/src/keyspace/search",
     "frontends/src",
     "frontends/src/http",
     "frontends/src/resp/commands",

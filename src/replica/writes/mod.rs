@@ -163,6 +163,7 @@ impl Writes {
 
     /// Proposes the entries that are due without a request, and decides what learners are sent.
     pub(super) fn advance(&mut self, cx: &mut Context<'_>) {
+        self.build_indexes(cx);
         self.expire_keys(cx);
         if cx.limits.is_automatic() {
             let entry_bytes_max = cx.entry_bytes_max();
@@ -171,6 +172,19 @@ impl Writes {
         self.retry_blocked(cx);
         self.retry_claims(cx);
         self.learners.advance(cx.raft, cx.applier, cx.peers);
+    }
+
+    /// Proposes the next step in the build of a search index, once the last one is applied. Like any
+    /// entry, it also advances log time.
+    fn build_indexes(&self, cx: &mut Context<'_>) {
+        let Some(leadership) = cx.leadership.as_mut().filter(|_| self.can_propose()) else {
+            return;
+        };
+        if leadership.time_entry.is_none() && cx.applier.keyspace().is_building_index() {
+            let step = Batch::building_index(cx.limits.entries_on_loop() / 4 * 3);
+            let payload = step.into_parts(cx.clock.stamp(*cx.limits)).1;
+            leadership.time_entry = payload.and_then(|it| self.propose(it, cx.raft).ok());
+        }
     }
 
     /// Proposes an entry that advances log time, if a key is due to expire.
@@ -194,6 +208,9 @@ impl Writes {
         }
         if leadership.time_entry.is_some() || common.raft.is_transferring() {
             return None;
+        }
+        if applier.keyspace().is_building_index() {
+            return Some(0);
         }
         let wait_ms = applier.keyspace().next_deadline()?.saturating_sub(common.clock.now_ms());
         Some(common.clock.wall_ms().saturating_add(wait_ms))

@@ -16,6 +16,7 @@
 //! | `spec` | The types that describe a command |
 //! | `rdb` | Redis' serialisation format, for DUMP, RESTORE, import and export |
 //! | `db` | [`Reader`], [`Writer`], the key trie, expiry, cluster state, snapshots |
+//! | `search` | Secondary indexes and their query language |
 //! | `users` | Users and ACL rules |
 //! | `values` | Strings and collections |
 //! | `primitives` | [`Reply`], numbers, hashes, byte encodings |
@@ -32,6 +33,7 @@ mod db;
 mod engine;
 mod primitives;
 mod rdb;
+mod search;
 mod spec;
 mod users;
 mod values;

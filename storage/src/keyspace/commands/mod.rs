@@ -17,6 +17,7 @@ mod lists;
 mod pubsub;
 mod scan;
 pub(super) mod scripting;
+pub(super) mod search;
 mod server;
 mod session;
 mod sets;

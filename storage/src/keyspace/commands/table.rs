@@ -6,8 +6,8 @@ use super::internal::{
     admin, http, import, listing, locks, part, serve, sizes, slots, txn, users, watch,
 };
 use super::{
-    bitmaps, dump, expire, generic, geo, hashes, hyperloglog, lists, pubsub, scripting, server,
-    session, sets, sort, streams, strings, zsets,
+    bitmaps, dump, expire, generic, geo, hashes, hyperloglog, lists, pubsub, scripting, search,
+    server, session, sets, sort, streams, strings, zsets,
 };
 use crate::keyspace::spec::command::{Handler, Spec};
 use crate::keyspace::spec::flags::Flags;
@@ -44,6 +44,7 @@ const SPECS: &[&[Spec]] = &[
     users::SPECS,
     pubsub::SPECS,
     scripting::SPECS,
+    search::SPECS,
 ];
 
 /// The size of the name index: a power of two, several times the number of commands.

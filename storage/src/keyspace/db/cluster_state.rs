@@ -15,6 +15,7 @@
 //! tag 12   = idempotency table                           see `idempotency`
 //! tag 13   = clock offset i64                            absent if zero
 //! tag 20   = subkey channels u8                          absent if empty
+//! tag 21   = search indexes                              see `search::catalog`
 //! ```
 //!
 //! An unknown tag is an error: a replica that skipped a section would diverge.
@@ -33,6 +34,7 @@ use crate::keyspace::primitives::encoding::{
     corrupt, invalid, read_array, read_bytes, read_u64, write_bytes,
 };
 use crate::keyspace::primitives::event_classes::{EventClasses, EventSetting, SubkeyChannels};
+use crate::keyspace::search::catalog::Catalog;
 use crate::keyspace::users::table::Users;
 use crate::members::Roster;
 use crate::types::Index;
@@ -52,8 +54,9 @@ const IMPORTS: u8 = 11;
 const IDEMPOTENCY: u8 = 12;
 const CLOCK_OFFSET: u8 = 13;
 const SUBKEY_CHANNELS: u8 = 20;
+const INDEXES: u8 = 21;
 
-/// Cluster-wide state that only log entries change. FLUSHALL leaves it alone.
+/// Cluster-wide state that only log entries change. FLUSHALL drops only its search indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClusterState {
@@ -81,6 +84,7 @@ pub struct ClusterState {
     pub(crate) dedup: DedupTable,
     pub(crate) imports: Imports,
     pub(crate) idempotency: Arc<IdempotencyTable>,
+    pub(crate) indexes: Catalog,
 }
 
 impl ClusterState {
@@ -164,6 +168,7 @@ impl ClusterState {
         if !self.subkey_channels.is_empty() {
             write_section(SUBKEY_CHANNELS, &[self.subkey_channels.bits()], output)?;
         }
+        write_section(INDEXES, &self.indexes.encode()?, output)?;
         output.write_all(&[END])
     }
 
@@ -211,6 +216,7 @@ impl ClusterState {
                     state.subkey_channels =
                         channels.ok_or_else(|| corrupt("unknown subkey channel"))?;
                 }
+                INDEXES => state.indexes = Catalog::decode(section)?,
                 _ => return Err(invalid(format!("unknown cluster state section {tag}"))),
             }
             if !section.is_empty() {

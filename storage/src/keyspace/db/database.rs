@@ -14,6 +14,7 @@ use super::tables::Tables;
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::deadline::Deadline;
 use crate::keyspace::primitives::event_classes::EventClasses;
+use crate::keyspace::search::catalog::Listing;
 use crate::keyspace::values::collection::Kind;
 use crate::keyspace::values::content::Content;
 use crate::keyspace::values::hash::Hash;
@@ -21,6 +22,8 @@ use crate::types::Index;
 
 /// The most expired keys and hash fields that one entry removes.
 pub(crate) const REMOVED_MAX: usize = 1024;
+/// An expired key counts as one more for each this many bytes that it frees in search indexes.
+const INDEX_BYTES_PER_KEY: u64 = 256;
 
 /// The keys, their expiry index and the cluster state.
 #[derive(Debug, Default)]
@@ -212,6 +215,7 @@ impl Database {
             && deadline <= now
         {
             let table = self.tables.get_mut(db);
+            let indexed = table.indexes.used_memory();
             if table.deadlines.first() == Some(deadline) {
                 self.expire_first_key(db);
                 left -= 1;
@@ -220,6 +224,8 @@ impl Database {
                 let key = key.to_vec();
                 left -= self.expire_fields(db, &key, index, |hash| hash.remove_expired(now, left));
             }
+            let freed = indexed.saturating_sub(self.tables.get(db).indexes.used_memory());
+            left = left.saturating_sub((freed / INDEX_BYTES_PER_KEY) as usize);
         }
     }
 
@@ -272,9 +278,10 @@ impl Database {
         self.recorder.change_all(&[]);
     }
 
-    /// Empties all databases in bounded time.
+    /// Empties all databases in bounded time. As in Redis, that drops their search indexes.
     pub(crate) fn clear(&mut self) {
         let tables = std::mem::take(&mut self.tables);
+        self.cluster.indexes.retain(|_, _| false);
         self.recorder.flush(tables.iter());
         if tables.keys() > 0 {
             self.discard(tables);
@@ -284,13 +291,15 @@ impl Database {
     /// Empties one database in bounded time.
     pub(crate) fn clear_one(&mut self, db: DbIndex) {
         let table = std::mem::take(self.tables.get_mut(db));
+        self.cluster.indexes.retain(|other, _| other != db);
         self.recorder.flush([(db, &table)]);
         if table.store.len() > 0 {
             self.discard(table);
         }
     }
 
-    /// Exchanges the contents of two databases, in the entry at `index`.
+    /// Exchanges the keys of two databases, in the entry at `index`. Each keeps the definitions of
+    /// its search indexes, which are built again.
     pub(crate) fn swap(&mut self, one: DbIndex, other: DbIndex, index: Index) {
         if one == other {
             return;
@@ -299,9 +308,38 @@ impl Database {
         let both = [one, other];
         for db in both {
             self.cluster.swapped_at[usize::from(db.get())] = index;
+            let outdated = std::mem::take(&mut self.tables.get_mut(db).indexes);
+            if !outdated.is_empty() {
+                self.discard(outdated);
+            }
+            for listing in Vec::from_iter(self.cluster.indexes.of(db).cloned()) {
+                self.define_index(db, Listing { built_until: 0, ..listing });
+            }
         }
         let has_keys = both.iter().any(|db| self.tables.get(*db).store.len() > 0);
         self.recorder.change_all(if has_keys { &both } else { &[] });
+    }
+
+    /// Adds an empty search index, or replaces the one with its name. The database must have no keys
+    /// below its position.
+    pub(crate) fn define_index(&mut self, db: DbIndex, listing: Listing) {
+        self.drop_index(db, listing.definition.name());
+        self.tables.get_mut(db).indexes.add(&listing);
+        self.cluster.indexes.put(db, listing);
+    }
+
+    pub(crate) fn drop_index(&mut self, db: DbIndex, name: &[u8]) {
+        if let Some(index) = self.tables.get_mut(db).indexes.remove(name) {
+            self.cluster.indexes.retain(|other_db, other| (other_db, other) != (db, name));
+            self.discard(index);
+        }
+    }
+
+    /// Runs a step of about `elements` in the build of a search index.
+    pub(crate) fn build_index(&mut self, db: DbIndex, listing: Listing, elements: usize) {
+        let (table, name) = (self.tables.get_mut(db), listing.definition.name());
+        let built_until = table.indexes.build_step(&table.store, name, elements);
+        self.cluster.indexes.put(db, Listing { built_until, ..listing });
     }
 
     /// Adds about `elements` keys to a database's ordered index. Returns whether it is complete.

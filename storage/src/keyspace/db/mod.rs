@@ -12,6 +12,7 @@ pub(super) mod defragment;
 pub(super) mod feed;
 pub(super) mod idempotency;
 pub(super) mod imports;
+pub(super) mod indexes;
 pub(super) mod item;
 pub(super) mod level;
 pub(super) mod lookups;

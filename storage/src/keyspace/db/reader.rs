@@ -7,6 +7,8 @@ use super::tables::Tables;
 use super::trie::Store;
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::search::catalog::{COMPLETE, Listing};
+use crate::keyspace::search::index::Index as SearchIndex;
 use crate::keyspace::values::collection::Kind;
 use crate::keyspace::values::hash::{Hash, LiveHash};
 use crate::keyspace::values::value::{Str, Value};
@@ -91,6 +93,18 @@ impl<'a> Reader<'a> {
     /// Returns the collection of type `T` at a key, or WRONGTYPE.
     pub(crate) fn kind<T: Kind>(&self, key: &[u8]) -> Result<Option<&'a T>, Reply> {
         self.get(key).map(|item| item.value().as_kind()).transpose()
+    }
+
+    /// Returns the search index with a name or an alias.
+    pub(crate) fn index(&self, name: &[u8]) -> Option<&'a SearchIndex> {
+        let listing = self.cluster.indexes.find(self.db, name)?;
+        self.tables.get(self.db).indexes.get(listing.definition.name())
+    }
+
+    /// Returns the search index whose build continues next. Builds pause at the memory limit.
+    pub(crate) fn next_build(&self) -> Option<(DbIndex, &'a Listing)> {
+        let next = self.cluster.indexes.iter().find(|(_, listing)| listing.built_until < COMPLETE);
+        next.filter(|_| !(1..self.tables.used_memory()).contains(&self.cluster.maxmemory()))
     }
 
     /// Returns the milliseconds until a deadline: zero if the clock has passed it before the log.

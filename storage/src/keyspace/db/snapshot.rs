@@ -144,7 +144,11 @@ fn write_head(key: &[u8], item: &Written<'_>, output: &mut impl Write) -> io::Re
 pub(crate) fn read_from(input: &mut impl Read) -> io::Result<(Database, u64, Index)> {
     let Preamble { time_ms, applied, cluster } = Preamble::read_from(input)?;
     let mut database = Database::default();
-    *database.cluster_mut() = cluster;
+    *database.cluster_mut() = cluster.clone();
+    // The search indexes are filled as the keys arrive.
+    for (db, listing) in cluster.indexes.iter() {
+        database.define_index(db, listing.clone());
+    }
     read_keys(input, |db, key, item| {
         database.put(db, key, item);
         Ok(())

@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::LazyLock;
 
 use super::defragment::{Cursor, INDEXES, Progress};
+use super::indexes::Indexes;
 use super::item::{Item, Written};
 use super::ordered::OrderedKeys;
 use super::trie::{Replaced, Store};
@@ -25,6 +26,8 @@ pub(crate) struct Table {
     pub(crate) field_deadlines: Deadlines,
     /// Present once a listing has asked for it.
     pub(super) ordered: Option<OrderedKeys>,
+    /// The search indexes.
+    pub(crate) indexes: Indexes,
 }
 
 impl Table {
@@ -36,7 +39,11 @@ impl Table {
     /// Creates or overwrites a key in the store and in all indexes.
     pub(super) fn put(&mut self, key: &[u8], written: Written<'_>) -> Replaced {
         let keys_before = self.store.len();
+        let before = self.indexes.before(&self.store, key);
         let replaced = self.store.put(key, written);
+        if let Some(before) = before {
+            self.indexes.follow(&self.store, key, &before);
+        }
         self.deadlines.change(key, replaced.deadline, written.deadline.map(Deadline::ms));
         self.field_deadlines.change(key, replaced.field_deadline, written.value.field_deadline());
         if let Some(index) = self.ordered.as_mut().filter(|_| self.store.len() > keys_before) {
@@ -62,6 +69,7 @@ impl Table {
 
     fn remove_from_other_indexes(&mut self, item: &Item) {
         self.field_deadlines.change(item.key(), item.field_deadline(), None);
+        self.indexes.forget(item);
         if let Some(index) = &mut self.ordered {
             index.remove(item.key());
         }
@@ -95,12 +103,17 @@ impl Table {
         version: Index,
         change: impl FnOnce(&mut T) -> (R, bool),
     ) -> Option<(R, bool, bool)> {
-        self.store.edit_kind(key, version, |value: &mut T| {
+        let before = self.indexes.before(&self.store, key);
+        let edited = self.store.edit_kind(key, version, |value: &mut T| {
             let deadline = value.next_deadline();
             let (result, has_changed) = change(value);
             self.field_deadlines.change(key, deadline, value.next_deadline());
             ((result, has_changed, value.should_delete()), has_changed)
-        })
+        });
+        if let Some(before) = before {
+            self.indexes.follow(&self.store, key, &before);
+        }
+        edited
     }
 
     /// Moves the relative deadlines of all keys and hash fields by `by_ms`. Versions stay the same.
@@ -171,7 +184,7 @@ impl Tables {
     }
 
     pub(crate) fn used_memory(&self) -> u64 {
-        self.0.iter().map(|table| table.store.used_memory()).sum()
+        self.0.iter().map(|table| table.store.used_memory() + table.indexes.used_memory()).sum()
     }
 
     /// Returns the earliest deadline of a key or a hash field, and the first database that has it.

@@ -98,10 +98,14 @@ pub(super) fn of_commands<'a>(
     }
     let (mut args, mut total) = (Args::default(), measured.unwrap_or(0) as usize);
     let (all, mut here, mut has_edits) = (commands.clone(), commands.clone(), false);
+    let has_indexes = !reader.cluster.indexes.is_empty();
     while let Ok(Some((spec, count))) = commands.skip() {
         total = total.saturating_add(count);
         if total > elements_max || spec.is_heavy() {
             return Cost::Heavy;
+        }
+        if has_indexes && spec.is_write() {
+            total = total.saturating_add(of_indexing(reader, here.clone(), &mut args));
         }
         if let Some(messages) = messages.filter(|_| spec.flags.contains(Flags::PUBSUB)) {
             let _ = here.next(&mut args);
@@ -135,6 +139,14 @@ pub(super) fn of_commands<'a>(
     if total > elements_max { Cost::Heavy } else { Cost::Light(total) }
 }
 
+/// Estimates the work of updating the search indexes for the next command, which is a write.
+fn of_indexing<'a>(reader: &Reader<'_>, mut commands: Commands<'a>, call: &mut Args<'a>) -> usize {
+    let Ok(Some(spec)) = commands.next(call) else { return 0 };
+    let (table, args) = (reader.tables.get(commands.db()), call.from(0));
+    let keys: Vec<&[u8]> = spec.keys(args).map(|place| call.at(place)).collect();
+    table.indexes.write_work(&table.store, &keys, args.iter().map(|arg| arg.len()).sum())
+}
+
 /// Returns whether a key is a list from which LMOVE might copy a large element.
 fn has_large_end(reader: &Reader<'_>, key: &[u8]) -> bool {
     let Ok(Some(list)) = reader.kind::<List>(key) else { return false };
@@ -165,7 +177,7 @@ pub(super) fn of_call(
         Value::Str(string) => Some(string.len() / BYTES_PER_ELEMENT),
     });
     let elements = elements.sum();
-    let counted = spec.cost.counted_by.filter(|_| elements > elements_max);
+    let counted = spec.cost.counted_by.filter(|_| elements > elements_max || !spec.takes_keys());
     let counted = counted.and_then(|count| count(reader, args));
     work(args, counted.unwrap_or(elements))
 }

@@ -311,6 +311,11 @@ pub(super) fn reads(reader: Reader<'_>, reads: &Reads, clock_ms: u64) -> (Vec<Re
             replies_too_large()
         } else {
             checked(spec, &args, |args| {
+                if spec.access.prefixes.is_some()
+                    && let Some(caller) = reads.caller()
+                {
+                    caller.user().authorize_prefixes(&reader, spec, args.from(0))?;
+                }
                 spec.check_read(&reader, args.from(0))?;
                 handler(&reader, args)
             })

@@ -16,6 +16,7 @@ mod edit_cost;
 pub(super) mod entry;
 mod execute;
 mod hits;
+mod indexing;
 mod key_miss;
 mod key_order;
 pub(super) mod keyspace;

@@ -15,12 +15,13 @@ use super::batch::steps::{Step, StepKind};
 use super::entry::{Commands, Prelude};
 use crate::keyspace::commands::internal::{admin, serve};
 use crate::keyspace::commands::scripting;
+use crate::keyspace::commands::search::manage;
 use crate::keyspace::primitives::varint;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::users::caller::Caller;
 
 /// Internal commands that only the leader itself may propose.
-const LEADER_ONLY: [u16; 8] = [
+const LEADER_ONLY: [u16; 9] = [
     serve::SERVE,
     serve::CALL,
     scripting::CHANGE_STORE,
@@ -29,6 +30,7 @@ const LEADER_ONLY: [u16; 8] = [
     admin::SET_CLOCK_OFFSET,
     admin::DEFAULT_MAXMEMORY,
     admin::SET_ROSTER,
+    manage::BUILD,
 ];
 
 /// The first byte of a joined batch.
@@ -45,7 +47,8 @@ impl Batch {
             return encode_steps(self.steps());
         }
         let (reads, written) = self.parts();
-        let caller = self.caller().map(|it| it.to_wire(self.has_scripts())).unwrap_or_default();
+        let has_permissions = self.has_scripts() || self.uses_indexes;
+        let caller = self.caller().map(|it| it.to_wire(has_permissions)).unwrap_or_default();
         let mut output = Vec::with_capacity(11 + caller.len() + self.size());
         output.push(self.is_atomic().into());
         varint::put_bytes(&mut output, &caller);

@@ -182,17 +182,22 @@ const DIGITS: i32 = 17;
 /// Formats a number as C's `%.17g`, which Redis 7.0 uses.
 #[must_use]
 pub fn double_text(value: f64) -> String {
+    significant_text(value, DIGITS)
+}
+
+/// Formats a number as C's `%g` with this precision.
+pub(crate) fn significant_text(value: f64, precision: i32) -> String {
     if value.is_nan() {
         return "nan".to_owned();
     }
     if value.is_infinite() {
         return if value > 0.0 { "inf" } else { "-inf" }.to_owned();
     }
-    let scientific = format!("{value:.precision$e}", precision = DIGITS as usize - 1);
+    let scientific = format!("{value:.precision$e}", precision = precision as usize - 1);
     let (digits, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
     let exponent: i32 = exponent.parse().unwrap_or(0);
-    if (-4..DIGITS).contains(&exponent) {
-        let fraction = usize::try_from(DIGITS - 1 - exponent).unwrap_or(0);
+    if (-4..precision).contains(&exponent) {
+        let fraction = usize::try_from(precision - 1 - exponent).unwrap_or(0);
         return without_zeros(&format!("{value:.fraction$}")).to_owned();
     }
     let sign = if exponent < 0 { '-' } else { '+' };

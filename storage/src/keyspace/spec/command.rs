@@ -10,7 +10,7 @@ use super::demand::Demand;
 use super::flags::Flags;
 use super::keys::KeySpec;
 use super::memory::{Estimate, Growth, POPPED_PAIR};
-use super::permission::{Channels, Needs};
+use super::permission::{Channels, Needs, Prefixes};
 use super::work::{DeliveryCount, EditEnd, ElementCount, WorkEstimate};
 use crate::keyspace::db::audit::Audited;
 use crate::keyspace::db::level::FeatureLevel;
@@ -103,6 +103,7 @@ pub(crate) struct AccessRules {
     key_flags_by: Option<KeyFlags>,
     exact_keys: Option<ExactKeys>,
     pub(crate) reads_any_key: Option<PatternOption>,
+    pub(crate) prefixes: Option<FindPrefixes>,
     pub(crate) channels: Channels,
     pub(crate) needs: Needs,
     secrets: Option<Secrets>,
@@ -154,6 +155,9 @@ type ExactKeys = fn(&[&[u8]]) -> Vec<(usize, &'static str)>;
 
 /// Returns the option of a call that derives key names from stored data, if it has one.
 type PatternOption = fn(&[&[u8]]) -> Option<&'static str>;
+
+/// Returns the keys that a call accesses through a search index, if that exists.
+type FindPrefixes = fn(&Reader<'_>, &[&[u8]]) -> Option<Prefixes>;
 
 /// Returns whether the argument at a position may be a secret.
 type Secrets = fn(&[&[u8]], usize) -> bool;

@@ -2,6 +2,7 @@
 
 use super::command::Spec;
 use super::flags::Flags;
+use crate::keyspace::db::reader::Reader;
 use crate::keyspace::primitives::reply::{Reply, SHOWN_BYTES};
 use crate::keyspace::users::selector::Selector;
 use crate::keyspace::users::user::User;
@@ -31,6 +32,19 @@ pub(crate) enum Needs {
     /// For each triple of an action, a key and a value: that of the public command that this
     /// function names for the action.
     Steps(fn(&[u8]) -> &'static str),
+}
+
+/// The keys that a call on a search index accesses: all with one of these prefixes.
+#[derive(Debug)]
+pub(crate) struct Prefixes {
+    pub(crate) all: Vec<Vec<u8>>,
+    pub(crate) writes: bool,
+}
+
+impl Prefixes {
+    pub(crate) fn read(all: &[Vec<u8>]) -> Self {
+        Self { all: all.to_vec(), writes: false }
+    }
 }
 
 /// Why a call is not permitted. With several selectors, the greatest denial is reported.
@@ -114,6 +128,33 @@ impl User {
             }
         }
         denial.map_or(Ok(()), Err)
+    }
+
+    /// Returns whether every permitted command may access every key.
+    pub(crate) fn has_all_keys(&self) -> bool {
+        self.selectors().all(Selector::has_all_keys)
+    }
+
+    /// Checks the keys of a call on a search index. They depend on the definition of the index, so
+    /// this runs on the state that the call itself sees.
+    pub(crate) fn authorize_prefixes(
+        &self,
+        reader: &Reader<'_>,
+        spec: &Spec,
+        args: &[&[u8]],
+    ) -> Result<(), Reply> {
+        let find = spec.access.prefixes.filter(|_| !self.has_all_keys());
+        let Some(Prefixes { all, writes }) = find.and_then(|find| find(reader, args)) else {
+            return Ok(());
+        };
+        let mut selectors = self.selectors().filter(|it| check_command(it, spec, args).is_ok());
+        if selectors.any(|it| all.iter().all(|prefix| it.permits_prefix(prefix, writes))) {
+            return Ok(());
+        }
+        Err(Reply::error(
+            "NOPERM User does not have the required permissions to query the index: its key \
+             patterns must cover all prefixes of the index",
+        ))
     }
 
     /// Returns whether a subscription may continue. `is_pattern` is true for PSUBSCRIBE.

@@ -134,6 +134,16 @@ impl Selector {
         self.all_keys || self.keys.iter().any(grants)
     }
 
+    /// Returns whether one pattern grants reading, and perhaps writing, all keys with a prefix.
+    pub(crate) fn permits_prefix(&self, prefix: &[u8], writes: bool) -> bool {
+        let grants = |KeyPattern { glob, reads, writes: may_write }: &KeyPattern| {
+            // A final star matches every continuation, unless it is escaped or in an open class.
+            let is_open = glob.ends_with(b"*") && !glob.ends_with(b"\\*") && !glob.contains(&b'[');
+            *reads && (*may_write || !writes) && is_open && matches(glob, prefix)
+        };
+        self.all_keys || self.keys.iter().any(grants)
+    }
+
     /// Returns the patterns of the keys that may be read.
     pub(crate) fn readable(&self) -> impl Iterator<Item = &[u8]> {
         let patterns = self.keys.iter().filter(|pattern| pattern.reads);

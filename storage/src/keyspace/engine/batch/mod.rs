@@ -58,6 +58,8 @@ pub struct Batch {
     db: DbIndex,
     encoded_db: DbIndex,
     has_scripts: bool,
+    /// Whether a command names a search index.
+    pub(super) uses_indexes: bool,
     is_audited: bool,
     /// Boxed, because most batches have none and batches are moved often.
     markers: Option<Box<Markers>>,
@@ -153,6 +155,7 @@ impl Batch {
         self.memory.add(spec, args, self.is_atomic);
         self.has_reads |= !spec.is_write();
         self.has_scripts |= spec.is_scripting();
+        self.uses_indexes |= spec.access.prefixes.is_some();
         self.is_audited |= spec.access.audit_record.is_some();
         Pieces { buffer, args, copied: 0 }
     }
@@ -271,9 +274,14 @@ impl Batch {
 
     /// Returns whether a command needs the script interpreter. Only the effects of such a batch
     /// are logged.
+    ///
+    /// A log entry does not name its user. So a write that uses a search index takes the same path,
+    /// if the user's keys must be checked against the index.
     #[must_use]
     pub fn has_scripts(&self) -> bool {
+        let has_key_patterns = |caller: &Caller| !caller.user().has_all_keys();
         self.has_scripts
+            || self.uses_indexes && self.has_writes() && self.caller().is_some_and(has_key_patterns)
     }
 
     /// Returns whether applying the batch may add to
@@ -484,7 +492,8 @@ impl Batch {
     /// with long reads or with scripts. Use [`Batch::skip`] on the copy to submit the rest.
     #[must_use]
     pub fn divisible(&self) -> Option<Self> {
-        let may_end_early = self.has_scripts || self.may_walk && !self.has_writes();
+        let may_end_early =
+            self.has_scripts || self.uses_indexes || self.may_walk && !self.has_writes();
         (may_end_early && !self.is_atomic && self.len > 1).then(|| self.clone())
     }
 

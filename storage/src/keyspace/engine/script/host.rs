@@ -224,6 +224,11 @@ impl<'a> Host<'a> {
         if longest > KEY_BYTES_MAX && spec.keys(args).any(is_long) {
             return Err(Reply::error(format!("ERR key is longer than {KEY_BYTES_MAX} bytes")));
         }
+        if spec.access.prefixes.is_some()
+            && let Some(caller) = self.caller
+        {
+            caller.user().authorize_prefixes(&self.writer.reader(), spec, args)?;
+        }
         self.level().require(spec.required_level(args))
     }
 

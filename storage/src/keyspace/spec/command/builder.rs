@@ -2,8 +2,8 @@
 //! defaults.
 
 use super::{
-    AccessRules, BlocksOn, Condition, CostHints, ExactKeys, FrontendRules, Gate, Handler, KeyFlags,
-    MemoryUse, PatternOption, Secrets, SessionEffect, Spec, Validator,
+    AccessRules, BlocksOn, Condition, CostHints, ExactKeys, FindPrefixes, FrontendRules, Gate,
+    Handler, KeyFlags, MemoryUse, PatternOption, Secrets, SessionEffect, Spec, Validator,
 };
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
@@ -71,6 +71,7 @@ impl Spec {
                 key_flags_by: None,
                 exact_keys: None,
                 reads_any_key: None,
+                prefixes: None,
                 channels: Channels::None,
                 needs: Needs::Admin,
                 secrets: None,
@@ -180,6 +181,12 @@ impl Spec {
         self
     }
 
+    /// Declares that a call needs permission for all keys with the prefixes of a search index.
+    pub(crate) const fn accesses_prefixes(mut self, find: FindPrefixes) -> Self {
+        self.access.prefixes = Some(find);
+        self
+    }
+
     /// Declares the arguments that need permission for a channel.
     pub(crate) const fn channels(mut self, channels: Channels) -> Self {
         self.access.channels = channels;
@@ -247,7 +254,7 @@ impl Spec {
         self
     }
 
-    /// Refines the work estimate for large keys. For a heavy command it is the only estimate, and
+    /// Refines the work estimate for large keys, or for a command without keys. For a heavy command it is the only estimate, and
     /// lets a cheap call be a step of a joined batch.
     pub(crate) const fn counted_by(mut self, count: ElementCount) -> Self {
         self.cost.counted_by = Some(count);

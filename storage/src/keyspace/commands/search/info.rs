@@ -1,0 +1,116 @@
+//! FT.INFO and FT._LIST.
+
+use super::find::{ELEMENTS_PER_TEST, Finder};
+use super::manage::unknown_index;
+use super::reply::named;
+use crate::keyspace::db::reader::Reader;
+use crate::keyspace::primitives::number;
+use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::search::catalog::COMPLETE;
+use crate::keyspace::search::field::{Field, FieldType, KeyType};
+use crate::keyspace::search::index::Index;
+use crate::keyspace::search::query::Node;
+use crate::keyspace::search::terms::StopWords;
+use crate::keyspace::search::vector::{ELEMENTS, METRICS};
+use crate::keyspace::spec::args::{Args, at};
+
+pub(super) fn list(reader: &Reader<'_>, _: &Args<'_>) -> Result<Reply, Reply> {
+    let listings = reader.cluster.indexes.of(reader.db);
+    Ok(Reply::Set(listings.map(|listing| Reply::bulk(listing.definition.name())).collect()))
+}
+
+pub(super) fn work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
+    let is_exact = |index| Finder::new(reader, index).is_exact();
+    let bytes = usize::try_from(reader.store.used_memory()).ok()?;
+    Some(if reader.index(at(args, 0)).is_some_and(is_exact) {
+        0
+    } else {
+        bytes / ELEMENTS_PER_TEST
+    })
+}
+
+pub(super) fn info(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    let index = reader.index(args.at(0)).ok_or_else(unknown_index)?;
+    let (finder, mut documents) = (Finder::new(reader, index), 0);
+    if finder.is_exact() {
+        documents = index.documents.len();
+    } else {
+        finder.visit(&Node::All, |_| documents += 1);
+    }
+    Ok(Reply::by_protocol(describe(index, documents, false), describe(index, documents, true)))
+}
+
+fn describe(index: &Index, documents: usize, is_resp3: bool) -> Reply {
+    let definition = &index.definition;
+    let key_type = if definition.key_type == KeyType::Json { "JSON" } else { "HASH" };
+    let megabytes = |bytes: usize| Reply::Double(bytes as f64 / f64::from(1 << 20));
+    let attributes = definition.fields.iter().map(|field| attribute(field, is_resp3));
+    let mut pairs = vec![
+        ("index_name", Reply::bulk(definition.name())),
+        ("index_options", strings(&definition.hints)),
+        (
+            "index_definition",
+            named([
+                ("key_type", Reply::Simple(key_type)),
+                ("prefixes", strings(&definition.prefixes)),
+                ("default_score", Reply::Double(definition.score)),
+            ]),
+        ),
+        ("attributes", Reply::Array(attributes.collect())),
+        ("num_docs", number::reply(documents)),
+        ("num_records", number::reply(index.records())),
+        ("inverted_sz_mb", megabytes(index.posting_bytes())),
+        ("vector_index_sz_mb", megabytes(index.vector_bytes())),
+        ("total_index_memory_sz_mb", megabytes(index.footprint())),
+        ("hash_indexing_failures", number::reply(index.failures)),
+        ("indexing", Reply::Integer((index.built_until < COMPLETE).into())),
+        ("percent_indexed", Reply::Double(index.built_until as f64 / COMPLETE as f64)),
+    ];
+    if let StopWords::Custom(words) = &definition.stop_words {
+        pairs.push(("stopwords_list", strings(words)));
+    }
+    named(pairs)
+}
+
+fn strings(texts: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Reply {
+    Reply::Array(texts.into_iter().map(Reply::bulk).collect())
+}
+
+/// Describes a field. Client libraries read the RESP2 form by position.
+fn attribute(field: &Field, is_resp3: bool) -> Reply {
+    let mut pairs = vec![
+        ("identifier", Reply::bulk(&field.location.identifier)),
+        ("attribute", Reply::bulk(&field.name)),
+        ("type", Reply::Simple(field.field_type.name())),
+    ];
+    match &field.field_type {
+        FieldType::Tag { separator } => {
+            pairs.push(("SEPARATOR", Reply::bulk(separator.as_slice())))
+        }
+        FieldType::Text { weight } => pairs.push(("WEIGHT", Reply::Double(*weight))),
+        FieldType::Numeric => {}
+        FieldType::Vector(space, options) => {
+            pairs.extend([
+                ("algorithm", Reply::Simple(if options.is_hnsw { "HNSW" } else { "FLAT" })),
+                ("data_type", name_of(&ELEMENTS, space.element)),
+                ("dim", number::reply(space.dimensions)),
+                ("distance_metric", name_of(&METRICS, space.metric)),
+            ]);
+            if options.is_hnsw {
+                pairs.push(("M", number::reply(options.edges)));
+                pairs.push(("ef_construction", number::reply(options.ef_construction)));
+            }
+        }
+    }
+    let flags = field.options.iter_names().map(|(name, _)| Reply::Simple(name));
+    if is_resp3 {
+        pairs.push(("flags", Reply::Array(flags.collect())));
+        return named(pairs);
+    }
+    let flat = pairs.into_iter().flat_map(|(name, value)| [Reply::Simple(name), value]);
+    Reply::Array(flat.chain(flags).collect())
+}
+
+fn name_of<T: PartialEq>(names: &[(&'static str, T)], value: T) -> Reply {
+    Reply::Simple(names.iter().find(|(_, named)| *named == value).map_or("", |(name, _)| name))
+}

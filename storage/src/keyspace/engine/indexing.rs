@@ -1,0 +1,34 @@
+//! The log entries that build [search indexes](crate::keyspace::db::indexes), and their totals.
+
+use super::batch::Batch;
+use super::keyspace::Keyspace;
+use super::view::View;
+use crate::keyspace::commands::search::manage::BUILD;
+use crate::keyspace::commands::table::by_id;
+
+impl Keyspace {
+    /// Returns whether a search index is incomplete, and the memory limit lets its build continue.
+    #[must_use]
+    pub fn is_building_index(&self) -> bool {
+        self.reader().next_build().is_some()
+    }
+}
+
+impl Batch {
+    /// Returns the batch that continues the build of a search index by about `elements` of work.
+    #[must_use]
+    pub fn building_index(elements: usize) -> Self {
+        let (mut batch, spec) = (Self::new(), by_id(BUILD).expect("the command is in the table"));
+        batch.push(spec, &[elements.to_string().as_bytes()]);
+        batch
+    }
+}
+
+impl View {
+    /// Returns the number of search indexes, and the bytes that they count toward `maxmemory`.
+    #[must_use]
+    pub fn search_indexes(&self) -> (usize, u64) {
+        let bytes = self.state.tables.iter().map(|(_, table)| table.indexes.used_memory());
+        (self.state.cluster.indexes.len(), bytes.sum())
+    }
+}

@@ -1,0 +1,217 @@
+//! Evaluates a query on the posting lists of an index.
+//!
+//! An intersection starts with its smallest part, and each further part only filters the result so
+//! far. So its cost follows the most selective condition, not the size of the index.
+
+use super::Index;
+use super::documents::Id;
+use crate::keyspace::search::query::matcher::Matcher;
+use crate::keyspace::search::query::{Node, Pattern};
+use crate::keyspace::search::source::Source;
+
+/// Testing one document costs about as much as reading this many postings.
+const POSTINGS_PER_TEST: usize = 32;
+
+/// An index, and access to the documents for the conditions that postings cannot decide.
+pub(crate) struct Selector<'a, 's> {
+    pub(crate) index: &'a Index,
+    pub(crate) load: &'s dyn Fn(&[u8]) -> Option<Source<'a>>,
+}
+
+/// Upper bounds for the evaluation of a query. They are the same on every node.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Estimate {
+    pub(crate) matches: usize,
+    /// The postings that are read, or their equivalent.
+    pub(crate) steps: usize,
+    /// How often a document is tested directly.
+    pub(crate) tests: usize,
+}
+
+impl Selector<'_, '_> {
+    /// Returns the sorted IDs of the matching documents: of all, or of some sorted candidates.
+    pub(crate) fn select(&self, node: &Node, among: Option<&[Id]>) -> Vec<Id> {
+        let index = self.index;
+        let candidates = || among.map_or_else(|| index.documents.ids(), <[Id]>::to_vec);
+        match node {
+            _ if among.is_some_and(<[Id]>::is_empty) => Vec::new(),
+            Node::All => candidates(),
+            Node::And(parts) => self.intersect(parts, among),
+            Node::Or(parts) => self.unite(parts, among),
+            Node::Not(part) => keep(candidates(), &self.select(part, among), false),
+            Node::Term(field, pattern) => {
+                let postings = &index.columns[*field].terms;
+                let is_few = |ids: &&[Id]| is_few(ids.len(), postings.span(pattern).len());
+                match (among.filter(is_few), pattern) {
+                    (None, _) => restrict(postings.find(pattern), among),
+                    (Some(ids), Pattern::Exact(term)) => {
+                        ids.iter().copied().filter(|id| postings.contains(term, *id)).collect()
+                    }
+                    (Some(ids), _) => self.test(node, ids.to_vec()),
+                }
+            }
+            Node::Phrase { words, .. } => self.test(node, self.intersect(words, among)),
+            Node::Missing(field) => {
+                let missing = &index.columns[*field].missing;
+                match among.filter(|ids| is_few(ids.len(), missing.len())) {
+                    Some(ids) => {
+                        ids.iter().copied().filter(|id| missing.contains(&[], *id)).collect()
+                    }
+                    None => restrict(missing.find(&Pattern::Exact(Vec::new())), among),
+                }
+            }
+            Node::Within(ball) => {
+                let mut ids = Vec::new();
+                index.measure((ball.field, &ball.probe), among, |id, distance| {
+                    ids.extend(ball.contains(distance).then_some(id));
+                });
+                ids
+            }
+            Node::Keys(keys) => {
+                let mut ids: Vec<Id> =
+                    keys.iter().filter_map(|it| index.documents.id(it)).collect();
+                ids.sort_unstable();
+                restrict(ids, among)
+            }
+        }
+    }
+
+    fn intersect(&self, parts: &[Node], among: Option<&[Id]>) -> Vec<Id> {
+        let mut found: Option<Vec<Id>> = None;
+        for part in self.index.smallest_first(parts) {
+            found = Some(self.select(part, found.as_deref().or(among)));
+        }
+        found.expect("an intersection has parts")
+    }
+
+    fn unite(&self, parts: &[Node], among: Option<&[Id]>) -> Vec<Id> {
+        let (mut ids, mut distinct) = (Vec::new(), 0);
+        for (number, part) in parts.iter().enumerate() {
+            ids.extend(self.select(part, among));
+            if ids.len() > 2 * distinct || number + 1 == parts.len() {
+                // The stable sort merges sorted runs.
+                ids.sort();
+                ids.dedup();
+                distinct = ids.len();
+            }
+        }
+        ids
+    }
+
+    /// Keeps the candidates whose documents match.
+    fn test(&self, node: &Node, mut ids: Vec<Id>) -> Vec<Id> {
+        ids.retain(|id| {
+            let key = self.index.documents.key(*id);
+            let matcher = |source| Matcher::new(&self.index.definition, key, source);
+            (self.load)(key).is_some_and(|source| matcher(source).matches(node))
+        });
+        ids
+    }
+}
+
+impl Index {
+    /// Estimates [`Selector::select`] on a number of candidates.
+    pub(crate) fn estimate(&self, node: &Node, among: usize) -> Estimate {
+        let list = |postings: usize, is_exact: bool| {
+            let tests = if !is_exact && is_few(among, postings) { among } else { 0 };
+            let steps = POSTINGS_PER_TEST + postings.min(among * POSTINGS_PER_TEST);
+            Estimate { matches: postings.min(among), steps, tests }
+        };
+        match node {
+            Node::All => Estimate { matches: among, steps: among, tests: 0 },
+            Node::And(parts) => self.estimate_intersection(parts, among),
+            Node::Or(parts) => parts.iter().fold(Estimate::default(), |sum, part| {
+                let part = self.estimate(part, among);
+                sum.then(Estimate { matches: among.min(sum.matches + part.matches), ..part })
+            }),
+            Node::Not(part) => self.estimate(part, among).then(self.estimate(&Node::All, among)),
+            Node::Term(field, pattern) => {
+                let postings = self.columns[*field].terms.span(pattern).len();
+                list(postings, matches!(pattern, Pattern::Exact(_)))
+            }
+            Node::Phrase { words, .. } => {
+                let found = self.estimate_intersection(words, among);
+                Estimate { tests: found.tests + found.matches, ..found }
+            }
+            Node::Missing(field) => list(self.columns[*field].missing.len(), true),
+            Node::Within(ball) => {
+                let steps = self.estimate_distances(ball.field, ball.probe.dimensions(), among);
+                Estimate { matches: among, steps, tests: 0 }
+            }
+            Node::Keys(keys) => {
+                let steps = keys.len() * POSTINGS_PER_TEST;
+                Estimate { matches: among.min(keys.len()), steps, tests: 0 }
+            }
+        }
+    }
+
+    /// Estimates the steps of [`Index::measure`] on a number of candidates.
+    pub(crate) fn estimate_distances(
+        &self,
+        field: usize,
+        dimensions: usize,
+        among: usize,
+    ) -> usize {
+        let vectors = self.columns[field].vectors.as_ref().map_or(0, |vectors| vectors.len());
+        among * vectors.div_ceil(self.documents.len().max(1)) * (1 + dimensions / 64)
+    }
+
+    fn estimate_intersection(&self, parts: &[Node], among: usize) -> Estimate {
+        let all = Estimate { matches: among, ..Estimate::default() };
+        self.smallest_first(parts).fold(all, |sum, part| sum.then(self.estimate(part, sum.matches)))
+    }
+
+    fn smallest_first<'n>(&self, parts: &'n [Node]) -> impl Iterator<Item = &'n Node> + use<'n> {
+        let mut parts: Vec<&Node> = parts.iter().collect();
+        parts.sort_by_cached_key(|part| self.size(part));
+        parts.into_iter()
+    }
+
+    /// Returns a bound for the number of matches. Unlike an estimate, it visits each node once.
+    fn size(&self, node: &Node) -> usize {
+        match node {
+            Node::And(parts) | Node::Phrase { words: parts, .. } => {
+                parts.iter().map(|part| self.size(part)).min().unwrap_or(0)
+            }
+            Node::Or(parts) => parts.iter().map(|it| self.size(it)).fold(0, usize::saturating_add),
+            Node::Term(field, pattern) => self.columns[*field].terms.span(pattern).len(),
+            Node::Missing(field) => self.columns[*field].missing.len(),
+            Node::Keys(keys) => keys.len(),
+            Node::All | Node::Not(_) | Node::Within(_) => usize::MAX,
+        }
+    }
+}
+
+impl Estimate {
+    /// Adds the work of a later stage, and takes its matches.
+    fn then(self, next: Self) -> Self {
+        let (steps, tests) = (self.steps + next.steps, self.tests + next.tests);
+        Self { matches: next.matches, steps, tests }
+    }
+}
+
+/// Returns whether testing each candidate is cheaper than reading the postings.
+fn is_few(candidates: usize, postings: usize) -> bool {
+    candidates * POSTINGS_PER_TEST < postings
+}
+
+fn restrict(ids: Vec<Id>, among: Option<&[Id]>) -> Vec<Id> {
+    match among {
+        Some(among) => keep(ids, among, true),
+        None => ids,
+    }
+}
+
+/// Keeps the sorted IDs that are in another sorted list, or those that are not.
+fn keep(mut ids: Vec<Id>, mut others: &[Id], is_wanted: bool) -> Vec<Id> {
+    ids.retain(|id| {
+        // A galloping search costs the logarithm of the distance.
+        let mut end = 1;
+        while others.get(end).is_some_and(|other| other < id) {
+            end *= 2;
+        }
+        others = &others[others[..end.min(others.len())].partition_point(|other| other < id)..];
+        (others.first() == Some(id)) == is_wanted
+    });
+    ids
+}

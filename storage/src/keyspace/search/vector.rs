@@ -1,0 +1,165 @@
+//! Vectors: their element types and distance metrics.
+//!
+//! All arithmetic is in single precision, with a fixed order of additions, so every CPU gives the
+//! same distance. The sums use independent lanes, which the compiler turns into vector
+//! instructions.
+
+/// The number of partial sums: enough to hide the latency of an addition.
+const LANES: usize = 32;
+
+/// The encoding of a vector's elements in a hash field or a query parameter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Element {
+    Float32,
+    Float64,
+    Float16,
+    BFloat16,
+    Int8,
+    Uint8,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Metric {
+    /// The squared Euclidean distance.
+    L2,
+    /// One minus the inner product.
+    InnerProduct,
+    /// One minus the cosine similarity.
+    Cosine,
+}
+
+pub(crate) const ELEMENTS: [(&str, Element); 6] = [
+    ("FLOAT32", Element::Float32),
+    ("FLOAT64", Element::Float64),
+    ("FLOAT16", Element::Float16),
+    ("BFLOAT16", Element::BFloat16),
+    ("INT8", Element::Int8),
+    ("UINT8", Element::Uint8),
+];
+
+pub(crate) const METRICS: [(&str, Metric); 3] =
+    [("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
+
+/// The shape of a field's vectors, and how they are compared.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Space {
+    pub(crate) element: Element,
+    pub(crate) dimensions: usize,
+    pub(crate) metric: Metric,
+}
+
+impl Space {
+    /// Returns the length of an encoded vector.
+    pub(crate) fn bytes(self) -> usize {
+        self.dimensions
+            * match self.element {
+                Element::Float64 => 8,
+                Element::Float32 => 4,
+                Element::Float16 | Element::BFloat16 => 2,
+                Element::Int8 | Element::Uint8 => 1,
+            }
+    }
+
+    /// Decodes a little-endian vector. Returns `None` if its length is wrong, or an element is not
+    /// finite.
+    pub(crate) fn decode(self, blob: &[u8]) -> Option<Vec<f32>> {
+        fn each<const N: usize>(blob: &[u8], decode: impl Fn([u8; N]) -> f32) -> Vec<f32> {
+            blob.as_chunks().0.iter().map(|bytes| decode(*bytes)).collect()
+        }
+        if blob.len() != self.bytes() {
+            return None;
+        }
+        let vector = match self.element {
+            Element::Float32 => each(blob, f32::from_le_bytes),
+            Element::Float64 => each(blob, |bytes| f64::from_le_bytes(bytes) as f32),
+            Element::Float16 => each(blob, |bytes| half(u16::from_le_bytes(bytes))),
+            Element::BFloat16 => each(blob, |[low, high]| f32::from_le_bytes([0, 0, low, high])),
+            Element::Int8 => each(blob, |bytes| i8::from_le_bytes(bytes).into()),
+            Element::Uint8 => each(blob, |[byte]| byte.into()),
+        };
+        vector.iter().all(|element| element.is_finite()).then_some(vector)
+    }
+}
+
+/// Converts an IEEE 754 binary16 number.
+fn half(bits: u16) -> f32 {
+    let (exponent, fraction) = (u32::from(bits >> 10 & 0x1f), bits & 0x3ff);
+    let magnitude = match exponent {
+        0 => f32::from(fraction) / (1 << 24) as f32,
+        0x1f => f32::INFINITY,
+        _ => f32::from_bits((exponent + 127 - 15) << 23 | u32::from(fraction) << 13),
+    };
+    if bits >> 15 == 0 { magnitude } else { -magnitude }
+}
+
+/// The vector of a query.
+#[derive(Clone, Debug)]
+pub(crate) struct Probe {
+    vector: Vec<f32>,
+    squared_norm: f32,
+    metric: Metric,
+}
+
+impl Probe {
+    pub(crate) fn new(vector: Vec<f32>, metric: Metric) -> Self {
+        Self { squared_norm: squared_norm(&vector), vector, metric }
+    }
+
+    pub(crate) fn dimensions(&self) -> usize {
+        self.vector.len()
+    }
+
+    /// Returns the distance to a vector with this [`squared_norm`]. It is never NaN: an overflow
+    /// counts as infinitely far, and a zero vector as orthogonal to all others.
+    #[inline]
+    pub(crate) fn distance(&self, vector: &[f32], squared_norm: f32) -> f32 {
+        let distance = match self.metric {
+            Metric::L2 => sum(&self.vector, vector, |x, y| (x - y) * (x - y)),
+            Metric::InnerProduct => 1.0 - dot(&self.vector, vector),
+            Metric::Cosine => match f64::from(self.squared_norm) * f64::from(squared_norm) {
+                0.0 => 1.0,
+                norms => {
+                    let cosine = f64::from(dot(&self.vector, vector)) / norms.sqrt();
+                    (1.0 - cosine.clamp(-1.0, 1.0)) as f32
+                }
+            },
+        };
+        if distance.is_nan() { f32::INFINITY } else { distance }
+    }
+
+    /// Returns the distance to the nearest of some concatenated vectors.
+    pub(crate) fn nearest(&self, vectors: &[f32]) -> Option<f32> {
+        let vectors = vectors.chunks_exact(self.dimensions());
+        vectors.map(|vector| self.distance(vector, squared_norm(vector))).reduce(f32::min)
+    }
+}
+
+pub(crate) fn squared_norm(vector: &[f32]) -> f32 {
+    dot(vector, vector)
+}
+
+fn dot(one: &[f32], other: &[f32]) -> f32 {
+    sum(one, other, |x, y| x * y)
+}
+
+/// Adds up `term` over the pairs of elements. Inlining would let the caller's code disturb the
+/// vectorisation.
+#[inline(never)]
+fn sum(one: &[f32], other: &[f32], term: impl Fn(f32, f32) -> f32) -> f32 {
+    let ((blocks, rest), (other_blocks, other_rest)) =
+        (one.as_chunks::<LANES>(), other.as_chunks::<LANES>());
+    let mut lanes = [0.0; LANES];
+    for (block, other_block) in blocks.iter().zip(other_blocks) {
+        for lane in 0..LANES {
+            lanes[lane] += term(block[lane], other_block[lane]);
+        }
+    }
+    let mut quarters = [0.0; 4];
+    for group in lanes.as_chunks::<4>().0 {
+        for lane in 0..4 {
+            quarters[lane] += group[lane];
+        }
+    }
+    let rest = rest.iter().zip(other_rest).map(|(x, y)| term(*x, *y));
+    quarters.into_iter().chain(rest).fold(0.0, |total, part| total + part)
+}
