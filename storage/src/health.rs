@@ -34,6 +34,12 @@ pub struct Health {
     pub log_time_ahead_ms: u64,
     /// The bytes of data that count toward `maxmemory`.
     pub used_memory_dataset: u64,
+    /// The part of that which search indexes take.
+    #[serde(skip)]
+    pub used_memory_search: u64,
+    /// The number of search indexes.
+    #[serde(skip)]
+    pub search_indexes: usize,
     /// The memory limit in bytes; zero for none.
     pub maxmemory: u64,
     /// The non-empty databases.

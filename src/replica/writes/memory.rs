@@ -73,6 +73,7 @@ impl MemoryLimit {
     ) {
         let (used, limit) = (keyspace.used_memory(), self.maxmemory(raft, keyspace, peers));
         (health.used_memory_dataset, health.maxmemory) = (used, limit);
+        (health.search_indexes, health.used_memory_search) = keyspace.search_indexes();
         if limit > 0 && used > limit {
             let message = format!(
                 "out of memory: the data exceeds maxmemory ({limit} bytes), so writes that add \

@@ -37,6 +37,7 @@ mod ordered_index;
 mod patterns;
 mod rdb;
 mod replies;
+mod search;
 mod serve;
 mod sets;
 mod sets_redis;

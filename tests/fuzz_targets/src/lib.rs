@@ -20,6 +20,7 @@ pub mod rdb_file;
 mod requests;
 pub mod resp_scanner;
 pub mod restore;
+pub mod search;
 pub mod snapshot_reader;
 pub mod transactions;
 pub mod waiting;

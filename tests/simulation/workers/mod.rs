@@ -7,6 +7,7 @@ mod producers;
 pub(crate) mod pubsub;
 pub(crate) mod queues;
 mod retries;
+mod searches;
 mod transactions;
 mod types;
 mod users;
@@ -29,6 +30,7 @@ use producers::Producer;
 use pubsub::Publisher;
 use queues::Queues;
 use retries::Retrier;
+use searches::Searcher;
 use transactions::Transactions;
 use types::Types;
 use users::Revoker;
@@ -42,6 +44,8 @@ const IMPORTER_SEEDS: [u64; 6] = [5, 30, 36, 55, 63, 97];
 const RETRIER_SEEDS: [u64; 8] = [20, 29, 33, 38, 57, 77, 90, 96];
 /// The remainders modulo 200 of the seeds with joined batches. Only application runs can run them.
 const PIPELINER_SEEDS: [u64; 10] = [110, 112, 116, 117, 136, 150, 152, 156, 170, 176];
+/// The same for the seeds with searches. None has an import, which each SWAPDB would fail.
+const SEARCHER_SEEDS: [u64; 10] = [18, 32, 44, 58, 74, 104, 132, 157, 171, 190];
 
 /// What such clients do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,10 +72,12 @@ pub(crate) enum Work {
     Producer,
     /// Only take elements from the queues.
     Consumer,
+    /// Change indexed hashes, and search them.
+    Searcher,
 }
 
 impl Work {
-    pub(crate) const ALL: [Self; 11] = [
+    pub(crate) const ALL: [Self; 12] = [
         Self::Types,
         Self::Queues,
         Self::Transactions,
@@ -83,6 +89,7 @@ impl Work {
         Self::Pipeliner,
         Self::Producer,
         Self::Consumer,
+        Self::Searcher,
     ];
 
     pub(crate) fn name(self) -> &'static str {
@@ -98,6 +105,7 @@ impl Work {
             Self::Pipeliner => "Pipeliner",
             Self::Producer => "Producer",
             Self::Consumer => "Consumer",
+            Self::Searcher => "Searcher",
         }
     }
 
@@ -131,6 +139,9 @@ impl Work {
         if PIPELINER_SEEDS.contains(&(seed % 200)) {
             drawn.extend([Self::Pipeliner; 2]);
         }
+        if SEARCHER_SEEDS.contains(&(seed % 200)) {
+            drawn.extend([Self::Searcher; 2]);
+        }
         drawn
     }
 }
@@ -163,6 +174,7 @@ pub(crate) enum Worker {
     Retrier(Retrier),
     Pipeliner(Pipeliner),
     Producer(Producer),
+    Searcher(Searcher),
 }
 
 impl Worker {
@@ -179,6 +191,7 @@ impl Worker {
             Work::Pipeliner => Self::Pipeliner(Pipeliner::new(random, at)),
             Work::Producer => Self::Producer(Producer::new(random, at)),
             Work::Consumer => Self::Queues(Queues::consumer(random, at)),
+            Work::Searcher => Self::Searcher(Searcher::new(random)),
             Work::Retrier => Self::Retrier(Retrier::new(random, at as u64)),
         }
     }
@@ -195,6 +208,7 @@ impl Worker {
             Self::Importer(importer) => importer.next(),
             Self::Retrier(retrier) => retrier.next(),
             Self::Pipeliner(pipeliner) => pipeliner.next(),
+            Self::Searcher(searcher) => searcher.next(),
             Self::Producer(producer) => producer.next(&mut checks.queues),
         }
     }
@@ -208,6 +222,7 @@ impl Worker {
             | Self::Revoker(_)
             | Self::Retrier(_)
             | Self::Pipeliner(_)
+            | Self::Searcher(_)
                 if heard.needs_upgrade() => {}
             Self::Publisher(publisher) => publisher.hears(heard),
             Self::Databases(databases) => databases.hears(heard),
@@ -217,6 +232,7 @@ impl Worker {
             Self::Retrier(_) if checks.ttls.spans_a_day() => {}
             Self::Retrier(retrier) => retrier.hears(heard),
             Self::Pipeliner(pipeliner) => pipeliner.hears(heard),
+            Self::Searcher(searcher) => searcher.hears(heard),
             Self::Producer(producer) => producer.hears(&mut checks.queues, heard),
             Self::Queues(queues) => queues.hears(&mut checks.queues, heard),
             Self::Transactions(transactions) => {
@@ -237,6 +253,7 @@ impl Worker {
             Self::Transactions(transactions) => transactions.tally,
             Self::Importer(importer) => importer.tally,
             Self::Retrier(retrier) => retrier.tally,
+            Self::Searcher(searcher) => Tally { searches: searcher.searches, ..Tally::default() },
         }
     }
 }
@@ -258,6 +275,8 @@ pub(crate) struct Tally {
     pub(crate) recovered_steps: u64,
     /// Keyed writes that were answered after an attempt with an unknown outcome.
     pub(crate) retried_keys: u64,
+    /// Searches that were compared with a scan.
+    pub(crate) searches: u64,
 }
 
 impl Tally {
@@ -269,6 +288,7 @@ impl Tally {
         self.import_steps += other.import_steps;
         self.recovered_steps += other.recovered_steps;
         self.retried_keys += other.retried_keys;
+        self.searches += other.searches;
     }
 
     pub(crate) fn is_complete(&self) -> bool {
@@ -280,9 +300,11 @@ impl Tally {
             import_steps,
             recovered_steps,
             retried_keys,
+            searches,
         } = *self;
         ![served, in_vain, executed, aborted, import_steps, recovered_steps, retried_keys]
             .contains(&0)
+            && searches > 0
     }
 }
 
@@ -296,13 +318,14 @@ impl fmt::Display for Tally {
             import_steps,
             recovered_steps,
             retried_keys,
+            searches,
         } = self;
         write!(
             formatter,
             "{served} that waited were served and {in_vain} not, \
              {executed} transactions on watched keys executed and {aborted} not, \
              {import_steps} import steps acknowledged and {recovered_steps} recovered, \
-             {retried_keys} keyed writes retried"
+             {retried_keys} keyed writes retried, {searches} searches compared with a scan"
         )
     }
 }
@@ -327,8 +350,10 @@ impl World {
         self.checks.queues.ends(&queues::left(first));
         transactions::check_end(&mut self.checks.transactions, first);
         for client in &self.clients {
-            if let Some(Worker::Importer(importer)) = &client.worker {
-                importer.check_end(first);
+            match &client.worker {
+                Some(Worker::Importer(importer)) => importer.check_end(first),
+                Some(Worker::Searcher(it)) => views.iter().for_each(|view| it.check_end(view)),
+                _ => {}
             }
         }
         let told = types::told(first);

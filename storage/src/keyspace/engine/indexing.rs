@@ -2,7 +2,6 @@
 
 use super::batch::Batch;
 use super::keyspace::Keyspace;
-use super::view::View;
 use crate::keyspace::commands::search::manage::BUILD;
 use crate::keyspace::commands::table::by_id;
 
@@ -11,6 +10,13 @@ impl Keyspace {
     #[must_use]
     pub fn is_building_index(&self) -> bool {
         self.reader().next_build().is_some()
+    }
+
+    /// Returns the number of search indexes, and the bytes that they count toward `maxmemory`.
+    #[must_use]
+    pub fn search_indexes(&self) -> (usize, u64) {
+        let bytes = self.database.tables().iter().map(|(_, table)| table.indexes.used_memory());
+        (self.cluster().indexes.len(), bytes.sum())
     }
 }
 
@@ -21,14 +27,5 @@ impl Batch {
         let (mut batch, spec) = (Self::new(), by_id(BUILD).expect("the command is in the table"));
         batch.push(spec, &[elements.to_string().as_bytes()]);
         batch
-    }
-}
-
-impl View {
-    /// Returns the number of search indexes, and the bytes that they count toward `maxmemory`.
-    #[must_use]
-    pub fn search_indexes(&self) -> (usize, u64) {
-        let bytes = self.state.tables.iter().map(|(_, table)| table.indexes.used_memory());
-        (self.state.cluster.indexes.len(), bytes.sum())
     }
 }

@@ -75,13 +75,15 @@ pub(super) fn write_section(sources: &super::Sources<'_>, text: &mut String) -> 
         let Some(bytes) = bytes else { continue };
         write!(text, "{name}:{bytes}\r\n{name}_human:{}\r\n", human(bytes))?;
     }
-    if health.is_some() {
+    if let Some(Health { search_indexes, used_memory_search, .. }) = health {
         let (dataset, overhead, share) = (usage.dataset, usage.overhead(), usage.dataset_percent());
         write!(
             text,
             "used_memory_dataset:{dataset}\r\n\
              used_memory_dataset_perc:{share:.2}%\r\n\
              used_memory_overhead:{overhead}\r\n\
+             search_used_memory_indexes:{used_memory_search}\r\n\
+             search_number_of_indexes:{search_indexes}\r\n\
              mem_not_counted_for_evict:{overhead}\r\n"
         )?;
     }

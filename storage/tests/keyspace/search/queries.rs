@@ -1,0 +1,169 @@
+//! The query language, on an index and by a scan.
+
+use super::{assert_like, check, found, prepared, run_all};
+use crate::keyspace_support::Db;
+
+/// Returns the same documents with a complete index, and with one whose build has not begun.
+fn both() -> [Db; 2] {
+    [false, true].map(|is_unbuilt| {
+        let mut db = prepared(
+            r#"FT.CREATE i SCHEMA t TAG c TAG CASESENSITIVE INDEXEMPTY n NUMERIC INDEXMISSING title TEXT body TEXT hidden TAG NOINDEX
+            HSET a t "red, New York" c Up n 1 title "Hello, World" body "the lord of the rings"
+            HSET b t blue,a-b:c c up n 2.5 title "world peace" body "hello ÉCOLE"
+            HSET c t RED,blue c "" n -0 title users\.al\-1\.notes body a
+            HSET d t reddish title "ring_bearer""#,
+        );
+        if is_unbuilt {
+            run_all(&mut db, "SWAPDB 0 1\nSWAPDB 0 1");
+        }
+        db
+    })
+}
+
+fn check_both(options: &str, table: &str) {
+    both().iter_mut().for_each(|db| check(db, options, table));
+}
+
+#[test]
+fn tags_match_whole_values_and_patterns() {
+    check_both(
+        "DIALECT 2 PARAMS 2 p a-b:c",
+        r#"@t:{red} -> a c
+           @t:{ new york | BLUE } -> a b c
+           @t:{New\ York} -> a
+           @t:{a\-b\:c} -> b
+           @t:{"a-b:c"} -> b
+           @t:{$p} -> b
+           @t:{red}@t:{blue} -> c
+           @t:{red*} -> a c d
+           @t:{*ish} -> d
+           @t:{*w\ y*} -> a
+           @t:{w'r?d'} -> a c
+           @t:{red\*} ->
+           @c:{Up} -> a
+           @c:{""} -> c"#,
+    );
+}
+
+#[test]
+fn numeric_ranges_include_or_exclude_their_bounds() {
+    check_both(
+        "DIALECT 2 PARAMS 2 p 1",
+        "@n:[1 2.5] -> a b
+         @n:[(1 +inf] -> b
+         @n:[-inf (1] -> c
+         @n:[0 0] -> c
+         @n:[(0 (2.5e0] -> a
+         @n:[2 1] ->
+         @n:[(inf inf] ->
+         @n:[-$p ($p] -> c
+         @n:[2.5] -> b
+         @n>=1 -> a b
+         (@n < $p) -> c
+         @n!=1 -> b c d
+         ismissing(@n) -> d
+         -ismissing(@n) -> a b c",
+    );
+}
+
+#[test]
+fn text_matches_words_phrases_and_affixes() {
+    check_both(
+        "DIALECT 2",
+        r#"hello -> a b
+           @title:hello -> a
+           @title|body:(hello peace) -> b
+           "hello world" -> a
+           "world hello" ->
+           'lord of the rings' -> a
+           "lord rings" ->
+           école -> b
+           ring* -> a d
+           *bearer -> d
+           @body:(*or*) -> a
+           "w'p?a*'" -> b
+           @title:users\.al\-1* -> c
+           @title:("users\.al\-1\.notes") -> c
+           users ->
+           @body:* -> a b c
+           hello, world! -> a b"#,
+    );
+    check_both("INFIELDS 1 body", "hello -> b");
+}
+
+#[test]
+fn stop_words_are_left_out_unless_a_field_has_no_other_word() {
+    check_both(
+        "DIALECT 2",
+        "the peace -> b\n the ->\n @body:a @t:{red} -> c\n @title:(a peace) -> b",
+    );
+    check_both("NOSTOPWORDS", "the peace ->\n the -> a");
+    let db = &mut prepared("FT.CREATE i STOPWORDS 1 foo SCHEMA s TEXT\nHSET k s \"the foo bar\"");
+    check(db, "", "foo ->\n the -> k\n foo bar -> k\n \"the bar\" -> k");
+}
+
+#[test]
+fn precedence_follows_the_dialect() {
+    check_both(
+        "DIALECT 2",
+        "@t:{red} @n:[1 1] | @t:{reddish} -> a d
+         -hello peace ->
+         -peace hello -> a
+         @title:world hello -> a b
+         (@t:{red})| (-(@n:[-inf inf])) -> a c d
+         --@t:{blue} -> b c
+         (*) -@t:{red} -> b d",
+    );
+    check_both(
+        "",
+        "@t:{red} @n:[1 1] | @t:{reddish} -> a
+         -peace hello -> a c d
+         @title:world hello -> a
+         (@title:'world hel*') -> a",
+    );
+}
+
+#[test]
+fn invalid_and_unsupported_queries_are_refused() {
+    check_both(
+        "DIALECT 2",
+        r#"@x:{a} -> Unknown field at offset 2 near x
+           @t:{a -> Syntax error at offset 5…
+           @t:{} -> Syntax error…
+           @t:{""} -> Use `INDEXEMPTY`…
+           (hello -> Syntax error…
+           hello) -> Syntax error…
+           hello | -> Syntax error…
+           "hello -> Syntax error…
+           @n:[a 1] -> Syntax error: `a` is not a number
+           @n:[nan 1] -> Syntax error…
+           @n:{1} -> Expected a TAG field…
+           @t:red -> Expected a TEXT field…
+           @hidden:{a} -> Cannot search a NOINDEX field…
+           $none -> No such parameter `none`
+           ismissing(@t) -> 'ismissing' requires field 't'…
+           %helo% -> ERR fuzzy matching with % is not supported…
+           hello ~world -> ERR the optional operator ~ is not supported…
+           @n:[1 2 3 km] -> ERR a GEO query is not supported…
+           (hello)=>{$weight: 2} -> ERR a query attribute such as $weight…"#,
+    );
+}
+
+#[test]
+fn large_queries_work_up_to_their_limits() {
+    let nested = |depth| format!("{}hello{}", "(-@t:{x} ".repeat(depth), ")".repeat(depth));
+    let tags = |count| format!("@t:{{{}blue}}", "x|".repeat(count));
+    for db in &mut both() {
+        for (query, expected) in [
+            (nested(250), "a b"),
+            (nested(100_000), "ERR the nesting of the query exceeds the limit of 256"),
+            ("-".repeat(100_000), "ERR the nesting…"),
+            (tags(20_000), "b c"),
+            (tags(70_000), "ERR the number of conditions in the query exceeds…"),
+            (format!("*{}", "a".repeat(600)), "ERR the length of a wildcard pattern…"),
+            (" ".repeat(5 << 20), "ERR the length of the query…"),
+        ] {
+            assert_like(&found(db, &query, "DIALECT 2"), expected, &query[..20]);
+        }
+    }
+}
