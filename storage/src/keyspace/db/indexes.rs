@@ -25,7 +25,7 @@ pub(crate) struct Indexes {
     footprint: usize,
 }
 
-/// The value of a covered key before a change, if it was a collection.
+/// The value of a covered key before a change, if it was a document.
 pub(super) struct Before(Option<Collection>);
 
 fn stored<'a>(index: &Index, key: &[u8], value: Value<'a>) -> Option<Source<'a>> {
@@ -74,7 +74,10 @@ impl Indexes {
     #[inline(never)]
     fn value_if_covered(&self, store: &Store, key: &[u8]) -> Option<Before> {
         self.iter().any(|index| index.definition.covers(key)).then(|| {
-            Before(match store.get(key).map(Item::value) {
+            // The clone makes an edit copy its path, so only a document gets one.
+            let is_document =
+                |value: &Value<'_>| self.iter().any(|it| stored(it, key, *value).is_some());
+            Before(match store.get(key).map(Item::value).filter(is_document) {
                 Some(Value::Collection(collection)) => Some(collection.clone()),
                 _ => None,
             })
@@ -153,7 +156,7 @@ impl Indexes {
             let covered = keys.iter().find(|key| definition.covers(key));
             let work = |key: &&[u8]| stored(index, covered?, store.get(key)?.value());
             let documents: usize = keys.iter().filter_map(work).map(|it| it.work(definition)).sum();
-            if covered.is_some() || keys.is_empty() { documents + bytes / 8 } else { 0 }
+            if covered.is_some() || keys.is_empty() { documents + bytes / 4 } else { 0 }
         };
         self.iter().map(of_index).sum()
     }

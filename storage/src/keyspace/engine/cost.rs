@@ -144,6 +144,10 @@ fn of_indexing<'a>(reader: &Reader<'_>, mut commands: Commands<'a>, call: &mut A
     let Ok(Some(spec)) = commands.next(call) else { return 0 };
     let (table, args) = (reader.tables.get(commands.db()), call.from(0));
     let keys: Vec<&[u8]> = spec.keys(args).map(|place| call.at(place)).collect();
+    // An internal command may change keys that its spec does not name.
+    if keys.is_empty() && !spec.flags.contains(Flags::INTERNAL) {
+        return 0;
+    }
     table.indexes.write_work(&table.store, &keys, args.iter().map(|arg| arg.len()).sum())
 }
 

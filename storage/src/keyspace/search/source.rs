@@ -95,6 +95,13 @@ impl<'a> Source<'a> {
     /// depend on it, so it must be the same on every node.
     pub(crate) fn work(self, definition: &Definition) -> usize {
         const PER_TERM: usize = 8;
+        /// Finding the values of a larger document may itself take long.
+        const INSPECTED_BYTES_MAX: usize = 4 << 20;
+        if let Self::Json(root) = self
+            && root.footprint() > INSPECTED_BYTES_MAX
+        {
+            return root.footprint();
+        }
         let of_field = |field: &Field| match self.values(field) {
             Some(Values::Strings(strings)) => {
                 let bytes_per_element = if field.is_searched_text() { 1 } else { 4 };

@@ -293,8 +293,10 @@ impl<'a> ForeignWrite<'a> {
     }
 
     /// The count of changes omits consumer groups and expired hash fields. Memory use has both.
+    /// That of search indexes is left out, because their builds change no key.
     fn fingerprint(writer: &Writer<'_>) -> (u64, u64) {
-        (writer.database.changed(), writer.used_memory())
+        let stores = writer.database.tables().iter().map(|(_, table)| table.store.used_memory());
+        (writer.database.changed(), stores.sum())
     }
 
     fn end(self, writer: &mut Writer<'_>) {

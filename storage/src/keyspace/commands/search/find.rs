@@ -33,6 +33,8 @@ const STEPS_PER_ELEMENT: usize = 8;
 const BYTES_PER_ELEMENT: usize = 64;
 /// The most steps of one search: tens of seconds.
 const STEPS_MAX: usize = 4_000_000_000;
+/// Estimating a longer query would itself take too long on the event loop.
+const ESTIMATED_CONDITIONS_MAX: usize = 128;
 /// The working memory of one result, before it becomes a reply.
 const HIT_BYTES: usize = 64;
 
@@ -123,7 +125,7 @@ impl<'a> Finder<'a> {
     pub(super) fn find(&self, request: &Request) -> Result<Found<'a>, Reply> {
         let Request { query, order, page, .. } = request;
         let (filter, scanned) = (self.estimate_filter(query), self.scanned());
-        let steps = filter.steps + (filter.tests + scanned) * query.conditions.min(1 << 20) * 4;
+        let steps = filter.steps + (filter.tests + scanned) * query.conditions * 4;
         check_limit("the work of the query in steps", steps, STEPS_MAX)?;
         let held = page.end.max(query.nearest.unwrap_or(0)).min(filter.matches + scanned);
         self.reader.check_memory(held * HIT_BYTES)?;
@@ -239,7 +241,10 @@ impl Finder<'_> {
 
     pub(super) fn estimate(&self, request: &Request) -> Needs {
         let Request { query, order, page, content, .. } = request;
-        let Estimate { matches, mut steps, mut tests } = self.estimate_filter(query);
+        let worst = Estimate { matches: self.index.documents.len(), steps: STEPS_MAX, tests: 0 };
+        let is_short = query.conditions <= ESTIMATED_CONDITIONS_MAX;
+        let Estimate { matches, mut steps, mut tests } =
+            if is_short { self.estimate_filter(query) } else { worst };
         let stored = usize::try_from(self.reader.store.used_memory()).unwrap_or(usize::MAX);
         let is_complete = self.index.built_until == COMPLETE;
         let largest = if is_complete { self.index.largest_document } else { stored };

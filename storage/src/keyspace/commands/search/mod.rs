@@ -104,5 +104,5 @@ fn memory(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
 
 /// Estimates run on the event loop, so they assume the worst for a long request.
 fn is_slow_to_parse(args: &[&[u8]]) -> bool {
-    at(args, 1).len() > 4 << 10 || args.len() > 256
+    at(args, 1).len() > 16 << 10 || args.len() > 256
 }
