@@ -109,16 +109,16 @@ fn deletes_documents(args: &[&[u8]]) -> Result<bool, Reply> {
 }
 
 pub(super) fn drop_index(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    let (reader, mut keys) = (writer.reader(), Vec::new());
-    let index = reader.index(args.at(0)).ok_or_else(unknown_index)?;
+    let definition = listing(writer, args.at(0)).ok_or_else(unknown_index)?.definition;
+    let mut keys = Vec::new();
     if deletes_documents(args.from(0))? {
         check_whole_databases(writer, std::iter::once(writer.db))?;
-        let finder = Finder::new(&reader, index);
+        let reader = writer.reader();
+        let finder = Finder::new(&reader, reader.index(args.at(0)).ok_or_else(unknown_index)?);
         finder.visit(&Node::All, |key| keys.extend(reader.get(key).cloned()));
         // The order of an index is local, and that of notifications must not be.
         keys.sort_unstable_by(|one, other| one.key().cmp(other.key()));
     }
-    let definition = Arc::clone(&index.definition);
     writer.database.change().ok_or(Reply::Null)?.drop_index(writer.db, definition.name());
     for item in keys {
         writer.remove(item.key());

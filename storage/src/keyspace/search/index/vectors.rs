@@ -41,7 +41,7 @@ impl Chunk {
     fn nearest(&self, rows: Range<usize>, probe: &Probe) -> Option<f32> {
         let width = probe.dimensions();
         let distance =
-            |row| probe.distance(&self.elements[row * width..][..width], self.rows[row].1);
+            |row: usize| probe.distance(&self.elements[row * width..][..width], self.rows[row].1);
         rows.map(distance).reduce(f32::min)
     }
 }
