@@ -96,7 +96,7 @@ fn every_command_of_redis_is_accounted_for() {
 }
 
 /// Redis' command groups and their titles, in the order of the page.
-const GROUPS: [(&str, &str); 17] = [
+const GROUPS: [(&str, &str); 18] = [
     ("string", "Strings"),
     ("bitmap", "Bitmaps"),
     ("hyperloglog", "HyperLogLog"),
@@ -107,6 +107,7 @@ const GROUPS: [(&str, &str); 17] = [
     ("geo", "Geospatial"),
     ("stream", "Streams"),
     ("json", "[JSON](json.md)"),
+    ("search", "[Search](search.md)"),
     ("generic", "Keys"),
     ("transactions", "Transactions"),
     ("connection", "Connection"),

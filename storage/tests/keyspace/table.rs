@@ -117,6 +117,8 @@ fn numbers_in_the_log_never_change() {
             "451=json.toggle 452=json.strappend 453=json.strlen 454=json.arrappend",
             "455=json.arrindex 456=json.arrinsert 457=json.arrlen 458=json.arrpop",
             "459=json.arrtrim 460=json.objkeys 461=json.objlen 462=json.resp 463=json.debug",
+            "480=ft.create 481=ft.search 482=ft.info 483=ft.dropindex 484=ft._list 485=ft.alter",
+            "486=ft.aliasadd 487=ft.aliasupdate 488=ft.aliasdel 499=ft.build",
         ]
         .join(" ")
     );

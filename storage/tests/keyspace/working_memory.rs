@@ -18,7 +18,7 @@ const ELEMENTS: usize = 2_000;
 const SMALL_READS: &str = "bitcount bitfield_ro bitpos dbsize digest exists expiretime geodist get \
     getbit getrange hexists hget hlen hstrlen lindex llen memory object pexpiretime pfcount \
     pfselftest pttl randomkey scard sintercard sismember strlen substr touch ttl type xlen zcard \
-    zcount zintercard zlexcount zrank zrevrank zscore";
+    zcount zintercard zlexcount zrank zrevrank zscore ft._list ft.info";
 /// The writes whose temporary data and reply are no larger than their request or one string, or
 /// that check the budget as they run.
 const SMALL_WRITES: &str = "append bitfield bitop blmove blpop brpop brpoplpush bzpopmax \
@@ -30,11 +30,13 @@ const SMALL_WRITES: &str = "append bitfield bitop blmove blpop brpop brpoplpush 
     setrange smove spublish srem swapdb unlink xack xackdel xadd xdel xdelex xgroup xsetid xtrim \
     zadd zincrby zrem zremrangebylex zremrangebyrank zremrangebyscore increx xcfgset xidmprecord \
     xnack json.arrappend json.arrinsert json.clear json.del json.forget json.merge json.mset \
-    json.nummultby json.numincrby json.set json.strappend json.toggle json.arrtrim";
+    json.nummultby json.numincrby json.set json.strappend json.toggle json.arrtrim ft.aliasadd \
+    ft.aliasdel ft.aliasupdate ft.alter ft.create ft.dropindex";
 
 /// Calls with a large reply. `@` stands for many names.
 const LARGE_READS: &[&str] = &[
     "DUMP l",
+    "FT.SEARCH i *",
     "GEOHASH g @",
     "GEOPOS g @",
     "GEORADIUS_RO g 0 0 1000 km WITHCOORD WITHDIST WITHHASH",
@@ -109,6 +111,7 @@ fn filled() -> Db {
         );
         writes.split(';').for_each(|line| drop(db.run(line)));
     }
+    db.run("FT.CREATE i PREFIX 1 h SCHEMA m1 TAG");
     db.run("XGROUP CREATE x group 0");
     db.run("XREADGROUP GROUP group consumer STREAMS x >");
     db

@@ -29,13 +29,14 @@ pub mod waiting;
 pub type Target = fn(&[u8]);
 
 /// All targets, by the names of their programs and corpora.
-pub const TARGETS: [(&str, Target); 14] = [
+pub const TARGETS: [(&str, Target); 15] = [
     ("resp_scanner", resp_scanner::run),
     ("http_bodies", http_bodies::run),
     ("raft_messages", raft_messages::run),
     ("log_recovery", log_recovery::run),
     ("snapshot_reader", snapshot_reader::run),
     ("commands", commands::run),
+    ("search", search::run),
     ("restore", restore::run),
     ("rdb_file", rdb_file::run),
     ("aof", aof::run),

@@ -5,6 +5,8 @@ use super::terms::{self, StopWords};
 use super::words::{Words, bad_arguments, check_limit, shown, unknown_argument, unsupported};
 use crate::keyspace::primitives::reply::Reply;
 
+/// The longest name or alias of an index.
+pub(crate) const NAME_BYTES_MAX: usize = 1024;
 const FIELDS_MAX: usize = 1024;
 const BYTES_MAX: usize = 256 << 10;
 
@@ -44,7 +46,11 @@ impl Definition {
             fields: Vec::new(),
         };
         let mut words = Words(args);
-        words.value("FT.CREATE")?;
+        check_limit(
+            "the length of the name in bytes",
+            words.value("FT.CREATE")?.len(),
+            NAME_BYTES_MAX,
+        )?;
         while !words.accept("SCHEMA") {
             definition.parse_option(&mut words)?;
         }

@@ -25,7 +25,7 @@ use super::differences;
 use super::info::flag_set;
 
 /// A new data type adds its file here.
-const TEXTS: [&str; 12] = [
+const TEXTS: [&str; 13] = [
     include_str!("docs/general.txt"),
     include_str!("docs/hashes.txt"),
     include_str!("docs/lists.txt"),
@@ -36,6 +36,7 @@ const TEXTS: [&str; 12] = [
     include_str!("docs/hyperloglog.txt"),
     include_str!("docs/geo.txt"),
     include_str!("docs/json.txt"),
+    include_str!("docs/search.txt"),
     include_str!("docs/pubsub.txt"),
     include_str!("docs/scripting.txt"),
 ];

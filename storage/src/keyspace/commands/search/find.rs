@@ -267,7 +267,7 @@ impl Finder<'_> {
             + (tests + returned * copies) * ELEMENTS_PER_TEST
             + (bytes(tests) + bytes(returned) * copies) / BYTES_PER_ELEMENT;
         // A reply has a form for each protocol, with several parts for each value.
-        let replies = ranked.min(page.end) * 1024 + returned * copies * 256 + 4 * bytes(returned);
+        let replies = ranked.min(page.end) * 1024 + returned * copies * 256 + 8 * bytes(returned);
         Needs { work, memory: replies + (matches + ranked) * 2 * size_of::<Id>() }
     }
 }

@@ -14,7 +14,7 @@ use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::catalog::Listing;
-use crate::keyspace::search::definition::Definition;
+use crate::keyspace::search::definition::{Definition, NAME_BYTES_MAX};
 use crate::keyspace::search::query::Node;
 use crate::keyspace::search::words::{Words, check_limit, unknown_argument, unsupported};
 use crate::keyspace::spec::args::{Args, at, from};
@@ -25,7 +25,6 @@ pub(crate) const BUILD: u16 = 499;
 
 const INDEXES_MAX: usize = 1024;
 const ALIASES_MAX: usize = 64;
-const ALIAS_BYTES_MAX: usize = 1024;
 /// The work of the step that a new definition takes at once. It completes a small index.
 const FIRST_STEP: usize = 4096;
 
@@ -155,7 +154,7 @@ pub(super) fn update_alias(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<R
     let target = listing(writer, name).filter(|listing| listing.definition.name() == name);
     let mut target = target.ok_or_else(unknown_index)?;
     target.aliases.insert(alias.to_vec());
-    check_limit("the length of the alias in bytes", alias.len(), ALIAS_BYTES_MAX)?;
+    check_limit("the length of the alias in bytes", alias.len(), NAME_BYTES_MAX)?;
     check_limit("the number of aliases of the index", target.aliases.len(), ALIASES_MAX)?;
     match listing(writer, alias) {
         Some(other) if other.definition.name() == alias => {
