@@ -9,12 +9,15 @@
 use std::sync::Arc;
 
 use super::item::Item;
+use super::scratch::PART;
 use super::trie::Store;
 use crate::keyspace::primitives::hash;
 use crate::keyspace::search::catalog::{COMPLETE, Listing};
 use crate::keyspace::search::index::Index;
 use crate::keyspace::search::source::Source;
 use crate::keyspace::values::collection::Collection;
+use crate::keyspace::values::content::Content;
+use crate::keyspace::values::hash::Hash;
 use crate::keyspace::values::value::Value;
 
 /// A clone is O(1).
@@ -30,6 +33,11 @@ pub(super) struct Before(Option<Collection>);
 
 fn stored<'a>(index: &Index, key: &[u8], value: Value<'a>) -> Option<Source<'a>> {
     Source::of(&index.definition, key, value, 0)
+}
+
+/// Estimates the size of a whole document in a reply, where a hash field takes four parts.
+fn reply_bytes(item: &Item) -> usize {
+    item.footprint() + item.value().as_kind::<Hash>().map_or(0, |hash| hash.len() * 4 * PART)
 }
 
 impl Indexes {
@@ -106,7 +114,7 @@ impl Indexes {
             let is_affected = position < index.built_until && versions.iter().any(Option::is_some);
             is_affected.then_some(move |index: &mut Index| {
                 index.update(key, versions[0], versions[1]);
-                let bytes = new.filter(|_| versions[1].is_some()).map_or(0, Item::footprint);
+                let bytes = new.filter(|_| versions[1].is_some()).map_or(0, reply_bytes);
                 index.largest_document = index.largest_document.max(bytes);
             })
         });
@@ -139,7 +147,7 @@ impl Indexes {
                 for item in unbuilt(index, store).take_while(|item| item.position < end) {
                     if let Some(source) = stored(index, item.key(), item.value()) {
                         index.update(item.key(), None, Some(source));
-                        index.largest_document = index.largest_document.max(item.footprint());
+                        index.largest_document = index.largest_document.max(reply_bytes(item));
                     }
                 }
                 index.built_until = end;

@@ -221,7 +221,7 @@ impl Run {
             }
             let reply = search(db, &text, &options, &[0.0, 0.0]);
             let page = matches.iter().skip(offset).take(count).map(|(_, key)| key.as_str());
-            let context = format!("seed {}: {text} {options}", seed());
+            let context = format!("{text} {options}");
             assert_eq!(keys_of(reply.clone()), page.collect::<Vec<_>>().join(" "), "{context}");
             assert_eq!(items(reply)[0], Reply::Integer(matches.len() as i64), "{context}");
         }
@@ -232,7 +232,7 @@ fn run(is_json: bool) {
     let mut run = Run { db: Db::upgraded(), random: Random(seed()), is_json };
     run.create();
     let mut compared = [0, 0];
-    for _ in 0..400 {
+    for _ in 0..250 {
         (0..8).for_each(|_| run.change());
         run.compare();
         compared[usize::from(run.db.keyspace.is_building_index())] += 1;

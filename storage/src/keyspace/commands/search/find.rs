@@ -245,7 +245,8 @@ impl Finder<'_> {
         let is_short = query.conditions <= ESTIMATED_CONDITIONS_MAX;
         let Estimate { matches, mut steps, mut tests } =
             if is_short { self.estimate_filter(query) } else { worst };
-        let stored = usize::try_from(self.reader.store.used_memory()).unwrap_or(usize::MAX);
+        // A short hash field takes this many times more space in a reply.
+        let stored = 16 * self.reader.store.used_memory() as usize;
         let is_complete = self.index.built_until == COMPLETE;
         let largest = if is_complete { self.index.largest_document } else { stored };
         let mut ranked = matches + self.scanned();
@@ -267,7 +268,7 @@ impl Finder<'_> {
             + (tests + returned * copies) * ELEMENTS_PER_TEST
             + (bytes(tests) + bytes(returned) * copies) / BYTES_PER_ELEMENT;
         // A reply has a form for each protocol, with several parts for each value.
-        let replies = ranked.min(page.end) * 1024 + returned * copies * 256 + 8 * bytes(returned);
+        let replies = ranked.min(page.end) * 1024 + returned * copies * 256 + 2 * bytes(returned);
         Needs { work, memory: replies + (matches + ranked) * 2 * size_of::<Id>() }
     }
 }

@@ -28,7 +28,7 @@ pub(crate) struct Index {
     pub(crate) documents: Documents,
     columns: Vec<Column>,
     pub(crate) failures: usize,
-    /// The largest footprint that a document has had. It is local, and only for estimates.
+    /// The largest size that a document has had in a reply. It is local, and only for estimates.
     pub(crate) largest_document: usize,
 }
 
