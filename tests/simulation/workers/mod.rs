@@ -46,6 +46,8 @@ const RETRIER_SEEDS: [u64; 8] = [20, 29, 33, 38, 57, 77, 90, 96];
 const PIPELINER_SEEDS: [u64; 10] = [110, 112, 116, 117, 136, 150, 152, 156, 170, 176];
 /// The same for the seeds with searches. None has an import, which each SWAPDB would fail.
 const SEARCHER_SEEDS: [u64; 10] = [18, 32, 44, 58, 74, 104, 132, 157, 171, 190];
+/// The remainders modulo 100 of the seeds with JSON documents.
+const DOCUMENT_SEEDS: [u64; 8] = [18, 21, 32, 42, 53, 64, 79, 98];
 
 /// What such clients do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,8 +144,15 @@ impl Work {
         if SEARCHER_SEEDS.contains(&(seed % 200)) {
             drawn.extend([Self::Searcher; 2]);
         }
+        if has_documents(seed) {
+            drawn.extend([Self::Types; 2]);
+        }
         drawn
     }
+}
+
+fn has_documents(seed: u64) -> bool {
+    DOCUMENT_SEEDS.contains(&(seed % 100))
 }
 
 /// How a request has ended, as far as its client knows.
@@ -181,7 +190,7 @@ impl Worker {
     pub(crate) fn new(work: Work, plan: &Plan, at: usize) -> Self {
         let random = Random::for_part(plan.seed, &format!("worker {at}"));
         match work {
-            Work::Types => Self::Types(Types::new(random)),
+            Work::Types => Self::Types(Types::new(random, has_documents(plan.seed))),
             Work::Queues => Self::Queues(Queues::new(random, at)),
             Work::Transactions => Self::Transactions(Transactions::new(random)),
             Work::Publisher => Self::Publisher(Publisher::new(random, at)),

@@ -4,8 +4,8 @@
 //! same distance. The sums use independent lanes, which the compiler turns into vector
 //! instructions.
 
-/// The number of partial sums: enough to hide the latency of an addition.
-const LANES: usize = 32;
+/// Partial sums: enough to hide the latency of an addition.
+type Lanes = [f32; 16];
 
 /// The encoding of a vector's elements in a hash field or a query parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,24 +142,23 @@ fn dot(one: &[f32], other: &[f32]) -> f32 {
     sum(one, other, |x, y| x * y)
 }
 
-/// Adds up `term` over the pairs of elements. Inlining would let the caller's code disturb the
-/// vectorisation.
-#[inline(never)]
+/// Adds up `term` over the pairs of elements.
 fn sum(one: &[f32], other: &[f32], term: impl Fn(f32, f32) -> f32) -> f32 {
-    let ((blocks, rest), (other_blocks, other_rest)) =
-        (one.as_chunks::<LANES>(), other.as_chunks::<LANES>());
-    let mut lanes = [0.0; LANES];
-    for (block, other_block) in blocks.iter().zip(other_blocks) {
-        for lane in 0..LANES {
+    let ((blocks, rest), (other_blocks, other_rest)) = (one.as_chunks(), other.as_chunks());
+    let lanes = sum_lanes(blocks, other_blocks, &term);
+    let quarter = |at: usize| (lanes[at] + lanes[at + 4]) + (lanes[at + 8] + lanes[at + 12]);
+    let total = (quarter(0) + quarter(2)) + (quarter(1) + quarter(3));
+    rest.iter().zip(other_rest).fold(total, |total, (x, y)| total + term(*x, *y))
+}
+
+/// If this were inlined, the compiler would fit its vectors to the final sum, at half their width.
+#[inline(never)]
+fn sum_lanes(one: &[Lanes], other: &[Lanes], term: impl Fn(f32, f32) -> f32) -> Lanes {
+    let mut lanes = Lanes::default();
+    for (block, other_block) in one.iter().zip(other) {
+        for lane in 0..lanes.len() {
             lanes[lane] += term(block[lane], other_block[lane]);
         }
     }
-    let mut quarters = [0.0; 4];
-    for group in lanes.as_chunks::<4>().0 {
-        for lane in 0..4 {
-            quarters[lane] += group[lane];
-        }
-    }
-    let rest = rest.iter().zip(other_rest).map(|(x, y)| term(*x, *y));
-    quarters.into_iter().chain(rest).fold(0.0, |total, part| total + part)
+    lanes
 }
