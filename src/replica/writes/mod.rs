@@ -174,8 +174,8 @@ impl Writes {
         self.learners.advance(cx.raft, cx.applier, cx.peers);
     }
 
-    /// Proposes the next step in the build of a search index, once the last one is applied. Like any
-    /// entry, it also advances log time.
+    /// Proposes the next step in the build of a search index, once the last one is applied. Like
+    /// any entry, it also advances log time.
     fn build_indexes(&self, cx: &mut Context<'_>) {
         let Some(leadership) = cx.leadership.as_mut().filter(|_| self.can_propose()) else {
             return;

@@ -1,7 +1,7 @@
 //! Fuzz target for the parsers of FT.CREATE and FT.SEARCH. A search must give the same reply on a
 //! complete index as by a scan.
 //!
-//! An input has three lines: the query, the options of the search, and further fields of the schema.
+//! An input has three lines: the query, the options of the search, and further fields.
 
 use raftkv_storage::keyspace::command::{Batch, EntryHeader, lookup};
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};

@@ -320,8 +320,8 @@ impl Database {
         self.recorder.change_all(if has_keys { &both } else { &[] });
     }
 
-    /// Adds an empty search index, or replaces the one with its name. The database must have no keys
-    /// below its position.
+    /// Adds an empty search index, or replaces the one with its name. The database must have no
+    /// keys below its position.
     pub(crate) fn define_index(&mut self, db: DbIndex, listing: Listing) {
         self.drop_index(db, listing.definition.name());
         self.tables.get_mut(db).indexes.add(&listing);

@@ -120,7 +120,8 @@ impl Run {
         let vector = "VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2";
         let (on, root) = if self.is_json { ("JSON", "$.") } else { ("HASH", "") };
         let schema = format!(
-            "{root}t AS t TAG {root}s AS s TEXT {root}n AS n NUMERIC INDEXMISSING {root}v AS v {vector}"
+            "{root}t AS t TAG {root}s AS s TEXT {root}n AS n NUMERIC INDEXMISSING \
+             {root}v AS v {vector}"
         );
         assert_eq!(self.db.run(&format!("FT.CREATE i ON {on} PREFIX 1 doc SCHEMA {schema}")), "OK");
     }

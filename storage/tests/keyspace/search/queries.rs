@@ -7,7 +7,8 @@ use crate::keyspace_support::Db;
 fn both() -> [Db; 2] {
     [false, true].map(|is_unbuilt| {
         let mut db = prepared(
-            r#"FT.CREATE i SCHEMA t TAG c TAG CASESENSITIVE INDEXEMPTY n NUMERIC INDEXMISSING title TEXT body TEXT hidden TAG NOINDEX
+            r#"FT.CREATE i SCHEMA t TAG c TAG CASESENSITIVE INDEXEMPTY n NUMERIC INDEXMISSING
+            FT.ALTER i SCHEMA ADD title TEXT body TEXT hidden TAG NOINDEX
             HSET a t "red, New York" c Up n 1 title "Hello, World" body "the lord of the rings"
             HSET b t blue,a-b:c c up n 2.5 title "world peace" body "hello ÉCOLE"
             HSET c t RED,blue c "" n -0 title users\.al\-1\.notes body a

@@ -126,7 +126,8 @@ fn malformed_vector_leaves_its_document_out_until_it_is_repaired() {
 #[test]
 fn document_with_several_vectors_counts_once_by_the_nearest() {
     let db = &mut prepared(
-        "FT.CREATE i ON JSON SCHEMA $.v[*] AS v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2",
+        "FT.CREATE i ON JSON SCHEMA $.v[*] AS v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 \
+         DISTANCE_METRIC L2",
     );
     set_json(db, "a", r#"{"v":[[9,9],[1,0.5],[1,1]]}"#);
     set_json(db, "b", r#"{"v":[[2,0]]}"#);

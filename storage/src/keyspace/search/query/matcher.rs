@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 
-use super::{Node, Pattern};
+use super::Node;
 use crate::keyspace::search::definition::Definition;
 use crate::keyspace::search::source::{Source, Values};
 use crate::keyspace::search::terms;
@@ -54,7 +54,10 @@ impl<'a> Matcher<'a> {
 }
 
 fn has_phrase<'t>(mut text: impl Iterator<Item = Cow<'t, [u8]>>, phrase: &[Node]) -> bool {
-    let is_word = |(found, wanted): (&Cow<'_, [u8]>, &Node)| matches!(wanted, Node::Term(_, Pattern::Exact(word)) if **word == **found);
+    let is_word = |(found, wanted): (&Cow<'_, [u8]>, &Node)| match wanted {
+        Node::Term(_, pattern) => pattern.matches(found),
+        _ => false,
+    };
     let mut window = VecDeque::new();
     text.any(|word| {
         if window.len() == phrase.len() {

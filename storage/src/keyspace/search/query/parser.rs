@@ -8,8 +8,8 @@
 //! ```
 //!
 //! In dialect 1, `|` binds more tightly than a space, and a run of plain words is one operand.
-//! An operand that has only stop words is left out, which the parser expresses as `None`. A condition
-//! on a named field is never left out: that would widen a filter.
+//! An operand that has only stop words is left out, which the parser expresses as `None`. A
+//! condition on a named field is never left out: that would widen a filter.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -255,8 +255,8 @@ impl Spec {
         self
     }
 
-    /// Refines the work estimate for large keys, or for a command without keys. For a heavy command it is the only estimate, and
-    /// lets a cheap call be a step of a joined batch.
+    /// Refines the work estimate for large keys, or for a command without keys. For a heavy
+    /// command it is the only estimate, and lets a cheap call be a step of a joined batch.
     pub(crate) const fn counted_by(mut self, count: ElementCount) -> Self {
         self.cost.counted_by = Some(count);
         self
