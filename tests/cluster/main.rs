@@ -48,6 +48,7 @@ mod repair;
 mod restore;
 mod runbooks;
 mod scripts;
+mod search;
 mod sentinel;
 mod shell;
 mod stale_dns;

@@ -23,6 +23,7 @@ pub mod rdb_file;
 mod requests;
 pub mod resp_scanner;
 pub mod restore;
+pub mod search;
 pub mod snapshot_reader;
 pub mod transactions;
 pub mod waiting;
@@ -31,13 +32,14 @@ pub mod waiting;
 pub type Target = fn(&[u8]);
 
 /// All targets, by the names of their programs and corpora.
-pub const TARGETS: [(&str, Target); 17] = [
+pub const TARGETS: [(&str, Target); 18] = [
     ("resp_scanner", resp_scanner::run),
     ("http_bodies", http_bodies::run),
     ("raft_messages", raft_messages::run),
     ("log_recovery", log_recovery::run),
     ("snapshot_reader", snapshot_reader::run),
     ("commands", commands::run),
+    ("search", search::run),
     ("restore", restore::run),
     ("rdb_file", rdb_file::run),
     ("aof", aof::run),

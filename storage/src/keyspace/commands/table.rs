@@ -7,7 +7,7 @@ use super::internal::{
 };
 use super::{
     bitmaps, dump, expire, generic, geo, hashes, hyperloglog, json, lists, pubsub, scripting,
-    server, session, sets, sort, streams, strings, zsets,
+    search, server, session, sets, sort, streams, strings, zsets,
 };
 use crate::keyspace::spec::command::{Handler, Spec};
 use crate::keyspace::spec::flags::Flags;
@@ -46,6 +46,7 @@ const SPECS: &[&[Spec]] = &[
     users::SPECS,
     pubsub::SPECS,
     scripting::SPECS,
+    search::SPECS,
 ];
 
 /// The size of the name index: a power of two, several times the number of commands.
