@@ -7,6 +7,9 @@ use raftkv_storage::keyspace::Reply;
 /// has all keys.
 const FLAG_NAMES: [&str; 5] =
     ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
+/// Upstash's hint that a script needs only its declared keys locked. It is ignored. Functions
+/// cannot have it, because Redis and older nodes must be able to load every stored library.
+const KEY_LOCKING_FLAG: &[u8] = b"allow-key-locking";
 const SHEBANG_BYTES_MAX: usize = 64 << 10;
 
 /// The declared flags of a script or function, as one bit per name.
@@ -68,7 +71,8 @@ pub(super) fn parse_script(source: &[u8]) -> Result<(Option<ScriptFlags>, &[u8])
         let Some(names) = option.strip_prefix(b"flags=") else {
             return Err(Reply::error_quoting("ERR Unknown lua shebang option: ", option, ""));
         };
-        for name in names.split(|byte| *byte == b',').filter(|_| !names.is_empty()) {
+        let names = names.split(|byte| *byte == b',').filter(|_| !names.is_empty());
+        for name in names.filter(|name| *name != KEY_LOCKING_FLAG) {
             flags = flags.with(name).ok_or_else(|| {
                 Reply::error_quoting("ERR Unexpected flag in script shebang: ", name, "")
             })?;

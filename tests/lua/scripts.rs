@@ -43,6 +43,18 @@ fn scripts_are_local_before_the_upgrade_and_replicated_on_use_after_it() {
 }
 
 #[test]
+fn key_locking_flag_is_ignored_and_stays_in_the_hashed_text() {
+    const LOCKING: &str = "#!lua flags=allow-key-locking\nreturn redis.call('incr', 'n')";
+    const LOCKING_SHA: &str = "d0a64477ee2f43516c647a76571b35363f64adf1";
+    let mut leader = Leader::at(FeatureLevel::V3);
+    assert_eq!(leader.call(&["SCRIPT", "LOAD", LOCKING]), LOCKING_SHA);
+    let mut next = Leader::of(leader.keyspace);
+    assert_eq!(next.call(&["EVALSHA", LOCKING_SHA, "0"]), ":1");
+    let read_only = LOCKING.replace("locking", "locking,no-writes");
+    next.assert_error(&["EVAL", &read_only, "0"], "Write commands are not allowed");
+}
+
+#[test]
 fn malformed_scripts_and_arguments_store_nothing() {
     let mut leader = Leader::new();
     for (script, numkeys, error) in [
