@@ -250,6 +250,19 @@ fn randomkey_can_return_every_key() {
 }
 
 #[test]
+fn scan_with_types_follows_each_key_with_its_type() {
+    Db::upgraded().script(
+        r#"
+        SADD a 1 -> 1
+        SCAN 0 withtype COUNT 5 -> ["0" ["a" set]]
+        SCAN 0 TYPE list WITHTYPE -> ["0" []]
+        SCAN 0 MATCH withtype -> ["0" []]
+        SSCAN a 0 WITHTYPE -> ERR syntax error
+        "#,
+    );
+}
+
+#[test]
 fn scanning() {
     script(
         r#"

@@ -27,6 +27,7 @@ fn tracked(db: &mut Db) -> String {
 fn additions_need_level_6_and_keep_their_old_errors_at_apply() {
     for (command, error) in [
         ("INCREX k", "ERR this request needs cluster feature level 6"),
+        ("SCAN 0 WITHTYPE", "ERR syntax error"),
         ("XNACK s g FAIL IDS 1 1", "ERR this request needs cluster feature level 6"),
         ("XCFGSET s IDMP-MAXSIZE 1", "ERR this request needs cluster feature level 6"),
         ("XIDMPRECORD s p m 1", "ERR this request needs cluster feature level 6"),

@@ -58,6 +58,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("generic", &[F::CAT_KEYSPACE]).of
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"]),
     Spec::read(70, "scan", -2, scan)
         .demand(Demand::Estimated(super::scan::keys_cost))
+        .gated(super::scan::keys_level)
         .since("2.8.0")
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"]),
     Spec::read(71, "randomkey", 1, randomkey).since("1.0.0").tips(&[

@@ -61,7 +61,15 @@ pub(super) fn key_replies<'a, I: Iterator<Item = &'a Item>>(
 /// Estimates the working memory of SCAN. One call needs little, but a batch has many.
 pub(super) fn keys_cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     let options = Options::parse(from(args, 1), Target::Keys, reader.cluster.level).ok()?;
-    Some(options.count * COPIED_PART)
+    Some(options.count * (COPIED_PART + usize::from(options.with_types) * PART))
+}
+
+/// Returns the feature level that a SCAN needs.
+pub(super) fn keys_level(args: &[&[u8]]) -> FeatureLevel {
+    match Options::parse(from(args, 1), Target::Keys, FeatureLevel::V6) {
+        Ok(options) if options.with_types => FeatureLevel::V6,
+        _ => FeatureLevel::V1,
+    }
 }
 
 /// Estimates the working memory of HSCAN, SSCAN or ZSCAN. A small value is returned whole.
@@ -107,6 +115,8 @@ pub(super) struct Options<'a> {
     pattern: Option<&'a [u8]>,
     pub(super) count: usize,
     type_name: Option<Vec<u8>>,
+    /// Upstash's WITHTYPE of SCAN: each key is followed by its type.
+    with_types: bool,
     /// NOVALUES of HSCAN, or Valkey's NOSCORES of ZSCAN.
     pub(super) names_only: bool,
 }
@@ -117,7 +127,13 @@ impl<'a> Options<'a> {
         target: Target,
         level: FeatureLevel,
     ) -> Result<Self, Reply> {
-        let mut options = Self { pattern: None, count: COUNT, type_name: None, names_only: false };
+        let mut options = Self {
+            pattern: None,
+            count: COUNT,
+            type_name: None,
+            with_types: false,
+            names_only: false,
+        };
         let is_v4 = level >= FeatureLevel::V4;
         while let Some(name) = args.split_off_first() {
             let mut value = || args.split_off_first().copied().ok_or(SYNTAX);
@@ -131,6 +147,9 @@ impl<'a> Options<'a> {
                 }
                 (b"MATCH", _) => options.pattern = Some(value()?),
                 (b"TYPE", Target::Keys) => options.type_name = Some(value()?.to_ascii_lowercase()),
+                (b"WITHTYPE", Target::Keys) if level >= FeatureLevel::V6 => {
+                    options.with_types = true;
+                }
                 (b"NOVALUES", Target::Hash) | (b"NOSCORES", Target::Zset) if is_v4 => {
                     options.names_only = true;
                 }
@@ -186,6 +205,7 @@ pub(super) fn scan(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply>
         last = Some(cursor);
         if is_live(item) && options.wants(item, &mut steps) {
             found.push(Reply::Bulk(item.key_bytes()));
+            found.extend(options.with_types.then(|| Reply::Simple(item.value().type_name())));
         }
     }
     Ok(reply(next_cursor, found))
