@@ -4,15 +4,21 @@ use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use raftkv_storage::keyspace::acl::Caller;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::{DbIndex, Reply};
 use raftkv_storage::outcome::Error;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 /// The commands of one request, from a user whom the calling frontend has authenticated.
 pub struct CommandRequest {
     pub(crate) commands: Commands,
+    pub(crate) purpose: Purpose,
+    /// Whether it is served as in forward mode, whatever the node's mode.
+    pub(crate) is_standalone: bool,
+    /// Whether the caller presents the replies in the shapes of RESP2.
+    pub(crate) wants_resp2: bool,
     pub(crate) peer: Option<SocketAddr>,
     pub(crate) caller: Arc<Caller>,
     pub(crate) has_node_token: bool,
@@ -20,6 +26,24 @@ pub struct CommandRequest {
     pub(crate) key: Option<Arc<dyn RetryKey>>,
     /// Receives one outcome per command, in order. If it closes early, the rest are unknown.
     pub(crate) outcomes: mpsc::Sender<Vec<CommandOutcome>>,
+}
+
+/// How the commands of a request belong together.
+pub(crate) enum Purpose {
+    /// They are independent, as on a connection.
+    Pipeline,
+    /// The first is MULTI and the last is EXEC. An error before EXEC halts the request.
+    Transaction,
+    /// The only command subscribes. If its outcome is `OK`, the request lasts as long as the
+    /// subscription, and sends its messages here.
+    Subscription(mpsc::Sender<Delivery>),
+}
+
+/// Consecutive pub/sub messages. The next delivery follows when this one is dropped.
+pub(crate) struct Delivery {
+    /// The strings of each message: its kind, the pattern if any, the channel and the payload.
+    pub(crate) messages: Vec<Vec<Bytes>>,
+    pub(crate) _pending: oneshot::Sender<()>,
 }
 
 /// A sequence of commands, each with at least a name.

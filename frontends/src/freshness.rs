@@ -134,6 +134,13 @@ pub(crate) async fn pass_barrier(backend: &Backend) -> Result<(), Error> {
     }
 }
 
+/// As [`pass_barrier`], with the timeouts and errors of a read in forward mode.
+pub(crate) async fn pass_routed_barrier(backend: &Backend) -> Result<(), Error> {
+    let mut batch = barrier();
+    batch.set_forwardable();
+    backend.store.execute(batch).await.map(drop)
+}
+
 fn barrier() -> Batch {
     let mut batch = Batch::new();
     batch.allow_follower_read();

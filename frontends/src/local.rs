@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 use crate::access::Access;
 use crate::backend::SessionCalls;
-use crate::command_request::{CommandOutcome, CommandRequest, Commands, Halt};
+use crate::command_request::{CommandOutcome, CommandRequest, Commands, Halt, Purpose};
 use crate::login::wait_until_unlocked;
 
 /// Why a command has no result.
@@ -92,6 +92,9 @@ impl Pipeline {
         let (outcomes, mut reported) = mpsc::channel(1);
         let run = dispatcher.run(CommandRequest {
             commands,
+            purpose: Purpose::Pipeline,
+            is_standalone: false,
+            wants_resp2: false,
             peer: None,
             caller: Arc::new(caller),
             has_node_token: false,

@@ -87,6 +87,8 @@ pub(super) enum Control {
 pub(super) struct BlockingRequest {
     pub(super) call: BlockedCall,
     pub(super) origin: u64,
+    /// Whether it goes through the router. A job never does.
+    pub(super) is_routed: bool,
     pub(super) client: BlockedClient,
 }
 

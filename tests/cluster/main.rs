@@ -52,6 +52,7 @@ mod stale_dns;
 mod stored_log;
 mod tls;
 mod tracking;
+mod upstash;
 mod users;
 mod watch;
 #[cfg(target_os = "linux")]

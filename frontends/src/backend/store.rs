@@ -22,7 +22,7 @@ pub type Pending<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send +
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Routing {
     /// It refers the client to the leader, with MOVED or HTTP status 409. The store forwards only
-    /// batches marked with [`Batch::set_forwardable`].
+    /// batches marked with [`Batch::set_forwardable`], and calls of [`Store::block_forwardable`].
     #[default]
     Redirect,
     /// It serves every request like a standalone primary. The store forwards writes to the leader
@@ -53,6 +53,18 @@ pub trait Store: Send + Sync + 'static {
         begun: oneshot::Sender<()>,
         stop: oneshot::Receiver<()>,
     ) -> Pending<'_, Reply>;
+
+    /// As [`Store::block`], but routed as in forward mode, whatever the node's mode. The default
+    /// does not forward.
+    fn block_forwardable(
+        &self,
+        call: BlockedCall,
+        origin: u64,
+        begun: oneshot::Sender<()>,
+        stop: oneshot::Receiver<()>,
+    ) -> Pending<'_, Reply> {
+        self.block(call, origin, begun, stop)
+    }
 
     /// Registers the observer of key changes and messages. Call it at most once per store.
     fn observe(&self, observer: Arc<dyn Observer>);

@@ -16,7 +16,7 @@ use super::body::{self, Budget, Received};
 use super::error::Failure;
 use super::options::Options;
 use crate::access::Access;
-use crate::backend::{Backend, Services};
+use crate::backend::{Backend, Services, SessionCalls};
 use crate::metrics::Metrics;
 use crate::metrics::commands::CallStatus;
 use crate::metrics::slowlog::Words;
@@ -69,6 +69,12 @@ impl App {
     pub(super) fn begin_waiting_request(&self) -> Result<SemaphorePermit<'_>, Failure> {
         let busy = |_| Failure::Busy("too many blocking commands are waiting; retry later");
         self.waiting.try_acquire().map_err(busy)
+    }
+
+    /// Returns the command dispatcher. Fails until the RESP server has started.
+    pub(super) fn dispatcher(&self) -> Result<Arc<dyn SessionCalls>, Failure> {
+        let loading = Failure::Store(Error::Unavailable(Unavailable::Loading));
+        self.backend.services.dispatcher.current().ok_or(loading)
     }
 
     /// Executes a batch of one command in database `db`, if the user may.

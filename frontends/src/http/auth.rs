@@ -33,6 +33,8 @@ pub(super) enum Needs {
     Listing,
     /// A login, for a route that any node serves, and that checks the permissions for keys itself.
     Data,
+    /// The same, for a route that is served as in forward mode on every node.
+    RoutedData,
     /// Permission for this Redis command and these arguments.
     Command(&'static str, &'static [&'static [u8]]),
     /// An administrator, according to users that a quorum has confirmed.
@@ -44,7 +46,8 @@ pub(super) enum Needs {
 impl Needs {
     pub(super) fn check(self, user: &User) -> Result<(), Denial> {
         match self {
-            Self::Nothing | Self::Key | Self::Login | Self::Listing | Self::Data => Ok(()),
+            Self::Nothing | Self::Key | Self::Login | Self::Listing => Ok(()),
+            Self::Data | Self::RoutedData => Ok(()),
             Self::Command(name, args) => authorize_command(user, name, args),
             Self::Admin => user.authorize_admin(),
             Self::AllData if user.readable().contains(&&b"*"[..]) => user.authorize_admin(),
@@ -200,6 +203,7 @@ async fn sync_first_user(
             backend.store.execute(Batch::new()).await.map(drop)
         }
         Needs::Key | Needs::Listing | Needs::Data => pass_barrier(backend).await,
+        Needs::RoutedData => freshness::pass_routed_barrier(backend).await,
         _ => login.sync(access, backend, Freshness::Preferred).await.or(Ok(())),
     };
     login.refresh(access);

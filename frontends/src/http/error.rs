@@ -162,7 +162,7 @@ impl Failure {
     }
 
     /// Returns the status, the code, and the sentence.
-    fn describe(&self) -> (StatusCode, &'static str, Cow<'static, str>) {
+    pub(super) fn describe(&self) -> (StatusCode, &'static str, Cow<'static, str>) {
         use StatusCode as S;
         match self {
             Self::Invalid(code, message) => (S::BAD_REQUEST, code, message.clone().into()),

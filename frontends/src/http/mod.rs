@@ -8,6 +8,7 @@
 //! | `GET /kv?prefix=&after=&limit=` | Lists keys in order, one page at a time |
 //! | `GET /watch?prefix=&key=&after=` | Streams committed changes as Server-Sent Events |
 //! | `POST /command` | Runs a Redis command or a pipeline |
+//! | `POST /upstash` | The same, in Upstash's REST protocol |
 //! | `GET /openapi.json` | Describes the API |
 //! | `POST /txn` | Compares keys, then runs one of two lists of operations |
 //! | `GET /status`, `/livez`, `/readyz` | Node status and health probes; need no leader |
@@ -27,8 +28,8 @@
 //! Requests that a page of another origin has caused are refused before authentication.
 //!
 //! Each layer imports only from later ones: `server`, `router` and `playground`, `openapi`,
-//! `handlers` and `console`, `idempotency`, `app`, then `auth`, `body`, `host` and `params`, then
-//! `error`, then `origin`, `response`, `schema`, `guard` and `options`.
+//! `upstash`, `handlers` and `console`, `idempotency`, `app`, then `auth`, `body`, `host` and
+//! `params`, then `error`, then `origin`, `response`, `schema`, `guard` and `options`.
 
 mod app;
 mod auth;
@@ -48,6 +49,7 @@ mod response;
 mod router;
 mod schema;
 mod server;
+mod upstash;
 mod watch;
 
 pub use options::Options;

@@ -13,7 +13,7 @@ use utoipa::{OpenApi, ToSchema};
 
 use super::error::Failure;
 use super::handlers::{admin, backup, command, kv, members, metrics, status, txn};
-use super::{body, response, schema, watch};
+use super::{body, response, schema, upstash, watch};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -34,6 +34,7 @@ use super::{body, response, schema, watch};
     security(("basic" = []), ("bearer" = []), ()),
     tags(
         (name = "data", description = "Keys, transactions, watches and Redis commands"),
+        (name = "upstash", description = "Redis commands in Upstash's REST protocol"),
         (name = "node", description = "The state of the node that answers"),
         (name = "cluster", description = "Administration"),
     )
@@ -102,6 +103,7 @@ fn describe() -> Value {
         "bearer": {"type": "http", "scheme": "bearer", "description": "A user's password"},
     });
     values(&mut api["paths"]).flat_map(values).for_each(add_errors);
+    upstash::describe(&mut api);
     api
 }
 
@@ -173,6 +175,7 @@ pub(super) async fn index() -> Result<Response, Failure> {
         "GET /watch?prefix=&key=&after=",
         "POST /txn",
         "POST /command",
+        "POST /upstash",
         "GET /openapi.json",
     ];
     let index = Index { name: "raftkv", version: env!("CARGO_PKG_VERSION"), routes };

@@ -26,14 +26,14 @@ use super::handlers::{self, admin, backup, kv, members, metrics, status};
 use super::options::Options;
 use super::origin::Initiator;
 use super::params::Form;
-use super::{host, openapi, response};
+use super::{host, openapi, response, upstash};
 use crate::backend::Backend;
 use crate::metrics::Occupant;
 
 /// A path, the permission that it needs, and its handler.
 type Route = (&'static str, Needs, fn() -> MethodRouter<Arc<App>>);
 
-/// All routes except those under `/kv/`, and the console's static files.
+/// All routes except those under `/kv/` and `/upstash`, and the console's static files.
 const ROUTES: &[Route] = &[
     ("/kv", Needs::Listing, || get(kv::list)),
     ("/watch", Needs::Data, || get(super::watch::watch)),
@@ -60,9 +60,9 @@ const ROUTES: &[Route] = &[
     ("/ui/api/commands", Needs::Data, || post(handlers::console::commands)),
 ];
 
-/// Returns the paths of all routes. A key follows `/kv/`.
+/// Returns the paths of all routes. A key follows `/kv/`. Braces enclose a parameter.
 pub fn paths() -> impl Iterator<Item = &'static str> {
-    ROUTES.iter().map(|(path, ..)| *path).chain(["/kv/"])
+    ROUTES.iter().map(|(path, ..)| *path).chain(["/kv/"]).chain(upstash::PATHS)
 }
 
 /// The routes and their common checks. The checks are plain calls rather than tower layers, because
@@ -109,6 +109,7 @@ impl Service {
         host::check(head, |name| host::names_a_member(name, &backend.cluster()))?;
         let needs = match path.starts_with("/kv/") {
             true => Needs::Key,
+            false if upstash::serves(path) => Needs::RoutedData,
             false if path == "/metrics" && access.is_locked() => Needs::Nothing,
             false if console::is_page(head) => Needs::Nothing,
             false => ROUTES.iter().find(|route| route.0 == path).map_or(Needs::Login, |it| it.1),
@@ -127,6 +128,9 @@ impl Service {
     async fn dispatch(&self, requester: Requester, request: Request) -> Response {
         if !request.uri().path().starts_with("/kv/") {
             let (head, body) = request.into_parts();
+            if upstash::serves(head.uri.path()) {
+                return Box::pin(upstash::answer(&self.app, requester, head, body)).await;
+            }
             if console::is_page(&head) {
                 let mode = Mode {
                     playground_url: self.app.backend.admin.playground_url(),
@@ -175,6 +179,7 @@ impl Service {
             Ok((requester, _held)) => {
                 self.dispatch(requester, Request::from_parts(head, body)).await
             }
+            Err(failure) if upstash::serves(head.uri.path()) => upstash::refuse(&self.app, failure),
             Err(failure) => failure.into_response(),
         };
         let headers = response.headers_mut();
@@ -221,7 +226,7 @@ fn check_initiator(head: &Parts, needs: Needs) -> Result<(), Failure> {
             Ok(())
         }
         // The documented status for the content types of a form.
-        Needs::Key | Needs::Data
+        Needs::Key | Needs::Data | Needs::RoutedData
             if matches!(head.method, Method::POST | Method::PUT)
                 && Form::sent(&head.headers).is_err() =>
         {

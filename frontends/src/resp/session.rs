@@ -34,6 +34,9 @@ pub(super) struct Session {
     pub(super) is_readonly: bool,
     /// Whether a follower forwards data commands in redirect mode too. Set for the web console.
     pub(super) is_forwarding: bool,
+    /// Whether the session is served as in forward mode, whatever the node's mode. Unlike
+    /// `is_forwarding`, this covers every command, and waits through elections.
+    pub(super) is_standalone: bool,
     /// The `cmd` field of CLIENT LIST.
     pub(super) last_command: &'static Spec,
     pub(super) sync: SyncRequest,
@@ -75,6 +78,7 @@ impl Default for Session {
             in_exec: None,
             is_readonly: false,
             is_forwarding: false,
+            is_standalone: false,
             last_command,
             sync: SyncRequest::default(),
         }

@@ -13,10 +13,11 @@ use crate::http_support::{Memory, Server, node, request};
 
 /// `app:a`.
 const CREDENTIALS: &str = "authorization: Basic YXBwOmE=";
-const REQUESTS: [(&str, &str, &str); 3] = [
+const REQUESTS: [(&str, &str, &str); 4] = [
     ("PUT", "/kv/a", r#"{"value":"v"}"#),
     ("POST", "/txn", r#"{"success":[{"op":"put","key":"a","value":"v"}]}"#),
     ("POST", "/command", r#"["SET","a","v"]"#),
+    ("POST", "/upstash", r#"["SET","a","v"]"#),
 ];
 
 async fn node_without_users(role: Role) -> Server {

@@ -16,6 +16,7 @@ mod property;
 mod rejected;
 mod server;
 mod txn;
+mod upstash;
 mod writes;
 
 use raftkv_test_support::mock::http as http_support;

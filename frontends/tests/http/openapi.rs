@@ -18,7 +18,7 @@ async fn the_description_has_exactly_the_public_routes_and_methods() {
     let paths = raftkv_frontends::http::paths();
     for path in paths.filter(|path| *path != "/import" && !path.starts_with("/ui/")) {
         let path = path.replace("/kv/", "/kv/{key}");
-        let refusal = server.ask(request("PATCH", &path.replace("{key}", "k"), &[], "")).await;
+        let refusal = server.ask(request("PATCH", &path.replace(['{', '}'], ""), &[], "")).await;
         let allowed = refusal.lines().find_map(|line| line.strip_prefix("allow: ")).unwrap();
         let methods = allowed.split(',').filter(|method| *method != "HEAD");
         served.extend(methods.map(|method| format!("{method} {path}")));

@@ -225,6 +225,7 @@ impl Handle {
         &self,
         call: BlockedCall,
         origin: u64,
+        is_routed: bool,
         blocked: oneshot::Sender<()>,
         stop: oneshot::Receiver<()>,
     ) -> Result<Reply, Error> {
@@ -242,10 +243,10 @@ impl Handle {
             reply: Responder::Client(reply),
             reservation: None,
         };
-        let request = BlockingRequest { call, origin, client };
+        let request = BlockingRequest { call, origin, is_routed, client };
         self.requests.send(Request::Block(Box::new(request))).await.map_err(|_| stopping)?;
-        // In forward mode, the router enforces the deadline.
-        let timeout = (self.routing() == Routing::Redirect).then(|| self.shared.request_timeout());
+        // The router enforces the deadline itself.
+        let timeout = (!is_routed).then(|| self.shared.request_timeout());
         let command =
             QueuedCommand { ticket: Some(ticket), requests: &self.requests, has_blocked, outcome };
         let outcome = command.wait(blocked, stop, timeout).await.ok_or(timeout_error)?;
@@ -279,7 +280,18 @@ impl Store for Handle {
         blocked: oneshot::Sender<()>,
         stop: oneshot::Receiver<()>,
     ) -> Pending<'_, Reply> {
-        Box::pin(self.submit_blocking(call, origin, blocked, stop))
+        let is_routed = self.routing() == Routing::Forward;
+        Box::pin(self.submit_blocking(call, origin, is_routed, blocked, stop))
+    }
+
+    fn block_forwardable(
+        &self,
+        call: BlockedCall,
+        origin: u64,
+        blocked: oneshot::Sender<()>,
+        stop: oneshot::Receiver<()>,
+    ) -> Pending<'_, Reply> {
+        Box::pin(self.submit_blocking(call, origin, true, blocked, stop))
     }
 
     fn observe(&self, observer: Arc<dyn Observer>) {

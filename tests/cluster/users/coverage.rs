@@ -79,7 +79,9 @@ fn assert_routes_are_closed(node: &Node) {
     // A watch that is accepted never ends, so this one asks for a future revision.
     let complete =
         |path: &str| path.replace("/kv/", "/kv/k").replace("/watch", "/watch?after=99999");
-    for path in http::paths().map(complete) {
+    let (upstash, others): (Vec<_>, _) = http::paths().partition(|it| it.starts_with("/upstash"));
+    assert_upstash_is_closed(node, &upstash);
+    for path in others.into_iter().map(complete) {
         for method in ["GET", "PUT", "POST", "DELETE"] {
             let transaction = r#"{"compare":[{"key":"k","exists":true}]}"#;
             let body = if path == "/txn" { transaction } else { r#"{"value":"v"}"# };
@@ -104,4 +106,15 @@ fn assert_routes_are_closed(node: &Node) {
     assert_eq!(request(node, "", "GET /unknown").0, 401);
     assert_eq!(request(node, &basic("keyless:k"), "GET /backup").0, 403);
     assert_eq!(request(node, &basic("keyless:k"), "GET /export").0, 403);
+}
+
+fn assert_upstash_is_closed(node: &Node, paths: &[&str]) {
+    for path in paths {
+        let target = path.replace("{command}", "get").replace(['{', '}'], "");
+        let body = if *path == "/upstash" { r#"["GET","k"]"# } else { r#"[["GET","k"]]"# };
+        let line = format!("POST {target} {body}");
+        assert_eq!(request(node, "", &line).0, 401, "{line}");
+        let (_, response) = request(node, &basic("nobody:n"), &line);
+        assert!(response.contains("NOPERM"), "{line}: {response}");
+    }
 }

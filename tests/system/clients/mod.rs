@@ -138,7 +138,9 @@ fn test_applications(arguments: &Arguments) -> Vec<String> {
     for routing in applications::ROUTINGS {
         let mut group = wanted.clone();
         group.retain(|application| application.routings.contains(routing));
-        if !group.is_empty() {
+        let (apart, shared): (Vec<_>, _) =
+            group.into_iter().partition(|it| it.is_rest && *routing == "redirect");
+        for group in [shared, apart].into_iter().filter(|group| !group.is_empty()) {
             let test = || applications::run(&group, routing, arguments.kills);
             let failure = failure_of("applications", test);
             failures.extend(failure.map(|failure| format!("in {routing} mode: {failure}")));

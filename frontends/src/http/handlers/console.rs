@@ -12,7 +12,6 @@ use axum::http::{StatusCode, Uri, header};
 use axum::response::Response;
 use bytes::{Bytes, BytesMut};
 use hyper::body::Frame;
-use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::NodeId;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
@@ -101,8 +100,7 @@ pub(crate) async fn commands(
     body::offload_if_large(bytes.len(), &app.budget, move || check_framing(&bytes)).await?;
     let busy = |_| Failure::Busy("too many console commands in progress; retry later");
     let permit = Arc::clone(&app.tunnels).try_acquire_owned().map_err(busy)?;
-    let loading = Failure::Store(Error::Unavailable(Unavailable::Loading));
-    let server = app.backend.services.dispatcher.current().ok_or(loading)?;
+    let server = app.dispatcher()?;
     let (ours, stream) = tokio::io::duplex(CHUNK_BYTES);
     let (peer, caller) = (requester.login.peer(), Arc::clone(requester.caller()?));
     server.connect(Tunnel { stream, peer, caller, db, permit });

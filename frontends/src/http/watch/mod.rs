@@ -7,7 +7,7 @@ mod encode;
 mod monitor;
 mod permission;
 mod stream;
-mod window;
+pub(super) mod window;
 
 use std::sync::Arc;
 
@@ -35,6 +35,17 @@ pub(super) struct WatcherSlot {
     _permit: Arc<OwnedSemaphorePermit>,
     /// Whether the connection stops counting toward the server's connection limit.
     pub(super) replaces_connection: bool,
+}
+
+impl WatcherSlot {
+    /// Takes one of the connections that are reserved for watchers, or else an ordinary one.
+    pub(super) fn take(app: &App) -> Result<Self, Failure> {
+        let watchers = app.backend.services.watchers.as_ref();
+        let reserved = watchers.and_then(|watchers| watchers.reserve_connection());
+        let replaces_connection = reserved.is_some();
+        let permit = reserved.or_else(|| Arc::clone(&app.waiting).try_acquire_owned().ok());
+        Ok(Self { _permit: permit.ok_or(Failure::Busy(TOO_MANY))?.into(), replaces_connection })
+    }
 }
 
 /// Watch a key or a prefix
@@ -102,12 +113,7 @@ async fn start(
 ) -> Result<Response, Failure> {
     let unsupported = || Failure::Refused("this store has no change feed".into());
     let watchers = app.backend.services.watchers.clone().ok_or_else(unsupported)?;
-    let reserved = watchers.reserve_connection();
-    let replaces_connection = reserved.is_some();
-    let permit = reserved.or_else(|| Arc::clone(&app.waiting).try_acquire_owned().ok());
-    let slot =
-        WatcherSlot { _permit: permit.ok_or(Failure::Busy(TOO_MANY))?.into(), replaces_connection };
-
+    let slot = WatcherSlot::take(&app)?;
     monitor::catch_up(&app).await.map_err(Failure::Store)?;
     let permission = Permission::check(requester, &filter, &app.access)?;
     app.check_database(filter.db, uri).await?;
@@ -132,7 +138,8 @@ async fn start(
     Ok(response)
 }
 
-fn event_stream(body: Body) -> Response {
+/// Returns a response with Server-Sent Events, after which the connection closes.
+pub(super) fn event_stream(body: Body) -> Response {
     let mut response = response::with_type(StatusCode::OK, body, "text/event-stream");
     let headers = response.headers_mut();
     headers.insert(header::CONNECTION, HeaderValue::from_static("close"));

@@ -11,14 +11,14 @@ use bytes::Bytes;
 const WINDOW_BYTES: usize = 32 << 10;
 
 #[derive(Debug, Default)]
-pub(super) struct Window {
+pub(in crate::http) struct Window {
     unsent: AtomicUsize,
     waker: AtomicWaker,
 }
 
 impl Window {
     /// Returns whether more may be sent. If not, the task is woken when that may have changed.
-    pub(super) fn is_open(&self, waker: &Waker) -> bool {
+    pub(in crate::http) fn is_open(&self, waker: &Waker) -> bool {
         let is_open = || self.unsent.load(Ordering::Acquire) < WINDOW_BYTES;
         is_open() || {
             self.waker.register(waker);
@@ -27,7 +27,7 @@ impl Window {
     }
 
     /// Counts bytes until the result is dropped.
-    pub(super) fn track(self: &Arc<Self>, bytes: Vec<u8>) -> Bytes {
+    pub(in crate::http) fn track(self: &Arc<Self>, bytes: Vec<u8>) -> Bytes {
         self.unsent.fetch_add(bytes.len(), Ordering::AcqRel);
         Bytes::from_owner(Unsent { bytes, window: Arc::clone(self) })
     }

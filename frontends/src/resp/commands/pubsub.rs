@@ -5,15 +5,22 @@ use raftkv_storage::keyspace::reply::TOO_MANY_STEPS;
 use raftkv_storage::keyspace::{Reply, glob};
 
 use super::help::help;
+use crate::resp::session::Session;
 use crate::resp::shared::Shared;
 use crate::subscriptions::{Scope, Topic};
 
 /// `args` begin with the name of the subcommand as the client wrote it.
-pub(super) async fn run(shared: &Shared, subcommand: &str, args: &[&[u8]]) -> Reply {
+pub(super) async fn run(
+    shared: &Shared,
+    session: &Session,
+    subcommand: &str,
+    args: &[&[u8]],
+) -> Reply {
     shared.runtimes.poll_others().await;
     shared.subscription_changes.settle(&shared.runtimes).await;
     let directory = &shared.directory;
-    let scope = if shared.is_standalone() { Scope::Cluster } else { Scope::Local };
+    let is_standalone = shared.is_standalone() || session.is_standalone;
+    let scope = if is_standalone { Scope::Cluster } else { Scope::Local };
     let topic = if subcommand.starts_with("shard") { Topic::Shard } else { Topic::Channel };
     match (subcommand.trim_start_matches("shard"), &args[1..]) {
         ("channels", []) => matching(directory.names(scope, topic), b"*").await,

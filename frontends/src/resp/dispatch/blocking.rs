@@ -163,7 +163,12 @@ async fn wait(
         let caller = session.login.caller().cloned();
         let call = BlockedCall { call, db: session.db, dedup_id: None, caller };
         let started = Instant::now();
-        (started, shared.backend.store.block(call, client.id, on_blocked, cancelled).await)
+        let store = &shared.backend.store;
+        let result = match session.is_standalone {
+            true => store.block_forwardable(call, client.id, on_blocked, cancelled),
+            false => store.block(call, client.id, on_blocked, cancelled),
+        };
+        (started, result.await)
     };
     tokio::pin!(result);
     let mut unblocked = None;

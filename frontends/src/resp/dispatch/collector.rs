@@ -105,6 +105,11 @@ impl Sink for Collector<'_> {
         }
     }
 
+    /// Drops the confirmations of a subscription, which is reported as a whole.
+    async fn send_encoded(&mut self, _confirmations: &[u8]) -> io::Result<()> {
+        Ok(())
+    }
+
     async fn pass_on(&mut self) {
         self.report_replies().await;
     }

@@ -1,4 +1,4 @@
-//! Direct calls of the dispatcher, for `POST /command` and for scripts.
+//! Direct calls of the dispatcher, for HTTP requests and for scripts.
 //!
 //! A request differs from a connection in three ways. Replies are collected instead of encoded. The
 //! first batch that fails ends the request. And all commands are present from the start, so batch
@@ -17,9 +17,10 @@ use super::deferred::CLIENT_LEFT;
 use super::dispatcher::{Dispatcher, Flow};
 use super::executor::{DirectRequest, HALTED};
 use super::pipeline::Pipeline;
+use super::relay;
 use super::request::Call;
 use super::sink::{REQUEST_COST_BYTES, Sink};
-use crate::command_request::{CommandOutcome, CommandRequest, Commands, Halt};
+use crate::command_request::{CommandOutcome, CommandRequest, Commands, Halt, Purpose};
 use crate::login::Login;
 use crate::resp::codec::encode::Protocol;
 use crate::resp::commands::{self, classify};
@@ -30,14 +31,16 @@ use crate::resp::shared::registry::Client;
 
 /// Runs a request, and sends the outcome of each command. Dropping the future cancels it.
 pub(crate) async fn run(shared: &Shared, client: &Arc<Client>, request: CommandRequest) {
-    let CommandRequest { commands, peer, caller, has_node_token, db, key, outcomes } = request;
+    let CommandRequest { commands, purpose, db, key, outcomes, is_standalone, .. } = request;
     let context = Context { shared, client };
-    let mut login = Login::resume(peer, caller);
-    login.has_node_token = has_node_token;
-    let session = Session { login, db, protocol: Protocol::Resp3, ..Session::default() };
+    let mut login = Login::resume(request.peer, request.caller);
+    login.has_node_token = request.has_node_token;
+    let protocol = if request.wants_resp2 { Protocol::Resp2 } else { Protocol::Resp3 };
+    let session = Session { login, db, protocol, is_standalone, ..Session::default() };
     let mut runner = Runner {
         context,
         has_key: key.is_some(),
+        is_transaction: matches!(purpose, Purpose::Transaction),
         sink: Collector::new(context, outcomes),
         dispatcher: Dispatcher::new(context, session).for_direct(DirectRequest::new(key)),
         pipeline: Pipeline::collecting(&commands.input),
@@ -45,7 +48,13 @@ pub(crate) async fn run(shared: &Shared, client: &Arc<Client>, request: CommandR
     runner.dispatcher.begin_requests();
     let (dispatched, last) = runner.dispatch_all(&commands).await;
     runner.dispatcher.end_requests(dispatched as u64);
-    runner.finish(dispatched, last, commands.len()).await;
+    match purpose {
+        Purpose::Subscription(messages) if last.is_none() && runner.has_subscribed() => {
+            runner.sink.report(vec![CommandOutcome::Reply(Reply::Ok)]).await;
+            relay::run(context, messages).await;
+        }
+        _ => runner.finish(dispatched, last, commands.len()).await,
+    }
 }
 
 /// Runs a session command that a script has called, in a session of its own. The script engine
@@ -66,6 +75,7 @@ pub(crate) async fn run_for_script(shared: &Shared, spec: &'static Spec, args: &
 struct Runner<'a> {
     context: Context<'a>,
     has_key: bool,
+    is_transaction: bool,
     sink: Collector<'a>,
     dispatcher: Dispatcher<'a>,
     pipeline: Pipeline<'a>,
@@ -125,10 +135,23 @@ impl Runner<'_> {
         let is_refusal = match text.split(|byte| *byte == b' ').next()? {
             b"BUSY" | b"LOADING" | b"NOAUTH" => true,
             // A repeat may have the permission, and its batches would then differ from these.
-            b"NOPERM" => self.has_key,
+            b"NOPERM" if self.has_key => true,
+            b"EXECABORT" => self.is_transaction,
+            // After a denied MULTI, the commands would otherwise run one by one.
+            _ if self.is_transaction => {
+                let text = [b"EXECABORT Transaction discarded because of: ", &text[..]].concat();
+                return Some(Halt::Refused(Reply::Error(text.into())));
+            }
             _ => false,
         };
         is_refusal.then(|| Halt::Refused(reply.clone()))
+    }
+
+    /// Returns whether a subscription command has ended without an error.
+    fn has_subscribed(&self) -> bool {
+        self.sink.reported() == 0
+            && self.dispatcher.halt().is_none()
+            && self.context.client.info().is_subscribed()
     }
 
     /// Reports all remaining commands. A batch that is still pending does not run.

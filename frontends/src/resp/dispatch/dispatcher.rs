@@ -68,7 +68,8 @@ impl<'a> Dispatcher<'a> {
     pub(crate) fn new(context: Context<'a>, mut session: Session) -> Self {
         session.publish_login(context.shared, context.client);
         let gate = Gate::new(context, &mut session);
-        Self { context, session, gate, executor: Executor::new(context) }
+        let executor = Executor::new(context, session.is_standalone);
+        Self { context, session, gate, executor }
     }
 
     /// Makes this the dispatcher of a direct request.

@@ -24,7 +24,7 @@ use crate::cluster::Cluster;
 use crate::command_request::{Halt, RetryKey};
 use crate::resp::commands::classify;
 use crate::resp::errors;
-use crate::resp::shared::{Shared, barrier};
+use crate::resp::shared::barrier;
 
 /// The reply to each command of the batch that ends a direct request; see [`Executor::halt`].
 pub(super) const HALTED: Reply = Reply::Error(Cow::Borrowed(b"ERR the request has ended"));
@@ -63,6 +63,8 @@ impl DirectRequest {
 /// One connection's access to the store.
 pub(super) struct Executor<'a> {
     context: Context<'a>,
+    /// Whether the store routes this client's batches, as in forward mode.
+    is_standalone: bool,
     submitted: Submitted,
     cluster_updates: watch::Receiver<Arc<Cluster>>,
     /// The last value of `cluster_updates`, cached so that commands take no lock.
@@ -80,12 +82,13 @@ pub(super) struct Executor<'a> {
 }
 
 impl<'a> Executor<'a> {
-    pub(super) fn new(context: Context<'a>) -> Self {
+    pub(super) fn new(context: Context<'a>, is_standalone: bool) -> Self {
         let cluster_updates = context.shared.backend.store.cluster();
         let cluster = Arc::clone(&cluster_updates.borrow());
         let submitted = Submitted::default();
         Self {
             context,
+            is_standalone: is_standalone || context.shared.is_standalone(),
             submitted,
             cluster_updates,
             cluster,
@@ -120,10 +123,9 @@ impl<'a> Executor<'a> {
     /// Returns whether this node takes joined batches now. A request with an idempotency key has
     /// none, because its repeat may reach a node that does not.
     pub(super) fn can_join(&self) -> bool {
-        let shared = self.context.shared;
         !self.has_key()
-            && shared.backend.store.takes_joined_batches()
-            && refusal(shared, &self.cluster).is_none()
+            && self.context.shared.backend.store.takes_joined_batches()
+            && refusal(&self.cluster, self.is_standalone).is_none()
     }
 
     /// Returns whether the batches have an idempotency key. A repeat must then form the same
@@ -204,6 +206,9 @@ impl<'a> Executor<'a> {
         self.refresh_cluster();
         self.leadership_error(sink).await;
         batch.set_origin(client.id);
+        if self.is_standalone {
+            batch.set_forwardable();
+        }
         self.expire_barrier();
         if !shared.subscription_changes.is_empty() && batch.has_writes() {
             Box::pin(shared.subscription_changes.settle(&shared.runtimes)).await;
@@ -281,7 +286,7 @@ impl<'a> Executor<'a> {
         // A start-up that has already outlasted the timeout may take much longer still.
         let is_slow_start =
             self.cluster.loading && shared.started.elapsed() > shared.options.leader_patience;
-        is_transient(refusal(shared, &self.cluster).as_ref())
+        is_transient(refusal(&self.cluster, self.is_standalone).as_ref())
             && self.timed_out_term != Some(self.cluster.term)
             && !is_slow_start
     }
@@ -292,7 +297,7 @@ impl<'a> Executor<'a> {
         if self.will_wait_for_leader() {
             self.wait_for_leader(sink).await;
         }
-        let error = refusal(self.context.shared, &self.cluster);
+        let error = refusal(&self.cluster, self.is_standalone);
         self.timed_out_term = is_transient(error.as_ref()).then_some(self.cluster.term);
         error
     }
@@ -329,7 +334,9 @@ impl<'a> Executor<'a> {
         // A write error recurs at the next write.
         let _ = sink.flush().await;
         let mut updates = self.cluster_updates.clone();
-        let is_known = |cluster: &Arc<Cluster>| !is_transient(refusal(shared, cluster).as_ref());
+        let is_standalone = self.is_standalone;
+        let is_known =
+            |cluster: &Arc<Cluster>| !is_transient(refusal(cluster, is_standalone).as_ref());
         let known = async { updates.wait_for(is_known).await.is_ok() };
         let elected = timeout(shared.options.leader_patience, known);
         tokio::pin!(elected);
@@ -350,8 +357,8 @@ impl<'a> Executor<'a> {
 }
 
 /// Returns why this node would not take a write. A standalone node takes them once it has loaded.
-fn refusal(shared: &Shared, cluster: &Cluster) -> Option<Error> {
-    errors::refusal(cluster).filter(|_| cluster.loading || !shared.is_standalone())
+fn refusal(cluster: &Cluster, is_standalone: bool) -> Option<Error> {
+    errors::refusal(cluster).filter(|_| cluster.loading || !is_standalone)
 }
 
 /// Returns whether an error usually clears within a moment.

@@ -9,7 +9,7 @@
 //! | `request` | Checks a parsed request |
 //! | `pipeline`, `transaction`, `blocking` | The three ways to run data commands |
 //! | `joiner`, `deferred`, `submitter` | Let all kinds of commands share a pipeline's syncs |
-//! | `subscription` | SUBSCRIBE and its relatives |
+//! | `subscription`, `relay` | SUBSCRIBE and its relatives; the messages of a direct request |
 //! | `executor` | Submits batches to the store, and waits out elections |
 //! | `recorder` | Feeds the statistics, the slow log and MONITOR |
 //! | `sink` | The interface to the receiver of the replies |
@@ -25,6 +25,7 @@ mod gate;
 mod joiner;
 pub(super) mod pipeline;
 mod recorder;
+mod relay;
 pub(super) mod request;
 pub(super) mod sink;
 mod submitter;

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use tokio::time::{Duration, Instant};
 
 use crate::resp::codec::encode::{self, Protocol};
@@ -62,10 +62,29 @@ impl Frame {
         Arc::new(Self { body, is_status, cost_bytes, usage: Arc::clone(usage) })
     }
 
+    /// Returns the strings that [`Frame::new`] has encoded, without a copy.
+    pub(crate) fn parts(&self) -> Vec<Bytes> {
+        let mut rest = self.body.clone();
+        let count = take_length(&mut rest);
+        let take_string = |_| {
+            rest.advance(1);
+            let length = take_length(&mut rest);
+            rest.split_to(length + 2).slice(..length)
+        };
+        (0..count).map(take_string).collect()
+    }
+
     /// Returns the first byte.
     pub(crate) fn marker(&self, protocol: Protocol) -> u8 {
         if self.is_status { b'+' } else { protocol.push_marker() }
     }
+}
+
+/// Removes a decimal number and its line end.
+fn take_length(encoded: &mut Bytes) -> usize {
+    let digits = encoded.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    let line = encoded.split_to(digits + 2);
+    line[..digits].iter().fold(0, |length, digit| length * 10 + usize::from(digit - b'0'))
 }
 
 impl Drop for Frame {

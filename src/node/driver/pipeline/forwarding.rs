@@ -108,7 +108,7 @@ impl Forwarding {
     }
 
     pub(super) fn block(&mut self, request: BlockingRequest, replica: &mut Replica) {
-        let BlockingRequest { call, origin, client } = request;
+        let BlockingRequest { call, origin, client, .. } = request;
         let id = self.next_id();
         self.blocked.insert(id, client);
         self.router.block(id, call, origin, replica);
@@ -254,7 +254,7 @@ impl Forwarding {
                     reply,
                     reservation: None,
                 };
-                let request = BlockingRequest { call, origin, client };
+                let request = BlockingRequest { call, origin, is_routed: false, client };
                 return Some((job, Request::Block(Box::new(request))));
             }
             Output::Unblock(job) => return Some((job, Request::Unblock(Ticket::Job(job)))),

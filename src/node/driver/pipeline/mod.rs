@@ -227,8 +227,8 @@ impl Pipeline {
                     self.admit(submission, context);
                 }
             }
-            Request::Block(request) if routes_all && !request.client.reply.is_job() => {
-                self.forwarding.block(*request, replica);
+            Request::Block(request) if request.is_routed => {
+                self.forwarding.block(*request, replica)
             }
             Request::Block(request) => self.admit_blocking(*request, context),
             Request::Unblock(ticket) => {

@@ -1,4 +1,4 @@
-//! Blocking Server-Sent Events client for `GET /watch`.
+//! Blocking Server-Sent Events client for `GET /watch` and for subscriptions.
 //!
 //! As in a browser, a block takes effect only at its closing blank line: a block with just an ID
 //! moves the last event ID, and an incomplete block at the end of the stream is discarded.
@@ -88,11 +88,16 @@ impl EventStream {
 
     /// Returns the next block, or `None` at the end of the stream. Panics if its data is not JSON.
     pub fn next_block(&mut self) -> io::Result<Option<Block>> {
+        Ok(self.next_text()?.map(|block| self.parse(&block)))
+    }
+
+    /// Returns the text of the next block with its blank line, or `None` at the end of the stream.
+    pub fn next_text(&mut self) -> io::Result<Option<String>> {
         let mut searched = 0;
         loop {
             if let Some(at) = self.pending[searched..].windows(2).position(|end| end == b"\n\n") {
                 let block = self.pending.drain(..searched + at + 2).collect();
-                return Ok(Some(self.parse(&String::from_utf8(block).unwrap())));
+                return Ok(Some(String::from_utf8(block).unwrap()));
             }
             searched = self.pending.len().saturating_sub(1);
             if !self.body.read_into(&mut self.pending)? {

@@ -1,7 +1,7 @@
-//! Application tests: job queues, a cache, socket.io and Sentinel clients during failovers.
+//! Application tests: job queues, a cache, socket.io, Sentinel and REST clients during failovers.
 //!
 //! The applications of one routing mode share a three-node cluster and its leader kills. They use
-//! default settings, and either a `redis://` URL of one follower or the nodes' Sentinel ports.
+//! default settings, and either a URL of one follower or the nodes' Sentinel ports.
 //!
 //! Each keeps a window of acknowledged jobs whose results it has not collected, so every kill falls
 //! within some jobs. Every job must run exactly once and return its result. No library may raise or
@@ -28,11 +28,13 @@ pub(super) struct Application {
     has_worker: bool,
     /// The values of `--routing` in which it follows a failover.
     pub(super) routings: &'static [&'static str],
+    /// Whether it needs its node to survive in redirect mode too, and so a cluster of its own.
+    pub(super) is_rest: bool,
 }
 
 pub(super) const ROUTINGS: &[&str] = &["forward", "redirect"];
 
-pub(super) const ALL: [Application; 8] = [
+pub(super) const ALL: [Application; 10] = [
     by_url("bullmq", JavaScript, "bullmq.mjs"),
     by_url("celery", Python, "celery_jobs.py"),
     by_url("rq", Python, "rq_jobs.py"),
@@ -41,14 +43,27 @@ pub(super) const ALL: [Application; 8] = [
     Application { has_worker: false, ..by_url("django-cache", Python, "django_cache.py") },
     by_sentinel("redis-py-sentinel", Python, "sentinel.py"),
     by_sentinel("ioredis-sentinel", JavaScript, "sentinel.mjs"),
+    by_rest("upstash-redis", JavaScript, "upstash_redis.mjs"),
+    by_rest("upstash-ratelimit", JavaScript, "upstash_ratelimit.mjs"),
 ];
 
 const fn by_url(name: &'static str, language: Language, program: &'static str) -> Application {
-    Application { name, language, program, has_worker: true, routings: &["forward"] }
+    Application {
+        name,
+        language,
+        program,
+        has_worker: true,
+        routings: &["forward"],
+        is_rest: false,
+    }
 }
 
 const fn by_sentinel(name: &'static str, language: Language, program: &'static str) -> Application {
-    Application { name, language, program, has_worker: false, routings: ROUTINGS }
+    Application { name, language, program, has_worker: false, routings: ROUTINGS, is_rest: false }
+}
+
+const fn by_rest(name: &'static str, language: Language, program: &'static str) -> Application {
+    Application { is_rest: true, ..by_sentinel(name, language, program) }
 }
 
 pub(super) const TABLE_HEAD: &str = "\
@@ -62,9 +77,14 @@ pub(super) fn run(
     kills: usize,
 ) -> Result<(), String> {
     // In redirect mode, a leader that is deposed rather than killed answers its pending writes with
-    // TIMEOUT. That cluster must therefore have no other elections.
-    let forwards = routing == "forward";
-    let mut cluster = Cluster::stopped(3, &[if forwards { FORWARD } else { ONE_LEADER }]);
+    // TIMEOUT, except those of REST clients. That cluster must therefore have no other elections.
+    let forwards = routing == "forward" || applications.iter().all(|it| it.is_rest);
+    let flags: &[&str] = match routing {
+        "forward" => &[FORWARD],
+        _ if forwards => &[],
+        _ => &[ONE_LEADER],
+    };
+    let mut cluster = Cluster::stopped(3, flags);
     let sentinel_ports: Vec<String> =
         cluster.nodes.iter_mut().map(Node::add_sentinel).map(|port| port.to_string()).collect();
     cluster.start_all();
@@ -72,6 +92,9 @@ pub(super) fn run(
     let start = |application: &&Application| {
         let mut command = application.language.command(application.program);
         command.env("REDIS_URL", format!("redis://127.0.0.1:{}", cluster.nodes[follower].resp));
+        let http = cluster.nodes[follower].http;
+        command.env("UPSTASH_REDIS_REST_URL", format!("http://127.0.0.1:{http}/upstash"));
+        command.env("UPSTASH_REDIS_REST_TOKEN", "unused");
         command.env("SENTINEL_PORTS", sentinel_ports.join(","));
         Program::start(application.name, command, cluster.dir())
     };

@@ -1,27 +1,32 @@
 //! `POST /command`: runs a Redis command, or a pipeline of them, given as JSON.
 //!
 //! The RESP server's dispatcher executes the commands, so they get the checks, the batching and the
-//! statistics of a Redis connection.
+//! statistics of a Redis connection. The routes under `/upstash` share [`run`], with a [`Dialect`] of
+//! their own.
 
 mod json;
-mod parse;
-mod results;
+pub(in crate::http) mod parse;
+pub(in crate::http) mod results;
 
+use std::io;
 use std::sync::Arc;
 
 use axum::extract::{Extension, Request, State};
+use axum::http::request::Parts;
 use axum::response::Response;
-use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Batch, lookup};
-use raftkv_storage::outcome::{Error, Unavailable};
+use raftkv_storage::keyspace::{DbIndex, Reply};
+use serde::Serialize;
 use tokio::sync::mpsc;
 
+use json::Json;
 use parse::Parsed;
-use results::Results;
+use results::{Dialect, Results};
 
-use crate::command_request::{CommandRequest, Commands, RetryKey};
+use crate::command_request::{CommandRequest, Commands, Purpose, RetryKey};
 use crate::http::app::App;
 use crate::http::auth::Requester;
+use crate::http::body::Received;
 use crate::http::error::Failure;
 use crate::http::idempotency::{self, Idempotency};
 use crate::http::params::Form;
@@ -47,7 +52,7 @@ use crate::http::{body, params, schema};
 )]
 pub(crate) async fn command(
     State(app): State<Arc<App>>,
-    Extension(mut requester): Extension<Requester>,
+    Extension(requester): Extension<Requester>,
     request: Request,
 ) -> Result<Response, Failure> {
     let (head, content) = request.into_parts();
@@ -58,26 +63,42 @@ pub(crate) async fn command(
     let received = app.receive(content, app.options.max_body_bytes()).await?;
     let (bytes, max_value_bytes) = (received.bytes.clone(), app.options.max_value_bytes);
     let parse = move || parse::parse(&bytes, max_value_bytes);
-    let Parsed { commands, is_pipeline, has_effect, may_wait, unrepeatable } =
-        body::offload_if_large(received.bytes.len(), &app.budget, parse).await?;
+    let parsed = body::offload_if_large(received.bytes.len(), &app.budget, parse).await?;
+    run(&app, requester, head, db, received, parsed, Native).await
+}
+
+/// Runs the commands that were parsed from a request, and builds the response.
+pub(in crate::http) async fn run<D: Dialect>(
+    app: &Arc<App>,
+    mut requester: Requester,
+    head: Parts,
+    db: DbIndex,
+    received: Received,
+    parsed: Parsed,
+    dialect: D,
+) -> Result<Response, Failure> {
+    let Parsed { commands, is_pipeline, is_transaction, has_effect, may_wait, unrepeatable } =
+        parsed;
     let _permit = if may_wait { app.begin_waiting_request() } else { app.begin_request() }?;
     app.open_database(&requester, db, &head.uri).await?;
-    let key = Idempotency::of(&app, &requester, &head, &received.bytes).await?;
+    let key = Idempotency::of(app, &requester, &head, &received.bytes).await?;
     let key = key.filter(|_| has_effect.contains(&true));
     if let Some(reason) = unrepeatable.filter(|_| key.is_some()) {
         return Err(Failure::Invalid("unsupported_command", reason));
     }
     drop(received);
     if key.is_some() {
-        Box::pin(authorize_all(&app, &mut requester, &commands)).await?;
+        Box::pin(authorize_all(app, &mut requester, &commands)).await?;
     }
     let _held = app.budget.take(commands.memory_bytes())?;
-    let mut results = Results::new(Arc::clone(&app), head.uri, is_pipeline, has_effect)?;
-    let loading = Failure::Store(Error::Unavailable(Unavailable::Loading));
-    let server = app.backend.services.dispatcher.current().ok_or(loading)?;
+    let mut results = Results::new(Arc::clone(app), dialect, head.uri, is_pipeline, has_effect)?;
+    let server = app.dispatcher()?;
     let (outcomes, mut reported) = mpsc::channel(1);
     let run = server.run(CommandRequest {
         commands,
+        purpose: if is_transaction { Purpose::Transaction } else { Purpose::Pipeline },
+        is_standalone: D::IS_STANDALONE,
+        wants_resp2: D::WANTS_RESP2,
         peer: requester.login.peer(),
         caller: Arc::clone(requester.caller()?),
         has_node_token: requester.login.has_node_token,
@@ -113,6 +134,32 @@ async fn authorize_all(
         tokio::task::coop::consume_budget().await;
     }
     Ok(())
+}
+
+/// The dialect of `POST /command`.
+struct Native;
+
+impl Dialect for Native {
+    const IS_STANDALONE: bool = false;
+    const WANTS_RESP2: bool = false;
+    const OMITTED: &[u8] = br#"{"result":null,"result_omitted":true}"#;
+    const NOT_RUN: &[u8] =
+        br#"{"error":"not_run","message":"the request ended before this command ran"}"#;
+
+    fn write_reply(&self, reply: &Reply, output: impl io::Write) -> serde_json::Result<()> {
+        #[derive(Serialize)]
+        struct Success<'a> {
+            result: Json<'a>,
+        }
+        match reply {
+            Reply::Error(_) => serde_json::to_writer(output, &Json(reply)),
+            _ => serde_json::to_writer(output, &Success { result: Json(reply) }),
+        }
+    }
+
+    fn error_entry(&self, failure: &Failure) -> Vec<u8> {
+        failure.text().1
+    }
 }
 
 impl RetryKey for Idempotency {

@@ -1,4 +1,4 @@
-//! Parses the body of `POST /command`, and refuses the commands that HTTP cannot serve.
+//! Parses commands that are sent as JSON, and refuses those that HTTP cannot serve.
 //!
 //! An error begins with the position of the offending value, such as `[1][2]`.
 
@@ -25,12 +25,15 @@ const EXAMPLE: &str = r#"["SET","k","v"]"#;
 
 /// The commands of a request.
 #[derive(Debug, Default)]
-pub(super) struct Parsed {
+pub(in crate::http) struct Parsed {
     pub(super) commands: Commands,
     /// Whether the body is a list of commands rather than one command.
     pub(super) is_pipeline: bool,
-    /// For each command, whether it may change something. A queued command does not, its EXEC does.
-    pub(super) has_effect: Vec<bool>,
+    /// Whether the parser has put MULTI and EXEC around that list.
+    pub(super) is_transaction: bool,
+    /// For each entry of the response, whether its command may change something. A command that the
+    /// body queues does not, its EXEC does.
+    pub(in crate::http) has_effect: Vec<bool>,
     /// Whether a command may block.
     pub(super) may_wait: bool,
     /// The reason why an idempotency key cannot cover the request.
@@ -39,43 +42,88 @@ pub(super) struct Parsed {
 
 /// Parses one command, or a list of commands.
 pub(super) fn parse(json: &[u8], max_value_bytes: usize) -> Result<Parsed, Failure> {
+    let (json, is_pipeline) = array(json)?;
+    let mut parser = Parser::new(max_value_bytes, is_pipeline);
+    if is_pipeline {
+        split(json)?.iter().try_for_each(|command| parser.add(command.get().as_bytes()))?;
+    } else {
+        parser.add(json)?;
+    }
+    parser.finish()
+}
+
+/// Returns the array in a body, and whether its first element is an array too.
+pub(in crate::http) fn array(json: &[u8]) -> Result<(&[u8], bool), Failure> {
     let json = body::without_byte_order_mark(json)?;
     let Some(inner) = json.trim_ascii_start().strip_prefix(b"[") else {
         let message = format!("the body must be a JSON array such as {EXAMPLE}, or a list of them");
         return Err(Failure::Invalid("invalid_json", message));
     };
-    let is_pipeline = inner.trim_ascii_start().starts_with(b"[");
-    let parsed = Parsed { is_pipeline, ..Parsed::default() };
-    let mut parser = Parser { parsed, max_value_bytes, transaction: None };
-    if is_pipeline {
-        let commands = elements(json, COMMANDS_MAX)?;
-        let commands = commands.ok_or_else(|| too_many(COMMANDS_MAX, "commands"))?;
-        commands.iter().try_for_each(|command| parser.add(command.get().as_bytes()))?;
-    } else {
-        parser.add(json)?;
-    }
-    match parser.transaction {
-        Some((place, _)) => Err(invalid(format!("{place}: MULTI has no EXEC in this request"))),
-        None => Ok(parser.parsed),
-    }
+    Ok((json, inner.trim_ascii_start().starts_with(b"[")))
 }
 
-struct Parser {
+/// Splits a list of commands.
+pub(in crate::http) fn split(json: &[u8]) -> Result<Vec<&RawValue>, Failure> {
+    elements(json, COMMANDS_MAX)?.ok_or_else(|| too_many(COMMANDS_MAX, "commands"))
+}
+
+/// Collects the commands of a request. A command that it refuses leaves no trace.
+pub(in crate::http) struct Parser {
     parsed: Parsed,
     max_value_bytes: usize,
+    /// Whether it takes boolean arguments, and CLIENT SETINFO although that ends with the request.
+    is_lenient: bool,
     /// The position of an open MULTI, and whether a queued command may change something.
     transaction: Option<(String, bool)>,
 }
 
 impl Parser {
+    pub(in crate::http) fn new(max_value_bytes: usize, is_pipeline: bool) -> Self {
+        let parsed = Parsed { is_pipeline, ..Parsed::default() };
+        Self { parsed, max_value_bytes, is_lenient: false, transaction: None }
+    }
+
+    pub(in crate::http) fn lenient(self) -> Self {
+        Self { is_lenient: true, ..self }
+    }
+
+    /// Makes all commands one transaction. Call it before the first is added.
+    pub(in crate::http) fn atomic(mut self) -> Self {
+        self.parsed.commands.push(&[b"MULTI"]);
+        self.parsed.is_transaction = true;
+        Self { transaction: Some((String::new(), false)), ..self }
+    }
+
+    pub(in crate::http) fn finish(mut self) -> Result<Parsed, Failure> {
+        match self.transaction {
+            Some((_, writes)) if self.parsed.is_transaction => {
+                self.parsed.commands.push(&[b"EXEC"]);
+                self.parsed.has_effect.fill(writes);
+            }
+            Some((place, _)) => {
+                return Err(invalid(format!("{place}: MULTI has no EXEC in this request")));
+            }
+            None => {}
+        }
+        Ok(self.parsed)
+    }
+
+    /// Gives a refused command an entry, so that the others can run. Returns false if they must
+    /// not, because it belongs to a transaction.
+    pub(in crate::http) fn skip(&mut self) -> bool {
+        self.parsed.has_effect.push(false);
+        self.transaction.is_none()
+    }
+
     /// Returns the position of the next command, followed by that of one of its words.
     fn place(&self, word: Option<usize>) -> String {
-        let command = self.parsed.is_pipeline.then(|| self.parsed.commands.len());
+        let command = self.parsed.is_pipeline.then_some(self.parsed.has_effect.len());
         let place: String = command.iter().chain(&word).map(|at| format!("[{at}]")).collect();
         if place.is_empty() { "the body".to_owned() } else { place }
     }
 
-    fn add(&mut self, json: &[u8]) -> Result<(), Failure> {
+    /// Adds a command that is a JSON array.
+    pub(in crate::http) fn add(&mut self, json: &[u8]) -> Result<(), Failure> {
         let raw = match json.trim_ascii_start().starts_with(b"[") {
             true => elements(json, WORDS_MAX - self.parsed.commands.words.len())?
                 .ok_or_else(|| too_many(WORDS_MAX, "arguments"))?,
@@ -85,23 +133,25 @@ impl Parser {
             let place = self.place(None);
             return Err(invalid(format!("{place} must be a command such as {EXAMPLE}")));
         }
-        let words = raw.iter().enumerate().map(|(position, raw)| self.word(position, raw));
+        let words = raw.iter().enumerate().map(|(position, raw)| {
+            decode(raw.get(), self.is_lenient)
+                .map_err(|reason| invalid(format!("{}: {reason}", self.place(Some(position)))))
+        });
         let words = words.collect::<Result<Vec<_>, _>>()?;
-        let words: Vec<&[u8]> = words.iter().map(AsRef::as_ref).collect();
-        self.classify(words[0], &words[1..])?;
-        self.parsed.commands.push(&words);
-        Ok(())
+        self.add_words(&words.iter().map(AsRef::as_ref).collect::<Vec<_>>())
     }
 
-    fn word<'a>(&self, position: usize, raw: &'a RawValue) -> Result<Cow<'a, [u8]>, Failure> {
-        let place = || self.place(Some(position));
-        let word = decode(raw.get()).map_err(|reason| invalid(format!("{}: {reason}", place())))?;
-        if word.len() > self.max_value_bytes {
-            let limit = self.max_value_bytes;
-            let message = format!("{} exceeds {limit} bytes (--max-value-bytes)", place());
+    /// Adds a command's name and arguments.
+    pub(in crate::http) fn add_words(&mut self, words: &[&[u8]]) -> Result<(), Failure> {
+        let limit = self.max_value_bytes;
+        if let Some(position) = words.iter().position(|word| word.len() > limit) {
+            let place = self.place(Some(position));
+            let message = format!("{place} exceeds {limit} bytes (--max-value-bytes)");
             return Err(Failure::OverLimit(message));
         }
-        Ok(word)
+        self.classify(words[0], &words[1..])?;
+        self.parsed.commands.push(words);
+        Ok(())
     }
 
     /// Notes the properties of a call. The dispatcher answers unknown and malformed calls.
@@ -115,9 +165,12 @@ impl Parser {
             let name = resolved.name.replace('|', " ").to_ascii_uppercase();
             format!("{}: {name} {reason}", parser.place(Some(0)))
         };
-        if resolved.needs_connection() {
+        if resolved.needs_connection() && !(self.is_lenient && resolved.name == "client|setinfo") {
             let reason = "needs a lasting connection; use the Redis protocol";
             return Err(Failure::Invalid("unsupported_command", explain(self, reason)));
+        }
+        if self.parsed.is_transaction && (spec.begins_transaction() || spec.ends_transaction()) {
+            return Err(invalid(explain(self, "is not allowed: the whole body is a transaction")));
         }
         let is_valid = spec.accepts(args.len()) && spec.validate(args).is_ok();
         let blocks =
@@ -148,8 +201,8 @@ impl Parser {
     }
 }
 
-/// Returns the bytes of an argument. A number stands for its text, exactly as it was sent.
-fn decode(json: &str) -> Result<Cow<'_, [u8]>, String> {
+/// Returns the bytes of an argument. A number or a boolean stands for its text, as it was sent.
+fn decode(json: &str, takes_booleans: bool) -> Result<Cow<'_, [u8]>, String> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
     struct Binary {
@@ -163,6 +216,7 @@ fn decode(json: &str) -> Result<Cow<'_, [u8]>, String> {
             Err(_) => Err("the string has an unpaired surrogate; send bytes as base64".to_owned()),
         },
         number @ [b'-' | b'0'..=b'9', ..] => Ok(number.into()),
+        boolean @ (b"true" | b"false") if takes_booleans => Ok(boolean.into()),
         [b'{', ..] => {
             let Binary { base64 } = serde_json::from_str(json).map_err(|_| FORMS)?;
             BASE64.decode(base64).map(Cow::from).map_err(|error| format!("base64: {error}"))

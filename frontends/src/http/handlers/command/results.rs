@@ -1,4 +1,4 @@
-//! Builds the response of `POST /command` as outcomes arrive, within the memory budget.
+//! Builds the response to commands as their outcomes arrive, within the memory budget.
 //!
 //! Space for one short entry per command is reserved before any command runs. So the response can
 //! always tell what became of each command, even if a reply has to be left out.
@@ -10,10 +10,8 @@ use axum::http::Uri;
 use axum::response::Response;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::outcome::Error;
-use serde::Serialize;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::json::Json;
 use crate::command_request::{CommandOutcome, Halt};
 use crate::http::app::App;
 use crate::http::error::Failure;
@@ -28,18 +26,32 @@ const INLINE_PARTS_MAX: usize = 128;
 /// The part of an error reply that is kept if the whole does not fit.
 const SHORT_ERROR_BYTES: usize = 96;
 
-/// The entry of a command that may have changed something, and whose reply does not fit.
-const OMITTED: &[u8] = br#"{"result":null,"result_omitted":true}"#;
-const NOT_RUN: &[u8] =
-    br#"{"error":"not_run","message":"the request ended before this command ran"}"#;
+/// The conventions of a route that runs commands.
+pub(in crate::http) trait Dialect: Send + 'static {
+    /// Whether every node serves it as in forward mode.
+    const IS_STANDALONE: bool;
+    /// Whether results have the shapes of RESP2.
+    const WANTS_RESP2: bool;
+    /// The entry of a command that may have changed something, and whose reply does not fit.
+    const OMITTED: &[u8];
+    /// The entry of a command that has not run, because of an earlier failure.
+    const NOT_RUN: &[u8];
 
-#[derive(Serialize)]
-struct Success<'a> {
-    result: Json<'a>,
+    /// Converts the next outcomes of the dispatcher into those of the response's entries.
+    fn arrange(&mut self, outcomes: Vec<CommandOutcome>) -> Vec<CommandOutcome> {
+        outcomes
+    }
+
+    /// Writes the entry for a reply, which may be an error.
+    fn write_reply(&self, reply: &Reply, output: impl io::Write) -> serde_json::Result<()>;
+
+    /// Returns the entry for a failure.
+    fn error_entry(&self, failure: &Failure) -> Vec<u8>;
 }
 
 /// The response so far.
-pub(super) struct Results {
+pub(super) struct Results<D> {
+    dialect: D,
     uri: Uri,
     is_pipeline: bool,
     /// For each command, whether it may change something.
@@ -55,9 +67,10 @@ pub(super) struct Results {
     text: Text,
 }
 
-impl Results {
+impl<D: Dialect> Results<D> {
     pub(super) fn new(
         app: Arc<App>,
+        dialect: D,
         uri: Uri,
         is_pipeline: bool,
         has_effect: Vec<bool>,
@@ -65,6 +78,7 @@ impl Results {
         let held = app.budget.take(has_effect.len() * ENTRY_BYTES)?;
         let text = Text { app, bytes: Vec::new(), allowed_bytes: STEP_BYTES, held, refusal: None };
         Ok(Self {
+            dialect,
             uri,
             is_pipeline,
             has_effect,
@@ -76,8 +90,14 @@ impl Results {
         })
     }
 
-    /// Encodes the outcomes of the next commands, on a worker thread if they are large.
+    /// Takes the outcomes of the next commands.
     pub(super) async fn add(mut self, outcomes: Vec<CommandOutcome>) -> Result<Self, Failure> {
+        let outcomes = self.dialect.arrange(outcomes);
+        self.encode(outcomes).await
+    }
+
+    /// Encodes the next entries, on a worker thread if they are large.
+    async fn encode(mut self, outcomes: Vec<CommandOutcome>) -> Result<Self, Failure> {
         let replies = outcomes.iter().map(|outcome| match outcome {
             CommandOutcome::Reply(reply) => reply,
             _ => &Reply::Null,
@@ -93,10 +113,12 @@ impl Results {
     }
 
     /// Completes the response. A command without an outcome may have run.
-    pub(super) async fn into_response(self) -> Result<Response, Failure> {
+    pub(super) async fn into_response(mut self) -> Result<Response, Failure> {
+        // A dialect may have entries although the dispatcher had no command.
+        self = self.add(Vec::new()).await?;
         let missing = self.count..self.has_effect.len();
         let unknown = missing.map(|_| CommandOutcome::Halted(Halt::Store(Error::Unknown)));
-        let Self { is_pipeline, failure, mut text, .. } = self.add(unknown.collect()).await?;
+        let Self { is_pipeline, failure, mut text, .. } = self.encode(unknown.collect()).await?;
         if let Some(failure) = failure {
             return Err(failure);
         }
@@ -119,33 +141,33 @@ impl Results {
                 self.push_reply(&reply, has_effect);
             }
             CommandOutcome::Halted(halt) if self.has_changed => {
-                let failure = self.explain(halt);
+                let failure = explain(&self.text.app, halt, &self.uri);
                 self.is_reply_gone |= matches!(failure, Failure::ReplyGone);
                 self.push_error(failure);
             }
             // Nothing else has had an effect, so the error holds for the whole request.
             CommandOutcome::Halted(halt) if self.failure.is_none() => {
-                self.failure = Some(self.explain(halt));
+                self.failure = Some(explain(&self.text.app, halt, &self.uri));
             }
             CommandOutcome::Halted(_) => {}
             CommandOutcome::NotRun if self.is_reply_gone => {
                 self.push_error(Failure::Store(Error::Unknown));
             }
-            CommandOutcome::NotRun => self.text.bytes.extend(NOT_RUN),
+            CommandOutcome::NotRun => self.text.bytes.extend(D::NOT_RUN),
         }
     }
 
     fn push_reply(&mut self, reply: &Reply, has_effect: bool) {
         if let Reply::Error(text) = reply {
-            if !self.is_pipeline || self.text.append(&Json(reply)).is_err() {
+            if !self.is_pipeline || self.text.append(&self.dialect, reply).is_err() {
                 let kept = if self.is_pipeline { SHORT_ERROR_BYTES } else { STEP_BYTES };
                 self.push_error(Failure::from_reply(&text[..text.len().min(kept)]));
             }
             return;
         }
-        match self.text.append(&Success { result: Json(reply) }) {
+        match self.text.append(&self.dialect, reply) {
             Ok(()) => {}
-            Err(_) if has_effect => self.text.bytes.extend(OMITTED),
+            Err(_) if has_effect => self.text.bytes.extend(D::OMITTED),
             Err(failure) => self.push_error(failure),
         }
     }
@@ -153,20 +175,21 @@ impl Results {
     /// Adds a short error. For a single command it is the response.
     fn push_error(&mut self, failure: Failure) {
         if self.is_pipeline {
-            self.text.bytes.extend(body::text(&failure).unwrap_or_default());
+            self.text.bytes.extend(self.dialect.error_entry(&failure));
         } else {
             self.failure = Some(failure);
         }
     }
+}
 
-    fn explain(&self, halt: Halt) -> Failure {
-        const UNEXPECTED: Failure = Failure::Internal("a request ended without an error");
-        match halt {
-            Halt::Store(error) => self.text.app.failure(error, &self.uri),
-            Halt::Refused(Reply::Error(text)) => Failure::from_refusal(&text),
-            Halt::Refused(_) => UNEXPECTED,
-            Halt::Key(replies) => idempotency::check(&replies).err().unwrap_or(UNEXPECTED),
-        }
+/// Returns the failure for which a request has ended early.
+pub(in crate::http) fn explain(app: &App, halt: Halt, uri: &Uri) -> Failure {
+    const UNEXPECTED: Failure = Failure::Internal("a request ended without an error");
+    match halt {
+        Halt::Store(error) => app.failure(error, uri),
+        Halt::Refused(Reply::Error(text)) => Failure::from_refusal(&text),
+        Halt::Refused(_) => UNEXPECTED,
+        Halt::Key(replies) => idempotency::check(&replies).err().unwrap_or(UNEXPECTED),
     }
 }
 
@@ -182,10 +205,10 @@ struct Text {
 }
 
 impl Text {
-    /// Adds a value as JSON. If it does not fit, the buffer and the budget are left as they were.
-    fn append(&mut self, value: &impl Serialize) -> Result<(), Failure> {
+    /// Adds a reply's entry. If it does not fit, the buffer and the budget are left as they were.
+    fn append(&mut self, dialect: &impl Dialect, reply: &Reply) -> Result<(), Failure> {
         let (length, allowed_bytes) = (self.bytes.len(), self.allowed_bytes);
-        if serde_json::to_writer(&mut *self, value).is_ok() {
+        if dialect.write_reply(reply, &mut *self).is_ok() {
             return Ok(());
         }
         self.bytes.truncate(length);
