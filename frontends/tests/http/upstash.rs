@@ -51,6 +51,8 @@ async fn results_have_the_shapes_of_resp2() {
         POST / ["XREAD","STREAMS","x",0] => 200 {"result":[["x",[["1-1",["f","v"]]]]]}
         POST / ["INCRBY","n",9223372036854775807] => 200 {"result":9223372036854775807}
         POST / ["SCAN",0,"MATCH","z","WITHTYPE"] => 200 {"result":["0",["z","zset"]]}
+        POST / ["JSON.SET","j","$",1] => 200 {"result":"OK"}
+        POST / ["JSON.NUMINCRBY","j","$",2] => 200 {"result":"[3]"}
         POST / ["CLIENT","SETINFO","LIB-NAME","app"] => 200 {"result":"OK"}
         GET /echo/%C3%A9%FF%22 => 200 {"result":"é�\""}"#;
     Node::start(Options::default()).await.converse(&[], script).await;

@@ -48,7 +48,7 @@ impl Dialect for Upstash {
     }
 
     fn write_reply(&self, reply: &Reply, output: impl io::Write) -> serde_json::Result<()> {
-        match reply {
+        match reply.in_protocol(false) {
             Reply::Error(text) => {
                 serde_json::to_writer(output, &Entry::<()>::Error(&String::from_utf8_lossy(text)))
             }

@@ -40,7 +40,7 @@ pub(super) struct Json<'a>(pub(super) &'a Reply, pub(super) Encoding);
 
 impl Serialize for Json<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self(reply, encoding) = *self;
+        let (reply, encoding) = (self.0.in_protocol(false), self.1);
         let string = |bytes: &[u8], serializer: S| match encoding {
             Encoding::Text => serializer.collect_str(&Lossy(bytes)),
             Encoding::Base64 => serializer.collect_str(&Base64Display::new(bytes, &BASE64)),
