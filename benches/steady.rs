@@ -1,5 +1,5 @@
 //! Steady-state benchmarks: snapshots, restarts and new nodes with much data, an hour of full load,
-//! memory use, and backup and restore.
+//! memory use, backup and restore, and search.
 //!
 //! See `cargo bench --bench steady -- --help`. The nodes and the clients share this machine's
 //! cores, so one node's background work slows them all.
@@ -12,6 +12,7 @@ mod steady {
     pub(crate) mod backup;
     pub(crate) mod memory;
     pub(crate) mod scale;
+    pub(crate) mod search;
     pub(crate) mod servers;
     pub(crate) mod soak;
 }
@@ -21,7 +22,7 @@ use clap::{Parser, ValueEnum, value_parser};
 use crate::common::Fallible;
 use crate::common::machine::describe;
 use crate::common::report::publish;
-use crate::steady::{archive, backup, memory, scale, soak};
+use crate::steady::{archive, backup, memory, scale, search, soak};
 
 /// Measures raftkv with much data.
 #[derive(Parser)]
@@ -58,6 +59,8 @@ enum Part {
     Soak,
     /// Memory for a million keys, compared with Redis
     Memory,
+    /// Tag queries at two index sizes, and vector search against NumPy
+    Search,
     /// Backup and restore, compared with Redis' SAVE and load
     Backup,
     /// Replay of the log archive, against the rate at which its writes were accepted
@@ -83,6 +86,7 @@ fn main() -> Fallible<()> {
         Part::Soak => sizes(&[1.0]).iter().try_for_each(|it| soak::measure_soak(*it, minutes)),
         Part::Archive => archive::measure_replay(sizes(&[0.1, 1.0])),
         Part::Memory => memory::measure_memory(),
+        Part::Search => search::measure_search(),
         Part::Backup => sizes(&[1.0]).iter().try_for_each(|it| backup::measure_backup(*it, rounds)),
     })
 }

@@ -15,6 +15,7 @@ mod floods;
 mod monitoring;
 #[cfg(target_os = "linux")]
 mod nemesis;
+mod redis_py;
 mod redis_suite;
 mod sharding;
 
@@ -37,6 +38,7 @@ const SUITES: &[Suite] = &[
     Suite { name: "monitoring", about: "metrics, alerts and dashboard", main: monitoring::main },
     #[cfg(target_os = "linux")]
     Suite { name: "nemesis", about: "fault injection with history checks", main: nemesis::main },
+    Suite { name: "redis_py", about: "redis-py's JSON and search tests", main: redis_py::main },
     Suite { name: "redis_suite", about: "Redis' own Tcl test suite", main: redis_suite::main },
     Suite { name: "sharding", about: "two clusters behind a proxy", main: sharding::main },
 ];

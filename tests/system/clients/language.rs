@@ -11,6 +11,8 @@ const INSTALL_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Language {
     Python,
+    /// Python, in the environment of the libraries that need JSON and search.
+    PythonSearch,
     JavaScript,
     Ruby,
     Rust,
@@ -20,6 +22,7 @@ impl Language {
     fn dir_name(self) -> &'static str {
         match self {
             Self::Python => "python",
+            Self::PythonSearch => "python-search",
             Self::JavaScript => "javascript",
             Self::Ruby => "ruby",
             Self::Rust => "redis_rs",
@@ -27,7 +30,8 @@ impl Language {
     }
 
     fn source_dir(self) -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/system/clients").join(self.dir_name())
+        let language = if self == Self::PythonSearch { Self::Python } else { self };
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/system/clients").join(language.dir_name())
     }
 
     fn install_dir(self) -> PathBuf {
@@ -45,7 +49,7 @@ impl Language {
         let install_packages =
             || run(Command::new(sources.with_file_name("install")).arg(self.dir_name()).arg(&dir));
         match self {
-            Self::Python => install_packages(),
+            Self::Python | Self::PythonSearch => install_packages(),
             Self::JavaScript => {
                 install_packages()?;
                 // Node.js resolves imports from a program's own directory.
@@ -70,7 +74,7 @@ impl Language {
     pub(crate) fn command(self, program: &str) -> Command {
         let (sources, dir) = (self.source_dir(), self.install_dir());
         let (interpreter, script) = match self {
-            Self::Python => (dir.join("bin/python"), sources.join(program)),
+            Self::Python | Self::PythonSearch => (dir.join("bin/python"), sources.join(program)),
             Self::JavaScript => ("node".into(), dir.join(program)),
             Self::Ruby => ("ruby".into(), sources.join(program)),
             Self::Rust => return Command::new(dir.join("debug").join(program)),

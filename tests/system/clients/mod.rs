@@ -10,7 +10,7 @@
 
 mod applications;
 mod failover;
-mod language;
+pub(crate) mod language;
 mod libraries;
 mod program;
 

@@ -15,7 +15,7 @@
 //!
 //! A plain `cargo test` runs a few short files, if tclsh and the source are already present.
 
-mod known;
+pub(crate) mod known;
 mod report;
 mod run;
 mod servers;

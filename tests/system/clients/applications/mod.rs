@@ -1,4 +1,5 @@
-//! Application tests: job queues, a cache, socket.io and Sentinel clients during failovers.
+//! Application tests: job queues, a cache, socket.io, document stores and Sentinel clients during
+//! failovers.
 //!
 //! The applications of one routing mode share a three-node cluster and its leader kills. They use
 //! default settings, and either a `redis://` URL of one follower or the nodes' Sentinel ports.
@@ -13,7 +14,7 @@ pub(super) mod tls;
 use raftkv_test_support::process::{Cluster, FORWARD, Node, ONE_LEADER};
 
 use super::failover::{leader_other_than, restart};
-use super::language::Language::{self, JavaScript, Python, Ruby};
+use super::language::Language::{self, JavaScript, Python, PythonSearch, Ruby};
 use super::program::{Program, now};
 use journal::Journal;
 
@@ -32,19 +33,28 @@ pub(super) struct Application {
 
 pub(super) const ROUTINGS: &[&str] = &["forward", "redirect"];
 
-pub(super) const ALL: [Application; 8] = [
+pub(super) const ALL: [Application; 13] = [
     by_url("bullmq", JavaScript, "bullmq.mjs"),
     by_url("celery", Python, "celery_jobs.py"),
     by_url("rq", Python, "rq_jobs.py"),
     by_url("sidekiq", Ruby, "sidekiq_jobs.rb"),
     by_url("socket-io", JavaScript, "socket_io.mjs"),
-    Application { has_worker: false, ..by_url("django-cache", Python, "django_cache.py") },
+    store("django-cache", Python, "django_cache.py"),
+    store("langgraph", PythonSearch, "langgraph_agent.py"),
+    store("langchain-redis", PythonSearch, "langchain_stores.py"),
+    store("redisvl", PythonSearch, "redisvl_index.py"),
+    store("redis-om-python", PythonSearch, "redis_om_models.py"),
+    store("redis-om-node", JavaScript, "redis_om.mjs"),
     by_sentinel("redis-py-sentinel", Python, "sentinel.py"),
     by_sentinel("ioredis-sentinel", JavaScript, "sentinel.mjs"),
 ];
 
 const fn by_url(name: &'static str, language: Language, program: &'static str) -> Application {
     Application { name, language, program, has_worker: true, routings: &["forward"] }
+}
+
+const fn store(name: &'static str, language: Language, program: &'static str) -> Application {
+    Application { has_worker: false, ..by_url(name, language, program) }
 }
 
 const fn by_sentinel(name: &'static str, language: Language, program: &'static str) -> Application {
@@ -73,6 +83,8 @@ pub(super) fn run(
         let mut command = application.language.command(application.program);
         command.env("REDIS_URL", format!("redis://127.0.0.1:{}", cluster.nodes[follower].resp));
         command.env("SENTINEL_PORTS", sentinel_ports.join(","));
+        // LangChain's libraries would otherwise follow the caller's settings, and upload traces.
+        command.env("LANGSMITH_TRACING_V2", "false");
         Program::start(application.name, command, cluster.dir())
     };
     let mut programs: Vec<Program<Journal>> = applications.iter().map(start).collect();

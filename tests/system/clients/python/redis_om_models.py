@@ -1,0 +1,73 @@
+"""Redis OM's JSON and hash models on REDIS_URL. A job saves one of each, and finds them."""
+
+import os
+
+from redis_om import EmbeddedJsonModel, Field, HashModel, JsonModel, Migrator, get_redis_connection
+
+import workload
+
+connection = get_redis_connection(url=os.environ["REDIS_URL"])
+
+
+class Address(EmbeddedJsonModel):
+    city: str = Field(index=True)
+
+
+class Customer(JsonModel, index=True):
+    email: str = Field(index=True)
+    number: int = Field(index=True, sortable=True)
+    active: bool = Field(index=True)
+    skills: list[str] = Field(index=True)
+    note: str = Field(index=True, full_text_search=True)
+    address: Address
+
+    class Meta:
+        database = connection
+
+
+class Order(HashModel, index=True):
+    customer: str = Field(index=True)
+    total: float = Field(index=True)
+
+    class Meta:
+        database = connection
+
+
+def submit(number):
+    customer = Customer(
+        email=f"user-{number}@example.com",
+        number=number,
+        active=True,
+        skills=["C++", f"skill {number}"],
+        note=workload.result_of(number),
+        address=Address(city="New York"),
+    ).save()
+    Order(customer=customer.pk, total=number + 0.5).save()
+    # A search sees every acknowledged write.
+    assert Customer.find(Customer.address.city == "New York").count() == number + 1
+    assert Customer.find().sort_by("-number").first() == customer
+    return customer
+
+
+def collect(customer):
+    number = customer.number
+    for query in (
+        Customer.email == customer.email,
+        Customer.email.startswith(f"user-{number}@"),
+        Customer.skills << [f"skill {number}", "none"],
+        (Customer.note % "result") & (Customer.number >= number) & ~(Customer.number > number),
+    ):
+        assert Customer.find(query).all() == [customer], query
+    customer.update(active=False)
+    assert Customer.find(Customer.active == False).count() == number + 1  # noqa: E712
+
+    [order] = Order.find((Order.customer == customer.pk) | (Order.total < 0)).all()
+    assert order.total == number + 0.5
+    Order.delete(order.pk)
+    assert Order.find(Order.total < number + 1).all() == []
+    return Customer.get(customer.pk).note
+
+
+if __name__ == "__main__":
+    Migrator().run()
+    workload.run(submit, collect)
