@@ -16,6 +16,7 @@
 //! | `spec` | The types that describe a command |
 //! | `rdb` | Redis' serialisation format, for DUMP, RESTORE, import and export |
 //! | `db` | [`Reader`], [`Writer`], the key trie, expiry, cluster state, snapshots |
+//! | `search` | Secondary indexes and their query language |
 //! | `users` | Users and ACL rules |
 //! | `values` | Strings and collections |
 //! | `primitives` | [`Reply`], numbers, hashes, byte encodings |
@@ -32,6 +33,7 @@ mod db;
 mod engine;
 mod primitives;
 mod rdb;
+mod search;
 mod spec;
 mod users;
 mod values;
@@ -63,7 +65,9 @@ pub mod acl {
     pub use super::users::caller::{Caller, Revoked};
     pub use super::users::change::{Change, Definitions, Operation};
     pub use super::users::password::Hash;
-    pub use super::users::rule::{CATEGORIES, NameCheck, RuleError, Rules, UNKNOWN_NAME};
+    pub use super::users::rule::{
+        CATEGORIES, MODULE_CATEGORIES, NameCheck, RuleError, Rules, UNKNOWN_NAME,
+    };
     pub use super::users::selector::{Selector, literal_prefix, matches};
     pub use super::users::table::{DEFAULT_USER, Users, check_name};
     pub use super::users::user::User;

@@ -18,7 +18,7 @@ const ELEMENTS: usize = 2_000;
 const SMALL_READS: &str = "bitcount bitfield_ro bitpos dbsize digest exists expiretime geodist get \
     getbit getrange hexists hget hlen hstrlen lindex llen memory object pexpiretime pfcount \
     pfselftest pttl randomkey scard sintercard sismember strlen substr touch ttl type xlen zcard \
-    zcount zintercard zlexcount zrank zrevrank zscore";
+    zcount zintercard zlexcount zrank zrevrank zscore ft._list ft.info";
 /// The writes whose temporary data and reply are no larger than their request or one string, or
 /// that check the budget as they run.
 const SMALL_WRITES: &str = "append bitfield bitop blmove blpop brpop brpoplpush bzpopmax \
@@ -29,11 +29,14 @@ const SMALL_WRITES: &str = "append bitfield bitop blmove blpop brpop brpoplpush 
     psetex publish rename renamenx restore rpoplpush rpush rpushx sadd set setbit setex setnx \
     setrange smove spublish srem swapdb unlink xack xackdel xadd xdel xdelex xgroup xsetid xtrim \
     zadd zincrby zrem zremrangebylex zremrangebyrank zremrangebyscore increx xcfgset xidmprecord \
-    xnack";
+    xnack json.arrappend json.arrinsert json.clear json.del json.forget json.merge json.mset \
+    json.nummultby json.numincrby json.set json.strappend json.toggle json.arrtrim ft.aliasadd \
+    ft.aliasdel ft.aliasupdate ft.alter ft.create ft.dropindex";
 
 /// Calls with a large reply. `@` stands for many names.
 const LARGE_READS: &[&str] = &[
     "DUMP l",
+    "FT.SEARCH i *",
     "GEOHASH g @",
     "GEOPOS g @",
     "GEORADIUS_RO g 0 0 1000 km WITHCOORD WITHDIST WITHHASH",
@@ -49,6 +52,16 @@ const LARGE_READS: &[&str] = &[
     "HSCAN h 0 COUNT 1000000",
     "HTTL h FIELDS 2000 @",
     "HVALS h",
+    "JSON.ARRINDEX j $.* 1",
+    "JSON.ARRLEN j $.*",
+    "JSON.DEBUG MEMORY j $.*",
+    "JSON.GET j INDENT ... $ $.*",
+    "JSON.MGET j j $",
+    "JSON.OBJKEYS j",
+    "JSON.OBJLEN j $.*",
+    "JSON.RESP j",
+    "JSON.STRLEN j $.*",
+    "JSON.TYPE j $.*",
     "KEYS *",
     "LCS text text IDX",
     "LPOS l m COUNT 0",
@@ -90,13 +103,15 @@ fn expanded(lines: &str) -> Batch {
 
 fn filled() -> Db {
     let mut db = Db::upgraded();
+    db.run("JSON.SET j $ {}");
     for n in 0..ELEMENTS {
         let writes = format!(
             "SET m{n} v;RPUSH l m m m m m m m m;HSET h m{n} v;SADD s m{n};ZADD z 0 m{n};\
-             GEOADD g 0.{n} 0 m{n};XADD x * f v;APPEND text x"
+             GEOADD g 0.{n} 0 m{n};XADD x * f v;APPEND text x;JSON.SET j $.m{n} [{n}]"
         );
         writes.split(';').for_each(|line| drop(db.run(line)));
     }
+    db.run("FT.CREATE i PREFIX 1 h SCHEMA m1 TAG");
     db.run("XGROUP CREATE x group 0");
     db.run("XREADGROUP GROUP group consumer STREAMS x >");
     db
