@@ -175,7 +175,6 @@ pub(super) async fn index() -> Result<Response, Failure> {
         "GET /watch?prefix=&key=&after=",
         "POST /txn",
         "POST /command",
-        "POST /upstash",
         "GET /openapi.json",
     ];
     let index = Index { name: "raftkv", version: env!("CARGO_PKG_VERSION"), routes };

@@ -12,8 +12,8 @@ const ERRORS: [(&str, &str); 5] = [
     ("default", "Another failure, with the status that `POST /command` would give"),
 ];
 const EVENTS: &str = "Streams `data: subscribe,CHANNEL,COUNT`, and then `data: \
-                      message,CHANNEL,PAYLOAD` or `data: pmessage,PATTERN,CHANNEL,PAYLOAD`. A field \
-                      with a line break is a JSON string.";
+                      message,CHANNEL,PAYLOAD` or `data: pmessage,PATTERN,CHANNEL,PAYLOAD`. A \
+                      field with a line break is a JSON string.";
 const BY_URL: &str = "Further path segments are arguments. They are followed by the body, if there \
                       is one, and by the names and values of the query. GET cannot write.";
 

@@ -1,4 +1,4 @@
-//! `/upstash/subscribe` and `/upstash/psubscribe`: a subscription that lasts as long as its request.
+//! `/upstash/subscribe` and `/upstash/psubscribe`: a subscription that lasts for one request.
 //!
 //! The dispatcher treats it as any subscriber: it checks the channels, bounds the unread messages,
 //! and ends the subscription when the user loses its permission.

@@ -1,8 +1,8 @@
 //! `POST /command`: runs a Redis command, or a pipeline of them, given as JSON.
 //!
 //! The RESP server's dispatcher executes the commands, so they get the checks, the batching and the
-//! statistics of a Redis connection. The routes under `/upstash` share [`run`], with a [`Dialect`] of
-//! their own.
+//! statistics of a Redis connection. The routes under `/upstash` share [`run`], with a [`Dialect`]
+//! of their own.
 
 mod json;
 pub(in crate::http) mod parse;
