@@ -48,12 +48,14 @@ mod repair;
 mod restore;
 mod runbooks;
 mod scripts;
+mod search;
 mod sentinel;
 mod shell;
 mod stale_dns;
 mod stored_log;
 mod tls;
 mod tracking;
+mod upstash;
 mod users;
 mod watch;
 #[cfg(target_os = "linux")]

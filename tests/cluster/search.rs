@@ -1,0 +1,69 @@
+//! Search on real nodes: builds that the leader drives, failover, and users behind a follower.
+
+use raftkv_test_support::process::client::Value;
+use raftkv_test_support::process::{Cluster, FORWARD, wait_until};
+
+const FILL: &str = "for i = 1, 2000 do redis.call('HSET', 'doc' .. i, 't', i % 1000) end";
+
+fn count(reply: &Value) -> i64 {
+    let Value::Array(items) = reply else { panic!("not a search result: {reply:?}") };
+    let Value::Integer(count) = items[0] else { panic!("no count: {items:?}") };
+    count
+}
+
+#[test]
+fn index_is_built_on_every_node_and_survives_a_failover_and_a_restart() {
+    let mut cluster = Cluster::ready(3, &[FORWARD]);
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let mut client = cluster.nodes[follower].resp();
+    assert_eq!(client.call(&["EVAL", FILL, "0"]), Ok(Value::Null));
+    assert_eq!(client.say("FT.CREATE i PREFIX 1 doc SCHEMA t TAG"), "OK");
+    assert_eq!(count(&client.run("FT.SEARCH i @t:{7}")), 2);
+    cluster.nodes[leader].kill();
+    cluster.nodes[follower].wait_for_write();
+    wait_until("the end of the build", || {
+        let Value::Array(info) = client.run("FT.INFO i") else { return false };
+        info.windows(2).any(|it| it[0].text() == Some("indexing") && it[1] == Value::Integer(0))
+    });
+    client.run("SAVE");
+    let bytes = client.info("search_used_memory_indexes");
+    assert!(bytes > 100_000, "{bytes}");
+    cluster.nodes[follower].restart();
+    cluster.nodes[leader].start();
+    cluster.assert_converged();
+    for node in &cluster.nodes {
+        assert_eq!(count(&node.run("FT.SEARCH i @t:{7}")), 2);
+        assert_eq!(node.resp().info("search_used_memory_indexes"), bytes);
+    }
+}
+
+#[test]
+fn user_behind_a_follower_reaches_only_indexes_within_its_keys() {
+    let cluster = Cluster::ready(3, &[FORWARD]);
+    let mut client = cluster.nodes[cluster.follower()].resp();
+    for line in [
+        "FT.CREATE all SCHEMA t TAG",
+        "ACL SETUSER app on >p ~doc* +@search +@hash +@transaction +eval",
+        "AUTH app p",
+        "FT.CREATE own PREFIX 1 doc SCHEMA t TAG",
+    ] {
+        assert_eq!(client.say(line), "OK", "{line}");
+    }
+    for line in ["MULTI", "HSET doc1 t x", "FT.SEARCH own @t:{x}", "FT.SEARCH all *"] {
+        client.run(line);
+    }
+    let Value::Array(replies) = client.run("EXEC") else { panic!("not an array") };
+    assert_eq!(count(&replies[1]), 1);
+    assert!(replies[2].to_string().contains("NOPERM"), "{replies:?}");
+    assert_eq!(count(&client.run("EVAL return(redis.call('FT.SEARCH','own','*')) 0")), 1);
+    for line in [
+        "FT.SEARCH all *",
+        "FT.INFO all",
+        "FT.DROPINDEX all DD",
+        "EVAL return(redis.call('FT.SEARCH','all','*')) 0",
+    ] {
+        assert!(client.say(line).contains("NOPERM"), "{line}");
+    }
+    assert_eq!(client.say("FT.DROPINDEX own DD"), "OK");
+    assert_eq!(client.run("HLEN doc1"), Value::Integer(0));
+}
