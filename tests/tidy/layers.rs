@@ -19,8 +19,11 @@ const LAYERS: &[(&str, &str)] = &[
         "restore file export functions payload legacy decode part value stream ziplist intset \
          listpack encoding lzf crc64",
     ),
-    ("storage/src/keyspace/rdb/decode", "collection stream node chunks types foreign source"),
-    ("storage/src/keyspace/rdb/part", "merge validate fingerprint element"),
+    (
+        "storage/src/keyspace/rdb/decode",
+        "collection stream node document cbor chunks types foreign source",
+    ),
+    ("storage/src/keyspace/rdb/part", "merge validate fingerprint fragment element"),
     (
         "frontends/src/resp",
         "sentinel server connection dispatch commands session shared errors options codec",

@@ -207,11 +207,6 @@ pub(super) struct Put {
     pub(super) is_document: bool,
 }
 
-/// Deserialises a field for which `null` is a value.
-fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Box<RawValue>>, D::Error> {
-    Deserialize::deserialize(field).map(Some)
-}
-
 impl Put {
     /// Parses the JSON form.
     pub(super) fn parse(json: &[u8]) -> Result<Self, Failure> {
@@ -220,26 +215,44 @@ impl Put {
         struct Fields {
             value: Option<String>,
             value_base64: Option<String>,
-            #[serde(default, deserialize_with = "present")]
-            document: Option<Box<RawValue>>,
             ttl_ms: Option<WholeNumber>,
         }
         let example =
             r#"{"value":"x"}; for a raw value send Content-Type: application/octet-stream"#;
-        let fields: Fields = parse_object(json, example)?;
+        let fields: Fields = match parse_object(json, example) {
+            Ok(fields) => fields,
+            Err(failure) => return Self::parse_document(json).unwrap_or(Err(failure)),
+        };
         let invalid = |message: &str| Failure::Invalid("invalid_body", message.to_owned());
-        let is_document = fields.document.is_some();
-        let value = match (fields.value, fields.value_base64, fields.document) {
-            (None, None, Some(document)) => Bytes::from(String::from(Box::<str>::from(document))),
-            (_, _, Some(_)) => return Err(invalid("give either a value or a document")),
-            (Some(text), None, _) => Bytes::from(text),
-            (None, Some(base64), _) => BASE64
+        let value = match (fields.value, fields.value_base64) {
+            (Some(text), None) => Bytes::from(text),
+            (None, Some(base64)) => BASE64
                 .decode(base64)
                 .map_err(|error| invalid(&format!("value_base64: {error}")))?
                 .into(),
             _ => return Err(invalid("give either value or value_base64")),
         };
-        Ok(Self { value, ttl_ms: fields.ttl_ms.map(|WholeNumber(ttl_ms)| ttl_ms), is_document })
+        let ttl_ms = fields.ttl_ms.map(|WholeNumber(ttl_ms)| ttl_ms);
+        Ok(Self { value, ttl_ms, is_document: false })
+    }
+
+    /// Parses the JSON form with a document. Returns `None` if the body has no such field.
+    fn parse_document(json: &[u8]) -> Option<Result<Self, Failure>> {
+        #[derive(Deserialize)]
+        #[serde(deny_unknown_fields)]
+        struct Fields {
+            document: Box<RawValue>,
+            ttl_ms: Option<WholeNumber>,
+        }
+        let mut parser = serde_json::Deserializer::from_slice(without_byte_order_mark(json).ok()?);
+        let mut has_document = false;
+        // The name counts even if its value is malformed, so that the error is about that value.
+        let _ = parser.deserialize_map(FindsDocument(&mut has_document));
+        has_document.then(|| {
+            let Fields { document, ttl_ms } = parse_object(json, r#"{"document":[]}"#)?;
+            let value = Bytes::from(String::from(Box::<str>::from(document)));
+            Ok(Self { value, ttl_ms: ttl_ms.map(|WholeNumber(ms)| ms), is_document: true })
+        })
     }
 
     /// Validates the fields that both forms of the body have.
@@ -252,6 +265,28 @@ impl Put {
             return Err(Failure::Invalid("invalid_body", message));
         }
         Ok(self)
+    }
+}
+
+/// Reads an object up to its field `document`, and sets the flag if there is one.
+struct FindsDocument<'a>(&'a mut bool);
+
+impl<'de> Visitor<'de> for FindsDocument<'_> {
+    type Value = ();
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("an object")
+    }
+
+    fn visit_map<A: de::MapAccess<'de>>(self, mut fields: A) -> Result<(), A::Error> {
+        while let Some(name) = fields.next_key::<String>()? {
+            if name == "document" {
+                *self.0 = true;
+                break;
+            }
+            fields.next_value::<de::IgnoredAny>()?;
+        }
+        Ok(())
     }
 }
 

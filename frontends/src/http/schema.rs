@@ -172,10 +172,6 @@ pub(super) struct BinaryValue {
 pub(super) struct DocumentValue {
     /// Any JSON value.
     document: serde_json::Value,
-    #[schema(schema_with = null, required = false)]
-    value: (),
-    #[schema(schema_with = null, required = false)]
-    value_base64: (),
     ttl_ms: Option<Ttl>,
 }
 

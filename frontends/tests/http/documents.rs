@@ -20,6 +20,7 @@ async fn document_returns_with_its_order_and_digits() {
         );
         assert!(server.get("/kv/d", RAW).await.ends_with(&format!("\r\n\r\n{text}")));
     }
+    let _commands = server.kv.serve_commands();
     let command = request("POST", "/command", &[], r#"["JSON.TYPE","d","."]"#);
     assert_response(&server.ask(command).await, "200", "string");
     assert_response(&server.get("/kv", &[]).await, "200", r#"[{"key":"d","version":4}]"#);
@@ -54,7 +55,8 @@ async fn refused_request_changes_nothing() {
         ("/kv/d", &["If-None-Match: *"], new, "412", r#""version":2"#),
         ("/kv/d", &[], &deep, "400", "128"),
         ("/kv/d", &[], r#"{"document":1e999}"#, "400", "range"),
-        ("/kv/d", &[], r#"{"document":2,"value":"x"}"#, "400", "invalid_body"),
+        ("/kv/d", &[], r#"{"document":2,"value":"x"}"#, "400", "unknown field `value`"),
+        ("/kv/d", &[], r#"{"document":{"a":}}"#, "400", "expected value"),
         ("/kv/d?path=", &[], new, "400", "invalid_query"),
         ("/kv/d?path=$[", &[], new, "400", "command_failed"),
         ("/kv/d?path=$.a", &[], r#"{"value":"x"}"#, "400", "invalid_query"),

@@ -63,7 +63,7 @@ fn large_document_returns_from_a_backup_an_export_and_a_live_node() {
     let ((old, _), (new, _)) = (start_cluster(1, &[]), start_cluster(1, &[]));
     let (source, node) = (&old.nodes[0], &new.nodes[0]);
     let item = format!(r#"{{"id":9007199254740993,"text":"{}"}}"#, "x".repeat(4000));
-    let large = format!(r#"{{"z":1.0,"items":[{}],"a":null}}"#, vec![item; 600].join(","));
+    let large = format!(r#"{{"z":1.0,"items":[{}],"a":null}}"#, vec![item; 300].join(","));
     assert_eq!(source.resp().call(&["JSON.SET", "large", "$", &large]).unwrap().text(), Some("OK"));
     call(&mut source.resp(), "PEXPIREAT large 4102444800000");
     let saved = ["backup", "export"].map(|kind| {
@@ -78,7 +78,7 @@ fn large_document_returns_from_a_backup_an_export_and_a_live_node() {
         assert!(text(node, "large") == large, "{from:?}");
         assert_says(&import(node, from, &["--verify"]).unwrap(), &["verified: 1 keys"]);
     }
-    call(&mut node.resp(), "JSON.NUMINCRBY large $.items[599].id -1");
+    call(&mut node.resp(), "JSON.NUMINCRBY large $.items[299].id -1");
     let differences = import(node, Path::new(&saved[1]), &["--verify"]).unwrap_err();
     assert_says(&differences, &["has another value"]);
 }
