@@ -1,6 +1,8 @@
 //! One container of a pod, with its environment, mounts, probes and `preStop` hook.
 
 use std::collections::BTreeMap;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use serde_json::Value;
@@ -33,6 +35,8 @@ impl Container {
 
         let host = Host::new(kubelet.sandbox, name, Some(&kubelet.image.layer));
         host.set_domain(&format!("{namespace}.svc.cluster.local"));
+        // The host's own /tmp would stay writable beside a read-only root.
+        fs::set_permissions(host.path("/tmp"), Permissions::from_mode(0o555)).unwrap();
         for mount in items(&spec["volumeMounts"]) {
             let mut source = from.paths[text(&mount["name"])].clone();
             source.extend(mount["subPath"].as_str());
