@@ -53,6 +53,9 @@ fn follower_in_redirect_mode_forwards_only_these_routes_and_through_a_failover()
         assert_eq!(post(follower, ANY_TOKEN, path, &commands).1[4], json!({"result": last}));
     }
 
+    let library = "\n  #!lua name=library\nredis.register_function('f', function() end)";
+    assert_eq!(result(follower, &json!(["FUNCTION", "LOAD", library])), "library");
+
     let address = follower.address(Port::Http);
     let popped = thread::spawn(move || {
         let mut http = Http::connect_within(address, TIMEOUT).unwrap();

@@ -71,7 +71,8 @@ pub(in crate::http) fn split(json: &[u8]) -> Result<Vec<&RawValue>, Failure> {
 pub(in crate::http) struct Parser {
     parsed: Parsed,
     max_value_bytes: usize,
-    /// Whether it takes boolean arguments, and CLIENT SETINFO although that ends with the request.
+    /// Whether it takes what Upstash does: boolean arguments, blank lines before the code of a
+    /// library, and CLIENT SETINFO although that ends with the request.
     is_lenient: bool,
     /// The position of an open MULTI, and whether a queued command may change something.
     transaction: Option<(String, bool)>,
@@ -150,7 +151,17 @@ impl Parser {
             return Err(Failure::OverLimit(message));
         }
         self.classify(words[0], &words[1..])?;
-        self.parsed.commands.push(words);
+        match words {
+            [name, action, .., code]
+                if self.is_lenient
+                    && name.eq_ignore_ascii_case(b"function")
+                    && action.eq_ignore_ascii_case(b"load") =>
+            {
+                let trimmed = [&words[..words.len() - 1], &[code.trim_ascii_start()]].concat();
+                self.parsed.commands.push(&trimmed);
+            }
+            _ => self.parsed.commands.push(words),
+        }
         Ok(())
     }
 
