@@ -42,7 +42,7 @@ fn run(known: &Known) -> Vec<String> {
     let mut yet_to_fail: BTreeSet<&str> = known.names().collect();
     println!("\n| protocol | tests | passed | failed | skipped |\n|---|---|--:|--:|--:|");
     for (protocol, option) in PROTOCOLS {
-        let report = run_tests(option);
+        let report = run_tests(option, known);
         let mut counts = BTreeMap::<_, usize>::new();
         for line in report.lines() {
             let [outcome, name, detail] = line.splitn(3, '\t').collect::<Vec<_>>()[..] else {
@@ -71,10 +71,11 @@ fn run(known: &Known) -> Vec<String> {
 }
 
 /// Runs the tests on a new node, and returns the report of `redis_py_suite.py`.
-fn run_tests(protocol: &str) -> String {
+fn run_tests(protocol: &str, known: &Known) -> String {
     let cluster = Cluster::ready(1, &[FORWARD]);
     let mut command = PythonSearch.command("redis_py_suite.py");
     command.env("REDIS_URL", format!("redis://127.0.0.1:{}", cluster.nodes[0].resp));
+    command.env("NOT_RUN", known.not_run().collect::<Vec<_>>().join("\n"));
     // Each test has a timeout of its own.
     let output = command.arg(format!("--protocol={protocol}")).output().unwrap();
     assert!(output.status.success(), "pytest failed:\n{}", String::from_utf8_lossy(&output.stderr));

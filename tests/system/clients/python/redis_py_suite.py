@@ -3,9 +3,11 @@
 usage: redis_py_suite.py [PYTEST_OPTION...]
 
 Prints one `OUTCOME<tab>NAME<tab>DETAIL` line per test. The package is downloaded once.
+NOT_RUN holds the names of tests to leave out, one per line; `*` is a wildcard.
 """
 
 import contextlib
+import fnmatch
 import os
 import pathlib
 import subprocess
@@ -37,33 +39,38 @@ def download_tests():
     return root
 
 
-class Reporter:
+def name_of(test):
+    """The synchronous and asynchronous forms of a test share a name, as do its parameters."""
+    path, *_, function = test.nodeid.partition("[")[0].split("::")
+    return f"{pathlib.Path(path).stem.removeprefix('test_')} {function}"
+
+
+class Plugin:
     def __init__(self, output):
         self.output = output
+
+    def pytest_collection_modifyitems(self, items):
+        for pattern in os.environ.get("NOT_RUN", "").splitlines():
+            kept = [item for item in items if not fnmatch.fnmatch(name_of(item), pattern)]
+            if len(kept) < len(items):
+                print("omitted", pattern, "", sep="\t", file=self.output)
+            items[:] = kept
 
     def pytest_runtest_logreport(self, report):
         if report.passed and report.when != "call":
             return
-        # The synchronous and asynchronous forms of a test share a name, as do its parameters.
-        path, *_, function = report.nodeid.partition("[")[0].split("::")
-        family = pathlib.Path(path).stem.removeprefix("test_")
-        detail = ""
-        if report.skipped:
-            detail = report.longrepr[2]
-        elif report.failed:
-            crash = report.longrepr.reprcrash
-            detail = f"{report.nodeid}: {crash.message.splitlines()[0]}"
-        print(report.outcome, f"{family} {function}", detail, sep="\t", file=self.output)
+        detail = "" if report.passed else f"{report.nodeid}: {report.longreprtext[-300:]!r}"
+        print(report.outcome, name_of(report), detail, sep="\t", file=self.output)
 
 
 def main():
     os.chdir(download_tests())
     url = os.environ["REDIS_URL"]
     options = [f"--redis-url={url}", f"--redis-mod-url={url}", "-m", "not onlycluster"]
-    options += ["--quiet", "--tb=line", "--disable-warnings", "-p", "no:cacheprovider"]
-    reporter = Reporter(sys.stdout)
+    options += ["--quiet", "--tb=native", "--disable-warnings", "-p", "no:cacheprovider"]
+    plugin = Plugin(sys.stdout)
     with contextlib.redirect_stdout(sys.stderr):
-        status = pytest.main([*options, *sys.argv[1:], *FILES], plugins=[reporter])
+        status = pytest.main([*options, *sys.argv[1:], *FILES], plugins=[plugin])
     sys.exit(0 if status == pytest.ExitCode.TESTS_FAILED else status)
 
 

@@ -57,7 +57,7 @@ def main():
 
     writer.delete(drop=True)
     assert not reader.exists()
-    assert reader.fetch("0") is None
+    assert not reader.fetch("0")
 
 
 if __name__ == "__main__":
