@@ -118,8 +118,12 @@ impl Item {
 
     /// Returns the approximate size in bytes, without allocator overhead.
     pub(crate) fn memory_bytes(&self) -> usize {
-        let boxed = self.record.boxed();
-        let value = boxed.map_or(0, |value| size_of::<Owned>() + value.as_value().content_bytes());
+        let content = |value: &Owned| match value {
+            // A document takes several times its encoded size.
+            Owned::Collection(Collection::Document(document)) => document.root().footprint(),
+            other => other.as_value().content_bytes(),
+        };
+        let value = self.record.boxed().map_or(0, |value| size_of::<Owned>() + content(value));
         size_of::<Self>() + self.record.memory_bytes() + value
     }
 

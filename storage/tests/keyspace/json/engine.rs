@@ -50,7 +50,9 @@ fn generic_commands_work_on_documents() {
         MOVE moved 1 -> 1
         "#,
     );
-    assert!(run(&mut db, "MEMORY USAGE k").parse::<u64>().unwrap() > 0);
+    run(&mut db, &format!("JSON.SET k $ [{}]", many("[]", 100)));
+    let mut bytes = |line| run(&mut db, line).parse::<u64>().unwrap();
+    assert!(bytes("MEMORY USAGE k") > bytes("JSON.DEBUG MEMORY k"));
     db.pass(100);
     continue_script(&mut db, "JSON.ARRAPPEND k . 1 -> ERR could not perform…");
     assert_eq!(db.keyspace.used_memory(), 0);

@@ -4,7 +4,7 @@
 //! the document. They are visited in reverse document order, so no edit moves a later one.
 
 use super::errors::{missing_key, missing_path_or, written_path};
-use crate::keyspace::db::scratch::NO_WORKING_MEMORY;
+use crate::keyspace::db::scratch::{self, NO_WORKING_MEMORY};
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::reply::Reply;
@@ -29,6 +29,8 @@ pub(super) struct Editor {
     /// The footprint and the greatest depth of the values in the arguments.
     added_bytes: usize,
     added_depth: usize,
+    /// The bytes that each target is sure to gain. A write that cannot fit then allocates nothing.
+    pub(super) gain_each: usize,
     garbage: Vec<Json>,
 }
 
@@ -77,6 +79,7 @@ impl Editor {
             memory_left,
             added_bytes: 0,
             added_depth: 0,
+            gain_each: 0,
             garbage: Vec::new(),
         }
     }
@@ -122,15 +125,12 @@ impl Editor {
             return Err(JsonError::TooDeep.into());
         }
         let bytes_max = (root.footprint() + self.added_bytes).saturating_add(self.memory_left);
+        check_size(root.footprint() + targets.len() * self.gain_each, bytes_max)?;
         for (location, number) in &targets.0 {
             let mut result = Ok(());
             root.edit_at(location, &mut |value| result = change(self, *number, value));
             result?;
-            if root.footprint() > DOCUMENT_BYTES_MAX {
-                return Err(JsonError::TooLarge(DOCUMENT_BYTES_MAX).into());
-            } else if root.footprint() > bytes_max {
-                return Err(NO_WORKING_MEMORY);
-            }
+            check_size(root.footprint(), bytes_max)?;
         }
         Ok(())
     }
@@ -196,6 +196,14 @@ impl Editor {
         })?;
         Ok(Results { each, is_legacy })
     }
+}
+
+/// Checks a document's footprint against the fixed limit, and that of the working memory.
+fn check_size(footprint: usize, bytes_max: usize) -> Result<(), Reply> {
+    if footprint > DOCUMENT_BYTES_MAX {
+        return Err(JsonError::TooLarge(DOCUMENT_BYTES_MAX).into());
+    }
+    scratch::check(footprint, bytes_max)
 }
 
 /// The parts of a call that [`Editor::each`] needs.

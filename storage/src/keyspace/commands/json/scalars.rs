@@ -101,6 +101,7 @@ pub(super) fn strappend(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Repl
     let mut editor = Editor::new(writer);
     let suffix = editor.parse(suffix)?;
     let suffix = suffix.as_str().ok_or_else(|| wrong_type("string", &suffix))?;
+    editor.gain_each = suffix.len();
     let call = Call::new(args.at(0), path, "json.strappend", "not a string");
     let is_string = |value: &Json| value.as_str().is_some();
     let results = editor.each(writer, call, is_string, |_, value| {
