@@ -101,7 +101,8 @@ pub(super) fn run(
     let follower = (cluster.settle() + 1) % 3;
     let start = |application: &&Application| {
         let mut command = application.language.command(application.program);
-        command.env("REDIS_URL", format!("redis://127.0.0.1:{}", cluster.nodes[follower].resp));
+        let url = format!("redis://127.0.0.1:{}", cluster.nodes[follower].resp);
+        command.env("REDIS_URL", &url).env("REDIS_OM_URL", &url);
         let http = cluster.nodes[follower].http;
         command.env("UPSTASH_REDIS_REST_URL", format!("http://127.0.0.1:{http}/upstash"));
         command.env("UPSTASH_REDIS_REST_TOKEN", "unused");

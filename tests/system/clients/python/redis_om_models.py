@@ -1,12 +1,8 @@
-"""Redis OM's JSON and hash models on REDIS_URL. A job saves one of each, and finds them."""
+"""Redis OM's JSON and hash models on REDIS_OM_URL. A job saves one of each, and finds them."""
 
-import os
-
-from redis_om import EmbeddedJsonModel, Field, HashModel, JsonModel, Migrator, get_redis_connection
+from redis_om import EmbeddedJsonModel, Field, HashModel, JsonModel, Migrator
 
 import workload
-
-connection = get_redis_connection(url=os.environ["REDIS_URL"])
 
 
 class Address(EmbeddedJsonModel):
@@ -21,16 +17,10 @@ class Customer(JsonModel, index=True):
     note: str = Field(index=True, full_text_search=True)
     address: Address
 
-    class Meta:
-        database = connection
-
 
 class Order(HashModel, index=True):
     customer: str = Field(index=True)
     total: float = Field(index=True)
-
-    class Meta:
-        database = connection
 
 
 def submit(number):
