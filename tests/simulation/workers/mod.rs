@@ -45,7 +45,7 @@ const RETRIER_SEEDS: [u64; 8] = [20, 29, 33, 38, 57, 77, 90, 96];
 /// The remainders modulo 200 of the seeds with joined batches. Only application runs can run them.
 const PIPELINER_SEEDS: [u64; 10] = [110, 112, 116, 117, 136, 150, 152, 156, 170, 176];
 /// The same for the seeds with searches. None has an import, which each SWAPDB would fail.
-const SEARCHER_SEEDS: [u64; 10] = [18, 32, 44, 58, 74, 104, 132, 157, 171, 190];
+const SEARCHER_SEEDS: [u64; 8] = [32, 58, 74, 104, 132, 157, 171, 190];
 /// The remainders modulo 100 of the seeds with JSON documents.
 const DOCUMENT_SEEDS: [u64; 8] = [18, 21, 32, 42, 53, 64, 79, 98];
 

@@ -8,7 +8,7 @@ use super::{Heard, read};
 use crate::check::violation;
 use crate::commands::{Command, Commands, words};
 
-/// No other workload uses databases 11 and 12.
+/// No other workload uses databases 8 and 9.
 const CREATE: &str = "FT.CREATE found PREFIX 1 doc SCHEMA t TAG n NUMERIC";
 /// The names have one length, so their order is that of their numbers.
 const KEYS: std::ops::Range<u64> = 10..26;
@@ -36,7 +36,7 @@ impl Searcher {
     }
 
     pub(crate) fn next(&mut self) -> Commands {
-        let mut lines = vec!["SELECT 12".to_owned()];
+        let mut lines = vec!["SELECT 9".to_owned()];
         if !self.is_created {
             lines.push(CREATE.to_owned());
         }
@@ -58,8 +58,8 @@ impl Searcher {
             3..6 => format!("HPEXPIRE {one} {ttl} FIELDS 1 t"),
             6..9 => format!("RENAME {one} {other}"),
             9..11 => format!("COPY {one} {other} REPLACE"),
-            11..13 => format!("MOVE {one} 11"),
-            13..16 => "SWAPDB 11 12".to_owned(),
+            11..13 => format!("MOVE {one} 8"),
+            13..16 => "SWAPDB 8 9".to_owned(),
             16 => format!("FLUSHDB; {CREATE}"),
             17 => format!("FT.DROPINDEX found; {CREATE}"),
             _ => format!("HSET {one} t {} n {}", self.random.below(3), self.random.below(10)),
@@ -76,7 +76,7 @@ impl Searcher {
     /// Searches the final state of a node.
     pub(super) fn check_end(&self, view: &View) {
         if self.is_created {
-            let commands = std::iter::once(words("SELECT 12")).chain(self.query.commands());
+            let commands = std::iter::once(words("SELECT 9")).chain(self.query.commands());
             self.query.check(&read(view, &Commands::Pipeline(commands.collect())));
         }
     }
