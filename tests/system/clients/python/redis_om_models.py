@@ -5,7 +5,7 @@ from redis_om import EmbeddedJsonModel, Field, HashModel, JsonModel, Migrator
 import workload
 
 
-class Address(EmbeddedJsonModel):
+class Address(EmbeddedJsonModel, index=True):
     city: str = Field(index=True)
 
 
