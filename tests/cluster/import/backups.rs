@@ -173,7 +173,8 @@ fn import_continues_through_a_failover() {
     let file = back_up(&cluster, &[]);
     call(&mut resp, "FLUSHALL");
     let importer = Importer::start(&cluster.nodes[follower], file.to_str().unwrap(), &[]);
-    wait_for("the first step", || (call(&mut resp, "DBSIZE") != Value::Integer(0)).then_some(()));
+    // A redirect also ends the wait: the leader has then changed by itself.
+    wait_for("the first step", || (resp.call(&["DBSIZE"]) != Ok(Value::Integer(0))).then_some(()));
     cluster.nodes[leader].kill();
     assert_says(&importer.end().unwrap(), &["imported 3 keys"]);
     let node = &cluster.nodes[cluster.leader()];
