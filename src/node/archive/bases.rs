@@ -1,8 +1,8 @@
 //! Bases of the archive: takes one periodically, and applies the retention.
 //!
 //! A base is due after `--archive-base-interval`, or when the log since the last one has outgrown
-//! it. That bounds the time of a restore, and bases then cost no more than the log does. It is also due
-//! after a change of the key, so that the current key alone restores the end.
+//! it. That bounds the time of a restore, and bases then cost no more than the log does. It is also
+//! due after a change of the key, so that the current key alone restores the end.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
