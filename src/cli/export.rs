@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader, Read};
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
+use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::rdb_file::{FileReader, Limits, Record};
 use serde_json::json;
 
@@ -46,6 +47,7 @@ struct Contents {
     libraries: u64,
     /// The number of streams that lack their idempotent producers.
     omitted: u64,
+    has_documents: bool,
 }
 
 /// Runs the command and prints its result.
@@ -69,7 +71,7 @@ async fn export(args: &ExportArgs, file: &Location) -> anyhow::Result<Report> {
         let call = remote::retry(endpoint, |node| async move { node.download(path).await });
         Progress::start().during(&format!("waiting for {endpoint} to start the export"), call).await
     };
-    let (Contents { version, keys, databases, libraries, omitted }, bytes) =
+    let (Contents { version, keys, databases, libraries, omitted, has_documents }, bytes) =
         download::save("export", (file, Access::default()), endpoint, Box::pin(request), verify)
             .await?;
     if omitted > 0 {
@@ -84,10 +86,12 @@ async fn export(args: &ExportArgs, file: &Location) -> anyhow::Result<Report> {
         11..80 => "Redis 7.4 or later; for Valkey, use --format valkey",
         _ => "Valkey 9.0 or later",
     };
+    let module =
+        if has_documents { "\nits JSON documents need RedisJSON or valkey-json" } else { "" };
     Ok(Report {
         text: format!(
             "exported {keys} keys to {} ({bytes} bytes; databases: {}, function libraries: \
-             {libraries})\nRDB version {version} needs {servers}",
+             {libraries})\nRDB version {version} needs {servers}{module}",
             download::name(file),
             databases.len(),
         ),
@@ -110,10 +114,13 @@ fn verify(mut input: impl Read) -> anyhow::Result<Contents> {
     let version = digits.fold(0, |version, digit| 10 * version + digit);
     let mut contents = Contents { version, ..Contents::default() };
     let mut input = BufReader::with_capacity(LIMITS.part_bytes, header.chain(input));
-    let mut reader = FileReader::new(&mut input, LIMITS)?;
+    let mut reader = FileReader::new(&mut input, LIMITS)?.for_level(FeatureLevel::LATEST);
     while let Some(record) = reader.next_record()? {
         let db = match record {
-            Record::Part(part) if part.is_last => part.db.get().into(),
+            Record::Part(part) if part.is_last => {
+                contents.has_documents |= part.type_name == "ReJSON-RL";
+                part.db.get().into()
+            }
             Record::Unsupported { db, .. } => db,
             Record::Aux { name, value } if name == b"raftkv-omitted-producers" => {
                 contents.omitted = String::from_utf8_lossy(&value).parse().unwrap_or(0);

@@ -68,7 +68,8 @@ fn large_document_returns_from_a_backup_an_export_and_a_live_node() {
     call(&mut source.resp(), "PEXPIREAT large 4102444800000");
     let saved = ["backup", "export"].map(|kind| {
         let path = old.dir().join(kind).display().to_string();
-        source.cli(&[kind, &path]).unwrap();
+        let report = source.cli(&[kind, &path]).unwrap();
+        assert_eq!(report.contains("need RedisJSON"), kind == "export", "{report}");
         path
     });
     let url = format!("redis://{}", source.address(Port::Resp));
