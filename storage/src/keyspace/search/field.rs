@@ -1,5 +1,7 @@
 //! A field of an index's schema, and its syntax in FT.CREATE.
 
+use std::borrow::Cow;
+
 use super::vector::{ELEMENTS, METRICS, Space};
 use super::words::{Words, bad_arguments, check_limit, shown, unsupported};
 use crate::keyspace::primitives::reply::Reply;
@@ -161,6 +163,16 @@ impl Field {
     pub(crate) fn is_searched_text(&self) -> bool {
         matches!(self.field_type, FieldType::Text { .. }) && self.is_indexed()
     }
+}
+
+/// The values of one field. Only JSON can have more than one.
+#[derive(Debug)]
+pub(crate) enum Values<'a> {
+    Missing,
+    Strings(Vec<Cow<'a, [u8]>>),
+    Numbers(Vec<f64>),
+    /// Concatenated.
+    Vectors(Vec<f32>),
 }
 
 /// Parses `algorithm count (name value)...`.

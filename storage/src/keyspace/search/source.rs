@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::definition::Definition;
-use super::field::{Field, FieldType, KeyType, Location};
+use super::field::{Field, FieldType, KeyType, Location, Values};
 use super::vector::{Probe, Space};
 use crate::keyspace::primitives::float::double;
 use crate::keyspace::primitives::reply::Reply;
@@ -16,16 +16,6 @@ use crate::keyspace::values::value::Value;
 pub(crate) enum Source<'a> {
     Hash(LiveHash<'a>),
     Json(&'a Json),
-}
-
-/// The values of one field. Only JSON can have more than one.
-#[derive(Debug)]
-pub(crate) enum Values<'a> {
-    Missing,
-    Strings(Vec<Cow<'a, [u8]>>),
-    Numbers(Vec<f64>),
-    /// Concatenated.
-    Vectors(Vec<f32>),
 }
 
 impl<'a> Source<'a> {

@@ -6,8 +6,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use super::field::{Field, FieldType, Options};
-use super::source::Values;
+use super::field::{Field, FieldType, Options, Values};
 
 /// Redis' default list, sorted.
 const STOP_WORDS: [&str; 33] = [

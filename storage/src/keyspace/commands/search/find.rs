@@ -15,13 +15,13 @@ use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::tables::Table;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::catalog::COMPLETE;
-use crate::keyspace::search::field::Options;
+use crate::keyspace::search::field::{Options, Values};
 use crate::keyspace::search::index::Index;
 use crate::keyspace::search::index::documents::Id;
 use crate::keyspace::search::index::select::{Estimate, Selector};
 use crate::keyspace::search::query::matcher::Matcher;
 use crate::keyspace::search::query::{Ball, Node, Query};
-use crate::keyspace::search::source::{Source, Values};
+use crate::keyspace::search::source::Source;
 use crate::keyspace::search::terms;
 use crate::keyspace::search::words::check_limit;
 

@@ -12,8 +12,8 @@ mod vectors;
 use std::sync::Arc;
 
 use super::definition::Definition;
-use super::field::{Field, FieldType, Options};
-use super::source::{Source, Values};
+use super::field::{Field, FieldType, Options, Values};
+use super::source::Source;
 use super::terms::{self, StopWords};
 use super::vector::Probe;
 use documents::{Documents, Id};

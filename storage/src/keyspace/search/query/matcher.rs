@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::Node;
 use crate::keyspace::search::definition::Definition;
-use crate::keyspace::search::source::{Source, Values};
+use crate::keyspace::search::field::Values;
+use crate::keyspace::search::source::Source;
 use crate::keyspace::search::terms;
 
 /// A document, and the terms of the fields that were needed so far.
