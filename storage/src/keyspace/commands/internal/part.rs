@@ -180,9 +180,10 @@ fn write_fragment(
     payload: &[u8],
 ) -> Result<(), Reply> {
     let footprint_max = writer.database.cluster().working_memory().min(DOCUMENT_BYTES_MAX);
-    let fragment = Fragment::parse(payload, footprint_max).map_err(refuse)?;
+    let damaged = |reason| refuse(PartError::Damaged(reason));
+    let fragment = Fragment::parse(payload, footprint_max).map_err(damaged)?;
     if header.is_first {
-        let document = Collection::Document(fragment.into_document().map_err(refuse)?);
+        let document = Collection::Document(fragment.into_document().map_err(damaged)?);
         writer.put(key, Value::Collection(&document), final_deadline(header));
         return Ok(());
     }

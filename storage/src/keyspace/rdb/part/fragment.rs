@@ -10,7 +10,6 @@
 //! one fragment is empty where it first occurs.
 
 use super::element::Texts;
-use super::validate::PartError;
 use crate::keyspace::primitives::number::parse_u64;
 use crate::keyspace::primitives::varint;
 use crate::keyspace::values::json::document::Document;
@@ -20,7 +19,7 @@ use crate::keyspace::values::json::parse::parse_within;
 use crate::keyspace::values::json::text::{to_text, to_text_within};
 use crate::keyspace::values::json::value::Json;
 
-const MALFORMED: PartError = PartError::Damaged("the fragment of a JSON document is malformed");
+const MALFORMED: &str = "the fragment of a JSON document is malformed";
 
 /// A decoded payload.
 #[derive(Debug)]
@@ -32,12 +31,12 @@ pub(crate) struct Fragment<'a> {
 
 impl<'a> Fragment<'a> {
     /// Decodes a payload, and checks the depth that it has in its document.
-    pub(crate) fn parse(payload: &'a [u8], footprint_max: usize) -> Result<Self, PartError> {
+    pub(crate) fn parse(payload: &'a [u8], footprint_max: usize) -> Result<Self, &'static str> {
         let mut input = Texts(payload);
         let place = Texts(input.next().ok_or(MALFORMED)?);
         let (start, text) = input.0.split_first_chunk().ok_or(MALFORMED)?;
         let value = parse_within(text, footprint_max).map_err(|error| match error {
-            JsonError::TooLarge(_) => PartError::Damaged("the JSON takes too much memory"),
+            JsonError::TooLarge(_) => "the JSON takes too much memory",
             _ => MALFORMED,
         })?;
         let mut steps = place.clone();
@@ -56,7 +55,7 @@ impl<'a> Fragment<'a> {
     }
 
     /// Returns the document that a first fragment begins.
-    pub(crate) fn into_document(self) -> Result<Document, PartError> {
+    pub(crate) fn into_document(self) -> Result<Document, &'static str> {
         let is_root = self.is_root();
         Document::new(self.value).ok().filter(|_| is_root).ok_or(MALFORMED)
     }

@@ -55,7 +55,7 @@ pub(crate) fn payload(value_type: Type, payload: &[u8], bytes_max: usize) -> Res
         return size("a string", payload.len(), bytes_max);
     }
     if value_type == Type::Document {
-        return Fragment::parse(payload, DOCUMENT_BYTES_MAX).map(drop);
+        return Fragment::parse(payload, DOCUMENT_BYTES_MAX).map(drop).map_err(PartError::Damaged);
     }
     let (mut elements, mut names) = (Elements(payload), Vec::new());
     let mut stream = StreamOrder::default();
