@@ -35,7 +35,7 @@ const READ_FAILURES_MAX: u32 = 10;
 struct Position {
     writer: LogWriter,
     base: Option<Index>,
-    /// Set if the archive has entries that the leader's log lacks, as after a rollback of all disks.
+    /// Set if the archive has entries that the leader's log lacks, as after a rollback.
     is_foreign: bool,
     /// Set once the archive's last entry has been compared with this log.
     is_compared: bool,
