@@ -64,7 +64,7 @@ impl LogWriter {
         };
         match self.read_last(chunk) {
             Ok(last) => Ok(last != *entry),
-            Err(Error::Damaged { .. } | Error::Missing { .. } | Error::Key { .. }) => Ok(false),
+            Err(error) if error.is_about_object() => Ok(false),
             Err(error) => Err(error),
         }
     }

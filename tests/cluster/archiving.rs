@@ -309,3 +309,20 @@ fn key_file_encrypts_the_archive_and_scheduled_backups() {
     assert_says(&cli(&inspect).unwrap_err(), "--archive-key-file");
     cli(&[&inspect[..], &["--archive-key-file", &key]].concat()).unwrap();
 }
+
+#[test]
+fn archive_continues_after_a_key_is_added() {
+    let store = Store::new();
+    let mut cluster = store.cluster(1, &[]);
+    let (node, key) = (&mut cluster.nodes[0], store.root.path().join("key"));
+    wait_until_archived(node);
+    node.run("SET plain yes");
+    wait_until_archived(node);
+    fs::write(&key, "5a".repeat(32)).unwrap();
+    node.add_flag(&format!("--archive-key-file={}", key.display()));
+    node.restart();
+    node.wait_for_write();
+    wait_until("a base with the key", || store.bases().len() == 2);
+    node.run("SET encrypted yes");
+    wait_until_archived(node);
+}
