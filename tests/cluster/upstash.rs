@@ -120,6 +120,21 @@ fn each_message_is_one_line_and_the_stream_ends_with_its_node() {
 }
 
 #[test]
+fn subscription_outlasts_the_demotion_of_a_node_with_a_sentinel_port() {
+    let mut cluster = Cluster::stopped(3, &[ONE_LEADER]);
+    cluster.nodes.iter_mut().for_each(|node| _ = node.add_sentinel());
+    cluster.start_all();
+    let at = cluster.settle();
+    let (node, successor) = (&cluster.nodes[at], &cluster.nodes[(at + 1) % 3]);
+    let mut stream = subscribe(node, ANY_TOKEN, "subscribe/news").unwrap();
+    assert_eq!(next(&mut stream).unwrap(), "data: subscribe,news,1");
+    node.admin("transfer-leader", &successor.id);
+    node.wait_for_log("disconnecting clients for Sentinel");
+    result(node, &json!(["PUBLISH", "news", "later"]));
+    assert_eq!(next(&mut stream).unwrap(), "data: message,news,later");
+}
+
+#[test]
 fn subscription_needs_the_channel_and_ends_when_that_is_revoked() {
     let cluster = Cluster::ready(1, &[]);
     let node = &cluster.nodes[0];

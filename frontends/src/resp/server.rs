@@ -169,6 +169,7 @@ impl SessionCalls for DirectCalls {
             let peer = request.peer.map(|peer| peer.to_string()).unwrap_or_default();
             let local = format!("localhost:{}", shared.port);
             let client = shared.clients.register(peer, local);
+            client.info().is_direct = true;
             let _registration = Registration { shared, client: &client };
             let run = async {
                 direct::run(shared, &client, request).await;

@@ -1,7 +1,7 @@
 //! Disconnects that make Sentinel clients look up the master again.
 //!
 //! These clients do not follow MOVED. They rely on Sentinel to close the connections of a demoted
-//! master, so a node with a Sentinel port does that itself.
+//! master, so a node with a Sentinel port does that itself. HTTP requests are not affected.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -91,7 +91,8 @@ impl Rediscovery {
 
     /// Commands in progress still get their results.
     fn disconnect_all(&self, reason: &str) {
-        let clients = self.clients.all();
+        let mut clients = self.clients.all();
+        clients.retain(|client| !client.info().is_direct);
         tracing::info!(clients = clients.len(), reason, "disconnecting clients for Sentinel");
         clients.iter().for_each(|client| client.ask_to_stop());
     }

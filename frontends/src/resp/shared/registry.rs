@@ -128,6 +128,8 @@ pub(crate) struct ClientInfo {
     pub(crate) is_no_touch: bool,
     /// Whether MONITOR is in effect. It is always current.
     pub(crate) is_monitor: bool,
+    /// Whether it is an HTTP request rather than a connection.
+    pub(crate) is_direct: bool,
     pub(crate) db: DbIndex,
     /// The login, if any. It names the current user.
     pub(crate) caller: Option<Arc<Caller>>,
@@ -165,6 +167,7 @@ impl Default for ClientInfo {
             is_readonly: false,
             is_no_touch: false,
             is_monitor: false,
+            is_direct: false,
             db: DbIndex::ZERO,
             caller: None,
             leader_term: None,
