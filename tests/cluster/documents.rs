@@ -2,8 +2,10 @@
 
 use raftkv_test_support::generators;
 use raftkv_test_support::process::client::{Http, Value};
-use raftkv_test_support::process::{Cluster, FORWARD, Node, Port, TIMEOUT, wait_for, wait_until};
+use raftkv_test_support::process::{Cluster, FORWARD, Node, Port, TIMEOUT, wait_for};
 use raftkv_test_support::random::{Random, seed};
+
+use crate::deployment::{compact, wait_until_silent};
 
 const KEPT: &str = r#"{"z":18446744073709551615,"a":[0.1,1.0,-0.0,1e300],"é":{"":null}}"#;
 
@@ -33,12 +35,9 @@ fn documents_survive_a_failover_a_snapshot_transfer_and_a_restart() {
     cluster.nodes[old].kill();
     edit(&cluster, &mut random);
 
-    // More than the log that stays in memory below a snapshot.
-    crate::membership::fill(&cluster, "fill", 8, 256 << 10);
-    for node in cluster.nodes.iter().filter(|node| node.is_running()) {
-        node.read("fill:7");
-        wait_until("a snapshot", || node.say("SAVE") == "OK");
-    }
+    let leader = &cluster.nodes[cluster.leader()];
+    wait_until_silent(leader);
+    compact(leader);
     cluster.nodes[old].start();
     cluster.nodes[old].wait_for_log("installed snapshot");
     edit(&cluster, &mut random);

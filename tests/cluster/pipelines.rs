@@ -1,8 +1,8 @@
 //! Mixed pipelines share their syncs, and reply as if each command had been sent alone.
 
 use raftkv_storage::keyspace::FeatureLevel;
-use raftkv_test_support::process::client::{Resp, Value, encode, http, http_get};
-use raftkv_test_support::process::{Cluster, FORWARD, Node, ONE_LEADER, wait_for};
+use raftkv_test_support::process::client::{Http, Resp, Value, encode, http, http_get};
+use raftkv_test_support::process::{Cluster, FORWARD, Node, ONE_LEADER, TIMEOUT, wait_for};
 
 /// How often each mix is repeated in its pipeline, and the most syncs that this may take.
 const REPEATS: usize = 30;
@@ -287,7 +287,9 @@ fn http_pipeline_does_not_accumulate_the_replies_of_session_commands() {
     let mut commands = vec![vec!["INCR", "n"]];
     commands.resize(1 + COUNT, vec!["ACL", "LIST"]);
     let (body, before) = (serde_json::to_vec(&commands).unwrap(), admin.info("used_memory_peak"));
-    assert_eq!(http(node.http, "POST", "/command", &body).unwrap().0, 200);
+    // Building all these replies takes seconds even on an idle machine.
+    let mut client = Http::connect_within(node.http, TIMEOUT).unwrap();
+    assert_eq!(client.call("POST", "/command", &[], &body).unwrap().0, 200);
     let growth = (admin.info("used_memory_peak") - before) as usize;
     assert!(growth < COUNT * REPLY_BYTES / 2, "the peak grew by {growth} bytes");
 }

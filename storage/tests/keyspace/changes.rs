@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::changes::{Change, NOBODY};
 use raftkv_storage::keyspace::command::{Batch, EntryHeader, by_id};
+use raftkv_storage::keyspace::http::{self, Versions};
 use raftkv_storage::keyspace::import::{self, Step, StepKind};
 use raftkv_storage::keyspace::txn::{self, Action, Branch};
 
@@ -66,6 +67,7 @@ const PICKY: &[(&str, &str)] = &[
          JSON.ARRINSERT a $ 0 1; JSON.ARRPOP a; JSON.ARRTRIM a $ 0 0",
     ),
     (r#"JSON.SET a $ "\x22\x22""#, r#"JSON.STRAPPEND a "\x22x\x22""#),
+    ("HSET a f 1;FT.CREATE i SCHEMA f TAG", "FT.DROPINDEX i DD"),
     ("XADD a 1-1 f v", "XDEL a 1-1; XTRIM a MAXLEN 0"),
     ("XADD a 1 f v", "XDELEX a IDS 1 1"),
     ("XADD a 1 f v;XGROUP CREATE a g 0;XCLAIM a g c 0 1 FORCE", "XACKDEL a g IDS 1 1"),
@@ -95,6 +97,12 @@ const QUIET: &[&str] = &[
     "xcfgset",
     "xidmprecord",
     "xnack",
+    "ft.create",
+    "ft.alter",
+    "ft.aliasadd",
+    "ft.aliasupdate",
+    "ft.aliasdel",
+    "ft.build",
 ];
 
 /// Returns the client-visible state of a key.
@@ -190,7 +198,9 @@ fn every_changed_key_is_reported() {
         db.execute(txn::batch(&[txn::Step { action, key: b"a".to_vec(), value: Vec::new() }]));
         assert_eq!(assert_told(&mut before, &mut db, "a transaction"), 1);
     }
-    changing.extend(["http.txn", "http.txn-delete"]);
+    db.execute(http::put_document(b"a", None, b"{}", None, &Versions::NoneOf(Vec::new())));
+    assert_eq!(assert_told(&mut before, &mut db, "a document"), 1);
+    changing.extend(["http.txn", "http.txn-delete", "http.json-put"]);
     for _ in 0..60_000 {
         if random.below(20) == 0 {
             db.pass(random.below(2000) as u64);

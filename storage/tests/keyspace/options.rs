@@ -14,6 +14,7 @@ use crate::keyspace_support::{Db, split};
 
 /// Calls that are invalid regardless of the key `k`, with their errors.
 const WRONG: &[(&str, &str)] = &[
+    ("FT.CREATE k ON HASH", "No schema found"),
     ("SET k v NX XX", SYNTAX),
     ("SET k v EX 1 PX 1", SYNTAX),
     ("SET k v EX 1 KEEPTTL", SYNTAX),

@@ -21,7 +21,7 @@ fn fill(leader: &Node, count: usize, bytes: usize) {
 }
 
 /// Writes until the leader has a snapshot of its current state, and has dropped the log before it.
-fn compact(leader: &Node) {
+pub(crate) fn compact(leader: &Node) {
     // More than the snapshot's size, which the leader retains for a silent follower.
     (0..2).for_each(|_| fill(leader, 8, 256 << 10));
     let index = leader.number("applied_index");
