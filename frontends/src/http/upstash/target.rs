@@ -25,7 +25,7 @@ pub(in crate::http) fn serves(path: &str) -> bool {
     path.strip_prefix(PREFIX).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// What a URL asks for.
+/// The route that a URL names.
 pub(super) enum Target {
     Commands(Source),
     Subscription {

@@ -1,4 +1,4 @@
-//! What paths select, and their syntax errors.
+//! The matches of paths, and their syntax errors.
 
 use super::script;
 

@@ -9,7 +9,7 @@ use super::{blob, keys_of, search};
 use crate::common::{batch, bytes_of, call, items, restart, restore};
 use crate::keyspace_support::{Db, Random, seed};
 
-/// Those from 60 on have another prefix.
+/// The keys from 60 on have another prefix.
 const KEYS: usize = 70;
 /// The first is by far the most frequent.
 const WORDS: [&str; 8] = ["ab", "ab", "ab", "abc", "bc", "cab", "dd", "longer_than_eight"];
