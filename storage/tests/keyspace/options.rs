@@ -351,8 +351,9 @@ fn writes_that_only_read_are_reads() {
 fn redis_gives_the_same_errors_before_checking_the_type() {
     let mut redis = Redis::start(SYSTEM);
     redis.call(&split("RPUSH k x"));
-    // Only the calls that Redis 7.0 supports.
-    for (line, error) in WRONG.iter().filter(|(line, _)| parse(line).spec.since < "7.2.0") {
+    // Only the calls that Redis 7.0 supports without a module.
+    let is_supported = |spec: &Spec| spec.since < "7.2.0" && spec.group != "search";
+    for (line, error) in WRONG.iter().filter(|(line, _)| is_supported(parse(line).spec)) {
         assert_eq!(redis.call(&split(line)), *error, "{line}");
     }
     for line in LATE {
