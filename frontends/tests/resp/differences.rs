@@ -91,7 +91,8 @@ fn every_command_of_redis_is_accounted_for() {
     let unknown =
         specs().filter(|spec| !is_added(spec) && !is_module(spec) && !theirs.contains(spec.name));
     assert_eq!(unknown.map(|spec| spec.name).collect::<Vec<_>>(), [] as [&str; 0]);
-    let unknown = names(&differences.absent).filter(|name| !theirs.contains(*name));
+    let in_core = names(&differences.absent).filter(|name| !name.starts_with("ft."));
+    let unknown = in_core.filter(|name| !theirs.contains(*name));
     assert_eq!(unknown.collect::<Vec<_>>(), [] as [&str; 0]);
 }
 

@@ -36,6 +36,10 @@ async function save(repository, number) {
   // A search sees every acknowledged write.
   assert.equal(await repository.search().where("skills").contains("C++").count(), number + 1);
   assert.equal(await repository.search().maxId("number"), entity[EntityId]);
+  // This version reads the reply by position.
+  const { numDocs, indexing, percentIndexed } = await client.ft.info("JSON:index");
+  assert.ok(numDocs >= number);
+  assert.deepEqual([indexing, percentIndexed], [0, "1"]);
   return entity;
 }
 

@@ -43,7 +43,6 @@ pub(super) fn info(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply>
 fn describe(index: &Index, documents: usize, is_resp3: bool) -> Reply {
     let definition = &index.definition;
     let key_type = if definition.key_type == KeyType::Json { "JSON" } else { "HASH" };
-    let megabytes = |bytes: usize| Reply::Double(bytes as f64 / f64::from(1 << 20));
     let attributes = definition.fields.iter().map(|field| attribute(field, is_resp3));
     let mut pairs = vec![
         ("index_name", Reply::bulk(definition.name())),
@@ -57,19 +56,47 @@ fn describe(index: &Index, documents: usize, is_resp3: bool) -> Reply {
             ]),
         ),
         ("attributes", Reply::Array(attributes.collect())),
-        ("num_docs", number::reply(documents)),
-        ("num_records", number::reply(index.records())),
-        ("inverted_sz_mb", megabytes(index.posting_bytes())),
-        ("vector_index_sz_mb", megabytes(index.vector_bytes())),
-        ("total_index_memory_sz_mb", megabytes(index.footprint())),
-        ("hash_indexing_failures", number::reply(index.failures)),
-        ("indexing", Reply::Integer((index.built_until < COMPLETE).into())),
-        ("percent_indexed", Reply::Double(index.built_until as f64 / COMPLETE as f64)),
     ];
+    pairs.extend(statistics(index, documents));
     if let StopWords::Custom(words) = &definition.stop_words {
         pairs.push(("stopwords_list", strings(words)));
     }
+    pairs.push(("total_index_memory_sz_mb", megabytes(index.footprint())));
     named(pairs)
+}
+
+/// Returns the statistics in a fixed order, because client libraries read them by position.
+/// A count that is not kept is null, and a structure that does not exist is empty.
+fn statistics(index: &Index, documents: usize) -> [(&'static str, Reply); 20] {
+    let average = |sum: usize, count: usize| Reply::Double(sum as f64 / count.max(1) as f64);
+    let (records, postings, vectors) =
+        (index.records(), index.posting_bytes(), index.vector_bytes());
+    [
+        ("num_docs", number::reply(documents)),
+        ("max_doc_id", Reply::Null),
+        ("num_terms", Reply::Null),
+        ("num_records", number::reply(records)),
+        ("inverted_sz_mb", megabytes(postings)),
+        ("vector_index_sz_mb", megabytes(vectors)),
+        ("total_inverted_index_blocks", Reply::Null),
+        ("offset_vectors_sz_mb", megabytes(0)),
+        ("doc_table_size_mb", megabytes(index.documents.footprint())),
+        ("sortable_values_size_mb", megabytes(0)),
+        ("key_table_size_mb", megabytes(0)),
+        ("records_per_doc_avg", average(records, index.documents.len())),
+        ("bytes_per_record_avg", average(postings + vectors, records)),
+        ("offsets_per_term_avg", Reply::Double(0.0)),
+        ("offset_bits_per_record_avg", Reply::Double(0.0)),
+        ("hash_indexing_failures", number::reply(index.failures)),
+        ("indexing", Reply::Integer((index.built_until < COMPLETE).into())),
+        ("percent_indexed", Reply::Double(index.built_until as f64 / COMPLETE as f64)),
+        ("gc_stats", named([])),
+        ("cursor_stats", named([])),
+    ]
+}
+
+fn megabytes(bytes: usize) -> Reply {
+    Reply::Double(bytes as f64 / f64::from(1 << 20))
 }
 
 fn strings(texts: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Reply {

@@ -32,7 +32,7 @@ impl Documents {
     }
 
     /// Counts `by_id` like `by_key`, because its empty entries depend on the history.
-    pub(super) fn footprint(&self) -> usize {
+    pub(crate) fn footprint(&self) -> usize {
         2 * self.by_key.footprint()
     }
 
