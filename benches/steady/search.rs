@@ -51,22 +51,23 @@ fn measure_tags() -> Fallible<()> {
     let peers = [start(DOCUMENTS[0])?, start(DOCUMENTS[1])?];
     let mut random = Random::for_part(0, "tags");
     let [small, large] = DOCUMENTS.map(|documents| rounded(documents as f64));
-    println!("\n### A tag that {RESULTS} JSON documents have: median latency\n");
+    println!("\n### Queries for {RESULTS} JSON documents: median latency\n");
     println!("| query | {small} documents | {large} documents | ratio |\n|---|--:|--:|--:|");
-    for (label, filter, options) in [
-        ("The tag alone", "", ""),
+    for (label, query, options) in [
+        ("A selective tag", "@owner:{$owner}", ""),
         (
-            "With a tag and a range that all match, sorted",
-            "@kind:{note} @step:[0 +inf] ",
+            "The same with a tag and a range that all match, sorted",
+            "@kind:{note} @step:[0 +inf] @owner:{$owner}",
             "SORTBY step",
         ),
+        ("The highest numbers of all", "*", "SORTBY step DESC"),
     ] {
         let mut times = [Vec::new(), Vec::new()];
         for _ in 0..ROUNDS {
             for ((peer, documents), times) in peers.iter().zip(DOCUMENTS).zip(&mut times) {
                 let queries = (0..TAG_QUERIES).map(|_| {
                     let owner = random.below(documents / RESULTS);
-                    search(format!("{filter}@owner:{{u{owner}}}"), options)
+                    search(query.replace("$owner", &format!("u{owner}")), options)
                 });
                 times.extend(run_queries(peer, queries)?.ms);
             }

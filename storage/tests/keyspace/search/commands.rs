@@ -49,6 +49,22 @@ fn results_are_sorted_and_paged_with_ties_by_key_and_missing_values_last() {
 }
 
 #[test]
+fn every_page_sorts_a_document_by_the_first_of_its_numbers() {
+    let db = &mut prepared("FT.CREATE i ON JSON SCHEMA $ AS n NUMERIC");
+    for (key, numbers) in
+        [("e", "[2]"), ("d", "[5,0,9]"), ("c", "[2,2]"), ("b", "[7,1]"), ("a", "[]"), ("f", "[6]")]
+    {
+        set_json(db, key, numbers);
+    }
+    for (direction, keys) in [("ASC", "c e d f b a"), ("DESC", "b f d c e a")] {
+        for (offset, key) in keys.split(' ').enumerate() {
+            let options = format!("SORTBY n {direction} LIMIT {offset} 1");
+            assert_eq!(found(db, "*", &options), key, "{options}");
+        }
+    }
+}
+
+#[test]
 fn return_selects_and_renames_fields() {
     let db = &mut products();
     assert_eq!(

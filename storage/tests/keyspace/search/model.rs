@@ -219,6 +219,9 @@ impl Run {
             if random.one_in(3) {
                 options += " SORTBY n DESC";
                 matches.sort_by_key(|(it, key)| (std::cmp::Reverse(it.number), key));
+            } else if random.one_in(3) {
+                options += " SORTBY n";
+                matches.sort_by_key(|(it, key)| (it.number.is_none(), it.number, key));
             }
             let reply = search(db, &text, &options, &[0.0, 0.0]);
             let page = matches.iter().skip(offset).take(count).map(|(_, key)| key.as_str());

@@ -4,10 +4,7 @@
 //! one by one: those that its build has not reached, and hashes with expired fields that await
 //! removal. Ties are broken by key, so every node returns the same results.
 
-use std::borrow::Cow;
-use std::cmp::{Ordering, Reverse};
-use std::collections::BinaryHeap;
-
+use super::rank::{Best, Folded, Rank, SortValue};
 use super::request::{Content, Order, Property, Request};
 use crate::keyspace::db::indexes::unbuilt;
 use crate::keyspace::db::item::Item;
@@ -152,6 +149,8 @@ impl<'a> Finder<'a> {
             keys.into_iter().for_each(offer);
         } else if let Some(found) = self.walk_keys(request, ids.as_deref()) {
             return Ok(found);
+        } else if let Some(found) = self.walk_numbers(request, ids.as_deref()) {
+            return Ok(found);
         } else {
             self.visit_selected(&query.filter, ids, &mut offer);
         }
@@ -169,6 +168,34 @@ impl<'a> Finder<'a> {
             let matches = documents.iter().filter(is_match).map(|(key, _)| key);
             Found { total, keys: matches.skip(page.start).take(page.len()).collect() }
         })
+    }
+
+    /// Finds a page in the order of a numeric field from its postings, without loading every match.
+    /// Gives up if the matches are too rare among the first postings.
+    fn walk_numbers(&self, request: &Request, ids: Option<&[Id]>) -> Option<Found<'a>> {
+        const POSTINGS_PER_MATCH: usize = 2;
+        let Request { query, order, page, .. } = request;
+        let total = ids.map_or(self.index.documents.len(), <[Id]>::len);
+        let order = order.filter(|_| self.is_exact() && page.end < total)?;
+        let Property::Field(field) = order.by else { return None };
+        let mut best = Best::new(page.end);
+        let postings = self.index.numbers(field, order.is_descending)?;
+        for (number, id) in postings.take(total * POSTINGS_PER_MATCH) {
+            let rank = Rank::of(SortValue::Number(number), order.is_descending);
+            if best.worst().is_some_and(|(worst, _)| *worst < rank) {
+                let keys = best.into_sorted().into_iter().skip(page.start).map(|(_, key)| key);
+                return Some(Found { total, keys: keys.collect() });
+            }
+            // A document has a posting for each of its numbers, but only the first one ranks it.
+            if ids.is_none_or(|ids| ids.binary_search(&id).is_ok())
+                && let hit = (rank, self.index.documents.key(id))
+                && best.worst().is_none_or(|worst| hit < *worst)
+                && self.rank(query, order, hit.1) == hit.0
+            {
+                best.offer(hit);
+            }
+        }
+        None
     }
 
     /// Returns the keys of the nearest matches, in order.
@@ -217,11 +244,7 @@ impl<'a> Finder<'a> {
                 }
             }
         });
-        match value {
-            Some(value) if order.is_descending => Rank::Descending(Reverse(value)),
-            Some(value) => Rank::Ascending(value),
-            None => Rank::Missing,
-        }
+        value.map_or(Rank::Missing, |value| Rank::of(value, order.is_descending))
     }
 }
 
@@ -270,72 +293,5 @@ impl Finder<'_> {
         // A reply has a form for each protocol, with several parts for each value.
         let replies = ranked.min(page.end) * 1024 + returned * copies * 256 + 2 * bytes(returned);
         Needs { work, memory: replies + (matches + ranked) * 2 * size_of::<Id>() }
-    }
-}
-
-/// The place of a result in the requested order. A result without a value comes last.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Rank<'a> {
-    Ascending(SortValue<'a>),
-    Descending(Reverse<SortValue<'a>>),
-    Missing,
-}
-
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum SortValue<'a> {
-    Number(u64),
-    Bytes(Cow<'a, [u8]>),
-    Folded(Folded<'a>),
-}
-
-/// A text that is ordered like its lower case, without a copy.
-struct Folded<'a>(Cow<'a, [u8]>);
-
-impl Ord for Folded<'_> {
-    fn cmp(&self, other: &Self) -> Ordering {
-        terms::folded(&self.0).cmp(terms::folded(&other.0))
-    }
-}
-
-impl PartialOrd for Folded<'_> {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for Folded<'_> {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other).is_eq()
-    }
-}
-
-impl Eq for Folded<'_> {}
-
-/// Keeps the smallest items that it is offered.
-struct Best<T> {
-    heap: BinaryHeap<T>,
-    capacity: usize,
-}
-
-impl<T: Ord> Best<T> {
-    fn new(capacity: usize) -> Self {
-        Self { heap: BinaryHeap::new(), capacity }
-    }
-
-    /// Returns the item that a new one must beat, once there is no space left.
-    fn worst(&self) -> Option<&T> {
-        self.heap.peek().filter(|_| self.heap.len() == self.capacity)
-    }
-
-    fn offer(&mut self, item: T) {
-        if self.heap.len() < self.capacity {
-            self.heap.push(item);
-        } else if let Some(mut worst) = self.heap.peek_mut().filter(|worst| item < **worst) {
-            *worst = item;
-        }
-    }
-
-    fn into_sorted(self) -> Vec<T> {
-        self.heap.into_sorted_vec()
     }
 }

@@ -3,6 +3,7 @@
 mod find;
 mod info;
 pub(crate) mod manage;
+mod rank;
 mod reply;
 mod request;
 

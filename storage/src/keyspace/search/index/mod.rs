@@ -93,6 +93,19 @@ impl Index {
         }
     }
 
+    /// Returns the sorted postings of a numeric field, as [`terms::number`] maps them.
+    pub(crate) fn numbers(
+        &self,
+        field: usize,
+        is_descending: bool,
+    ) -> Option<impl Iterator<Item = (u64, Id)>> {
+        matches!(self.definition.fields[field].field_type, FieldType::Numeric).then(|| {
+            self.columns[field].terms.iter(is_descending).map(|(term, id)| {
+                (u64::from_be_bytes(term.try_into().expect("a number has eight bytes")), id)
+            })
+        })
+    }
+
     /// Visits the documents that have a vector in a field, in order and with their distance: all,
     /// or those among some sorted IDs.
     pub(crate) fn measure(

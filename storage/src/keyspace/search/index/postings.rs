@@ -49,6 +49,14 @@ impl Postings {
         }
     }
 
+    /// Returns all postings in the order of their terms.
+    pub(super) fn iter(&self, is_descending: bool) -> impl Iterator<Item = (&[u8], Id)> {
+        // One of the two directions is empty.
+        let start = if is_descending { self.len() } else { 0 };
+        let entries = self.0.iter_from(start).chain(self.0.iter_back_from(start));
+        entries.map(|entry| split(entry.as_bytes()))
+    }
+
     /// Returns the ranks of the postings that may match a pattern.
     pub(super) fn span(&self, pattern: &Pattern) -> Range<usize> {
         let start = self.0.partition_point(|entry| pattern.locate(split(entry).0).is_lt());
