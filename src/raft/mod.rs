@@ -24,7 +24,7 @@
 //!
 //! | File | Section | Subject |
 //! |---|---|---|
-//! | `message.rs` | Figure 2 | RPC messages |
+//! | `message.rs`, `notation.rs` | Figure 2 | RPC messages, and their text form |
 //! | `quorum.rs` | | majority arithmetic |
 //! | `election.rs` | §5.2, §5.4.1 | leader election, pre-vote, check-quorum |
 //! | `slow_disk.rs` | | elections whose syncs outlast the timeout |
@@ -108,7 +108,8 @@ mod lease;
 mod log;
 mod membership;
 pub mod message;
-pub mod options;
+pub mod notation;
+mod options;
 mod preferred_quorum;
 mod progress;
 mod quorum;

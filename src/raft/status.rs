@@ -94,6 +94,14 @@ impl Raft {
         }
     }
 
+    /// Returns the ticks until the election timer fires, and the timeout that it began with.
+    /// Returns `None` on a leader, and on a server that may not campaign.
+    #[must_use]
+    pub fn election_timer(&self) -> Option<(u32, u32)> {
+        let left = self.election_timeout.saturating_sub(self.election_elapsed);
+        (self.role() != Role::Leader && self.may_lead()).then_some((left, self.election_timeout))
+    }
+
     /// Returns the last index known to be committed.
     #[must_use]
     pub fn committed(&self) -> Index {

@@ -1,56 +1,13 @@
 //! Trace notation for messages and servers: `n1@2 → n3 AppendEntries prev=4@1 [5@2] commit=4`.
 
-use raftkv::raft::{Envelope, Message, ProgressState, Role, Status, Write};
+use raftkv::raft::{Envelope, ProgressState, Role, Status, Write};
 use raftkv_storage::types::{Configuration, Entry, HardState, NodeId, Payload, Term};
 
 use super::Cluster;
 
 pub fn envelope(envelope: &Envelope) -> String {
     let Envelope { from, to, term, message } = envelope;
-    format!("{from}@{term} → {to} {}", self::message(message))
-}
-
-fn message(message: &Message) -> String {
-    let question = |pre: &bool| if *pre { "PreVote" } else { "RequestVote" };
-    match message {
-        Message::RequestVote { pre, last, transfer } => {
-            let transfer = if *transfer { " transfer" } else { "" };
-            format!("{} last={last}{transfer}", question(pre))
-        }
-        Message::RequestVoteResponse { pre, granted } => {
-            format!("{}Response {}", question(pre), if *granted { "granted" } else { "refused" })
-        }
-        Message::AppendEntries { prev, entries, commit } => {
-            format!("AppendEntries prev={prev} [{}] commit={commit}", ids(entries))
-        }
-        Message::AppendEntriesResponse { matched } => {
-            format!("AppendEntriesResponse matched={matched}")
-        }
-        Message::AppendEntriesRejected { rejected, hint } => {
-            format!("AppendEntriesRejected rejected={rejected} hint={hint}")
-        }
-        Message::Heartbeat { commit, round } => format!("Heartbeat commit={commit} round={round}"),
-        Message::HeartbeatResponse { round, last, pledge_us } => {
-            let promise = match pledge_us {
-                0 => String::new(),
-                us => format!(" promise={} ms", us / 1_000),
-            };
-            format!("HeartbeatResponse round={round} last={last}{promise}")
-        }
-        Message::TimeoutNow => "TimeoutNow".to_owned(),
-        Message::RequestRecovery { last, .. } => format!("RequestRecovery last={last}"),
-        Message::RequestRecoveryResponse { last, .. } => {
-            format!("RequestRecoveryResponse last={last}")
-        }
-        Message::RequestReadIndex { .. } => "RequestReadIndex".to_owned(),
-        Message::RequestReadIndexResponse { index, .. } => {
-            format!("RequestReadIndexResponse index={index}")
-        }
-        Message::InstallSnapshot { meta } => format!("InstallSnapshot last={}", meta.last),
-        Message::InstallSnapshotResponse { matched } => {
-            format!("InstallSnapshotResponse matched={matched}")
-        }
-    }
+    format!("{from}@{term} → {to} {message}")
 }
 
 fn ids(entries: &[Entry]) -> String {
@@ -81,12 +38,6 @@ pub fn configuration(configuration: &Configuration) -> String {
 }
 
 pub fn role(id: NodeId, term: Term, role: Role) -> String {
-    let role = match role {
-        Role::Follower => "follower",
-        Role::PreCandidate => "pre-candidate",
-        Role::Candidate => "candidate",
-        Role::Leader => "leader",
-    };
     format!("{id}@{term} is {role}")
 }
 
