@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
 mod bootstrap;
+mod course;
 mod eviction;
 mod paper;
 mod random;

@@ -22,7 +22,7 @@ use raftkv_test_support::raft::{Cluster, id, notation};
 
 /// What a script can say.
 #[derive(goldenscript::Command)]
-enum Command {
+pub(crate) enum Command {
     /// A new cluster of these voters; nothing is said yet.
     Cluster {
         voters: Vec<String>,
@@ -165,8 +165,8 @@ enum Command {
     Network,
 }
 
-struct Script {
-    cluster: Cluster,
+pub(crate) struct Script {
+    pub(crate) cluster: Cluster,
 }
 
 fn entry_id(text: &str) -> Result<EntryId, Box<dyn Error>> {
@@ -189,6 +189,10 @@ fn entries(first: Index, terms: &str) -> Result<Vec<Entry>, Box<dyn Error>> {
 }
 
 impl Script {
+    pub(crate) fn new() -> Self {
+        Self { cluster: Cluster::voters(3) }
+    }
+
     fn nodes(&self, name: &str) -> Vec<NodeId> {
         if name.is_empty() || name == "all" {
             self.cluster.nodes.keys().copied().collect()
@@ -198,7 +202,12 @@ impl Script {
     }
 
     /// Takes the messages out of the network that fit.
-    fn matching(&self, from: &str, to: &str, only: &str) -> impl Fn(&Envelope) -> bool + use<> {
+    pub(crate) fn matching(
+        &self,
+        from: &str,
+        to: &str,
+        only: &str,
+    ) -> impl Fn(&Envelope) -> bool + use<> {
         let (from, to, only) = (from.to_owned(), to.to_owned(), only.to_owned());
         move |envelope| {
             (from.is_empty() || envelope.from == id(&from))
@@ -487,7 +496,7 @@ impl Script {
 }
 
 fn play(path: &Path) -> std::io::Result<()> {
-    goldenscript::run(&mut Script { cluster: Cluster::voters(3) }, path)
+    goldenscript::run(&mut Script::new(), path)
 }
 
 #[test]
@@ -496,6 +505,7 @@ fn scenarios() {
     let mut scripts: Vec<_> = std::fs::read_dir(&directory)
         .unwrap_or_else(|error| panic!("{}: {error}", directory.display()))
         .map(|script| script.unwrap().path())
+        .filter(|path| path.is_file())
         .collect();
     scripts.sort();
     assert!(scripts.len() >= 30, "scenarios are missing from {}", directory.display());
