@@ -12,6 +12,6 @@ pub(super) fn wall_ms() -> u64 {
 
 /// Returns the monotonic clock in microseconds. Unlike `Instant`, it counts the time that the
 /// machine slept, during which other nodes' leases and timeouts ran on.
-pub(super) fn now_us() -> u64 {
+pub(crate) fn now_us() -> u64 {
     u64::try_from(platform::process().monotonic_time().as_micros()).unwrap_or(u64::MAX)
 }

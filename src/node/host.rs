@@ -1,5 +1,6 @@
 //! The relation of a node to its process, which it either owns or shares with a program.
 
+use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, OnceLock};
 
 use super::supervisor::Supervisor;
@@ -14,6 +15,8 @@ pub(crate) struct Host {
     pub(super) network: Arc<Network>,
     /// The URL of the console of `raftkv dev`, if that has started the node.
     pub(super) playground_url: OnceLock<String>,
+    /// The output for recorded Raft messages, if `raftkv dev` has asked for them.
+    pub(super) recording: OnceLock<SyncSender<String>>,
 }
 
 impl Host {

@@ -216,15 +216,15 @@ impl Transport {
     /// Sends a message, or drops it.
     pub fn send(&self, mut envelope: Envelope) {
         let to = envelope.to;
+        let is_cut = self.shared.network().is_cut(to);
         if matches!(envelope.message, Message::InstallSnapshot { .. }) {
-            match self.peers.get(&to) {
+            match self.peers.get(&to).filter(|_| !is_cut) {
                 Some(peer) => peer.send_snapshot(&self.shared, envelope),
                 None => peer::fail_snapshot(&self.shared, to),
             }
             return;
         }
-        // Snapshots are exempt, because Raft waits for the report of their end.
-        if self.shared.network().is_isolated() {
+        if is_cut {
             return;
         }
         if let Message::AppendEntries { prev, entries, .. } = &mut envelope.message

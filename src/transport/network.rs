@@ -1,9 +1,9 @@
 //! The state that all connections of one node share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, OnceLock};
 
 use raftkv_storage::types::NodeId;
 
@@ -14,6 +14,8 @@ use super::responses::lock;
 #[derive(Debug, Default)]
 pub(crate) struct Network {
     is_isolated: AtomicBool,
+    /// The peers whose links the playground has cut. Unset outside `raftkv dev`.
+    cut: OnceLock<Mutex<BTreeSet<NodeId>>>,
     rankings: Mutex<BTreeMap<NodeId, Ranking>>,
 }
 
@@ -26,6 +28,16 @@ impl Network {
 
     pub(crate) fn is_isolated(&self) -> bool {
         self.is_isolated.load(Ordering::Relaxed)
+    }
+
+    /// Like [`Network::set_isolated`], for the links to exactly these peers.
+    pub(crate) fn set_cut(&self, peers: BTreeSet<NodeId>) {
+        *lock(self.cut.get_or_init(Mutex::default)) = peers;
+    }
+
+    /// Returns whether the playground drops the traffic to and from a peer.
+    pub(crate) fn is_cut(&self, peer: NodeId) -> bool {
+        self.is_isolated() || self.cut.get().is_some_and(|cut| lock(cut).contains(&peer))
     }
 
     /// Records whether `peer` has answered at an address.

@@ -220,9 +220,9 @@ impl Peer {
     }
 }
 
-/// Reports a failed transfer to a peer without an address. Raft waits for a report of each one.
+/// Reports a failed transfer to a peer without a route. Raft waits for a report of each one.
 pub(super) fn fail_snapshot(shared: &Shared, to: NodeId) {
-    tracing::debug!(peer = %to, "snapshot not sent: the peer's address is unknown");
+    tracing::debug!(peer = %to, "snapshot not sent: the address is unknown or the link is cut");
     let inbound = shared.inbound.clone();
     shared.runtime.spawn(async move {
         tokio::time::sleep(SNAPSHOT_RETRY).await;

@@ -168,11 +168,10 @@ impl Shared {
     }
 
     pub(super) async fn deliver(&self, inbound: Inbound) -> Result<(), Status> {
-        if self.network().is_isolated()
-            && matches!(
-                inbound,
-                Inbound::Message(_) | Inbound::Silent { .. } | Inbound::Receiving { .. }
-            )
+        if let Inbound::Message(Envelope { from, .. })
+        | Inbound::Silent { from, .. }
+        | Inbound::Receiving { from, .. } = &inbound
+            && self.network().is_cut(*from)
         {
             return Ok(());
         }

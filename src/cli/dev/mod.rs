@@ -8,6 +8,7 @@
 mod playground;
 mod preflight;
 mod process;
+mod recording;
 mod security;
 
 use std::collections::BTreeMap;
@@ -24,6 +25,7 @@ use raftkv_frontends::http;
 use raftkv_storage::types::NodeId;
 use rustix::process::Signal;
 use serde::Deserialize;
+use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 
@@ -35,7 +37,8 @@ use crate::config::{CommonArgs, ReadMode, value_bytes};
 use crate::limits::Limits;
 use playground::{Playground, View};
 use preflight::Data;
-use process::{Event, Launcher, Node};
+use process::{Event, Launcher, Node, State};
+use recording::Recording;
 use security::Security;
 
 /// How long the nodes may take to stop before they are killed.
@@ -122,15 +125,15 @@ async fn run_cluster(args: &DevArgs) -> anyhow::Result<()> {
     let data: Vec<_> = cluster.nodes.values().map(|node| node.data).collect();
     preflight::check(&args.data_dir, &data, &ports)?;
     let (security, console_url) = (&cluster.security.clone(), &console_url);
-    let launcher = Launcher { program: &program, security, console_url, events: &sender };
+    let (program, recording) = (&program, &Recording::default());
+    let launcher = Launcher { program, security, console_url, events: &sender, recording };
     // New nodes wait until a node has accepted its data, which may be of another number of nodes.
     let mut has_waiting = data.contains(&Data::Stored);
     cluster.start(&launcher, |data| !has_waiting || data != Data::Absent).await?;
     let (view, published) = watch::channel(cluster.view());
-    let playground = Arc::new(Playground::new(cluster.endpoints(), published, sender.clone()));
-    let max_value_bytes = Limits::of_values(args.max_value_bytes).value_bytes() as usize;
-    let options = http::Options { max_value_bytes, ..http::Options::default() };
-    tokio::spawn(http::serve_playground(listener, playground, options));
+    recording.set_faults(cluster.faults());
+    let api = Playground::new(cluster.endpoints(), published, sender.clone(), recording.clone());
+    serve_console(listener, api, args);
     print_line(format_args!("{cluster}"));
     print_line(format_args!("Ctrl-C stops all nodes."));
     send_timer_and_signals(sender.clone());
@@ -163,9 +166,13 @@ async fn run_cluster(args: &DevArgs) -> anyhow::Result<()> {
                     let _ = reply.send(node.control(id, action, &launcher).await);
                 }
             }
+            Event::Link(ends, is_cut, reply) => {
+                let _ = reply.send(cluster.set_cut(ends, is_cut).await);
+            }
             Event::SlowStart => cluster.explain_slow_start(),
             Event::Interrupted => break,
         }
+        recording.set_faults(cluster.faults());
         view.send_replace(cluster.view());
     }
     let is_clean = cluster.stop(&mut events).await;
@@ -174,6 +181,12 @@ async fn run_cluster(args: &DevArgs) -> anyhow::Result<()> {
         bail!("some nodes did not stop in time and were killed");
     }
     Ok(())
+}
+
+fn serve_console(listener: TcpListener, playground: Playground, args: &DevArgs) {
+    let max_value_bytes = Limits::of_values(args.max_value_bytes).value_bytes() as usize;
+    let options = http::Options { max_value_bytes, ..http::Options::default() };
+    tokio::spawn(http::serve_playground(listener, Arc::new(playground), options));
 }
 
 fn send_timer_and_signals(sender: mpsc::Sender<Event>) {
@@ -348,6 +361,37 @@ impl Cluster {
         View { states, leader: self.leader.as_ref().and_then(|id| id.parse().ok()) }
     }
 
+    /// Describes the faults for the playground's diagram.
+    fn faults(&self) -> Value {
+        let ids = |has: fn(State) -> bool| {
+            let nodes = self.nodes.iter().filter(|(_, node)| has(node.state));
+            Vec::from_iter(nodes.map(|(id, _)| id.as_str()))
+        };
+        let cut = self.nodes.iter().flat_map(|(id, node)| {
+            node.cut.range(*id..).map(move |peer| [id.as_str(), peer.as_str()])
+        });
+        json!({
+            "stopped": ids(|state| state.pid.is_none()),
+            "paused": ids(|state| state.is_paused),
+            "isolated": ids(|state| state.is_isolated),
+            "cut": Vec::from_iter(cut),
+        })
+    }
+
+    /// Cuts or restores a link. Each end drops both directions, so one end is enough.
+    async fn set_cut(&mut self, [one, other]: [NodeId; 2], is_cut: bool) -> Result<(), String> {
+        if is_cut && [one, other].iter().all(|id| self.nodes.get(id).is_some_and(Node::is_external))
+        {
+            return Err(format!("nodes {one} and {other} were restarted outside of raftkv dev"));
+        }
+        for (id, peer) in [(one, other), (other, one)] {
+            if let Some(node) = self.nodes.get_mut(&id) {
+                node.set_cut(peer, is_cut).await;
+            }
+        }
+        Ok(())
+    }
+
     fn endpoints(&self) -> BTreeMap<NodeId, Endpoint> {
         self.nodes
             .iter()
@@ -488,7 +532,8 @@ impl Cluster {
                     print_line(format_args!("node {id} stopped ({status})"));
                 }
                 Some(Event::Interrupted) => return false,
-                Some(Event::Line(..) | Event::Control(..) | Event::SlowStart) => {}
+                Some(Event::Line(..) | Event::Control(..) | Event::Link(..) | Event::SlowStart) => {
+                }
                 None => return true,
             }
         }

@@ -1,11 +1,12 @@
-//! The API of the console that `raftkv dev` serves: a proxy to the nodes, and the controls.
+//! The API of the console that `raftkv dev` serves: a proxy to the nodes, the controls, and the
+//! recording.
 //!
-//! The proxy passes on the browser's credentials, so the nodes enforce the ACL. A control needs a
+//! The proxy passes on the browser's credentials, so the nodes enforce the ACL. The rest needs a
 //! user whom a node calls an administrator.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,15 +17,19 @@ use raftkv_frontends::http::{self, PlaygroundResponse};
 use raftkv_storage::keyspace::acl::Hash;
 use raftkv_storage::types::NodeId;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
 use super::process::{Action, Event, State};
+use super::recording::Recording;
 use crate::api_client::{Endpoint, Error};
 
 /// How long a node may take to confirm a control.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a request for the recording waits for a node to confirm a known administrator.
+const RECHECK_TIMEOUT: Duration = Duration::from_millis(250);
 const STALE_WRITES: usize = 3;
 const ADMINS_MAX: usize = 16;
 
@@ -39,7 +44,8 @@ pub(super) struct Playground {
     endpoints: BTreeMap<NodeId, Endpoint>,
     view: watch::Receiver<View>,
     events: mpsc::Sender<Event>,
-    /// Hashes of the credentials that last used a control. They count only while no node answers,
+    recording: Recording,
+    /// Hashes of the credentials of recent administrators. They count only while no node answers,
     /// so that the user who has killed all nodes can restart them.
     admins: Mutex<VecDeque<Hash>>,
 }
@@ -49,6 +55,13 @@ pub(super) struct Playground {
 struct Control {
     node: String,
     action: Action,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Link {
+    nodes: [String; 2],
+    cut: bool,
 }
 
 impl http::Playground for Playground {
@@ -61,15 +74,13 @@ impl http::Playground for Playground {
         request: Request<Bytes>,
     ) -> Pin<Box<dyn Future<Output = PlaygroundResponse> + Send + '_>> {
         Box::pin(async move {
-            if request.uri().path() == "/ui/api/control" {
-                let done = self.control(&request).await;
-                return done.map_or_else(|refusal| refusal, |body| respond(StatusCode::OK, &body));
-            }
-            let id = request.uri().query().and_then(|it| it.strip_prefix("id=")?.parse().ok());
-            match id.filter(|id| self.endpoints.contains_key(id)) {
-                Some(id) => self.send_to_node(id, request).await,
-                None => self.send_to_any(request).await,
-            }
+            let body = match request.uri().path() {
+                "/ui/api/control" => self.control(&request).await,
+                "/ui/api/link" => self.set_link(&request).await,
+                "/ui/api/recording" => self.read_recording(&request).await,
+                _ => return self.proxy(request).await,
+            };
+            body.map_or_else(|refusal| refusal, |body| respond(StatusCode::OK, body))
         })
     }
 }
@@ -79,8 +90,21 @@ impl Playground {
         endpoints: BTreeMap<NodeId, Endpoint>,
         view: watch::Receiver<View>,
         events: mpsc::Sender<Event>,
+        recording: Recording,
     ) -> Self {
-        Self { endpoints, view, events, admins: Mutex::default() }
+        Self { endpoints, view, events, recording, admins: Mutex::default() }
+    }
+
+    async fn proxy(&self, request: Request<Bytes>) -> PlaygroundResponse {
+        let id = request.uri().query().and_then(|it| it.strip_prefix("id="));
+        match id.and_then(|id| self.find_node(id)) {
+            Some(id) => self.send_to_node(id, request).await,
+            None => self.send_to_any(request).await,
+        }
+    }
+
+    fn find_node(&self, name: &str) -> Option<NodeId> {
+        name.parse().ok().filter(|id| self.endpoints.contains_key(id))
     }
 
     async fn send_to_node(&self, id: NodeId, request: Request<Bytes>) -> PlaygroundResponse {
@@ -106,26 +130,70 @@ impl Playground {
         unavailable("stopped", "no node is running; restart one in the playground")
     }
 
-    async fn control(&self, request: &Request<Bytes>) -> Result<Value, PlaygroundResponse> {
-        let invalid = |message: String| error(StatusCode::BAD_REQUEST, "invalid_body", &message);
+    /// `GET /ui/api/recording?from=`. Without `from`, the reply has no records.
+    async fn read_recording(&self, request: &Request<Bytes>) -> Result<String, PlaygroundResponse> {
+        let is_known = self.admins().contains(&credentials(request.headers()));
+        let check = self.check_admin(request.headers());
+        if is_known {
+            timeout(RECHECK_TIMEOUT, check).await.unwrap_or(Ok(()))?;
+        } else {
+            check.await?;
+        }
+        let parse = |query: &str| query.strip_prefix("from=")?.parse::<usize>().ok();
+        match request.uri().query().map_or(Some(usize::MAX), parse) {
+            Some(from) if request.method() == Method::GET => Ok(self.recording.read(from)),
+            _ => {
+                Err(error(StatusCode::BAD_REQUEST, "invalid_query", "send a GET with ?from=NUMBER"))
+            }
+        }
+    }
+
+    /// Returns the body of an administrator's POST.
+    async fn accept<T: DeserializeOwned>(
+        &self,
+        request: &Request<Bytes>,
+    ) -> Result<T, PlaygroundResponse> {
         // Unlike the types that a form can send, JSON needs a preflight from another origin.
         let is_json =
             request.headers().get(CONTENT_TYPE).is_some_and(|it| it == "application/json");
         if request.method() != Method::POST || !is_json {
-            return Err(invalid("send a POST with Content-Type: application/json".to_owned()));
+            return Err(invalid("send a POST with Content-Type: application/json"));
         }
         self.check_admin(request.headers()).await?;
-        let Control { node, action } =
-            serde_json::from_slice(request.body()).map_err(|it| invalid(it.to_string()))?;
-        let id = node.parse().ok().filter(|id| self.endpoints.contains_key(id));
-        let id = id.ok_or_else(|| invalid("node: raftkv dev has no such node".to_owned()))?;
+        serde_json::from_slice(request.body()).map_err(|it| invalid(&it.to_string()))
+    }
+
+    /// Sends an event to the main loop, and waits for its reply.
+    async fn begin(
+        &self,
+        event: impl FnOnce(oneshot::Sender<Result<(), String>>) -> Event,
+    ) -> Result<(), PlaygroundResponse> {
+        let (reply, begun) = oneshot::channel();
+        let _ = self.events.send(event(reply)).await;
+        let begun = begun.await.map_err(|_| unavailable("stopping", "raftkv dev is stopping"))?;
+        begun.map_err(|reason| error(StatusCode::CONFLICT, "refused", &reason))
+    }
+
+    /// `POST /ui/api/link`
+    async fn set_link(&self, request: &Request<Bytes>) -> Result<String, PlaygroundResponse> {
+        let Link { nodes, cut } = self.accept(request).await?;
+        let ends = match nodes.map(|name| self.find_node(&name)) {
+            [Some(one), Some(other)] if one != other => [one, other],
+            _ => return Err(invalid("nodes: name two different nodes of raftkv dev")),
+        };
+        self.begin(|reply| Event::Link(ends, cut, reply)).await?;
+        Ok(json!({ "cut": cut }).to_string())
+    }
+
+    /// `POST /ui/api/control`
+    async fn control(&self, request: &Request<Bytes>) -> Result<String, PlaygroundResponse> {
+        let Control { node, action } = self.accept(request).await?;
+        let id =
+            self.find_node(&node).ok_or_else(|| invalid("node: raftkv dev has no such node"))?;
 
         let mut view = self.view.clone();
         let was_leader = view.borrow().leader == Some(id);
-        let (reply, begun) = oneshot::channel();
-        let _ = self.events.send(Event::Control(id, action, reply)).await;
-        let begun = begun.await.map_err(|_| unavailable("stopping", "raftkv dev is stopping"))?;
-        begun.map_err(|reason| error(StatusCode::CONFLICT, "refused", &reason))?;
+        self.begin(|reply| Event::Control(id, action, reply)).await?;
         let is_done = |view: &View| match action {
             Action::Kill => view.states[&id].pid.is_none(),
             Action::Isolate => view.states[&id].is_isolated,
@@ -140,7 +208,7 @@ impl Playground {
         if is_stale_leader {
             self.send_stale_writes(id, request.headers());
         }
-        Ok(json!({ "stale_writes": is_stale_leader }))
+        Ok(json!({ "stale_writes": is_stale_leader }).to_string())
     }
 
     /// Gives an isolated leader entries that it cannot commit. It steps down within an election
@@ -159,30 +227,39 @@ impl Playground {
     }
 
     async fn check_admin(&self, headers: &HeaderMap) -> Result<(), PlaygroundResponse> {
-        let hash = Hash::of(headers.get(AUTHORIZATION).map_or(&[], HeaderValue::as_bytes));
+        let hash = credentials(headers);
         let mut request = Request::new(Bytes::new());
         *request.uri_mut() = Uri::from_static("/ui/api/session");
         *request.headers_mut() = headers.clone();
         let response = self.send_to_any(request).await;
-        let admins = || self.admins.lock().unwrap_or_else(PoisonError::into_inner);
         if response.status().is_server_error() {
-            return if admins().contains(&hash) { Ok(()) } else { Err(response) };
+            return if self.admins().contains(&hash) { Ok(()) } else { Err(response) };
         }
-        admins().retain(|known| *known != hash);
         if response.status() != StatusCode::OK {
+            self.admins().retain(|known| *known != hash);
             return Err(response);
         }
         let body = response.into_body().collect().await.map(|body| body.to_bytes());
-        let session: Value = serde_json::from_slice(&body.unwrap_or_default()).unwrap_or_default();
+        let body = body.map_err(|_| unavailable("stopped", "the node has stopped; try again"))?;
+        let session: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let mut admins = self.admins();
+        admins.retain(|known| *known != hash);
         if session["admin"] != true {
             let message = "the playground needs an admin user who may read all keys";
             return Err(error(StatusCode::FORBIDDEN, "forbidden", message));
         }
-        let mut admins = admins();
         admins.truncate(ADMINS_MAX - 1);
         admins.push_front(hash);
         Ok(())
     }
+
+    fn admins(&self) -> MutexGuard<'_, VecDeque<Hash>> {
+        self.admins.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn credentials(headers: &HeaderMap) -> Hash {
+    Hash::of(headers.get(AUTHORIZATION).map_or(&[], HeaderValue::as_bytes))
 }
 
 /// Passes a request to a node. Returns `None` if nothing was sent.
@@ -204,16 +281,20 @@ async fn relay(endpoint: &Endpoint, mut request: Request<Bytes>) -> Option<Playg
     }
 }
 
+fn invalid(message: &str) -> PlaygroundResponse {
+    error(StatusCode::BAD_REQUEST, "invalid_body", message)
+}
+
 fn unavailable(code: &str, message: &str) -> PlaygroundResponse {
     error(StatusCode::SERVICE_UNAVAILABLE, code, message)
 }
 
 fn error(status: StatusCode, code: &str, message: &str) -> PlaygroundResponse {
-    respond(status, &json!({ "error": code, "message": message }))
+    respond(status, json!({ "error": code, "message": message }).to_string())
 }
 
-fn respond(status: StatusCode, body: &Value) -> PlaygroundResponse {
-    let body = Full::from(body.to_string()).map_err(|never| match never {});
+fn respond(status: StatusCode, body: String) -> PlaygroundResponse {
+    let body = Full::from(body).map_err(|never| match never {});
     let mut response = Response::new(body.boxed());
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));

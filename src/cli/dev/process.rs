@@ -1,5 +1,6 @@
 //! One node of `raftkv dev`: its child process, and the faults that the playground injects.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 
@@ -11,8 +12,9 @@ use tokio::process::{Child, ChildStderr, ChildStdin, Command};
 use tokio::sync::{mpsc, oneshot};
 
 use super::preflight::Data;
+use super::recording::Recording;
 use super::security::Security;
-use crate::node::console::playground::{CONSOLE, ISOLATE, RECONNECT};
+use crate::node::console::playground::{CONSOLE, CUT, ISOLATE, RECONNECT, RECORD};
 
 /// Variables that the child processes must not inherit: they describe a single node, are meant for
 /// the tools, or are passed on in another form.
@@ -26,6 +28,8 @@ pub(super) enum Event {
     Exited(NodeId, ExitStatus),
     /// The reply is the reason for a refusal, if any.
     Control(NodeId, Action, oneshot::Sender<Result<(), String>>),
+    /// Cuts a link if the flag is set, or else restores it.
+    Link([NodeId; 2], bool, oneshot::Sender<Result<(), String>>),
     Interrupted,
     SlowStart,
 }
@@ -48,6 +52,7 @@ pub(super) struct Launcher<'a> {
     pub(super) security: &'a Security,
     pub(super) console_url: &'a str,
     pub(super) events: &'a mpsc::Sender<Event>,
+    pub(super) recording: &'a Recording,
 }
 
 /// The state of a node's process.
@@ -71,6 +76,8 @@ pub(super) struct Node {
     pub(super) role: String,
     pub(super) is_removed: bool,
     pub(super) state: State,
+    /// The peers whose links are cut. A restart does not restore them.
+    pub(super) cut: BTreeSet<NodeId>,
     /// The node stops when this is closed, also if this process is killed.
     stdin: Option<ChildStdin>,
 }
@@ -83,7 +90,17 @@ impl Node {
         data: Data,
     ) -> Self {
         let (role, state) = ("waiting".to_owned(), State::default());
-        Self { flags, addresses, sentinel_port, data, role, is_removed: false, state, stdin: None }
+        Self {
+            flags,
+            addresses,
+            sentinel_port,
+            data,
+            role,
+            is_removed: false,
+            state,
+            cut: BTreeSet::new(),
+            stdin: None,
+        }
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -112,7 +129,7 @@ impl Node {
             .args(&self.flags)
             .args(["--log-format", "json", "--log", "info", "--stop-on-stdin-end"])
             .stdin(Stdio::piped())
-            .stdout(Stdio::null())
+            .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             // Ctrl-C must reach only this process, which then stops the nodes cleanly.
             .process_group(0)
@@ -121,8 +138,12 @@ impl Node {
         self.state = State { pid: child.id(), ..State::default() };
         (self.stdin, self.role) = (child.stdin.take(), "starting".to_owned());
         let stderr = child.stderr.take().context("cannot read the node's standard error")?;
+        let stdout = child.stdout.take().context("cannot read the node's standard output")?;
+        tokio::spawn(launcher.recording.clone().follow(stdout));
         tokio::spawn(follow(id, child, stderr, launcher.events.clone()));
         self.send(&format!("{CONSOLE}{}", launcher.console_url)).await;
+        self.send(RECORD).await;
+        self.send_cut().await;
         Ok(())
     }
 
@@ -146,13 +167,30 @@ impl Node {
                 self.state.is_killed = true;
                 self.signal(Signal::KILL);
             }
-            Action::Pause | Action::Resume => self.set_paused(action == Action::Pause),
+            Action::Pause => self.set_paused(true),
+            Action::Resume => {
+                self.set_paused(false);
+                self.send_cut().await;
+            }
             // It would not read its input, and a full pipe would block this process.
             _ if self.state.is_paused => return refuse("is paused; resume it first"),
             Action::Isolate => self.send(ISOLATE).await,
             Action::Reconnect => self.send(RECONNECT).await,
         }
         Ok(())
+    }
+
+    /// Cuts or restores this end of a link. A stopped or paused node is told when it runs again.
+    pub(super) async fn set_cut(&mut self, peer: NodeId, is_cut: bool) {
+        let has_changed = if is_cut { self.cut.insert(peer) } else { self.cut.remove(&peer) };
+        if has_changed && self.is_running() && !self.state.is_paused {
+            self.send_cut().await;
+        }
+    }
+
+    async fn send_cut(&mut self) {
+        let peers = self.cut.iter().map(NodeId::as_str).collect::<Vec<_>>().join(" ");
+        self.send(&format!("{CUT}{peers}")).await;
     }
 
     /// Begins a clean stop. Unlike SIGTERM, it does not transfer leadership or redirect clients.

@@ -104,7 +104,7 @@ impl Poller {
     async fn run(mut self, contacts: watch::Receiver<Contacts>, events: mpsc::Sender<ReportEvent>) {
         while !events.is_closed() {
             let next = self.next_request(&contacts.borrow());
-            if let Some((address, request)) = next.filter(|_| !self.network.is_isolated()) {
+            if let Some((address, request)) = next.filter(|_| !self.network.is_cut(self.peer)) {
                 let (peer, sent_us) = (self.peer, clock::now_us());
                 let result = self.poll(&address, request).await;
                 self.trust_members(&contacts.borrow(), &result);
@@ -187,9 +187,9 @@ impl Reports for Service {
         let (identity, request) = (Identity::of(&request), request.into_inner());
         if let Ok(sender) = request.node.parse() {
             identity.check_sender(sender)?;
-        }
-        if self.network.is_isolated() {
-            return Err(Status::unavailable("the playground has isolated this node"));
+            if self.network.is_cut(sender) {
+                return Err(Status::unavailable("the playground has cut this link"));
+            }
         }
         let caller = decode_caller(&request).filter(|_| request.recipient == self.node.as_str());
         let (reply, report) = oneshot::channel();
