@@ -2,10 +2,12 @@
 
 import { call, callJson } from "./api.js";
 import { preview, unescape } from "./bytes.js";
+import { allLinks, hasLink } from "./diagram/diagram.js";
 import { StatusLine, button, card, form, html, patch } from "./dom.js";
 import { Timeline, followEvents } from "./events.js";
 import { condition } from "./nodes.js";
 import { logsCard } from "./raft.js";
+import { Traffic } from "./diagram/traffic.js";
 
 /** @import { NodeEvent } from "./events.js" */
 /** @import { Node, Nodes } from "./nodes.js" */
@@ -21,6 +23,7 @@ const ACTIONS = {
 };
 const STALE_WRITES =
   "was sent three writes, which it appends to its log but cannot commit without a majority.";
+const SNAPSHOT_HINT = "To see InstallSnapshot, kill a follower, compact, and restart it.";
 const LEADER_TIMEOUT_MS = 10_000;
 /** More than the 1 MiB of entries that a node keeps after a snapshot. */
 const FILLER = { entries: 5, bytes: 256 << 10, key: "playground:filler" };
@@ -65,9 +68,10 @@ function explain({ node, fields }, oldRole) {
 /**
  * @param {Nodes} nodes
  * @param {string[]} ids the nodes that `raftkv dev` controls
+ * @param {AbortSignal} ended
  * @returns {HTMLElement}
  */
-export function playgroundView(nodes, ids) {
+export function playgroundView(nodes, ids, ended) {
   const story = new Timeline("Explanations");
   story.element.ariaLive = "polite";
   /** @type {Map<string, string>} */
@@ -83,21 +87,43 @@ export function playgroundView(nodes, ids) {
   });
 
   const status = new StatusLine();
+  if (ids.length > 2) status.show(SNAPSHOT_HINT);
+  /** @type {(ends: string[]) => Promise<void>} */
+  const toggleLink = (ends) =>
+    status.run(async () => {
+      const [time, cut] = [Date.now(), !hasLink(traffic.cut, ends)];
+      traffic.catchUp();
+      await callJson("/ui/api/link", { nodes: ends, cut });
+      const result = cut ? "cut, and drops Raft messages in both directions" : "healed";
+      story.add(time, "action", `The link between ${ends.join(" and ")} was ${result}.`);
+    });
+  const traffic = new Traffic(nodes, toggleLink, ended);
   const controlled = nodes.all().filter((node) => ids.includes(node.id));
-  const cards = controlled.map((node) => nodeCard(nodes, node, story, status));
+  const faults = html(
+    "section",
+    { class: "card", "aria-label": "Faults" },
+    ...controlled.map((node) => nodeRow(nodes, node, story, status)),
+    ids.length > 1 && linkRow(ids, traffic, toggleLink),
+  );
+  const client = html(
+    "section",
+    { class: "card", "aria-label": "Client" },
+    clientForm(nodes, traffic, status),
+    status.element,
+  );
+  const messages = card("Messages, without heartbeats and reads", traffic.messages);
+  const controls = html("div", { class: "stack" }, faults, client, messages);
+  // Slow motion shows the effects of an action next, however far behind it was.
+  const catchUp = (/** @type {Event} */ { target }) =>
+    target instanceof HTMLButtonElement && traffic.catchUp();
+  controls.addEventListener("click", catchUp, { capture: true });
   return html(
     "div",
     { class: "stack" },
-    html("div", { class: "nodes" }, ...cards),
-    html(
-      "section",
-      { class: "card", "aria-label": "Client" },
-      clientForm(nodes, status),
-      status.element,
-    ),
+    html("div", { class: "columns stage" }, traffic.element, controls),
     html(
       "div",
-      { class: "columns wide-first" },
+      { class: ids.length > 3 ? "stack" : "columns wide-first" },
       logsCard(nodes, 12),
       card("What happened", story.element),
     ),
@@ -111,7 +137,7 @@ export function playgroundView(nodes, ids) {
  * @param {StatusLine} status
  * @returns {HTMLElement}
  */
-function nodeCard(nodes, node, story, status) {
+function nodeRow(nodes, node, story, status) {
   const isIsolated = () => Boolean(node.state?.isolated) && condition(node) !== "stopped";
   /** @type {Array<() => string>} The next action of each button. */
   const choices = [
@@ -128,7 +154,7 @@ function nodeCard(nodes, node, story, status) {
     await nodes.poll(node);
   };
   const buttons = choices.map((choice) => button("", () => status.run(() => control(choice()))));
-  const title = html("h2");
+  const title = html("h3");
   const update = () => {
     const role = html("span", { class: `badge ${condition(node)}` }, condition(node));
     const link = isIsolated() && html("span", { class: "badge stopped" }, "isolated");
@@ -143,17 +169,40 @@ function nodeCard(nodes, node, story, status) {
   };
   update();
   nodes.addEventListener("change", update);
-  const frame = { class: "card", "aria-label": `Node ${node.id}` };
-  return html("section", frame, title, html("div", { class: "row" }, ...buttons));
+  const frame = { class: "row fault-row", "aria-label": `Node ${node.id}` };
+  return html("section", frame, title, ...buttons);
+}
+
+/**
+ * @param {string[]} ids
+ * @param {Traffic} traffic
+ * @param {(ends: string[]) => unknown} toggle
+ * @returns {HTMLElement}
+ */
+function linkRow(ids, traffic, toggle) {
+  const buttons = allLinks(ids).map((ends) => {
+    const element = button("", () => toggle(ends));
+    const update = () => {
+      const isCut = element.classList.toggle("cut", hasLink(traffic.cut, ends));
+      patch(element, `${isCut ? "Heal" : "Cut"} ${ends.join("–")}`);
+    };
+    update();
+    traffic.addEventListener("change", update);
+    return element;
+  });
+  const frame = { class: "row fault-row", "aria-label": "Links" };
+  return html("section", frame, html("h3", {}, "Links"), ...buttons);
 }
 
 /**
  * Waits until a leader has noticed which nodes are down. Until then it keeps its log for them.
  * @param {Nodes} nodes
+ * @param {string[][]} cut
  * @returns {Promise<void>}
  */
-async function waitForLeader(nodes) {
+async function waitForLeader(nodes, cut) {
   const isUp = (/** @type {string} */ id) =>
+    !hasLink(cut, [id, nodes.bestView()?.cluster.leader ?? ""]) &&
     nodes.live().some((node) => node.id === id && !node.state.isolated);
   for (const deadline = Date.now() + LEADER_TIMEOUT_MS; Date.now() < deadline;) {
     const view = nodes.bestView();
@@ -165,10 +214,11 @@ async function waitForLeader(nodes) {
 
 /**
  * @param {Nodes} nodes
+ * @param {Traffic} traffic
  * @param {StatusLine} status
  * @returns {HTMLElement}
  */
-function clientForm(nodes, status) {
+function clientForm(nodes, traffic, status) {
   const key = html("input", { value: "greeting", required: true, spellcheck: "false" });
   const value = html("input", { value: "hello", spellcheck: "false" });
   const write = async () => {
@@ -183,7 +233,7 @@ function clientForm(nodes, status) {
   };
   const compact = async () => {
     status.show("Writing 1.25 MiB, then taking a snapshot…");
-    await waitForLeader(nodes);
+    await waitForLeader(nodes, traffic.cut);
     for (let entry = 0; entry < FILLER.entries; entry++) {
       await call(0, ["SET", FILLER.key, new Uint8Array(FILLER.bytes).fill(entry), "EX", 10]);
     }
@@ -193,12 +243,11 @@ function clientForm(nodes, status) {
   };
   return form(
     () => status.run(write),
-    { class: "row" },
+    { class: "row client-form" },
     html("label", { class: "inline" }, "Key", key),
     html("label", { class: "inline" }, "Value", value),
     html("button", { class: "primary" }, "Write"),
     button("Read", () => status.run(read)),
-    html("span", { class: "grow" }),
     button("Compact the leader's log", () => status.run(compact)),
   );
 }

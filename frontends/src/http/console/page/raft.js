@@ -12,12 +12,25 @@ const LEGEND =
   "a struck one conflicts with the leader's log.";
 
 /**
+ * @param {number} term
+ * @returns {string} the class with the term's colour
+ */
+export function termClass(term) {
+  return `term-${term % TERM_COLOURS}`;
+}
+
+/**
  * @param {Nodes} nodes
  * @param {number} count how many entries of each node to show
  * @returns {HTMLElement}
  */
 export function logsCard(nodes, count) {
-  const logs = html("div", { class: "scroll" });
+  const logs = html("div", {
+    class: "scroll",
+    tabindex: 0,
+    role: "group",
+    "aria-label": "Entries",
+  });
   const frozen = html("input", { type: "checkbox" });
   nodes.addEventListener("change", () => {
     if (frozen.checked) return;
@@ -114,7 +127,7 @@ function cell(state, index, leader) {
   const title = [`term ${entry.term}`, formatSize(entry.bytes), kind].filter(Boolean).join(", ");
   return html(
     "div",
-    { class: `entry term-${entry.term % TERM_COLOURS} ${kind}`, title },
+    { class: `entry ${termClass(entry.term)} ${kind}`, title },
     html("b", {}, `T${entry.term}`),
     html("span", { class: "grow" }, text),
     ...badges,
