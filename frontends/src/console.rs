@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use raftkv_storage::keyspace::DbIndex;
 use raftkv_storage::keyspace::acl::Caller;
@@ -12,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::DuplexStream;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::metrics::Buckets;
+use crate::metrics::{Buckets, Metrics};
 
 /// An in-memory Redis connection of a user whom the HTTP frontend has authenticated.
 #[derive(Debug)]
@@ -64,6 +65,38 @@ pub struct NodeState {
     pub write_latency: Histogram,
     /// The duration of reads.
     pub read_latency: Histogram,
+    /// The node's memory, disk, backups and certificates; `None` from an older release.
+    pub resources: Option<Resources>,
+}
+
+/// The gauges of the console's overview. Times are relative, because a browser's clock may be off.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Resources {
+    node_memory_bytes: u64,
+    disk_available_bytes: Option<u64>,
+    disk_total_bytes: Option<u64>,
+    backup_age_s: Option<u64>,
+    archive_lag_ms: Option<u64>,
+    /// Negative once the certificate has expired.
+    certificate_left_s: Option<i64>,
+}
+
+impl Resources {
+    /// Reads the latest samples of a node's metrics. It does no I/O.
+    #[must_use]
+    pub fn new(metrics: &Metrics, node_memory_bytes: u64) -> Self {
+        let now_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let expiry_s = metrics.certificate_expiry_s.get();
+        Self {
+            node_memory_bytes,
+            disk_available_bytes: metrics.disk_available_bytes.get(),
+            disk_total_bytes: metrics.disk_total_bytes.get(),
+            backup_age_s: metrics.last_backup_s.get().map(|at| now_s.saturating_sub(at)),
+            archive_lag_ms: metrics.archive_lag_ms.get(),
+            certificate_left_s: expiry_s.map(|at| at.wrapping_sub(now_s).cast_signed()),
+        }
+    }
 }
 
 /// The serialisable form of [`Buckets`].

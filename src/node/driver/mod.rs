@@ -20,6 +20,7 @@ mod members;
 mod monitor;
 mod named_peers;
 mod pipeline;
+mod recorder;
 mod removal;
 mod scripts;
 mod status;
@@ -37,7 +38,7 @@ use std::time::Duration;
 
 use raftkv_frontends::Routing;
 use raftkv_frontends::backend::NodeStatus;
-use raftkv_frontends::console::NodeState;
+use raftkv_frontends::console::{NodeState, Resources};
 use raftkv_storage::keyspace::pubsub::Audience;
 use raftkv_storage::snapshot::Received;
 use raftkv_storage::types::{Entry, NodeId};
@@ -68,6 +69,7 @@ pub(super) use monitor::Monitor;
 pub(super) use named_peers::NamedPeers;
 pub(super) use pipeline::Forwarding;
 use pipeline::{Context, Pipeline};
+use recorder::Recorder;
 use removal::Removal;
 use scripts::ScriptThread;
 use telemetry::Telemetry;
@@ -131,6 +133,7 @@ pub(super) struct Driver {
     transfer: LeadershipTransfer,
     monitor: Monitor,
     telemetry: Telemetry,
+    recorder: Option<Box<Recorder>>,
     /// The start of the current iteration.
     now: Instant,
     /// The wall clock and the monotonic clock at that time.
@@ -179,6 +182,7 @@ impl Driver {
             shared,
             transfer: LeadershipTransfer::default(),
             monitor: parts.monitor,
+            recorder: None,
             now,
             clocks_ms: (0, 0),
         }
@@ -382,6 +386,9 @@ impl Driver {
     }
 
     fn handle_tick(&mut self) {
+        if let Some(output) = self.shared.host.recording.get() {
+            self.recorder.get_or_insert_with(|| Box::new(Recorder::new(output.clone()))).tick();
+        }
         let request_timeout = self.shared.request_timeout();
         let (pipeline, mut context) = self.pipeline();
         pipeline.tick(request_timeout, &mut context);
@@ -459,6 +466,7 @@ impl Driver {
     fn handle_inbound(&mut self, inbound: Inbound) -> Result<(), Fatal> {
         match inbound {
             Inbound::Message(envelope) => {
+                self.record(|recorder, _| recorder.record_received(&envelope));
                 self.cluster.heard_from(envelope.from);
                 let appends = matches!(envelope.message, raft::Message::AppendEntries { .. });
                 if !appends || self.accepts_entries() {
@@ -472,6 +480,7 @@ impl Driver {
             Inbound::Snapshot(snapshot) => {
                 // Only one snapshot can be installed per step, so flush earlier output first.
                 self.advance(None)?;
+                self.record(|recorder, _| recorder.record_received(&snapshot.envelope));
                 self.replica.install(snapshot.envelope, snapshot.keyspace);
                 self.advance(Some(snapshot.file))?;
             }
@@ -555,6 +564,8 @@ impl Driver {
         let (node, members) = (self.status(), self.members.status(&self.replica));
         let totals = self.shared.metrics.totals();
         let mut state = console::state::collect(&self.replica, node, members, totals);
+        let memory_bytes = self.shared.limits.node_memory_bytes();
+        state.resources = Some(Resources::new(&self.shared.metrics, memory_bytes));
         state.isolated = self.shared.host.network.is_isolated();
         state
     }
@@ -599,16 +610,16 @@ impl Driver {
     fn advance(&mut self, received: Option<Received>) -> Result<(), Fatal> {
         // Checked before any read runs, so that a client that enabled tracking and then read a key
         // misses no change to it.
-        let observer = self.shared.observer.get();
-        let is_watching = observer.is_some_and(|observer| observer.is_watching());
+        let is_watching = self.shared.observer.get().is_some_and(|observer| observer.is_watching());
         self.replica.want_changes(is_watching);
         self.replica.set_script_thread_idle(self.scripts.is_idle());
 
         // Start replication and the disk write first, so that they overlap with applying entries.
         let mut ready = self.replica.begin_iteration();
         self.members.sync(&mut self.replica, &mut self.cluster, &mut self.transport, &self.shared);
+        self.record(Recorder::record_state);
         for envelope in std::mem::take(&mut ready.messages) {
-            self.transport.send(envelope);
+            self.send(envelope);
         }
         let write = std::mem::take(&mut ready.write);
         self.monitor.log_replaced_entries(&write, self.replica.raft());
@@ -623,6 +634,7 @@ impl Driver {
         self.monitor.handle(&mut effects);
         // Connections on I/O threads act at once, so all state is published before the replies.
         self.users.publish(&self.replica, &self.shared);
+        let observer = self.shared.observer.get();
         if let Some(observer) = observer.filter(|_| is_watching && !effects.changes.is_empty()) {
             observer.changed(&effects.changes);
         }
@@ -660,8 +672,20 @@ impl Driver {
             if envelope.to == node {
                 self.replica.step(envelope);
             } else {
-                self.transport.send(envelope);
+                self.send(envelope);
             }
+        }
+    }
+
+    fn send(&mut self, envelope: raft::Envelope) {
+        self.record(|recorder, _| recorder.record_sent(&envelope));
+        self.transport.send(envelope);
+    }
+
+    /// Does nothing outside `raftkv dev`.
+    fn record(&mut self, record: impl FnOnce(&mut Recorder, &raft::Raft)) {
+        if let Some(recorder) = self.recorder.as_deref_mut() {
+            record(recorder, self.replica.raft());
         }
     }
 }
