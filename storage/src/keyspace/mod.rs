@@ -120,10 +120,11 @@ pub mod feed {
 pub mod http {
     pub use super::commands::internal::http::Condition;
     pub use super::commands::internal::listing::{PAGE_BYTES, PAGE_ITEMS_MAX};
+    pub use super::commands::internal::tree::TreeOptions;
     pub use super::commands::internal::versions::Versions;
     pub use super::engine::requests::http::{
         Found, Outcome, delete, delete_if, deleted, found, get, get_document, is_document, list,
-        list_matching, listed, put, put_document, put_if, revision, written,
+        list_matching, list_tree, listed, put, put_document, put_if, revision, written,
     };
 }
 

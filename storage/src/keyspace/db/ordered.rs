@@ -3,6 +3,8 @@
 //! The index is local to a node and optional, so it never affects a result. It is built in steps,
 //! in the hash order of the store. Writes maintain it from the first step on.
 
+use std::ops::Range;
+
 use super::trie::Store;
 use crate::keyspace::values::relocation::Relocation;
 use crate::keyspace::values::sequence::Sequence;
@@ -59,6 +61,17 @@ impl OrderedKeys {
         let is_before = |key: &[u8]| key < prefix || after.is_some_and(|after| key <= after);
         let keys = self.keys.iter_from(self.keys.partition_point(is_before));
         keys.map(|key| key.as_bytes()).take_while(move |key| key.starts_with(prefix))
+    }
+
+    /// Returns the ranks of the keys that have a prefix, from `start` on.
+    pub(crate) fn ranks(&self, prefix: &[u8], start: &[u8]) -> Range<usize> {
+        let end = self.keys.partition_point(|key| key < prefix || key.starts_with(prefix));
+        self.keys.partition_point(|key| key < prefix.max(start)).min(end)..end
+    }
+
+    /// Returns the keys with these ranks, in order.
+    pub(crate) fn slice(&self, ranks: Range<usize>) -> impl Iterator<Item = &[u8]> {
+        self.keys.iter_from(ranks.start).take(ranks.len()).map(|key| key.as_bytes())
     }
 
     /// Moves its allocations; see [`Relocation`].

@@ -7,6 +7,7 @@ use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
 use super::http::{map, shown};
+use super::tree::{self, TreeOptions};
 use crate::keyspace::db::item::Item;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::primitives::number::{self, parse_u64};
@@ -18,6 +19,9 @@ use crate::keyspace::spec::permission::Needs;
 use crate::keyspace::users::selector::{literal_prefix, matches};
 
 /// `http.list prefix after limit pattern...`. `after` is empty, or `>` and a key.
+///
+/// `http.list prefix start options` is a [`tree`] listing. It shares the ID so that it needs no
+/// feature level: an older leader answers it with an error, but cannot decode an unknown ID.
 pub(crate) const SPECS: &[Spec] = &[Spec::read(131, "http.list", -4, list)
     .with(&[F::INTERNAL, F::HEAVY])
     .needs(Needs::Listing(PATTERNS))
@@ -33,6 +37,10 @@ pub const PAGE_BYTES: usize = 8 << 20;
 
 fn list(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let (prefix, after) = (args.at(0), args.at(1).strip_prefix(b">"));
+    if let Some(options) = TreeOptions::from_arg(args.at(2)) {
+        let ranges = ranges(prefix, &options.permitted);
+        return tree::list(reader, prefix, args.at(1), &ranges, &options);
+    }
     let limit = parse_u64(args.at(2)).ok_or(Reply::error("ERR malformed limit"))?;
     let limit = usize::try_from(limit).unwrap_or(usize::MAX).clamp(1, PAGE_ITEMS_MAX);
     let patterns = args.from(PATTERNS);

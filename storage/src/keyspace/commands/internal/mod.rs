@@ -11,6 +11,7 @@ pub(crate) mod part;
 pub(crate) mod serve;
 pub(crate) mod sizes;
 pub(crate) mod slots;
+pub(crate) mod tree;
 pub(crate) mod txn;
 pub(crate) mod users;
 pub(crate) mod versions;

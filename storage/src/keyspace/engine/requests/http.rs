@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use crate::keyspace::commands::internal::documents::KEEPS_TTL;
 use crate::keyspace::commands::internal::http::Condition;
+use crate::keyspace::commands::internal::tree::TreeOptions;
 use crate::keyspace::commands::internal::versions::Versions;
 use crate::keyspace::commands::table::internal;
 use crate::keyspace::engine::batch::Batch;
@@ -123,6 +124,16 @@ pub fn list_matching(
     // The prefix byte distinguishes a page after the empty key from the first page.
     let after = after.map(|after| [b">", after].concat()).unwrap_or_default();
     batch("http.list", &[&[prefix, &after, limit.to_string().as_bytes()], patterns].concat())
+}
+
+/// Builds the batch that lists one page of the keys and folders under a prefix, from `start` on.
+///
+/// The reply is an array: the start of the next page or null, and then pairs of a key and its type,
+/// or of a folder and its number of keys. A number inside an array is a lower bound. A folder's
+/// only key replaces it. The reply holds no values, so the batch needs only permission for SCAN.
+#[must_use]
+pub fn list_tree(prefix: &[u8], start: &[u8], options: &TreeOptions<'_>) -> Batch {
+    batch("http.list", &[prefix, start, &options.to_arg()])
 }
 
 fn batch(name: &str, args: &[&[u8]]) -> Batch {
