@@ -58,6 +58,8 @@ const ROUTES: &[Route] = &[
     ("/ui/api/session", Needs::Login, || get(handlers::console::session)),
     ("/ui/api/node", Needs::Command("info", &[]), || get(handlers::console::node)),
     ("/ui/api/commands", Needs::Data, || post(handlers::console::commands)),
+    ("/ui/api/keys", Needs::RoutedData, || post(handlers::console_keys::list)),
+    ("/ui/api/edit", Needs::RoutedData, || post(handlers::console_keys::edit)),
 ];
 
 /// Returns the paths of all routes. A key follows `/kv/`. Braces enclose a parameter.

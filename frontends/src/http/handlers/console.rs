@@ -26,7 +26,7 @@ use crate::http::{body, params, response};
 use crate::resp::scanner::{Limits, Request as Scanned, Scanner};
 
 /// A form cannot send this type, and a script of another origin needs a preflight for it.
-const RESP: &str = "application/x-resp";
+pub(super) const RESP: &str = "application/x-resp";
 /// Ends the connection after the last reply, also in a transaction or a subscription.
 const QUIT: &[u8] = b"*1\r\n$4\r\nQUIT\r\n";
 /// After this time the connection is closed, which cancels a blocking command.

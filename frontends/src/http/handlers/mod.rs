@@ -6,6 +6,7 @@ pub(super) mod command;
 mod commands;
 mod conditions;
 pub(super) mod console;
+pub(super) mod console_keys;
 mod documents;
 pub(super) mod import;
 pub(super) mod kv;
