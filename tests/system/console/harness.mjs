@@ -15,11 +15,11 @@ import { createInterface } from "node:readline";
 const { chromium } = createRequire(import.meta.url)("playwright-core");
 const TIMEOUT_MS = 60_000;
 
-/** Returns the first of nine free ports, below those of the Rust tests. */
-async function freePorts() {
+/** Returns the first of fifteen free ports, below those of the Rust tests. */
+export async function freePorts() {
   for (;;) {
-    const first = 12_000 + 10 * randomInt(500);
-    const probes = Array.from({ length: 9 }, (_, offset) => {
+    const first = 12_000 + 20 * randomInt(250);
+    const probes = Array.from({ length: 15 }, (_, offset) => {
       const server = createServer().listen(first + offset, "127.0.0.1");
       return once(server, "listening").then(() => once(server.close(), "close"));
     });
@@ -27,10 +27,10 @@ async function freePorts() {
   }
 }
 
-/** Starts a cluster of three nodes and a browser. */
+/** Starts a cluster of three nodes, or up to five with `--nodes`, and a browser. */
 export async function start(...flags) {
   const [dir, port] = [mkdtempSync(join(tmpdir(), "raftkv-console-")), await freePorts()];
-  const ports = [`--resp-port=${port}`, `--http-port=${port + 3}`, `--grpc-port=${port + 6}`];
+  const ports = [`--resp-port=${port}`, `--http-port=${port + 5}`, `--grpc-port=${port + 10}`];
   // A long election timeout keeps a busy machine from causing elections of its own.
   const env = { ...process.env, RAFTKV_ELECTION_TIMEOUT_MS: "1000" };
   const args = ["dev", `--data-dir=${dir}`, "--console-port=0", ...ports, ...flags];
@@ -49,7 +49,7 @@ export async function start(...flags) {
   return {
     link,
     /** The base URL of node A, B or C. */
-    url: (node) => `http://127.0.0.1:${port + 3 + "ABC".indexOf(node)}`,
+    url: (node) => `http://127.0.0.1:${port + 5 + "ABC".indexOf(node)}`,
     /** Runs redis-cli. `input` becomes the last argument. */
     redis(words, input) {
       const last = input === undefined ? [] : ["-x"];
@@ -100,4 +100,29 @@ export async function screenshot(page, name) {
   if (!process.env.SCREENSHOTS) return;
   mkdirSync(process.env.SCREENSHOTS, { recursive: true });
   await page.screenshot({ path: join(process.env.SCREENSHOTS, `${name}.png`), fullPage: true });
+}
+
+/** Presses Tab until the target has the focus. */
+export async function tabTo(target) {
+  await target.waitFor();
+  for (let left = 60; !(await target.evaluate((it) => it.matches(":focus"))); left--) {
+    assert.ok(left > 0, `Tab does not reach ${target}`);
+    await target.page().keyboard.press("Tab");
+  }
+}
+
+/** Checks that the page fits a desktop and a phone in both themes, and takes screenshots. */
+export async function checkLayouts(page, name) {
+  for (const [device, viewport] of [
+    ["phone", { width: 375, height: 740 }],
+    ["desktop", page.viewportSize()],
+  ]) {
+    await page.setViewportSize(viewport);
+    for (const colorScheme of ["dark", "light"]) {
+      await page.emulateMedia({ colorScheme });
+      await screenshot(page, `${name}-${device}-${colorScheme}`);
+      const width = await page.locator("html").evaluate((it) => it.scrollWidth);
+      assert.ok(width <= viewport.width, `${name} is ${width} pixels wide on a ${device}`);
+    }
+  }
 }

@@ -1,31 +1,104 @@
-// The Cluster view during an outage.
+// The Cluster view: its verdict and gauges, in health and during an outage.
 
 import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { after, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 
-import { go, press, screenshot, see, start } from "./harness.mjs";
+import { checkLayouts, freePorts, go, press, see, start, tabTo } from "./harness.mjs";
 
 const cluster = await start();
 after(() => cluster.stop());
+const redis = (line) => cluster.redis(line.split(" "));
+const verdict = (page, text) => see(page.getByLabel("Verdict"), text);
+const gauge = (page, name, text) => see(page.getByRole("region", { name }), text);
 
-test("the Cluster view shows a lost quorum", async (t) => {
-  const page = await cluster.open(t, cluster.link);
-  await go(page, "Cluster");
-  await see(page, "The cluster tolerates 1 more failure.");
-  await see(page.getByRole("alert"), "None");
+/** Replaces some resources in node B's reports, and gives the other nodes an empty disk. */
+function report(page, resources) {
+  return page.route(/api\/node/, async (route) => {
+    const json = await (await fetch(route.request().url())).json();
+    const disk = { disk_total_bytes: 100 * 2 ** 30, disk_available_bytes: 90 * 2 ** 30 };
+    Object.assign(json.resources ?? {}, disk, json.cluster?.reported_by === "B" && resources);
+    await route.fulfill({ json, status: json.error ? 503 : 200 });
+  });
+}
 
-  await go(page, "Playground");
-  await press(page, "Kill C");
-  await go(page, "Cluster");
-  await see(page, "The cluster tolerates 0 more failures.");
-  await see(page, "Node C is unreachable");
+test("a healthy cluster needs no action, until a resource nears its limit", async (t) => {
+  const page = await cluster.open(t, cluster.url("C"));
+  await gauge(page, "Disk", /\d [MGT]iB on node/);
+  await report(page, {});
+  await verdict(page, "Serving. The cluster tolerates 1 failure. No action is needed.");
+  await gauge(page, "Last backup", "None known");
+  await page.locator("main :is(.error, .notice)").first().waitFor({ state: "detached" });
+  await checkLayouts(page, "cluster");
+  await tabTo(page.getByRole("region", { name: "Members" }).locator(".scroll"));
+  for (const [resources, name, value, step] of [
+    [{ disk_available_bytes: 2 ** 30 }, "Disk", /^1 GiB free/, "B is low on disk space"],
+    [{ backup_age_s: 3 * 86_400 }, "Last backup", "3 days ago", "run raftkv backup"],
+    [{ certificate_left_s: -7200 }, "Certificates", "Expired 2 hours ago", "Renew"],
+    [{ archive_lag_ms: 4000 }, "Archive", "4 seconds behind", "No action"],
+  ]) {
+    await report(page, resources);
+    await gauge(page, name, value);
+    await verdict(page, step);
+  }
+});
 
-  await go(page, "Playground");
-  await press(page, "Kill B");
+test("a cluster above maxmemory says what it still serves", async (t) => {
+  ["setrange big 2000000 x", "sadd small a", "config set maxmemory 1mb"].forEach(redis);
+  t.after(() => redis("config set maxmemory 0"));
+  const page = await cluster.open(t, `${cluster.url("B")}/ui#keys?key=small`);
+  await press(page, "Add member");
+  await press(page, "Save");
+  await see(page, "Delete keys, or raise maxmemory.");
   await go(page, "Cluster");
-  await see(page, "The cluster has no quorum.");
-  await see(page, /Node A: no quorum.*B: unreachable, C: unreachable/);
-  await see(page, "no: no_leader");
-  await screenshot(page, "outage");
-  assert.equal(await page.getByText(/^(healthy|None)$/).count(), 0);
+  await verdict(page, "Serving only reads and deletes.");
+  await gauge(page, "Memory", "of 1 MiB");
+});
+
+test("a single node shows its backups and archive, and its own end", async (t) => {
+  const [cwd, port] = [mkdtempSync(join(tmpdir(), "raftkv-console-")), await freePorts()];
+  const ports = ["http", "resp", "grpc"].map((name, at) => `--${name}-port=${port + at}`);
+  const dirs = ["--data-dir=data", "--backup-dir=backups", `--archive=${cwd}/archive`];
+  const args = ["serve", "--node-id=S", "--host=127.0.0.1", ...ports, ...dirs];
+  const node = spawn(process.env.RAFTKV, args, { cwd, stdio: "ignore", timeout: 5 * 60_000 });
+  const exited = once(node, "exit").then(() => rmSync(cwd, { recursive: true }));
+  t.after(() => node.kill("SIGKILL") && exited);
+  const url = `http://127.0.0.1:${port}`;
+  while (!(await fetch(`${url}/readyz`).catch(String)).ok) {
+    assert.equal(node.exitCode ?? node.signalCode, null);
+    await sleep(100);
+  }
+  const page = await cluster.open(t, url);
+  await verdict(page, "Serving. The cluster tolerates no failure.");
+  await gauge(page, "Last backup", /\d seconds? ago/);
+  await gauge(page, "Archive", "Up to date");
+  node.kill("SIGKILL");
+  await verdict(page, /State unknown. The node at \S+ does not answer/);
+});
+
+test("a lost quorum is explained in every view", async (t) => {
+  const playground = await cluster.open(t, cluster.link);
+  const page = await cluster.open(t, cluster.url("A"));
+  await press(playground, "Kill C");
+  await verdict(page, "Serving. The cluster tolerates no failure. Node C is unreachable; start it");
+
+  await press(playground, "Kill B");
+  await verdict(page, /Not serving.*A cannot reach B and C. Start or reconnect 1 of them/);
+  await see(page, /Node A.*no quorum.*B: unreachable, C: unreachable/);
+  await see(page, "no: no leader");
+  await see(page, /peer unreachable \(peer=C\): .*; (start|check)/);
+  await checkLayouts(page, "outage");
+  assert.doesNotMatch(await page.locator("main").innerText(), /healthy|\bh2\b|os error/);
+
+  await go(page, "Keys");
+  await see(page, "The cluster has no leader, so nothing was done.");
+  await go(page, "Prompt");
+  await page.getByLabel("Command", { exact: true }).fill("set a 1");
+  await press(page, "Run");
+  await see(page, "(error) The cluster has no leader, so nothing was done.");
 });

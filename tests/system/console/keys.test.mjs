@@ -1,22 +1,16 @@
-// The console of a follower: cluster, keys and prompt.
+// The console of a follower: its cluster, the key tree and strings.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { after, test } from "node:test";
 
-import { go, press, screenshot, see, start } from "./harness.mjs";
+import { checkLayouts, go, press, screenshot, see, start, tabTo } from "./harness.mjs";
+import { MARKUP, rows, search, select } from "./keys.mjs";
 
 const cluster = await start();
 after(() => cluster.stop());
 const redis = (line) => String(cluster.redis(line.split(" ")));
-const openKeys = (t, options) => cluster.open(t, `${cluster.url("B")}/ui#keys`, options);
-
-async function select(page, query, name = query) {
-  await page.getByRole("searchbox").fill(query);
-  await page.keyboard.press("Enter");
-  await press(page, name);
-  await see(page.locator(".name"), name);
-}
+const openKeys = (t) => cluster.open(t, `${cluster.url("B")}/ui#keys`);
 
 test("a browser is sent from / to the members, charts and logs", async (t) => {
   const page = await cluster.open(t, cluster.url("B"));
@@ -45,10 +39,7 @@ test("every type is shown, a page at a time", async (t) => {
   redis("hset hash colour red size large");
   redis("sadd set red green");
   redis("xadd stream 1-1 event login");
-  redis("json.set document $ [9007199254740993,[true]]");
-  const page = await openKeys(t, { colorScheme: "dark" });
-  await select(page, "document");
-  await page.locator("pre", { hasText: "9007199254740993," }).waitFor();
+  const page = await openKeys(t);
   for (const [key, row] of [
     ["hash", "size large"],
     ["set", "green"],
@@ -57,24 +48,17 @@ test("every type is shown, a page at a time", async (t) => {
     ["list", "99 item99"],
   ]) {
     await select(page, key);
-    await page.getByRole("row", { name: row, exact: true }).waitFor();
+    await page.getByRole("row", { name: new RegExp(`^${row} (Edit|Remove)`) }).waitFor();
   }
   await press(page, "Next");
   await page.getByRole("row", { name: "100 item100" }).waitFor();
-  await select(page, "", "hash");
-  await see(page, "colour");
-  await screenshot(page, "keys-dark");
+  await page.getByLabel("Find").fill("249");
+  await press(page, "Go");
+  await page.getByRole("row", { name: "249 item249" }).waitFor();
 });
 
 test("a string is created, edited, expired and deleted by keyboard", async (t) => {
   const page = await openKeys(t);
-  const tabTo = async (target) => {
-    await target.waitFor();
-    for (let left = 40; !(await target.evaluate((it) => it.matches(":focus"))); left--) {
-      assert.ok(left > 0, `Tab does not reach ${target}`);
-      await page.keyboard.press("Tab");
-    }
-  };
   const enter = async (target, text = "") => {
     await tabTo(target);
     await page.keyboard.type(text);
@@ -83,13 +67,13 @@ test("a string is created, edited, expired and deleted by keyboard", async (t) =
   const named = (name) => page.getByRole("button", { name, exact: true });
   await enter(named("New key"));
   await page.keyboard.type("note");
-  await page.keyboard.press("Tab");
+  await tabTo(page.getByLabel("Value"));
   await page.keyboard.type("one");
   await enter(named("Create"));
   await see(page, "Created.");
   await enter(page.getByRole("searchbox"), "note");
   await see(page, /^1 key$/);
-  await enter(named("note"));
+  await enter(page.locator(".keys a"));
   await enter(page.getByLabel("TTL in seconds"), "500");
   await see(page, "TTL set.");
   await tabTo(page.getByLabel("Value"));
@@ -99,7 +83,6 @@ test("a string is created, edited, expired and deleted by keyboard", async (t) =
   await see(page, "Saved.");
   assert.equal(redis("get note"), "one two");
   assert.ok(Number(redis("ttl note")) > 0);
-  await screenshot(page, "keys");
 
   redis("set note theirs");
   await enter(named("Save"));
@@ -111,11 +94,10 @@ test("a string is created, edited, expired and deleted by keyboard", async (t) =
 });
 
 test("markup, binary data and large values stay text, and are saved unchanged", async (t) => {
-  const markup = '<script>alert(1)</script><img src=x onerror="alert(2)">';
-  cluster.redis(["set", markup, markup]);
+  cluster.redis(["set", MARKUP, MARKUP]);
   const page = await openKeys(t);
-  await select(page, "<script>", markup);
-  assert.equal(await page.getByLabel("Value").inputValue(), markup);
+  await select(page, "<script>", MARKUP);
+  assert.equal(await page.getByLabel("Value").inputValue(), MARKUP);
   await go(page, "Raft");
   await see(page, "set <script>alert(1)");
   assert.equal(await page.locator("main script, main img").count(), 0);
@@ -143,51 +125,78 @@ test("markup, binary data and large values stay text, and are saved unchanged", 
   assert.ok((await page.locator("main").textContent()).length < 200_000);
   const [download] = await Promise.all([page.waitForEvent("download"), press(page, "Download")]);
   assert.ok(readFileSync(await download.path()).equals(large));
+  redis("append large !");
+  await page.locator("input[type=file]").setInputFiles({ ...file, buffer: everyByte });
+  await see(page, "Not saved: the key has changed");
 });
 
-test("a search reads and shows only one page of many keys", async (t) => {
-  const pairs = Array.from({ length: 10_000 }, (_, number) => `user:${number} 1`);
-  assert.equal(redis(`-n 3 mset ${pairs.join(" ")}`), "OK");
+test("many keys are grouped, sorted, filtered and read a page at a time", async (t) => {
+  const users = Array.from({ length: 10_000 }, (_, number) => `user:${number}`).sort();
+  redis(`-n 3 mset ${users.join(" 1 ")} 1 config/b 1 config/a 1 zebra 1 only:child 1`);
+  redis("-n 3 sadd user:99:roles admin");
   const page = await openKeys(t);
   await see(page, /^(No|\d+) keys?$/);
   let requests = 0;
   page.on("request", (request) => (requests += request.url().includes("db=3")));
   await page.getByLabel("Database").selectOption("3");
-  await see(page, "100 keys");
-  assert.equal(requests, 2);
-  // Rare matches are collected from parallel scans, each exactly once.
-  await page.getByRole("searchbox").fill("user:2?9");
-  await press(page, "Search");
-  await see(page, /^10 keys$/);
-  await page.getByRole("searchbox").fill("user:[1-9]?77");
-  await press(page, "Search");
-  await see(page, /^90 keys$/);
+  await see(page, "10,005 keys");
+  assert.deepEqual(await rows(page), ["config/", "only:child", "user:", "zebra"]);
+  await press(page, "user:");
+  await press(page, "Show more");
+  await page.getByRole("link", { name: users[199], exact: true }).waitFor();
+  assert.deepEqual((await rows(page)).slice(3, -1), users.slice(0, 200));
+  assert.equal(requests, 3);
+
+  for (const [query, expected] of [
+    ["user:777", users.filter((key) => key.startsWith("user:777"))],
+    ["user:[1-9]?77", users.filter((key) => /:..77$/.test(key))],
+    ["conf", ["config/", "config/a", "config/b"]],
+    ["ebr", ["zebra"]],
+    ["missing", []],
+  ]) {
+    await search(page, query);
+    assert.deepEqual(await rows(page), expected);
+  }
+  await page.getByLabel("Type").selectOption("set");
+  await search(page, "");
+  assert.deepEqual(await rows(page), ["user:99:roles"]);
+  await page.getByLabel("Type").selectOption("string");
+  await see(page.getByRole("button", { name: "user:", exact: true }), "100+ keys");
 });
 
-test("the prompt quotes like redis-cli, and keeps a database and a transaction", async (t) => {
-  const page = await cluster.open(t, `${cluster.url("C")}/ui#prompt`);
-  for (const [line, reply] of [
-    ["select 2", "OK"],
-    [`set 'a b' "\\x00<b>\\"é"`, "OK"],
-    ['get "a b"', '"\\x00<b>\\"é"'],
-    ["multi", "OK"],
-    ["incr n", "QUEUED"],
-    ["reset", "(error) RESET needs a lasting connection"],
-    ["lrange none 0 -1", "QUEUED"],
-    ["exec", "1) (integer) 1\n2) (empty array)"],
-    ['get "open', "(error) unbalanced quotes"],
-    ["nosuch", "(error) ERR unknown command"],
-    ["subscribe news", "(error) SUBSCRIBE needs a lasting connection"],
-    ["info keyspace", "db2:keys=2"],
-  ]) {
-    await page.getByLabel("Command", { exact: true }).fill(line);
-    await page.keyboard.press("Enter");
-    const last = page.getByRole("log").locator("pre").last();
-    await last.filter({ hasNotText: /^…$/ }).waitFor();
-    assert.ok((await last.textContent()).includes(reply), `${line}: ${await last.textContent()}`);
+test("the arrow keys walk the tree, and the back button returns to a key", async (t) => {
+  redis("-n 4 mset cache:page:home 1 cache:page:pricing 2 cache:version 7 session:a 1 session:b 1");
+  redis("-n 4 hset user:1001 name Ada email ada@example.com plan pro");
+  redis("-n 4 zadd user:ranking 12 ada");
+  redis("-n 4 xadd orders * item book");
+  const page = await cluster.open(t, `${cluster.url("B")}/ui#keys?db=4&key=user:1001`);
+  await tabTo(page.getByRole("button", { name: "cache:" }));
+  await page.keyboard.press("ArrowRight");
+  await see(page, "version");
+  for (const key of ["ArrowDown", "ArrowDown", "Enter"]) await page.keyboard.press(key);
+  assert.equal(await page.getByLabel("Value").inputValue(), "7");
+  await page.goBack();
+  await see(page, "ada@example.com");
+  await see(page.locator(".keys [aria-current]"), "1001");
+  await checkLayouts(page, "keys");
+  for (const key of ["ArrowLeft", "ArrowLeft"]) await page.keyboard.press(key);
+  assert.deepEqual((await rows(page)).slice(0, 2), ["cache:", "orders"]);
+});
+
+test("the link to a key restores any bytes", async (t) => {
+  const names = ["", " +&key=#?%41\\x41", "\xff\0:\n", MARKUP, "\xfe".repeat(60_000)];
+  const keys = names.map((name) => Buffer.from(name, "latin1")).sort(Buffer.compare);
+  const set = "redis.call('set', ARGV[2], ARGV[1])";
+  keys.forEach((key, at) => cluster.redis(["-n", "5", "eval", set, "0", at], key));
+  const page = await cluster.open(t, `${cluster.url("B")}/ui#keys?db=5&key=missing`);
+  await see(page, "The key does not exist.");
+  await see(page, "5 keys");
+  for (const at of keys.keys()) {
+    await page.locator(".keys a").nth(at).click();
+    await page.reload();
+    assert.equal(await page.getByLabel("Value").inputValue(), String(at));
+    if (at === 3) await checkLayouts(page, "long-key");
   }
-  assert.equal(redis("-n 2 get n"), "1");
-  await screenshot(page, "prompt");
 });
 
 test("a page of another origin cannot run a command", async (t) => {

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { after, test } from "node:test";
 
 import { go, press, screenshot, see, start } from "./harness.mjs";
+import { field, rows, search, select } from "./keys.mjs";
 
 const cluster = await start("--tls", "--requirepass=sésame", "--routing=forward");
 after(() => cluster.stop());
@@ -14,6 +15,35 @@ async function logIn(page, user, password) {
   await page.getByLabel("Password").fill(password);
   await press(page, "Log in");
 }
+
+test("a user without scripts, transactions, GET or INFO edits its own hash", async (t) => {
+  redis("acl setuser editor on >e ~team:a:* %R~team:b +@hash +scan +type");
+  for (const key of ["a:1", "a:2", "b", "c:1", "c:2"]) redis(`hset team:${key} name old`);
+  const url = cluster.url("B").replace("http", "https");
+  const page = await cluster.open(t, url, { ignoreHTTPSErrors: true });
+  await logIn(page, "editor", "e");
+  await see(page, "The cluster's state is hidden.");
+  await go(page, "Keys");
+  await see(page.getByRole("button", { name: "team:", exact: true }), "3 keys");
+  assert.deepEqual(await rows(page), ["team:", "team:a:", "team:b"]);
+  for (const [key, result, value] of [
+    ["team:a:1", "Saved.", "new"],
+    ["team:b", "no permission", "old"],
+  ]) {
+    await select(page, key);
+    await press(page, "Edit field name");
+    await field(page, "Value").fill("new");
+    await press(page, "Save");
+    await see(page, result);
+    assert.equal(String(redis(`hget ${key} name`)), value);
+  }
+
+  redis("acl setuser editor -scan");
+  await search(page, "team:a:2");
+  await go(page, "Open the key with this name");
+  await see(page.locator(".name"), "team:a:2");
+  await see(page, "hash, 1 element");
+});
 
 test("a restricted user sees only its own keys, and has no controls", async (t) => {
   redis("acl setuser reader on >r ~app:* +@read +info");
@@ -32,9 +62,9 @@ test("a restricted user sees only its own keys, and has no controls", async (t) 
   await go(page, "Keys");
   await see(page, /^1 key$/);
   assert.doesNotMatch(await page.content(), /secret:/);
-  await press(page, "app:name");
+  await go(page, "app:name");
   await press(page, "Save");
-  await see(page, "NOPERM");
+  await see(page, /no permissions to run the 'set' command. Switch user/);
 
   redis("acl deluser reader");
   await page.getByRole("button", { name: "Log in" }).waitFor();
@@ -52,4 +82,5 @@ test("a node serves the console over TLS", async (t) => {
   const page = await cluster.open(t, url, { ignoreHTTPSErrors: true });
   await logIn(page, "default", "sésame");
   await page.getByRole("row", { name: /^C (leader|follower) healthy/ }).waitFor();
+  await see(page.getByRole("region", { name: "Certificates" }), /\d+ (days|years) left/);
 });

@@ -1,30 +1,21 @@
 // Requests to /ui/api/. The credentials are kept in memory only.
 
-import { concat, encode, formatSize } from "./bytes.js";
+import { concat, encode, formatSize, toBase64 } from "./bytes.js";
+import { ApiError, replyError } from "./errors.js";
 import { encodeCommands, parseReplies, text } from "./resp.js";
 
 /** @import { Command, Reply } from "./resp.js" */
 
+export { ApiError };
+
 const REPLY_BYTES_MAX = 32 << 20;
 const GET_TIMEOUT_MS = 4000;
 const POST_TIMEOUT_MS = 40_000;
-const UNKNOWN = "if this was a write, it may have been applied";
 
 /** Fires "unauthorized" when a node rejects the credentials. */
 export const session = new EventTarget();
 /** @type {Record<string, string>} */
 let authorization = {};
-
-export class ApiError extends Error {
-  /**
-   * @param {string} code
-   * @param {string} message
-   */
-  constructor(code, message) {
-    super(message);
-    this.code = code;
-  }
-}
 
 /**
  * @param {string} user
@@ -32,17 +23,17 @@ export class ApiError extends Error {
  * @returns {void}
  */
 export function setCredentials(user, password) {
-  const binary = String.fromCharCode(...encode(`${user}:${password}`));
-  authorization = { Authorization: `Basic ${btoa(binary)}` };
+  authorization = { Authorization: `Basic ${toBase64(encode(`${user}:${password}`))}` };
 }
 
 /**
  * Sends a GET, or a POST if there is content. Throws unless the status is 200.
  * @param {string} path
  * @param {{type: string, body: BodyInit}} [content]
+ * @param {boolean} mayWrite
  * @returns {Promise<Response>}
  */
-async function send(path, content) {
+async function send(path, content, mayWrite = content !== undefined) {
   const credentials = authorization;
   const response = await fetch(path, {
     method: content ? "POST" : "GET",
@@ -50,16 +41,41 @@ async function send(path, content) {
     body: content?.body,
     signal: AbortSignal.timeout(content ? POST_TIMEOUT_MS : GET_TIMEOUT_MS),
   }).catch(() => {
-    const message = `no answer from ${location.host}`;
-    throw new ApiError("offline", content ? `${message}; ${UNKNOWN}` : message);
+    throw lostReply(mayWrite);
   });
   if (response.ok) return response;
-  const fallback = { error: "http", message: `HTTP status ${response.status}; ${UNKNOWN}` };
-  const { error, message } = await response.json().catch(() => fallback);
+  // A proxy's error page has no code.
+  const { error, message } = await response.json().catch(() => ({}));
   if (response.status === 401 && credentials === authorization) {
     session.dispatchEvent(new Event("unauthorized"));
   }
-  throw new ApiError(error, message);
+  const isLost = !error || !message || error === "unknown_outcome";
+  throw isLost ? lostReply(mayWrite) : new ApiError(error, message);
+}
+
+/**
+ * @param {boolean} mayWrite
+ * @returns {ApiError}
+ */
+function lostReply(mayWrite) {
+  if (mayWrite) return new ApiError("unknown_outcome");
+  const remedy = "Check that it runs, or open the console of another node";
+  return new ApiError("offline", `The node at ${location.host} does not answer. ${remedy}`);
+}
+
+/**
+ * Posts JSON to a route that answers with one RESP reply. An error reply is thrown.
+ * @param {string} path
+ * @param {object} body
+ * @param {boolean} mayWrite
+ * @returns {Promise<Reply>}
+ */
+export async function callRoute(path, body, mayWrite = false) {
+  const content = { type: "application/json", body: JSON.stringify(body) };
+  const received = await (await send(path, content, mayWrite)).arrayBuffer().catch(() => []);
+  const [reply] = parseReplies(new Uint8Array(received));
+  if (!reply) throw lostReply(mayWrite);
+  return expectSuccess(reply);
 }
 
 /**
@@ -96,10 +112,7 @@ export async function pipeline(db, commands, bytesMax = REPLY_BYTES_MAX) {
     }
   }
   const replies = parseReplies(concat(chunks));
-  if (replies.length < commands.length) {
-    const message = "the connection closed, or 30 seconds passed, without a reply";
-    throw new ApiError("unknown_outcome", `${message}; ${UNKNOWN}`);
-  }
+  if (replies.length < commands.length) throw lostReply(true);
   return replies.slice(0, commands.length);
 }
 
@@ -119,6 +132,6 @@ export async function call(db, command, bytesMax) {
  * @returns {Reply}
  */
 export function expectSuccess(reply) {
-  if (reply.type === "-") throw new ApiError("reply", text(reply));
+  if (reply.type === "-") throw replyError(text(reply));
   return reply;
 }

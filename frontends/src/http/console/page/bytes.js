@@ -96,6 +96,24 @@ export function concat(parts) {
 }
 
 /**
+ * @param {Uint8Array} one
+ * @param {Uint8Array} other
+ * @returns {number} negative, zero or positive, by byte order
+ */
+export function compare(one, other) {
+  const at = one.findIndex((byte, position) => byte !== other[position]);
+  return at < 0 || at === other.length ? one.length - other.length : one[at] - other[at];
+}
+
+/**
+ * @param {Uint8Array} bytes
+ * @returns {string}
+ */
+export function toBase64(bytes) {
+  return btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""));
+}
+
+/**
  * Returns the escaped start of the bytes, and their size if more follow.
  * @param {Uint8Array} bytes
  * @param {number} limit

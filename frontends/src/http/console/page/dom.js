@@ -1,5 +1,7 @@
 // DOM helpers. Strings always become text nodes; nothing in the console parses markup.
 
+import { hasCode } from "./errors.js";
+
 /** @typedef {Node | string | number | false | null | undefined} Child */
 /** @typedef {Record<string, string | number | boolean | undefined>} Attributes */
 
@@ -122,6 +124,46 @@ export function patch(parent, ...children) {
 }
 
 /**
+ * Makes the links and buttons in a container one tab stop. The arrow keys move among them.
+ * @param {HTMLElement} container
+ * @param {number} columns the number of controls in a row
+ * @returns {() => void} to be called after the controls have changed
+ */
+export function rovingFocus(container, columns) {
+  const all = () => /** @type {HTMLElement[]} */ ([...container.querySelectorAll("a, button")]);
+  const update = () => {
+    const controls = all();
+    const stop =
+      controls.find((control) => control === document.activeElement) ??
+      container.querySelector("[tabindex='0']") ??
+      controls[0];
+    controls.forEach((control) => (control.tabIndex = control === stop ? 0 : -1));
+  };
+  container.addEventListener("focusin", update);
+  container.addEventListener("keydown", (event) => {
+    const controls = all();
+    const at = controls.findIndex((control) => control === event.target);
+    const sideways = columns > 1 && { ArrowLeft: at - 1, ArrowRight: at + 1 };
+    const ends = { Home: 0, End: controls.length - 1 };
+    const to = { ArrowUp: at - columns, ArrowDown: at + columns, ...ends, ...sideways }[event.key];
+    if (to === undefined || event.altKey) return;
+    event.preventDefault();
+    controls[to]?.focus();
+  });
+  update();
+  return update;
+}
+
+/**
+ * @param {number} count
+ * @param {string} noun
+ * @returns {string}
+ */
+export function plural(count, noun) {
+  return `${count.toLocaleString()} ${noun}${count === 1 ? "" : "s"}`;
+}
+
+/**
  * @param {unknown} error
  * @returns {string}
  */
@@ -139,6 +181,7 @@ export class StatusLine {
    * @returns {void}
    */
   show(text, isError = false) {
+    this.element.classList.remove("warn");
     this.element.classList.toggle("error", isError);
     this.element.textContent = text;
   }
@@ -155,6 +198,19 @@ export class StatusLine {
       if (result) this.show(result);
     } catch (error) {
       this.show(describe(error), true);
+      if (hasCode(error, "unknown_outcome")) this.element.classList.replace("error", "warn");
     }
+  }
+
+  /**
+   * As `run`, but does nothing while an earlier action runs, so a double click writes only once.
+   * @param {() => Promise<string | void>} action
+   * @returns {Promise<void>}
+   */
+  async runAlone(action) {
+    if (this.element.ariaBusy) return;
+    this.element.ariaBusy = "true";
+    await this.run(action);
+    this.element.ariaBusy = null;
   }
 }

@@ -1,14 +1,22 @@
 // The console's entry point: login, navigation and theme.
 
-import { ApiError, callJson, session, setCredentials } from "./api.js";
-import { clusterView } from "./cluster.js";
+import { callJson, session, setCredentials } from "./api.js";
+import { verdict } from "./cluster/verdict.js";
+import { clusterView } from "./cluster/view.js";
+import { CourseView } from "./diagram/course.js";
 import { describe, html, patch } from "./dom.js";
-import { KeysView } from "./keys.js";
+import { hasCode } from "./errors.js";
+import { KeysView } from "./keys/view.js";
 import { Nodes } from "./nodes.js";
-import { PromptView } from "./prompt.js";
+import { PromptView } from "./prompt/view.js";
 import { logsCard } from "./raft.js";
 
-/** @typedef {{element: HTMLElement, refresh?: () => void}} View */
+/**
+ * @typedef {object} View
+ * @property {HTMLElement} element
+ * @property {() => void} [refresh] called when the view appears
+ * @property {() => void} [follow] called when only the query in the URL's fragment changes
+ */
 
 const RETRY_MS = 1000;
 
@@ -60,19 +68,20 @@ async function start() {
     nodes.addEventListener("change", () => summarize(nodes), { signal: ended });
     /** @type {Record<string, View>} */
     const views = {
-      ...(playground && { Playground: { element: playground.playgroundView(nodes, ids) } }),
+      ...(playground && { Playground: { element: playground.playgroundView(nodes, ids, ended) } }),
       Cluster: { element: clusterView(nodes, ended) },
       Raft: { element: logsCard(nodes, 24) },
       Keys: new KeysView(),
       Prompt: new PromptView(),
+      Course: new CourseView(ended),
     };
     navigate(views, mode.playground_url, ended);
   } catch (error) {
-    const isWrong = error instanceof ApiError && error.code === "unauthorized";
+    const isWrong = hasCode(error, "unauthorized");
     if (isSubmitted) {
       part("login-error").textContent = isWrong ? "Wrong user or password." : describe(error);
     } else if (!ended.aborted) {
-      patch(part("main"), html("p", { class: "notice" }, `${describe(error)}; retrying…`));
+      patch(part("main"), html("p", { class: "notice" }, `${describe(error)} Retrying…`));
       setTimeout(start, RETRY_MS);
     }
   }
@@ -85,12 +94,11 @@ async function start() {
 function summarize(nodes) {
   const cluster = nodes.bestView()?.cluster;
   const problems = nodes.troubles().length;
-  const isHidden = nodes.all().some((node) => node.problem?.code === "forbidden");
   let text = cluster?.leader ? `Leader ${cluster.leader}, term ${cluster.term}` : "No leader";
   if (!cluster) text = "No node answers";
   if (problems > 0) text += problems === 1 ? ", 1 problem" : `, ${problems} problems`;
-  const kind = cluster?.leader && problems === 0 ? "leader" : "stopped";
-  patch(part("summary"), !isHidden && html("span", { class: `badge ${kind}` }, text));
+  const { tone } = verdict(nodes);
+  patch(part("summary"), tone !== "muted" && html("span", { class: `badge ${tone}` }, text));
 }
 
 /**
@@ -108,10 +116,11 @@ function navigate(views, playgroundUrl, ended) {
   const show = () => {
     const chosen = Math.max(
       0,
-      links.findIndex((link) => link.hash === location.hash),
+      links.findIndex((link) => link.hash === location.hash.split(/[/?]/)[0]),
     );
     links.forEach((link, position) => (link.ariaCurrent = position === chosen ? "page" : null));
     const view = views[names[chosen]];
+    if (view.element.isConnected) return view.follow?.();
     part("main").replaceChildren(view.element);
     document.title = `${names[chosen]} · raftkv`;
     view.refresh?.();

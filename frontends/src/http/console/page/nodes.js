@@ -1,7 +1,8 @@
 // Polls every member for its own view of the cluster, and keeps the latest answers.
 
-import { ApiError, callJson } from "./api.js";
+import { callJson } from "./api.js";
 import { describe } from "./dom.js";
+import { ApiError } from "./errors.js";
 
 /**
  * These mirror `NodeState` in frontends/src/console.rs.
@@ -13,13 +14,16 @@ import { describe } from "./dom.js";
  *   bytes: number}} Entry
  * @typedef {{time_us: number, level: string, fields: Record<string, string>}} LogLine
  * @typedef {{bounds_ns: number[], counts: number[]}} Histogram
- * @typedef {{cluster: {leader: string | null, term: number, commit_index: number,
- *   quorum: boolean | null, failures_tolerated: number | null, members: Member[]},
- *   role: string, vote: string | null, applied_index: number,
+ * @typedef {{node_memory_bytes: number, disk_available_bytes: number | null,
+ *   disk_total_bytes: number | null, backup_age_s: number | null, archive_lag_ms: number | null,
+ *   certificate_left_s: number | null}} Resources
+ * @typedef {{cluster: {reported_by: string, leader: string | null, term: number,
+ *   commit_index: number, quorum: boolean | null, failures_tolerated: number | null,
+ *   members: Member[]}, role: string, vote: string | null, applied_index: number,
  *   last_index: number, snapshot_index: number, log: Entry[], keys: number, used_memory: number,
  *   maxmemory: number, alarms: string[], events: LogLine[], isolated: boolean,
  *   active_peers: string[], commands: number, write_latency: Histogram,
- *   read_latency: Histogram}} State
+ *   read_latency: Histogram, resources?: Resources | null}} State
  */
 /**
  * @typedef {object} Node
@@ -81,23 +85,31 @@ export class Nodes extends EventTarget {
     return find(problem ? null : state) ?? find(this.bestView());
   }
 
-  /** @returns {string[]} a sentence for each alarm, and for each member that cannot serve */
+  /** @returns {string[]} a sentence for each member that cannot serve, and then for each alarm */
   troubles() {
-    return this.all().flatMap((node) => {
+    const rank = (/** @type {Node} */ node) => (this.member(node)?.ready ? 1 : 0);
+    const worstFirst = this.all().sort((one, other) => rank(one) - rank(other));
+    return worstFirst.flatMap((node) => {
       const member = this.member(node);
       const reason = member?.not_ready;
       const own = node.problem ? null : node.state?.alarms;
       const alarms = (own ?? member?.alarms.map((alarm) => alarm.message) ?? [])
-        .filter((message) => message !== reason?.message)
-        .map((message) => `Node ${node.id}: ${message}`);
-      if (reason) return [`Node ${node.id} is not ready: ${reason.message}`, ...alarms];
-      return member?.health === "unreachable" ? [`Node ${node.id} is unreachable`] : alarms;
+        .filter((message) => !reason?.message.includes(message))
+        .map((message) => `Node ${node.id}: ${message}.`);
+      if (reason) return [`Node ${node.id} is not ready: ${reason.message}.`, ...alarms];
+      if (member?.health !== "unreachable") return alarms;
+      return [`Node ${node.id} is unreachable; start it, or check its network.`];
     });
+  }
+
+  /** @returns {string[]} the codes of all members' alarms */
+  alarmCodes() {
+    return this.all().flatMap((node) => this.member(node)?.alarms.map(({ code }) => code) ?? []);
   }
 
   /** @returns {string} why no node has answered */
   problem() {
-    return this.all().find((node) => node.problem)?.problem?.message ?? "connecting…";
+    return this.#nodes.get(this.#fixedIds[0])?.problem?.message ?? "Connecting…";
   }
 
   /** @returns {void} */

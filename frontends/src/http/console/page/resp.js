@@ -15,6 +15,14 @@ const NO_BYTES = new Uint8Array();
 const decoder = new TextDecoder();
 
 /**
+ * @param {Command[number]} word
+ * @returns {Uint8Array}
+ */
+export function toBytes(word) {
+  return word instanceof Uint8Array ? word : encode(String(word));
+}
+
+/**
  * @param {Command[]} commands
  * @returns {Uint8Array<ArrayBuffer>}
  */
@@ -22,7 +30,7 @@ export function encodeCommands(commands) {
   const parts = commands.flatMap((command) => [
     encode(`*${command.length}\r\n`),
     ...command.flatMap((word) => {
-      const bytes = word instanceof Uint8Array ? word : encode(String(word));
+      const bytes = toBytes(word);
       return [encode(`$${bytes.length}\r\n`), bytes, LINE_END];
     }),
   ]);

@@ -1,13 +1,17 @@
-// The Cluster view: members, readiness, alarms, charts and recent events.
+// The Cluster view: the verdict, resources, members, alarms, charts and recent events.
 
-import { formatSize } from "./bytes.js";
+import { formatSize } from "../bytes.js";
+import { card, html, patch, table } from "../dom.js";
+import { explainPeerError } from "../errors.js";
+import { Timeline, followEvents } from "../events.js";
+import { condition } from "../nodes.js";
 import { Chart } from "./chart.js";
-import { card, html, patch, table } from "./dom.js";
-import { Timeline, followEvents } from "./events.js";
-import { condition } from "./nodes.js";
+import { gauges } from "./resources.js";
+import { verdict } from "./verdict.js";
 
-/** @import { Child } from "./dom.js" */
-/** @import { Histogram, Member, Node, Nodes, State } from "./nodes.js" */
+/** @import { Child } from "../dom.js" */
+/** @import { Histogram, Member, Node, Nodes, State } from "../nodes.js" */
+/** @import { Gauge } from "./resources.js" */
 
 const HEADINGS = ["Node", "Role", "Health", "Ready", "Lag", "Term", "Applied", "Keys", "Memory"];
 const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
@@ -18,31 +22,51 @@ const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignif
  * @returns {HTMLElement}
  */
 export function clusterView(nodes, ended) {
-  const members = html("div", { class: "scroll" });
+  const headline = html("div", { role: "status", "aria-label": "Verdict" });
+  const resources = html("div", { class: "gauges" });
+  const members = html("div", { class: "scroll", tabindex: 0 });
   const alarms = html("div", { role: "alert" });
-  nodes.addEventListener("change", () => {
-    const view = nodes.bestView();
+  const alarmsCard = card("Alarms", alarms);
+  const update = () => {
+    const [view, { tone, title, text }] = [nodes.bestView(), verdict(nodes)];
+    patch(headline, html("p", { class: `verdict ${tone}` }, html("b", {}, title), " ", text));
+    patch(resources, ...gauges(nodes).map(gaugeCard));
     const rows = nodes.all().map((node) => memberRow(node, nodes.member(node), view));
-    const note = view ? tolerance(view) : html("p", { class: "notice" }, nodes.problem());
-    patch(members, table([...HEADINGS, "Redis", "HTTP", "Version"], rows), note);
-    const raised = nodes.troubles().map((text) => html("p", { class: "notice" }, text));
-    const none = html("p", { class: "muted" }, view ? "None" : "Unknown");
-    patch(alarms, ...(raised.length > 0 ? raised : [none]));
-  });
+    patch(members, table([...HEADINGS, "Redis", "HTTP", "Version"], rows));
+    patch(alarms, ...nodes.troubles().map((text) => html("p", { class: `notice ${tone}` }, text)));
+    alarmsCard.hidden = !alarms.hasChildNodes();
+    details.hidden = tone === "muted";
+  };
 
   const events = new Timeline("Log lines of all nodes");
   followEvents(nodes, ({ node, time_us, level, fields }) => {
-    events.add(time_us / 1000, level.toLowerCase(), `${node}: ${formatLine(fields)}`);
+    // Red is for present trouble, and a logged error may be over.
+    const tone = level === "INFO" ? "" : "warn";
+    events.add(time_us / 1000, tone, `${node}: ${formatLine(fields)}`);
   });
 
-  return html(
+  const details = html(
     "div",
     { class: "stack" },
+    resources,
+    alarmsCard,
     card("Members", members),
-    card("Alarms", alarms),
     html("div", { class: "columns" }, ...charts(nodes, ended)),
     card("Recent events", events.element),
   );
+  nodes.addEventListener("change", update);
+  update();
+  return html("div", { class: "stack" }, headline, details);
+}
+
+/**
+ * @param {Gauge} gauge
+ * @returns {HTMLElement}
+ */
+function gaugeCard({ name, value, detail, fraction, tone }) {
+  const meter = { class: tone, value: fraction?.toFixed(2), role: "meter", "aria-label": name };
+  const bar = fraction !== undefined && html("progress", meter);
+  return card(name, html("b", { class: tone }, value), bar, html("small", {}, detail));
 }
 
 /**
@@ -56,19 +80,11 @@ function formatLine({ message, ...fields }) {
       role === "follower" ? (leader === "none" ? ", no leader" : ` of ${leader}`) : "";
     return `${role.replace("_", "-")}${following}, term ${term}`;
   }
+  const { reason, error, ...others } = fields;
+  const cause = fields.peer && (reason ?? error);
+  if (cause) return `${formatLine({ message, ...others })}: ${explainPeerError(cause)}`;
   const details = Object.entries(fields).map(([name, value]) => `${name}=${value}`);
   return details.length > 0 ? `${message} (${details.join(", ")})` : message;
-}
-
-/**
- * @param {State} view
- * @returns {Child}
- */
-function tolerance({ cluster: { quorum, failures_tolerated: count } }) {
-  if (count === null) return null;
-  const failures = `${count} more ${count === 1 ? "failure" : "failures"}`;
-  const text = quorum ? `The cluster tolerates ${failures}.` : "The cluster has no quorum.";
-  return html("p", { class: count > 0 ? "muted" : "error" }, text);
 }
 
 /**
@@ -80,15 +96,22 @@ function tolerance({ cluster: { quorum, failures_tolerated: count } }) {
 function memberRow(node, own, view) {
   const member = view?.cluster.members.find((member) => member.id === node.id);
   const state = node.problem ? null : node.state;
-  const role = state && member?.role === "learner" ? "learner" : condition(node);
   const health = member?.health.replace("_", " ") ?? "unknown";
-  const ready = own?.not_ready ? `no: ${own.not_ready.code}` : own?.ready ? "yes" : "–";
+  // A member that the others reach may be slow to describe itself, or too old to do so.
+  const isSilent = condition(node) === "unreachable" && health === "healthy";
+  const role = isSilent || (state && member?.role === "learner") ? member?.role : condition(node);
+  const tone = { healthy: "good", "catching up": "warn", unknown: "muted" }[health] ?? "error";
+  const ready = own?.not_ready
+    ? `no: ${own.not_ready.code.replaceAll("_", " ")}`
+    : own?.ready
+      ? "yes"
+      : "–";
   const limit = state?.maxmemory ? ` of ${formatSize(state.maxmemory)}` : "";
   return [
     html("b", {}, node.id),
     html("span", { class: `badge ${role}` }, role),
-    html("span", { class: health === "healthy" ? "good" : "error" }, health),
-    html("span", { class: own?.ready ? "good" : "error" }, ready),
+    html("span", { class: tone }, health),
+    html("span", { class: own?.ready ? "good" : own?.not_ready ? "warn" : "muted" }, ready),
     member?.lag?.toLocaleString() ?? "–",
     state?.cluster.term ?? "–",
     state?.applied_index.toLocaleString() ?? "–",

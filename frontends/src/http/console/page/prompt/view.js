@@ -1,17 +1,20 @@
 // The command prompt. Each line runs on a new connection, so the prompt itself keeps the selected
 // database and the commands of an open transaction.
 
-import { pipeline } from "./api.js";
-import { concat, encode, escape, plainText, preview, unescape } from "./bytes.js";
-import { card, describe, form, html } from "./dom.js";
-import { text } from "./resp.js";
+import { pipeline } from "../api.js";
+import { concat, encode, escape, plainText, preview, unescape } from "../bytes.js";
+import { card, describe, form, html } from "../dom.js";
+import { clusterError, hasCode } from "../errors.js";
+import { text } from "../resp.js";
+import { Docs } from "./docs.js";
+import { CommandLine } from "./line.js";
 
-/** @import { Reply } from "./resp.js" */
+/** @import { Reply } from "../resp.js" */
 
 const STRING_BYTES_MAX = 16 << 10;
 const LINES_MAX = 1000;
 const CHARS_MAX = 100_000;
-const HISTORY_MAX = 100;
+const REPLIES_MAX = 100;
 /** Their effect would end with the connection, while their reply suggests otherwise. */
 const CONNECTION_COMMANDS = /^(auth|hello|reset|quit|watch|monitor|[ps]?subscribe)$/;
 /** A part of a word: text in double quotes, in single quotes, or without quotes. */
@@ -51,7 +54,8 @@ function* lines(reply) {
   const { type, bytes, items } = reply;
   if (type === "_") yield "(nil)";
   else if (type === ":") yield `(integer) ${text(reply)}`;
-  else if (type === "-") yield `(error) ${plainText(bytes) ?? escape(bytes)}`;
+  else if (type === "-")
+    yield `(error) ${clusterError(text(reply))?.message ?? plainText(bytes) ?? escape(bytes)}`;
   else if (type === "$") yield `"${preview(bytes, STRING_BYTES_MAX).replaceAll('"', '\\"')}"`;
   else if (type !== "*") yield plainText(bytes) ?? escape(bytes);
   else if (items.length === 0) yield "(empty array)";
@@ -80,41 +84,77 @@ function format(reply) {
   return output;
 }
 
+/**
+ * @param {Uint8Array[]} words
+ * @param {number} db
+ * @returns {string | null} the question to ask before a command that deletes in bulk
+ */
+function flushQuestion(words, db) {
+  const [name, ...args] = words.map((word) => escape(word).toLowerCase());
+  if (name === "flushall") return "Delete every key in all databases?";
+  if (name === "flushdb") return `Delete every key in database ${db}?`;
+  if (name === "function" && args.includes("flush")) return "Delete all function libraries?";
+  if (name === "script" && args[0] === "flush") return "Delete all cached scripts?";
+  const mayFlush = name === "eval" && /flush(all|db)/.test(args[0]);
+  return mayFlush ? "Run a script that may delete every key?" : null;
+}
+
 export class PromptView {
   #output = html("div", { class: "output", role: "log", tabindex: 0, "aria-label": "Replies" });
   #sign = html("span", { "aria-hidden": "true" }, "db0>");
-  #input = html("input", { "aria-label": "Command", autocomplete: "off", spellcheck: "false" });
+  #docs = new Docs();
+  #line = new CommandLine(this.#docs);
   #db = 0;
   /** @type {Uint8Array[][] | null} */
   #transaction = null;
-  /** @type {string[]} */
-  #history = [];
-  #recalled = 0;
   #previous = Promise.resolve();
 
   constructor() {
-    this.#input.addEventListener("keydown", (event) => this.#recall(event));
+    const { input, hint, list } = this.#line;
     const run = html("button", { class: "primary" }, "Run");
-    const line = form(() => this.#submit(), { class: "row prompt" }, this.#sign, this.#input, run);
-    const hint = "Redis commands, quoted as in redis-cli. The arrow keys recall earlier lines.";
-    this.element = card("Command prompt", html("p", { class: "muted" }, hint), this.#output, line);
+    const line = form(() => this.#submit(), { class: "row prompt" }, this.#sign, input, run, list);
+    const usage =
+      "Redis commands, quoted as in redis-cli. Tab completes, the arrow keys recall earlier " +
+      "lines, and HELP describes a command.";
+    this.element = card(
+      "Command prompt",
+      html("p", { class: "muted" }, usage),
+      this.#output,
+      line,
+      hint,
+    );
+    // Commands also run without their documentation. HELP says why it is missing.
+    input.addEventListener("focus", () =>
+      this.#docs.load().then(
+        () => this.#line.update(),
+        () => {},
+      ),
+    );
+  }
+
+  /** @returns {void} */
+  refresh() {
+    this.#line.input.focus();
   }
 
   /** @returns {void} */
   #submit() {
-    const line = this.#input.value.trim();
+    const line = this.#line.take();
     if (!line) return;
-    this.#input.value = "";
-    this.#history = [...this.#history.slice(1 - HISTORY_MAX), line];
-    this.#recalled = this.#history.length;
+    if (/^clear$/i.test(line)) return this.#output.replaceChildren();
     const result = html("pre", {}, "…");
     this.#output.append(html("div", {}, html("b", {}, `> ${line.slice(0, 2000)}`), result));
-    if (this.#output.children.length > HISTORY_MAX) this.#output.firstChild?.remove();
+    if (this.#output.children.length > REPLIES_MAX) this.#output.firstChild?.remove();
+    this.#output.scrollTop = this.#output.scrollHeight;
     // Lines run in order, also when they are typed ahead.
     this.#previous = this.#previous.then(async () => {
-      const output = await this.#run(line).catch((error) => `(error) ${describe(error)}`);
+      const output = await this.#run(line).catch(
+        (error) =>
+          `(${hasCode(error, "unknown_outcome") ? "unknown" : "error"}) ${describe(error)}`,
+      );
       result.textContent = output;
       result.classList.toggle("error", output.startsWith("(error)"));
+      result.classList.toggle("warn", output.startsWith("(unknown)"));
       this.#sign.textContent = `db${this.#db}${this.#transaction ? "(TX)" : ""}>`;
       this.#output.scrollTop = this.#output.scrollHeight;
     });
@@ -130,6 +170,12 @@ export class PromptView {
     if (CONNECTION_COMMANDS.test(name)) {
       throw new Error(`${name.toUpperCase()} needs a lasting connection; use redis-cli`);
     }
+    if (name === "help") {
+      await this.#docs.load();
+      return this.#docs.help(words.slice(1).map((word) => escape(word).toUpperCase()));
+    }
+    const question = flushQuestion(words, this.#db);
+    if (question && !confirm(`${question} This cannot be undone.`)) return "Cancelled.";
     if (this.#transaction && name !== "exec" && name !== "discard") {
       if (name === "select") throw new Error("the prompt cannot run SELECT in a transaction");
       this.#transaction.push(words);
@@ -139,23 +185,13 @@ export class PromptView {
     this.#transaction = null;
     const replies = await pipeline(this.#db, commands);
     const last = replies[replies.length - 1];
+    const error = last.type === "-" && clusterError(text(last));
+    if (error) throw error;
     if (name === "multi" && last.type !== "-") this.#transaction = [words];
     if (name === "select" && last.type !== "-") this.#db = Number(escape(words[1]));
     return replies
       .filter((reply) => reply === last || reply.type === "-")
       .map(format)
       .join("");
-  }
-
-  /**
-   * @param {KeyboardEvent} event
-   * @returns {void}
-   */
-  #recall(event) {
-    const step = { ArrowUp: -1, ArrowDown: 1 }[event.key];
-    if (!step) return;
-    event.preventDefault();
-    this.#recalled = Math.min(Math.max(this.#recalled + step, 0), this.#history.length);
-    this.#input.value = this.#history[this.#recalled] ?? "";
   }
 }

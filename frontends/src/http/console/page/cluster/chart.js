@@ -1,6 +1,6 @@
 // A line chart of the last two minutes, with one sample per second.
 
-import { html, patch, svg } from "./dom.js";
+import { html, patch, svg } from "../dom.js";
 
 const SAMPLES = 120;
 const [WIDTH, HEIGHT, LEFT, TOP, BOTTOM] = [560, 170, 58, 10, 148];

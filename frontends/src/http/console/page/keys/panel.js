@@ -1,0 +1,117 @@
+// The panel of one key: its name, its value, and its TTL.
+
+import { call, expectSuccess, pipeline } from "../api.js";
+import { preview } from "../bytes.js";
+import { StatusLine, button, card, form, html } from "../dom.js";
+import { text } from "../resp.js";
+import { CollectionValue } from "./collection.js";
+import { documentValue } from "./document.js";
+import { keyLink } from "./link.js";
+import { stringValue } from "./string.js";
+import { COLLECTIONS, JSON_TYPE } from "./types.js";
+
+/** @import { Command, Reply } from "../resp.js" */
+/**
+ * @typedef {{db: number, key: Uint8Array, listChanged: () => void}} Target
+ * @typedef {object} Actions
+ * @property {StatusLine["runAlone"]} act runs a user's action, and shows its result
+ * @property {() => Promise<void>} reload
+ * @property {(message: string, refresh?: () => Promise<void>) => Promise<string>} written shows the
+ *   value after a write. It never throws, because the write has succeeded.
+ * @typedef {Target & Actions} Context
+ */
+
+const NAME_BYTES_MAX = 1000;
+
+/**
+ * @param {Target} target
+ * @param {string} [message] reports the write that has created the key
+ * @returns {HTMLElement}
+ */
+export function keyPanel(target, message) {
+  const { db, key } = target;
+  const body = html("div", { class: "stack" });
+  const status = new StatusLine();
+  const link = { class: "name", href: keyLink(db, key), title: "Link to this key" };
+  const name = html("a", link, preview(key, NAME_BYTES_MAX) || '""');
+  /** @type {Context} */
+  const context = { ...target, act: (action) => status.runAlone(action), reload, written };
+  const remove = button("Delete", () => context.act(() => deleteKey(context)), { class: "danger" });
+
+  /** @returns {Promise<void>} */
+  async function reload() {
+    const [kind, ttl] = await pipeline(db, [
+      ["TYPE", key],
+      ["PTTL", key],
+    ]);
+    const type = text(expectSuccess(kind));
+    remove.hidden = type === "none";
+    if (remove.hidden) body.replaceChildren(html("p", {}, "The key does not exist."));
+    else body.replaceChildren(...(await value(context, type)), ttlForm(context, ttl));
+  }
+
+  /** @type {Actions["written"]} */
+  async function written(message, refresh = reload) {
+    const note = await refresh().catch(() => " It could not be read again; press Reload.");
+    if ([document.body, remove].some((it) => it === document.activeElement)) name.focus();
+    return message + (note ?? "");
+  }
+
+  void context.act(message ? () => written(message) : reload);
+  const buttons = [button("Reload", () => context.act(reload)), remove];
+  const head = html("div", { class: "row title" }, html("p", { class: "grow" }, name), ...buttons);
+  return card(`Key in database ${db}`, head, body, status.element);
+}
+
+/**
+ * @param {Context} context
+ * @param {string} type
+ * @returns {Promise<HTMLElement[]>}
+ */
+function value(context, type) {
+  if (type in COLLECTIONS) return new CollectionValue(context, type).load();
+  return type === JSON_TYPE ? documentValue(context) : stringValue(context);
+}
+
+/**
+ * @param {Context} context
+ * @returns {Promise<string | void>}
+ */
+async function deleteKey({ db, key, written, listChanged }) {
+  if (!confirm(`Delete ${preview(key, 200)} from database ${db}?`)) return;
+  await call(db, ["DEL", key]);
+  listChanged();
+  return written("Deleted.");
+}
+
+/**
+ * @param {Context} context
+ * @param {Reply} ttl the reply to PTTL
+ * @returns {HTMLElement}
+ */
+function ttlForm({ db, key, act }, ttl) {
+  const seconds = html("input", { type: "number", min: 1, step: 1, required: true });
+  /** @type {(reply: Reply) => void} */
+  const show = (reply) => {
+    const ms = Number(text(reply));
+    seconds.placeholder = reply.type === "-" ? "unknown" : "no expiry";
+    seconds.value = ms >= 0 ? String(Math.ceil(ms / 1000)) : "";
+  };
+  show(ttl);
+  // The value is not reloaded, which would discard an unsaved edit.
+  /** @type {(command: Command, done: string) => Promise<void>} */
+  const change = (command, done) =>
+    act(async () => {
+      const [reply, now] = await pipeline(db, [command, ["PTTL", key]]);
+      show(now);
+      if (text(expectSuccess(reply)) === "1") return done;
+      return text(now) === "-2" ? "The key does not exist any more." : "The key has no TTL.";
+    });
+  return form(
+    () => change(["EXPIRE", key, seconds.valueAsNumber], "TTL set."),
+    { class: "row ttl" },
+    html("label", {}, "TTL in seconds", seconds),
+    html("button", {}, "Set TTL"),
+    button("Remove TTL", () => change(["PERSIST", key], "TTL removed.")),
+  );
+}

@@ -1,0 +1,182 @@
+// The Keys view: a search and its prefix tree, beside the selected key.
+
+import { encode, unescape } from "../bytes.js";
+import { StatusLine, button, card, describe, form, html } from "../dom.js";
+import { newKeyPanel } from "./create.js";
+import { DATABASES, keyLink, linkedKey } from "./link.js";
+import { keyPanel } from "./panel.js";
+import { KeyTree } from "./tree.js";
+import { TYPES } from "./types.js";
+
+/** @import { Search } from "./tree.js" */
+
+const SEPARATORS = {
+  ":/": ": and /",
+  ":": ":",
+  "/": "/",
+  ".": ".",
+  _: "_",
+  "-": "-",
+  "": "nothing",
+};
+
+/**
+ * A query is a prefix, or a glob pattern if it has a `*` or `?` before its last `*`. Escapes stand
+ * for literal bytes.
+ * @param {string} query
+ * @returns {Pick<Search, "prefix" | "pattern">}
+ */
+function parseQuery(query) {
+  /** @type {string[]} */
+  const tokens = query.match(/\\x[0-9a-fA-F]{2}|\\?./gsu) ?? [];
+  const isPattern = tokens.includes("*") || tokens.includes("?");
+  const literals = isPattern ? tokens.findIndex((token) => "*?[".includes(token)) : tokens.length;
+  const prefix = unescape(tokens.slice(0, literals).join(""));
+  if (/^\**$/.test(tokens.slice(literals).join(""))) return { prefix, pattern: new Uint8Array() };
+  const bytes = tokens.flatMap((token) =>
+    token[0] === "\\" ? [...unescape(token)].flatMap((byte) => [0x5c, byte]) : [...encode(token)],
+  );
+  return { prefix, pattern: Uint8Array.from(bytes) };
+}
+
+/**
+ * @param {Record<string, string | number>} labels by value
+ * @returns {HTMLSelectElement}
+ */
+function select(labels) {
+  const options = Object.entries(labels).map(([value, label]) => html("option", { value }, label));
+  return html("select", {}, ...options);
+}
+
+export class KeysView {
+  #database = select(Object.fromEntries(Array.from({ length: DATABASES }, (_, db) => [db, db])));
+  #type = select({ "": "all", ...TYPES });
+  #separators = select(SEPARATORS);
+  #query = html("input", {
+    type: "search",
+    class: "grow",
+    "aria-label": "Search",
+    placeholder: "Prefix, or pattern: *:name",
+    autocapitalize: "off",
+    spellcheck: "false",
+  });
+  #results = html("div");
+  #status = new StatusLine();
+  #detail = html(
+    "div",
+    { class: "detail" },
+    card("Key", html("p", { class: "muted" }, "Select a key to see and edit its value.")),
+  );
+  /** @type {KeyTree | undefined} The tree of the latest search, which may still be loading. */
+  #tree;
+  /** @type {Set<string>} */
+  #opened = new Set();
+
+  constructor() {
+    const search = form(
+      () => this.#search(),
+      { class: "row", role: "search" },
+      this.#query,
+      html("button", { class: "primary" }, "Search"),
+    );
+    const filters = html(
+      "div",
+      { class: "row" },
+      html("label", {}, "Database", this.#database),
+      html("label", {}, "Type", this.#type),
+      html("label", {}, "Group by", this.#separators),
+    );
+    filters.addEventListener("change", () => this.#search());
+    this.#query.addEventListener("input", () => this.#query.value || this.#search());
+    // A link to the current address causes no navigation.
+    this.#results.addEventListener("click", ({ target }) => {
+      if (target instanceof Element && target.closest("a")?.hash === location.hash) this.follow();
+    });
+    const create = button("New key", () => this.#create(), { class: "create" });
+    const left = card("Keys", create, filters, search, this.#results, this.#status.element);
+    this.element = html("div", { class: "columns browser" }, left, this.#detail);
+  }
+
+  /** @returns {void} */
+  refresh() {
+    this.#database.value = String(linkedKey()?.db ?? this.#database.value);
+    void this.#search();
+    this.follow();
+  }
+
+  /**
+   * Opens the key in the page's address.
+   * @param {string} [message]
+   * @returns {void}
+   */
+  follow(message) {
+    const target = linkedKey();
+    if (!target) return;
+    if (this.#database.value !== String(target.db)) return this.refresh();
+    this.#tree?.select(target);
+    this.#show(keyPanel({ ...target, listChanged: () => this.#search() }, message));
+  }
+
+  /**
+   * @param {HTMLElement} panel
+   * @returns {void}
+   */
+  #show(panel) {
+    this.#detail.replaceChildren(panel);
+    // On a narrow screen the panel is below the tree.
+    if (this.#detail.offsetTop > this.#results.offsetTop) this.#detail.scrollIntoView();
+  }
+
+  /** @returns {void} */
+  #create() {
+    const db = Number(this.#database.value);
+    const panel = newKeyPanel(db, (key) => {
+      if (panel.isConnected) {
+        history.pushState(null, "", keyLink(db, key));
+        this.follow("Created.");
+      }
+      void this.#search();
+    });
+    this.#tree?.select(null);
+    this.#show(panel);
+    panel.querySelector("input")?.focus();
+  }
+
+  /**
+   * @param {boolean} isAnywhere whether the query may match anywhere in a key
+   * @returns {Promise<void>}
+   */
+  async #search(isAnywhere = false) {
+    const [db, query] = [Number(this.#database.value), this.#query.value];
+    const quoted = [...unescape(query)].map((byte) => `\\x${byte.toString(16).padStart(2, "0")}`);
+    const { prefix, pattern } = parseQuery(isAnywhere ? `*${quoted.join("")}*` : query);
+    const separators = pattern.length > 0 ? "" : this.#separators.value;
+    const tree = new KeyTree(
+      { db, prefix, pattern, separators, type: this.#type.value },
+      this.#opened,
+    );
+    this.#tree = tree;
+    tree.select(linkedKey());
+    this.#status.show("Searching…");
+    const failure = await tree.load().catch(describe);
+    if (this.#tree !== tree) return;
+    if (failure) {
+      // A user who may not list keys can still open one by its name.
+      const link = html("a", { href: keyLink(db, unescape(query)) }, "Open the key with this name");
+      this.#results.replaceChildren(query && link);
+      return this.#status.show(failure, true);
+    }
+    const canWiden = !isAnywhere && /^[^*?]+$/.test(query);
+    if (canWiden && tree.keys === 0) return this.#search(true);
+    const hadFocus = [this.#results, this.#status.element].some((it) =>
+      it.matches(":focus-within"),
+    );
+    this.#results.replaceChildren(tree.element);
+    const widen = button("Search anywhere in the name", () => this.#search(true), {
+      class: "more",
+    });
+    const note = isAnywhere ? " with this text anywhere in the name" : "";
+    this.#status.element.replaceChildren(tree.summary, canWiden ? widen : note);
+    if (hadFocus) tree.element.querySelector("a")?.focus();
+  }
+}

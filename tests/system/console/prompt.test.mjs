@@ -1,0 +1,83 @@
+// The command prompt, on a follower.
+
+import assert from "node:assert/strict";
+import { after, test } from "node:test";
+
+import { checkLayouts, see, start, tabTo } from "./harness.mjs";
+
+const cluster = await start();
+after(() => cluster.stop());
+const redis = (line) => String(cluster.redis(line.split(" ")));
+const openPrompt = (t) => cluster.open(t, `${cluster.url("C")}/ui#prompt`);
+
+async function run(page, line, reply) {
+  await page.getByLabel("Command", { exact: true }).fill(line);
+  await page.keyboard.press("Enter");
+  const last = page.getByRole("log").locator("pre").last();
+  await last.filter({ hasNotText: /^…$/ }).waitFor();
+  assert.ok((await last.textContent()).includes(reply), `${line}: ${await last.textContent()}`);
+}
+
+test("the prompt quotes like redis-cli, and keeps a database and a transaction", async (t) => {
+  const page = await openPrompt(t);
+  for (const [line, reply] of [
+    ["select 2", "OK"],
+    [`set 'a b' "\\x00<b>\\"é"`, "OK"],
+    ['get "a b"', '"\\x00<b>\\"é"'],
+    ["multi", "OK"],
+    ["incr n", "QUEUED"],
+    ["reset", "(error) RESET needs a lasting connection"],
+    ["lrange none 0 -1", "QUEUED"],
+    ["exec", "1) (integer) 1\n2) (empty array)"],
+    ['get "open', "(error) unbalanced quotes"],
+    ["nosuch", "(error) ERR unknown command"],
+    ["subscribe news", "(error) SUBSCRIBE needs a lasting connection"],
+    ["info keyspace", "db2:keys=2"],
+  ]) {
+    await run(page, line, reply);
+  }
+  assert.equal(redis("-n 2 get n"), "1");
+});
+
+test("HELP and completion know commands, subcommands and keywords", async (t) => {
+  const page = await openPrompt(t);
+  await run(page, "help", "@hash");
+  await run(page, "help @hash", "HSET key field value [field value ...]");
+  await run(page, "help nosuch", "no such command");
+  await run(page, "help config get", "CONFIG GET parameter");
+  await run(page, "help expire", "EXPIRE key seconds [NX | XX | GT | LT]");
+  const input = page.getByLabel("Command", { exact: true });
+  for (const [typed, keys, line] of [
+    ["hgeta", ["Tab"], "HGETALL "],
+    ["config g", ["Tab"], "config GET "],
+    ['set "a b" 1 kee', ["Tab"], 'set "a b" 1 KEEPTTL '],
+    ["hincr", ["ArrowDown", "ArrowDown", "Enter"], "HINCRBYFLOAT "],
+    ["hincr", ["Escape", "ArrowUp", "ArrowUp"], "help config get"],
+    ["set kee", ["Tab"], "set kee"],
+  ]) {
+    await input.fill(typed);
+    for (const key of keys) await page.keyboard.press(key);
+    assert.equal(await input.inputValue(), line);
+  }
+  await input.fill("zrange");
+  await see(page.locator("#syntax"), "ZRANGE key start stop");
+  await checkLayouts(page, "prompt");
+  await tabTo(page.getByRole("button", { name: "Run" }));
+});
+
+test("a flush runs only after a confirmation", async (t) => {
+  redis("set precious 1");
+  const page = await openPrompt(t);
+  // Playwright dismisses a dialog that has no listener.
+  for (const line of ["flushall", "FlushDB async", '"\\x66lushall"', "function flush"]) {
+    await run(page, line, "Cancelled.");
+  }
+  await run(page, `eval "redis.call('FLUSHALL')" 0`, "Cancelled.");
+  await run(page, "multi", "OK");
+  await run(page, "flushdb", "Cancelled.");
+  await run(page, "exec", "(empty array)");
+  assert.equal(redis("exists precious"), "1");
+  page.once("dialog", (dialog) => dialog.accept());
+  await run(page, "flushdb", "OK");
+  assert.equal(redis("exists precious"), "0");
+});
