@@ -97,7 +97,8 @@ fn tree_listing_groups_and_filters_alike_with_and_without_the_index() {
             }
         }
         let expected = Vec::from_iter(groups.iter().map(|(name, keys)| {
-            let is_filtered = !(suffix.is_empty() && type_name.is_empty())
+            let is_filtered = !suffix.is_empty()
+                || !type_name.is_empty()
                 || !permitted.iter().any(|it| name.starts_with(it));
             Reply::Array(match i64::try_from(keys.len()).unwrap() {
                 1 => vec![Reply::bulk(keys[0].0), Reply::bulk(keys[0].1)],
