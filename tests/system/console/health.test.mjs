@@ -17,13 +17,20 @@ const redis = (line) => cluster.redis(line.split(" "));
 const verdict = (page, text) => see(page.getByLabel("Verdict"), text);
 const gauge = (page, name, text) => see(page.getByRole("region", { name }), text);
 
-/** Replaces some resources in node B's reports, and gives the other nodes an empty disk. */
-function report(page, resources) {
+/** Lets `change` edit or delay each node's report. */
+function intercept(page, change) {
   return page.route(/api\/node/, async (route) => {
     const json = await (await fetch(route.request().url())).json();
-    const disk = { disk_total_bytes: 100 * 2 ** 30, disk_available_bytes: 90 * 2 ** 30 };
-    Object.assign(json.resources ?? {}, disk, json.cluster?.reported_by === "B" && resources);
+    if (!json.error) await change(json);
     await route.fulfill({ json, status: json.error ? 503 : 200 });
+  });
+}
+
+/** Replaces some resources in node B's reports, and gives the other nodes an empty disk. */
+function report(page, resources) {
+  return intercept(page, (json) => {
+    const disk = { disk_total_bytes: 100 * 2 ** 30, disk_available_bytes: 90 * 2 ** 30 };
+    Object.assign(json.resources ?? {}, disk, json.cluster.reported_by === "B" && resources);
   });
 }
 
@@ -45,6 +52,35 @@ test("a healthy cluster needs no action, until a resource nears its limit", asyn
     await report(page, resources);
     await gauge(page, name, value);
     await verdict(page, step);
+  }
+});
+
+test("free space is red for a full disk, but not for a hung one", async (t) => {
+  const page = await cluster.open(t, cluster.url("A"));
+  const red = page.getByRole("region", { name: "Disk" }).locator("b.error");
+  for (const [code, count] of Object.entries({ disk_hung: 0, disk_full: 1 })) {
+    await intercept(page, (json) => {
+      json.alarms = [code];
+      for (const member of json.cluster.members) member.alarms = [{ code, message: code }];
+    });
+    await gauge(page, "Alarms", code);
+    assert.equal(await red.count(), count, code);
+  }
+});
+
+test("a leader that is slow to answer is not charted as idle", async (t) => {
+  const page = await cluster.open(t, "about:blank");
+  let committed = 0;
+  await intercept(page, async (json) => {
+    json.cluster.commit_index = committed += 100;
+    if (json.role === "leader") await sleep(2000);
+  });
+  await page.goto(cluster.url("A"));
+  await gauge(page, "Throughput", /log entries\s*[1-9]/);
+  const chart = page.getByRole("region", { name: "Throughput" });
+  for (let sample = 0; sample < 10; sample++) {
+    assert.doesNotMatch(await chart.innerText(), /log entries\s*0\/s/);
+    await sleep(300);
   }
 });
 
@@ -89,6 +125,7 @@ test("a lost quorum is explained in every view", async (t) => {
 
   await press(playground, "Kill B");
   await verdict(page, /Not serving.*A cannot reach B and C. Start or reconnect 1 of them/);
+  await verdict(page, "If node A is only cut off, the others may still be serving.");
   await see(page, /Node A.*no quorum.*B: unreachable, C: unreachable/);
   await see(page, "no: no leader");
   await see(page, /peer unreachable \(peer=C\): .*; (start|check)/);

@@ -25,7 +25,7 @@ const UNKNOWN = { value: "Unknown", detail: "No node reports it" };
 /** @type {Array<[string, (samples: Sample[]) => Reading, RegExp]>} With the related alarms. */
 const GAUGES = [
   ["Memory", memory, /memory/],
-  ["Disk", disk, /^disk_/],
+  ["Disk", disk, /^disk_full/],
   ["Last backup", backup, /^backup_/],
   ["Archive", archive, /^archive_/],
   ["Certificates", certificates, /^certificate_/],

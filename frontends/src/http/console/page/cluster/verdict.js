@@ -65,7 +65,12 @@ function withoutQuorum({ cluster }, members) {
     const text =
       `There is no quorum: node ${cluster.reported_by} cannot reach ${list.format(down)}. ` +
       `Start or reconnect ${which}; if the data is lost, see raftkv recover --help.`;
-    return { tone: "error", title: "Not serving.", text };
+    // A node cannot tell a partition from a stopped majority.
+    const partition =
+      2 * down.length > voters.length
+        ? ` If node ${cluster.reported_by} is only cut off, the others may still be serving.`
+        : "";
+    return { tone: "error", title: "Not serving.", text: text + partition };
   }
   const unready = members.flatMap(({ id, not_ready }) => (not_ready ? { id, ...not_ready } : []));
   const cause = unready.find(({ code }) => !/^(no_|leader_)/.test(code)) ?? unready[0];

@@ -136,20 +136,24 @@ function charts(nodes, ended) {
     (ms) => `${compact.format(ms)} ms`,
   );
   let before = nodes.live();
+  /** @type {Array<{id: string, state: State, old: State, seconds: number}>} */
+  let changes = [];
   const timer = setInterval(() => {
     const now = nodes.live();
-    const changes = now.flatMap(({ id, state, time }) => {
+    changes = now.flatMap(({ id, state, time }) => {
       const old = before.find((node) => node.id === id);
-      // A restart resets the counters.
-      if (!old || time === old.time || state.commands < old.state.commands) return [];
-      return [{ state, old: old.state, seconds: (time - old.time) / 1000 }];
+      // A restart resets the counters. A hidden page does not poll.
+      if (!old || state.commands < old.state.commands || document.hidden) return [];
+      // A node that is slow to answer keeps its last rates, so that it does not count as idle.
+      if (time === old.time) return changes.filter((change) => change.id === id);
+      return [{ id, state, old: old.state, seconds: (time - old.time) / 1000 }];
     });
     before = now;
     const commands = changes.map((it) => (it.state.commands - it.old.commands) / it.seconds);
     const entries = changes
       .filter((it) => it.state.role === "leader" && it.old.role === "leader")
       .map((it) => (it.state.cluster.commit_index - it.old.cluster.commit_index) / it.seconds);
-    throughput.add(changes.length ? [sum(commands), Math.max(0, sum(entries))] : [null, null]);
+    throughput.add([commands, entries].map((it) => (it.length ? Math.max(0, sum(it)) : null)));
     latency.add([
       ...quantilesMs(changes.map((it) => [it.old.write_latency, it.state.write_latency])),
       ...quantilesMs(changes.map((it) => [it.old.read_latency, it.state.read_latency])),
