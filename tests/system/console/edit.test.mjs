@@ -191,3 +191,30 @@ test("the edit route refuses other commands and malformed calls", async () => {
     assert.equal((await response.json()).error, "invalid_body");
   }
 });
+
+test("a document cannot be saved under a path that is not open", async (t) => {
+  redis('json.set settings $ {"a":1}');
+  const page = await open(t, "settings");
+  await field(page, "Document").fill('{"a":2}');
+  await field(page, "Path").fill("$.a");
+  assert.equal(await page.getByRole("button", { name: "Save" }).count(), 0);
+  await save(page, { Path: "$" });
+  assert.equal(redis("json.get settings"), '{"a":2}');
+});
+
+test("an edit does not merge two members of a set", async (t) => {
+  redis("sadd pair a b");
+  const page = await open(t, "pair");
+  await press(page, "Edit member a");
+  await save(page, { Member: "b" }, "the set has this member already");
+  await save(page, { Member: "a" });
+  assert.equal(redis("scard pair"), "2");
+});
+
+test("a backslash that starts no escape is saved", async (t) => {
+  redis("hset classes a 1");
+  const page = await open(t, "classes");
+  await press(page, "Add field");
+  await save(page, { Field: "App\\Models\\admin", Value: "2" }, "Added.");
+  assert.equal(redis("hget classes App\\Models\\admin"), "2");
+});

@@ -211,3 +211,29 @@ test("a page of another origin cannot run a command", async (t) => {
   }
   assert.equal(redis("exists forged"), "0");
 });
+
+for (const [what, key, query, shown] of [
+  ["a backslash", "App\\Models", "App\\Mod", "App\\\\Models"],
+  ["a question mark", "page?a[0]=1", "page?a[0]=1", "page?a[0]=1"],
+  ["a star", "rate*2", "rate\\*", "rate*2"],
+  ["outer spaces", " a b ", " a", "\\x20a b\\x20"],
+]) {
+  test(`a name with ${what} is found and shown`, async (t) => {
+    cluster.redis(["set", key, "1"]);
+    const page = await openKeys(t);
+    await search(page, query);
+    assert.deepEqual(await rows(page), [shown]);
+  });
+}
+
+test("on a phone, the selected key's value scrolls into view", async (t) => {
+  redis(`-n 6 mset ${[..."abcdefghijklmnopqrst"].join(" 1 ")} 1`);
+  const viewport = { width: 360, height: 740 };
+  const page = await cluster.open(t, `${cluster.url("B")}/ui#keys?db=6&key=t`, { viewport });
+  await see(page, "20 keys");
+  for (const step of [() => {}, () => select(page, "", "a")]) {
+    await step();
+    const { y, height } = await page.getByLabel("Value").boundingBox();
+    assert.ok(y >= 0 && y + height <= viewport.height, `the value is at ${y}`);
+  }
+});

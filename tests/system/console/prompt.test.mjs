@@ -73,6 +73,7 @@ test("a flush runs only after a confirmation", async (t) => {
     await run(page, line, "Cancelled.");
   }
   await run(page, `eval "redis.call('FLUSHALL')" 0`, "Cancelled.");
+  await run(page, "ft.dropindex products DD", "Cancelled.");
   await run(page, "multi", "OK");
   await run(page, "flushdb", "Cancelled.");
   await run(page, "exec", "(empty array)");
@@ -80,4 +81,26 @@ test("a flush runs only after a confirmation", async (t) => {
   page.once("dialog", (dialog) => dialog.accept());
   await run(page, "flushdb", "OK");
   assert.equal(redis("exists precious"), "0");
+});
+
+test("unquoted JSON is refused, not stored without its quotes", async (t) => {
+  const page = await openPrompt(t);
+  await run(page, 'set json {"a":1}', "a closing quote must end its word");
+  await run(page, `mset json '{"a":1}'  "" ''`, "OK");
+  assert.equal(redis("get json"), '{"a":1}');
+});
+
+test("only ASCII spaces separate words", async (t) => {
+  await run(await openPrompt(t), "rpush names a\u3000b\u00a0", "(integer) 1");
+  assert.equal(redis("lindex names 0"), "a\u3000b\u00a0");
+});
+
+test("DISCARD runs nothing, even if the node would refuse MULTI", async (t) => {
+  const page = await openPrompt(t);
+  await run(page, "multi", "OK");
+  await run(page, "set discarded 1", "QUEUED");
+  redis("acl setuser default -multi");
+  t.after(() => redis("acl setuser default +@all"));
+  await run(page, "discard", "");
+  assert.equal(redis("exists discarded"), "0");
 });

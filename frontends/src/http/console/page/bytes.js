@@ -67,16 +67,18 @@ export function escape(bytes) {
 }
 
 /**
- * Resolves the escapes of redis-cli: \xHH, \n, \r, \t, \b, \a, and \ before any other character.
+ * Resolves \xHH, \n, \r, \t and \\. Any other backslash stays, as in `App\Models`.
  * @param {string} text
+ * @param {RegExp} [others] further characters that a backslash escapes, as in redis-cli
  * @returns {Uint8Array}
  */
-export function unescape(text) {
+export function unescape(text, others) {
   // The split leaves the escapes at the odd positions.
   const parts = text.split(/\\(x[0-9a-fA-F]{2}|.)/su).map((part, position) => {
     if (position % 2 === 0) return encode(part);
     if (part.length === 3) return Uint8Array.of(parseInt(part.slice(1), 16));
-    return encode(ESCAPED[part] ?? part);
+    const isEscape = "nrt\\".includes(part) || others?.test(part);
+    return encode(isEscape ? (ESCAPED[part] ?? part) : `\\${part}`);
   });
   return concat(parts);
 }
@@ -122,6 +124,16 @@ export function toBase64(bytes) {
 export function preview(bytes, limit) {
   if (bytes.length <= limit) return escape(bytes);
   return `${escape(bytes.subarray(0, limit))}… (${formatSize(bytes.length)})`;
+}
+
+/**
+ * As `preview`, but an empty name and a space at either end are visible.
+ * @param {Uint8Array} name
+ * @param {number} limit
+ * @returns {string}
+ */
+export function previewName(name, limit) {
+  return preview(name, limit).replace(/^ | $/g, "\\x20") || '""';
 }
 
 /**

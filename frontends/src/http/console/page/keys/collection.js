@@ -1,7 +1,7 @@
 // Shows the elements of a collection, and the forms that find, add, edit and remove one.
 
 import { call } from "../api.js";
-import { formatSize, preview } from "../bytes.js";
+import { formatSize, preview, previewName } from "../bytes.js";
 import { button, form, html, plural, rovingFocus, table } from "../dom.js";
 import { hasCode } from "../errors.js";
 import { text } from "../resp.js";
@@ -122,7 +122,7 @@ export class CollectionValue {
    */
   #cells(row) {
     const { noun, nameColumn, edit } = this.#commands;
-    const name = `${noun} ${preview(row[nameColumn], NAME_BYTES_MAX) || '""'}`;
+    const name = `${noun} ${previewName(row[nameColumn], NAME_BYTES_MAX)}`;
     /** @type {(verb: string, action: () => Promise<string | void>) => HTMLElement} */
     const control = (verb, action) =>
       button(verb, () => this.#context.act(action), { "aria-label": `${verb} ${name}` });

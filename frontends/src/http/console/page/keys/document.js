@@ -26,9 +26,19 @@ export async function documentValue(context) {
   const title = "A JSONPath, such as $.items[0]";
   const input = html("input", { value: "$", required: true, pattern: "\\$.*", title });
   const body = html("div", { class: "stack" });
+  const hint = note("Press Open to see this path.");
+  let opened = "$";
+  // Under another path, Save would seem to write there, but replace the part that is open.
+  const hideIfOutdated = () => {
+    body.hidden = input.value !== opened;
+    hint.hidden = !body.hidden;
+  };
+  input.addEventListener("input", hideIfOutdated);
   /** @type {(path: string) => Promise<void>} */
   const show = async (path) => {
     body.replaceChildren(...(await part(context, path, () => show(path))));
+    opened = path;
+    hideIfOutdated();
   };
   await show("$");
   const chooser = form(
@@ -37,7 +47,7 @@ export async function documentValue(context) {
     html("label", { class: "inline grow" }, "Path", input),
     html("button", {}, "Open"),
   );
-  return [note("JSON document"), chooser, body];
+  return [note("JSON document"), chooser, hint, body];
 }
 
 /**

@@ -1,7 +1,7 @@
 // The panel of one key: its name, its value, and its TTL.
 
 import { call, expectSuccess, pipeline } from "../api.js";
-import { preview } from "../bytes.js";
+import { previewName } from "../bytes.js";
 import { StatusLine, button, card, form, html } from "../dom.js";
 import { text } from "../resp.js";
 import { CollectionValue } from "./collection.js";
@@ -33,7 +33,7 @@ export function keyPanel(target, message) {
   const body = html("div", { class: "stack" });
   const status = new StatusLine();
   const link = { class: "name", href: keyLink(db, key), title: "Link to this key" };
-  const name = html("a", link, preview(key, NAME_BYTES_MAX) || '""');
+  const name = html("a", link, previewName(key, NAME_BYTES_MAX));
   /** @type {Context} */
   const context = { ...target, act: (action) => status.runAlone(action), reload, written };
   const remove = button("Delete", () => context.act(() => deleteKey(context)), { class: "danger" });
@@ -78,7 +78,7 @@ function value(context, type) {
  * @returns {Promise<string | void>}
  */
 async function deleteKey({ db, key, written, listChanged }) {
-  if (!confirm(`Delete ${preview(key, 200)} from database ${db}?`)) return;
+  if (!confirm(`Delete ${previewName(key, 200)} from database ${db}?`)) return;
   await call(db, ["DEL", key]);
   listChanged();
   return written("Deleted.");

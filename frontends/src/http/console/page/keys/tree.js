@@ -1,7 +1,7 @@
 // The prefix tree of one search. A folder reads a page of its entries when it is opened.
 
 import { callRoute } from "../api.js";
-import { compare, preview, toBase64 } from "../bytes.js";
+import { compare, previewName, toBase64 } from "../bytes.js";
 import { button, describe, html, plural, rovingFocus } from "../dom.js";
 import { text } from "../resp.js";
 import { keyLink } from "./link.js";
@@ -185,8 +185,9 @@ export class KeyTree {
  * @returns {void}
  */
 function addRow({ list, prefix, depth }, control, name, detail) {
-  const whole = preview(name, NAME_BYTES_MAX) || '""';
-  const rest = depth > 0 && preview(name.subarray(prefix.length), NAME_BYTES_MAX);
+  const whole = previewName(name, NAME_BYTES_MAX);
+  const hasRest = depth > 0 && name.length > prefix.length;
+  const rest = hasRest && previewName(name.subarray(prefix.length), NAME_BYTES_MAX);
   control.title = control.ariaLabel = whole;
   control.ariaDescription = detail.textContent;
   control.append(html("span", { class: "grow" }, rest || whole), detail);

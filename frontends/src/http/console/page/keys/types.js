@@ -88,6 +88,20 @@ async function editField([field, old], value, run) {
   return { ...change, writes: [["HSETEX", "KEEPTTL", "FIELDS", 1, field, value]] };
 }
 
+/** @type {NonNullable<Collection["edit"]>} */
+async function editMember([old], member, run) {
+  /** @type {Change} */
+  const change = { checks: [[["SISMEMBER", old], "1"]], writes: [["SADD", member]] };
+  if (compare(old, member) === 0) return change;
+  if (text(await run("SISMEMBER", member)) === "1") {
+    throw new Error("Not saved: the set has this member already.");
+  }
+  change.checks.push([["SISMEMBER", member], "0"]);
+  // Removing the only member first would delete the key, and with it the TTL.
+  change.writes.push(["SREM", old]);
+  return change;
+}
+
 /** @type {Record<string, Collection>} */
 export const COLLECTIONS = {
   hash: {
@@ -140,11 +154,7 @@ export const COLLECTIONS = {
     fields: () => [bytesEditor("Member")],
     add: ([member]) => ({ checks: [[["SISMEMBER", member], "0"]], writes: [["SADD", member]] }),
     remove: ([member]) => ({ checks: [], writes: [["SREM", member]] }),
-    // Removing the only member first would delete the key, and with it the TTL.
-    edit: async ([old], member) => ({
-      checks: [[["SISMEMBER", old], "1"]],
-      writes: [["SADD", member], ...(compare(old, member) === 0 ? [] : [["SREM", old]])],
-    }),
+    edit: editMember,
   },
   zset: {
     noun: "member",

@@ -20,9 +20,11 @@ const SEPARATORS = {
   "": "nothing",
 };
 
+/** @type {(query: string) => Uint8Array} */
+const literal = (query) => unescape(query, /[*?[\]^-]/);
+
 /**
- * A query is a prefix, or a glob pattern if it has a `*` or `?` before its last `*`. Escapes stand
- * for literal bytes.
+ * A query is a prefix, or a glob pattern if it has a `*` or `?`. Escapes stand for literal bytes.
  * @param {string} query
  * @returns {Pick<Search, "prefix" | "pattern">}
  */
@@ -31,10 +33,10 @@ function parseQuery(query) {
   const tokens = query.match(/\\x[0-9a-fA-F]{2}|\\?./gsu) ?? [];
   const isPattern = tokens.includes("*") || tokens.includes("?");
   const literals = isPattern ? tokens.findIndex((token) => "*?[".includes(token)) : tokens.length;
-  const prefix = unescape(tokens.slice(0, literals).join(""));
+  const prefix = literal(tokens.slice(0, literals).join(""));
   if (/^\**$/.test(tokens.slice(literals).join(""))) return { prefix, pattern: new Uint8Array() };
   const bytes = tokens.flatMap((token) =>
-    token[0] === "\\" ? [...unescape(token)].flatMap((byte) => [0x5c, byte]) : [...encode(token)],
+    token[0] === "\\" ? [...literal(token)].flatMap((byte) => [0x5c, byte]) : [...encode(token)],
   );
   return { prefix, pattern: Uint8Array.from(bytes) };
 }
@@ -148,7 +150,7 @@ export class KeysView {
    */
   async #search(isAnywhere = false) {
     const [db, query] = [Number(this.#database.value), this.#query.value];
-    const quoted = [...unescape(query)].map((byte) => `\\x${byte.toString(16).padStart(2, "0")}`);
+    const quoted = [...literal(query)].map((byte) => `\\x${byte.toString(16).padStart(2, "0")}`);
     const { prefix, pattern } = parseQuery(isAnywhere ? `*${quoted.join("")}*` : query);
     const separators = pattern.length > 0 ? "" : this.#separators.value;
     const tree = new KeyTree(
@@ -162,11 +164,12 @@ export class KeysView {
     if (this.#tree !== tree) return;
     if (failure) {
       // A user who may not list keys can still open one by its name.
-      const link = html("a", { href: keyLink(db, unescape(query)) }, "Open the key with this name");
+      const link = html("a", { href: keyLink(db, literal(query)) }, "Open the key with this name");
       this.#results.replaceChildren(query && link);
       return this.#status.show(failure, true);
     }
-    const canWiden = !isAnywhere && /^[^*?]+$/.test(query);
+    // A question mark may be part of a name, such as a URL.
+    const canWiden = !isAnywhere && /^[^*]+$/.test(query);
     if (canWiden && tree.keys === 0) return this.#search(true);
     const hadFocus = [this.#results, this.#status.element].some((it) =>
       it.matches(":focus-within"),

@@ -52,7 +52,7 @@ export class CommandLine {
 
   /** @returns {string} the line, which moves to the history */
   take() {
-    const line = this.input.value.trim();
+    const line = this.input.value.replace(/^\s+|[ \t]+$/g, "");
     if (line) this.#history = [...this.#history.slice(1 - HISTORY_MAX), line];
     this.#recalled = this.#history.length;
     this.input.value = "";

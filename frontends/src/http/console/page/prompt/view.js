@@ -17,8 +17,9 @@ const CHARS_MAX = 100_000;
 const REPLIES_MAX = 100;
 /** Their effect would end with the connection, while their reply suggests otherwise. */
 const CONNECTION_COMMANDS = /^(auth|hello|reset|quit|watch|monitor|[ps]?subscribe)$/;
-/** A part of a word: text in double quotes, in single quotes, or without quotes. */
-const WORD_PART = /"((?:\\.|[^"\\])*)"|'((?:\\'|[^'])*)'|([^\s"']+)/suy;
+/** A word: unquoted text, which may end with text in double or single quotes. */
+const WORD = /([^ \t"']*)(?:"((?:\\.|[^"\\])*)"|'((?:\\'|[^'])*)')?(?:[ \t]+|$)/suy;
+const QUOTING_HINT = `a closing quote must end its word. Write JSON as '{"a":1}'`;
 
 /**
  * Splits a line into words, with the quoting of redis-cli.
@@ -26,23 +27,14 @@ const WORD_PART = /"((?:\\.|[^"\\])*)"|'((?:\\'|[^'])*)'|([^\s"']+)/suy;
  * @returns {Uint8Array[]}
  */
 function split(line) {
-  /** @type {Uint8Array[][]} */
-  const words = [[]];
-  for (let at = 0; at < line.length;) {
-    if (/\s/.test(line[at])) {
-      words.push([]);
-      at += 1;
-      continue;
-    }
-    WORD_PART.lastIndex = at;
-    const match = WORD_PART.exec(line);
-    if (!match) throw new Error("unbalanced quotes");
-    const [whole, double, single, bare] = match;
-    const literal = () => encode(bare ?? single.replaceAll("\\'", "'"));
-    words[words.length - 1].push(double === undefined ? literal() : unescape(double));
-    at += whole.length;
+  const words = [];
+  for (WORD.lastIndex = 0; WORD.lastIndex < line.length;) {
+    const match = WORD.exec(line);
+    if (!match) throw new Error(`unbalanced quotes: ${QUOTING_HINT}`);
+    const [, bare, double = "", single = ""] = match;
+    words.push(concat([encode(bare + single.replaceAll("\\'", "'")), unescape(double, /./s)]));
   }
-  return words.filter((parts) => parts.length > 0).map(concat);
+  return words;
 }
 
 /**
@@ -95,6 +87,7 @@ function flushQuestion(words, db) {
   if (name === "flushdb") return `Delete every key in database ${db}?`;
   if (name === "function" && args.includes("flush")) return "Delete all function libraries?";
   if (name === "script" && args[0] === "flush") return "Delete all cached scripts?";
+  if (name === "ft.dropindex" && args[1] === "dd") return "Delete every key in this index?";
   const mayFlush = name === "eval" && /flush(all|db)/.test(args[0]);
   return mayFlush ? "Run a script that may delete every key?" : null;
 }
@@ -176,7 +169,12 @@ export class PromptView {
     }
     const question = flushQuestion(words, this.#db);
     if (question && !confirm(`${question} This cannot be undone.`)) return "Cancelled.";
-    if (this.#transaction && name !== "exec" && name !== "discard") {
+    // The queue is not sent: its commands would run if the node refused the MULTI.
+    if (this.#transaction && name === "discard") {
+      this.#transaction = null;
+      return "OK";
+    }
+    if (this.#transaction && name !== "exec") {
       if (name === "select") throw new Error("the prompt cannot run SELECT in a transaction");
       this.#transaction.push(words);
       return "QUEUED";
