@@ -80,3 +80,37 @@ test("markup in a trace is shown as text", async (t) => {
   await see(page, `a@1 → b ${text}`);
   assert.equal(await page.locator("main img").count(), 0);
 });
+
+test("a label covers no node or caption at any point of its message's trip", async (t) => {
+  const page = await open(t, "1", { viewport: { width: 360, height: 740 } });
+  const covered = await page.locator(".diagram").evaluate(async (place) => {
+    const { Diagram, allLinks } = await import("/ui/diagram/diagram.js");
+    const diagram = new Diagram();
+    place.replaceWith(diagram.element);
+    const boxes = (selector) =>
+      [...diagram.element.querySelectorAll(selector)].map((it) => it.getBoundingClientRect());
+    const overlap = (a, b) =>
+      a.left < b.right && b.left < a.right && a.top < b.bottom && b.top < a.bottom;
+    return ["abc", "abcde", "abcdefg"].flatMap(([...ids]) => {
+      diagram.drawCluster(
+        ids.map((id) => ({ id, role: "follower", term: 1, detail: "voted for a" })),
+        [],
+      );
+      return allLinks(ids).filter(([from, to]) =>
+        [0, 0.5, 1].some((progress) => {
+          diagram.drawMessages([{ message: { from, to, text: "AppendEntries" }, progress }]);
+          return boxes(".server :is(text, .body)").some((it) =>
+            overlap(it, boxes(".flight text")[0]),
+          );
+        }),
+      );
+    });
+  });
+  assert.deepEqual(covered, []);
+});
+
+test("an elected leader is not drawn with its RequestVotes still in flight", async (t) => {
+  const page = await open(t, "5/2");
+  await page.getByRole("img", { name: "s5: leader, term 3" }).waitFor();
+  assert.equal(await page.locator(".flight").count(), 0);
+});

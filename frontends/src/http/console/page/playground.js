@@ -14,7 +14,7 @@ import { Traffic } from "./diagram/traffic.js";
 
 /** @type {Record<string, string>} What follows "Node A" when an action is done. */
 const ACTIONS = {
-  kill: "was killed with SIGKILL, and keeps only what it had synced to disk.",
+  kill: "was killed with SIGKILL, and keeps only what it had written to its files.",
   restart: "was restarted, and recovers its term, vote and log from disk.",
   pause: "was paused with SIGSTOP, so it neither sends nor answers, like a frozen machine.",
   resume: "was resumed, and learns from its peers whether its term is outdated.",

@@ -19,7 +19,9 @@ import { termClass } from "../raft.js";
  * @typedef {{title: string, text: string[][], scenes: Scene[]}} Step
  */
 
-const NOTATION = "n1@2 is node n1 in term 2, and 5@2 is entry 5, created in term 2.";
+const NOTATION =
+  "Routine messages are left out. n1@2 is the sender and its term, or in a pre-vote the proposed " +
+  "term. 5@2 is entry 5, created in term 2.";
 const FLIGHT_MS = 1100;
 /** How long a scene's end stays before the next scene plays. */
 const READING_MS = 2500;
@@ -234,7 +236,12 @@ export class CourseView {
       this.#draw(frame);
     }
     this.#draw(end);
-    fly(frames.findLast(({ messages }) => messages.length > 0)?.messages ?? [], 0.5);
+    const last = frames.findLast(({ messages }) => messages.length > 0) ?? end;
+    // Beside its own RequestVotes, a winner would seem to lead before any node has voted.
+    const isOutdated = last.messages.some(
+      ({ from }) => last.nodes[from].role !== end.nodes[from].role,
+    );
+    fly(isOutdated ? [] : last.messages, 0.5);
     if (!this.#isPlaying) return;
     await new Promise((resolve) => setTimeout(resolve, READING_MS));
     if (isCurrent()) this.#show(this.#step, this.#scene + 1, "play");

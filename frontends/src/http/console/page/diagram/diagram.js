@@ -147,6 +147,8 @@ export class Diagram {
       const part = reducedMotion.matches ? 0.5 : Math.min(progress, message.isLost ? 0.5 : 1);
       const { x, y } = this.#along(message, part);
       element.setAttribute("transform", `translate(${x} ${y})`);
+      // The label stays in place: near the ends of the link it would cover a node.
+      element.lastElementChild?.setAttribute("transform", `translate(${-x} ${-y})`);
       element.classList.toggle("lost", message.isLost && part === 0.5);
     }
     old.forEach((element) => element.remove());
@@ -154,14 +156,16 @@ export class Diagram {
   }
 
   /**
-   * Labels at most one message of a link and type, and in a crowd only one with each text.
+   * Labels at most one message of a link, and in a crowd only one with each text.
    * @returns {void}
    */
   #chooseLabels() {
     const [links, texts] = [new Set(), new Set()];
     const isCrowded = this.#places.size > 3;
-    for (const [message, element] of this.#dots) {
-      const link = [message.from, message.to, family(message) === "heartbeat"].sort().join();
+    const rank = (/** @type {Message} */ message) => Number(family(message) === "heartbeat");
+    const dots = [...this.#dots].sort(([one], [other]) => rank(one) - rank(other));
+    for (const [message, element] of dots) {
+      const link = [message.from, message.to].sort().join();
       const isRepeated = links.has(link) || (isCrowded && texts.has(label(message)));
       if (element.classList.toggle("labelled", !isRepeated && texts.size < LABELS_MAX)) {
         links.add(link);
@@ -216,18 +220,29 @@ export class Diagram {
    * @returns {SVGElement}
    */
   #dot(message) {
-    const { x, angle } = this.#along(message, 0.5);
-    const transform = `rotate(${(angle * 180) / Math.PI})`;
-    // A triangle has space for labels outside; a larger cluster has it inside.
-    const side = Math.abs(x) < 20 ? 0 : Math.sign(this.#places.size > 3 ? -x : x);
-    const anchor = ["end", "middle", "start"][side + 1];
+    const transform = `rotate(${(this.#along(message, 0).angle * 180) / Math.PI})`;
     return svg(
       "g",
       { class: `flight ${classes(message)}` },
       svg("path", { class: "arrow", d: "M9 0-7 7-4 0-7-7z", transform }),
       svg("path", { class: "cross", d: "M-5-5 5 5M-5 5 5-5" }),
-      svg("text", { x: 14 * side, y: side ? 4 : -14, "text-anchor": anchor }, label(message)),
+      svg("text", this.#labelPlace(message), label(message)),
     );
+  }
+
+  /**
+   * @param {Message} message
+   * @returns {Point & {"text-anchor": string}} beside the middle of its link, clear of both lanes
+   */
+  #labelPlace(message) {
+    const [from, to] = [this.#place(message.from), this.#place(message.to)];
+    const [x, y] = [(from.x + to.x) / 2, (from.y + to.y) / 2];
+    if (from.y === to.y) return { x, y: y + (y < 0 ? 32 : -22), "text-anchor": "middle" };
+    // A triangle has space for labels outside; a larger cluster has it inside.
+    const isInside = this.#places.size > 3;
+    const side = Math.sign(isInside ? -x : x);
+    const anchor = side < 0 ? "end" : "start";
+    return { x: x + 20 * side, y: (isInside ? 0.8 * y : y) + 4, "text-anchor": anchor };
   }
 
   /**
