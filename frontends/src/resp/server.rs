@@ -146,7 +146,7 @@ impl SessionCalls for DirectCalls {
         let Some(server) = self.0.upgrade() else { return };
         let login = Login::resume(peer, caller);
         let peer = peer.map(|peer| peer.to_string()).unwrap_or_default();
-        let session = Box::new(Session { login, db, is_forwarding: true, ..Session::default() });
+        let session = Box::new(Session { login, db, is_standalone: true, ..Session::default() });
         let (reader, writer) = tokio::io::split(stream);
         let halves = (Box::new(reader) as Reader, Box::new(writer) as Writer);
         let local = format!("localhost:{}", server.shared.port);

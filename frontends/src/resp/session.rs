@@ -32,10 +32,8 @@ pub(super) struct Session {
     pub(super) in_exec: Option<usize>,
     /// Whether READONLY is in effect.
     pub(super) is_readonly: bool,
-    /// Whether a follower forwards data commands in redirect mode too. Set for the web console.
-    pub(super) is_forwarding: bool,
-    /// Whether the session is served as in forward mode, whatever the node's mode. Unlike
-    /// `is_forwarding`, this covers every command, and waits through elections.
+    /// Whether the session is served as in forward mode, whatever the node's mode. Set for the web
+    /// console and the Upstash routes.
     pub(super) is_standalone: bool,
     /// The `cmd` field of CLIENT LIST.
     pub(super) last_command: &'static Spec,
@@ -77,7 +75,6 @@ impl Default for Session {
             transaction: Transaction::default(),
             in_exec: None,
             is_readonly: false,
-            is_forwarding: false,
             is_standalone: false,
             last_command,
             sync: SyncRequest::default(),

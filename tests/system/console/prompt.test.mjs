@@ -39,6 +39,15 @@ test("the prompt quotes like redis-cli, and keeps a database and a transaction",
   assert.equal(redis("-n 2 get n"), "1");
 });
 
+test("blocking commands run on every node", async (t) => {
+  for (const node of "ABC") {
+    const page = await cluster.open(t, `${cluster.url(node)}/ui#prompt`);
+    redis(`rpush queue ${node}`);
+    await run(page, "blpop queue 1", `2) "${node}"`);
+    await run(page, "xread block 10 streams none $", "(nil)");
+  }
+});
+
 test("HELP and completion know commands, subcommands and keywords", async (t) => {
   const page = await openPrompt(t);
   await run(page, "help", "@hash");

@@ -394,8 +394,7 @@ impl<'a> Dispatcher<'a> {
     /// Returns whether a follower forwards a data command in redirect mode. A client that reads
     /// from replicas sends its scripts there, but only the leader runs scripts.
     fn is_forwardable(&self, spec: &Spec) -> bool {
-        self.session.is_forwarding
-            || classify::is_forwardable(spec)
+        classify::is_forwardable(spec)
             || spec.is_scripting()
                 && (self.session.is_readonly || spec.flags.contains(Flags::READONLY))
                 && self

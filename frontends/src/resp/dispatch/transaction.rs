@@ -366,7 +366,7 @@ pub(super) async fn build_batch(
         large::push(batch.push_in_pieces(queued.spec.in_effect(&args), &args)).await;
     }
     session.login.attach_caller(&mut batch);
-    if is_forwardable || session.is_forwarding {
+    if is_forwardable {
         batch.set_forwardable();
     }
     (batch, slot.unwrap_or(errors::NO_KEY_SLOT))
