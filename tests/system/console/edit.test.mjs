@@ -126,9 +126,11 @@ test("JSON is formatted, and an edit keeps its numbers, order and TTL", async (t
   const json = '{"id":9007199254740993,"2":1.0,"1":[],"tags":["<b>\\"{,\u202e"],"name":"old"}';
   redis(`json.set document $ ${json}`);
   redis(`set text ${json.replace("\u202e", "")}`);
+  redis(`set line ${redis("get text")}\n`);
   const page = await open(t, "none");
   for (const [key, label, get] of [
     ["text", "Value", "get"],
+    ["line", "Value", "get"],
     ["document", "Document", "json.get"],
   ]) {
     redis(`expire ${key} 9000`);

@@ -39,7 +39,7 @@ export function lineEditor(label, bytes = new Uint8Array()) {
 export function bytesEditor(label, bytes = new Uint8Array()) {
   const area = html("textarea", VERBATIM);
   const isJson = (/** @type {string | null} */ text) =>
-    text !== null && /^[[{][^\n]*$/.test(text) && !syntaxError(text);
+    text !== null && /^[[{][^\n]*\n?$/.test(text) && !syntaxError(text);
   const options = [
     html("option", { value: "text" }, "Text"),
     html("option", { value: "escapes" }, ESCAPES_HINT),
@@ -57,7 +57,8 @@ export function bytesEditor(label, bytes = new Uint8Array()) {
   const read = () => {
     if (area.value === shown) return bytes;
     if (mode === "escapes") return unescape(area.value);
-    return encode(mode === "json" ? compact(area.value) : area.value);
+    if (mode === "text") return encode(area.value);
+    return encode(compact(area.value) + (bytes.at(-1) === 0x0a ? "\n" : ""));
   };
   choice.addEventListener("change", () => {
     bytes = mode === "json" && syntaxError(area.value) ? encode(area.value) : read();
