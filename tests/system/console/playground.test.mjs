@@ -29,6 +29,9 @@ test("a key survives a kill of the leader", async (t) => {
   await see(page, 'The value is "hello"');
   await press(page, "Restart A");
   await see(page, "Leader A");
+  await see(page, /Node [BC] stepped down/);
+  await see(page, /Node A follows [BC]/);
+  assert.equal(await page.getByText("Node A stepped down").count(), 0);
 });
 
 test("an isolated leader's entries are replaced", async (t) => {

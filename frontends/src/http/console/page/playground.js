@@ -76,6 +76,10 @@ export function playgroundView(nodes, ids, ended) {
   story.element.ariaLive = "polite";
   /** @type {Map<string, string>} */
   const roles = new Map();
+  nodes.addEventListener("change", () => {
+    // A killed leader restarts as a follower, without having stepped down.
+    for (const node of nodes.all()) if (condition(node) === "stopped") roles.delete(node.id);
+  });
   followEvents(nodes, (event) => {
     const { role, term, leader } = event.fields;
     // Other lines may name a role too; a role change has all three fields.
