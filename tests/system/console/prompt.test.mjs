@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 
-import { checkLayouts, see, start, tabTo } from "./harness.mjs";
+import { checkLayouts, go, see, start, tabTo } from "./harness.mjs";
 
 const cluster = await start();
 after(() => cluster.stop());
@@ -112,4 +112,14 @@ test("DISCARD runs nothing, even if the node would refuse MULTI", async (t) => {
   t.after(() => redis("acl setuser default +@all"));
   await run(page, "discard", "");
   assert.equal(redis("exists discarded"), "0");
+});
+
+test("the newest reply is still in view after a visit to another view", async (t) => {
+  const page = await openPrompt(t);
+  await run(page, "info", "# Server");
+  await go(page, "Raft");
+  await see(page, "Raft logs");
+  await go(page, "Prompt");
+  const below = (it) => it.scrollHeight - it.scrollTop - it.clientHeight;
+  assert.ok((await page.getByRole("log").evaluate(below)) <= 1);
 });

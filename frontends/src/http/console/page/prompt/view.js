@@ -128,6 +128,8 @@ export class PromptView {
   /** @returns {void} */
   refresh() {
     this.#line.input.focus();
+    // An element loses its scroll position when it leaves the document.
+    this.#output.scrollTop = this.#output.scrollHeight;
   }
 
   /** @returns {void} */
