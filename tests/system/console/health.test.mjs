@@ -68,6 +68,16 @@ test("free space is red for a full disk, but not for a hung one", async (t) => {
   }
 });
 
+test("a node that knows no leader is not called the leader", async (t) => {
+  const page = await cluster.open(t, cluster.url("A"));
+  await intercept(page, ({ cluster: { members, leader } }) => {
+    const not_ready = { code: "no_leader", message: "no leader is known" };
+    for (const it of members) if (it.id === leader) Object.assign(it, { ready: false, not_ready });
+  });
+  await verdict(page, "Not serving.");
+  assert.equal(await page.getByLabel("Verdict").innerText(), "Not serving. No leader is known.");
+});
+
 test("a leader that is slow to answer is not charted as idle", async (t) => {
   const page = await cluster.open(t, "about:blank");
   let committed = 0;
@@ -133,8 +143,11 @@ test("a lost quorum is explained in every view", async (t) => {
   assert.doesNotMatch(await page.locator("main").innerText(), /healthy|\bh2\b|os error/);
 
   await go(page, "Keys");
+  await see(page.getByLabel("Outage"), "There is no quorum");
   await see(page, "The cluster has no leader, so nothing was done.");
+  await checkLayouts(page, "outage-keys");
   await go(page, "Prompt");
+  await see(page.getByLabel("Outage"), "There is no quorum");
   await page.getByLabel("Command", { exact: true }).fill("set a 1");
   await press(page, "Run");
   await see(page, "(error) The cluster has no leader, so nothing was done.");

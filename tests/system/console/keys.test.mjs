@@ -217,6 +217,8 @@ for (const [what, key, query, shown] of [
   ["a question mark", "page?a[0]=1", "page?a[0]=1", "page?a[0]=1"],
   ["a star", "rate*2", "rate\\*", "rate*2"],
   ["outer spaces", " a b ", " a", "\\x20a b\\x20"],
+  ["a final no-break space", "pasted\u00a0", "pasted", "pasted\\xc2\\xa0"],
+  ["only two quotes", '""', '"', '\\x22"'],
 ]) {
   test(`a name with ${what} is found and shown`, async (t) => {
     cluster.redis(["set", key, "1"]);
@@ -236,4 +238,32 @@ test("on a phone, the selected key's value scrolls into view", async (t) => {
     const { y, height } = await page.getByLabel("Value").boundingBox();
     assert.ok(y >= 0 && y + height <= viewport.height, `the value is at ${y}`);
   }
+});
+
+test("a long value does not wrap the names, IDs and scores beside it", async (t) => {
+  const [long, short] = ["x".repeat(900), "1700000000000"];
+  redis(`hset wide-hash ${short} ${long}`);
+  redis(`zadd wide-zset ${short} ${long}`);
+  redis(`xadd wide-stream ${short} field ${long}`);
+  const page = await openKeys(t);
+  for (const type of ["hash", "zset", "stream"]) {
+    await select(page, `wide-${type}`);
+    const lines = await page.getByText(short).evaluate((it) => {
+      const range = it.ownerDocument.createRange();
+      range.selectNodeContents(it);
+      return range.getClientRects().length;
+    });
+    assert.equal(lines, 1, type);
+  }
+  await checkLayouts(page, "wide");
+});
+
+test("on a phone, three logs fit side by side", async (t) => {
+  redis(`set ${"long-key:".repeat(20)} 1`);
+  const viewport = { width: 360, height: 740 };
+  const page = await cluster.open(t, `${cluster.url("B")}/ui#raft`, { viewport });
+  await page.locator(".logs").getByText("set long-key").nth(2).waitFor();
+  await checkLayouts(page, "raft");
+  const { x, width } = await page.locator(".logs").boundingBox();
+  assert.ok(x + width <= viewport.width, `the logs end at ${x + width}`);
 });

@@ -67,6 +67,14 @@ export function escape(bytes) {
 }
 
 /**
+ * @param {Uint8Array} bytes
+ * @returns {string} every byte as \xHH
+ */
+export function escapeAll(bytes) {
+  return Array.from(bytes, (byte) => `\\x${byte.toString(16).padStart(2, "0")}`).join("");
+}
+
+/**
  * Resolves \xHH, \n, \r, \t and \\. Any other backslash stays, as in `App\Models`.
  * @param {string} text
  * @param {RegExp} [others] further characters that a backslash escapes, as in redis-cli
@@ -127,13 +135,15 @@ export function preview(bytes, limit) {
 }
 
 /**
- * As `preview`, but an empty name and a space at either end are visible.
+ * As `preview`, but an empty name and any kind of space at either end are visible.
  * @param {Uint8Array} name
  * @param {number} limit
  * @returns {string}
  */
 export function previewName(name, limit) {
-  return preview(name, limit).replace(/^ | $/g, "\\x20") || '""';
+  // Only the empty name appears as two quotes.
+  const hidden = /^\p{Zs}|\p{Zs}$|^"(?="$)/gu;
+  return preview(name, limit).replace(hidden, (text) => escapeAll(encode(text))) || '""';
 }
 
 /**

@@ -2,7 +2,7 @@
 
 import { callJson, session, setCredentials } from "./api.js";
 import { verdict } from "./cluster/verdict.js";
-import { clusterView } from "./cluster/view.js";
+import { clusterView, outageBanner } from "./cluster/view.js";
 import { CourseView } from "./diagram/course.js";
 import { describe, html, patch } from "./dom.js";
 import { hasCode } from "./errors.js";
@@ -75,6 +75,7 @@ async function start() {
       Prompt: new PromptView(),
       Course: new CourseView(ended),
     };
+    for (const { element } of [views.Keys, views.Prompt]) element.prepend(outageBanner(nodes));
     navigate(views, mode.playground_url, ended);
   } catch (error) {
     const isWrong = hasCode(error, "unauthorized");

@@ -19,8 +19,9 @@ export function verdict(nodes) {
   const members = nodes.all().flatMap((node) => nodes.member(node) ?? []);
   const leader = members.find((member) => member.id === view.cluster.leader);
   if (view.cluster.quorum === false) return withoutQuorum(view, members);
-  if (!leader) {
-    const own = members.find((member) => member.id === view.cluster.reported_by);
+  // A leader that has just stepped down may still be named as the leader.
+  if (!leader || leader.not_ready?.code === "no_leader") {
+    const own = leader ?? members.find((member) => member.id === view.cluster.reported_by);
     const text = sentence(own?.not_ready?.message ?? "wait for the election of a leader");
     const isStuck = nodes.alarmCodes().includes("no_leader");
     return { tone: isStuck ? "error" : "warn", title: "Not serving.", text };

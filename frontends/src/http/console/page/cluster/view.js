@@ -12,6 +12,7 @@ import { verdict } from "./verdict.js";
 /** @import { Child } from "../dom.js" */
 /** @import { Histogram, Member, Node, Nodes, State } from "../nodes.js" */
 /** @import { Gauge } from "./resources.js" */
+/** @import { Verdict } from "./verdict.js" */
 
 const HEADINGS = ["Node", "Role", "Health", "Ready", "Lag", "Term", "Applied", "Keys", "Memory"];
 const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
@@ -28,8 +29,9 @@ export function clusterView(nodes, ended) {
   const alarms = html("div", { role: "alert" });
   const alarmsCard = card("Alarms", alarms);
   const update = () => {
-    const [view, { tone, title, text }] = [nodes.bestView(), verdict(nodes)];
-    patch(headline, html("p", { class: `verdict ${tone}` }, html("b", {}, title), " ", text));
+    const [view, current] = [nodes.bestView(), verdict(nodes)];
+    const { tone } = current;
+    patch(headline, verdictLine(current));
     patch(resources, ...gauges(nodes).map(gaugeCard));
     const rows = nodes.all().map((node) => memberRow(node, nodes.member(node), view));
     patch(members, table([...HEADINGS, "Redis", "HTTP", "Version"], rows));
@@ -57,6 +59,29 @@ export function clusterView(nodes, ended) {
   nodes.addEventListener("change", update);
   update();
   return html("div", { class: "stack" }, headline, details);
+}
+
+/**
+ * Returns the verdict for other views, while it is red. Their requests wait for a leader before
+ * they fail, and would leave the user without a reason for that long.
+ * @param {Nodes} nodes
+ * @returns {HTMLElement}
+ */
+export function outageBanner(nodes) {
+  const banner = html("div", { class: "outage", role: "status", "aria-label": "Outage" });
+  nodes.addEventListener("change", () => {
+    const current = verdict(nodes);
+    patch(banner, current.tone === "error" && verdictLine(current));
+  });
+  return banner;
+}
+
+/**
+ * @param {Verdict} verdict
+ * @returns {HTMLElement}
+ */
+function verdictLine({ tone, title, text }) {
+  return html("p", { class: `verdict ${tone}` }, html("b", {}, title), " ", text);
 }
 
 /**

@@ -130,7 +130,11 @@ export class CollectionValue {
       edit && control("Edit", async () => this.#edit(row, name)),
       control("Remove", () => this.#remove(row, name)),
     ];
-    const cells = this.#type === "stream" ? entryCells(row) : row.map(cell);
+    const texts = this.#type === "stream" ? entryCells(row) : row.map(cell);
+    // The second column has the long values, which must not squeeze the names, IDs and scores.
+    const cells = texts.map((text, column) =>
+      column === 1 || texts.length === 1 ? text : html("div", { class: "short" }, text),
+    );
     return [...cells, html("div", { class: "actions" }, ...actions)];
   }
 

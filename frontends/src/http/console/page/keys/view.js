@@ -1,6 +1,6 @@
 // The Keys view: a search and its prefix tree, beside the selected key.
 
-import { encode, unescape } from "../bytes.js";
+import { encode, escapeAll, unescape } from "../bytes.js";
 import { StatusLine, button, card, describe, form, html } from "../dom.js";
 import { newKeyPanel } from "./create.js";
 import { DATABASES, keyLink, linkedKey } from "./link.js";
@@ -150,8 +150,7 @@ export class KeysView {
    */
   async #search(isAnywhere = false) {
     const [db, query] = [Number(this.#database.value), this.#query.value];
-    const quoted = [...literal(query)].map((byte) => `\\x${byte.toString(16).padStart(2, "0")}`);
-    const { prefix, pattern } = parseQuery(isAnywhere ? `*${quoted.join("")}*` : query);
+    const { prefix, pattern } = parseQuery(isAnywhere ? `*${escapeAll(literal(query))}*` : query);
     const separators = pattern.length > 0 ? "" : this.#separators.value;
     const tree = new KeyTree(
       { db, prefix, pattern, separators, type: this.#type.value },
