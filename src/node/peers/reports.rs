@@ -104,7 +104,7 @@ impl Poller {
     async fn run(mut self, contacts: watch::Receiver<Contacts>, events: mpsc::Sender<ReportEvent>) {
         while !events.is_closed() {
             let next = self.next_request(&contacts.borrow());
-            if let Some((address, request)) = next.filter(|_| !self.network.is_cut(self.peer)) {
+            if let Some((address, request)) = next {
                 let (peer, sent_us) = (self.peer, clock::now_us());
                 let result = self.poll(&address, request).await;
                 self.trust_members(&contacts.borrow(), &result);
@@ -135,6 +135,9 @@ impl Poller {
     /// or lead to a server that has taken over the peer's IP address.
     async fn poll(&mut self, address: &str, request: proto::ReportRequest) -> PollResult {
         let unreachable = || Box::new(Polled::Unreachable);
+        if self.network.is_cut(self.peer) {
+            return Err(unreachable());
+        }
         let endpoint = endpoint(address).ok_or_else(unreachable)?;
         let kept = self.connector.take().filter(|connector| connector.is_at(&endpoint));
         let connector = kept.unwrap_or_else(|| {

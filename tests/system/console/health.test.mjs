@@ -152,3 +152,15 @@ test("a lost quorum is explained in every view", async (t) => {
   await press(page, "Run");
   await see(page, "(error) The cluster has no leader, so nothing was done.");
 });
+
+test("a cluster whose links are all cut has no quorum and no healthy peer", async (t) => {
+  const split = await start();
+  const page = await split.open(t, split.link);
+  t.after(() => split.stop());
+  await go(page, "Cluster");
+  await verdict(page, "The cluster tolerates 1 failure.");
+  await go(page, "Playground");
+  for (const link of ["A–B", "A–C", "B–C"]) await press(page, `Cut ${link}`);
+  await go(page, "Cluster");
+  await verdict(page, /Not serving\. There is no quorum: node \w cannot reach \w and \w\./);
+});
