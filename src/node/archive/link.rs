@@ -60,7 +60,10 @@ impl Status {
     pub(super) fn alarms(&self, location: &Location, log_base: Index) -> Vec<Alarm> {
         let failure = self.failures.iter().flatten().find(|it| it.0.elapsed() >= ALARM_DELAY);
         let failed = failure.map(|(_, cause)| {
-            let message = format!("archiving to {location} fails, and is being retried: {cause}");
+            let message = format!(
+                "archiving to {location} fails, and is being retried: {cause}; check the store \
+                 and its credentials"
+            );
             Alarm::new("archive_failed", None, message)
         });
         let gap = self.end.filter(|end| *end < log_base).map(|end| {

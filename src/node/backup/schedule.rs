@@ -71,7 +71,8 @@ impl Schedule {
                     metrics.backup_failures.add(1);
                     let wait = config.interval.min(RETRY_INTERVAL);
                     let message = format!(
-                        "the scheduled backup to {} failed: {error:#}; retrying in {wait:?}",
+                        "the scheduled backup to {} failed: {error:#}; retrying in {wait:?}; check \
+                         the directory and the quorum",
                         config.dir.display()
                     );
                     tracing::error!(alarm = ALARM, "{message}");
