@@ -139,7 +139,7 @@ async fn a_bad_command_fails_alone_in_a_pipeline() {
         POST /pipeline [[]] => 200 [{"error":"ERR [0] must be a command
         POST /pipeline [["MULTI"],["INCR","n"],["GET",null],["EXEC"]] => 400 {"error":"ERR [2][1]
         POST /pipeline ["INCR","n"] => 400 must be a list of commands
-        POST /pipeline [] => 400 must be a list of commands
+        POST /pipeline [] => 200 []
         POST / [["INCR","n"]] => 400 send a list of commands to /upstash/pipeline
         POST / ["INCR","n" => 400 {"error":"ERR EOF
         POST /append/n 123456789 => 413 {"error":"ERR [2] exceeds 8 bytes
@@ -161,6 +161,7 @@ async fn a_transaction_runs_whole_or_is_discarded_with_one_error() {
         POST /multi-exec [["INCR","n"],["WATCH","n"]] => 400 because of: ERR
         POST /multi-exec [["INCR","n"],["EXEC"],["INCR","n"]] => 400 [1][0]: EXEC is not allowed
         POST /multi-exec [["INCR","n"],["GET",null]] => 400 {"error":"ERR [1][1]
+        POST /multi-exec [] => 200 []
         POST /multi-exec [["GET","n"],["BLPOP","l",0]] => 200 [{"result":"2"},{"result":null}]"#;
     Node::start(Options::default()).await.converse(&[], script).await;
 }

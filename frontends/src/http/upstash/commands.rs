@@ -78,11 +78,11 @@ pub(super) fn parse(
     Ok((parser.finish()?, Entries::with_refusals(refusals)))
 }
 
-/// Splits a non-empty list of arrays.
+/// Splits a list of arrays. It may be empty: the Python client sends an empty pipeline.
 fn list(body: &[u8]) -> Result<Vec<&[u8]>, Failure> {
     let commands = parse::split(parse::array(body)?.0)?;
     let commands: Vec<_> = commands.into_iter().map(|it| it.get().as_bytes()).collect();
-    if commands.is_empty() || commands.iter().any(|command| !command.starts_with(b"[")) {
+    if commands.iter().any(|command| !command.starts_with(b"[")) {
         return Err(invalid(NOT_A_LIST));
     }
     Ok(commands)

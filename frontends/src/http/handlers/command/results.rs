@@ -118,10 +118,12 @@ impl<D: Dialect> Results<D> {
         self = self.add(Vec::new()).await?;
         let missing = self.count..self.has_effect.len();
         let unknown = missing.map(|_| CommandOutcome::Halted(Halt::Store(Error::Unknown)));
-        let Self { is_pipeline, failure, mut text, .. } = self.encode(unknown.collect()).await?;
+        let Self { is_pipeline, count, failure, mut text, .. } =
+            self.encode(unknown.collect()).await?;
         if let Some(failure) = failure {
             return Err(failure);
         }
+        text.bytes.extend((is_pipeline && count == 0).then_some(b'['));
         text.bytes.extend(is_pipeline.then_some(b']'));
         Ok(body::respond_with_share("application/json", text.bytes.into(), text.held))
     }
