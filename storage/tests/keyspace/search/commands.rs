@@ -125,6 +125,9 @@ fn info_describes_the_index() {
     );
     let fields = ["num_docs", "indexing", "percent_indexed", "stopwords_list"];
     assert_eq!(fields.map(|name| info(db, name)), ["1", "0", "1", r#"["foo"]"#]);
+    for name in ["max_doc_id", "num_terms", "total_indexing_time", "number_of_uses"] {
+        assert!(info(db, name).parse::<f64>().is_ok(), "{name}");
+    }
 }
 
 #[test]
@@ -149,7 +152,7 @@ fn invalid_and_unsupported_arguments_are_refused_by_name() {
         ("FT.DROPINDEX i KEEP", "Unknown argument `KEEP`"),
         ("FT.ALTER i SCHEMA ADD price TAG", "Duplicate field in schema - price"),
         ("FT.ALTER i SCHEMA ADD SORTABLE a TAG", "Invalid field type for field `SORTABLE`"),
-        ("FT.SEARCH j *", "No such index j"),
+        ("FT.SEARCH j *", "No such index j: no such index or alias"),
         ("FT.SEARCH i * HIGHLIGHT", "ERR the FT.SEARCH option HIGHLIGHT is not supported…"),
         ("FT.SEARCH i * QUICKLY", "Unknown argument `QUICKLY`"),
         ("FT.SEARCH i * SORTBY extra", "Property `extra` not loaded nor in schema"),
@@ -195,7 +198,7 @@ fn alter_indexes_existing_documents_and_keeps_aliases() {
     db.script(
         "FT.ALIASDEL a -> OK
          FT.ALIASDEL a -> Alias does not exist
-         FT.SEARCH a * -> No such index a",
+         FT.SEARCH a * -> No such index a: no such index or alias",
     );
 }
 

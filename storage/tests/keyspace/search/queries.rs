@@ -8,11 +8,11 @@ fn both() -> [Db; 2] {
     [false, true].map(|is_unbuilt| {
         let mut db = prepared(
             r#"FT.CREATE i SCHEMA t TAG c TAG CASESENSITIVE INDEXEMPTY n NUMERIC INDEXMISSING
-            FT.ALTER i SCHEMA ADD title TEXT body TEXT hidden TAG NOINDEX
+            FT.ALTER i SCHEMA ADD title TEXT body TEXT hidden TAG NOINDEX note TEXT NOINDEX
             HSET a t "red, New York" c Up n 1 title "Hello, World" body "the lord of the rings"
             HSET b t blue,a-b:c c up n 2.5 title "world peace" body "hello ÉCOLE"
             HSET c t RED,blue c "" n -0 title users\.al\-1\.notes body a
-            HSET d t reddish title "ring_bearer""#,
+            HSET d t reddish title "ring_bearer" hidden a note hello"#,
         );
         if is_unbuilt {
             run_all(&mut db, "SWAPDB 0 1\nSWAPDB 0 1");
@@ -125,6 +125,18 @@ fn precedence_follows_the_dialect() {
 }
 
 #[test]
+fn noindex_field_matches_nothing() {
+    check_both(
+        "DIALECT 2",
+        r#"@hidden:{a} ->
+           -@hidden:{a} -> a b c d
+           @note:hello ->
+           @note:"hello world" ->
+           @note|title:hello -> a"#,
+    );
+}
+
+#[test]
 fn invalid_and_unsupported_queries_are_refused() {
     check_both(
         "DIALECT 2",
@@ -140,7 +152,6 @@ fn invalid_and_unsupported_queries_are_refused() {
            @n:[nan 1] -> Syntax error…
            @n:{1} -> Expected a TAG field…
            @t:red -> Expected a TEXT field…
-           @hidden:{a} -> Cannot search a NOINDEX field…
            $none -> No such parameter `none`
            ismissing(@t) -> 'ismissing' requires field 't'…
            %helo% -> ERR fuzzy matching with % is not supported…

@@ -61,24 +61,28 @@ fn describe(index: &Index, documents: usize, is_resp3: bool) -> Reply {
     if let StopWords::Custom(words) = &definition.stop_words {
         pairs.push(("stopwords_list", strings(words)));
     }
-    pairs.push(("total_index_memory_sz_mb", megabytes(index.footprint())));
+    pairs.extend([
+        ("total_index_memory_sz_mb", megabytes(index.footprint())),
+        ("total_indexing_time", Reply::Double(0.0)),
+        ("number_of_uses", Reply::Integer(0)),
+    ]);
     named(pairs)
 }
 
 /// Returns the statistics in a fixed order, because client libraries read them by position.
-/// A count that is not kept is null, and a structure that does not exist is empty.
+/// They also need numbers, so a count that is not kept is zero.
 fn statistics(index: &Index, documents: usize) -> [(&'static str, Reply); 20] {
     let average = |sum: usize, count: usize| Reply::Double(sum as f64 / count.max(1) as f64);
     let (records, postings, vectors) =
         (index.records(), index.posting_bytes(), index.vector_bytes());
     [
         ("num_docs", number::reply(documents)),
-        ("max_doc_id", Reply::Null),
-        ("num_terms", Reply::Null),
+        ("max_doc_id", number::reply(documents)),
+        ("num_terms", Reply::Integer(0)),
         ("num_records", number::reply(records)),
         ("inverted_sz_mb", megabytes(postings)),
         ("vector_index_sz_mb", megabytes(vectors)),
-        ("total_inverted_index_blocks", Reply::Null),
+        ("total_inverted_index_blocks", Reply::Integer(0)),
         ("offset_vectors_sz_mb", megabytes(0)),
         ("doc_table_size_mb", megabytes(index.documents.footprint())),
         ("sortable_values_size_mb", megabytes(0)),

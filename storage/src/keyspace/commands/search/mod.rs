@@ -76,7 +76,9 @@ fn prefixes(reader: &Reader<'_>, name: &[u8]) -> Option<Prefixes> {
 }
 
 fn parse<'a>(reader: &Reader<'a>, args: &[&[u8]]) -> Result<(Finder<'a>, Request), Reply> {
-    let missing = || Reply::error(format!("No such index {}", shown(at(args, 0))));
+    // Redis has used both spellings, and client libraries look for either.
+    let missing =
+        || Reply::error(format!("No such index {}: no such index or alias", shown(at(args, 0))));
     let index = reader.index(at(args, 0)).ok_or_else(missing)?;
     Ok((Finder::new(reader, index), Request::parse(&index.definition, args)?))
 }

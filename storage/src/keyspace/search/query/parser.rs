@@ -136,7 +136,7 @@ impl Parser<'_> {
 
 /// Conditions on named fields.
 impl Parser<'_> {
-    /// Parses the rest of an operand that starts with `@`.
+    /// Parses the rest of an operand that starts with `@`. A NOINDEX field matches nothing.
     fn qualified(&mut self) -> Parsed {
         let mut fields = vec![self.field()?];
         while self.input.accept_adjacent("|") {
@@ -146,10 +146,16 @@ impl Parser<'_> {
         let has_colon = self.input.accept(":");
         if has_colon && !matches!(self.input.peek(), Some(b'{' | b'[')) {
             fields.iter().try_for_each(|field| self.require_type(*field, "TEXT"))?;
+            fields.retain(|field| self.context.definition.fields[*field].is_indexed());
             return self.text(&fields);
         }
         let [field] = fields[..] else { return Err(self.input.syntax_error()) };
-        self.condition(field, has_colon).map(Some)
+        let node = self.condition(field, has_colon)?;
+        Ok(Some(self.if_indexed(field, node)))
+    }
+
+    fn if_indexed(&self, field: usize, node: Node) -> Node {
+        if self.context.definition.fields[field].is_indexed() { node } else { Node::Or(Vec::new()) }
     }
 
     fn text(&mut self, fields: &[usize]) -> Parsed {
@@ -196,12 +202,7 @@ impl Parser<'_> {
 
     fn field(&mut self) -> Result<usize, Reply> {
         let (name, definition) = (self.input.token(b":|=!<>(){}[]")?, self.context.definition);
-        let field = definition.field(&name);
-        let field = field.ok_or_else(|| self.input.error("Unknown field", &name))?;
-        if !definition.fields[field].is_indexed() {
-            return Err(self.input.error("Cannot search a NOINDEX field", &name));
-        }
-        Ok(field)
+        definition.field(&name).ok_or_else(|| self.input.error("Unknown field", &name))
     }
 
     fn require_type(&self, field: usize, name: &str) -> Result<(), Reply> {
@@ -222,7 +223,7 @@ impl Parser<'_> {
                 "'ismissing' requires field '{name}' to be defined with 'INDEXMISSING'"
             )));
         }
-        self.input.expect(")").map(|()| Node::Missing(number))
+        self.input.expect(")").map(|()| self.if_indexed(number, Node::Missing(number)))
     }
 
     fn add_distance(&mut self, (ball, name): Clause) -> Result<Rc<Ball>, Reply> {
