@@ -25,6 +25,8 @@ pub struct Reader<R> {
     commands: Commands<R>,
     limits: Limits,
     level: FeatureLevel,
+    /// Whether the source's JSON.DEL keeps a key whose root it empties.
+    keeps_empty_documents: bool,
     db: u64,
     /// The offset of the MULTI of an open transaction.
     transaction: Option<u64>,
@@ -36,7 +38,16 @@ impl<R: BufRead> Reader<R> {
     /// Starts between two commands, at `offset` and with database `db` selected.
     pub fn new(input: R, offset: u64, db: u64, limits: Limits) -> Self {
         let commands = Commands::new(input, offset, limits);
-        Self { commands, limits, level: FeatureLevel::V4, db, transaction: None, postponed: None }
+        let (level, keeps_empty_documents) = (FeatureLevel::V4, false);
+        Self {
+            commands,
+            limits,
+            level,
+            keeps_empty_documents,
+            db,
+            transaction: None,
+            postponed: None,
+        }
     }
 
     /// Sets the feature level of the cluster that will run the operations; the default is 4. Below
@@ -45,6 +56,12 @@ impl<R: BufRead> Reader<R> {
     #[must_use]
     pub fn for_level(self, level: FeatureLevel) -> Self {
         Self { level, ..self }
+    }
+
+    /// Sets the Redis version that the source reports, if it is known; the default is 8. Valkey
+    /// counts as version 7.
+    pub(crate) fn for_version(self, version: Option<&[u8]>) -> Self {
+        Self { keeps_empty_documents: matches!(version, Some([b'0'..=b'7', b'.', ..])), ..self }
     }
 
     /// Returns the offset after the last unit, if that was complete.
@@ -117,6 +134,12 @@ impl<R: BufRead> Reader<R> {
             (b"xcfgset" | b"xidmprecord", _) if self.level < FeatureLevel::V6 => {}
             (b"xadd", _) if self.level < FeatureLevel::V6 => {
                 remove_producer(&mut command.args);
+                translate(command, self.db, (self.limits, self.level), all);
+            }
+            (b"json.del" | b"json.forget", _)
+                if self.keeps_empty_documents && command.args.len() == 2 =>
+            {
+                command.args.push(b"KEEPEMPTY".to_vec());
                 translate(command, self.db, (self.limits, self.level), all);
             }
             _ => translate(command, self.db, (self.limits, self.level), all),

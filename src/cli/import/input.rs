@@ -137,9 +137,10 @@ impl Input {
         let (done, mut progress) = (Cell::new(0), Progress::start());
         let checksum = Cell::new(self.patterns.checksum());
         let (total, mut shown, mut keys, mut commands) = (self.bytes(), 0, 0u64, 0);
+        let mut version = None;
         for file in &self.files {
             let raw = Counted { file, offset: 0, done: &done, checksum: &checksum };
-            read_file(&file.name, raw, limits, &mut |item| {
+            read_file(&file.name, raw, limits, &mut version, &mut |item| {
                 match &item {
                     Item::Record(Record::Part(part)) => keys += u64::from(part.is_last),
                     Item::Record(_) => {}
@@ -199,10 +200,12 @@ fn manifests(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
     Ok(paths.into_iter().filter(is_manifest).collect())
 }
 
+/// `version` is the Redis version of the last snapshot, which also applies to the files after it.
 fn read_file(
     name: &str,
     raw: Counted<'_>,
     limits: Limits,
+    version: &mut Option<Vec<u8>>,
     visit: &mut dyn FnMut(Item) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let (mut raw, mut name) = (BufReader::with_capacity(BUFFER_BYTES, raw), name.to_owned());
@@ -233,6 +236,13 @@ fn read_file(
         while let start = reader.offset()
             && let Some(record) = reader.next_record().with_context(|| name.clone())?
         {
+            match &record {
+                Record::Aux { name, value } if name == b"redis-ver" => {
+                    *version = Some(value.clone())
+                }
+                Record::Aux { name, .. } if name == b"valkey-ver" => *version = Some(b"7.2".into()),
+                _ => {}
+            }
             visit(Item::Record(record)).map_err(|error| match error.is::<Damage>() {
                 true => error.context(format!("{name}: damaged at offset {start}")),
                 false => error,
@@ -240,7 +250,9 @@ fn read_file(
         }
         offset = reader.offset();
     }
-    let mut reader = aof::Reader::new(content, offset, 0, limits.aof()).for_level(limits.level);
+    let mut reader = aof::Reader::new(content, offset, 0, limits.aof())
+        .for_level(limits.level)
+        .for_version(version.as_deref());
     loop {
         match reader.next_unit() {
             Ok(Some(unit)) => visit(Item::Unit(unit))?,

@@ -59,6 +59,23 @@ fn documents_are_imported_from_a_source_with_search_indexes() {
 }
 
 #[test]
+fn emptied_document_stays_if_the_source_keeps_it() {
+    let (cluster, _) = start_cluster(1, &[]);
+    let (node, path) = (&cluster.nodes[0], cluster.dir().join("appendonly.aof"));
+    for (field, version, exists) in
+        [("redis-ver", "8.2.0", "0"), ("redis-ver", "7.4.1", "1"), ("valkey-ver", "8.1.0", "1")]
+    {
+        let aux = [&[0xfa][..], &string(field.as_bytes()), &string(version.as_bytes())].concat();
+        let mut aof = file("REDIS0011", &[aux, entry("k", 3, b"[1]")].concat());
+        encode(&split("JSON.DEL k $[0]"), &mut aof);
+        fs::write(&path, aof).unwrap();
+        call(&mut node.resp(), "FLUSHALL");
+        import(node, &path, &[]).unwrap();
+        assert_eq!(node.say("EXISTS k"), exists, "{field} {version}");
+    }
+}
+
+#[test]
 fn large_document_returns_from_a_backup_an_export_and_a_live_node() {
     let ((old, _), (new, _)) = (start_cluster(1, &[]), start_cluster(1, &[]));
     let (source, node) = (&old.nodes[0], &new.nodes[0]);

@@ -13,7 +13,8 @@ fn documents_over_http_need_the_json_commands() {
         "JSON.MSET doc $ [1] secret $ [2] => OK
          ACL SETUSER plain on >p ~* +get +set => OK
          ACL SETUSER reader on >p %R~doc +get +@json => OK
-         ACL SETUSER writer on >p ~doc +json.set => OK",
+         ACL SETUSER writer on >p ~doc +json.set => OK
+         ACL SETUSER blind on >p %W~doc +json.set => OK",
     );
     let put = r#"PUT /kv/doc {"document":[3]}"#;
     for (user, line, status) in [
@@ -24,6 +25,8 @@ fn documents_over_http_need_the_json_commands() {
         ("reader", put, 403),
         ("writer", "GET /kv/doc?path=$", 403),
         ("writer", put, 200),
+        ("blind", "PUT /kv/doc?path=$%5B0%5D {\"document\":4}", 200),
+        ("blind", "PUT /kv/doc?path=$%5B%3F(@==4)%5D {\"document\":5}", 403),
     ] {
         assert_eq!(request(node, &basic(&format!("{user}:p")), line).0, status, "{user}: {line}");
     }

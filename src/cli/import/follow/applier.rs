@@ -86,8 +86,9 @@ impl<'a> Applier<'a> {
     pub(super) fn attach(&mut self, at: usize, shard: Shard, spool: Spool, limits: Limits) {
         self.link.shared().feeds[at] = Some(spool.feed.clone());
         let place = &self.position.places[at];
-        let reader =
-            Reader::new(spool, place.offset, place.db, limits.aof()).for_level(limits.level);
+        let reader = Reader::new(spool, place.offset, place.db, limits.aof())
+            .for_level(limits.level)
+            .for_version(shard.info.field("redis_version").map(str::as_bytes));
         self.streams[at] = Some(Stream { reader, shard, repeated: place.units });
     }
 

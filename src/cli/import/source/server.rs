@@ -151,14 +151,18 @@ impl Access {
 pub(crate) struct Info(String);
 
 impl Info {
-    /// Asks a server. If INFO is forbidden, HELLO still gives the mode and the role.
+    /// Asks a server. If INFO is forbidden, HELLO still gives the version, mode and role.
     pub(super) fn read(connection: &mut Connection) -> anyhow::Result<Self> {
         if let Some(reply) = connection.call_if_allowed(&[b"INFO"])? {
             return Ok(Self(String::from_utf8_lossy(reply.bytes()).into_owned()));
         }
         let hello = connection.call_if_allowed(&[b"HELLO", b"2"])?;
-        let text =
-            hello.map(|it| format!("redis_mode:{}\nrole:{}", it.field("mode"), it.field("role")));
+        let text = hello.map(|it| {
+            // In INFO, every Valkey reports this Redis version.
+            let version = if it.field("server") == "valkey" { "7.2" } else { it.field("version") };
+            let (mode, role) = (it.field("mode"), it.field("role"));
+            format!("redis_version:{version}\nredis_mode:{mode}\nrole:{role}")
+        });
         Ok(Self(text.unwrap_or_default()))
     }
 

@@ -83,6 +83,7 @@ impl User {
             Needs::Admin => self.authorize_admin(),
             Needs::Login => Ok(()),
             Needs::Command(name) => self.authorize(public(name), &args[..args.len().min(1)]),
+            Needs::Call(name) => self.authorize(public(name), args),
             Needs::Subcommand(name, sub) => self.authorize(public(name), &[sub.as_bytes()]),
             Needs::Steps(name_of) => args
                 .chunks_exact(3)

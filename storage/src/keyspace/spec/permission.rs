@@ -26,6 +26,8 @@ pub(crate) enum Needs {
     Login,
     /// That of the public command with this name, for the first argument as its key.
     Command(&'static str),
+    /// That of the public command with this name, for the same arguments.
+    Call(&'static str),
     /// That of a public command and its subcommand.
     Subcommand(&'static str, &'static str),
     /// That to scan, and to read the keys of the patterns from this argument on.

@@ -118,10 +118,11 @@ fn merge_applies_a_merge_patch() {
         JSON.MERGE k $.a 1 -> ERR new objects must be created at the root
         JSON.MERGE k $ {"a":{"x":1,"gone":null},"b":[1,2],"c":1} -> OK
         JSON.MERGE k $ {"c":null,"b":[null],"a":{"y":{"z":null}},"d":2} -> OK
-        JSON.GET k -> '{"a":{"x":1,"y":{}},"b":[null],"d":2}'
+        JSON.GET k -> '{"a":{"x":1,"gone":null,"y":{}},"b":[null],"d":2}'
         JSON.MERGE k $.e {"f":null,"g":1} -> OK
+        JSON.GET k e -> '{"f":null,"g":1}'
         JSON.MERGE k $.x.y 1 -> null
-        JSON.MERGE k $.* {"g":2,"x":null} -> OK
+        JSON.MERGE k $.* {"g":2,"x":null,"gone":null} -> OK
         JSON.MERGE k .e null -> OK
         JSON.GET k -> '{"a":{"y":{},"g":2},"b":{"g":2},"d":{"g":2},"e":null}'
         "#,
@@ -142,10 +143,25 @@ fn del_and_clear_count_the_outermost_matches() {
         JSON.CLEAR k $..* -> 2
         JSON.CLEAR k $.* -> 0
         JSON.GET k -> '{"b":[],"c":0,"d":"s","e":[]}'
-        JSON.DEL k $.* -> 4
-        JSON.GET k -> '{}'
         JSON.DEL k $ -> 1
         EXISTS k -> 0
+        "#,
+    );
+}
+
+#[test]
+fn del_of_the_last_child_of_the_root_deletes_the_key() {
+    script(
+        r#"
+        JSON.MSET object $ {"a":[1],"b":2} array $ [1] kept $ [1] -> OK
+        JSON.DEL object $.a[0] -> 1
+        JSON.DEL object $.* -> 2
+        JSON.FORGET array [0] -> 1
+        EXISTS object array -> 0
+        JSON.DEL kept $[0] other -> ERR wrong number of arguments…
+        JSON.DEL kept $[0] keepempty -> 1
+        JSON.DEL kept $[0] -> 0
+        JSON.GET kept -> '[]'
         "#,
     );
 }

@@ -2,7 +2,7 @@
 
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::acl::{Operation, Rules, Users};
-use raftkv_storage::keyspace::command::{Batch, EntryHeader, all};
+use raftkv_storage::keyspace::command::{Batch, EntryHeader, all, lookup};
 use raftkv_storage::keyspace::defragment::{Cursor, Progress};
 use raftkv_storage::keyspace::{Keyspace, watch};
 
@@ -120,6 +120,23 @@ fn json_category_covers_its_commands_and_is_stored_as_a_command_name() {
     assert!(stored.contains("+json.*") && stored.contains("+ft.*") && !stored.contains("@json"));
 }
 
+#[test]
+fn filter_needs_read_access_in_every_command() {
+    let rules = Rules::parse(&[b"%W~*", b"+@json"], &|_, _, _| Ok(())).unwrap();
+    let users = Users::default().with(&Operation::Set(b"u".to_vec(), rules).into()).unwrap().0;
+    let permits = |name: &str, args: &[&[u8]]| {
+        users.get(b"u").unwrap().authorize(lookup(name.as_bytes()).unwrap(), args).is_ok()
+    };
+    let filter: &[u8] = br#"$[?(@.pin<"5")]"#;
+    for spec in all().iter().filter(|spec| spec.group == "json" && spec.first_key == 1) {
+        assert!(!permits(spec.name, &[b"k", filter, b"1"]), "{}", spec.name);
+    }
+    assert!(!permits("json.debug", &[b"memory", b"k", filter]));
+    assert!(!permits("json.mset", &[b"k", b"$", b"1", b"k", filter, b"1"]));
+    assert!(permits("json.mset", &[b"k", b"$", br#""?""#, b"k", b"$.*", b"1"]));
+    assert!(permits("json.del", &[b"k", b"$.pin"]));
+}
+
 fn is_heavy(keyspace: &Keyspace, line: &str) -> bool {
     let (reads, payload) = batch(line).into_parts(EntryHeader::new(keyspace.time_ms(), 0));
     let cost = match payload {
@@ -142,6 +159,8 @@ fn cost_follows_the_path_and_not_the_document() {
         "JSON.ARRTRIM a $ 1 -1",
         "JSON.DEL a $[7]",
         "JSON.GET small $..*",
+        r#"JSON.GET small $[?(@.a=="x:y"&&@.b>1)]"#,
+        "JSON.GET small $[?(@.a[*]==1)]",
     ] {
         assert!(!is_heavy(&db.keyspace, line), "{line}");
     }
@@ -154,6 +173,8 @@ fn cost_follows_the_path_and_not_the_document() {
         "JSON.ARRINDEX a $ 1",
         "JSON.ARRTRIM a $ 0 9999",
         "JSON.DEL new $..*..*..*",
+        "JSON.GET small $[?(@.a[*]==@.b[0:])]",
+        &format!("JSON.GET small $[?({}@)]", "@.a||".repeat(100)),
         &format!("JSON.SET new $ [{}]", many("#", 20_000)),
         &format!("JSON.GET small INDENT {}", "x".repeat(9000)),
     ] {

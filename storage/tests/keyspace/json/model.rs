@@ -28,7 +28,7 @@ impl Model {
         if is_growing == random.one_in(8) {
             let count = position.map(|position| self.0.remove(position)).iter().count();
             return match random.coin() {
-                true => (format!("JSON.DEL k $.{name}"), count.to_string()),
+                true => (format!("JSON.DEL k $.{name} KEEPEMPTY"), count.to_string()),
                 false => (format!(r#"JSON.MERGE k $ {{"{name}":null}}"#), "OK".into()),
             };
         }

@@ -35,7 +35,7 @@ const fn wrapping(id: u16, mut spec: Spec) -> Spec {
     }
     let public = &json::SPECS[at];
     (spec.cost, spec.memory) = (public.cost, public.memory);
-    spec.with(&[F::INTERNAL]).needs(Needs::Command(public.name)).gated(|_| FeatureLevel::V6)
+    spec.with(&[F::INTERNAL]).needs(Needs::Call(public.name)).gated(|_| FeatureLevel::V6)
 }
 
 /// `http.json-put key path text ttl_ms condition`. The reply is null if the path matches nothing.

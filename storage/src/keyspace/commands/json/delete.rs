@@ -10,18 +10,24 @@ use crate::keyspace::spec::args::Args;
 use crate::keyspace::values::json::document::Document;
 use crate::keyspace::values::json::value::Json;
 
-/// `JSON.DEL key [path]`
+/// `JSON.DEL key [path [KEEPEMPTY]]`
 pub(super) fn del(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    delete(writer, args.at(0), optional_path("json.del", args)?)
+    delete(writer, "json.del", args)
 }
 
-/// `JSON.FORGET key [path]`
+/// `JSON.FORGET key [path [KEEPEMPTY]]`
 pub(super) fn forget(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    delete(writer, args.at(0), optional_path("json.forget", args)?)
+    delete(writer, "json.forget", args)
 }
 
-fn delete(writer: &mut Writer<'_>, key: &[u8], path: &[u8]) -> Result<Reply, Reply> {
-    let (path, mut editor) = (written_path(path)?, Editor::new(writer));
+/// As in Redis 8, the key goes with the last child of its root. KEEPEMPTY keeps it, which an import
+/// needs for the log of Valkey or an older Redis.
+fn delete(writer: &mut Writer<'_>, command: &str, args: &Args<'_>) -> Result<Reply, Reply> {
+    let (path, keeps_empty) = match args.from(1) {
+        [path, option] if option.eq_ignore_ascii_case(b"KEEPEMPTY") => (*path, true),
+        _ => (optional_path(command, args)?, false),
+    };
+    let (key, path, mut editor) = (args.at(0), written_path(path)?, Editor::new(writer));
     let Some(document) = writer.kind::<Document>(key)? else { return Ok(Reply::Integer(0)) };
     if path.is_root() {
         writer.remove(key);
@@ -38,6 +44,10 @@ fn delete(writer: &mut Writer<'_>, key: &[u8], path: &[u8]) -> Result<Reply, Rep
         });
         Ok(())
     })?;
+    let is_empty = |document: &Document| document.root().children().next().is_none();
+    if targets.len() > 0 && !keeps_empty && writer.kind::<Document>(key)?.is_some_and(is_empty) {
+        writer.remove(key);
+    }
     Ok(number::reply(targets.len()))
 }
 

@@ -146,9 +146,8 @@ impl Assignment {
         } else if self.condition == Condition::IfPresent {
             return Ok(Reply::Null);
         } else {
-            let mut root = self.new_root()?;
-            self.write(&mut editor, &mut root, None);
-            store(writer, key, root)?;
+            self.new_root()?;
+            store(writer, key, self.value.clone())?;
             writer.notify(EventClasses::MODULE, event, key);
         }
         Ok(Reply::Ok)
@@ -176,11 +175,10 @@ impl Assignment {
         Ok((targets.len() > 0).then_some(Plan { targets, new_name: Some(name) }))
     }
 
+    /// As in Redis, a patch without a match is stored as it is, with its null members.
     fn write(&self, editor: &mut Editor, target: &mut Json, name: Option<&str>) {
         if let (Some(name), Json::Object(object)) = (name, &mut *target) {
-            let mut member = Json::Null;
-            self.write(editor, &mut member, None);
-            object.insert(name, member);
+            object.insert(name, self.value.clone());
         } else if self.mode == Mode::Merge {
             merge_patch(editor, target, &self.value);
         } else {

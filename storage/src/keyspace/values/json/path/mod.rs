@@ -82,14 +82,21 @@ impl Path {
         })
     }
 
-    /// Estimates how often a path can reach the same value, without parsing it. Unions and `..`
-    /// multiply that, and `$` in a filter or `=~` repeat much work for each value.
+    /// Estimates how often a path can reach the same value, without parsing it. Unions, `..` and
+    /// the terms of a filter multiply that. `$` in a filter, `=~`, and a comparison of two lists
+    /// of values repeat much work for each value.
     pub(crate) fn passes(text: &[u8]) -> usize {
-        let count = |part: &[u8]| text.windows(part.len()).filter(|it| *it == part).count();
-        let roots = if text.contains(&b'?') { count(b"$") } else { 0 };
-        let filtered = roots.saturating_sub(text.starts_with(b"$").into()) + count(b"=~");
-        let doublings = count(b",") + 7 * (count(b"..").saturating_sub(1) + filtered);
-        2usize.saturating_pow(doublings.try_into().unwrap_or(u32::MAX))
+        let count = |text: &[u8], part: &str| {
+            text.windows(part.len()).filter(|it| *it == part.as_bytes()).count()
+        };
+        let filter = text.splitn(2, |byte| *byte == b'?').nth(1).unwrap_or_default();
+        let has = |part| count(filter, part) > 0;
+        let has_lists = has("*") || has("..") || has("?") || has("[") && has(":");
+        let has_pairs = has_lists && count(filter, "@") > 1;
+        let filtered = count(filter, "$") + count(filter, "=~") + usize::from(has_pairs);
+        let doublings = count(text, ",") + 7 * (count(text, "..").saturating_sub(1) + filtered);
+        let terms = 1 + count(filter, "||") + count(filter, "&&");
+        2usize.saturating_pow(doublings.try_into().unwrap_or(u32::MAX)).saturating_mul(terms)
     }
 
     pub(crate) fn is_legacy(&self) -> bool {
