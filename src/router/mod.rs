@@ -43,6 +43,7 @@ mod watch;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::types::NodeId;
@@ -118,6 +119,12 @@ impl Router {
         self.ticks += 1;
         let now_ms = self.now_ms();
         self.sender.tick(now_ms, self.timeout_ms);
+        // Every release with this level has forwarding, so the earlier answer no longer holds.
+        if let Route::Unsupported(leader) = self.sender.upstream.route()
+            && replica.keyspace().cluster().level >= FeatureLevel::V3
+        {
+            self.sender.upstream.set_route(leader, Route::Pending);
+        }
         if let Route::Ready(Target::Local, _) | Route::Unsupported(_) = self.sender.upstream.route()
         {
             self.leader_answered_ms = Some(now_ms);
@@ -289,7 +296,8 @@ impl Router {
         self.sender.handle_broken_link(peer);
     }
 
-    /// Reports that a peer's version has no forwarding. While it leads, clients are redirected.
+    /// Reports that a peer's version has no forwarding. While it leads, clients are redirected,
+    /// until this node applies a feature level that implies forwarding.
     pub fn report_unsupported(&mut self, peer: NodeId) {
         self.sender.handle_broken_link(peer);
         self.sender.upstream.set_route(peer, Route::Unsupported(peer));

@@ -58,7 +58,8 @@ fn assert_serves(cluster: &Cluster) {
     }
     let subscribe = |node: &Node| {
         let mut client = node.resp();
-        client.call(&["SUBSCRIBE", "news"]).unwrap();
+        let reply = client.say("SUBSCRIBE news");
+        assert!(reply.starts_with("[subscribe"), "{reply}");
         client
     };
     let _subscribers: Vec<_> = cluster.nodes.iter().map(subscribe).collect();
@@ -124,6 +125,8 @@ fn peers_are_found_among_several_addresses() {
             node.add_flag("--tls-mode=mixed");
         }
         cluster.start_all();
+        // The other gRPC server answers like the first release, which can lower the first level.
+        wait_until("the upgrade", || cluster.nodes[0].cli(&["cluster", "upgrade"]).is_ok());
         assert_serves(&cluster);
     }
 }

@@ -167,6 +167,15 @@ fn clients_are_redirected_while_the_leader_has_no_forwarding() {
     assert_eq!(cluster.run(follower, "INCR n"), integer(1));
 }
 
+/// A stale DNS record can lead to another gRPC server before the node knows the feature level.
+#[test]
+fn forwarding_resumes_at_a_feature_level_that_implies_it() {
+    let (mut cluster, [leader, follower, _]) = Routed::new();
+    cluster.node(follower).router.report_unsupported(leader);
+    cluster.tick(5);
+    assert_eq!(cluster.run(follower, "INCR n"), integer(1));
+}
+
 #[test]
 fn forwarded_replies_are_bounded() {
     let (mut cluster, [_, follower, _]) = Routed::new();
