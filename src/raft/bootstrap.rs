@@ -55,12 +55,12 @@ impl Raft {
         self.founding = founding;
     }
 
-    /// Returns whether this server has neither taken part in founding a cluster nor found one.
+    /// Returns whether this server has neither helped to bootstrap a cluster nor discovered one.
     pub(crate) fn is_blank(&self) -> bool {
         self.term() == 0 && !self.is_recovering()
     }
 
-    /// Takes proof from outside of Raft that the cluster exists.
+    /// Records that the cluster exists, as learnt outside Raft. A blank server begins recovery.
     pub(crate) fn note_established(&mut self) {
         if self.is_blank() {
             self.become_follower(0);
@@ -68,7 +68,7 @@ impl Raft {
         }
     }
 
-    /// Returns the voters without whose answer this server founds no cluster.
+    /// Returns the voters that must still report an empty log under [`Founding::needs_all`].
     pub(crate) fn awaited_founders(&self) -> Vec<NodeId> {
         let Some(bootstrap) = self.bootstrap.as_ref().filter(|_| self.founding.needs_all) else {
             return Vec::new();

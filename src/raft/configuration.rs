@@ -18,7 +18,7 @@ impl Configurations {
         Self(BTreeMap::from([(index, configuration)]))
     }
 
-    /// Adds what the recovered log holds above the snapshot.
+    /// Adds the configurations in the recovered log after index `above`.
     pub(super) fn recover(&mut self, log: &Log, above: Index) {
         for entry in log.iter_from(above + 1) {
             if let Payload::Configuration(configuration) = &entry.payload {
@@ -37,13 +37,13 @@ impl Configurations {
         self.0.insert(index, configuration);
     }
 
-    /// Forgets the configurations from an index on, with the entries that held them.
+    /// Removes the configurations at or after index `from`, when the log is truncated there.
     pub(super) fn truncate(&mut self, from: Index) {
         self.0.split_off(&from);
         assert!(!self.0.is_empty(), "the snapshot's configuration must not be truncated");
     }
 
-    /// Forgets what was no longer in force at a snapshot's index.
+    /// Removes the configurations older than the one in force at a snapshot's index.
     pub(super) fn compact(&mut self, index: Index) {
         let in_force = self.entry_at(index).0;
         self.0 = self.0.split_off(&in_force);

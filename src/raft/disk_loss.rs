@@ -73,7 +73,7 @@ impl Raft {
         // A forgotten lease grant ends no later than one given now.
         self.grant_lease();
         self.effects.write.recovered = false;
-        // The mark must reach the writer, and a turn without a write does not.
+        // Force a write: only a turn with a write reaches the writer, which must store the mark.
         self.effects.write.hard_state = Some(self.hard_state);
         self.send_after_sync(
             self.id,
@@ -82,7 +82,8 @@ impl Raft {
         self.request_terms();
     }
 
-    /// Sees a message before the term rules do. Returns whether the message is consumed.
+    /// Handles bootstrap and fence messages before the term rules of §5.1 apply. Returns whether
+    /// the message is consumed.
     pub(super) fn step_disk_loss(&mut self, envelope: &Envelope) -> bool {
         let &Envelope { from, to, term, ref message } = envelope;
         if !self.detects_disk_loss || to != self.id {
@@ -175,8 +176,9 @@ impl Raft {
         self.request_terms();
     }
 
-    /// The request claims an entry, which tells an empty peer that the cluster is established. A
-    /// repaired server in term zero has seen no proof of that yet.
+    /// Asks the other voters for their terms. The probe claims a non-empty log, which tells an
+    /// empty peer that the cluster exists. A server in term zero has no proof of that, so sends
+    /// none.
     fn request_terms(&mut self) {
         if self.term() > 0 {
             self.send_probes(1, EntryId { term: 1, index: 1 }, &BTreeSet::new());

@@ -24,7 +24,7 @@ use super::quorum::quorum_reached;
 use super::{EntryId, Leader, NodeId, Payload, Raft, RoleState, Term};
 
 impl Raft {
-    /// Lets time pass for a server that does not lead.
+    /// Advances a non-leader's election timer, and starts a pre-vote when it expires.
     pub(super) fn tick_election(&mut self) {
         self.events.tick(self.options.tick_us);
         if self.is_syncing_vote() {
@@ -36,8 +36,7 @@ impl Raft {
         }
     }
 
-    /// Starts the wait for a leader anew, with another timeout, so that two candidates rarely meet
-    /// twice (§5.2).
+    /// Restarts the election timer with a new random timeout, which makes split votes rare (§5.2).
     pub(super) fn reset_election_timer(&mut self) {
         self.election_elapsed = 0;
         self.election_timeout = self.random.within(&self.options.election_ticks);
@@ -47,7 +46,8 @@ impl Raft {
     fn campaign(&mut self) {
         self.reset_election_timer();
         if !self.may_lead() {
-            // Forget the silent leader, which would keep this server's clients and its vote.
+            // Forget the silent leader. Otherwise this server would still redirect clients to it,
+            // and refuse to vote for others.
             self.role = RoleState::Follower { leader: None };
         }
         if !self.may_lead() || self.awaits_bootstrap() {
@@ -69,8 +69,8 @@ impl Raft {
         self.count_votes();
     }
 
-    /// Returns whether this server can be elected. Who does not vote does not lead, and after the
-    /// last term there is none to campaign in.
+    /// Returns whether this server may become a candidate: it is a voter, is allowed to campaign,
+    /// is not recovering, and can still increment its term.
     pub(super) fn may_lead(&self) -> bool {
         let is_voter = self.configuration().is_voter(self.id);
         is_voter && self.may_campaign && !self.is_recovering() && self.term() < Term::MAX
@@ -85,8 +85,8 @@ impl Raft {
         }
     }
 
-    /// Asks for votes in a new term, the first its own. With `transfer`, because the leader wants
-    /// it.
+    /// Starts an election (§5.2): increments the term, votes for itself and sends RequestVote.
+    /// `transfer` marks an election that the leader has requested with TimeoutNow.
     pub(super) fn become_candidate(&mut self, transfer: bool) {
         self.bootstrap = None;
         self.reset_election_timer();
@@ -103,9 +103,9 @@ impl Raft {
         }
     }
 
-    /// Returns whether this server has a leader that lives: it leads itself, or has heard from the
-    /// leader within the least election timeout. As long as that is so, it helps no one to replace
-    /// it (thesis §9.6, §4.2.3).
+    /// Returns whether this server is the leader, or has heard from it within the minimum election
+    /// timeout. If so, it grants no pre-vote, and no vote outside a leadership transfer
+    /// (thesis §9.6, §4.2.3).
     pub(super) fn has_live_leader(&self) -> bool {
         match self.role {
             RoleState::Leader(_) => true,
@@ -116,9 +116,9 @@ impl Raft {
         }
     }
 
-    /// Returns whether this server would elect one whose log ends like this, had it a vote left:
-    /// not while it has a leader that lives, nor for a log that is behind its own, nor while its
-    /// own is not what it was.
+    /// Returns whether a candidate whose log ends at `last` qualifies for a vote, ignoring
+    /// `votedFor`: its log is at least as up-to-date as ours (§5.4.1), and this server has no live
+    /// leader and is not recovering.
     fn would_vote_for(&self, last: EntryId) -> bool {
         !self.has_live_leader() && last >= self.log.last() && !self.is_recovering()
     }
@@ -133,7 +133,7 @@ impl Raft {
         let granted = granted && !self.is_syncing_vote();
         let message = Message::RequestVoteResponse { pre: true, granted };
         if granted {
-            // In the term that was asked for, which is not ours.
+            // A grant carries the proposed term, not our current term.
             self.effects.messages.push(Envelope { from: self.id, to: from, term, message });
         } else {
             if !is_probe(term, last) {
@@ -177,7 +177,7 @@ impl Raft {
         }
     }
 
-    /// Counts a vote of our term. Refusals are not counted: the next timeout comes soon enough.
+    /// Counts a vote of the current term. Refusals are not counted: a lost election times out.
     pub(super) fn handle_vote_granted(&mut self, from: NodeId) {
         let is_voter = self.configuration().is_voter(from);
         if let RoleState::Candidate { granted, .. } = &mut self.role
@@ -188,7 +188,7 @@ impl Raft {
         }
     }
 
-    /// Moves on when a quorum stands behind this server.
+    /// Becomes a candidate on a quorum of pre-votes, or the leader on a quorum of votes.
     fn count_votes(&mut self) {
         let configuration = self.configurations.in_force();
         let won = |granted: &BTreeSet<NodeId>| {
@@ -204,12 +204,12 @@ impl Raft {
         }
     }
 
-    /// Leads. The first entry of the term is a no-op: once it is committed, so is everything before
-    /// it (§8).
+    /// Becomes the leader and appends a no-op entry. Committing it commits all entries of earlier
+    /// terms (§8).
     ///
-    /// The first leader of a new cluster names it, before anything else is in its log. Should it
-    /// fail before that is committed, its successor either has the entry or, with an empty log,
-    /// draws another name; so only a committed name counts.
+    /// The first leader of a new cluster first appends a configuration with a random cluster id. If
+    /// it fails before that commits, a successor with an empty log draws another id, so only a
+    /// committed id identifies the cluster.
     fn become_leader(&mut self) {
         let last = self.log.last().index;
         let mut peers = self.configuration().members();
@@ -224,7 +224,7 @@ impl Raft {
         self.append(Payload::Noop);
     }
 
-    /// Lets time pass for the leader.
+    /// Advances the leader's timers: replication, heartbeat, leadership transfer and check-quorum.
     pub(super) fn tick_leader(&mut self) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         leader.peers.values_mut().for_each(super::Progress::tick);
@@ -243,8 +243,8 @@ impl Raft {
         self.check_quorum();
     }
 
-    /// Gives up leading without a majority. The term stays, for nobody else has claimed a newer
-    /// one.
+    /// Check-quorum (thesis §6.2): steps down, in the same term, unless a quorum has responded
+    /// within the minimum election timeout.
     fn check_quorum(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
         let followed = quorum_reached(self.configurations.in_force(), |id| {
@@ -264,15 +264,15 @@ impl Raft {
         }
     }
 
-    /// Follows, in this term. A new term comes with a new vote.
+    /// Becomes a follower in `term`, with no known leader. A higher term clears `votedFor`.
     pub(super) fn become_follower(&mut self, term: Term) {
         assert!(term >= self.term(), "the current term must not decrease");
         if term > self.term() {
             self.hard_state.term = term;
             self.hard_state.vote = None;
         }
-        // Only a leader's clock stood still. Everybody else goes on waiting: to hear of a candidate
-        // is not to hear from a leader, or one that cannot win could keep all others from trying.
+        // Only a leader restarts its election timer, which was not running. If every higher term
+        // reset the timer, a candidate that cannot win could keep all others from campaigning.
         if matches!(self.role, RoleState::Leader(_)) {
             self.reset_election_timer();
             self.events.cause = Cause::SteppedDown;
@@ -280,9 +280,9 @@ impl Raft {
         self.role = RoleState::Follower { leader: None };
     }
 
-    /// Recognizes the leader of our term when it speaks, and returns whether it is one. A second
-    /// leader in the same term cannot be (Election Safety, §5.2), so whoever claims it is not
-    /// listened to.
+    /// Accepts `from` as the leader of the current term, and resets the election timer. Returns
+    /// `false` if the term has a different leader: there is at most one (Election Safety, §5.2), so
+    /// the caller must drop the message.
     pub(super) fn follow(&mut self, from: NodeId) -> bool {
         match self.role {
             RoleState::Leader(_) => return false,

@@ -46,7 +46,7 @@ impl Entries {
         range.map(move |at| &self[at])
     }
 
-    /// Returns how many entries there are before the first of which this is not true.
+    /// Returns the position of the first entry for which `is_before` is false, by binary search.
     pub(super) fn partition_point(&self, is_before: impl Fn(&Entry) -> bool) -> usize {
         let (mut low, mut high) = (0, self.len);
         while low < high {
@@ -64,7 +64,7 @@ impl Entries {
         self.len += 1;
     }
 
-    /// Drops all but the first so many.
+    /// Keeps the first `len` entries, and drops the rest.
     pub(super) fn truncate(&mut self, len: usize) {
         assert!(len <= self.len, "position must be within the queue");
         let end = self.removed + len;

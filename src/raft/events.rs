@@ -26,7 +26,7 @@ pub enum ElectionEvent {
     },
     /// This server has stepped down, because no majority has answered it (check-quorum).
     QuorumLost,
-    /// This server cannot do a leader's job, and gives way.
+    /// This leader gives up leadership because of a fault.
     Unfit {
         /// The fault.
         reason: Unfitness,
@@ -35,7 +35,7 @@ pub enum ElectionEvent {
     },
 }
 
-/// Why a leader with a quorum gives way.
+/// Why a leader that passes check-quorum gives up leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Unfitness {
@@ -58,7 +58,7 @@ pub enum Cause {
     /// It has heard from no leader since it started.
     #[default]
     NoLeader,
-    /// This leader has been silent for so many milliseconds.
+    /// This leader has been silent for the given number of milliseconds.
     Timeout(NodeId, u64),
     /// The connection from this leader has closed.
     Disconnected(NodeId),
@@ -66,7 +66,7 @@ pub enum Cause {
     Transfer(NodeId),
     /// It was the leader, and has heard from no successor.
     SteppedDown,
-    /// Its campaign in this term has elected nobody that it has heard from.
+    /// Its election in this term has timed out with no known winner.
     NoWinner(Term),
 }
 
@@ -85,7 +85,7 @@ pub enum Refusal {
         /// This server's last entry.
         ours: EntryId,
     },
-    /// This server has voted for that one in this term (§5.2).
+    /// This server has already voted for the given candidate in this term (§5.2).
     AlreadyVoted(NodeId),
     /// This server's lease grant has not expired (thesis §6.4.1).
     LeaseGranted,
@@ -115,7 +115,7 @@ impl Events {
         }
     }
 
-    /// Adds a tick to the leader's silence.
+    /// Adds a tick to the time since the leader was last heard from.
     pub(super) fn tick(&mut self, tick_us: u64) {
         if let Cause::Timeout(_, silent_ms) = &mut self.cause {
             *silent_ms = silent_ms.saturating_add(tick_us / 1_000);
@@ -134,7 +134,7 @@ impl Raft {
         self.events.push(ElectionEvent::Refused { candidate, is_pre_vote, reason });
     }
 
-    /// Records that this leader gives way.
+    /// Records that this leader gives up leadership because of a fault.
     pub(crate) fn note_unfit(&mut self, reason: Unfitness, successor: Option<NodeId>) {
         self.events.push(ElectionEvent::Unfit { reason, successor });
     }

@@ -44,12 +44,12 @@ pub(super) struct ReadIndexRequests {
     pub(super) queued: BTreeMap<NodeId, u64>,
     /// Requests covered by the round in flight.
     pub(super) waiting: BTreeMap<NodeId, u64>,
-    /// To be answered when the follower has everything up to an index.
+    /// Confirmed requests with their read index. Each waits until its follower has that index.
     confirmed: BTreeMap<NodeId, (u64, Index)>,
 }
 
 impl ReadIndexRequests {
-    /// Returns whether a follower is to have all entries soon.
+    /// Returns whether a follower has a pending request, and so needs entries without delay.
     pub(super) fn awaits(&self, follower: NodeId) -> bool {
         self.confirmed.contains_key(&follower)
             || self.waiting.contains_key(&follower)
@@ -64,7 +64,7 @@ impl ReadIndexRequests {
         }
     }
 
-    /// Takes notice that a round has confirmed what waited for it.
+    /// Marks the requests of the completed round as confirmed, with `commit` as their read index.
     pub(super) fn confirm(&mut self, commit: Index) {
         let waiting = std::mem::take(&mut self.waiting).into_iter();
         self.confirmed.extend(waiting.map(|(follower, nonce)| (follower, (nonce, commit))));
@@ -72,12 +72,12 @@ impl ReadIndexRequests {
 }
 
 impl Raft {
-    /// Asks to read what was committed before now, at the leader or at a follower. The read comes
-    /// back in [`Ready::reads`](super::Ready::reads) or [`Ready::refused`](super::Ready::refused),
-    /// or never, if the leader changes.
+    /// Queues a linearizable read; on the leader, this is [`Raft::read`]. A follower returns the
+    /// read in [`Ready::reads`](super::Ready::reads) or [`Ready::refused`](super::Ready::refused),
+    /// or drops it if the term changes.
     ///
     /// # Errors
-    /// Without a leader nobody knows what is committed.
+    /// No leader is known. The read was not queued.
     pub fn read_anywhere(&mut self, id: ReadId) -> Result<(), NotLeader> {
         if !matches!(self.role, RoleState::Follower { leader: Some(_) }) {
             return self.read(id);
@@ -162,8 +162,8 @@ impl Raft {
         }
     }
 
-    /// Hands out the reads that the leader has answered, unless the log does not reach as far as
-    /// the leader takes it to: then this server has lost something.
+    /// Commits up to the read index, and releases the reads in flight. Refuses them if the leader
+    /// has refused the request, or if this log has lost the entry at the read index.
     pub(super) fn handle_request_read_index_response(
         &mut self,
         from: NodeId,

@@ -9,7 +9,7 @@ use super::read::Reads;
 use super::transfer::Transfer;
 use super::{Index, NodeId, Progress};
 
-/// What a leader knows. Begins anew with each election.
+/// Volatile state on a leader. Reinitialized after each election.
 #[derive(Debug)]
 pub(super) struct Leader {
     pub(super) peers: BTreeMap<NodeId, Progress>,

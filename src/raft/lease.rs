@@ -39,7 +39,7 @@ use super::options::Options;
 use super::quorum::quorum_reached;
 use super::{NodeId, Raft, RoleState};
 
-/// The clocks of two servers may run at rates that differ by one part in so many.
+/// The tolerated clock drift: the clock rates of two servers may differ by `1 / DRIFT`.
 const DRIFT: u64 = 10;
 /// Extra ticks for which a grant is honoured: the first tick may already be due, and a late tick
 /// shortens the interval to the next.
@@ -54,7 +54,7 @@ const GRANT_US_MAX: u64 = 60_000_000;
 pub(super) struct Lease {
     /// When the latest rounds were sent.
     sent: VecDeque<(Round, u64)>,
-    /// Up to when each follower elects nobody else.
+    /// When each follower's grant expires, in microseconds on the leader's clock.
     until: BTreeMap<NodeId, u64>,
     /// Whether TimeoutNow was sent, which voids all grants of this term.
     pub(super) is_revoked: bool,
@@ -79,10 +79,10 @@ impl Options {
 }
 
 impl Raft {
-    /// Tells the time, in microseconds since some moment that stays the same while this server
-    /// runs. Before the events of a turn, and before [`Raft::has_lease`] is asked once they are
-    /// done. The clock must never be set, and must go on while the machine sleeps; a server that
-    /// is never told the time has no lease.
+    /// Sets the current time, in microseconds since an origin that is fixed while this server runs.
+    /// Call it before a turn's events, and again before checking [`Raft::has_lease`] after its
+    /// reads. The clock must be monotonic, and keep running while the machine is suspended. Without
+    /// this call, the server never has a lease.
     pub fn set_now(&mut self, now_us: u64) {
         self.now_us = self.now_us.max(Some(now_us));
     }
@@ -111,8 +111,8 @@ impl Raft {
         self.lease_grant_ticks > 0
     }
 
-    /// Returns the round of the heartbeat that is about to be sent. On leases it is one that no
-    /// earlier heartbeat had.
+    /// Returns the round for the next heartbeat. With lease reads, each heartbeat gets a new round,
+    /// whose send time is recorded.
     pub(super) fn round_of_heartbeat(&mut self) -> Round {
         let RoleState::Leader(leader) = &mut self.role else { return 0 };
         if self.options.lease_reads {
@@ -150,15 +150,15 @@ impl Raft {
         }
     }
 
-    /// Returns whether nobody else can have been elected up to the time that was last told, and
-    /// this leader knows what is committed (§8).
+    /// Returns whether this server holds a leader lease at the time of the last [`Raft::set_now`].
     #[must_use]
     pub fn has_lease(&self) -> bool {
         self.now_us.is_some_and(|now| self.lease_ends_us().is_some_and(|end| now < end))
     }
 
-    /// Returns the time before which nobody else is elected, if this server leads, knows what is
-    /// committed, and has chosen no successor.
+    /// Returns when the lease expires; no other leader can be elected before then. `None` unless
+    /// this server is a leader with lease reads enabled, has committed an entry of its term (§8),
+    /// and has not given up its lease for a leadership transfer.
     #[must_use]
     pub fn lease_ends_us(&self) -> Option<u64> {
         let RoleState::Leader(leader) = &self.role else { return None };
@@ -168,13 +168,13 @@ impl Raft {
             return None;
         }
         Some(quorum_reached(self.configurations.in_force(), |id| match lease.until.get(&id) {
-            // It elects nobody while it leads.
+            // The leader votes for no other server while it leads.
             _ if id == self.id => u64::MAX,
             until => until.copied().unwrap_or(0),
         }))
     }
 
-    /// Hands out all reads that wait, if there is a lease.
+    /// Moves all of the leader's pending reads to `Ready::leased`, if it holds a lease.
     pub(super) fn release_on_lease(&mut self) {
         if !self.has_lease() {
             return;

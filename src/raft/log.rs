@@ -22,27 +22,27 @@ use super::entries::Entries;
 use super::stored::Evicted;
 use super::{Entry, EntryId, Index, Options, Term};
 
-/// The entries above `base`, which is the last one that was cut off.
+/// The entries in memory. They follow `base`, the last entry that was compacted or evicted.
 #[derive(Clone, Debug)]
 pub(super) struct Log {
     base: EntryId,
     entries: Entries,
     /// The bytes of all `entries`.
     bytes: usize,
-    /// The bytes of those that a snapshot contains.
+    /// The bytes of the `entries` that a snapshot covers.
     trailing_bytes: usize,
-    /// What was forgotten before a snapshot contained it: the last index each time, and the bytes.
+    /// The last index and the bytes of each evicted batch that no snapshot fully covers yet.
     trimmed: VecDeque<(Index, usize)>,
-    /// The bytes of all that.
+    /// The sum of the bytes in `trimmed`.
     trimmed_bytes: usize,
-    /// The bytes of those that were cut off.
+    /// The bytes of all entries that were compacted or evicted.
     cut_bytes: usize,
     /// Present if evicted entries can be read back from the disk.
     evicted: Option<Evicted>,
 }
 
-/// The most bytes that are forgotten at once, but for one entry. A snapshot that ends within them
-/// does not spare them.
+/// The most bytes evicted in one batch, plus at most one entry. A whole batch counts as above the
+/// snapshot until a snapshot covers its last entry.
 const TRIM_BYTES: usize = 8 << 20;
 
 /// Returns the size to which the log shrinks once every member has its entries. Only a new or
@@ -51,12 +51,12 @@ pub(super) fn replicated_bytes_max(options: &Options) -> usize {
     options.memory_bytes / 64
 }
 
-/// Returns what an entry counts for in every limit: its payload and its id.
+/// Returns an entry's size for all byte limits: its payload plus its id.
 fn size_of_entry(entry: &Entry) -> usize {
     size_of::<EntryId>() + entry.payload.size()
 }
 
-/// Returns what several entries count for in every limit.
+/// Returns the total size of the entries, as counted for byte limits.
 pub(super) fn size_of_entries(entries: &[Entry]) -> usize {
     entries.iter().map(size_of_entry).sum()
 }
@@ -89,15 +89,16 @@ impl Log {
         }
     }
 
-    /// Takes over a log as the disk gave it back, and drops what the snapshot contradicts.
+    /// Builds the log from the entries on disk. Discards them unless the log matches the snapshot's
+    /// last entry.
     pub(super) fn recover(base: EntryId, entries: Vec<Entry>, snapshot: EntryId) -> Self {
         assert!(base.index <= snapshot.index, "the log must not start after the snapshot");
         let mut log = Self::empty(base);
         for entry in entries {
             log.append(entry);
         }
-        // The snapshot holds committed entries only. A log that ends before it, or has another
-        // entry in its place, missed them and holds nothing of use.
+        // A snapshot covers only committed entries, so a log that ends before its last entry, or
+        // conflicts with it, is obsolete (Figure 13, rule 7).
         if log.term_at(snapshot.index) == Some(snapshot.term) {
             log.trailing_bytes = log.iter_to(snapshot.index).map(size_of_entry).sum();
         } else {
@@ -135,7 +136,7 @@ impl Log {
         self.evicted().map_or(Index::MAX, Evicted::floor).min(self.base.index)
     }
 
-    /// Returns the last entry that was cut off; what comes before it is unknown.
+    /// Returns the last compacted or evicted entry, which precedes the entries in memory.
     pub(super) fn base(&self) -> EntryId {
         self.base
     }
@@ -149,7 +150,7 @@ impl Log {
         self.bytes
     }
 
-    /// Returns the bytes of all entries there are and were, but for those that were replaced.
+    /// Returns the bytes of all appended entries, including compacted but not truncated ones.
     pub(super) fn total_bytes(&self) -> usize {
         self.cut_bytes.wrapping_add(self.bytes)
     }
@@ -159,7 +160,7 @@ impl Log {
         self.trimmed_bytes + self.bytes - self.trailing_bytes
     }
 
-    /// Returns the term of the entry at an index, unless it is cut off or does not exist yet.
+    /// Returns the term of the entry at `index`; `None` below the base or beyond the last entry.
     pub(super) fn term_at(&self, index: Index) -> Option<Term> {
         if index == self.base.index {
             return Some(self.base.term);
@@ -167,13 +168,13 @@ impl Log {
         self.entries.get(self.offset(index.checked_sub(1)?)?).map(|entry| entry.id.term)
     }
 
-    /// Returns whether this very entry is in the log.
+    /// Returns whether the log has an entry with this index and term.
     pub(super) fn contains(&self, id: EntryId) -> bool {
         self.term_at(id.index) == Some(id.term)
     }
 
-    /// Returns the first of these consecutive entries that is missing in the log or contradicts it.
-    /// What was cut off is committed, and so agrees with every leader.
+    /// Returns the position of the first of `entries` that the log lacks or conflicts with. Entries
+    /// up to the base are committed, so they count as matching.
     pub(super) fn first_unmatched(&self, entries: &[Entry]) -> Option<usize> {
         entries.iter().position(|entry| {
             entry.id.index > self.base.index && self.term_at(entry.id.index) != Some(entry.id.term)
@@ -183,10 +184,9 @@ impl Log {
     /// Returns the highest entry that is neither above the limit's index nor of a later term than
     /// it, or the base.
     ///
-    /// It is the conflict hint (end of §5.3), for both sides: the follower skips all entries of
-    /// terms that the leader cannot have at the limit, and the leader then all of its own that the
-    /// follower cannot have. So they find where their logs part in one exchange for each term in
-    /// which they differ, not one for each entry.
+    /// Both sides use it for the conflict hint (end of §5.3). The follower skips its entries of
+    /// later terms than the leader's `prev`, and the leader skips its entries of later terms than
+    /// the hint. Finding the match then takes one round trip per conflicting term, not per entry.
     pub(super) fn highest_at_most(&self, limit: EntryId) -> EntryId {
         let below = self
             .entries
@@ -214,7 +214,7 @@ impl Log {
         self.entries.push(entry);
     }
 
-    /// Removes the entries from an index on. The caller answers for none of them being committed.
+    /// Removes the entries at and after `from`. The caller must ensure that none is committed.
     pub(super) fn truncate(&mut self, from: Index) {
         let at = self.offset(from - 1).expect("compacted entries cannot be truncated");
         let cut = self.entries.range(at..self.entries.len());
@@ -222,12 +222,12 @@ impl Log {
         self.entries.truncate(at);
     }
 
-    /// Returns the entries from an index on, as many as fit in so many bytes but at least one.
+    /// Returns the entries starting at `from`, as many as fit in `bytes_max` but at least one.
     pub(super) fn entries_from(&self, from: Index, bytes_max: usize) -> Vec<Entry> {
         take_bytes(self.iter_from(from), bytes_max)
     }
 
-    /// Returns the entries above one index and up to another.
+    /// Returns the entries with `above < index ≤ to`.
     pub(super) fn entries_between(&self, above: Index, to: Index) -> Vec<Entry> {
         let start = self.offset(above).expect("requested entries must not be compacted");
         let end = self.offset(to).expect("requested entries must not be compacted");
@@ -244,11 +244,10 @@ impl Log {
         self.entries.range(0..end)
     }
 
-    /// Cuts off the entries that a snapshot contains, but for the newest of them that fit in so
-    /// many bytes: they spare a follower that is a little behind a whole snapshot. Of the followers
-    /// that have come up to these indexes, the log is kept for those for whom all that they miss
-    /// fits in what may be kept; a part of it would be of no use. Returns what was cut off: nothing
-    /// if memory had no room for it any more.
+    /// Removes the entries up to index `snapshot`, and returns those that were still in memory. The
+    /// newest `trailing_bytes` of them stay, so that a slightly lagging follower needs no snapshot.
+    /// `followers` are the indexes that the followers have reached: the entries that one lacks stay
+    /// too, but only if all of them fit in `catch_up_bytes`.
     pub(super) fn compact(
         &mut self,
         snapshot: Index,
@@ -319,7 +318,7 @@ impl Log {
         cut
     }
 
-    /// Removes the first so many entries. Returns them, and their bytes.
+    /// Removes the first `count` entries, and returns them with their size in bytes.
     fn cut_off(&mut self, count: usize) -> (VecDeque<Vec<Entry>>, usize) {
         let Some(last) = count.checked_sub(1) else { return (VecDeque::new(), 0) };
         self.base = self.entries[last].id;
@@ -333,8 +332,8 @@ impl Log {
         (cut, bytes)
     }
 
-    /// Goes on down from an offset, above which so many bytes are to be kept, to `least` or as far
-    /// as they are no more than `bytes_max`. Returns where that is, and how many they are.
+    /// Extends the retained entries, which start at offset `at` and total `bytes`, back to offset
+    /// `least` or as far as `bytes_max` allows. Returns the new offset and total.
     fn trail(
         &self,
         (mut at, mut bytes): (usize, usize),
@@ -351,14 +350,13 @@ impl Log {
         (at, bytes)
     }
 
-    /// Drops everything: the log goes on after a snapshot that holds what it missed.
+    /// Discards the whole log, which then continues after `base`, a snapshot's last entry.
     pub(super) fn reset(&mut self, base: EntryId) {
         let evicted = self.evicted.as_ref().map(|_| Evicted::new(base, 0, base.index));
         *self = Self { evicted, ..Self::empty(base) };
     }
 
-    /// Returns how many of the entries in memory stand at or below an index, unless it is below the
-    /// base.
+    /// Returns the position in `entries` of the entry after `index`; `None` below the base.
     fn offset(&self, index: Index) -> Option<usize> {
         usize::try_from(index.checked_sub(self.base.index)?).ok()
     }
@@ -450,14 +448,14 @@ mod tests {
         log.compact(2, [].into_iter(), &options);
         assert_eq!((log.base().index, log.bytes(), log.bytes_above_snapshot()), (1, 182, 156));
         log.trim(3, 0, [].into_iter(), &options);
-        assert_eq!((log.base().index, log.bytes()), (3, 130), "no more than was allowed");
+        assert_eq!((log.base().index, log.bytes()), (3, 130), "eviction stops at index 3");
         assert_eq!(log.bytes_above_snapshot(), 156);
         log.trim(8, 0, [8].into_iter(), &options);
         assert_eq!((log.base().index, log.bytes()), (5, 78));
         assert_eq!(log.bytes_above_snapshot(), 156);
         log.compact(4, [].into_iter(), &options);
-        assert_eq!((log.base().index, log.bytes()), (5, 78), "that was forgotten long ago");
-        assert_eq!(log.bytes_above_snapshot(), 130, "the last two were forgotten together");
+        assert_eq!((log.base().index, log.bytes()), (5, 78), "entry 4 was already evicted");
+        assert_eq!(log.bytes_above_snapshot(), 130, "entries 4 and 5 were evicted as one batch");
         log.compact(6, [].into_iter(), &options);
         assert_eq!((log.base().index, log.bytes_above_snapshot()), (5, 52));
     }
@@ -473,7 +471,7 @@ mod tests {
         };
         assert_eq!(base_with(150, &[]), 4);
         assert_eq!(base_with(150, &[6, 3]), 3);
-        assert_eq!(base_with(150, &[6, 0]), 1, "it falls behind");
+        assert_eq!(base_with(150, &[6, 0]), 1, "exceeds catch_up_bytes");
         assert_eq!(base_with(60, &[6, 3]), 4);
     }
 

@@ -11,11 +11,11 @@ use raftkv_storage::types::{Entry, EntryId, Index, NodeId, SnapshotMeta, Term};
 pub struct Envelope {
     /// The sender.
     pub from: NodeId,
-    /// The addressee.
+    /// The receiver.
     pub to: NodeId,
     /// The sender's term when it sent this. In a pre-vote, the term the sender would campaign in.
     pub term: Term,
-    /// What is said.
+    /// The request or response.
     pub message: Message,
 }
 
@@ -29,11 +29,11 @@ impl Envelope {
     }
 }
 
-/// Counts the rounds in which a leader proves that it still leads. Starts at zero in each term and
-/// never repeats within one, so that a late answer confirms nothing newer than what it answers.
+/// The number of a ReadIndex round, in which a leader confirms its leadership. Starts at zero in
+/// each term and only increases, so that a delayed response cannot confirm a later round.
 pub type Round = u64;
 
-/// Everything one server can say to another.
+/// A request or response between two servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
     /// A candidate asks for a vote (§5.2); with `pre`, a server asks whether it would get one
@@ -53,23 +53,23 @@ pub enum Message {
         /// Whether the vote was given.
         granted: bool,
     },
-    /// The leader replicates entries (§5.3). Never empty of meaning: without entries it probes
-    /// whether `prev` matches.
+    /// The leader replicates entries (§5.3). Without entries, it is a probe of whether `prev`
+    /// matches.
     AppendEntries {
-        /// The entry that stands right before `entries`.
+        /// The entry that precedes `entries`: Figure 2's `prevLogIndex` and `prevLogTerm`.
         prev: EntryId,
         /// Entries with consecutive indexes from `prev.index + 1` on.
         entries: Vec<Entry>,
         /// The leader's commit index.
         commit: Index,
     },
-    /// The log agrees with the leader's up to `matched`, and is durable up to there.
+    /// AppendEntries succeeded: the follower's log durably matches the leader's up to `matched`.
     AppendEntriesResponse {
-        /// The last index that is known to agree.
+        /// The last index known to match the leader's log.
         matched: Index,
     },
-    /// The log has no entry `prev`. The hint lets the leader skip a whole term at a time (§5.3,
-    /// end).
+    /// AppendEntries failed the consistency check: the follower's log lacks `prev`. The hint lets
+    /// the leader skip a whole term at a time (end of §5.3).
     AppendEntriesRejected {
         /// The `prev.index` that was refused; identifies the request that this answers.
         rejected: Index,
@@ -77,8 +77,8 @@ pub enum Message {
         /// leader's log.
         hint: EntryId,
     },
-    /// The leader is alive, and asks whether it still leads (thesis §6.4). Says nothing of the log
-    /// but what is committed, so the answer never waits for a disk.
+    /// Resets the follower's election timer, and asks it to confirm the leader's term
+    /// (thesis §6.4). Carries no entries, so the response need not wait for a log write.
     Heartbeat {
         /// The last committed entry that this follower is known to hold; zero if there is none.
         /// Its term is zero if the leader has compacted the entry.
@@ -99,23 +99,23 @@ pub enum Message {
     },
     /// Leadership transfer: the receiver must start an election at once (thesis §3.10).
     TimeoutNow,
-    /// A follower has lost what it acknowledged, and does not vote until it knows that it has all
-    /// of it back.
+    /// A follower reports that it may have lost acknowledged entries, and asks how far it must
+    /// catch up before it votes again.
     RequestRecovery {
-        /// Names this life of the follower.
+        /// Identifies this recovery attempt, so that a response to an earlier one is ignored.
         nonce: u64,
         /// The last index of its log now.
         last: Index,
     },
-    /// The answer to `RequestRecovery`: whatever the follower can have acknowledged stands at or
-    /// below `last`, if it is committed or ever will be.
+    /// The answer to `RequestRecovery`. Any entry that the follower acknowledged before the loss,
+    /// and that is or will be committed, is at or below `last`.
     RequestRecoveryResponse {
         /// As in the request.
         nonce: u64,
-        /// The last index of the leader's log, at a moment after the follower started.
+        /// The leader's last log index when it handled the request.
         last: Index,
     },
-    /// A follower has reads: how far must its log be committed for them (thesis §6.4)?
+    /// A follower asks for the read index of its pending reads (thesis §6.4).
     RequestReadIndex {
         /// Identifies the request.
         nonce: u64,
@@ -124,19 +124,18 @@ pub enum Message {
     RequestReadIndexResponse {
         /// As in the request.
         nonce: u64,
-        /// The follower has everything that was committed when it asked, and knows now that its log
-        /// is committed up to here. Zero: it will not be as far soon, and clients had better ask
-        /// the leader.
+        /// The read index: it covers all entries committed before the request, and the follower has
+        /// acknowledged the log up to it. Zero is a refusal: retry the reads at the leader.
         index: Index,
     },
-    /// The leader's log no longer reaches back far enough; the follower takes the leader's snapshot
-    /// instead (§7). The core says and hears only that; the bytes travel outside of it, and this is
-    /// stepped at the receiver when they have arrived whole and verified.
+    /// The leader sends its snapshot, because it has compacted entries that the follower needs
+    /// (§7). The core handles only the metadata. The caller transfers the data, and steps this
+    /// message at the receiver once the data is complete and verified.
     InstallSnapshot {
-        /// What the snapshot contains.
+        /// The snapshot's last included entry and configuration.
         meta: SnapshotMeta,
     },
-    /// The snapshot is in place and durable, or the log already had what it contains.
+    /// The snapshot is installed and durable, or the follower already had the entries it covers.
     InstallSnapshotResponse {
         /// The last index known to agree with the leader.
         matched: Index,

@@ -152,15 +152,15 @@ pub use recovery::Recovered;
 pub use status::{PeerStatus, Role, Status};
 pub use stored::{LogRead, Replayed};
 
-/// This server does not lead, so it has done nothing.
+/// The request had no effect, because this server is not the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not the leader")]
 pub struct NotLeader {
-    /// Who does, as far as is known.
+    /// The current leader, if known.
     pub leader: Option<NodeId>,
 }
 
-/// One server: the state of Figure 2, and the effects that nobody has taken yet.
+/// One Raft server: the state of Figure 2, and the effects queued for the next [`Ready`].
 #[derive(Debug)]
 pub struct Raft {
     id: NodeId,
@@ -187,9 +187,9 @@ pub struct Raft {
     /// See [`Raft::take_log_reads`].
     log_reads: Vec<LogRead>,
 
-    /// What only one role needs: Figure 2's state on leaders, and the votes of a candidate.
+    /// Role-specific state: Figure 2's state on leaders, and a candidate's votes.
     role: RoleState,
-    /// Set while this server has no vote, because it has lost what it acknowledged.
+    /// Set while this server must not vote, because it may have lost acknowledged entries.
     recovering: Option<Recovering>,
     /// See [`Raft::with_disk_loss_detection`].
     detects_disk_loss: bool,
@@ -202,13 +202,13 @@ pub struct Raft {
     may_campaign: bool,
     /// Ticks since the leader was heard from, a vote was given, or a campaign began.
     election_elapsed: u32,
-    /// How many of them are too many, this time.
+    /// The randomized election timeout, in ticks. Redrawn whenever the timer is reset.
     election_timeout: u32,
     /// Writes of a term or vote that are not durable yet, while there is no leader.
     receipts_due: usize,
     /// Ticks until the lease that this server has granted expires (thesis §6.4.1).
     lease_grant_ticks: u32,
-    /// The time that was last told.
+    /// The latest time passed to [`Raft::set_now`].
     now_us: Option<u64>,
 
     /// Reads for which this follower needs a read index from the leader.
@@ -216,12 +216,12 @@ pub struct Raft {
 
     /// The hard state as it was last handed out to be written.
     written_hard_state: HardState,
-    /// The last index that was handed out to be written, as it is now in the log.
+    /// The last index handed out to be written. Truncating the log lowers it.
     written_index: Index,
-    /// The last index known to be durable, as it is now in the log.
+    /// The last index known to be durable. Truncating the log lowers it.
     persisted_index: Index,
-    /// The effects since the last [`Raft::ready`]. What can be told from the indexes above is
-    /// added there.
+    /// The effects since the last [`Raft::ready`], which adds the hard state and the entries to
+    /// write and to apply.
     effects: Ready,
     events: Events,
 }
@@ -243,9 +243,9 @@ enum RoleState {
 }
 
 impl Raft {
-    /// Starts a server from what its disk holds. `bootstrap` is the configuration of a cluster that
-    /// has just begun; as soon as the log or a snapshot has one, it is forgotten. Different servers
-    /// need different seeds.
+    /// Starts a server as a follower, from its persistent state. `bootstrap` is the initial
+    /// configuration of a new cluster; a configuration in the log or snapshot overrides it.
+    /// Different servers need different seeds.
     #[must_use]
     pub fn new(
         id: NodeId,
@@ -265,11 +265,11 @@ impl Raft {
         let mut log = Log::recover(recovered.base, recovered.entries, snapshot);
         let mut configurations = Configurations::new(snapshot.index, configuration);
         configurations.recover(&log, snapshot.index);
-        // The disk drops whole segments only, so it may hold far more than is of use.
+        // The disk drops only whole segments, so it may hold many entries that the snapshot covers.
         log.compact(snapshot.index, std::iter::empty(), &options);
         let last = log.last();
-        // An installed snapshot may be of a newer term than the one written down last. A vote of
-        // that term would have been written before it left, so there was none.
+        // An installed snapshot may have a higher term than the stored one. This server has sent no
+        // vote in that term, because a vote is stored before it is sent.
         let mut hard_state = recovered.hard_state;
         if hard_state.term < last.term {
             hard_state = HardState { term: last.term, vote: None };
@@ -335,7 +335,7 @@ impl Raft {
         }
     }
 
-    /// Takes in a message. Whoever brings it vouches for the sender being who it says.
+    /// Handles a received message. The caller is responsible for authenticating its sender.
     pub fn step(&mut self, envelope: Envelope) {
         self.note_receipt(&envelope);
         if self.step_disk_loss(&envelope) {
@@ -344,9 +344,9 @@ impl Raft {
         let Envelope { from, to, term, message } = envelope;
         let own_vote = matches!(message, Message::RequestVoteResponse { pre: false, .. });
         if to != self.id || (from == self.id && !own_vote) || term == 0 {
-            return; // Not for us, or from nobody: no server leads or campaigns in term zero.
+            return; // Misaddressed, or of term zero, in which no server leads or campaigns.
         }
-        // A pre-vote speaks of a term that has not begun, so the rule below must not see it.
+        // A pre-vote and its grant carry a proposed term, which must not raise the current term.
         match message {
             Message::RequestVote { pre: true, last, .. } => {
                 return self.handle_pre_vote(from, term, last);
@@ -415,8 +415,8 @@ impl Raft {
         }
     }
 
-    /// Answers a request of an older term so that its sender learns of ours (§5.1). Answers of
-    /// older terms are dropped: they were meant for who we were then.
+    /// Rejects a request with a stale term, so that its sender learns the current term (§5.1).
+    /// Stale responses, TimeoutNow, and recovery and ReadIndex requests are dropped.
     fn refuse(&mut self, from: NodeId, term: Term, message: Message) {
         let last = self.log.last();
         let refusal = match message {
@@ -474,7 +474,7 @@ impl Raft {
         ready
     }
 
-    /// Checks what is always true between the indexes.
+    /// Asserts the index invariants listed in the module documentation.
     fn check(&self) {
         let last = self.log.last().index;
         assert!(self.log.base().index <= self.applied_index, "base ≤ applied");

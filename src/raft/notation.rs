@@ -7,7 +7,7 @@ use super::Entry;
 use super::message::Message;
 use super::status::Role;
 
-/// Of more entries than this, only the first and the last are named.
+/// A longer list of entries is abbreviated to its first and last.
 const LISTED_ENTRIES_MAX: usize = 8;
 
 impl fmt::Display for Message {

@@ -1,7 +1,7 @@
 //! Raft options: timeouts in ticks, flow control and memory limits.
 
-/// How a [`Raft`](super::Raft) behaves. The same on every server of a cluster, by convention rather
-/// than by need.
+/// The settings of a [`Raft`](super::Raft). Servers of a cluster normally use the same values, but
+/// need not.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// The length of a tick, in microseconds. Only lease grants are not measured in ticks.
@@ -12,22 +12,22 @@ pub struct Options {
     /// Whether a leader sends at once only to a preferred quorum, and to the other followers with
     /// the next heartbeat (`preferred_quorum.rs`).
     pub asks_quorum_first: bool,
-    /// Ticks without a leader until a follower campaigns: the least and, exclusive, the most.
-    /// Drawn anew each time (§5.2).
+    /// The range of the election timeout, in ticks. Each reset of the timer draws a random timeout
+    /// from it (§5.2).
     pub election_ticks: std::ops::Range<u32>,
-    /// Ticks between two heartbeats. Well below the least election timeout.
+    /// Ticks between two heartbeats. Should be well below the minimum election timeout.
     pub heartbeat_ticks: u32,
     /// The most bytes of entries in one AppendEntries. One entry always fits, however large.
     pub append_bytes_max: usize,
-    /// The most AppendEntries on the way to one follower before the leader waits for an answer.
+    /// The most unacknowledged AppendEntries in flight to one follower.
     pub inflight_messages_max: usize,
-    /// The most bytes of entries on the way to one follower.
+    /// The bytes of entries in flight to one follower at which the leader stops sending.
     pub inflight_bytes_max: usize,
     /// The bytes of entries below a snapshot that stay in memory, so that a follower a little
     /// behind needs no snapshot.
     pub trailing_bytes: usize,
     /// The most bytes of entries that stay in memory for a follower that is catching up, so that
-    /// the next snapshot does not overtake it again and again.
+    /// compaction does not force it to install one snapshot after another.
     pub catch_up_bytes: usize,
     /// The most bytes of applied entries that stay in memory though no snapshot contains them yet.
     /// A follower that needs older ones waits for a new snapshot.

@@ -78,7 +78,7 @@ impl PreferredQuorum {
             || progress.next_index <= self.broadcast_index
     }
 
-    /// Ends the turn, with a log up to `last`: the others wait for the next heartbeat.
+    /// Ends the turn. If it was a broadcast, records the last log index and restarts the interval.
     pub(super) fn end_turn(&mut self, last: Index) {
         if std::mem::take(&mut self.is_broadcast) {
             self.broadcast_index = last;

@@ -20,10 +20,10 @@ use std::collections::VecDeque;
 
 use super::{Entry, Index, Options, Round};
 
-/// What even a slow disk makes durable in a tick, in bytes.
+/// The assumed throughput of a slow disk, in bytes per tick.
 const DISK_BYTES_PER_TICK: usize = 128 << 10;
 
-/// One follower, as the leader sees it. Lives from election to step-down.
+/// The leader's replication state for one follower. Reinitialized after each election.
 #[derive(Clone, Debug)]
 pub(super) struct Progress {
     /// The last index known to be on the follower's disk and equal to ours (Figure 2).
@@ -39,9 +39,9 @@ pub(super) struct Progress {
     /// Consecutive entries that were read from the disk for it, and whether a read is in progress.
     pub(super) stored: Vec<Entry>,
     pub(super) is_reading: bool,
-    /// Whether it has refused what it once acknowledged, and not taken it since.
+    /// Whether the follower has rejected an entry that it had acknowledged, and so has lost it.
     lost: bool,
-    /// The life in which it has told that its log is lost.
+    /// The nonce of the follower's latest `RequestRecovery`.
     nonce: Option<u64>,
     state: State,
 }
@@ -59,19 +59,19 @@ enum State {
         stalled_ticks: u32,
     },
     Snapshot {
-        /// What the snapshot contains.
+        /// The snapshot's last included index.
         index: Index,
         /// Ticks since its bytes arrived at the follower. `None`: they are on the way.
         delivered: Option<u32>,
     },
 }
 
-/// An AppendEntries that asks whether the logs agree.
+/// An unanswered AppendEntries that tests whether the logs match at `next_index - 1`.
 #[derive(Clone, Copy, Debug, Default)]
 struct SentProbe {
     /// Ticks since it was sent.
     ticks: u32,
-    /// The entries that went with it, which the follower's disk must take before it answers.
+    /// The size of its entries, which the follower must sync before it acknowledges them.
     bytes: usize,
 }
 
@@ -82,16 +82,16 @@ struct Inflight {
     bytes: usize,
 }
 
-/// How a leader treats a follower, for whoever looks on.
+/// A follower's replication state, as reported for monitoring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProgressState {
-    /// The leader looks for the place where the logs part.
+    /// The leader is searching for the last index at which the logs match.
     Probe,
-    /// The logs agree, and entries flow.
+    /// The logs match, and the leader pipelines new entries.
     Replicate,
-    /// The follower is taking a snapshot.
+    /// The follower is receiving or installing the leader's snapshot.
     Snapshot,
-    /// The follower has lost what it had acknowledged, and does not know it.
+    /// The follower has lost acknowledged entries, and has not requested recovery.
     Lost,
 }
 
@@ -109,7 +109,8 @@ impl ProgressState {
 }
 
 impl Progress {
-    /// Starts as a new leader does (Figure 2): nothing known, everything hoped.
+    /// Initializes `match_index` to zero and `next_index` to the leader's last index + 1
+    /// (Figure 2).
     pub(super) fn new(last: Index) -> Self {
         Self {
             match_index: 0,
@@ -137,7 +138,7 @@ impl Progress {
     /// Returns whether an AppendEntries should go out now, when the leader's log ends at `last`.
     pub(super) fn wants_append(&self, last: Index, options: &Options) -> bool {
         match &self.state {
-            // Even with nothing to send: the question is whether `prev` matches.
+            // A probe is sent even without entries, to test whether `prev` matches.
             State::Probe { sent } => sent.is_none(),
             State::Replicate { inflight, inflight_bytes, .. } => {
                 self.next_index <= last
@@ -167,14 +168,14 @@ impl Progress {
             return;
         }
         (self.nonce, self.lost, self.match_index) = (Some(nonce), false, 0);
-        // A snapshot on its way is one that it can use, and its end will be reported.
+        // Let a snapshot transfer continue: it is still useful, and its result will be reported.
         if !matches!(self.state, State::Snapshot { .. }) {
             self.next_index = last + 1;
             self.state = State::Probe { sent: None };
         }
     }
 
-    /// Notes that entries up to `last`, so many bytes, have been sent.
+    /// Records a sent AppendEntries whose entries end at `last` and have a size of `bytes`.
     pub(super) fn sent_append(&mut self, last: Index, bytes: usize) {
         match &mut self.state {
             // `next_index` stays, to identify the response to this probe.
@@ -206,7 +207,7 @@ impl Progress {
         self.floor == Index::MAX
     }
 
-    /// Returns how far the follower is, or will be when it has the snapshot that it is taking.
+    /// Returns the match index, or the last index of a snapshot in flight if that is higher.
     pub(super) fn reaches(&self) -> Index {
         match self.state {
             State::Snapshot { index, .. } => index.max(self.match_index),
@@ -214,8 +215,8 @@ impl Progress {
         }
     }
 
-    /// Returns whether it needs this entry or an older one next, now or when it has the snapshot
-    /// that it is taking.
+    /// Returns whether the next entry that the follower needs, after any snapshot in flight, is at
+    /// or below `index`.
     pub(super) fn needs(&self, index: Index) -> bool {
         match self.state {
             State::Snapshot { index: taking, .. } => taking < index,
@@ -223,16 +224,16 @@ impl Progress {
         }
     }
 
-    /// Takes in that the follower's log agrees up to `matched`, durably.
+    /// Records that the follower's log durably matches the leader's up to `matched`.
     pub(super) fn acknowledged(&mut self, matched: Index) {
         if matched < self.match_index {
-            return; // Overtaken by a later one.
+            return; // A stale acknowledgement.
         }
         self.match_index = matched;
         match &mut self.state {
-            // From before the snapshot was needed.
+            // A delayed acknowledgement: the follower still needs the snapshot.
             State::Snapshot { index, .. } if matched < *index => {}
-            // Whatever was asked or sent: from the place where the logs agree, entries can flow.
+            // The logs match at `matched`, so pipelining can start after it.
             State::Probe { .. } | State::Snapshot { .. } => {
                 self.lost = false;
                 let (inflight, inflight_bytes, stalled_ticks) = (VecDeque::new(), 0, 0);
@@ -249,17 +250,18 @@ impl Progress {
         }
     }
 
-    /// Takes in that the follower has no entry at `rejected`, and might agree at `hint`.
+    /// Records a failed consistency check at index `rejected`. The logs might match at `hint`.
     pub(super) fn rejected(&mut self, rejected: Index, hint: Index) {
         let current = match self.state {
             // Only the response to the current probe counts; older ones are for other indexes.
             State::Probe { .. } => rejected + 1 == self.next_index,
-            // A message before it was lost or is late. What is matched cannot be rejected.
+            // An earlier AppendEntries was lost or delayed. A rejection at or below the match index
+            // is treated as stale.
             State::Replicate { .. } => rejected > self.match_index,
             State::Snapshot { .. } => false,
         };
-        // What was acknowledged was durable. A server that has it no more has lost its disk, or a
-        // part of it, and must not count on its way back; the entries it lacks are not sent again.
+        // Acknowledged entries were durable, so a follower that rejects one has lost data. The
+        // leader does not resend them until the follower requests recovery (`recovery.rs`).
         self.lost |= current && rejected == self.match_index && rejected > 0;
         if current && rejected > self.match_index {
             self.next_index = (hint + 1).min(rejected).max(self.match_index + 1);
@@ -267,9 +269,9 @@ impl Progress {
         }
     }
 
-    /// Takes in that the follower lives, and that its log ended at `last` when it answered. If what
-    /// was sent did not arrive, or its acknowledgement did not, the leader must ask again: nobody
-    /// else will.
+    /// Handles a heartbeat response from a follower whose log ends at `last`. Probes again if an
+    /// AppendEntries or snapshot has gone unacknowledged for too long, because only the leader
+    /// retransmits.
     pub(super) fn answered_heartbeat(&mut self, last: Index, options: &Options) {
         match &mut self.state {
             State::Probe { sent } => {
@@ -279,9 +281,8 @@ impl Progress {
                 *sent = sent.filter(|probe| !has_timed_out(*probe));
             }
             State::Replicate { inflight, inflight_bytes, stalled_ticks } => {
-                // The log ends before what was sent: lost, unless it is still on its way. It ends
-                // there, and still nothing is acknowledged: a slow disk, or the answer was lost;
-                // that is given more time.
+                // If the follower lacks entries that were sent, they are probably lost. If it has
+                // them all, its disk is slow or the acknowledgement is lost, so wait longer.
                 let missing = last < self.next_index - 1;
                 let timeout_ticks = options.heartbeat_ticks * 2;
                 let disk_ticks = options.election_ticks.start + disk_ticks(*inflight_bytes);
@@ -292,8 +293,8 @@ impl Progress {
                 }
             }
             State::Snapshot { index, delivered } => {
-                // The answer was lost, or the follower never finished. To ask for the entry after
-                // the snapshot finds out which.
+                // Either the response was lost or the installation did not finish. A probe at the
+                // snapshot's last index shows which.
                 if delivered.is_some_and(|ticks| ticks >= options.election_ticks.end) {
                     self.next_index = *index + 1;
                     self.state = State::Probe { sent: None };
@@ -302,9 +303,8 @@ impl Progress {
         }
     }
 
-    /// Takes in how the transport of a snapshot ended. After a failure the leader asks where the
-    /// follower stands, but not before a heartbeat was answered: if the follower is gone, there is
-    /// no one to ask.
+    /// Records the result of a snapshot transfer. After a failure the leader probes again, but only
+    /// once a heartbeat response shows that the follower is reachable.
     pub(super) fn reported_snapshot(&mut self, arrived: bool) {
         if let State::Snapshot { delivered, .. } = &mut self.state {
             if arrived {
@@ -346,7 +346,7 @@ impl Progress {
     }
 }
 
-/// Returns for how many ticks even a slow disk needs no longer than for so many bytes.
+/// Returns the ticks that a slow disk is assumed to need to sync `bytes`.
 fn disk_ticks(bytes: usize) -> u32 {
     u32::try_from(bytes / DISK_BYTES_PER_TICK).unwrap_or(u32::MAX / 2).min(u32::MAX / 2)
 }
@@ -367,7 +367,7 @@ mod tests {
         assert_eq!(progress.next_index, 3);
     }
 
-    /// A heartbeat that was sent behind a large entry is answered long before the disk has that.
+    /// A follower answers heartbeats while it is still syncing a large entry.
     #[test]
     fn a_large_entry_is_not_sent_again_while_the_disk_takes_it() {
         let options = Options::default();

@@ -11,11 +11,11 @@ use std::collections::BTreeSet;
 
 use super::{Configuration, NodeId};
 
-/// Returns the highest value that a quorum has reached: everyone in some majority has this value or
-/// a higher one. During a change of members it is the lower of what both majorities have reached.
+/// Returns the highest value that every server of some majority has reached or exceeded. In a joint
+/// configuration, it is the lower of the results for the old and the new voters.
 ///
-/// Elections ask it of votes (`true` is higher than `false`), check-quorum of who was heard from,
-/// the commit rule of match indexes, and reads of the rounds that were answered.
+/// The values are votes in an election (`true` is higher than `false`), recent activity in
+/// check-quorum, match indexes in the commit rule, and acknowledged rounds in ReadIndex.
 pub(super) fn quorum_reached<T: Ord + Copy>(
     configuration: &Configuration,
     value: impl Fn(NodeId) -> T,
@@ -28,11 +28,11 @@ pub(super) fn quorum_reached<T: Ord + Copy>(
     halves.into_iter().flatten().min().expect("a configuration must have at least one voter")
 }
 
-/// Returns the highest value that a majority of these has reached.
+/// Returns the highest value that a majority of `values` reaches or exceeds.
 fn majority_reached<T: Ord + Copy>(values: &mut [T]) -> T {
     assert!(!values.is_empty(), "a majority needs at least one voter");
     let majority = values.len() / 2 + 1;
-    // From high to low, the value in this place has been reached by its owner and by all before it.
+    // In descending order, the first `majority` values are all at least as high as this one.
     *values.select_nth_unstable_by(majority - 1, |a, b| b.cmp(a)).1
 }
 

@@ -23,7 +23,7 @@ use super::message::{Message, Round};
 use super::quorum::quorum_reached;
 use super::{EntryId, NodeId, NotLeader, Raft, ReadId, RoleState};
 
-/// The reads of a leader, and the round it is in. Nobody but the one who asks limits how many wait.
+/// A leader's pending reads and ReadIndex round. The caller must bound the number of reads.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Reads {
     /// The last round that was begun.
@@ -32,7 +32,7 @@ pub(super) struct Reads {
     pub(super) queued: Vec<ReadId>,
     /// Reads that wait for a round to be answered.
     pub(super) waiting: Vec<ReadId>,
-    /// That round; any later one will do as well.
+    /// The round that `waiting` needs. A response to a later round counts too.
     awaited_round: Round,
     /// The ReadIndex requests of followers.
     pub(super) follower_requests: ReadIndexRequests,
@@ -46,11 +46,12 @@ impl Reads {
 }
 
 impl Raft {
-    /// Asks to read what was committed before now. The read comes back in
-    /// [`Ready::reads`](super::Ready::reads), or never if this server ceases to lead.
+    /// Queues a linearizable read. It is returned in [`Ready::reads`](super::Ready::reads), or in
+    /// [`Ready::leased`](super::Ready::leased) under a lease. It is dropped if the leader steps
+    /// down first.
     ///
     /// # Errors
-    /// Only the leader can know what is committed.
+    /// This server is not the leader. The read was not queued.
     pub fn read(&mut self, id: ReadId) -> Result<(), NotLeader> {
         let leader = self.leader();
         let RoleState::Leader(state) = &mut self.role else { return Err(NotLeader { leader }) };
@@ -58,15 +59,15 @@ impl Raft {
         Ok(())
     }
 
-    /// Returns whether this leader knows what its predecessors committed (§8).
+    /// Returns whether an entry of the current term is committed. Only then is a leader's commit
+    /// index known to cover all entries committed in earlier terms (§8).
     pub(super) fn knows_commit(&self) -> bool {
         self.log.term_at(self.commit_index) == Some(self.term())
     }
 
-    /// Begins one round for all queued reads, if there are any and the leader may serve reads
-    /// already. Not while a round is on its way: under load, those who ask meanwhile share the
-    /// next, and a round costs as much however many reads it is for. One that was lost is repeated
-    /// by the next heartbeat.
+    /// Begins one ReadIndex round for all queued reads, once an entry of this term is committed.
+    /// Only one round is in flight at a time, so reads that arrive meanwhile share the next. The
+    /// next heartbeat repeats a lost round.
     pub(super) fn begin_read_round(&mut self) {
         let knows_commit = self.knows_commit();
         let RoleState::Leader(leader) = &mut self.role else { return };
@@ -84,15 +85,15 @@ impl Raft {
         self.confirm_reads();
     }
 
-    /// Answers a heartbeat. That the log is not mentioned but for its end is what lets this leave
-    /// before the disk is done.
+    /// Handles a heartbeat. The response acknowledges no entries, so it need not wait for a log
+    /// write.
     pub(super) fn handle_heartbeat(&mut self, from: NodeId, commit: EntryId, round: Round) {
         if !self.follow(from) {
             return;
         }
         let last = self.log.last().index;
-        // This log was known to hold the entry. But the disk may have lost it since, or brought
-        // back one that it had replaced.
+        // This follower has acknowledged the entry, but check index and term: a disk loss or
+        // rollback may have removed it, or restored an entry that it had replaced.
         if self.log.contains(commit) {
             self.commit_to(commit.index);
         }
@@ -101,7 +102,7 @@ impl Raft {
         self.request_recovery(from);
     }
 
-    /// Counts the answer.
+    /// Records a heartbeat response for check-quorum, retransmission, the lease and ReadIndex.
     pub(super) fn handle_heartbeat_response(
         &mut self,
         from: NodeId,
@@ -112,7 +113,7 @@ impl Raft {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.peers.get_mut(&from) else { return };
         if round > leader.reads.round {
-            return; // Never asked.
+            return; // Invalid: this round has not begun.
         }
         progress.silent_ticks = 0;
         progress.round = progress.round.max(round);

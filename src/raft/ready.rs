@@ -14,11 +14,11 @@ use raftkv_storage::types::{Entry, HardState, SnapshotMeta};
 
 use super::message::Envelope;
 
-/// Identifies a read that waits for its round. Chosen by whoever asks; the core only hands it back.
+/// Identifies a pending read. The caller chooses it, and the core returns it unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadId(pub u64);
 
-/// What one turn of the core has brought about.
+/// The effects of one turn (event-loop iteration) of the core.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Ready {
     /// To be sent at once, in order.
@@ -33,12 +33,12 @@ pub struct Ready {
     pub committed: Vec<Entry>,
     /// Reads that may be answered once `committed` has been applied.
     pub reads: Vec<ReadId>,
-    /// Reads at a follower that the leader had better answer ([`Raft::read_anywhere`]).
+    /// Follower reads that must be retried at the leader ([`Raft::read_anywhere`]).
     ///
     /// [`Raft::read_anywhere`]: super::Raft::read_anywhere
     pub refused: Vec<ReadId>,
-    /// Reads that may be answered then if, when they are done, [`Raft::has_lease`] still holds by
-    /// a fresh look at the clock. Otherwise they are to be asked for again.
+    /// Lease reads. Execute them once `committed` has been applied, then update the time and reply
+    /// only if [`Raft::has_lease`] still holds. Otherwise submit them again.
     ///
     /// [`Raft::has_lease`]: super::Raft::has_lease
     pub leased: Vec<ReadId>,
@@ -47,16 +47,16 @@ pub struct Ready {
 /// State that must be durable before the turn's [`Ready::promises`] are sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Write {
-    /// A snapshot that replaces log and state. Stands before `entries`. One that was stepped this
-    /// turn and is not named here was not needed; its file may go.
+    /// A snapshot that replaces the log and the state machine's state; store it before `entries`. A
+    /// snapshot received in this turn but not named here is unused, and its file may be deleted.
     pub snapshot: Option<SnapshotMeta>,
     /// The new term and vote, if they changed.
     pub hard_state: Option<HardState>,
     /// Entries to append. The first one's index may be at or below the log's last: it replaces the
     /// tail from there.
     pub entries: Vec<Entry>,
-    /// With this write everything is back that was acknowledged and lost: a restart need not begin
-    /// with [`Recovered::is_recovering`](super::Recovered::is_recovering) any more.
+    /// Whether this write completes recovery from log loss. Once it is durable, a restart need not
+    /// set [`Recovered::is_recovering`](super::Recovered::is_recovering).
     pub recovered: bool,
 }
 

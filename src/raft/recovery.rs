@@ -26,7 +26,7 @@
 use super::message::Message;
 use super::{Entry, EntryId, HardState, Index, NodeId, Raft, RoleState, SnapshotMeta, Term};
 
-/// What the disk gave back after a restart. Empty at the first start.
+/// The persistent state read from disk at start-up. Empty at the first start.
 #[derive(Clone, Debug, Default)]
 pub struct Recovered {
     /// Term and vote.
@@ -35,24 +35,24 @@ pub struct Recovered {
     pub snapshot: Option<SnapshotMeta>,
     /// The entry right before `entries`: at or below the snapshot's last, or zero.
     pub base: EntryId,
-    /// The log from there on, without a gap.
+    /// The consecutive log entries after `base`.
     pub entries: Vec<Entry>,
-    /// Whether more was acknowledged than this, and lost.
+    /// Whether acknowledged entries may be missing, so that the server must recover before voting.
     pub is_recovering: bool,
     /// The longest lease grant that it may have given, in microseconds; `u64::MAX` if unknown.
     pub pledged_us: u64,
 }
 
-/// What a recovering server knows.
+/// A recovering server's progress in catching up with the leader.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Recovering {
-    /// Drawn at the start: tells answers to this life from those to an earlier one.
+    /// A random id of this recovery attempt, so that responses to an earlier one are ignored.
     nonce: u64,
-    /// The term whose leader the rest is about.
+    /// The term to which `matched` and `until` apply.
     term: Term,
-    /// As far as the log is known to agree with that leader's.
+    /// The last index known to match the log of that term's leader.
     matched: Index,
-    /// As far as it has to, once the leader has said so.
+    /// The index that `matched` must reach, once the leader has reported it.
     until: Option<Index>,
 }
 
@@ -63,7 +63,7 @@ impl Recovering {
 }
 
 impl Raft {
-    /// Returns whether this server has lost what it acknowledged and does not have it back yet.
+    /// Returns whether this server may have lost acknowledged entries, and has not caught up yet.
     #[must_use]
     pub fn is_recovering(&self) -> bool {
         self.recovering.is_some()
@@ -75,8 +75,8 @@ impl Raft {
         leader.lost_peers.pop_first()
     }
 
-    /// Tells the leader that this server is recovering, if it is. Again and again, for an answer
-    /// may be lost, and the leader may take an acknowledgement of an earlier life for a new one.
+    /// Sends `RequestRecovery` if this server is recovering. It is repeated after each heartbeat: a
+    /// response may be lost, or an acknowledgement from before the loss may reach the leader late.
     pub(super) fn request_recovery(&mut self, leader: NodeId) {
         if let Some(Recovering { nonce, .. }) = self.recovering {
             let last = self.log.last().index;
@@ -84,7 +84,7 @@ impl Raft {
         }
     }
 
-    /// Begins anew with a follower that has lost its log, and tells it how far it has to come.
+    /// Resets a recovering follower's progress, and responds with the index that it must reach.
     pub(super) fn handle_request_recovery(&mut self, from: NodeId, nonce: u64, reaches: Index) {
         let last = self.log.last().index;
         let RoleState::Leader(leader) = &mut self.role else { return };
@@ -97,7 +97,7 @@ impl Raft {
         self.send(from, Message::RequestRecoveryResponse { nonce, last });
     }
 
-    /// Learns how far the log has to agree with the leader's.
+    /// Records the index up to which the log must match the leader's for recovery to end.
     pub(super) fn handle_request_recovery_response(
         &mut self,
         from: NodeId,
@@ -108,14 +108,14 @@ impl Raft {
             return;
         }
         if let Some(recovering) = self.recovering_now().filter(|now| now.nonce == nonce) {
-            // The first answer is enough, and an earlier one asks for less.
+            // Keep the first target: it is sufficient, and later ones grow with the leader's log.
             recovering.until.get_or_insert(last);
             self.end_recovery();
         }
     }
 
-    /// Takes notice that the log agrees with the leader's up to `matched`, and that this is written
-    /// with this turn at the latest.
+    /// Records that the log matches the leader's up to `matched`. Those entries must be in this
+    /// turn's write or an earlier one.
     pub(super) fn note_agreement(&mut self, matched: Index) {
         if let Some(recovering) = self.recovering_now() {
             recovering.matched = recovering.matched.max(matched);
@@ -123,7 +123,7 @@ impl Raft {
         }
     }
 
-    /// Returns what is known of the leader of this term; of an earlier one it counts no more.
+    /// Returns the recovery progress, after resetting it if the term has changed.
     fn recovering_now(&mut self) -> Option<&mut Recovering> {
         let term = self.term();
         let recovering = self.recovering.as_mut()?;

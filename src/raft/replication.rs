@@ -20,9 +20,10 @@ use super::{
 };
 
 impl Raft {
-    /// Appends a command to the log, if this server leads. It is committed when the entry with this
-    /// very id comes out in [`Ready::committed`](super::Ready::committed); if another one comes out
-    /// at its index, it never will be. Until then it may or may not, whoever leads meanwhile.
+    /// Appends a command to the leader's log. The command is committed when an entry with the
+    /// returned index and term appears in [`Ready::committed`](super::Ready::committed), and lost
+    /// if another entry appears at that index. Until then its outcome is unknown, even if the
+    /// leader changes.
     ///
     /// # Errors
     /// Only the leader appends, and not during a leadership transfer. Nothing was appended.
@@ -36,8 +37,8 @@ impl Raft {
         Ok(self.append(Payload::Command(command)))
     }
 
-    /// Appends to the leader's own log. It never does anything else to it (Leader Append-Only,
-    /// Figure 3).
+    /// Appends an entry of the current term. A leader never overwrites or deletes its entries
+    /// (Leader Append-Only, Figure 3).
     pub(super) fn append(&mut self, payload: Payload) -> EntryId {
         let id = EntryId { term: self.term(), index: self.log.last().index + 1 };
         self.append_entry(Entry { id, payload });
@@ -45,7 +46,7 @@ impl Raft {
     }
 
     fn append_entry(&mut self, entry: Entry) {
-        // In force from now on, committed or not (§6).
+        // A configuration takes effect when it is appended, not when it is committed (§6).
         if let Payload::Configuration(configuration) = &entry.payload {
             self.configurations.append(entry.id.index, configuration.clone());
         }
@@ -121,7 +122,8 @@ impl Raft {
         self.send(to, Message::Heartbeat { commit, round });
     }
 
-    /// Appends what the leader sends, if the log has the entry right before it.
+    /// Handles AppendEntries (Figure 2): appends the entries if the log contains `prev`, and
+    /// rejects the request otherwise.
     pub(super) fn handle_append_entries(
         &mut self,
         from: NodeId,
@@ -133,9 +135,8 @@ impl Raft {
         if !self.follow(from) {
             return;
         }
-        // What is committed here is in every leader's log (Leader Completeness). So up to there the
-        // logs agree, even below our base, where we could not look. A message from before a
-        // snapshot is a match, not a conflict.
+        // The consistency check (§5.3). Our committed entries are in the leader's log (Leader
+        // Completeness), so a compacted `prev` counts as a match although its term is unknown.
         let differs = self.log.term_at(prev.index) != Some(prev.term);
         if differs && prev.index > self.commit_index {
             let hint = self.conflict_hint(prev);
@@ -149,13 +150,13 @@ impl Raft {
         }
         self.commit_to(commit.min(end));
         self.note_agreement(end);
-        // Whatever follows in our log has not been compared. Only what this request spoke of is
-        // known to agree.
+        // Acknowledge only up to the request's last entry: any later entries in our log have not
+        // been compared with the leader's.
         self.send_after_sync(from, Message::AppendEntriesResponse { matched: end });
     }
 
-    /// Returns the index of the last entry that a request speaks of, unless no leader can have sent
-    /// it.
+    /// Validates an AppendEntries, and returns the index of its last entry, or of `prev` if it has
+    /// none. Returns `None` if no correct leader could have sent it.
     fn end_of_append(&self, prev: EntryId, entries: &[Entry]) -> Option<Index> {
         let mut last = prev;
         for Entry { id, payload } in entries {
@@ -173,33 +174,33 @@ impl Raft {
         (last.term <= self.term() && last.index < INDEX_LIMIT).then_some(last.index)
     }
 
-    /// Returns whether a leader can have sent this configuration. A cluster that has a name keeps
-    /// it.
+    /// Returns whether a received configuration is valid: it has a voter, and does not change a
+    /// committed cluster id.
     pub(super) fn accepts_configuration(&self, configuration: &Configuration) -> bool {
         let cluster = self.committed_configuration().cluster;
         !configuration.voters.is_empty() && (cluster.is_none() || configuration.cluster == cluster)
     }
 
-    /// Returns the highest entry that might agree with a leader whose log has `prev`. At least what
-    /// is committed does.
+    /// Returns our highest entry that might match a leader whose log has `prev`. It is never below
+    /// the commit index, because committed entries always match.
     fn conflict_hint(&self, prev: EntryId) -> EntryId {
         let index = self.commit_index;
         let term = self.log.term_at(index).expect("the commit index must be in the log");
         self.log.highest_at_most(prev).max(EntryId { term, index })
     }
 
-    /// Makes the log agree with these entries, which stand at a place where it agreed before.
-    /// Returns whether it can.
+    /// Merges entries that have passed the consistency check into the log. Returns `false`, and
+    /// changes nothing, if they conflict with a committed entry or would make terms decrease.
     ///
-    /// Nothing is removed but what contradicts them: an older request, arriving late, must not cut
-    /// off what a newer one has brought and we have acknowledged (§5.3).
+    /// The log is truncated only at a conflict: a delayed request must not remove acknowledged
+    /// entries that a newer request has appended (§5.3).
     fn splice(&mut self, mut entries: Vec<Entry>) -> bool {
         let Some(at) = self.log.first_unmatched(&entries) else { return true };
         let first = entries[at].id.index;
         if first <= self.commit_index {
-            return false; // It would undo what is committed. No leader asks for that.
+            return false; // No correct leader overwrites a committed entry.
         }
-        // Where `prev` is below our base it was not compared, and terms might fall behind it.
+        // A compacted `prev` was not compared, so check here that terms do not decrease.
         if self.log.term_at(first - 1).is_none_or(|before| before > entries[at].id.term) {
             return false;
         }
@@ -218,11 +219,11 @@ impl Raft {
         self.persisted_index = self.persisted_index.min(from - 1);
     }
 
-    /// Takes notice that the log is durable up to this entry (the last one of a write, or of its
-    /// snapshot if it had no entries), and counts it as the leader's own acknowledgement.
+    /// Reports that the log is durable up to `last`: the last entry of a write, or of its snapshot
+    /// if it had no entries. On a leader, this counts as its own acknowledgement.
     ///
-    /// The term matters. The disk may be done with an entry that has been replaced since; that says
-    /// nothing of the one that now has its index.
+    /// The report is ignored if an entry of another term has since replaced `last`, because the
+    /// replacement may not be durable yet.
     pub fn persisted(&mut self, last: EntryId) {
         if self.log.contains(last) && last.index <= self.written_index {
             self.persisted_index = self.persisted_index.max(last.index);
@@ -230,46 +231,46 @@ impl Raft {
         }
     }
 
-    /// Takes notice that a part of an entry has arrived from the leader of a term, and the rest is
-    /// on its way: the leader lives, and hears that this server does. Whoever sends entries in
-    /// parts calls this for each but the last.
+    /// Reports that part of a large entry has arrived from the leader of `term`. This resets the
+    /// election timer and sends a response that counts for check-quorum. A transport that splits
+    /// entries calls this for each part but the last.
     pub fn report_receiving(&mut self, from: NodeId, term: Term) {
         if term == self.term() && self.follow(from) {
-            // That it agrees where there is no entry says no more than that it lives.
+            // Index zero acknowledges no entry; it only shows that this follower is alive.
             self.send_response(from, Message::AppendEntriesResponse { matched: 0 });
         }
     }
 
-    /// Takes notice that messages to a peer were lost, because the stream to it broke.
+    /// Reports that the stream to a peer has broken, so messages to it may be lost.
     pub fn report_unreachable(&mut self, to: NodeId) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         if let Some(progress) = leader.peers.get_mut(&to) {
             progress.reported_unreachable();
         }
-        // The others are sent the entries that they lack in any case, but a read's round only with
-        // a heartbeat.
+        // If the peer was preferred, the other followers take over. They get missing entries
+        // anyway, but a ReadIndex round in flight reaches them only in a heartbeat.
         leader.heartbeat_due |=
             leader.preferred.remove_unreachable(to) && leader.reads.is_round_in_flight();
         self.abort_transfer_to(to);
     }
 
-    /// Counts an acknowledgement, and lets the next entries go.
+    /// Records a follower's acknowledgement, and advances the commit index if possible.
     pub(super) fn handle_append_entries_response(&mut self, from: NodeId, matched: Index) {
         let last = self.log.last().index;
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.peers.get_mut(&from) else { return };
         if matched > last {
-            return; // Never sent.
+            return; // Invalid: beyond the end of the leader's log.
         }
         progress.silent_ticks = 0;
-        // Nothing can be acknowledged where there is no entry: it is still receiving one.
+        // Zero only shows that the follower is alive, for example while it receives a large entry.
         if matched > 0 {
             progress.acknowledged(matched);
             self.advance_commit();
         }
     }
 
-    /// Goes back to where the logs may still agree (end of §5.3).
+    /// Lowers the follower's next index, using its conflict hint (end of §5.3).
     pub(super) fn handle_append_entries_rejected(
         &mut self,
         from: NodeId,
@@ -280,17 +281,18 @@ impl Raft {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.peers.get_mut(&from) else { return };
         if rejected == 0 || rejected > last {
-            return; // Never asked.
+            return; // Invalid: index zero always matches, and no `prev` is beyond `last`.
         }
         progress.silent_ticks = 0;
         progress.rejected(rejected, self.log.highest_match(hint));
     }
 
-    /// Commits what a quorum has, if its last entry is of our term.
+    /// The commit rule: commits up to the highest index that a quorum has stored, if the entry
+    /// there is of the current term.
     ///
     /// An entry of an older term may be on a majority and still be overwritten by a leader that
-    /// never saw it (Figure 8). It becomes committed with the first entry of our own term that
-    /// stands above it (§5.4.2).
+    /// never saw it (Figure 8). It commits only indirectly, with a later entry of the current term
+    /// (§5.4.2).
     fn advance_commit(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
         let reached = quorum_reached(self.configurations.in_force(), |id| {
@@ -306,7 +308,7 @@ impl Raft {
         }
     }
 
-    /// Learns that everything up to an index is committed.
+    /// Raises the commit index to `index`; never lowers it.
     pub(super) fn commit_to(&mut self, index: Index) {
         assert!(index <= self.log.last().index, "the commit index must be in the log");
         self.commit_index = self.commit_index.max(index);

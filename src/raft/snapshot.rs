@@ -40,9 +40,9 @@ impl Raft {
         }
     }
 
-    /// Describes a snapshot of the state that results from everything up to `index`, which must
-    /// have been handed out in [`Ready::committed`](super::Ready::committed) and be no older than
-    /// the newest snapshot, nor than what is in memory.
+    /// Returns the metadata for a snapshot up to `index`. That entry must have been returned in
+    /// [`Ready::committed`](super::Ready::committed), and must not precede the newest snapshot or
+    /// the base of the in-memory log.
     #[must_use]
     pub fn snapshot_meta(&self, index: Index) -> SnapshotMeta {
         assert!(index <= self.applied_index, "snapshot must not exceed the applied index");
@@ -55,9 +55,9 @@ impl Raft {
         SnapshotMeta { last, configuration: self.configurations.at(last.index).clone() }
     }
 
-    /// Takes notice that a snapshot of everything up to `last` is durable, and cuts the log. If a
-    /// newer snapshot has been installed meanwhile, there is nothing left to cut. Returns the
-    /// entries that nobody needs any more: to drop so many takes its time.
+    /// Reports that a snapshot up to `last` is durable, and compacts the log. Does nothing if the
+    /// newest snapshot already covers `last`. Returns the removed entries, because dropping them
+    /// takes time.
     pub fn compact(&mut self, last: EntryId) -> VecDeque<Vec<Entry>> {
         if last.index <= self.snapshot.index {
             return VecDeque::new();
@@ -69,7 +69,7 @@ impl Raft {
         let followers = self.followers_reach();
         let cut = self.log.compact(last.index, followers.into_iter(), &self.options);
         self.applied_bytes -= above - self.log.bytes_above_snapshot();
-        // Whatever was cut is durable, in the snapshot if not in the log.
+        // The snapshot makes its entries durable, even if their log write has not finished.
         self.persisted_index = self.persisted_index.max(last.index);
         self.release_stored();
         cut
@@ -129,8 +129,9 @@ impl Raft {
         })
     }
 
-    /// Returns from where on the followers need the log: from where they are, or from the newest
-    /// snapshot if that is what they have to be sent. Silent and paused ones do not count.
+    /// Returns, for each follower, the index after which it needs entries: the index that it has
+    /// reached, or the newest snapshot's if it is below the log's base. Skips silent and paused
+    /// followers.
     fn followers_reach(&self) -> Vec<Index> {
         let RoleState::Leader(leader) = &self.role else { return Vec::new() };
         let base = self.log.base().index;
@@ -139,8 +140,8 @@ impl Raft {
         reach.map(|index| if index < base { self.snapshot.index } else { index }).collect()
     }
 
-    /// Offers our newest snapshot to a follower, if the log goes on from there; the transport sends
-    /// its bytes.
+    /// Sends InstallSnapshot, if the entries after the newest snapshot are available and it reaches
+    /// the follower's floor. The transport sends the data.
     pub(super) fn send_snapshot(&mut self, to: NodeId) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.peers.get_mut(&to) else { return };
@@ -152,9 +153,9 @@ impl Raft {
         self.send(to, Message::InstallSnapshot { meta });
     }
 
-    /// Takes notice of how the sending of a snapshot ended. Every `InstallSnapshot` in
-    /// [`Ready::messages`](super::Ready::messages) is reported once; until then no second one is
-    /// begun.
+    /// Reports the result of a snapshot transfer. Call it once for every `InstallSnapshot` in
+    /// [`Ready::messages`](super::Ready::messages); the leader does not retry a transfer before
+    /// that.
     pub fn report_snapshot(&mut self, to: NodeId, delivered: bool) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         if let Some(progress) = leader.peers.get_mut(&to) {
@@ -162,8 +163,8 @@ impl Raft {
         }
     }
 
-    /// Installs a snapshot that has arrived whole. If [`Write::snapshot`](super::Write::snapshot)
-    /// does not name it after this turn, it was not needed, and its file may go.
+    /// Handles a completely received snapshot. If this turn's
+    /// [`Write::snapshot`](super::Write::snapshot) does not name it, its file may be deleted.
     pub(super) fn handle_install_snapshot(&mut self, from: NodeId, meta: SnapshotMeta) {
         let last = meta.last;
         let sound = last.index > 0
@@ -175,15 +176,14 @@ impl Raft {
         }
         if last.index > self.commit_index {
             if self.log.contains(last) {
-                // The log holds everything that the snapshot does, and the snapshot tells that it
-                // is committed. To keep the log is not only cheaper: what follows in it may have
-                // been acknowledged, and must not be lost (§7, receiver's rule 6).
+                // The snapshot covers a prefix of the log, and proves that prefix committed. Keep
+                // the log, because later entries may have been acknowledged (Figure 13, rule 6).
                 self.commit_to(last.index);
             } else {
                 self.restore(meta);
             }
         }
-        // What is committed agrees with the leader of any later term.
+        // Committed entries match the leader's log (Leader Completeness).
         let matched = self.commit_index;
         self.note_agreement(matched);
         self.send_after_sync(from, Message::InstallSnapshotResponse { matched });
@@ -195,7 +195,7 @@ impl Raft {
         self.log.reset(last);
         self.configurations = Configurations::new(last.index, meta.configuration.clone());
         self.snapshot = last;
-        // The disk holds what was committed before, until it says that it holds the snapshot.
+        // Until the snapshot is synced, only old entries that were committed count as durable.
         self.persisted_index = self.persisted_index.min(self.commit_index);
         self.written_index = last.index;
         self.commit_index = last.index;
@@ -204,7 +204,7 @@ impl Raft {
         self.effects.write.snapshot = Some(meta);
     }
 
-    /// Goes on replicating from the snapshot's end.
+    /// Resumes log replication after the snapshot's last entry.
     pub(super) fn handle_install_snapshot_response(&mut self, from: NodeId, matched: Index) {
         self.handle_append_entries_response(from, matched);
     }

@@ -7,20 +7,20 @@ use super::{
     Entry, EntryId, Index, NodeId, Options, Progress, ProgressState, Raft, RoleState, Term,
 };
 
-/// The role of a server (Figure 4), and the one in which it sounds out an election (thesis §9.6).
+/// The role of a server: those of Figure 4, plus pre-candidate (thesis §9.6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// Answers leaders and candidates.
     Follower,
-    /// Asks whether it would be elected.
+    /// Requests pre-votes, without incrementing its term.
     PreCandidate,
-    /// Asks to be elected.
+    /// Requests votes in a new term.
     Candidate,
     /// Takes commands and replicates them.
     Leader,
 }
 
-/// A look at a server between two turns.
+/// A server's state between two turns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// The server.
@@ -29,7 +29,7 @@ pub struct Status {
     pub role: Role,
     /// The latest term it has seen.
     pub term: Term,
-    /// Who has its vote in that term.
+    /// The candidate that it has voted for in that term (`votedFor`).
     pub vote: Option<NodeId>,
     /// The leader of that term, if it is known.
     pub leader: Option<NodeId>,
@@ -47,20 +47,20 @@ pub struct Status {
     pub log_bytes: usize,
     /// The bytes of log that were applied since the newest snapshot.
     pub bytes_since_snapshot: usize,
-    /// Whether it has lost what it acknowledged, and neither votes nor leads until it is back.
+    /// Whether it is recovering from log loss, and so neither votes nor campaigns.
     pub recovering: bool,
-    /// On the leader, what it knows of each other member; otherwise empty.
+    /// On the leader, the replication progress of each other member; otherwise empty.
     pub peers: BTreeMap<NodeId, PeerStatus>,
 }
 
-/// What the leader knows of one other member.
+/// The replication progress of one other member, as known to the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
     /// The last index known to be durable there.
     pub match_index: Index,
     /// The next index to be sent.
     pub next_index: Index,
-    /// How it is being replicated to.
+    /// Its replication state.
     pub state: ProgressState,
     /// Whether it was heard from within an election timeout.
     pub active: bool,
@@ -78,7 +78,7 @@ impl Raft {
         }
     }
 
-    /// Returns what the server was told of how to behave.
+    /// Returns the server's options.
     #[must_use]
     pub fn options(&self) -> &Options {
         &self.options
@@ -141,8 +141,8 @@ impl Raft {
         self.snapshot
     }
 
-    /// Returns whether a majority follows this leader's log entry by entry. Where there is none, no
-    /// write is done before one that takes a snapshot has it.
+    /// Returns whether this leader forms a quorum with its active followers in the Replicate state.
+    /// If not, commits may have to wait, for example until a follower has installed a snapshot.
     #[must_use]
     pub fn has_replicating_quorum(&self) -> bool {
         let RoleState::Leader(leader) = &self.role else { return false };
@@ -159,8 +159,8 @@ impl Raft {
         quorum_reached(self.configurations.in_force(), is_included)
     }
 
-    /// Returns the bytes of all that this server has had in its log since it started, or installed
-    /// a snapshot, but for what was replaced. Does not shrink when a snapshot cuts the log.
+    /// Returns the bytes of all entries that the log has held since start-up or the last installed
+    /// snapshot, except truncated ones. Compaction does not reduce it.
     #[must_use]
     pub fn total_log_bytes(&self) -> usize {
         self.log.total_bytes()
@@ -177,14 +177,14 @@ impl Raft {
         self.log.bytes_above_snapshot()
     }
 
-    /// Returns the bytes of log that were applied since the newest snapshot: what a new one would
-    /// spare.
+    /// Returns the bytes of the entries applied since the newest snapshot, which a new snapshot
+    /// would cover.
     #[must_use]
     pub fn bytes_since_snapshot(&self) -> usize {
         self.applied_bytes
     }
 
-    /// Returns what is known of another member, if this server leads.
+    /// Returns another member's replication progress, if this server is the leader.
     #[must_use]
     pub fn peer(&self, id: NodeId) -> Option<PeerStatus> {
         let RoleState::Leader(leader) = &self.role else { return None };
@@ -201,7 +201,7 @@ impl Raft {
         }
     }
 
-    /// Returns everything there is to see.
+    /// Returns the server's status, including the progress of a leader's peers.
     #[must_use]
     pub fn status(&self) -> Status {
         let peers = match &self.role {

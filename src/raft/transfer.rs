@@ -51,7 +51,8 @@ impl Raft {
             let live = leader.peers.iter();
             let live =
                 live.filter(|(id, peer)| voters.contains(id) && peer.is_recently_active(options));
-            // One that has died meanwhile may have had it all, and was heard a moment ago.
+            // Prefer the Replicate state: a follower that has just crashed may still count as
+            // active and have the highest match index.
             let rank =
                 |peer: &Progress| (peer.state() == ProgressState::Replicate, peer.match_index);
             let (to, _) = live.max_by_key(|(_, peer)| rank(peer))?;
@@ -68,8 +69,8 @@ impl Raft {
         matches!(&self.role, RoleState::Leader(leader) if leader.transfer.is_some())
     }
 
-    /// Tells the successor to campaign, once its log is as long as ours. Nothing is under way then
-    /// whose outcome would be left open.
+    /// Sends TimeoutNow once the target has the whole log and all of it is committed, so that the
+    /// transfer leaves no proposal with an unknown outcome.
     pub(super) fn advance_transfer(&mut self) {
         let last = self.log.last().index;
         let RoleState::Leader(leader) = &mut self.role else { return };
@@ -83,7 +84,7 @@ impl Raft {
         }
     }
 
-    /// Gives up a transfer of which nothing has come for too long.
+    /// Aborts a transfer that has not completed within the minimum election timeout.
     pub(super) fn tick_transfer(&mut self) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         if let Some(transfer) = &mut leader.transfer {
@@ -94,14 +95,14 @@ impl Raft {
         }
     }
 
-    /// Gives up a transfer to a server that is out of reach.
+    /// Aborts the transfer if `id`, which has become unreachable, is its target.
     pub(super) fn abort_transfer_to(&mut self, id: NodeId) {
         if let RoleState::Leader(leader) = &mut self.role {
             leader.transfer = leader.transfer.filter(|transfer| transfer.to != id);
         }
     }
 
-    /// Campaigns, because the leader says so.
+    /// Handles TimeoutNow: starts an election at once, without a pre-vote.
     pub(super) fn handle_timeout_now(&mut self, from: NodeId) {
         if self.follow(from) && self.may_lead() {
             self.events.cause = Cause::Transfer(from);
