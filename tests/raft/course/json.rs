@@ -2,9 +2,10 @@
 
 use serde_json::{Map, Value, json};
 
+use super::paragraph;
 use super::trace::{Frame, Scene};
 
-pub(super) fn step(title: &str, [rule, why, messages]: [String; 3], scenes: &[Scene]) -> String {
+pub(super) fn step(title: &str, section: &str, scenes: &[Scene]) -> String {
     let (mut previous, mut lines) = (None, Vec::new());
     for scene in scenes {
         let mut frames = Vec::new();
@@ -15,9 +16,13 @@ pub(super) fn step(title: &str, [rule, why, messages]: [String; 3], scenes: &[Sc
         }
         lines.push(json!([scene.sentence, frames]).to_string());
     }
-    let (title, text) =
-        (json!(title), json!([["Rule", rule], ["Why", why], ["Messages", messages]]));
-    format!("{{\"title\":{title},\"text\":{text},\"scenes\":[\n{}]}}", lines.join(",\n"))
+    let text = ["Rule", "Why", "Code", "Messages"].map(|label| (label, paragraph(section, label)));
+    let (title, text) = (json!(title), json!(text));
+    let definitions = json!(paragraph(section, "Definitions"));
+    format!(
+        "{{\"title\":{title},\"definitions\":{definitions},\"text\":{text},\"scenes\":[\n{}]}}",
+        lines.join(",\n")
+    )
 }
 
 fn changes(frame: &Frame, previous: Option<&Frame>) -> Value {

@@ -46,15 +46,13 @@ fn generate() -> Vec<(PathBuf, String)> {
     let (mut files, mut steps, mut vocabulary) = (Vec::new(), Vec::new(), Vocabulary::default());
     for (section, script) in numbered.into_iter().zip(scripts) {
         let (number, title) = section.lines().next().unwrap().split_once(". ").unwrap();
-        let messages = paragraph(section, "Messages");
-        vocabulary.introduce(&messages);
+        vocabulary.introduce(&paragraph(section, "Messages"));
         let (output, scenes) = trace::run(&fs::read_to_string(&script).unwrap(), &vocabulary)
             .unwrap_or_else(|error| panic!("{}: {error}", script.display()));
         if std::env::var("STEP").is_ok_and(|step| step == number) {
             println!("{output}");
         }
-        let (rule, why) = (paragraph(section, "Rule"), paragraph(section, "Why"));
-        steps.push(json::step(title, [rule, why, messages], &scenes));
+        steps.push(json::step(title, section, &scenes));
         let old = between(section, "```mermaid\n", "```").expect("each step has a mermaid block");
         *section = section.replacen(old, &mermaid::diagram(title, &scenes), 1);
         files.push((script, output));
@@ -73,6 +71,29 @@ fn traces_and_diagrams_are_up_to_date() {
     }
     let stale = Vec::from_iter(stale.iter().map(|(file, _)| file));
     assert!(stale.is_empty(), "run with UPDATE_GOLDENFILES=1, and review the diff of {stale:#?}");
+}
+
+/// In a Code paragraph, the names that precede a link in its sentence must be in the linked file.
+#[test]
+fn each_step_names_code_that_exists() {
+    let page = fs::read_to_string(path(PAGE)).unwrap();
+    for section in page.split("\n## ").filter(|it| it.starts_with(char::is_numeric)) {
+        let (title, code) = (section.lines().next().unwrap(), paragraph(section, "Code"));
+        assert!(code.contains(".rs)"), "{title}: the Code paragraph links no source file");
+        for part in code.split_inclusive(".rs)").filter(|it| it.ends_with(".rs)")) {
+            let sentence = part.rsplit(". ").next().unwrap();
+            let file = between(sentence, "](../", ")").unwrap();
+            let source = fs::read_to_string(path(file)).expect(file);
+            assert!(sentence.contains('`'), "{title}: no function of {file} is named");
+            for name in sentence.split('`').skip(1).step_by(2) {
+                let name = name.rsplit("::").next().unwrap();
+                let items =
+                    [format!("fn {name}("), format!("fn {name}<"), format!("struct {name} ")];
+                let exists = items.iter().any(|item| source.contains(item.as_str()));
+                assert!(exists, "{title}: {file} does not define {name}");
+            }
+        }
+    }
 }
 
 #[test]

@@ -36,6 +36,13 @@ test("the arrow keys show each scene alike in both directions, on a phone", asyn
   }
 });
 
+test("the first step defines a term before it uses the word, and names its code", async (t) => {
+  const page = await open(t, "1");
+  await see(page, "quorum_reached in src/raft/quorum.rs.");
+  const text = await page.locator(".course").innerText();
+  assert.match(text.slice(text.search(/\bterm\b/i)), /^term is a numbered period/);
+});
+
 test("a link opens Figure 8, in which an entry on a majority is overwritten", async (t) => {
   const page = await open(t, "5/7", { colorScheme: "dark" });
   await page.getByRole("img", { name: "s1: leader, term 4" }).waitFor();
@@ -74,7 +81,9 @@ test("markup in a trace is shown as text", async (t) => {
   const text = "<img src=x onerror=alert(1)>";
   const state = { role: text, term: 1, commit: 0, snapshot: 0, log: [`1@1 ${text}`] };
   const frame = { nodes: { a: state, b: state }, messages: [["a", "b", 1, text, false]] };
-  const json = [{ title: text, text: [["Rule", text]], scenes: [[text, [frame]]] }];
+  const json = [
+    { title: text, definitions: text, text: [["Rule", text]], scenes: [[text, [frame]]] },
+  ];
   await page.route("**/course.json", (route) => route.fulfill({ json }));
   await page.reload();
   await see(page, `a@1 → b ${text}`);

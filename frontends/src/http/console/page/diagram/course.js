@@ -12,16 +12,17 @@ import { termClass } from "../raft.js";
  *   log: string[], timer?: number[] | null, unsynced: boolean}} State
  * @typedef {{messages?: Array<[string, string, number, string, boolean]>, cut?: string[][],
  *   nodes?: Record<string, Partial<State>>}} Changes
- * @typedef {{title: string, text: string[][], scenes: Array<[string, Changes[]]>}} Trace
+ * @typedef {{title: string, definitions: string, text: string[][],
+ *   scenes: Array<[string, Changes[]]>}} Trace
  * @typedef {{messages: Message[], cut: string[][], nodes: Record<string, State>}} Frame the
  *   messages that travel together, and the state after they have arrived
  * @typedef {{sentence: string, frames: Frame[], end: Frame}} Scene
- * @typedef {{title: string, text: string[][], scenes: Scene[]}} Step
+ * @typedef {{title: string, definitions: string, text: string[][], scenes: Scene[]}} Step
  */
 
 const NOTATION =
-  "Routine messages are left out. n1@2 is the sender and its term, or in a pre-vote the proposed " +
-  "term. 5@2 is entry 5, created in term 2.";
+  "Routine messages are left out. n1@2 is the sender and its term. " +
+  "5@2 is entry 5, created in term 2.";
 const FLIGHT_MS = 1100;
 /** How long a scene's end stays before the next scene plays. */
 const READING_MS = 2500;
@@ -74,6 +75,7 @@ export class CourseView {
   #sentence = html("p", { class: "scene-sentence", "aria-live": "polite" });
   #logs = html("div", { class: "scroll", tabindex: 0, role: "group", "aria-label": "Entries" });
   #messages = html("ol", { class: "messages", tabindex: 0, "aria-label": "This scene's messages" });
+  #definitions = html("p");
   #text = html("div", { class: "stack" });
   #back = button("Back", () => this.#move(-1), { "aria-keyshortcuts": "ArrowLeft" });
   #next = button("Next", () => this.#move(1), {
@@ -128,6 +130,9 @@ export class CourseView {
     const choice = html("label", { class: "inline" }, "Step", this.#choice);
     const controls = [choice, this.#back, this.#next, this.#play, this.#slider, this.#count];
     const bar = html("div", { class: "row diagram-bar" }, ...controls);
+    // Collapsible, because on a phone the text pushes the diagram away from the controls.
+    const summary = html("summary", {}, "Definitions");
+    const definitions = html("details", { open: true }, summary, this.#definitions);
     const source = html(
       "p",
       { class: "muted" },
@@ -139,7 +144,7 @@ export class CourseView {
       "Each entry shows its term. It is dashed until the node knows that it is committed.",
     );
     this.element.replaceChildren(
-      html("section", { class: "card", "aria-label": "Player" }, bar, this.#sentence),
+      html("section", { class: "card", "aria-label": "Player" }, bar, definitions, this.#sentence),
       html(
         "div",
         { class: "columns stage" },
@@ -193,7 +198,7 @@ export class CourseView {
    * @returns {void}
    */
   #show(step, scene, mode = "jump") {
-    const { text, scenes } = this.#steps[step];
+    const { definitions, text, scenes } = this.#steps[step];
     const isLast = scene === scenes.length - 1;
     [this.#step, this.#scene, this.#isPlaying] = [step, scene, mode === "play" && !isLast];
     this.#choice.selectedIndex = step;
@@ -203,6 +208,7 @@ export class CourseView {
     this.#next.ariaDisabled = String(step === this.#steps.length - 1 && isLast);
     patch(this.#play, this.#isPlaying ? "Pause" : "Play");
     patch(this.#count, `${scene + 1} of ${scenes.length}`);
+    patch(this.#definitions, ...inline(definitions));
     patch(this.#sentence, scenes[scene].sentence);
     patch(this.#messages, ...messagesOf(scenes[scene]).map(messageItem));
     patch(this.#text, ...text.map(paragraph));
@@ -264,16 +270,25 @@ export class CourseView {
 }
 
 /**
- * @param {string[]} paragraph a label, and Markdown with only `code` and *emphasis*
+ * @param {string[]} paragraph a label and its Markdown
  * @returns {HTMLElement | null}
  */
 function paragraph([label, text]) {
-  const parts = text
+  return text ? html("p", {}, html("b", {}, `${label}. `), ...inline(text)) : null;
+}
+
+/**
+ * @param {string} text Markdown with only `code`, *emphasis* and links.
+ *   A link is shown as its text, because the console does not serve the repository.
+ * @returns {Array<HTMLElement | string>}
+ */
+function inline(text) {
+  return text
+    .replace(/\[([^\]]*)\]\(.*?\)/g, "$1")
     .split(/(`.*?`|\*.*?\*)/)
     .map((part, at) =>
       at % 2 ? html(part[0] === "`" ? "code" : "em", {}, part.slice(1, -1)) : part,
     );
-  return text ? html("p", {}, html("b", {}, `${label}. `), ...parts) : null;
 }
 
 /**
