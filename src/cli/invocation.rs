@@ -10,7 +10,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, Command, Parser};
 
 use super::output::{CodedError, error_json, print_line, print_note, with_causes};
-use super::{log, usage};
+use super::{help, log, usage};
 use crate::config::file::{self, Setting};
 use crate::config::redis_conf::RedisConf;
 use crate::config::{environment, paths};
@@ -66,9 +66,9 @@ pub(super) fn definition<C: Parser>() -> Command {
         if !is_configurable(&command) {
             return command;
         }
-        command.arg(file::flag()).mut_args(ignore_empty_variable)
+        help::group_by_task(command.arg(file::flag())).mut_args(ignore_empty_variable)
     });
-    with_lenient_values(program)
+    help::shorten(with_lenient_values(program))
 }
 
 /// Makes every flag accept its choices in any letter case, and expand `~` in a path.

@@ -7,6 +7,7 @@ pub mod cluster;
 pub mod completions;
 pub mod dev;
 pub mod export;
+mod help;
 pub mod import;
 pub mod inspect;
 mod invocation;

@@ -8,7 +8,7 @@ use raftkv_storage::types::{ClusterId, Index};
 use super::output::{Progress, print_note};
 use crate::archive::{Access, Archive, Location, Replayed, Target, parse_cluster};
 
-const HEADING: &str = "Archive";
+const HEADING: &str = "Point-in-time recovery";
 /// The clock is read once for so many entries.
 const PROGRESS_STRIDE: Index = 256;
 

@@ -13,7 +13,6 @@ use crate::limits::units::{size_in, time_in};
 const DAY_MS: u64 = 86_400_000;
 
 #[derive(Clone, Debug, Default, clap::Args)]
-#[command(next_help_heading = "Archive")]
 pub(super) struct ArchiveArgs {
     /// Continuously store the log here, for point-in-time recovery: s3://BUCKET/PREFIX, or a
     /// directory that all nodes share

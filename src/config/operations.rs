@@ -32,39 +32,35 @@ pub struct OperationsArgs {
     /// starts as a learner, and is promoted when it has caught up. If the list has this node's own
     /// address, and all nodes in it are empty, they found a cluster
     #[arg(long, env = unless_empty("RAFTKV_JOIN"), value_name = "URL,…")]
-    #[arg(value_delimiter = ',', value_parser = parse_endpoint, help_heading = "Membership")]
+    #[arg(value_delimiter = ',', value_parser = parse_endpoint)]
     join: Vec<String>,
     /// Never found a cluster while a node in --grpc-peers is missing. If this node is removed, wait
     /// instead of exiting; once its id is added again, delete its old data and join
     #[arg(long, env = "RAFTKV_AUTO_JOIN", value_parser = FalseyValueParser::new())]
-    #[arg(help_heading = "Membership")]
     auto_join: bool,
     /// With --join: stay a learner (a read replica without a vote) until `raftkv cluster promote`
     #[arg(long, env = "RAFTKV_LEARNER", value_parser = FalseyValueParser::new())]
-    #[arg(help_heading = "Membership")]
     learner: bool,
     /// With --learner: be a spare, which replaces a voter that has been unreachable for this long,
     /// in seconds or with a unit (10m). That voter is removed
     #[arg(long, env = unless_empty("RAFTKV_REPLACE_DEAD_AFTER"), value_name = "TIME")]
-    #[arg(value_parser = time_in(1_000..=YEAR_MS, 1_000), help_heading = "Membership")]
+    #[arg(value_parser = time_in(1_000..=YEAR_MS, 1_000))]
     replace_dead_after: Option<u64>,
     /// IP address or host name at which peers and clients reach this node, for containers and NAT
     /// [default: --host]
     #[arg(long, env = unless_empty("RAFTKV_ADVERTISE_HOST"), value_name = "HOST")]
-    #[arg(value_parser = parse_advertised_host, help_heading = "Membership")]
+    #[arg(value_parser = parse_advertised_host)]
     pub(super) advertise_host: Option<String>,
     /// Directory for scheduled backups; created if missing [default: none are taken]
     #[arg(long, env = unless_empty("RAFTKV_BACKUP_DIR"), value_name = "DIR")]
-    #[arg(help_heading = "Backups")]
     backup_dir: Option<PathBuf>,
     /// Time between scheduled backups, in seconds or with a unit (30m, 6h) [default: 1h]
     #[arg(long, env = unless_empty("RAFTKV_BACKUP_INTERVAL"), value_name = "TIME")]
-    #[arg(value_parser = time_in(10..=YEAR_MS, 1_000), help_heading = "Backups")]
+    #[arg(value_parser = time_in(10..=YEAR_MS, 1_000))]
     backup_interval: Option<u64>,
     /// Number of scheduled backups to keep; older ones are deleted [default: 24]
     #[arg(long, env = unless_empty("RAFTKV_BACKUP_RETAIN"), value_name = "N")]
     #[arg(value_parser = RangedU64ValueParser::<usize>::from(1..=1_000_000))]
-    #[arg(help_heading = "Backups")]
     backup_retain: Option<usize>,
     #[command(flatten)]
     tls: TlsArgs,

@@ -44,24 +44,20 @@ pub(super) struct TlsArgs {
     /// Turns on TLS on all ports; a running cluster moves with one restart per node. The files are
     /// reloaded when they change; `raftkv certs` creates them
     #[arg(long, env = unless_empty("RAFTKV_TLS_CERT_FILE"), value_name = "FILE")]
-    #[arg(help_heading = "TLS")]
     tls_cert_file: Option<PathBuf>,
     /// The certificate's private key (PEM: PKCS#8, PKCS#1 or SEC1; not encrypted)
     #[arg(long, env = unless_empty("RAFTKV_TLS_KEY_FILE"), value_name = "FILE")]
-    #[arg(help_heading = "TLS")]
     tls_key_file: Option<PathBuf>,
     /// The CA certificates (PEM) that verify peers, clients and the --join nodes
     #[arg(long, alias = "cacert", env = unless_empty("RAFTKV_TLS_CA_CERT_FILE"))]
-    #[arg(value_name = "FILE", help_heading = "TLS")]
+    #[arg(value_name = "FILE")]
     tls_ca_cert_file: Option<PathBuf>,
     /// Whether clients must present a certificate [default: optional]
     #[arg(long, env = unless_empty("RAFTKV_TLS_AUTH_CLIENTS"), value_enum, value_name = "WHEN")]
-    #[arg(help_heading = "TLS")]
     tls_auth_clients: Option<AuthClients>,
     /// With "mixed", all ports also accept plaintext, so that clients can move to TLS one by one
     /// [default: required]
     #[arg(long, env = unless_empty("RAFTKV_TLS_MODE"), value_enum, value_name = "MODE")]
-    #[arg(help_heading = "TLS")]
     tls_mode: Option<Mode>,
 }
 

@@ -25,15 +25,12 @@ pub(crate) struct UsersArgs {
     /// prefer the variable or --requirepass-file
     #[arg(long, env = unless_empty("RAFTKV_REQUIREPASS"), hide_env_values = true)]
     #[arg(value_name = "PASSWORD", value_parser = Secret::parser(), allow_hyphen_values = true)]
-    #[arg(help_heading = "Users")]
     requirepass: Option<Secret>,
     /// File that contains the password of the user "default"
     #[arg(long, env = unless_empty("RAFTKV_REQUIREPASS_FILE"), value_name = "FILE")]
-    #[arg(help_heading = "Users")]
     requirepass_file: Option<PathBuf>,
     /// Redis ACL file with the users to create
     #[arg(long, env = unless_empty("RAFTKV_ACLFILE"), value_name = "FILE")]
-    #[arg(help_heading = "Users")]
     aclfile: Option<PathBuf>,
 }
 
