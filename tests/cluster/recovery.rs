@@ -20,7 +20,7 @@ fn json(output: Result<String, String>) -> Json {
     serde_json::from_str(&output.unwrap()).unwrap()
 }
 
-#[needs("openssl")]
+#[needs("curl", "openssl")]
 #[test]
 fn runbooks_work_as_written() {
     let (_permit, [grpc, http, resp]) = (Permit::shared(), [(); 3].map(|()| free_port()));
