@@ -1,52 +1,132 @@
 //! Data that each release stored opens whole.
 //!
-//! `released_data/` has one archive per data directory format, written by the release that
-//! introduced it. To add one, run the test below with `RAFTKV_RECORD=PROGRAM_OF_THAT_RELEASE`.
+//! `released_data/` has one tarball per data directory format, written by the release that
+//! introduced it. A single node stores `DATA`, takes a snapshot, starts to archive, stores `DATA`
+//! again under another prefix, applies `CHANGES`, is backed up, and is killed. A second run with a
+//! key file gives the encrypted samples. All deadlines are absolute, in the year 2191.
+//!
+//! To add a tarball, run `data_and_backups_of_every_released_format_open_whole` with
+//! `RAFTKV_RECORD=PROGRAM_OF_THAT_RELEASE`.
 
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_test_support::process::client::Value;
-use raftkv_test_support::process::{Cluster, Node, run_to_end, wait_for};
+use raftkv_test_support::process::{
+    Cluster, Node, assert_says, cli, run_to_end, wait_for, wait_until,
+};
 
 use super::compact;
+use crate::metrics::scrape;
 
-/// Formats 2 to 7, from commits 69896df, 33c062e, 0dde2445, e240ebc3, 379d8e6e and 97fd1d86.
-const FORMATS: std::ops::RangeInclusive<u8> = 2..=7;
-/// The first format whose archive also has a backup file.
+/// Formats 2 to 8, from commits 69896df, 33c062e, 0dde2445, e240ebc3, 379d8e6e, 97fd1d86 and
+/// c0d76caf.
+const FORMATS: RangeInclusive<u8> = 2..=8;
+/// The first format whose tarball has `backup` beside `data`.
 const BACKUP_FORMAT: u8 = 7;
+/// The first format whose tarball also has `archive`, `encrypted/backup` and `encrypted/archive`.
+const ARCHIVE_FORMAT: u8 = 8;
+/// The key of the encrypted samples.
+const KEY: &str = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
 
 /// Each kind of state: the first format that holds it, a write, a read, and the read's reply.
-/// `@` stands for a key prefix, and `|` separates commands.
+/// `%` stands for a key prefix, `|` separates commands, and a space separates arguments.
 const DATA: &[(u8, &str, &str, &str)] = &[
-    (2, "SET @string text PXAT 7000000000000|APPEND @string more", "GET @string", "textmore"),
-    (2, "SET @expiring v PXAT 7000000000000", "PEXPIRETIME @expiring", "7000000000000"),
-    (2, "INCRBYFLOAT @number 1.5", "GET @number", "1.5"),
-    (2, "HSET @hash a 1 b 2", "HMGET @hash a b", "1 2"),
-    (2, "RPUSH @list a b c|LPOP @list", "LRANGE @list 0 -1", "b c"),
-    (2, "SADD @set a b 3", "SMISMEMBER @set a b 3 c", "1 1 1 0"),
-    (2, "ZADD @zset 1.5 a 2 b", "ZRANGE @zset 0 -1 WITHSCORES", "a 1.5 b 2"),
-    (3, "XADD @stream 1-1 f v", "XRANGE @stream - +", "1-1 f v"),
+    (2, "SET %string text PXAT 7000000000000|APPEND %string more", "GET %string", "textmore"),
+    (2, "SET %expiring v PXAT 7000000000000", "PEXPIRETIME %expiring", "7000000000000"),
+    (2, "INCRBYFLOAT %number 1.5", "GET %number", "1.5"),
+    (2, "HSET %hash a 1 b 2", "HMGET %hash a b", "1 2"),
+    (2, "RPUSH %list a b c|LPOP %list", "LRANGE %list 0 -1", "b c"),
+    (2, "SADD %set a b 3", "SMISMEMBER %set a b 3 c", "1 1 1 0"),
+    (2, "ZADD %zset 1.5 a 2 b", "ZRANGE %zset 0 -1 WITHSCORES", "a 1.5 b 2"),
+    (3, "XADD %stream 1-1 f v", "XRANGE %stream - +", "1-1 f v"),
     (
         3,
-        "XGROUP CREATE @stream g 0|XREADGROUP GROUP g c STREAMS @stream >",
-        "XPENDING @stream g",
+        "XGROUP CREATE %stream g 0|XREADGROUP GROUP g c STREAMS %stream >",
+        "XPENDING %stream g",
         "1 1-1 1-1 c 1",
     ),
-    (3, "SETBIT @bitmap 1000 1", "BITPOS @bitmap 1", "1000"),
-    (3, "PFADD @hll a b c", "PFCOUNT @hll", "3"),
-    (3, "GEOADD @geo 13.4 52.5 berlin", "GEOHASH @geo berlin", "u33d8vmddt0"),
+    (3, "SETBIT %bitmap 1000 1", "BITPOS %bitmap 1", "1000"),
+    (3, "PFADD %hll a b c", "PFCOUNT %hll", "3"),
+    (3, "GEOADD %geo 13.4 52.5 berlin", "GEOHASH %geo berlin", "u33d8vmddt0"),
     (4, "CONFIG SET maxmemory 100mb", "CONFIG GET maxmemory", "maxmemory 104857600"),
-    (5, "SELECT 3|SET @elsewhere v", "SELECT 3|GET @elsewhere", "v"),
-    (5, "EVAL return(redis.call('INCRBY',KEYS[1],7)) 1 @script", "GET @script", "7"),
+    (5, "SELECT 3|SET %elsewhere v", "SELECT 3|GET %elsewhere", "v"),
+    (5, "EVAL return(redis.call('INCRBY',KEYS[1],7)) 1 %script", "GET %script", "7"),
     (5, "SCRIPT LOAD return(1)", "SCRIPT EXISTS 930269f31393d0be681588b6ab08dccee7d6bb67", "1"),
-    (5, "ACL SETUSER @user on >secret +get ~@*", "AUTH @user secret|GET @number", "1.5"),
+    (5, "ACL SETUSER %user on >secret +get ~%*", "AUTH %user secret|GET %number", "1.5"),
     (
         6,
-        "HPEXPIREAT @hash 7000000000000 FIELDS 1 a",
-        "HPEXPIRETIME @hash FIELDS 1 a",
+        "HPEXPIREAT %hash 7000000000000 FIELDS 1 a",
+        "HPEXPIRETIME %hash FIELDS 1 a",
         "7000000000000",
+    ),
+    (
+        8,
+        r#"JSON.SET %json $ {"z":[1,2.5,null],"a":{"é":true}}|JSON.ARRAPPEND %json $.z "x""#,
+        "JSON.GET %json",
+        r#"{"z":[1,2.5,null,"x"],"a":{"é":true}}"#,
+    ),
+    (
+        8,
+        "FT.CREATE %docs ON JSON PREFIX 1 %doc: SCHEMA $.text AS text TEXT $.tag AS tag TAG \
+         $.n AS n NUMERIC $.v AS v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2",
+        "FT.SEARCH %docs *=>[KNN\t2\t@v\t$p] PARAMS 2 p \0\0\0\0\0\0\0\0 \
+         RETURN 1 __v_score DIALECT 2",
+        "2 %doc:3 __v_score 1 %doc:2 __v_score 4",
+    ),
+    (
+        8,
+        r#"JSON.SET %doc:1 $ {"text":"red,fox","tag":["a"],"n":1,"v":[3,4]}"#,
+        "FT.SEARCH %docs @text:red NOCONTENT",
+        "2 %doc:1 %doc:2",
+    ),
+    (
+        8,
+        r#"JSON.SET %doc:2 $ {"text":"red,hen","tag":["b"],"n":2,"v":[0,2]}"#,
+        "FT.SEARCH %docs @tag:{a} NOCONTENT",
+        "2 %doc:1 %doc:3",
+    ),
+    (
+        8,
+        r#"JSON.SET %doc:3 $ {"text":"owl","tag":["a","b"],"n":3,"v":[1,0]}"#,
+        "FT.SEARCH %docs @n>=2 SORTBY n DESC NOCONTENT DIALECT 2",
+        "2 %doc:3 %doc:2",
+    ),
+    (
+        8,
+        "HSET %row b 2|FT.CREATE %hashes PREFIX 1 %row SCHEMA b TAG|FT.ALIASADD %alias %hashes",
+        "FT.SEARCH %alias @b:{2} NOCONTENT",
+        "1 %row",
+    ),
+];
+/// State in the snapshot that the log changes: the first format, the write before the snapshot and
+/// the one after it, a read, and the read's reply.
+const CHANGES: &[(u8, [&str; 2], &str, &str)] = &[
+    (
+        8,
+        [r#"JSON.MSET item:1 $ {"n":1} item:2 $ {"n":9}"#, "JSON.NUMINCRBY item:1 $.n 5"],
+        "JSON.GET item:1 $.n",
+        "[6]",
+    ),
+    (
+        8,
+        ["FT.CREATE items ON JSON PREFIX 1 item: SCHEMA $.n AS n NUMERIC", "JSON.DEL item:2"],
+        "FT.SEARCH items @n>=5 NOCONTENT DIALECT 2",
+        "1 item:1",
+    ),
+    (
+        8,
+        [r#"JSON.MERGE item:1 $ {"tag":"a"}"#, "FT.ALTER items SCHEMA ADD $.tag AS tag TAG"],
+        "FT.SEARCH items @tag:{a} NOCONTENT",
+        "1 item:1",
+    ),
+    (
+        8,
+        ["FT.CREATE dropped PREFIX 1 none: SCHEMA f TAG", "FT.DROPINDEX dropped"],
+        "FT._LIST",
+        "items log:docs log:hashes snapshot:docs snapshot:hashes",
     ),
 ];
 /// The data is written twice: before the last snapshot, and after it.
@@ -64,30 +144,46 @@ fn flatten(value: &Value) -> String {
 /// Runs commands on one connection, and returns the last reply.
 fn call(node: &Node, prefix: &str, commands: &str) -> String {
     let (mut client, mut reply) = (node.resp(), String::new());
-    for command in commands.replace('@', prefix).split('|') {
+    for command in commands.replace('%', prefix).split('|') {
         reply = flatten(&client.call(&command.split(' ').collect::<Vec<_>>()).unwrap());
     }
     reply
 }
 
+/// Writes the kinds of state that these formats introduced.
+pub(super) fn write_data(leader: &Node, prefix: &str, formats: RangeInclusive<u8>) {
+    for (_, write, ..) in DATA.iter().filter(|row| formats.contains(&row.0)) {
+        call(leader, prefix, write);
+    }
+}
+
+/// Checks the result of [`write_data`] in the node's own replica.
+pub(super) fn assert_data(node: &Node, prefix: &str, formats: RangeInclusive<u8>) {
+    for (_, _, read, expected) in DATA.iter().filter(|row| formats.contains(&row.0)) {
+        let reply = call(node, prefix, &format!("READONLY|{read}"));
+        assert_eq!(reply, expected.replace('%', prefix), "formats {formats:?}, {prefix} {read}");
+    }
+}
+
 fn assert_whole(cluster: &Cluster, format: u8) {
     let node = &cluster.nodes[cluster.leader()];
-    for (_, _, read, expected) in DATA.iter().filter(|row| row.0 <= format) {
-        for prefix in PREFIXES {
-            assert_eq!(call(node, prefix, read), *expected, "format {format}, {prefix} {read}");
-        }
+    for prefix in PREFIXES {
+        assert_data(node, prefix, 0..=format);
+    }
+    for (_, _, read, expected) in CHANGES.iter().filter(|row| row.0 <= format) {
+        assert_eq!(call(node, "", read), *expected, "format {format}, {read}");
     }
     assert_eq!(call(node, "", "STRLEN fill:7"), (256 << 10).to_string());
 }
 
-fn archive(format: u8) -> PathBuf {
+fn tarball(format: u8) -> PathBuf {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cluster/deployment");
     folder.join(format!("released_data/format-{format}.tar.gz"))
 }
 
 fn tar(directory: &Path, action: &str, format: u8, more: &[&str]) {
     let mut command = Command::new("tar");
-    command.current_dir(directory).arg(action).arg(archive(format)).args(more);
+    command.current_dir(directory).arg(action).arg(tarball(format)).args(more);
     let output = run_to_end(command);
     assert!(output.status.success(), "{output:?}");
 }
@@ -97,39 +193,95 @@ fn format_of(node: &Node) -> u8 {
     identity.lines().next().unwrap().rsplit(' ').next().unwrap().parse().unwrap()
 }
 
-/// Stores the data with a released program, kills it, and archives its directory.
-fn record(program: String) {
-    let mut cluster = Cluster::stopped(1, &["--snapshot-log-bytes=262144"]);
-    cluster.nodes[0].program.clone_from(&program);
+/// Writes the key file, and returns the flag that names it.
+fn key_flag(directory: &Path) -> String {
+    let path = directory.join("key");
+    std::fs::write(&path, KEY).unwrap();
+    format!("--archive-key-file={}", path.display())
+}
+
+fn wait_until_archived(node: &Node) {
+    let committed = node.number("commit_index") as f64;
+    wait_until("the upload", || scrape(node).get("archived_index") >= Some(&committed));
+}
+
+/// Stores the data with a released program, which leaves `data`, `backup` and `archive` in `files`.
+/// Returns the format.
+fn record_run(program: &str, files: &Path, flags: &[&str]) -> u8 {
+    let mut cluster = Cluster::stopped(1, &[&["--snapshot-log-bytes=262144"], flags].concat());
+    program.clone_into(&mut cluster.nodes[0].program);
     cluster.start_all();
-    let node = &cluster.nodes[cluster.leader()];
     // The write waits until a new cluster has raised its feature level.
-    call(node, "", "SET first v");
-    let format = format_of(node);
-    for prefix in PREFIXES {
-        for (_, write, ..) in DATA.iter().filter(|row| row.0 <= format) {
-            call(node, prefix, write);
+    cluster.run("SET first v");
+    let format = format_of(&cluster.nodes[0]);
+    let write = |node: &Node, phase: usize| {
+        write_data(node, PREFIXES[phase], 0..=format);
+        for (_, writes, ..) in CHANGES.iter().filter(|row| row.0 <= format) {
+            call(node, "", writes[phase]);
         }
-        if prefix == PREFIXES[0] {
-            compact(node);
-        }
+    };
+    write(&cluster.nodes[0], 0);
+    compact(&cluster.nodes[0]);
+    if format >= ARCHIVE_FORMAT {
+        // An archive that began with the cluster would have an empty base.
+        cluster.nodes[0].add_flag(&format!("--archive={}", files.join("archive").display()));
+        cluster.nodes[0].restart();
+        wait_until_archived(&cluster.nodes[cluster.leader()]);
     }
+    let node = &cluster.nodes[0];
+    let before_tail = node.number("applied_index");
+    write(node, 1);
     assert_whole(&cluster, format);
-    let files = tempfile::tempdir().unwrap();
+    if format >= ARCHIVE_FORMAT {
+        wait_until_archived(node);
+    }
     if format >= BACKUP_FORMAT {
         let mut backup = Command::new(program);
-        backup.args(["backup", "backup", "--endpoint", &node.endpoint()]).current_dir(&files);
-        assert!(run_to_end(backup).status.success());
+        backup.args(["backup", "backup", "--endpoint", &node.endpoint()]).args(flags);
+        assert!(run_to_end(backup.current_dir(files)).status.success());
     }
+    assert!(node.number("snapshot_index") <= before_tail, "a snapshot covers the log tail");
     cluster.nodes[0].kill();
-    std::fs::rename(&cluster.nodes[0].data_dir, files.path().join("data")).unwrap();
+    std::fs::rename(&cluster.nodes[0].data_dir, files.join("data")).unwrap();
+    format
+}
+
+/// Writes the tarball of a released program.
+fn record(program: &str) {
+    let (files, keys) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let format = record_run(program, files.path(), &[]);
+    if format >= ARCHIVE_FORMAT {
+        let encrypted = files.path().join("encrypted");
+        std::fs::create_dir(&encrypted).unwrap();
+        record_run(program, &encrypted, &[&key_flag(keys.path())]);
+        std::fs::remove_dir_all(encrypted.join("data")).unwrap();
+    }
     tar(files.path(), "-czf", format, &["--exclude=*.tmp", "--numeric-owner", "."]);
+}
+
+/// Restores this sample from each tarball that has archives, and checks the data.
+fn assert_restores_whole(sample: &str) {
+    for format in ARCHIVE_FORMAT..=*FORMATS.end() {
+        let mut cluster = Cluster::stopped(1, &[]);
+        tar(cluster.dir(), "-xzf", format, &["--no-same-owner", &format!("./{sample}")]);
+        let (node, source) = (&cluster.nodes[0], cluster.dir().join(sample));
+        let mut restored = node.restore(&source);
+        if sample.starts_with("encrypted/") {
+            assert_says(&restored.unwrap_err(), "--archive-key-file");
+            let (source, dir) = (source.to_str().unwrap(), node.data_dir.to_str().unwrap());
+            let key = key_flag(cluster.dir());
+            restored = cli(&["restore", source, "--node-id", &node.id, "--data-dir", dir, &key]);
+        }
+        restored.unwrap();
+        cluster.start_all();
+        assert_whole(&cluster, format);
+    }
 }
 
 #[test]
 fn data_and_backups_of_every_released_format_open_whole() {
     if let Ok(program) = std::env::var("RAFTKV_RECORD") {
-        return record(program);
+        return record(&program);
     }
     for format in FORMATS {
         let mut cluster = Cluster::stopped(1, &[]);
@@ -153,4 +305,19 @@ fn data_and_backups_of_every_released_format_open_whole() {
             assert_whole(&cluster, format);
         }
     }
+}
+
+#[test]
+fn released_archives_restore_whole() {
+    assert_restores_whole("archive");
+}
+
+#[test]
+fn released_encrypted_archives_restore_whole() {
+    assert_restores_whole("encrypted/archive");
+}
+
+#[test]
+fn released_encrypted_backups_restore_whole() {
+    assert_restores_whole("encrypted/backup");
 }
