@@ -4,6 +4,7 @@
 //! RAFTKV_RELEASED=$(.ci/build-released) cargo test --test cluster -- --ignored
 //! ```
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use raftkv_storage::keyspace::FeatureLevel;
@@ -13,10 +14,13 @@ use raftkv_test_support::process::{
     Cluster, FORWARD, Node, ONE_LEADER, program, run_to_end, wait_for, wait_until,
 };
 
+use super::released_data::{assert_data, write_data};
 use super::{compact, wait_until_silent};
 
 const MIX: Mix =
     Mix { resp: 2, http: 1, pipeline: 4, ballast: 0, pause: Duration::from_millis(10) };
+/// Selects the JSON documents and search indexes of the sample data, by their directory format.
+const DOCUMENTS: RangeInclusive<u8> = 8..=8;
 
 /// Returns the program of a released commit.
 fn release(commit: &str) -> String {
@@ -29,8 +33,12 @@ pub(crate) fn first_release() -> String {
     release("33c062e")
 }
 
-fn latest_release() -> String {
+fn level_5_release() -> String {
     release("97fd1d86")
+}
+
+fn latest_release() -> String {
+    release("c0d76caf")
 }
 
 fn start(programs: &[String]) -> Cluster {
@@ -118,10 +126,71 @@ fn assert_locks_were_used(node: &Node, prefix: &str) {
     assert!(matches!(call(node, prefix, "TTL @extended"), Value::Integer(800_000..)));
 }
 
+/// Checks the documents and search results on every node, because each builds its own indexes.
+fn assert_documents(cluster: &Cluster, prefixes: &[&str]) {
+    for node in &cluster.nodes {
+        node.wait_for_readiness(true);
+        for prefix in prefixes {
+            assert_data(node, prefix, DOCUMENTS);
+        }
+    }
+}
+
 #[test]
 #[ignore = "needs RAFTKV_RELEASED"]
 fn latest_release_is_upgraded_and_rolled_back_under_load() {
+    let level = FeatureLevel::V6;
+    let has_new_level = level < FeatureLevel::LATEST;
     let mut cluster = start(&[latest_release(), latest_release(), latest_release()]);
+    cluster.nodes.iter().for_each(|node| node.wait_for_status("feature_level", level.0));
+    use_locks(&cluster.nodes[cluster.leader()], "old:");
+    write_data(&cluster.nodes[cluster.leader()], "old:", DOCUMENTS);
+    let load = Load::start(&cluster, MIX);
+    // The release leads, and sends a snapshot and then entries to the new version.
+    restart_from_snapshot(&mut cluster, 0, program());
+    write_data(&cluster.nodes[cluster.leader()], "mixed:", DOCUMENTS);
+    restart(&mut cluster, 1, program());
+    load.wait_for_progress();
+    assert_documents(&cluster, &["old:", "mixed:"]);
+    restart(&mut cluster, 2, program());
+    use_locks(&cluster.nodes[cluster.leader()], "new:");
+    write_data(&cluster.nodes[cluster.leader()], "new:", DOCUMENTS);
+    let prefixes = ["old:", "mixed:", "new:"];
+    // B replays its own log after the rollback, and A gets a snapshot.
+    restart(&mut cluster, 1, latest_release());
+    load.wait_for_progress();
+    assert_documents(&cluster, &prefixes);
+    restart(&mut cluster, 1, program());
+    restart_from_snapshot(&mut cluster, 0, latest_release());
+    load.wait_for_progress();
+    assert_documents(&cluster, &prefixes);
+    if has_new_level {
+        assert_upgrade_is_refused(&cluster, 1, "A", level.0.into());
+    }
+    restart(&mut cluster, 0, program());
+
+    upgrade(&cluster);
+    load.wait_for_progress();
+    let ledger = load.stop();
+    if has_new_level {
+        cluster.nodes.iter_mut().for_each(|node| assert_refuses_data(node, latest_release()));
+        cluster.start_all();
+    } else {
+        // The upgrade command changed nothing, so a rollback is still possible.
+        restart(&mut cluster, 2, latest_release());
+    }
+    ledger.check(&cluster);
+    for prefix in ["old:", "new:"] {
+        assert_locks_were_used(&cluster.nodes[cluster.leader()], prefix);
+    }
+    cluster.assert_converged();
+    assert_documents(&cluster, &prefixes);
+}
+
+#[test]
+#[ignore = "needs RAFTKV_RELEASED"]
+fn level_5_release_is_upgraded_and_rolled_back_under_load() {
+    let mut cluster = start(&[level_5_release(), level_5_release(), level_5_release()]);
     cluster.nodes.iter().for_each(|node| node.wait_for_status("feature_level", 5));
     use_locks(&cluster.nodes[cluster.leader()], "old:");
     let load = Load::start(&cluster, MIX);
@@ -132,10 +201,10 @@ fn latest_release_is_upgraded_and_rolled_back_under_load() {
     restart(&mut cluster, 2, program());
     use_locks(&cluster.nodes[cluster.leader()], "new:");
     // B replays its own log after the rollback, and A gets a snapshot.
-    restart(&mut cluster, 1, latest_release());
+    restart(&mut cluster, 1, level_5_release());
     load.wait_for_progress();
     restart(&mut cluster, 1, program());
-    restart_from_snapshot(&mut cluster, 0, latest_release());
+    restart_from_snapshot(&mut cluster, 0, level_5_release());
     load.wait_for_progress();
     assert_upgrade_is_refused(&cluster, 1, "A", 5);
     restart(&mut cluster, 0, program());
@@ -143,7 +212,7 @@ fn latest_release_is_upgraded_and_rolled_back_under_load() {
     upgrade(&cluster);
     load.wait_for_progress();
     let ledger = load.stop();
-    cluster.nodes.iter_mut().for_each(|node| assert_refuses_data(node, latest_release()));
+    cluster.nodes.iter_mut().for_each(|node| assert_refuses_data(node, level_5_release()));
     cluster.start_all();
     ledger.check(&cluster);
     for prefix in ["old:", "new:"] {
