@@ -7,7 +7,6 @@ use raftkv_storage::keyspace::pubsub::Messages;
 use raftkv_storage::keyspace::{Garbage, View};
 
 use crate::allocator::release_free_memory;
-use crate::limits::Limits;
 use crate::raft::{ElectionEvent, Envelope, Options, Raft, Ready, Write};
 use crate::replica::{KeyCounts, OffloadedReads, Outcome, Replica, RequestId, ScriptWork, Work};
 use crate::transport::Transport;
@@ -15,13 +14,6 @@ use crate::transport::Transport;
 #[deprecated = "use `release_free_memory`"]
 pub fn give_back() {
     release_free_memory();
-}
-
-impl Limits {
-    #[deprecated = "use `apply_bytes_per_iteration`"]
-    pub fn turn_bytes(self) -> usize {
-        self.apply_bytes_per_iteration()
-    }
 }
 
 impl Options {

@@ -42,30 +42,26 @@
 //!    replica and performs its I/O. It uses [`persist`] for durability and recovery, and
 //!    [`transport`] to reach its peers.
 //!
-//! Two crates lie below this one: [`raftkv_storage`] (write-ahead log, snapshots and keyspace) and
-//! [`raftkv_frontends`] (RESP and HTTP).
+//! Three crates lie below this one: [`raftkv_storage`] (state machine and disk),
+//! [`raftkv_frontends`] (RESP and HTTP) and the internal `raftkv-ops` (configuration and tools).
 
 pub mod allocator;
-pub mod aof;
-mod api_client;
-// Public only for the tests and the fuzzer, and without a promise of compatibility.
-#[doc(hidden)]
-pub mod archive;
 pub mod cli;
-pub mod config;
 mod deprecated;
-pub mod limits;
 pub mod lua;
 pub mod node;
 pub mod persist;
 pub mod raft;
 pub mod replica;
 pub mod router;
-mod tls;
 pub mod transport;
-mod vital;
 
 pub use raftkv_frontends::local::CommandError;
+// Public only for the tests and the fuzzer, and without a promise of compatibility.
+#[doc(hidden)]
+pub use raftkv_ops::archive;
+#[doc(inline)]
+pub use raftkv_ops::{aof, config, limits};
 pub use raftkv_storage::keyspace::Reply;
 
 pub use config::Config;

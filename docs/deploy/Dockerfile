@@ -1,5 +1,6 @@
 # Build from the root of the repository:
-#   docker build -f docs/deploy/Dockerfile -t raftkv:0.1.0 .
+#   docker build -f docs/deploy/Dockerfile -t raftkv:0.1.1 .
+# With --build-arg SOURCE_COMMIT=$(git rev-parse HEAD), the program shows its commit.
 
 FROM rust:1.95-bookworm AS build
 WORKDIR /source
@@ -11,7 +12,8 @@ COPY proto proto
 COPY src src
 COPY storage storage
 COPY tests tests
-RUN CARGO_PROFILE_PACKAGED_STRIP=debuginfo cargo build --profile packaged --locked --bin raftkv
+ARG SOURCE_COMMIT
+RUN CARGO_PROFILE_PACKAGED_STRIP=debuginfo cargo build --profile packaged --locked --package raftkv
 
 FROM debian:bookworm-slim
 # The certificates verify object stores, and curl is for health checks.

@@ -117,7 +117,7 @@ spec:
             weight: 100
       containers:
         - name: raftkv
-          image: "raftkv:0.1.0"
+          image: "raftkv:0.1.1"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false

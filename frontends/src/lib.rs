@@ -33,6 +33,9 @@ pub mod address;
 pub mod backend;
 mod cluster;
 mod command_request;
+// Public only for the binary.
+#[doc(hidden)]
+pub mod commit;
 pub mod console;
 mod deprecated;
 mod freshness;
@@ -46,6 +49,9 @@ pub mod rate_limit;
 mod readiness;
 pub mod resp;
 pub mod script_monitor;
+// Public only for the script engine and the importer.
+#[doc(hidden)]
+pub mod script_syntax;
 mod status;
 pub mod subscriptions;
 pub mod text;

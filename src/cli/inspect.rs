@@ -4,13 +4,12 @@ use std::io::{BufWriter, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
+use raftkv_ops::archive::{self, Location};
+use raftkv_ops::cli::backup::{summary, transfer};
+use raftkv_ops::cli::output::{self, Report};
+use raftkv_ops::config::{StoreArgs, store};
+use raftkv_ops::persist::backup::Backup;
 use raftkv_storage::{Error, snapshot, wal};
-
-use super::backup::{summary, transfer};
-use super::output::{self, Report};
-use crate::archive::{self, Location};
-use crate::config::{StoreArgs, store};
-use crate::persist::backup::Backup;
 
 /// The arguments of `raftkv inspect`.
 #[derive(Debug, clap::Args)]

@@ -1,29 +1,26 @@
 //! The command-line interface, with one module per subcommand.
+//!
+//! The subcommands that open a node's data directory are here; the others are in `src/ops/cli`.
 
-mod archive;
-pub mod backup;
-pub mod certs;
-pub mod cluster;
-pub mod completions;
-pub mod dev;
-pub mod export;
-mod help;
-pub mod import;
 pub mod inspect;
-mod invocation;
-mod log;
-pub mod man;
-mod output;
 pub mod recover;
-mod remote;
-pub mod restore;
-mod runtime;
 pub mod serve;
 mod stdin;
-mod target;
-mod usage;
+#[cfg(test)]
+mod tests;
+
+use std::sync::LazyLock;
 
 use clap::{Parser, Subcommand};
+use raftkv_ops::cli::{archive, invocation};
+#[doc(inline)]
+pub use raftkv_ops::cli::{backup, certs, cluster, completions, dev, export, import, man, restore};
+
+/// The commit has its own line, because scripts parse the first.
+static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
+    let commit = raftkv_frontends::commit::get().map(|commit| format!("\ncommit {commit}"));
+    format!("{}{}", env!("CARGO_PKG_VERSION"), commit.unwrap_or_default())
+});
 
 /// A Raft-replicated key-value store that serves the Redis protocol and HTTP.
 #[derive(Debug, Parser)]
@@ -38,7 +35,7 @@ pub struct Cli {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run one node of a cluster
-    Serve(Box<crate::config::ServeArgs>),
+    Serve(Box<raftkv_ops::config::ServeArgs>),
     /// Run a local cluster for development, one process per node
     Dev(dev::DevArgs),
     /// Create TLS certificates for nodes and clients, and their CA
@@ -65,7 +62,7 @@ pub enum Command {
 
 /// A Raft-replicated key-value store that serves the Redis protocol and HTTP.
 #[derive(Debug, Parser)]
-#[command(version, max_term_width = 100)]
+#[command(version, long_version = LONG_VERSION.as_str(), max_term_width = 100)]
 struct Program {
     #[command(subcommand)]
     command: AnyCommand,

@@ -3,17 +3,17 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, anyhow, ensure};
+use raftkv_ops::cli::backup::{summary, transfer};
+use raftkv_ops::cli::output::{self, Progress, Report};
+use raftkv_ops::cli::restore::{PEERS_NOTE, wait_for_clock};
+use raftkv_ops::config::environment::unless_empty;
+use raftkv_ops::persist::new_cluster::NewCluster;
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::Survivor;
 use serde_json::json;
 use tokio::task::spawn_blocking;
 
-use super::backup::{summary, transfer};
-use super::output::{self, Progress, Report};
-use super::restore::{PEERS_NOTE, wait_for_clock};
-use crate::config::environment::unless_empty;
 use crate::persist::forced_recovery::ForcedRecovery;
-use crate::persist::new_cluster::NewCluster;
 
 const UNCONFIRMED: &str = "nothing was changed. Choose the survivor with the highest last term, \
     then the highest last index; stop all other nodes; then repeat this command there with --yes";

@@ -6,15 +6,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use raftkv_ops::cli::log;
+use raftkv_ops::config::{ServeArgs, environment};
+use raftkv_ops::vital;
 use raftkv_storage::platform;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::{log, stdin};
-use crate::config::{ServeArgs, environment};
+use super::stdin;
 use crate::node::{self, Host, Restart, Stop};
-use crate::vital;
 
 /// Runs a node until SIGTERM or SIGINT.
 pub fn run(args: ServeArgs) -> anyhow::Result<()> {

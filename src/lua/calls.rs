@@ -7,12 +7,11 @@ use raftkv_frontends::access::{AclLog, Event};
 use raftkv_frontends::metrics::Metrics;
 use raftkv_frontends::resp::encode::Protocol;
 use raftkv_frontends::script_monitor::ScriptMonitor;
+use raftkv_frontends::script_syntax::ScriptFlags;
 use raftkv_storage::keyspace::command::{Flags, Spec, lookup};
 use raftkv_storage::keyspace::memory::OUT_OF_MEMORY;
 use raftkv_storage::keyspace::script::{Aborted, Host};
 use raftkv_storage::keyspace::{DbIndex, Reply};
-
-use super::syntax::ScriptFlags;
 
 /// If log time moves back by more than this, the operator has reset it, and TIME follows.
 const CLOCK_RESET_MIN: Duration = Duration::from_secs(1);

@@ -13,7 +13,6 @@
 //! | `sandbox`, [`libraries`] | The other globals that a script sees |
 //! | `vm`, [`budget`] | Safe access to the Lua C API; time and memory metering |
 //! | `calls` | Checks and runs the commands that a script calls |
-//! | `syntax` | Parses shebang lines, flags and shared command arguments |
 
 mod api;
 pub mod budget;
@@ -25,17 +24,11 @@ pub mod libraries;
 mod runtime;
 mod sandbox;
 mod scripts;
-mod syntax;
 mod vm;
 
 pub use calls::SessionCall;
 pub use control::Control;
 pub use engine::Engine;
-
-/// Returns the name that a function library's source declares, or the error for its first line.
-pub(crate) fn library_name(source: &[u8]) -> Result<Vec<u8>, raftkv_storage::keyspace::Reply> {
-    syntax::parse_library(source).map(|(name, _)| name)
-}
 
 /// The stack size that the thread of an [`Engine`] needs. Native calls and decoders nest deeply.
 pub const STACK_BYTES: usize = 32 << 20;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use mlua::{Lua, LuaOptions, StdLib};
 use raftkv_frontends::script_monitor::{RunningScript, ScriptKind, ScriptMonitor};
+use raftkv_frontends::script_syntax::Inputs;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::script::{Aborted, Host};
 
@@ -13,7 +14,6 @@ use super::calls::{Calls, Services};
 use super::libraries;
 use super::sandbox::random::Random;
 use super::sandbox::{self, read_only};
-use super::syntax::Inputs;
 use super::vm::meter::{Deadline, Meter, Scope, killed};
 use super::vm::stack::{GLOBALS, Handle, REGISTRY, Stack};
 use super::vm::state::Vm;

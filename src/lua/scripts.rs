@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raftkv_frontends::script_monitor::{ScriptKind, ScriptMonitor};
+use raftkv_frontends::script_syntax::{self, Inputs, ScriptFlags};
 use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::keyspace::script::{Host, ScriptChange, ScriptStore, Sha};
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
@@ -16,7 +17,6 @@ use super::api::errors::compile_error;
 use super::api::sha1;
 use super::calls::Calls;
 use super::runtime::{Context, Failure, Invocation, Runtime};
-use super::syntax::{self, Inputs, ScriptFlags};
 use super::vm::stack::Handle;
 
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
@@ -65,7 +65,7 @@ impl Scripts {
         spec: &Spec,
         args: &[&[u8]],
     ) -> Result<Reply, Failure> {
-        let inputs = syntax::split_inputs(args[1], &args[2..], NOT_AN_INTEGER)?;
+        let inputs = script_syntax::split_inputs(args[1], &args[2..], NOT_AN_INTEGER)?;
         self.run(context, spec, &sha1(args[0]), args[0], inputs)
     }
 
@@ -76,7 +76,7 @@ impl Scripts {
         args: &[&[u8]],
     ) -> Result<Reply, Failure> {
         let sha = parse_sha(args[0]).ok_or(Reply::error(NO_SCRIPT))?;
-        let inputs = syntax::split_inputs(args[1], &args[2..], NOT_AN_INTEGER)?;
+        let inputs = script_syntax::split_inputs(args[1], &args[2..], NOT_AN_INTEGER)?;
         let source = self.source(context.host, &sha).ok_or(Reply::error(NO_SCRIPT))?;
         self.run(context, spec, &sha, &source, inputs)
     }
@@ -145,7 +145,7 @@ impl Scripts {
         host: &mut Host<'_>,
         options: &[&[u8]],
     ) -> Result<Reply, Failure> {
-        if !syntax::is_flush_mode(options) {
+        if !script_syntax::is_flush_mode(options) {
             return Ok(Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
         }
         self.change(host, ScriptChange::FlushScripts)?;
@@ -175,7 +175,7 @@ impl Scripts {
         if self.compiled.contains_key(sha) {
             return Ok(());
         }
-        let (flags, body) = syntax::parse_script(source)?;
+        let (flags, body) = script_syntax::parse_script(source)?;
         let code = self.runtime.run(context.request_deadline, Vec::new(), |stack| {
             match stack.compile(body, b"@user_script") {
                 Ok(()) => Ok(stack.pop_handle()),

@@ -9,20 +9,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use raftkv_ops::archive::{Replayed, Target};
+use raftkv_ops::config::{ArchiveConfig, Config};
+use raftkv_ops::persist::new_cluster::NewCluster;
+use raftkv_ops::vital::vital;
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::types::NodeId;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
 use super::archive::offload;
-use crate::archive::{Replayed, Target};
-use crate::config::{ArchiveConfig, Config};
 use crate::node::founding::{Due, Gate};
 use crate::node::shared::{Shared, StopRequest};
 use crate::node::startup::rejoin;
 use crate::node::startup::restoration::Restart;
-use crate::persist::new_cluster::NewCluster;
-use crate::vital::vital;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const RESTORE_RETRY_INTERVAL: Duration = Duration::from_secs(10);

@@ -10,6 +10,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use raftkv_frontends::metrics::Metrics;
+use raftkv_ops::vital::in_scope;
 use raftkv_storage::Error;
 use raftkv_storage::fs::{Check, observe_syncs};
 use raftkv_storage::snapshot::Received;
@@ -19,7 +20,6 @@ use tokio::time::Instant;
 
 use crate::persist::{Job, Progress, Queue, Writer, Written};
 use crate::raft::{Envelope, Write};
-use crate::vital::in_scope;
 
 /// The retry interval while the disk is full.
 const NO_SPACE_RETRY: Duration = Duration::from_millis(200);

@@ -9,11 +9,11 @@ use std::cell::Cell;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use raftkv_ops::vital::{self, Vital};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use crate::replica::Outcome;
-use crate::vital::{self, Vital};
 
 /// The least worker threads of one I/O thread, for large values.
 const WORKERS_MIN: usize = 2;

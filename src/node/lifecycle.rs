@@ -7,6 +7,10 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use raftkv_frontends::backend::Store;
 use raftkv_frontends::{Cluster, Role};
+use raftkv_ops::config::Config;
+use raftkv_ops::tls::node::NodeTls;
+use raftkv_ops::tls::reload;
+use raftkv_ops::vital::vital;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tonic::service::Routes;
@@ -22,12 +26,8 @@ use super::servers::{Servers, listen};
 use super::shared::{Shared, StopRequest};
 use super::startup::{self, Joiner, Links, Loaded, auto_join, directory, restoration};
 use super::{sampler, tls_transition, users};
-use crate::config::Config;
-use crate::tls::node::NodeTls;
-use crate::tls::reload;
 use crate::transport::Timeouts;
 use crate::transport::connector::{Connector, Traffic};
-use crate::vital::vital;
 
 /// How long a former leader keeps redirecting clients before it exits. Many clients look for the
 /// leader only after a redirect; after a disconnect, some wait ten seconds for their next refresh.
@@ -157,7 +157,8 @@ fn start_tls(
 fn announce(config: &Config, handle: &Handle, host: &Host) {
     tracing::info!(
         node = %config.node, grpc = config.grpc_port, http = config.http_port,
-        resp = config.resp_port, sentinel = config.clients.sentinel_port, "serving"
+        resp = config.resp_port, sentinel = config.clients.sentinel_port,
+        version = env!("CARGO_PKG_VERSION"), commit = raftkv_frontends::commit::get(), "serving"
     );
     host.supervisor.serving(handle.cluster());
 }

@@ -15,7 +15,7 @@
 mod archive;
 mod archive_check;
 mod backup;
-pub(crate) mod clock;
+mod clock;
 pub(crate) mod console;
 mod disk;
 mod driver;

@@ -16,6 +16,10 @@ use raftkv_frontends::script_monitor::{DEFAULT_TIME_LIMIT_MS, ScriptMonitor};
 use raftkv_frontends::subscriptions::Directory;
 use raftkv_frontends::watchers::Watchers;
 use raftkv_frontends::{Observer, Routing, SessionCalls};
+use raftkv_ops::config::Config;
+use raftkv_ops::limits::Limits;
+use raftkv_ops::persist::users_marker;
+use raftkv_ops::tls::node::NodeTls;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::memory::WorkingMemory;
 use raftkv_storage::types::NodeId;
@@ -31,11 +35,7 @@ use super::io_threads::IoThreads;
 use super::peers::contacts::Contacts;
 use super::request::REQUEST_TIMEOUT;
 use super::snapshots::Saves;
-use crate::config::Config;
-use crate::limits::Limits;
-use crate::persist::users_marker;
 use crate::replica::Origin;
-use crate::tls::node::NodeTls;
 use crate::transport::connector::{Connector, Traffic};
 
 /// A reason to stop.

@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use anyhow::Context;
 use raftkv_frontends::backend::Store;
+use raftkv_ops::config::Config;
+use raftkv_ops::tls::node::NodeTls;
 use tokio::time::timeout;
 
 use super::handle::Handle;
-use crate::config::Config;
-use crate::tls::node::NodeTls;
 
 const FILE_NAME: &str = "TLS";
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);

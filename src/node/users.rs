@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use raftkv_frontends::backend::{Admin, Store};
+use raftkv_ops::config::Config;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::handle::Handle;
 use super::snapshots::read_barrier;
-use crate::config::Config;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 const SEED_RETRY_INTERVAL: Duration = Duration::from_millis(250);

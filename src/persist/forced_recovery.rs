@@ -3,14 +3,15 @@
 //! The node cannot know how much of its log was committed. Dropping an entry could lose an
 //! acknowledged write, while keeping one only decides an unknown outcome. So all are applied.
 
+use raftkv_ops::persist::new_cluster::{self, NewCluster};
+use raftkv_ops::persist::state::State;
 use raftkv_storage::data_dir::Survivor;
 use raftkv_storage::keyspace::View;
 use raftkv_storage::types::{Configuration, EntryId, Term};
 use raftkv_storage::{Error, wal};
 
-use super::new_cluster::{self, NewCluster};
 use super::recovery::{check_no_gap, check_segments, holds, read_snapshot};
-use super::replay::State;
+use super::replay::replay;
 
 /// The committed entries that are held in memory at once.
 const LOG_MEMORY_BYTES: usize = 16 << 20;
@@ -39,7 +40,7 @@ impl ForcedRecovery {
         let (log, segment, reader) = wal::read_within(&wal_dir, survivor.node, LOG_MEMORY_BYTES)?;
         check_segments(&wal_dir, segment, survivor.segment)?;
         let mut state = State::new(keyspace, newest.as_ref().map(|newest| newest.meta.clone()));
-        state.replay(&reader, log.base, &wal_dir)?;
+        replay(&mut state, &reader, log.base, &wal_dir)?;
         check_no_gap(&snapshot_dir, newest.as_ref(), state.last, &wal_dir, &log)?;
         // After an interrupted snapshot install, the whole log is obsolete.
         let (is_current, applied) = (holds(log.base, &log.entries, state.last), state.last.index);

@@ -9,16 +9,15 @@
 //! [`backup`] and [`forced_recovery`] turn saved state into a [`new_cluster`].
 
 pub(crate) mod adoption;
-pub mod backup;
 mod committed;
 pub mod forced_recovery;
-pub mod new_cluster;
 mod received;
 mod recovery;
-pub(crate) mod replay;
-pub(crate) mod users_marker;
+mod replay;
 mod writer;
 
+#[doc(inline)]
+pub use raftkv_ops::persist::{backup, new_cluster};
 use raftkv_storage::fs::Place;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::snapshot::Received;

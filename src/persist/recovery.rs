@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader};
 use std::panic::resume_unwind;
 
+use raftkv_ops::persist::new_cluster;
+use raftkv_ops::persist::state::State;
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::fs::Place;
@@ -12,8 +14,7 @@ use raftkv_storage::snapshot::{self, Latest, SnapshotReader};
 use raftkv_storage::types::{ClusterId, Configuration, Entry, EntryId, HardState, Payload};
 use raftkv_storage::wal::{self, Record, Wal, WalOptions};
 
-use super::new_cluster;
-use super::replay::State;
+use super::replay::replay;
 use crate::raft::{Recovered, Replayed};
 
 /// The state recovered from a data directory.
@@ -125,7 +126,7 @@ fn read(data_dir: &DataDir, options: WalOptions, memory_bytes: usize) -> Result<
     }
     check_segments(&wal_dir, wal.segment(), data_dir.segment())?;
     let mut state = State::new(keyspace, newest.as_ref().map(|newest| newest.meta.clone()));
-    let replayed = state.replay(&wal.reader(), log.base, &wal_dir)?;
+    let replayed = replay(&mut state, &wal.reader(), log.base, &wal_dir)?;
     check_no_gap(&data_dir.snapshot_dir(), newest.as_ref(), state.last, &wal_dir, &log)?;
     Ok(Found { newest, state, replayed, wal, log })
 }

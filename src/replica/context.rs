@@ -1,5 +1,6 @@
 //! The state that the replica keeps itself, and the [`Context`] in which its parts borrow it.
 
+use raftkv_ops::limits::Limits;
 use raftkv_storage::keyspace::command::{EntryHeader, Reads};
 use raftkv_storage::types::{Index, Term};
 
@@ -8,7 +9,6 @@ use super::clock::Clock;
 use super::leadership::Leadership;
 use super::outbox::{OffloadedReads, Outbox, RequestId};
 use super::peers::Peers;
-use crate::limits::Limits;
 use crate::raft::Raft;
 
 /// The state that all parts use.

@@ -39,6 +39,7 @@ mod writes;
 
 use std::sync::Arc;
 
+use raftkv_ops::limits::Limits;
 use raftkv_storage::health::{AdminAction, Health};
 use raftkv_storage::keyspace::acl::Users;
 use raftkv_storage::keyspace::command::{self, Batch};
@@ -53,7 +54,6 @@ use raftkv_storage::types::{
     Configuration, Entry, EntryId, Index, NodeId, Payload, SnapshotMeta, Term,
 };
 
-use crate::limits::Limits;
 use crate::raft::{
     Envelope, LogRead, Message, Options, Raft, Ready, Recovered, Replayed, Role, Status,
 };

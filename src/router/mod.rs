@@ -43,12 +43,12 @@ mod watch;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use raftkv_ops::limits::Limits;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::types::NodeId;
 
-use crate::limits::Limits;
 use crate::replica::{Outcome, Replica, RequestId};
 use receiver::Receiver;
 use request::{Command, Request, Target};

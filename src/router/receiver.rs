@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use raftkv_ops::limits::Limits;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::changes::NOBODY;
 use raftkv_storage::outcome::{Error, Unavailable};
@@ -16,7 +17,6 @@ use super::link::Link;
 use super::message::{Frame, Progress, ToFollower, ToLeader};
 use super::output::{JobId, Output};
 use super::upstream::leader_level;
-use crate::limits::Limits;
 use crate::replica::{Outcome, Replica};
 
 /// Added to the size of each job, so that the limit on bytes also bounds their number.

@@ -14,6 +14,10 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::rt::TokioIo;
 use raftkv_frontends::tls::{Stream, explain_io, log_failure};
+use raftkv_ops::resolver::resolve;
+use raftkv_ops::tls::certificate::Certificate;
+use raftkv_ops::tls::client;
+use raftkv_ops::tls::node::NodeTls;
 use raftkv_storage::types::NodeId;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -23,13 +27,9 @@ use tower::util::BoxCloneService;
 use tower::{BoxError, ServiceExt, service_fn};
 
 use super::network::Network;
-use super::resolver::resolve;
 use super::responses::lock;
 use super::socket::Socket;
 use super::timeouts::Timeouts;
-use crate::tls::certificate::Certificate;
-use crate::tls::client;
-use crate::tls::node::NodeTls;
 
 /// The use of a connection, which decides its settings.
 #[derive(Clone, Copy, Debug)]

@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
+use raftkv_ops::tls::certificate::Certificate;
+use raftkv_ops::tls::node::NodeTls;
 use raftkv_storage::types::NodeId;
 use tonic::{Request, Status};
-
-use crate::tls::certificate::Certificate;
-use crate::tls::node::NodeTls;
 
 /// The nodes as which a connection may speak. One without TLS may speak as any node.
 #[derive(Clone, Debug, Default)]

@@ -20,7 +20,6 @@ pub(crate) mod network;
 mod parts;
 pub mod peer;
 mod ranking;
-pub(crate) mod resolver;
 mod responses;
 mod sent;
 pub mod service;
@@ -33,6 +32,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
+use raftkv_ops::resolver;
+use raftkv_ops::tls::node::NodeTls;
 use raftkv_storage::fs::Place;
 use raftkv_storage::members::{Incarnation, Roster};
 use raftkv_storage::types::{ClusterId, NodeId, SnapshotMeta};
@@ -41,7 +42,6 @@ use tonic::transport::Endpoint;
 
 pub use crate::persist::ReceivedSnapshot;
 use crate::raft::{Envelope, Message};
-use crate::tls::node::NodeTls;
 pub use events::Inbound;
 use network::Network;
 use peer::Peer;

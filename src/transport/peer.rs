@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftkv_ops::vital::vital;
 use raftkv_storage::fs::{DirectReader, Place};
 use raftkv_storage::types::{ClusterId, NodeId, SnapshotMeta};
 use tokio::runtime::Handle;
@@ -26,7 +27,6 @@ use super::sent::Sent;
 use super::shared::{CLUSTER_METADATA, Shared};
 use super::wire::{self, Header, proto};
 use crate::raft::{Envelope, Message};
-use crate::vital::vital;
 use proto::raft_client::RaftClient;
 
 /// The capacity of the stream's queue. Raft's flow control keeps the queue far shorter.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
+use raftkv_ops::tls::node::NodeTls;
 use raftkv_storage::fs::Place;
 use raftkv_storage::members::Incarnation;
 use raftkv_storage::types::{ClusterId, NodeId, SnapshotMeta};
@@ -21,7 +22,6 @@ use super::timeouts::Timeouts;
 use super::wire::Header;
 use crate::raft::Envelope;
 use crate::replica::admits;
-use crate::tls::node::NodeTls;
 
 /// The gRPC metadata key under which a node gives its cluster id when it rejects another cluster.
 pub(super) const CLUSTER_METADATA: &str = "raftkv-cluster";

@@ -1,6 +1,6 @@
 //! Cluster bootstrap: a crash or restart at any step of the first election must not block it.
 
-use raftkv_test_support::raft::{Cluster, id};
+use raftkv_test_replicas::raft::{Cluster, id};
 
 /// Plays the first election of the first `running` of `size` servers, one sync, message or tick at
 /// a time, for `steps` steps from the first candidacy. `None` if all have applied entries by then.

@@ -5,8 +5,8 @@ use raftkv::raft::{Options, Raft, Recovered};
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::types::Configuration;
 use raftkv_storage::wal::{SEGMENT_BYTES_MIN, WalOptions};
+use raftkv_test_replicas::raft::{Cluster, id};
 use raftkv_test_support::disk::SimDisk;
-use raftkv_test_support::raft::{Cluster, id};
 
 const ENTRIES: usize = 50;
 const COMMAND_BYTES: usize = 100;

@@ -8,7 +8,7 @@ use raftkv::raft::{Envelope, Message, Options, ProgressState, Raft, Ready, Recov
 use raftkv_storage::types::{
     Configuration, Entry, EntryId, HardState, Index, NodeId, Payload, SnapshotMeta, Term,
 };
-use raftkv_test_support::raft::{Cluster, id};
+use raftkv_test_replicas::raft::{Cluster, id};
 
 fn at(index: Index, term: Term) -> EntryId {
     EntryId { term, index }

@@ -8,7 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use raftkv::raft::{Message, Options, ReadId, Role};
 use raftkv_storage::types::{Configuration, NodeId};
-use raftkv_test_support::raft::{Cluster, id};
+use raftkv_test_replicas::raft::{Cluster, id};
 
 /// Enough for a test: a linear generator whose high bits are used.
 struct Random(u64);

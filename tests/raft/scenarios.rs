@@ -18,7 +18,7 @@ use raftkv::raft::{Change, Envelope, Message, Options, Raft, ReadId, Recovered};
 use raftkv_storage::types::{
     Configuration, Entry, EntryId, HardState, Index, NodeId, Payload, SnapshotMeta, Term,
 };
-use raftkv_test_support::raft::{Cluster, id, notation};
+use raftkv_test_replicas::raft::{Cluster, id, notation};
 
 /// What a script can say.
 #[derive(goldenscript::Command)]

@@ -60,6 +60,7 @@ fn collect(stream: TokenStream, prefix: &[String], found: &mut Vec<Vec<String>>)
 
 /// Returns the module path of a file or folder within its crate.
 fn module_of(path: &str) -> Vec<String> {
+    let path = path.replacen("src/ops", "src", 1);
     let names = path.trim_end_matches(".rs").split('/');
     let names = names.skip_while(|name| !["src", "benches"].contains(name)).skip(1);
     names.filter(|name| !["mod", "lib"].contains(name)).map(String::from).collect()

@@ -8,10 +8,10 @@ use crate::sources::{assert_none, production};
 /// The layers of a folder, from top to bottom. A module imports only modules that are listed
 /// after it. The folder's `mod.rs` is above all of them.
 const LAYERS: &[(&str, &str)] = &[
+    ("src", "cli node transport persist lua router replica raft allocator"),
     (
-        "src",
-        "cli aof node api_client transport tls config archive persist lua router replica limits \
-         raft vital allocator",
+        "src/ops",
+        "cli aof api_client tls config archive persist limits dev_control recent_log resolver vital",
     ),
     ("storage/src/keyspace", "engine commands spec rdb db search users values primitives"),
     (
@@ -34,11 +34,12 @@ const LAYERS: &[(&str, &str)] = &[
 const ACYCLIC: &[&str] = &[
     "benches/common",
     "src/cli",
-    "src/cli/import",
     "src/lua",
     "src/node",
     "src/node/driver",
     "src/node/group_commit",
+    "src/ops/cli",
+    "src/ops/cli/import",
     "src/replica",
     "src/router",
     "src/transport",
@@ -64,7 +65,10 @@ fn imports_point_down() {
         let depth = |name: &str| {
             [PARENT].into_iter().chain(layers.split(' ')).position(|layer| layer == name)
         };
-        for ((from, to), import) in graph(dir, &production(&[dir])) {
+        let mut files = production(&[dir]);
+        // `src/ops` is a separate crate, below all of `src`.
+        files.retain(|(file, _)| *dir != "src" || !file.starts_with("src/ops/"));
+        for ((from, to), import) in graph(dir, &files) {
             findings.insert(match (depth(&from), depth(&to)) {
                 (Some(upper), Some(lower)) if upper < lower => continue,
                 (Some(_), Some(_)) => format!("{import}, but {to} is above {from}"),
@@ -119,9 +123,15 @@ fn deterministic_layers_use_no_io_clock_or_randomness() {
 #[test]
 fn replica_and_raft_do_not_use_the_frontends() {
     assert_none(uses(
-        &production(&["src/raft", "src/replica", "src/router", "src/persist"]),
+        &production(&["src/raft", "src/replica", "src/router", "src/persist", "src/ops/persist"]),
         "raftkv_frontends",
     ));
+}
+
+#[test]
+fn deterministic_layers_use_only_the_limits_of_ops() {
+    let imports = uses(&production(DETERMINISTIC), "raftkv_ops").into_iter();
+    assert_none(imports.filter(|import| !import.contains("raftkv_ops::limits")));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod conventions;
+mod features;
 mod imports;
 mod layers;
 mod links;

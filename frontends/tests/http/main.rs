@@ -20,4 +20,4 @@ mod txn;
 mod upstash;
 mod writes;
 
-use raftkv_test_support::mock::http as http_support;
+use raftkv_test_mock::http as http_support;

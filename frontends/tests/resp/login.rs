@@ -5,7 +5,7 @@ use std::sync::Arc;
 use raftkv_frontends::access::{Access, Settings};
 use raftkv_frontends::backend::Store;
 use raftkv_storage::keyspace::acl::{Change, DEFAULT_USER, Operation, Rules, Users};
-use raftkv_test_support::mock::http::{Memory, patiently};
+use raftkv_test_mock::http::{Memory, patiently};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 use crate::conversation::connect;

@@ -30,5 +30,5 @@ mod tracking;
 mod transactions;
 mod versions;
 
-use raftkv_test_support::mock::resp as support;
+use raftkv_test_mock::resp as support;
 use raftkv_test_support::{generators, keyspace as keyspace_support};

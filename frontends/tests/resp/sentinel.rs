@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use raftkv_frontends::resp::sentinel::{Options, PeerTable, serve_backend};
 use raftkv_frontends::{Role, Routing, resp};
-use raftkv_test_support::mock::http::{Client, Memory, node, patiently};
+use raftkv_test_mock::http::{Client, Memory, node, patiently};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};

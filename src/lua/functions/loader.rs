@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use raftkv_frontends::script_syntax::{self, ScriptFlags};
 use raftkv_storage::keyspace::Reply;
 
 use crate::lua::api::{self, errors};
 use crate::lua::runtime::{Failure, GLOBALS_CONTENTS, Runtime};
 use crate::lua::sandbox::read_only;
-use crate::lua::syntax::{self, ScriptFlags};
 use crate::lua::vm::meter::Deadline;
 use crate::lua::vm::stack::{Exit, GLOBALS, Handle, REGISTRY, Slot, Stack, Value};
 
@@ -44,7 +44,7 @@ pub(super) struct Library {
 
 impl Library {
     fn add(&mut self, function: Function) -> Result<(), &'static str> {
-        syntax::check_name(&function.name)?;
+        script_syntax::check_name(&function.name)?;
         let description_bytes = function.description.as_ref().map_or(0, Bytes::len);
         self.metadata_bytes += FUNCTION_BYTES + function.name.len() + description_bytes;
         if self.metadata_bytes > METADATA_BYTES_MAX {
@@ -68,7 +68,7 @@ impl Loader {
         source: &Bytes,
         deadline: Deadline,
     ) -> Result<Library, Failure> {
-        let (name, body) = syntax::parse_library(source)?;
+        let (name, body) = script_syntax::parse_library(source)?;
         runtime.trim();
         let (name, source) = (name.into(), source.clone());
         self.0.replace(Some(Library {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raftkv_frontends::script_monitor::{ScriptKind, ScriptMonitor};
+use raftkv_frontends::script_syntax;
 use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::keyspace::memory::OUT_OF_MEMORY;
 use raftkv_storage::keyspace::script::{
@@ -21,7 +22,6 @@ use raftkv_storage::keyspace::{FeatureLevel, Reply};
 
 use super::calls::Calls;
 use super::runtime::{Context, Failure, Invocation, Runtime};
-use super::syntax;
 use super::vm::meter::{Deadline, Scope};
 use catalog::Catalog;
 use loader::Loader;
@@ -84,7 +84,8 @@ impl Functions {
             self.sync(context)?;
         }
         let (_, function) = self.catalog.find(&name)?;
-        let inputs = syntax::split_inputs(args[1], &args[2..], "ERR Bad number of keys provided")?;
+        let inputs =
+            script_syntax::split_inputs(args[1], &args[2..], "ERR Bad number of keys provided")?;
         let calls = Calls::admit(context.host, context.services, spec, Some(function.flags))?;
         let command = [spec.name.as_bytes()].iter().chain(args).map(Reply::bulk).collect();
         let invocation = Invocation { code: &function.code, name: &function.name, inputs, command };
@@ -100,7 +101,7 @@ impl Functions {
         if let Some(other) = options.iter().find(|word| !word.eq_ignore_ascii_case(b"replace")) {
             return Ok(Reply::error_quoting("ERR Unknown option given: ", other, ""));
         }
-        let (name, _) = syntax::parse_library(source)?;
+        let (name, _) = script_syntax::parse_library(source)?;
         if options.is_empty() && context.host.scripts().libraries().contains_key(&name[..]) {
             return Ok(Reply::error_quoting("ERR Library '", &name, "' already exists"));
         }
@@ -184,7 +185,7 @@ impl Functions {
         host: &mut Host<'_>,
         options: &[&[u8]],
     ) -> Result<Reply, Failure> {
-        if !syntax::is_flush_mode(options) {
+        if !script_syntax::is_flush_mode(options) {
             return Ok(Reply::error("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
         }
         // Also without libraries, so that the audit log shows every call.

@@ -8,11 +8,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use anyhow::anyhow;
+use raftkv_ops::archive::{Base, Error};
 use raftkv_storage::types::Index;
 use tokio::time::{Instant, sleep};
 
 use super::link::{Activity, Context, Source, offload};
-use crate::archive::{Base, Error};
 use crate::node::clock;
 use crate::replica::ArchiveDuty;
 

@@ -8,12 +8,12 @@ use anyhow::{Context as _, anyhow};
 use raftkv_frontends::backend::Store;
 use raftkv_frontends::metrics::Metrics;
 use raftkv_frontends::{Alarm, Error};
+use raftkv_ops::archive::{Folder, Location};
+use raftkv_ops::config::ArchiveConfig;
 use raftkv_storage::types::{ClusterId, Index};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::archive::{Folder, Location};
-use crate::config::ArchiveConfig;
 use crate::node::backup::Frozen;
 use crate::replica::ArchiveTask;
 

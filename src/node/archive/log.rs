@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
+use raftkv_ops::archive::LogWriter;
 use raftkv_storage::types::{EntryId, Index};
 use raftkv_storage::wal::Reader;
 use tokio::sync::watch;
@@ -14,7 +15,6 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::bases;
 use super::link::{Activity, Context, Source, offload};
-use crate::archive::LogWriter;
 use crate::node::snapshots::read_barrier;
 use crate::persist::read_committed;
 use crate::replica::{ArchiveDuty, ArchiveEnd};

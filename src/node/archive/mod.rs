@@ -18,15 +18,15 @@ use std::time::Duration;
 
 use raftkv_frontends::Alarm;
 use raftkv_frontends::metrics::Metrics;
+use raftkv_ops::config::ArchiveConfig;
+use raftkv_ops::vital::vital;
 use raftkv_storage::types::Index;
 use raftkv_storage::wal::Reader;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::config::ArchiveConfig;
 use crate::replica::Replica;
-use crate::vital::vital;
 use link::{Context, Input, Link};
 pub(super) use link::{Source, offload};
 

@@ -11,12 +11,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
 use bytes::Bytes;
+use raftkv_ops::archive::{self, Keys, Packer};
+use raftkv_ops::persist::backup::Backup;
 use raftkv_storage::fs::{DirectReader, FileWriter};
 use raftkv_storage::types::{ClusterId, NodeId};
 use tokio::sync::mpsc;
-
-use crate::archive::{self, Keys, Packer};
-use crate::persist::backup::Backup;
 
 const PREFIX: &str = "raftkv-";
 
@@ -128,7 +127,7 @@ mod tests {
     use raftkv_storage::types::{Configuration, EntryId, SnapshotMeta};
 
     use super::*;
-    use crate::persist::backup::{self, Origin};
+    use raftkv_ops::persist::backup::{self, Origin};
 
     fn directory(dir: &Path, node: &str, cluster: u128) -> Directory {
         Directory::new(dir.into(), node.parse().unwrap(), ClusterId(cluster), Keys::default())

@@ -8,12 +8,12 @@ use std::time::{Duration, SystemTime};
 use anyhow::Context;
 use raftkv_frontends::Alarm;
 use raftkv_frontends::backend::{Admin, Backend, Store};
+use raftkv_ops::config::BackupSchedule;
 use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep};
 
 use super::directory::{self, Directory};
-use crate::config::BackupSchedule;
 
 const ALARM: &str = "backup_failed";
 /// The longest wait after a failure.

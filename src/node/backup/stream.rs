@@ -10,6 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftkv_frontends::Error;
 use raftkv_frontends::backend::{Admin, Download, Store};
+use raftkv_ops::persist::backup::{self, Origin};
+use raftkv_ops::vital::in_scope;
 use raftkv_storage::keyspace::View;
 use raftkv_storage::keyspace::rdb_file::ExportOptions;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -17,9 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::node::clock;
 use crate::node::snapshots::read_barrier;
-use crate::persist::backup::{self, Origin};
 use crate::replica::Replica;
-use crate::vital::in_scope;
 
 const STREAMS_MAX: usize = 8;
 /// The capacity of each of a stream's two queues.

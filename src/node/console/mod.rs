@@ -1,6 +1,4 @@
-//! The node's part of the web console: its recent events, its state, and fault injection for
-//! `raftkv dev`.
+//! The node's part of the web console: its state, and fault injection for `raftkv dev`.
 
-pub(crate) mod events;
 pub(crate) mod playground;
 pub(super) mod state;

@@ -4,18 +4,9 @@
 use std::io::Write;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
-use crate::node::host::Host;
+use raftkv_ops::dev_control::{CONSOLE, CUT, ISOLATE, RECONNECT, RECORD};
 
-/// Starts dropping Raft messages and reports, in both directions.
-pub(crate) const ISOLATE: &str = "isolate";
-/// Ends the isolation.
-pub(crate) const RECONNECT: &str = "reconnect";
-/// Precedes all peers whose links are cut, separated by spaces.
-pub(crate) const CUT: &str = "cut:";
-/// Starts recording Raft's messages and state to standard output.
-pub(crate) const RECORD: &str = "record";
-/// Precedes the URL of the console of `raftkv dev`.
-pub(crate) const CONSOLE: &str = "console ";
+use crate::node::host::Host;
 
 /// The records of this many ticks may wait for standard output.
 const QUEUED_TICKS_MAX: usize = 100;

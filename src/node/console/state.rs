@@ -4,10 +4,10 @@ use raftkv_frontends::ClusterStatus;
 use raftkv_frontends::backend::NodeStatus;
 use raftkv_frontends::console::{LogEntry, NodeState};
 use raftkv_frontends::metrics::Totals;
+use raftkv_ops::recent_log;
 use raftkv_storage::keyspace::command::{self, Args, Flags};
 use raftkv_storage::types::{Entry, Payload};
 
-use super::events;
 use crate::replica::Replica;
 
 const TAIL_ENTRIES: u64 = 40;
@@ -35,7 +35,7 @@ pub(crate) fn collect(
     state.used_memory = health.used_memory_dataset;
     state.maxmemory = health.maxmemory;
     state.alarms = health.alarms.into_iter().map(|alarm| alarm.message).collect();
-    state.events = events::recent();
+    state.events = recent_log::recent();
     let active = raft.peers.iter().filter(|(_, peer)| peer.active);
     state.active_peers = active.map(|(id, _)| id.to_string()).collect();
     state.commands = totals.commands;

@@ -8,6 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use raftkv_ops::vital::{Vital, in_scope};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::keyspace::script::{Aborted, Host, Interpreter};
@@ -17,7 +18,6 @@ use tokio::sync::{mpsc, oneshot};
 use crate::lua;
 use crate::node::shared::Shared;
 use crate::replica::{Replica, ScriptWork, ScriptsDone};
-use crate::vital::{Vital, in_scope};
 
 /// A job starts no further script after this long, because other writes wait for it.
 const JOB_TIME_SLICE: Duration = Duration::from_millis(5);

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use raftkv_ops::persist::users_marker;
+
 use crate::node::shared::Shared;
-use crate::persist::users_marker;
 use crate::replica::Replica;
 
 /// The users that the frontends have.

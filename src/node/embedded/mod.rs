@@ -8,11 +8,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use raftkv_frontends::backend::Admin;
+use raftkv_ops::config::Config;
 use raftkv_storage::types::NodeId;
 
 use super::handle::Handle;
 use super::lifecycle::Bound;
-use crate::config::Config;
 pub use error::NodeError;
 pub use store::StoreHandle;
 use thread::RaftThread;
@@ -132,7 +132,7 @@ mod tests {
     use raftkv_frontends::backend::Store;
 
     use super::*;
-    use crate::vital::{Vital, vital};
+    use raftkv_ops::vital::{Vital, vital};
 
     #[tokio::test]
     async fn panic_on_any_thread_stops_only_its_own_node() {

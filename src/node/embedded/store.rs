@@ -8,11 +8,11 @@ use std::sync::Arc;
 use raftkv_frontends::backend::{Admin, Store};
 use raftkv_frontends::local::{CommandError, Pipeline};
 use raftkv_frontends::{Cluster, Error, Health, Unavailable};
+use raftkv_ops::limits::Limits;
 use raftkv_storage::keyspace::acl::DEFAULT_USER;
 use raftkv_storage::keyspace::{DbIndex, Reply};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::limits::Limits;
 use crate::node::handle::Handle;
 
 /// The calls that may wait for the Raft thread. Further callers wait for capacity.

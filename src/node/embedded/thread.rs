@@ -10,15 +10,15 @@ use std::time::Duration;
 
 use anyhow::Context;
 use raftkv_frontends::backend::Admin;
+use raftkv_ops::config::Config;
+use raftkv_ops::vital::{self, Scope};
 use tokio::sync::{oneshot, watch};
 
 use super::error::NodeError;
 use super::store::StoreHandle;
-use crate::config::Config;
 use crate::node::handle::Handle;
 use crate::node::lifecycle::{self, Bound, Stop};
 use crate::node::shared::StopRequest;
-use crate::vital::{self, Scope};
 
 /// The usual stack size of a main thread, on which `raftkv serve` runs the event loop.
 const STACK_BYTES: usize = 8 << 20;

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use raftkv_frontends::Member;
 use raftkv_frontends::address::is_wildcard;
+use raftkv_ops::config::Config;
+use raftkv_ops::config::addresses::{parse_host_port, url_host};
+use raftkv_ops::tls::certificate::Certificate;
 use raftkv_storage::members::Addresses;
 use raftkv_storage::types::NodeId;
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::sync::watch;
 
 use super::contacts::Contacts;
-use crate::config::Config;
-use crate::config::addresses::{parse_host_port, url_host};
-use crate::tls::certificate::Certificate;
 
 /// The wait before peers' names that did not resolve are tried again.
 const DISCOVERY_RETRY: Duration = Duration::from_secs(1);
@@ -126,8 +126,8 @@ mod tests {
     use rustls::pki_types::pem::PemObject;
 
     use super::*;
-    use crate::config::ServeArgs;
-    use crate::tls::issue::Authority;
+    use raftkv_ops::config::ServeArgs;
+    use raftkv_ops::tls::issue::Authority;
 
     #[derive(Parser)]
     struct Command {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use raftkv_ops::vital::vital;
 use raftkv_storage::members::{Addresses, Incarnation};
 use raftkv_storage::types::{ClusterId, NodeId};
 use tokio::sync::watch;
@@ -9,7 +10,6 @@ use tokio::task::{AbortHandle, JoinSet};
 use tonic::transport::Endpoint;
 
 use super::address_book::Route;
-use crate::vital::vital;
 
 /// A node's description of itself in its polls.
 #[derive(Clone, Debug, PartialEq, Eq)]

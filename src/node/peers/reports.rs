@@ -6,6 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftkv_ops::config::addresses::{parse_host_port, parse_url};
+use raftkv_ops::tls::node::NodeTls;
 use raftkv_storage::health::Problem;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::members::{Addresses, Incarnation};
@@ -14,12 +16,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tonic::{Code, Request, Response, Status};
 
 use super::contacts::{Caller, Contacts, endpoint, spawn_per_peer};
-use crate::config::addresses::{parse_host_port, parse_url};
 use crate::node::clock;
 use crate::replica::{
     Checkpoint, DiskState, HealthReport, Origin, Polled, Report, Settings, Standing,
 };
-use crate::tls::node::NodeTls;
 use crate::transport::connector::{Connector, Traffic};
 use crate::transport::identity::Identity;
 use crate::transport::network::Network;

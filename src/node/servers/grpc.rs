@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::anyhow;
+use raftkv_ops::config::Config;
+use raftkv_ops::tls::node::NodeTls;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tonic::Status;
@@ -12,9 +14,7 @@ use tonic::service::Routes;
 use tower::{ServiceExt, service_fn};
 
 use super::listen;
-use crate::config::Config;
 use crate::node::peers::reports::{self, ReportEvent};
-use crate::tls::node::NodeTls;
 use crate::transport::network::Network;
 use crate::transport::{Timeouts, listener};
 

@@ -4,9 +4,8 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use raftkv_ops::config::Config;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-
-use crate::config::Config;
 
 /// Connections that wait to be accepted: a burst of clients, such as all of them after a failover.
 const BACKLOG: u32 = 4096;

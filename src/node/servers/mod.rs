@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use raftkv_frontends::resp::sentinel;
 use raftkv_frontends::{http, resp};
+use raftkv_ops::config::Config;
+use raftkv_ops::vital::vital;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::handle::Handle;
 use super::shared::Shared;
-use crate::config::Config;
-use crate::vital::vital;
 use listen::Listeners;
 
 /// How long the requests in flight may take when the node stops.

@@ -18,6 +18,8 @@ mod shrinkage;
 
 use std::time::Duration;
 
+use raftkv_ops::limits::Limits;
+use raftkv_ops::vital::Vital;
 use raftkv_storage::Error;
 use raftkv_storage::background::{Schedule, Throttle};
 use raftkv_storage::fs::Place;
@@ -27,9 +29,7 @@ use raftkv_storage::types::SnapshotMeta;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::limits::Limits;
 use crate::persist;
-use crate::vital::Vital;
 pub(crate) use on_demand::{Saves, read_barrier};
 use shrinkage::Shrinkage;
 

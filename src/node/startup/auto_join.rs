@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use raftkv_frontends::backend::Store;
+use raftkv_ops::config::Config;
+use raftkv_ops::config::addresses::{parse_host_port, url_host, with_https};
 use tokio::time::sleep;
 
 use super::join::Joiner;
-use crate::config::Config;
-use crate::config::addresses::{parse_host_port, url_host, with_https};
 use crate::node::handle::Handle;
 use crate::node::shared::Shared;
 use crate::replica::Outlook;

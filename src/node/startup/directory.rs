@@ -8,12 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use raftkv_ops::config::Config;
+use raftkv_ops::tls::node::NodeTls;
 use raftkv_storage::data_dir::{self, DataDir};
 use raftkv_storage::types::ClusterId;
 use raftkv_storage::wal::WalOptions;
 use tokio::sync::mpsc;
 
-use crate::config::Config;
 use crate::node::markers::removed;
 use crate::node::peers::contacts::Caller;
 use crate::node::peers::reports::ReportEvent;
@@ -21,7 +22,6 @@ use crate::node::servers::grpc::GrpcServer;
 use crate::persist;
 use crate::raft::Replayed;
 use crate::replica::LISTENING_MS;
-use crate::tls::node::NodeTls;
 use crate::transport::network::Network;
 
 const FOUNDING_DELAY: Duration = Duration::from_millis(LISTENING_MS);

@@ -11,6 +11,10 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use raftkv_frontends::backend::{Admin, Store};
+use raftkv_ops::api_client::{self, Access, Endpoint, Trust};
+use raftkv_ops::config::Config;
+use raftkv_ops::config::credentials::Credentials;
+use raftkv_ops::tls::node::NodeTls;
 use raftkv_storage::members::{Addresses, ClusterStatus, Incarnation, MemberStatus};
 use raftkv_storage::types::{ClusterId, NodeId};
 use serde_json::json;
@@ -18,16 +22,12 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::rejoin::mark_removed;
-use crate::api_client::{self, Access, Endpoint, Trust};
-use crate::config::Config;
-use crate::config::credentials::Credentials;
 use crate::node::handle::Handle;
 use crate::node::markers::incarnation;
 use crate::node::peers::advertise;
 use crate::node::peers::reports::{checked_addresses, parse_cluster_id};
 use crate::node::request::Control;
 use crate::replica::{explain_shortage, holds};
-use crate::tls::node::NodeTls;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

@@ -13,6 +13,7 @@ use std::time::SystemTime;
 
 use anyhow::{Context, bail};
 use raftkv_frontends::Cluster;
+use raftkv_ops::config::{Config, ReadMode};
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::members::{Addresses, Incarnation};
 use raftkv_storage::types::Configuration;
@@ -31,7 +32,6 @@ use super::peers::{advertise, contacts};
 use super::request::Request;
 use super::shared::Shared;
 use super::snapshots::Snapshots;
-use crate::config::{Config, ReadMode};
 use crate::persist::{self, Writer};
 use crate::raft::{Options, Replayed};
 use crate::replica::{Replica, Settings, SplitGuard};

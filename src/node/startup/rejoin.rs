@@ -9,6 +9,8 @@ use std::path::Path;
 
 use anyhow::{Context, anyhow};
 use raftkv_frontends::access::TOKEN_FILE;
+use raftkv_ops::config::Config;
+use raftkv_ops::tls::node::NodeTls;
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::types::{ClusterId, NodeId};
 use tokio::sync::mpsc;
@@ -16,10 +18,8 @@ use tokio::task::spawn_blocking;
 
 use super::directory::{enter_cluster, next_member};
 use super::restoration::Restart;
-use crate::config::Config;
 use crate::node::markers::{incarnation, removed};
 use crate::node::peers::reports::ReportEvent;
-use crate::tls::node::NodeTls;
 
 /// The files of the node and the frontends. The directory may hold others, which are the user's.
 const MARKERS: [&str; 6] = ["DIVERGED", "INCARNATION", "RESTORED", "SEEDS", TOKEN_FILE, "USERS"];

@@ -4,10 +4,10 @@ use std::io;
 use std::path::PathBuf;
 
 use anyhow::Context;
+use raftkv_ops::config::Config;
 use raftkv_storage::members::Roster;
 use tokio::task::spawn_blocking;
 
-use crate::config::Config;
 use crate::node::markers::restored;
 use crate::persist::{Opened, adoption};
 use crate::replica::{Origin, Restoration, SplitGuard};

@@ -8,6 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use raftkv_ops::api_client::Endpoint;
+use raftkv_ops::config::Config;
 use raftkv_storage::types::{ClusterId, NodeId};
 use serde::Deserialize;
 use tokio::sync::mpsc;
@@ -16,8 +18,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::directory::next_member;
 use super::join::Joiner;
-use crate::api_client::Endpoint;
-use crate::config::Config;
 use crate::node::founding::Gate;
 use crate::node::peers::advertise::{self, to_member};
 use crate::node::peers::reports::ReportEvent;

@@ -3,12 +3,11 @@
 //! An expensive entry or read is offloaded. The sum is limited too, because many cheap ones also
 //! stall the event loop.
 
+use raftkv_ops::limits::Limits;
 use raftkv_storage::keyspace::command::{Batch, EntryHeader, Reads};
 use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::keyspace::{Cost, Keyspace, Reply};
 use raftkv_storage::types::{Entry, Payload};
-
-use crate::limits::Limits;
 
 /// The most stream entries that a blocking read returns from the event loop, over all its keys.
 const INLINE_STREAM_ENTRIES_MAX: usize = 1024;

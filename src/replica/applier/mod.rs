@@ -22,6 +22,7 @@ mod key_counts;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use raftkv_ops::limits::Limits;
 use raftkv_storage::keyspace::acl::{Users, users_after};
 use raftkv_storage::keyspace::changes::{Change, NOBODY};
 use raftkv_storage::keyspace::command::{Reads, decode};
@@ -32,7 +33,6 @@ use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Lookups};
 use raftkv_storage::types::{Entry, EntryId, Index, Payload, SnapshotMeta, Term};
 
 use super::outbox::Outbox;
-use crate::limits::Limits;
 use crate::raft::{Raft, Write};
 
 use audit::Audit;

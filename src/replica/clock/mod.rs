@@ -15,12 +15,12 @@ mod steady;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftkv_ops::limits::Limits;
 use raftkv_storage::keyspace::command::EntryHeader;
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace};
 use raftkv_storage::random::SplitMix64;
 use raftkv_storage::types::{Configuration, Index, NodeId};
 
-use crate::limits::Limits;
 use steady::{SLEW_RANGE_MS, SteadyClock, Target};
 
 /// Two clocks agree if they differ by no more than this, plus the round trip of the sample.

@@ -4,11 +4,11 @@ pub(super) mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftkv_ops::limits::Limits;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::members::Addresses;
 use raftkv_storage::types::NodeId;
 
-use crate::limits::Limits;
 use crate::raft::Raft;
 use report::{HealthReport, Report, Settings};
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use raftkv_ops::vital::vital;
 use raftkv_storage::types::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -16,7 +17,6 @@ use crate::router::{Frame, ToLeader};
 use crate::transport::connector::Connector;
 use crate::transport::shared::{Shared, stopping};
 use crate::transport::wire::{self, Header};
-use crate::vital::vital;
 
 /// The size limit of the replies to one request.
 const RESPONSE_BYTES_MAX: usize = u32::MAX as usize;

@@ -17,6 +17,8 @@ use std::time::Duration;
 use anyhow::anyhow;
 use raftkv_frontends::rate_limit::RateLimiter;
 use raftkv_frontends::tls::{Port, log_failure};
+use raftkv_ops::tls::client::READ_AHEAD_BYTES;
+use raftkv_ops::tls::node::NodeTls;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -31,8 +33,6 @@ use super::identity::Identity;
 use super::incoming::BulkBytes;
 use super::socket::Socket;
 use super::timeouts::Timeouts;
-use crate::tls::client::READ_AHEAD_BYTES;
-use crate::tls::node::NodeTls;
 use frames::Frames;
 
 /// The connection limit. A peer needs five, and one more until a broken one times out.

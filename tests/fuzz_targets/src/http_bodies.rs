@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use raftkv_frontends::http::{Options, serve_connection};
-use raftkv_test_support::mock::http::{Memory, unbase64};
+use raftkv_test_mock::http::{Memory, unbase64};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

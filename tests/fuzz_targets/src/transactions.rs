@@ -14,7 +14,7 @@ use raftkv_frontends::resp::{Options, Server};
 use raftkv_storage::keyspace::command::{Flags, lookup};
 use raftkv_storage::keyspace::watch;
 use raftkv_storage::keyspace::{DbIndex, Reply};
-use raftkv_test_support::mock::resp::{Memory, request, talk_to};
+use raftkv_test_mock::resp::{Memory, request, talk_to};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 use super::common::block_on;

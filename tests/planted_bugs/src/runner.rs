@@ -81,7 +81,13 @@ impl Runner {
             }
         }
         if !optimise {
-            for package in ["raftkv", "raftkv-frontends", "raftkv-storage", "raftkv-test-support"] {
+            for package in [
+                "raftkv",
+                "raftkv-frontends",
+                "raftkv-storage",
+                "raftkv-test-replicas",
+                "raftkv-test-support",
+            ] {
                 cargo.arg(format!("--config=profile.dev.package.{package}.opt-level=0"));
             }
         }

@@ -10,7 +10,7 @@ use std::error::Error;
 use goldenscript::{Block, Context, Runner};
 use raftkv::raft::Raft;
 use raftkv_storage::types::{Entry, Index, NodeId, Term};
-use raftkv_test_support::raft::{Node, notation};
+use raftkv_test_replicas::raft::{Node, notation};
 use serde::Serialize;
 
 use super::vocabulary::Vocabulary;

@@ -4,7 +4,7 @@
 use raftkv::replica::{Outcome, RequestId};
 use raftkv_frontends::Error;
 use raftkv_storage::keyspace::Reply;
-use raftkv_test_support::replicas::{alone, batch, bulk, led, pair};
+use raftkv_test_replicas::replicas::{alone, batch, bulk, led, pair};
 
 fn integers(numbers: &[i64]) -> Outcome {
     Ok(numbers.iter().map(|number| Reply::Integer(*number)).collect())

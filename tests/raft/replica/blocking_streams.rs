@@ -3,7 +3,7 @@
 
 use raftkv::replica::Outcome;
 use raftkv_storage::keyspace::Reply;
-use raftkv_test_support::replicas::{bulk, led, pair, upgraded};
+use raftkv_test_replicas::replicas::{bulk, led, pair, upgraded};
 
 fn entry(stream: &str, id: &str, value: &str) -> Outcome {
     let fields = Reply::Array(vec![bulk("f"), bulk(value)]);

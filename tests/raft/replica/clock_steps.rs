@@ -6,7 +6,7 @@ use raftkv_frontends::AdminAction;
 use raftkv_storage::keyspace::dedup::IdempotencyKey;
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
 use raftkv_storage::types::{Configuration, Entry, HardState, NodeId};
-use raftkv_test_support::replicas::{Cluster, batch, node};
+use raftkv_test_replicas::replicas::{Cluster, batch, node};
 
 use super::clocks::{integer, log_skew_ms};
 

@@ -3,7 +3,7 @@
 use raftkv_frontends::AdminAction;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::types::NodeId;
-use raftkv_test_support::replicas::{Cluster, alone, batch, bulk, led, node};
+use raftkv_test_replicas::replicas::{Cluster, alone, batch, bulk, led, node};
 
 const HOUR_MS: i64 = 3_600_000;
 

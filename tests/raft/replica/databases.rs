@@ -3,7 +3,7 @@
 use raftkv_storage::keyspace::Reply::{self, Integer, Null};
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::{DbIndex, watch};
-use raftkv_test_support::replicas::{batch, bulk, led, pair, upgraded};
+use raftkv_test_replicas::replicas::{batch, bulk, led, pair, upgraded};
 
 #[test]
 fn databases_are_isolated() {

@@ -4,7 +4,7 @@ use raftkv_storage::keyspace::Reply::{self, Integer, Null};
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::outcome::Error;
-use raftkv_test_support::replicas::{batch, bulk, pair, upgraded};
+use raftkv_test_replicas::replicas::{batch, bulk, pair, upgraded};
 
 pub(super) fn id(sequence: u64, attempt: u32) -> DedupId {
     DedupId { session: 7, slot: 40, sequence, attempt }

@@ -5,7 +5,7 @@
 use raftkv::raft::ElectionEvent;
 use raftkv::replica::{Replica, RequestId, Turn};
 use raftkv_storage::keyspace::Reply;
-use raftkv_test_support::replicas::{Cluster, batch, node};
+use raftkv_test_replicas::replicas::{Cluster, batch, node};
 
 /// Takes a turn of a single voter whose disk never waits.
 fn turn(replica: &mut Replica) -> Turn {

@@ -2,7 +2,7 @@
 
 use raftkv::raft::{Cause, ElectionEvent, Envelope, Message, Refusal};
 use raftkv_storage::types::{EntryId, NodeId};
-use raftkv_test_support::replicas::{Cluster, led};
+use raftkv_test_replicas::replicas::{Cluster, led};
 
 fn events(cluster: &mut Cluster, id: NodeId) -> Vec<ElectionEvent> {
     std::mem::take(&mut cluster.output(id).election_events)

@@ -3,7 +3,7 @@
 use raftkv::raft::{ElectionEvent, Role, Unfitness};
 use raftkv::replica::DiskState;
 use raftkv_storage::types::NodeId;
-use raftkv_test_support::replicas::{Cluster, node};
+use raftkv_test_replicas::replicas::{Cluster, node};
 
 /// Far longer than any decision takes.
 const SETTLE_TICKS: usize = 1_000;

@@ -1,7 +1,7 @@
 //! The founding guard: unanimity, and holds.
 
 use raftkv::replica::LocalFacts;
-use raftkv_test_support::replicas::{Cluster, node};
+use raftkv_test_replicas::replicas::{Cluster, node};
 
 fn guarded(size: usize, needs_all: bool) -> Cluster {
     let mut cluster = Cluster::reporting(&vec![0; size]);

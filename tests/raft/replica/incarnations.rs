@@ -3,7 +3,7 @@
 use raftkv::raft::{Envelope, Message};
 use raftkv_storage::members::MemberRequest::Remove;
 use raftkv_storage::types::EntryId;
-use raftkv_test_support::replicas::{Cluster, node};
+use raftkv_test_replicas::replicas::{Cluster, node};
 
 use super::membership::{ask, founded, join, start_empty};
 

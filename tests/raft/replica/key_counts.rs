@@ -3,7 +3,7 @@
 use raftkv::replica::KeyCounts;
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::types::NodeId;
-use raftkv_test_support::replicas::{Cluster, batch, upgraded};
+use raftkv_test_replicas::replicas::{Cluster, batch, upgraded};
 
 /// Adds up two of a node's counters since the last call.
 fn sum(cluster: &mut Cluster, id: NodeId, pick: fn(KeyCounts) -> (u64, u64)) -> (u64, u64) {

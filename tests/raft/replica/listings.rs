@@ -3,7 +3,7 @@
 use raftkv::replica::RequestId;
 use raftkv_storage::keyspace::http;
 use raftkv_storage::types::NodeId;
-use raftkv_test_support::replicas::{Cluster, upgraded};
+use raftkv_test_replicas::replicas::{Cluster, upgraded};
 
 fn with_keys() -> (Cluster, NodeId) {
     let (mut cluster, leader) = upgraded();

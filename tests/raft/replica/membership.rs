@@ -7,7 +7,7 @@ use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
 use raftkv_storage::members::MemberRequest::{self, Promote, Remove, TransferLeader};
 use raftkv_storage::members::{Addresses, MEMBERS_MAX};
 use raftkv_storage::types::{Configuration, HardState, NodeId};
-use raftkv_test_support::replicas::{Cluster, bulk, led, node};
+use raftkv_test_replicas::replicas::{Cluster, bulk, led, node};
 
 fn at(host: &str) -> Addresses {
     Addresses { grpc: format!("{host}:9001"), ..Addresses::default() }

@@ -4,7 +4,7 @@ use raftkv::replica::{RequestId, Settings};
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::memory::OUT_OF_MEMORY;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
-use raftkv_test_support::replicas::{Cluster, node};
+use raftkv_test_replicas::replicas::{Cluster, node};
 
 #[test]
 fn leader_at_level_1_refuses_growth_before_proposing() {

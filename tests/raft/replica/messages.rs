@@ -7,7 +7,7 @@ use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::memory::TRANSACTION_OUT_OF_MEMORY;
 use raftkv_storage::keyspace::pubsub::{Audience, ChannelKind, EventClasses, Message};
 use raftkv_storage::types::NodeId;
-use raftkv_test_support::replicas::{Cluster, batch, upgraded};
+use raftkv_test_replicas::replicas::{Cluster, batch, upgraded};
 
 use super::dedup::{id, tagged};
 use super::scripts::evaluate;

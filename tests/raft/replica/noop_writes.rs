@@ -6,7 +6,7 @@ use raftkv::replica::{LeaseReads, RequestId};
 use raftkv_frontends::Error;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::types::NodeId;
-use raftkv_test_support::replicas::{Cluster, alone, bulk, led};
+use raftkv_test_replicas::replicas::{Cluster, alone, bulk, led};
 
 fn last(cluster: &Cluster, id: NodeId) -> u64 {
     cluster.replicas[&id].status().last.index

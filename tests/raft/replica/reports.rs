@@ -8,7 +8,7 @@ use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::{EntryHeader, is_valid};
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
 use raftkv_storage::types::{Configuration, NodeId, Payload, Term};
-use raftkv_test_support::replicas::{Cluster, batch, node};
+use raftkv_test_replicas::replicas::{Cluster, batch, node};
 
 fn levels(cluster: &mut Cluster) -> Vec<u32> {
     cluster.tick(20);

@@ -9,7 +9,7 @@ use raftkv_frontends::{Error, Unavailable};
 use raftkv_storage::keyspace::changes::{Change, NOBODY};
 use raftkv_storage::keyspace::{Keyspace, Reply};
 use raftkv_storage::types::{Configuration, Entry, EntryId, Payload, SnapshotMeta};
-use raftkv_test_support::replicas::{Cluster, alone, batch, bulk, led, node};
+use raftkv_test_replicas::replicas::{Cluster, alone, batch, bulk, led, node};
 
 #[test]
 fn a_batch_is_answered_in_order_whatever_is_in_it() {

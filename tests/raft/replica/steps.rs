@@ -6,8 +6,8 @@ use raftkv_storage::keyspace::command::{Batch, Step, StepKind};
 use raftkv_storage::keyspace::memory::TRANSACTION_OUT_OF_MEMORY;
 use raftkv_storage::outcome::Error;
 use raftkv_storage::types::NodeId;
+use raftkv_test_replicas::replicas::{Cluster, batch, bulk, pair, upgraded};
 use raftkv_test_support::keyspace::interpreter::Steps;
-use raftkv_test_support::replicas::{Cluster, batch, bulk, pair, upgraded};
 
 use super::dedup::id;
 use super::scripts::evaluate;

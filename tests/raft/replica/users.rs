@@ -9,8 +9,8 @@ use raftkv_storage::keyspace::command::{Batch, lookup};
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::waits::{BlockedCall, Call};
 use raftkv_storage::types::NodeId;
+use raftkv_test_replicas::replicas::{Cluster, batch, bulk, pair, upgraded};
 use raftkv_test_support::keyspace::interpreter::Steps;
-use raftkv_test_support::replicas::{Cluster, batch, bulk, pair, upgraded};
 
 use super::steps::joined;
 

@@ -2,7 +2,7 @@
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::outcome::{Error, Unavailable};
-use raftkv_test_support::replicas::pair;
+use raftkv_test_replicas::replicas::pair;
 
 use super::harness::{Node, Routed, integer};
 

@@ -11,7 +11,7 @@ use raftkv_storage::keyspace::waits::Call;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::NodeId;
-use raftkv_test_support::replicas::{Cluster, batch};
+use raftkv_test_replicas::replicas::{Cluster, batch};
 
 pub(super) fn integer(value: i64) -> Outcome {
     Ok(vec![Reply::Integer(value)])

@@ -15,7 +15,7 @@ use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::{self, EntryHeader};
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
 use raftkv_storage::types::{Entry, EntryId, NodeId, Payload};
-use raftkv_test_support::replicas::batch;
+use raftkv_test_replicas::replicas::batch;
 
 use super::logs::Logs;
 use super::violation;

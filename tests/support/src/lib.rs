@@ -1,8 +1,7 @@
 //! Test support library, shared by the integration tests, fuzz targets and benchmarks.
 //!
-//! Features select the modules that need more than `raftkv-storage`, so that testing one crate does
-//! not build the crates above it: `frontends` adds the mock stores, and `server` adds the Raft and
-//! replica harnesses.
+//! It needs only `raftkv-storage`, so a change to the server does not rebuild it. The crates in
+//! `mock` and `replicas` have the harnesses that need more.
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 #![allow(missing_docs, reason = "items are public only so that the tests can import them")]
@@ -12,14 +11,8 @@ pub mod disk;
 pub mod generators;
 pub mod keyspace;
 pub mod linearizability;
-#[cfg(feature = "frontends")]
-pub mod mock;
 pub mod process;
-#[cfg(feature = "server")]
-pub mod raft;
 pub mod random;
-#[cfg(feature = "server")]
-pub mod replicas;
 pub mod wal;
 
 pub use raftkv_test_macros::{needs, test_each};

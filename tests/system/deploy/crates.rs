@@ -7,8 +7,12 @@ use std::process::Command;
 use super::documents::{checkout, output, read};
 
 /// The name and directory of each crate of the product.
-const PRODUCT: [(&str, &str); 3] =
-    [("raftkv", "."), ("raftkv-storage", "storage"), ("raftkv-frontends", "frontends")];
+const PRODUCT: [(&str, &str); 4] = [
+    ("raftkv", "."),
+    ("raftkv-ops", "src/ops"),
+    ("raftkv-storage", "storage"),
+    ("raftkv-frontends", "frontends"),
+];
 /// The limit of crates.io.
 const CRATE_BYTES_MAX: u64 = 10_000_000;
 
@@ -26,6 +30,9 @@ pub(super) fn check() {
         output(Command::new("tar").arg("-xzf").arg(archive).current_dir(&target));
         let (source, packaged) = (checkout(directory), target.path().join(&name));
         assert_eq!(read(packaged.join("LICENSE")), read(checkout("LICENSE")));
+        if source.join("lib.rs").exists() {
+            check_folder(&source, &packaged);
+        }
         for folder in ["src", "proto"].into_iter().filter(|folder| source.join(folder).exists()) {
             check_folder(&source.join(folder), &packaged.join(folder));
         }
@@ -37,7 +44,10 @@ fn check_folder(source: &Path, packaged: &Path) {
         let name = entry.unwrap().file_name();
         let (source, copy) = (source.join(&name), packaged.join(&name));
         if source.is_dir() {
-            check_folder(&source, &copy);
+            // A folder with a manifest is another crate.
+            if !source.join("Cargo.toml").exists() {
+                check_folder(&source, &copy);
+            }
             continue;
         }
         let is_hidden = name.as_encoded_bytes().starts_with(b".");

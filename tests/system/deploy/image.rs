@@ -81,6 +81,7 @@ fn check_build_stage(sandbox: &Sandbox, stage: &str) -> String {
     let (context, mut directory) = (sandbox.new_directory(), "");
     for (instruction, rest) in instructions(stage) {
         match instruction {
+            "ARG" => assert_eq!(rest, "SOURCE_COMMIT"),
             "WORKDIR" => directory = rest,
             "COPY" => {
                 let (sources, to) = rest.rsplit_once(' ').unwrap();

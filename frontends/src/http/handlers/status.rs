@@ -32,6 +32,9 @@ struct Status<'a> {
     id: &'a str,
     cluster_id: Option<String>,
     version: &'a str,
+    /// The git commit of the program, if known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    git_commit: Option<&'a str>,
     role: &'a str,
     term: u64,
     leader: Option<Leader<'a>>,
@@ -152,6 +155,7 @@ pub(crate) async fn status(
         id: cluster.node.as_str(),
         cluster_id: cluster.cluster.map(|id| id.to_string()),
         version: env!("CARGO_PKG_VERSION"),
+        git_commit: crate::commit::get(),
         role: cluster.role.as_str(),
         term: cluster.term,
         leader: leader(&cluster).map(Leader::new),

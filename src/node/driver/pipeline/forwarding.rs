@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use raftkv_frontends::{Followers, Routing};
+use raftkv_ops::limits::Limits;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::Batch;
@@ -15,7 +16,6 @@ use super::blocked::BlockedClients;
 use super::followers::RelayedProgress;
 use super::pending::Submission;
 use super::replies::Replies;
-use crate::limits::Limits;
 use crate::node::group_commit::{BatchId, GroupCommit};
 use crate::node::request::{BlockedClient, BlockingRequest, Request, Responder, Ticket};
 use crate::replica::{Outcome, Replica, RequestId};

@@ -1,11 +1,11 @@
 //! Health: the feature level, clock skew and alarms that `/status`, INFO and the log show.
 
+use raftkv_ops::limits::Limits;
 use raftkv_storage::health::{Alarm, Health, PeerHealth};
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::types::NodeId;
 
 use super::digests::Digests;
-use crate::limits::Limits;
 use crate::raft::Raft;
 use crate::replica::clock::{ABSORBED_MS, Clock, difference_ms, is_skewed};
 use crate::replica::peers::{Peer, Peers};

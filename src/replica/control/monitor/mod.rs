@@ -14,12 +14,12 @@ pub(super) mod readiness;
 
 use std::collections::BTreeMap;
 
+use raftkv_ops::limits::Limits;
 use raftkv_storage::health::Health;
 use raftkv_storage::keyspace::{Keyspace, View};
 use raftkv_storage::members::{Addresses, Roster};
 use raftkv_storage::types::{Index, NodeId};
 
-use crate::limits::Limits;
 use crate::raft::{Envelope, Message, Raft, Refusal, Role};
 use crate::replica::applier::Applier;
 use crate::replica::clock::Clock;

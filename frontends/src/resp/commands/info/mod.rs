@@ -133,7 +133,7 @@ fn server(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
     write!(
         text,
         "redis_version:{}\r\n\
-         redis_git_sha1:00000000\r\n\
+         redis_git_sha1:{}\r\n\
          redis_git_dirty:0\r\n\
          redis_build_id:0\r\n\
          redis_mode:{}\r\n\
@@ -152,6 +152,7 @@ fn server(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
          config_file:\r\n\
          io_threads_active:{}\r\n",
         version::text(sources.level),
+        crate::commit::get().unwrap_or("00000000"),
         mode_name(shared),
         std::env::consts::OS,
         std::env::consts::ARCH,

@@ -1,0 +1,154 @@
+//! `raftkv restore`: creates the data directory of a new one-node cluster from a backup or an
+//! archive.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::ensure;
+use raftkv_storage::data_dir;
+use raftkv_storage::types::{EntryId, NodeId};
+use serde_json::{Value, json};
+
+use super::backup::{summary, transfer};
+use super::output::{self, Report};
+use super::target::TargetArgs;
+use crate::archive::{self, Access, Location, timestamp};
+use crate::config::environment::unless_empty;
+use crate::config::{StoreArgs, store};
+use crate::persist::backup::Backup;
+use crate::persist::new_cluster::NewCluster;
+use crate::persist::users_marker;
+
+#[doc(hidden)]
+pub const PEERS_NOTE: &str =
+    "note: with --grpc-peers, it serves once a majority of the named nodes has joined it";
+
+/// The arguments of `raftkv restore`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct RestoreArgs {
+    /// Backup file, - for standard input, archive directory, or s3:// URL of a backup or an archive
+    #[arg(value_name = "FILE|URL", value_parser = store::location())]
+    file: Location,
+    /// Id of the new cluster's first node
+    #[arg(long, env = unless_empty("RAFTKV_NODE_ID"), value_name = "ID")]
+    node_id: NodeId,
+    /// Data directory to create. It must be missing or empty
+    #[arg(long, env = unless_empty("RAFTKV_DATA_DIR"), value_name = "DIR")]
+    data_dir: PathBuf,
+    /// Print the result, or the error, as JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    target: TargetArgs,
+    #[command(flatten)]
+    store: Box<StoreArgs>,
+}
+
+/// A data directory that has been created, and its source.
+struct Restored {
+    new: NewCluster,
+    /// The last entry of the source, and the entry that the new log follows.
+    old: EntryId,
+    first: EntryId,
+    keys: u64,
+    /// Lines of text about the source.
+    lines: String,
+    source: Value,
+}
+
+/// Runs the command and prints its result.
+pub fn run(args: &RestoreArgs) -> anyhow::Result<()> {
+    output::finish(args.json, transfer::block_on(restore(args)))
+}
+
+async fn restore(args: &RestoreArgs) -> anyhow::Result<Report> {
+    let access = args.store.resolve(&args.file)?;
+    let is_stdin = args.file.as_path().is_some_and(|path| path == "-");
+    let restored = if !is_stdin && archive::is_archive(&args.file, &access)? {
+        from_archive(args.clone(), access).await?
+    } else {
+        from_backup(args, &access).await?
+    };
+    let Restored { new, old, first, keys, lines, source } = restored;
+    wait_for_clock(new, old).await;
+    let (node, cluster, dir) = (args.node_id, new.id, args.data_dir.display());
+    let text = format!(
+        "restored {keys} keys: node {node} is the only member of the new cluster {cluster}\n\
+         {lines}key versions continue above {}\n\
+         next: run 'raftkv serve --node-id {node} --data-dir {dir}', then add nodes with --join\n\
+         {PEERS_NOTE}",
+        first.index
+    );
+    let json = json!({
+        "node": node.as_str(),
+        "cluster": cluster.to_string(),
+        "index": first.index,
+        "term": first.term,
+        "keys": keys,
+        "backup": source,
+    });
+    Ok(Report { text, json })
+}
+
+async fn from_backup(args: &RestoreArgs, access: &Access) -> anyhow::Result<Restored> {
+    let (node, dir, has_target) = (args.node_id, args.data_dir.clone(), args.target.is_given());
+    let create = move |name: &Path, input| {
+        ensure!(
+            !has_target,
+            "{} is not an archive; --to-time, --to-index and --cluster do not apply to a backup",
+            name.display()
+        );
+        let backup = Backup::open(name, input).map_err(summary::advise)?;
+        let (source, new) = (backup.summary().clone(), NewCluster::draw());
+        let first = backup.restore(&dir.clone().into(), node, new).map_err(summary::advise)?;
+        if source.preamble.cluster.users.revision() > 0 {
+            users_marker::store(&dir);
+        }
+        Ok((source, new, first))
+    };
+    let ((found, new, first), bytes) =
+        transfer::from_backup("restored", &args.file, access, create).await?;
+    summary::warn_if_stale(&found);
+    let (old, source) =
+        (found.origin.meta.last, summary::json(args.file.to_string().as_ref(), &found, bytes));
+    Ok(Restored { new, old, first, keys: found.keys, lines: String::new(), source })
+}
+
+async fn from_archive(args: RestoreArgs, access: Access) -> anyhow::Result<Restored> {
+    let dir = args.data_dir.into();
+    data_dir::check_unused(&dir)?;
+    transfer::until_signal(move |stop| {
+        let replayed = args.target.replay(&args.file, &access, stop)?;
+        let (view, old) = (replayed.keyspace.view(), replayed.meta.last);
+        let (keys, digest) = (view.len() as u64, format!("{:032x}", view.into_digest()));
+        let (index, time) = (old.index, timestamp(replayed.keyspace.time_ms()));
+        let cluster = replayed.cluster.to_string();
+        let source = json!({
+            "file": args.file.to_string(),
+            "cluster": cluster,
+            "base_index": replayed.base.index,
+            "index": index,
+            "term": old.term,
+            "log_time": time,
+            "feature_level": replayed.keyspace.cluster().level.0,
+            "keys": keys,
+            "digest": digest,
+        });
+        let lines = format!("from cluster {cluster} at index {index} ({time}), digest {digest}\n");
+        let new = NewCluster::draw();
+        let first = replayed.create_directory(&dir, args.node_id, new)?;
+        Ok(Restored { new, old, first, keys, lines, source })
+    })
+    .await
+}
+
+/// Waits until any later restore would start above the new cluster, or warns if the clock is wrong.
+#[doc(hidden)]
+pub async fn wait_for_clock(new: NewCluster, old: EntryId) {
+    if new.is_clock_behind(old) {
+        output::print_note(
+            "warning: this machine's clock is behind. New key versions are above those in this \
+             data, but may be below those of another restored cluster",
+        );
+    }
+    tokio::time::sleep(new.start_delay(old)).await;
+}

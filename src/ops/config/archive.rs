@@ -1,0 +1,86 @@
+//! The flags of `raftkv serve` for the log archive.
+
+use std::time::Duration;
+
+use clap::builder::FalseyValueParser;
+
+use super::environment::unless_empty;
+use super::error::{ConfigError, invalid};
+use super::store::{self, StoreArgs};
+use crate::archive::{Archive, Keys, Location};
+use crate::limits::units::{size_in, time_in};
+
+const DAY_MS: u64 = 86_400_000;
+
+#[derive(Clone, Debug, Default, clap::Args)]
+pub(super) struct ArchiveArgs {
+    /// Continuously store the log here, for point-in-time recovery: s3://BUCKET/PREFIX, or a
+    /// directory that all nodes share
+    #[arg(long, env = unless_empty("RAFTKV_ARCHIVE"), value_name = "URL")]
+    #[arg(value_parser = store::location(), hide_env_values = true)]
+    archive: Option<Location>,
+    /// How far back a restore from the archive must reach [default: 7d]
+    #[arg(long, env = unless_empty("RAFTKV_ARCHIVE_RETAIN"), value_name = "TIME")]
+    #[arg(value_parser = time_in(1_000..=36_500 * DAY_MS, 1_000))]
+    archive_retain: Option<u64>,
+    /// Longest time between two full copies of the data in the archive [default: 1d, or
+    /// --archive-retain if that is shorter]
+    #[arg(long, env = unless_empty("RAFTKV_ARCHIVE_BASE_INTERVAL"), value_name = "TIME")]
+    #[arg(value_parser = time_in(1_000..=366 * DAY_MS, 1_000))]
+    archive_base_interval: Option<u64>,
+    /// Most log that a node keeps on its disk while the archive fails. Beyond it, or if the disk
+    /// is short of space, the archive gets a gap [default: twice the data, at least 4GiB]
+    #[arg(long, env = unless_empty("RAFTKV_ARCHIVE_LOG_BYTES"), value_name = "SIZE")]
+    #[arg(value_parser = size_in(1 << 16..=1 << 50))]
+    archive_log_bytes: Option<u64>,
+    /// If all nodes start empty and the archive holds data, restore its end instead of waiting
+    #[arg(long, env = "RAFTKV_ARCHIVE_RESTORE", value_parser = FalseyValueParser::new())]
+    archive_restore: bool,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+/// Where and how a node archives its log.
+#[derive(Clone, Debug)]
+pub struct ArchiveConfig {
+    pub location: Location,
+    pub archive: Archive,
+    pub retain: Duration,
+    pub base_interval: Duration,
+    /// `None` for the automatic limit.
+    pub log_bytes: Option<u64>,
+    pub restores: bool,
+}
+
+impl ArchiveArgs {
+    /// Returns the keys that encrypt scheduled backups.
+    pub(super) fn keys(&self) -> Result<Keys, ConfigError> {
+        self.store.keys()
+    }
+
+    pub(super) fn check(&self) -> Result<Option<ArchiveConfig>, ConfigError> {
+        let Some(location) = self.archive.clone() else {
+            let dependents = [
+                ("--archive-retain", self.archive_retain.is_some()),
+                ("--archive-base-interval", self.archive_base_interval.is_some()),
+                ("--archive-log-bytes", self.archive_log_bytes.is_some()),
+                ("--archive-restore", self.archive_restore),
+            ];
+            let reason = "needs --archive, without which no log is archived";
+            let given = dependents.into_iter().find(|(_, is_given)| *is_given);
+            return given.map_or(Ok(None), |(flag, _)| Err(invalid(flag, reason)));
+        };
+        let archive = Archive::open(&location, &self.store.resolve(&location)?)
+            .map_err(|error| invalid("--archive", error.to_string()))?;
+        let retain_ms = self.archive_retain.unwrap_or(7 * DAY_MS);
+        let base_interval_ms = self.archive_base_interval.unwrap_or(retain_ms.min(DAY_MS));
+        Ok(Some(ArchiveConfig {
+            location,
+            archive,
+            retain: Duration::from_millis(retain_ms),
+            base_interval: Duration::from_millis(base_interval_ms),
+            log_bytes: self.archive_log_bytes,
+            restores: self.archive_restore,
+        }))
+    }
+}

@@ -1,0 +1,12 @@
+//! The lines that `raftkv dev` writes to a node's standard input, for the playground.
+
+/// Starts dropping Raft messages and reports, in both directions.
+pub const ISOLATE: &str = "isolate";
+/// Ends the isolation.
+pub const RECONNECT: &str = "reconnect";
+/// Precedes all peers whose links are cut, separated by spaces.
+pub const CUT: &str = "cut:";
+/// Starts recording Raft's messages and state to standard output.
+pub const RECORD: &str = "record";
+/// Precedes the URL of the console of `raftkv dev`.
+pub const CONSOLE: &str = "console ";

@@ -1,0 +1,6 @@
+//! Saved state outside a running node: backups, and the new clusters that are made from them.
+
+pub mod backup;
+pub mod new_cluster;
+pub mod state;
+pub mod users_marker;
