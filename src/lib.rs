@@ -54,6 +54,7 @@ pub mod persist;
 pub mod raft;
 pub mod replica;
 pub mod router;
+mod small_map;
 pub mod transport;
 
 pub use raftkv_frontends::local::CommandError;

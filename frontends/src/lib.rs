@@ -54,6 +54,9 @@ pub mod script_monitor;
 pub mod script_syntax;
 mod status;
 pub mod subscriptions;
+// Public only for the node.
+#[doc(hidden)]
+pub mod task;
 pub mod text;
 pub mod tls;
 pub mod watchers;

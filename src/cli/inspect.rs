@@ -3,12 +3,9 @@
 use std::io::{BufWriter, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-use anyhow::ensure;
-use raftkv_ops::archive::{self, Location};
-use raftkv_ops::cli::backup::{summary, transfer};
-use raftkv_ops::cli::output::{self, Report};
+use raftkv_ops::archive::Location;
+use raftkv_ops::cli::backup;
 use raftkv_ops::config::{StoreArgs, store};
-use raftkv_ops::persist::backup::Backup;
 use raftkv_storage::{Error, snapshot, wal};
 
 /// The arguments of `raftkv inspect`.
@@ -51,7 +48,7 @@ pub fn run(args: &InspectArgs) -> anyhow::Result<()> {
         Target::Wal { path } => wal::inspect(path, &mut out),
         Target::Snapshot { path } => inspect_snapshot(path, &mut out),
         Target::Backup { file, json, store } => {
-            return output::finish(*json, transfer::block_on(inspect_backup(file, store)));
+            return backup::inspect::run(file, store, *json);
         }
     };
     // Keep the output that precedes an error.
@@ -62,26 +59,6 @@ pub fn run(args: &InspectArgs) -> anyhow::Result<()> {
         Err(error) => Err(error.into()),
         Ok(()) => Ok(flushed?),
     }
-}
-
-async fn inspect_backup(file: &Location, store: &StoreArgs) -> anyhow::Result<Report> {
-    let (access, is_stdin) = (store.resolve(file)?, file.as_path().is_some_and(|it| it == "-"));
-    ensure!(
-        is_stdin || !archive::is_archive(file, &access)?,
-        "there is no backup with the name {file}; for an archive, use 'raftkv archive verify'"
-    );
-    let verify = |name: &Path, input| {
-        let backup = Backup::open(name, input).map_err(summary::advise)?;
-        Ok((backup.summary().clone(), backup.verify().map_err(summary::advise)?))
-    };
-    let ((found, digest), bytes) = transfer::from_backup("verified", file, &access, verify).await?;
-    summary::warn_if_stale(&found);
-    let mut json = summary::json(file.to_string().as_ref(), &found, bytes);
-    json["digest"] = format!("{digest:032x}").into();
-    let fields = "format created cluster members index term log_time feature_level stale keys \
-                  bytes digest";
-    let text = format!("{}\nOK: the backup is complete and valid", summary::table(&json, fields));
-    Ok(Report { text, json })
 }
 
 fn inspect_snapshot(path: &Path, out: &mut impl Write) -> Result<(), Error> {

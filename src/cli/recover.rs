@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, anyhow, ensure};
+use raftkv_frontends::task;
 use raftkv_ops::cli::backup::{summary, transfer};
 use raftkv_ops::cli::output::{self, Progress, Report};
 use raftkv_ops::cli::restore::{PEERS_NOTE, wait_for_clock};
@@ -11,7 +12,6 @@ use raftkv_ops::persist::new_cluster::NewCluster;
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::Survivor;
 use serde_json::json;
-use tokio::task::spawn_blocking;
 
 use crate::persist::forced_recovery::ForcedRecovery;
 
@@ -42,14 +42,14 @@ pub fn run(args: &RecoverArgs) -> anyhow::Result<()> {
 async fn recover(args: &RecoverArgs) -> anyhow::Result<Report> {
     let (dir, is_confirmed, mut progress) = (args.data_dir.clone(), args.yes, Progress::start());
     let read = move || ForcedRecovery::prepare(Survivor::open(dir.into(), is_confirmed)?);
-    let read = progress.during("reading the snapshot and the log", spawn_blocking(read));
+    let read = progress.during("reading the snapshot and the log", task::spawn_blocking(read));
     let recovery = read.await?.map_err(advise)?;
     let mut report = describe(&recovery);
     if !is_confirmed {
         return Ok(report);
     }
     let (node, old, new) = (recovery.survivor.node, recovery.last, NewCluster::draw());
-    let commit = spawn_blocking(move || recovery.commit(new));
+    let commit = task::spawn_blocking(move || recovery.commit(new));
     let first = progress.during("writing the new snapshot", commit).await?;
     let first = first.context("recovery is incomplete, and safe to repeat")?;
     wait_for_clock(new, old).await;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use raftkv_frontends::task;
 use raftkv_ops::cli::log;
 use raftkv_ops::config::{ServeArgs, environment};
 use raftkv_ops::vital;
@@ -93,7 +94,7 @@ fn stop_signal() -> anyhow::Result<impl Future<Output = ()>> {
 /// Keeps `systemctl reload` from ending a node without TLS. With TLS, SIGHUP reloads its files.
 fn ignore_hangups() -> anyhow::Result<()> {
     let mut hangups = signal(SignalKind::hangup()).context("cannot install the SIGHUP handler")?;
-    tokio::spawn(async move {
+    task::spawn(async move {
         while hangups.recv().await.is_some() {
             tracing::info!("ignoring SIGHUP: only TLS files are reloaded, and this node has none");
         }

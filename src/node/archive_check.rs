@@ -9,13 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use raftkv_frontends::task;
 use raftkv_ops::archive::{Replayed, Target};
 use raftkv_ops::config::{ArchiveConfig, Config};
 use raftkv_ops::persist::new_cluster::NewCluster;
 use raftkv_ops::vital::vital;
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::types::NodeId;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::archive::offload;
@@ -63,7 +64,7 @@ impl FoundingCheck {
             rejoin::discard(&dir, node)?;
             anyhow::Ok(replayed.create_directory(&dir.into(), node, new)?)
         };
-        spawn_blocking(create).await?.context("cannot store the restored archive")?;
+        task::spawn_blocking(create).await?.context("cannot store the restored archive")?;
         tracing::warn!(%source, index = old.index, cluster = %new.id, "restored the archive");
         sleep(new.start_delay(old)).await;
         Ok(Restart)

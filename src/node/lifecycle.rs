@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use raftkv_frontends::backend::Store;
+use raftkv_frontends::task;
 use raftkv_frontends::{Cluster, Role};
 use raftkv_ops::config::Config;
 use raftkv_ops::tls::node::NodeTls;
 use raftkv_ops::tls::reload;
 use raftkv_ops::vital::vital;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::spawn_blocking;
 use tonic::service::Routes;
 
 use super::archive_check::FoundingCheck;
@@ -211,7 +211,7 @@ async fn drive<T: Send + 'static>(
     };
     if ended.is_ok() {
         let is_durable;
-        let closing = spawn_blocking(move || (driver.close_disk(), driver));
+        let closing = task::spawn_blocking(move || (driver.close_disk(), driver));
         (is_durable, driver) = closing.await.context("cannot close the log")?;
         if !is_durable {
             ended = Err(anyhow!("the last writes could not be made durable"));
@@ -223,7 +223,7 @@ async fn drive<T: Send + 'static>(
     if owns_process {
         std::mem::forget(replica);
     } else {
-        spawn_blocking(move || drop(replica));
+        task::spawn_blocking(move || drop(replica));
     }
     ended
 }
@@ -246,7 +246,7 @@ fn start_peer_tasks(
         let discovery =
             advertise::discover(config.host.clone(), config.grpc_port, contacts.clone());
         let handle = handle.clone();
-        tokio::spawn(async move {
+        task::spawn(async move {
             tokio::select! {
                 Some(address) = discovery => handle.notify(Control::Advertise(address)).await,
                 () = handle.closed() => {}

@@ -5,7 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::{JoinSet, spawn_blocking};
+use raftkv_frontends::task;
+use tokio::task::JoinSet;
 
 use super::shared::Shared;
 
@@ -19,7 +20,7 @@ pub(super) fn start(shared: &Arc<Shared>) -> JoinSet<()> {
         loop {
             tokio::time::sleep(INTERVAL).await;
             let shared = Arc::clone(&shared);
-            let _ = spawn_blocking(move || sample(&shared)).await;
+            let _ = task::spawn_blocking(move || sample(&shared)).await;
         }
     }])
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftkv_frontends::Cluster;
+use raftkv_frontends::task;
 use socket2::{Domain, SockAddr, Socket, Type};
 use tokio::net::UnixDatagram;
 use tokio::sync::watch;
@@ -48,7 +49,7 @@ impl Supervisor {
     /// Reports readiness, and then each change of leader, for `systemctl status`.
     pub(super) fn serving(&self, mut cluster: watch::Receiver<Arc<Cluster>>) {
         let supervisor = self.clone();
-        tokio::spawn(async move {
+        task::spawn(async move {
             let mut reported = describe(&cluster.borrow_and_update());
             supervisor.notify(&format!("READY=1\nSTATUS={reported}")).await;
             while cluster.changed().await.is_ok() {
@@ -68,7 +69,7 @@ impl Supervisor {
 
     fn notify_in_background(&self, message: &'static str) {
         let supervisor = self.clone();
-        tokio::spawn(async move { supervisor.notify(message).await });
+        task::spawn(async move { supervisor.notify(message).await });
     }
 
     async fn notify(&self, message: &str) {

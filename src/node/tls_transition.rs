@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use raftkv_frontends::backend::Store;
+use raftkv_frontends::task;
 use raftkv_ops::config::Config;
 use raftkv_ops::tls::node::NodeTls;
 use tokio::time::timeout;
@@ -47,7 +48,7 @@ pub(super) fn follow(
         return store(&data_dir);
     }
     let handle = handle.clone();
-    tokio::spawn(async move {
+    task::spawn(async move {
         let is_complete = || {
             let cluster = handle.cluster().borrow().clone();
             let mut peers = cluster.members.iter().filter(|member| member.id != cluster.node);
@@ -59,7 +60,7 @@ pub(super) fn follow(
             }
         }
         tls.set_in_transition(false);
-        match tokio::task::spawn_blocking(move || store(&data_dir)).await {
+        match task::spawn_blocking(move || store(&data_dir)).await {
             Ok(Err(error)) => tracing::error!("{error:#}"),
             _ => tracing::info!("all members use TLS; peers can no longer use plaintext"),
         }

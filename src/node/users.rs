@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use raftkv_frontends::backend::{Admin, Store};
+use raftkv_frontends::task;
 use raftkv_ops::config::Config;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
@@ -23,7 +24,7 @@ pub(super) fn start(config: &Config, handle: &Handle) {
     let leader_timeout = LEADER_TIMEOUT_MIN.max(3 * election_timeout);
     let has_flags = config.users().requirepass.is_some() || config.users().acl_file.is_some();
     let handle = handle.clone();
-    tokio::spawn(async move {
+    task::spawn(async move {
         let work = async {
             if handle.access().is_locked() {
                 unlock(&handle, leader_timeout).await;
@@ -96,5 +97,5 @@ async fn replicate_seeds(handle: &Handle, has_flags: bool) {
         }
         sleep(SEED_RETRY_INTERVAL).await;
     }
-    let _ = tokio::task::spawn_blocking(move || access.settle_seeds()).await;
+    let _ = task::spawn_blocking(move || access.settle_seeds()).await;
 }

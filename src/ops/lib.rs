@@ -19,5 +19,6 @@ pub mod limits;
 pub mod persist;
 pub mod recent_log;
 pub mod resolver;
+pub mod status_json;
 pub mod tls;
 pub mod vital;

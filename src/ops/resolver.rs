@@ -10,6 +10,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
+use raftkv_frontends::task::BoxFuture;
 use tokio::sync::watch;
 
 /// Bounds the threads. The largest cluster has fewer names.
@@ -23,14 +24,16 @@ pub fn literal(host: &str) -> Option<IpAddr> {
 }
 
 /// Returns the addresses of a host name, or of an IP address with or without brackets.
-pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-    if let Some(address) = literal(host) {
-        return Ok(vec![SocketAddr::new(address, port)]);
-    }
-    let look_up = |host: &str| (host, 0).to_socket_addrs().map(Iterator::collect);
-    let mut addresses = RESOLVER.resolve(host, look_up).await?;
-    addresses.iter_mut().for_each(|address| address.set_port(port));
-    Ok(addresses)
+pub fn resolve(host: &str, port: u16) -> BoxFuture<'_, io::Result<Vec<SocketAddr>>> {
+    Box::pin(async move {
+        if let Some(address) = literal(host) {
+            return Ok(vec![SocketAddr::new(address, port)]);
+        }
+        let look_up = |host: &str| (host, 0).to_socket_addrs().map(Iterator::collect);
+        let mut addresses = RESOLVER.resolve(host, look_up).await?;
+        addresses.iter_mut().for_each(|address| address.set_port(port));
+        Ok(addresses)
+    })
 }
 
 struct Outcome {

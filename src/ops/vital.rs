@@ -79,12 +79,12 @@ impl Scope {
 }
 
 /// Wraps the body of a new thread, so that it joins the scope of the calling thread, if any.
-pub fn in_scope<T>(body: impl FnOnce() -> T) -> impl FnOnce() -> T {
+pub fn in_scope<T>(body: impl FnOnce() -> T + Send + 'static) -> Box<dyn FnOnce() -> T + Send> {
     let scope = SCOPE.with_borrow(Clone::clone);
-    move || {
+    Box::new(move || {
         SCOPE.set(scope);
         body()
-    }
+    })
 }
 
 /// Builds a single-threaded runtime. Its worker threads join the scope of the calling thread.

@@ -4,18 +4,17 @@
 //! effect when it is appended; if a new leader truncates it, the previous one applies again. The
 //! oldest one is that of the snapshot, or the bootstrap configuration.
 
-use std::collections::BTreeMap;
-
 use super::{Configuration, Index, Log, Payload};
+use crate::small_map::SmallMap;
 
 /// Every configuration from the last snapshot on. Never empty: the lowest one is the snapshot's.
 #[derive(Clone, Debug)]
-pub(super) struct Configurations(BTreeMap<Index, Configuration>);
+pub(super) struct Configurations(SmallMap<Index, Configuration>);
 
 impl Configurations {
     /// Starts from the configuration of a snapshot (or with index zero, the one of a new cluster).
     pub(super) fn new(index: Index, configuration: Configuration) -> Self {
-        Self(BTreeMap::from([(index, configuration)]))
+        Self(SmallMap::from_iter([(index, configuration)]))
     }
 
     /// Adds the configurations in the recovered log after index `above`.
@@ -39,14 +38,14 @@ impl Configurations {
 
     /// Removes the configurations at or after index `from`, when the log is truncated there.
     pub(super) fn truncate(&mut self, from: Index) {
-        self.0.split_off(&from);
+        self.0.retain(|at, _| *at < from);
         assert!(!self.0.is_empty(), "the snapshot's configuration must not be truncated");
     }
 
     /// Removes the configurations older than the one in force at a snapshot's index.
     pub(super) fn compact(&mut self, index: Index) {
         let in_force = self.entry_at(index).0;
-        self.0 = self.0.split_off(&in_force);
+        self.0.retain(|at, _| *at >= in_force);
     }
 
     /// Returns the configuration in force: the latest of the log.
@@ -65,13 +64,16 @@ impl Configurations {
     }
 
     fn latest(&self) -> (Index, &Configuration) {
-        let (at, configuration) = self.0.last_key_value().expect("there is a configuration");
+        let (at, configuration) = self.0.iter().next_back().expect("there is a configuration");
         (*at, configuration)
     }
 
     fn entry_at(&self, index: Index) -> (Index, &Configuration) {
-        let (at, configuration) =
-            self.0.range(..=index).next_back().expect("index must not be below the snapshot");
+        let (at, configuration) = self
+            .0
+            .iter()
+            .rfind(|(at, _)| **at <= index)
+            .expect("index must not be below the snapshot");
         (*at, configuration)
     }
 }

@@ -5,13 +5,12 @@
 //! follower even outside the preferred quorum, and sends it an extra heartbeat whenever it could
 //! commit more. This affects only latency.
 
-use std::collections::BTreeMap;
-
 use super::{Index, NodeId, Raft, RoleState};
+use crate::small_map::SmallMap;
 
 /// The eager followers of a leader, each with the highest commit index sent to it.
 #[derive(Debug, Default)]
-pub(super) struct EagerFollowers(BTreeMap<NodeId, Index>);
+pub(super) struct EagerFollowers(SmallMap<NodeId, Index>);
 
 impl EagerFollowers {
     pub(super) fn contains(&self, id: NodeId) -> bool {
@@ -30,7 +29,7 @@ impl Raft {
     pub fn set_eager(&mut self, follower: NodeId, is_eager: bool) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         if is_eager && leader.peers.contains_key(&follower) {
-            leader.eager.0.entry(follower).or_default();
+            leader.eager.0.get_or_insert_with(follower, || 0);
         } else {
             leader.eager.0.remove(&follower);
         }

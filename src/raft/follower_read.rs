@@ -17,11 +17,10 @@
 //! confirms nothing. A lost request is resent. Reads of an earlier term are dropped; the caller
 //! detects this from the change of leader.
 
-use std::collections::BTreeMap;
-
 use super::message::Message;
 use super::progress::ProgressState;
 use super::{Index, NodeId, NotLeader, Raft, ReadId, RoleState, Term};
+use crate::small_map::SmallMap;
 
 /// A follower's reads that need a read index from the leader of `term`.
 #[derive(Debug, Default)]
@@ -41,11 +40,11 @@ pub(super) struct FollowerReads {
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReadIndexRequests {
     /// Requests that wait for the next round.
-    pub(super) queued: BTreeMap<NodeId, u64>,
+    pub(super) queued: SmallMap<NodeId, u64>,
     /// Requests covered by the round in flight.
-    pub(super) waiting: BTreeMap<NodeId, u64>,
+    pub(super) waiting: SmallMap<NodeId, u64>,
     /// Confirmed requests with their read index. Each waits until its follower has that index.
-    confirmed: BTreeMap<NodeId, (u64, Index)>,
+    confirmed: SmallMap<NodeId, (u64, Index)>,
 }
 
 impl ReadIndexRequests {

@@ -1,6 +1,6 @@
 //! Leader state: Figure 2's volatile state on leaders, plus reads, lease and leadership transfer.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::eager::EagerFollowers;
 use super::lease::Lease;
@@ -8,11 +8,12 @@ use super::preferred_quorum::PreferredQuorum;
 use super::read::Reads;
 use super::transfer::Transfer;
 use super::{Index, NodeId, Progress};
+use crate::small_map::SmallMap;
 
 /// Volatile state on a leader. Reinitialized after each election.
 #[derive(Debug)]
 pub(super) struct Leader {
-    pub(super) peers: BTreeMap<NodeId, Progress>,
+    pub(super) peers: SmallMap<NodeId, Progress>,
     /// See [`Raft::take_lost_peer`](super::Raft::take_lost_peer).
     pub(super) lost_peers: BTreeSet<NodeId>,
     pub(super) preferred: PreferredQuorum,
@@ -44,7 +45,7 @@ impl Leader {
     pub(super) fn set_peers(&mut self, peers: &BTreeSet<NodeId>, last: Index) {
         self.peers.retain(|id, _| peers.contains(id));
         for id in peers {
-            self.peers.entry(*id).or_insert_with(|| Progress::new(last));
+            self.peers.get_or_insert_with(*id, || Progress::new(last));
         }
         // The preferred followers may no longer form a quorum.
         self.preferred = PreferredQuorum::default();

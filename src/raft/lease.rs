@@ -32,12 +32,13 @@
 //! without enough grants uses ReadIndex. Each grant states its duration, so election timeouts may
 //! differ too.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use super::message::Round;
 use super::options::Options;
 use super::quorum::quorum_reached;
 use super::{NodeId, Raft, RoleState};
+use crate::small_map::SmallMap;
 
 /// The tolerated clock drift: the clock rates of two servers may differ by `1 / DRIFT`.
 const DRIFT: u64 = 10;
@@ -55,7 +56,7 @@ pub(super) struct Lease {
     /// When the latest rounds were sent.
     sent: VecDeque<(Round, u64)>,
     /// When each follower's grant expires, in microseconds on the leader's clock.
-    until: BTreeMap<NodeId, u64>,
+    until: SmallMap<NodeId, u64>,
     /// Whether TimeoutNow was sent, which voids all grants of this term.
     pub(super) is_revoked: bool,
 }
@@ -145,7 +146,7 @@ impl Raft {
         let sent = lease.sent.iter().find(|(sent, _)| *sent == round);
         if let Some((_, sent)) = sent.filter(|_| grant_us > 0) {
             let until = sent.saturating_add(grant_us - grant_us.div_ceil(DRIFT));
-            let known = lease.until.entry(from).or_default();
+            let known = lease.until.get_or_insert_with(from, || 0);
             *known = until.max(*known);
         }
     }

@@ -21,19 +21,18 @@ pub(super) fn quorum_reached<T: Ord + Copy>(
     value: impl Fn(NodeId) -> T,
 ) -> T {
     let reached = |servers: &BTreeSet<NodeId>| {
-        let mut values: Vec<T> = servers.iter().map(|id| value(*id)).collect();
-        (!values.is_empty()).then(|| majority_reached(&mut values))
+        let values: Vec<T> = servers.iter().map(|id| value(*id)).collect();
+        (!values.is_empty()).then(|| majority_reached(&values))
     };
     let halves = [reached(&configuration.voters), reached(&configuration.outgoing)];
     halves.into_iter().flatten().min().expect("a configuration must have at least one voter")
 }
 
 /// Returns the highest value that a majority of `values` reaches or exceeds.
-fn majority_reached<T: Ord + Copy>(values: &mut [T]) -> T {
-    assert!(!values.is_empty(), "a majority needs at least one voter");
+fn majority_reached<T: Ord + Copy>(values: &[T]) -> T {
     let majority = values.len() / 2 + 1;
-    // In descending order, the first `majority` values are all at least as high as this one.
-    *values.select_nth_unstable_by(majority - 1, |a, b| b.cmp(a)).1
+    let is_reached = |value: &&T| values.iter().filter(|other| other >= value).count() >= majority;
+    *values.iter().filter(is_reached).max().expect("a majority needs at least one voter")
 }
 
 #[cfg(test)]
@@ -42,11 +41,11 @@ mod tests {
 
     #[test]
     fn a_majority_is_more_than_half() {
-        assert_eq!(majority_reached(&mut [7]), 7);
-        assert_eq!(majority_reached(&mut [7, 3]), 3);
-        assert_eq!(majority_reached(&mut [7, 1, 3]), 3);
-        assert_eq!(majority_reached(&mut [7, 1, 3, 9]), 3);
-        assert_eq!(majority_reached(&mut [9, 1, 7, 3, 5]), 5);
+        assert_eq!(majority_reached(&[7]), 7);
+        assert_eq!(majority_reached(&[7, 3]), 3);
+        assert_eq!(majority_reached(&[7, 1, 3]), 3);
+        assert_eq!(majority_reached(&[7, 1, 3, 9]), 3);
+        assert_eq!(majority_reached(&[9, 1, 7, 3, 5]), 5);
     }
 
     #[test]

@@ -35,7 +35,7 @@ impl Raft {
     pub(crate) fn set_learner_floors(&mut self, floor: impl Fn(NodeId) -> Index) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let configuration = self.configurations.in_force();
-        for (id, peer) in &mut leader.peers {
+        for (id, peer) in leader.peers.iter_mut() {
             peer.floor = if configuration.is_voter(*id) { 0 } else { floor(*id) };
         }
     }

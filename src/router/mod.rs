@@ -40,7 +40,7 @@ mod slots;
 mod upstream;
 mod watch;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use raftkv_ops::limits::Limits;
@@ -50,6 +50,7 @@ use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::types::NodeId;
 
 use crate::replica::{Outcome, Replica, RequestId};
+use crate::small_map::SmallMap;
 use receiver::Receiver;
 use request::{Command, Request, Target};
 use sender::Sender;
@@ -65,7 +66,7 @@ const DEFAULT_TIMEOUT_MS: u64 = 10_000;
 #[derive(Debug)]
 pub struct Router {
     sender: Sender,
-    receivers: BTreeMap<NodeId, Receiver>,
+    receivers: SmallMap<NodeId, Receiver>,
     watch: ProgressWatch,
     /// The output of all parts but the sender.
     output: VecDeque<Output>,
@@ -86,7 +87,7 @@ impl Router {
     pub fn new(session: u64, replica: &Replica, limits: Limits) -> Self {
         Self {
             sender: Sender::new(session),
-            receivers: BTreeMap::new(),
+            receivers: SmallMap::new(),
             watch: ProgressWatch::default(),
             output: VecDeque::new(),
             limits,
@@ -263,8 +264,7 @@ impl Router {
         frame: Frame<ToLeader>,
         replica: &mut Replica,
     ) {
-        let receiver =
-            self.receivers.entry(from).or_insert_with(|| Receiver::new(from, self.limits));
+        let receiver = self.receivers.get_or_insert_with(from, || Receiver::new(from, self.limits));
         receiver.handle_frame(frame, replica, &mut self.output);
     }
 

@@ -3,7 +3,7 @@
 //! Requests are sent only after the leader has answered a ping. So none is put in doubt by a leader
 //! that is known to be unreachable, and a lagging follower learns the feature level first.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::types::{NodeId, Term};
@@ -14,6 +14,7 @@ use super::output::Output;
 use super::request::Target;
 use crate::raft::Role;
 use crate::replica::Replica;
+use crate::small_map::SmallMap;
 
 /// Returns the committed feature level, if this node leads and has no upgrade left to apply.
 pub(super) fn leader_level(replica: &Replica) -> Option<FeatureLevel> {
@@ -38,7 +39,7 @@ pub(super) struct Upstream {
     /// Whether the link to the leader has failed, and no new one has been answered.
     is_broken: bool,
     /// A former leader's link stays open for its remaining responses.
-    links: BTreeMap<NodeId, Link>,
+    links: SmallMap<NodeId, Link>,
     last_link: u64,
     ticks_until_ping: u32,
 }
@@ -50,7 +51,7 @@ impl Upstream {
             leader: None,
             route: Route::Pending,
             is_broken: false,
-            links: BTreeMap::new(),
+            links: SmallMap::new(),
             last_link: session,
             ticks_until_ping: 0,
         }
@@ -139,7 +140,7 @@ impl Upstream {
             return;
         }
         self.ticks_until_ping = interval_ticks;
-        self.links.entry(leader).or_insert_with(|| {
+        self.links.get_or_insert_with(leader, || {
             self.last_link = self.last_link.wrapping_add(1);
             Link::new(self.last_link)
         });

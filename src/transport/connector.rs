@@ -19,10 +19,11 @@ use raftkv_ops::tls::certificate::Certificate;
 use raftkv_ops::tls::client;
 use raftkv_ops::tls::node::NodeTls;
 use raftkv_storage::types::NodeId;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
-use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
+use tonic::{ConnectError, Status};
 use tower::util::BoxCloneService;
 use tower::{BoxError, ServiceExt, service_fn};
 
@@ -70,27 +71,24 @@ impl Connector {
     pub(crate) fn new_channel(&self) -> Channel {
         let endpoint = self.endpoint.clone();
         let Traffic::Streams(timeouts) = self.traffic else {
-            return endpoint.connect_with_connector_lazy(self.service());
+            return Channel::new(self.service(None), endpoint);
         };
-        let service = self.service().map_response(move |stream: TokioIo<Stream>| {
-            TokioIo::new(Socket::new(stream.into_inner(), timeouts.silence()))
-        });
-        endpoint
+        let endpoint = endpoint
             .initial_stream_window_size(8 << 20)
             .initial_connection_window_size(16 << 20)
             .http2_keep_alive_interval(timeouts.ping())
             .keep_alive_timeout(Timeouts::PING_REPLY)
-            .keep_alive_while_idle(true)
-            .connect_with_connector_lazy(service)
+            .keep_alive_while_idle(true);
+        Channel::new(self.service(Some(timeouts.silence())), endpoint)
     }
 
     /// Opens a connection now, so that a failure proves that no request was sent. The connection
     /// is pinged during calls.
-    pub(crate) async fn connect(&self, ping: Duration) -> Result<Channel, tonic::transport::Error> {
+    pub(crate) async fn connect(&self, ping: Duration) -> Result<Channel, BoxError> {
         let timeout = self.connect_timeout();
-        let endpoint = self.endpoint.clone().connect_timeout(timeout);
+        let endpoint = self.endpoint.clone();
         let endpoint = endpoint.http2_keep_alive_interval(ping).keep_alive_timeout(timeout);
-        endpoint.connect_with_connector(self.service()).await
+        Ok(tokio::time::timeout(timeout, Channel::connect(self.service(None), endpoint)).await??)
     }
 
     /// Returns the shared channel. A call in progress keeps the channel on which it began.
@@ -140,13 +138,28 @@ impl Connector {
         }
     }
 
-    fn service(&self) -> BoxCloneService<Uri, TokioIo<Stream>, BoxError> {
+    /// Returns the service that opens a channel's sockets, with an optional inactivity timeout.
+    fn service(&self, silence: Option<Duration>) -> BoxCloneService<Uri, Io, ConnectError> {
         let (dialer, timeout) = (self.dialer.clone(), self.connect_timeout());
-        BoxCloneService::new(service_fn(move |uri| dialer.clone().connect(uri, timeout)))
-            .map_response(TokioIo::new)
-            .boxed_clone()
+        BoxCloneService::new(service_fn(move |uri| {
+            let dialer = dialer.clone();
+            async move {
+                let stream = dialer.connect(uri, timeout).await.map_err(ConnectError)?;
+                Ok(Io::new(match silence {
+                    Some(silence) => Box::new(Socket::new(stream, silence)),
+                    None => Box::new(stream),
+                }))
+            }
+        }))
     }
 }
+
+/// The socket of every channel. The HTTP/2 client would be compiled again for another type.
+type Io = TokioIo<Box<dyn Duplex>>;
+
+trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
 /// The part of a connector that its channels keep, to open their sockets.
 #[derive(Clone, Debug)]

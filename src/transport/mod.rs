@@ -42,6 +42,7 @@ use tonic::transport::Endpoint;
 
 pub use crate::persist::ReceivedSnapshot;
 use crate::raft::{Envelope, Message};
+use crate::small_map::SmallMap;
 pub use events::Inbound;
 use network::Network;
 use peer::Peer;
@@ -54,7 +55,7 @@ use wire::{Header, Outgoing};
 #[derive(Clone, Debug)]
 pub struct Transport {
     shared: Arc<Shared>,
-    peers: Arc<BTreeMap<NodeId, Peer>>,
+    peers: Arc<SmallMap<NodeId, Peer>>,
 }
 
 impl Transport {
@@ -136,14 +137,14 @@ impl Transport {
         }
         let peers = Arc::make_mut(&mut self.peers);
         let is_kept = |id: &NodeId, peer: &Peer| endpoints.get(id).is_some_and(|at| peer.is_at(at));
-        for (id, peer) in peers.extract_if(.., |id, peer| !is_kept(id, peer)) {
+        for (id, peer) in peers.extract_if(|id, peer| !is_kept(id, peer)) {
             peer.retire();
             if let Some(address) = endpoints.get(&id).and_then(|at| at.uri().authority()) {
                 tracing::info!(peer = %id, %address, "peer address changed");
             }
         }
         for (id, endpoint) in &endpoints {
-            peers.entry(*id).or_insert_with(|| Peer::start(*id, endpoint.clone(), &self.shared));
+            peers.get_or_insert_with(*id, || Peer::start(*id, endpoint.clone(), &self.shared));
         }
         *self.shared.peers.write().unwrap_or_else(PoisonError::into_inner) = endpoints;
         self.shared.has_changing_peers.store(true, Ordering::Relaxed);

@@ -1,6 +1,6 @@
 //! The state that all connections of one node share.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, OnceLock};
@@ -9,6 +9,7 @@ use raftkv_storage::types::NodeId;
 
 use super::ranking::Ranking;
 use super::responses::lock;
+use crate::small_map::SmallMap;
 
 /// One node's side of the network.
 #[derive(Debug, Default)]
@@ -16,7 +17,7 @@ pub(crate) struct Network {
     is_isolated: AtomicBool,
     /// The peers whose links the playground has cut. Unset outside `raftkv dev`.
     cut: OnceLock<Mutex<BTreeSet<NodeId>>>,
-    rankings: Mutex<BTreeMap<NodeId, Ranking>>,
+    rankings: Mutex<SmallMap<NodeId, Ranking>>,
 }
 
 impl Network {
@@ -42,7 +43,7 @@ impl Network {
 
     /// Records whether `peer` has answered at an address.
     pub(super) fn record_answer(&self, peer: NodeId, address: IpAddr, is_peer: bool) {
-        lock(&self.rankings).entry(peer).or_default().record(address, is_peer);
+        lock(&self.rankings).get_or_insert_with(peer, Ranking::default).record(address, is_peer);
     }
 
     /// Sorts the addresses of `peer`, best first.

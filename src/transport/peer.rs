@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftkv_frontends::task;
 use raftkv_ops::vital::vital;
 use raftkv_storage::fs::{DirectReader, Place};
 use raftkv_storage::types::{ClusterId, NodeId, SnapshotMeta};
@@ -107,7 +108,7 @@ impl Peer {
             runtime: Handle::current(),
         });
         let (peer, shared) = (Self(Arc::clone(&link)), Arc::downgrade(shared));
-        tokio::spawn(vital("replication", async move {
+        task::spawn(vital("replication", async move {
             tokio::select! {
                 () = link.keep_stream(shared.clone()) => {}
                 () = link.linger(shared) => {}
@@ -152,7 +153,7 @@ impl Peer {
         let permit = is_pre_vote.then(|| Arc::clone(&self.0.votes).try_acquire_owned());
         let Ok(permit) = permit.transpose() else { return };
         let (link, shared) = (Arc::clone(&self.0), Arc::clone(shared));
-        let call = self.0.runtime.spawn(async move {
+        let call = task::spawn_on(&self.0.runtime, async move {
             let _permit = permit;
             let mut client = RaftClient::new(link.connector.channel());
             let answer =
@@ -194,29 +195,33 @@ impl Peer {
             return;
         }
         let (link, shared) = (Arc::clone(&self.0), Arc::clone(shared));
-        self.0.runtime.spawn(vital("snapshot-sender", async move {
-            let answer = tokio::select! {
-                answer = link.stream_snapshot(&shared, &envelope) => answer,
-                () = shared.stop_snapshots.notified() => Err(Status::cancelled("not the leader")),
-                () = link.retired() => Err(Status::cancelled("the peer was removed or has moved")),
-            };
-            if let Err(status) = &answer {
-                tracing::warn!(peer = %link.id, error = reason(status), "snapshot not sent");
-                link.report(&shared, status).await;
-                tokio::time::sleep(SNAPSHOT_RETRY).await;
-            }
-            link.sends_snapshot.store(false, Ordering::Release);
-            let delivered = answer.is_ok();
-            let _ = shared.inbound.send(Inbound::SnapshotSent { to: link.id, delivered }).await;
-            let sender = wire::incarnation(answer.as_ref().ok().and_then(|it| it.header.as_ref()));
-            match answer.map(wire::decode_install_snapshot_response) {
-                Ok(Ok(decoded)) => shared.deliver_from(link.id, sender, decoded).await,
-                Ok(Err(malformed)) => {
-                    tracing::warn!(peer = %link.id, %malformed, "invalid snapshot response")
+        task::spawn_on(
+            &self.0.runtime,
+            vital("snapshot-sender", async move {
+                let answer = tokio::select! {
+                    answer = link.stream_snapshot(&shared, &envelope) => answer,
+                    () = shared.stop_snapshots.notified() => Err(Status::cancelled("not the leader")),
+                    () = link.retired() => Err(Status::cancelled("the peer was removed or has moved")),
+                };
+                if let Err(status) = &answer {
+                    tracing::warn!(peer = %link.id, error = reason(status), "snapshot not sent");
+                    link.report(&shared, status).await;
+                    tokio::time::sleep(SNAPSHOT_RETRY).await;
                 }
-                Err(_) => {}
-            }
-        }));
+                link.sends_snapshot.store(false, Ordering::Release);
+                let delivered = answer.is_ok();
+                let _ = shared.inbound.send(Inbound::SnapshotSent { to: link.id, delivered }).await;
+                let sender =
+                    wire::incarnation(answer.as_ref().ok().and_then(|it| it.header.as_ref()));
+                match answer.map(wire::decode_install_snapshot_response) {
+                    Ok(Ok(decoded)) => shared.deliver_from(link.id, sender, decoded).await,
+                    Ok(Err(malformed)) => {
+                        tracing::warn!(peer = %link.id, %malformed, "invalid snapshot response")
+                    }
+                    Err(_) => {}
+                }
+            }),
+        );
     }
 }
 
@@ -224,7 +229,7 @@ impl Peer {
 pub(super) fn fail_snapshot(shared: &Shared, to: NodeId) {
     tracing::debug!(peer = %to, "snapshot not sent: the address is unknown or the link is cut");
     let inbound = shared.inbound.clone();
-    shared.runtime.spawn(async move {
+    task::spawn_on(&shared.runtime, async move {
         tokio::time::sleep(SNAPSHOT_RETRY).await;
         let _ = inbound.send(Inbound::SnapshotSent { to, delivered: false }).await;
     });

@@ -3,7 +3,7 @@
 //! Raft responds asynchronously, often only after an fsync. A response whose call has ended is
 //! dropped, which Raft treats like any other lost message.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use raftkv_storage::types::NodeId;
@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
 use super::wire::proto;
+use crate::small_map::SmallMap;
 
 /// The most vote calls of one candidate that may wait for a response.
 const VOTES_WAITING_MAX: usize = 8;
@@ -22,9 +23,9 @@ type VoteCall = oneshot::Sender<proto::RequestVoteResponse>;
 #[derive(Debug, Default)]
 pub(super) struct Responses {
     /// By candidate and whether it is a pre-vote, oldest first.
-    votes: Mutex<BTreeMap<(NodeId, bool), VecDeque<VoteCall>>>,
-    appends: Mutex<BTreeMap<NodeId, mpsc::Sender<AppendResponse>>>,
-    installs: Mutex<BTreeMap<NodeId, oneshot::Sender<proto::InstallSnapshotResponse>>>,
+    votes: Mutex<SmallMap<(NodeId, bool), VecDeque<VoteCall>>>,
+    appends: Mutex<SmallMap<NodeId, mpsc::Sender<AppendResponse>>>,
+    installs: Mutex<SmallMap<NodeId, oneshot::Sender<proto::InstallSnapshotResponse>>>,
 }
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -63,7 +64,7 @@ impl Responses {
         if is_new {
             appends.insert(leader, stream.clone());
         } else {
-            appends.entry(leader).or_insert_with(|| stream.clone());
+            appends.get_or_insert_with(leader, || stream.clone());
         }
     }
 
@@ -100,7 +101,7 @@ impl Responses {
             waiting.retain(|call| !call.is_closed());
             !waiting.is_empty()
         });
-        let waiting = votes.entry((from, pre)).or_default();
+        let waiting = votes.get_or_insert_with((from, pre), VecDeque::new);
         if waiting.len() == VOTES_WAITING_MAX {
             waiting.pop_front();
         }

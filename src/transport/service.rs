@@ -3,6 +3,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use raftkv_frontends::task;
 use raftkv_storage::background::{Schedule, Throttle};
 use raftkv_storage::members::Incarnation;
 use raftkv_storage::snapshot::SnapshotReceiver;
@@ -179,7 +180,7 @@ impl Raft for Service {
         let shared = Arc::clone(&self.shared);
         // The client sees the stream open only when this call returns, so a separate task reads the
         // messages.
-        tokio::spawn(async move {
+        task::spawn(async move {
             let mut leader = None;
             let received = tokio::select! {
                 ended = receive_appends(&shared, &identity, inbound, &sender, &mut leader) => ended,
@@ -265,7 +266,7 @@ impl Service {
         let (sender, mut chunks) =
             mpsc::channel::<proto::InstallSnapshotRequest>(CHUNKS_WAITING_MAX);
         let dir = self.shared.snapshot_dir.clone();
-        let writing = tokio::task::spawn_blocking(move || {
+        let writing = task::spawn_blocking(move || {
             let mut file = SnapshotReceiver::create(&dir, &meta)?;
             let mut done = false;
             let due = Schedule::default();

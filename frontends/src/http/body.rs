@@ -27,6 +27,7 @@ use tokio::time::{Duration, timeout};
 use super::error::Failure;
 use super::response::{BASE64, bytes_entry, with_type};
 use crate::large;
+use crate::task;
 
 /// The largest TTL: the largest integer that all JSON parsers keep exactly (285,000 years).
 pub(super) const MAX_TTL_MS: u64 = (1 << 53) - 1;
@@ -97,7 +98,7 @@ pub(super) async fn offload_if_large<T: Send + 'static>(
     }
     let broken = Failure::Internal("the worker task for a large value failed");
     let Ok(permit) = Arc::clone(&budget.work).acquire_owned().await else { return Err(broken) };
-    let done = tokio::task::spawn_blocking(move || {
+    let done = task::spawn_blocking(move || {
         let _permit = permit;
         work()
     });

@@ -97,7 +97,9 @@ impl Scope {
 }
 
 fn describe() -> Value {
-    let mut api = json!(Api::openapi());
+    // Through text, because utoipa has already compiled that serializer.
+    let api = Api::openapi().to_json().and_then(|text| text.parse());
+    let mut api: Value = api.expect("the description is valid JSON");
     api["components"]["securitySchemes"] = json!({
         "basic": {"type": "http", "scheme": "basic", "description": "A user and its password"},
         "bearer": {"type": "http", "scheme": "bearer", "description": "A user's password"},

@@ -28,6 +28,7 @@ use crate::command_request::{CommandOutcome, CommandRequest, Halt};
 use crate::console::Tunnel;
 use crate::login::Login;
 use crate::placement;
+use crate::task;
 use crate::tls::{Acceptor, Port};
 
 const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
@@ -96,13 +97,15 @@ impl Server {
     fn start_background(&self) {
         self.background.get_or_init(|| {
             let mut tasks = JoinSet::from_iter(self.shared.rediscovery_task());
-            tasks.spawn(self.shared.background_task());
+            task::spawn_in(&mut tasks, self.shared.background_task());
             let shared = Arc::clone(&self.shared);
-            tasks.spawn(async move { shared.monitors.run(&shared.access, &shared.backend).await });
+            task::spawn_in(&mut tasks, async move {
+                shared.monitors.run(&shared.access, &shared.backend).await
+            });
             let shared = Arc::clone(&self.shared);
-            tasks.spawn(
-                async move { shared.client_limits.close_idle_clients(&shared.clients).await },
-            );
+            task::spawn_in(&mut tasks, async move {
+                shared.client_limits.close_idle_clients(&shared.clients).await
+            });
             tasks
         });
     }
@@ -150,7 +153,7 @@ impl SessionCalls for DirectCalls {
         let (reader, writer) = tokio::io::split(stream);
         let halves = (Box::new(reader) as Reader, Box::new(writer) as Writer);
         let local = format!("localhost:{}", server.shared.port);
-        tokio::spawn(async move {
+        task::spawn(async move {
             let _ = server.serve_boxed(halves, peer, local, Some(session)).await;
             drop(permit);
         });
@@ -297,7 +300,7 @@ fn refuse(port: &Port, stream: TcpStream, refusals: &mut JoinSet<()>) {
             stream.write_all(TOO_MANY_CLIENTS).await.ok()?;
             stream.shutdown().await.ok()
         };
-        refusals.spawn(async move {
+        task::spawn_in(refusals, async move {
             let _ = tokio::time::timeout(TLS_REFUSAL_TIMEOUT, tell).await;
         });
     } else if let Ok(mut stream) = stream.into_std() {

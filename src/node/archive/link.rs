@@ -173,7 +173,10 @@ pub(crate) async fn offload<T: Send + 'static>(
     call: impl FnOnce() -> T + Send + 'static,
 ) -> anyhow::Result<T> {
     let (sender, result) = oneshot::channel();
-    let thread = std::thread::Builder::new().name("archive".into());
-    thread.spawn(move || drop(sender.send(call()))).context("cannot start a thread")?;
+    let call: Box<dyn FnOnce() + Send> = Box::new(move || drop(sender.send(call())));
+    std::thread::Builder::new()
+        .name("archive".into())
+        .spawn(call)
+        .context("cannot start a thread")?;
     result.await.map_err(|_| anyhow!("the archive thread panicked"))
 }

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use raftkv_frontends::Alarm;
 use raftkv_frontends::metrics::Metrics;
+use raftkv_frontends::task;
 use raftkv_ops::config::ArchiveConfig;
 use raftkv_ops::vital::vital;
 use raftkv_storage::types::Index;
@@ -78,14 +79,17 @@ impl Archiver {
     pub(super) fn start(self, source: impl Source) -> Uploader {
         let (stop, stopped) = watch::channel(false);
         let (mut task, link) = (JoinSet::new(), Arc::clone(&self.link));
-        task.spawn(vital("archive-uploader", async move {
-            let Self { config, link, reader, metrics } = self;
-            let cx = Context::wait_for_cluster(config, link, metrics, source).await;
-            tokio::select! {
-                () = log::run(&cx, reader, stopped) => {}
-                never = bases::run(&cx) => never,
-            }
-        }));
+        task::spawn_in(
+            &mut task,
+            vital("archive-uploader", async move {
+                let Self { config, link, reader, metrics } = self;
+                let cx = Context::wait_for_cluster(config, link, metrics, source).await;
+                tokio::select! {
+                    () = log::run(&cx, reader, stopped) => {}
+                    never = bases::run(&cx) => never,
+                }
+            }),
+        );
         Uploader { link, stop, task }
     }
 }

@@ -8,9 +8,10 @@ use std::time::{Duration, SystemTime};
 use anyhow::Context;
 use raftkv_frontends::Alarm;
 use raftkv_frontends::backend::{Admin, Backend, Store};
+use raftkv_frontends::task;
 use raftkv_ops::config::BackupSchedule;
 use tokio::sync::watch;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::directory::{self, Directory};
@@ -38,7 +39,7 @@ impl Schedule {
             directory::create(dir)
                 .and_then(|()| tempfile::tempfile_in(dir))
                 .with_context(|| format!("--backup-dir: cannot write to {}", dir.display()))?;
-            task.spawn(self.clone().run(config.clone(), backend));
+            task::spawn_in(&mut task, self.clone().run(config.clone(), backend));
         }
         Ok(task)
     }
@@ -93,7 +94,7 @@ async fn wait_for_cluster(config: &BackupSchedule, store: &dyn Store) -> Option<
 
 /// Returns the age of the newest backup that is not dated in the future.
 async fn newest_age(directory: Directory) -> Option<Duration> {
-    let times = spawn_blocking(move || directory.list()).await.ok()?.ok()?;
+    let times = task::spawn_blocking(move || directory.list()).await.ok()?.ok()?;
     times.iter().find_map(|time| time.elapsed().ok())
 }
 
@@ -110,5 +111,5 @@ async fn take(admin: &dyn Admin, directory: Directory, retain: usize) -> anyhow:
         directory.retain(retain, &path)?;
         Ok(path)
     };
-    spawn_blocking(store).await?
+    task::spawn_blocking(store).await?
 }

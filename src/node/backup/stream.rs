@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftkv_frontends::Error;
 use raftkv_frontends::backend::{Admin, Download, Store};
+use raftkv_frontends::task;
 use raftkv_ops::persist::backup::{self, Origin};
 use raftkv_ops::vital::in_scope;
 use raftkv_storage::keyspace::View;
@@ -158,7 +159,7 @@ fn export_bytes(view: View, options: ExportOptions) -> io::Result<usize> {
 /// Relays chunks, and closes both sides if the reader stalls.
 fn with_stall_timeout(mut chunks: mpsc::Receiver<Bytes>) -> mpsc::Receiver<Bytes> {
     let (sender, relayed) = mpsc::channel(CHUNKS_MAX);
-    tokio::spawn(async move {
+    task::spawn(async move {
         while let Some(chunk) = chunks.recv().await
             && sender.send_timeout(chunk, STALL_TIMEOUT).await.is_ok()
         {}

@@ -5,7 +5,7 @@
 //! a previous leader whose stream has ended. Some clients contact only the nodes that they are
 //! shown, so a failed node must not be listed as a follower.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftkv_frontends::{Cluster, Member, Role};
@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use super::fatal::Fatal;
 use crate::node::disk::Disk;
 use crate::raft::{self, Raft};
+use crate::small_map::SmallMap;
 use crate::transport::Transport;
 
 /// This node's view of the cluster.
@@ -27,7 +28,7 @@ pub(crate) struct ClusterView {
     /// The cluster id, from the data directory or the committed log.
     identity: Option<ClusterId>,
     /// The cluster ids of peers that rejected this node as a member of another cluster.
-    foreign: BTreeMap<NodeId, ClusterId>,
+    foreign: SmallMap<NodeId, ClusterId>,
     /// The members that the leader last reported as unresponsive.
     silent: BTreeSet<NodeId>,
     /// The leader whose stream has ended, until it or its successor is heard from.
@@ -44,7 +45,7 @@ impl ClusterView {
             members: Vec::new(),
             transport,
             identity,
-            foreign: BTreeMap::new(),
+            foreign: SmallMap::new(),
             silent: BTreeSet::new(),
             lost_leader: None,
             is_suspended: false,
@@ -152,23 +153,25 @@ impl ClusterView {
             let silent = ids.filter(is_silent).collect();
             self.set_silent(silent);
         }
+        for at in 0..self.members.len() {
+            let id = self.members[at].id;
+            // Without a leader, a follower keeps using the last leader's list.
+            let is_heard = id == raft.id() || Some(id) == leader;
+            let is_silent = self.silent.contains(&id) || self.is_lost_leader(raft, id);
+            self.members[at].live = is_heard || !is_silent;
+        }
         let cluster = self.identity;
         let mut deposed = false;
         self.published.send_if_modified(|known| {
             deposed = known.role == Role::Leader && role != Role::Leader;
-            let mut new = Cluster { members: self.members.clone(), ..**known };
+            let mut new = Cluster { members: std::mem::take(&mut self.members), ..**known };
             (new.role, new.term, new.leader, new.cluster) = (role, term, leader, cluster);
             new.last_leader = leader.or(known.last_leader);
-            for member in &mut new.members {
-                // Without a leader, a follower keeps using the last leader's list.
-                let is_heard = member.id == known.node || Some(member.id) == leader;
-                let is_silent =
-                    self.silent.contains(&member.id) || self.is_lost_leader(raft, member.id);
-                member.live = is_heard || !is_silent;
-            }
             if **known == new {
+                self.members = new.members;
                 return false;
             }
+            self.members.clone_from(&new.members);
             if (known.role, known.term, known.leader) != (role, term, leader) {
                 let leader = leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string());
                 tracing::info!(role = role.as_str(), term, leader, "role");

@@ -8,6 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use raftkv_frontends::task;
 use raftkv_ops::vital::{Vital, in_scope};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
@@ -183,8 +184,9 @@ fn call_session(
     let calls = Arc::clone(shared.session_calls.get()?);
     let args = args.iter().map(|arg| arg.to_vec()).collect();
     let (sender, reply) = oneshot::channel();
-    runtime.spawn(async move {
-        sender.send(tokio::time::timeout(SESSION_CALL_TIMEOUT, calls.call(spec, args)).await)
+    task::spawn_on(runtime, async move {
+        let _ =
+            sender.send(tokio::time::timeout(SESSION_CALL_TIMEOUT, calls.call(spec, args)).await);
     });
     reply.blocking_recv().ok()?.ok()
 }

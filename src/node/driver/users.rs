@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use raftkv_frontends::task;
 use raftkv_ops::persist::users_marker;
 
 use crate::node::shared::Shared;
@@ -39,7 +40,7 @@ impl UsersView {
         }
         if std::mem::replace(&mut self.revision, users.revision()) == 0 {
             let data_dir = shared.data_dir.clone();
-            tokio::task::spawn_blocking(move || users_marker::store(&data_dir));
+            task::spawn_blocking(move || users_marker::store(&data_dir));
         }
         shared.access.set_change_term(replica.raft().term());
         shared.access.set_applied(Arc::clone(users));

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftkv_frontends::metrics::Metrics;
+use raftkv_frontends::task;
 use tokio::sync::Semaphore;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
@@ -47,12 +48,12 @@ impl Workers {
         read: impl FnOnce() -> T + Send + 'static,
     ) {
         let slots = Arc::clone(&self.read_slots);
-        tokio::spawn(async move {
+        task::spawn(async move {
             let _slot = tokio::select! {
                 slot = slots.acquire_owned() => slot,
                 () = reply.closed() => return,
             };
-            let _ = tokio::task::spawn_blocking(move || reply.send(read())).await;
+            let _ = task::spawn_blocking(move || reply.send(read())).await;
         });
     }
 
@@ -86,7 +87,7 @@ impl Workers {
     /// Drops `garbage` on a worker thread, and schedules returning its memory to the OS.
     pub(super) fn free(&mut self, garbage: impl Send + 'static, now: Instant) {
         self.purge = Some((now + PURGE_INTERVAL, PURGES));
-        tokio::task::spawn_blocking(move || drop(garbage));
+        task::spawn_blocking(move || drop(garbage));
     }
 
     pub(super) fn purge_if_due(&mut self, now: Instant) {

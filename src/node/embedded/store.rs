@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use raftkv_frontends::backend::{Admin, Store};
 use raftkv_frontends::local::{CommandError, Pipeline};
+use raftkv_frontends::task;
 use raftkv_frontends::{Cluster, Error, Health, Unavailable};
 use raftkv_ops::limits::Limits;
 use raftkv_storage::keyspace::acl::DEFAULT_USER;
@@ -42,7 +43,7 @@ impl StoreHandle {
     pub(super) fn start(handle: Handle, limits: Limits) -> Self {
         let (calls, mut queued) = mpsc::channel::<Call>(CALLS_MAX);
         let cluster = handle.cluster();
-        tokio::spawn(async move {
+        task::spawn(async move {
             while let Some(call) = queued.recv().await {
                 call(handle.clone());
             }
@@ -112,7 +113,7 @@ impl StoreHandle {
     ) -> Result<T, Error> {
         let (mut reply, outcome) = oneshot::channel();
         let call = move |handle| {
-            tokio::spawn(async move {
+            task::spawn(async move {
                 tokio::select! {
                     output = work(handle) => drop(reply.send(output)),
                     () = reply.closed() => {}

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use raftkv_frontends::backend::Admin;
+use raftkv_frontends::task;
 use raftkv_ops::config::Config;
 use raftkv_ops::vital::{self, Scope};
 use tokio::sync::{oneshot, watch};
@@ -95,7 +96,7 @@ fn run(
     };
     let limits = config.limits;
     let on_serving = |handle: &Handle, bound| {
-        tokio::spawn(report_divergence(handle.clone(), failure.clone()));
+        task::spawn(report_divergence(handle.clone(), failure.clone()));
         let _ = serving.send((StoreHandle::start(handle.clone(), limits), bound));
     };
     // An owner that drops the node does not wait for a leadership transfer.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use raftkv_frontends::backend::{Backend, Store};
 use raftkv_frontends::console::NodeState;
 use raftkv_frontends::{AdminAction, Error};
+use raftkv_ops::status_json;
 use raftkv_storage::keyspace::{Reply, reply_codec};
 use raftkv_storage::members::{ClusterStatus, MemberRequest};
 use raftkv_storage::types::NodeId;
@@ -75,7 +76,7 @@ impl Leader {
     pub(super) async fn status(mut self, is_linearizable: bool) -> Option<ClusterStatus> {
         let request = StatusRequest { cluster: self.cluster, is_linearizable };
         let response = self.client.get_status(request).await;
-        serde_json::from_str(&response.ok()?.into_inner().json).ok()
+        status_json::decode_cluster(&response.ok()?.into_inner().json)
     }
 }
 
@@ -83,7 +84,7 @@ impl Leader {
 pub(super) async fn inspect(store: &dyn Store, channel: Channel) -> Option<NodeState> {
     let request = StatusRequest { cluster: cluster_id(store), is_linearizable: false };
     let response = AdminClient::new(channel).inspect(request).await.ok()?;
-    serde_json::from_str(&response.into_inner().json).ok()
+    status_json::decode_node(&response.into_inner().json)
 }
 
 pub(crate) type Server = AdminServer<Service>;
@@ -128,18 +129,19 @@ impl Admin for Service {
             read_barrier(&*self.0.store).await.map_err(|error| encode_error(&error))?;
         }
         let status = self.0.admin.cluster_status().await.map_err(|error| encode_error(&error))?;
-        encode_json(&status)
+        status_response(status_json::encode_cluster(&status))
     }
 
     async fn inspect(&self, request: Request<StatusRequest>) -> CallResult<StatusResponse> {
         self.check_cluster(&request.get_ref().cluster)?;
         let node = self.0.store.cluster().borrow().node;
-        encode_json(&self.0.admin.inspect(node).await.map_err(|error| encode_error(&error))?)
+        let state = self.0.admin.inspect(node).await.map_err(|error| encode_error(&error))?;
+        status_response(status_json::encode_node(state.as_ref()))
     }
 }
 
-fn encode_json(value: &impl serde::Serialize) -> CallResult<StatusResponse> {
-    let json = serde_json::to_string(value).map_err(|error| Status::from_error(error.into()))?;
+fn status_response(json: serde_json::Result<String>) -> CallResult<StatusResponse> {
+    let json = json.map_err(|error| Status::from_error(error.into()))?;
     Ok(Response::new(StatusResponse { json }))
 }
 

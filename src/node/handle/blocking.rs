@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use raftkv_frontends::task;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::oneshot::error::RecvError;
 use tokio::sync::{mpsc, oneshot};
@@ -59,7 +60,7 @@ impl QueuedCommand<'_> {
         // Queued after the command itself. If the event loop has ended, there is nothing to cancel.
         if let Err(TrySendError::Full(unblock)) = self.requests.try_send(Request::Unblock(ticket)) {
             let requests = self.requests.clone();
-            tokio::spawn(async move { requests.send(unblock).await });
+            task::spawn(async move { drop(requests.send(unblock).await) });
         }
     }
 }

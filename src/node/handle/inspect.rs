@@ -1,6 +1,5 @@
 //! Fetches other members' states for the console (`Inspect` in `proto/admin.proto`).
 
-use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -12,12 +11,13 @@ use tonic::transport::Channel;
 
 use super::admin;
 use crate::node::shared::Shared;
+use crate::small_map::SmallMap;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A connection to each member that has answered. An open console asks twice a second.
 #[derive(Debug, Default)]
-pub(super) struct Inspector(Mutex<BTreeMap<NodeId, Channel>>);
+pub(super) struct Inspector(Mutex<SmallMap<NodeId, Channel>>);
 
 impl Inspector {
     /// Returns `None` if the member is unknown, unreachable, or runs an older release.
@@ -32,7 +32,7 @@ impl Inspector {
         let endpoint = endpoints.remove(&id)?;
         let connector = shared.connector(id, endpoint, TIMEOUT);
         let connect = || connector.new_channel();
-        let channel = self.channels().entry(id).or_insert_with(connect).clone();
+        let channel = self.channels().get_or_insert_with(id, connect).clone();
         let state = timeout(TIMEOUT, admin::inspect(store, channel)).await.ok().flatten();
         let state = state.filter(|state| state.cluster.reported_by == id.as_str());
         if state.is_none() {
@@ -42,7 +42,7 @@ impl Inspector {
         state
     }
 
-    fn channels(&self) -> MutexGuard<'_, BTreeMap<NodeId, Channel>> {
+    fn channels(&self) -> MutexGuard<'_, SmallMap<NodeId, Channel>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

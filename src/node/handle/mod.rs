@@ -12,6 +12,7 @@ use std::time::Duration;
 use raftkv_frontends::access::Access;
 use raftkv_frontends::backend::{Admin, Backend, Download, NodeStatus, SessionCalls, Store};
 use raftkv_frontends::console::NodeState;
+use raftkv_frontends::task;
 use raftkv_frontends::{
     AdminAction, Cluster, Error, Followers, Observer, Pending, Role, Routing, Unavailable,
 };
@@ -145,7 +146,7 @@ impl Handle {
         let permit = self.reserve_bytes(&batch).await?;
         let stopping = Error::Unavailable(Unavailable::Stopping);
         if self.is_copied_for_retries(&batch) {
-            let prepared = tokio::task::spawn_blocking(move || {
+            let prepared = task::spawn_blocking(move || {
                 batch.prepare_duplicate();
                 batch
             });

@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 
+use raftkv_frontends::task;
 use raftkv_storage::types::Index;
 use tokio::sync::watch;
 
@@ -20,10 +21,10 @@ pub(crate) fn open(data_dir: &Path) -> io::Result<watch::Sender<Option<Index>>> 
     };
     let (sender, mut receiver) = watch::channel(index);
     let data_dir = data_dir.to_owned();
-    tokio::spawn(async move {
+    task::spawn(async move {
         while receiver.changed().await.is_ok() {
             let (index, data_dir) = (*receiver.borrow_and_update(), data_dir.clone());
-            let stored = tokio::task::spawn_blocking(move || store(&data_dir, index)).await;
+            let stored = task::spawn_blocking(move || store(&data_dir, index)).await;
             if let Ok(Err(error)) = stored {
                 tracing::error!(%error, "cannot update the {FILE_NAME} file");
             }

@@ -16,6 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftkv_storage::members::{Addresses, MEMBERS_MAX, MemberRecord, Roster};
 use raftkv_storage::types::NodeId;
 
+use crate::small_map::SmallMap;
+
 /// Hints are also kept for nodes that a lagging log does not list yet.
 pub(super) const HINTS_MAX: usize = 2 * MEMBERS_MAX;
 
@@ -87,7 +89,7 @@ impl Peer {
 pub(crate) struct AddressBook {
     flags: BTreeMap<NodeId, Addresses>,
     hints: BTreeMap<NodeId, Addresses>,
-    peers: BTreeMap<NodeId, Peer>,
+    peers: SmallMap<NodeId, Peer>,
     has_changed: bool,
 }
 
@@ -100,7 +102,7 @@ impl AddressBook {
     pub(crate) fn set_peers(&mut self, ids: &BTreeSet<NodeId>, roster: &Roster) {
         self.peers.retain(|id, _| ids.contains(id));
         for id in ids {
-            let peer = self.peers.entry(*id).or_default();
+            let peer = self.peers.get_or_insert_with(*id, Peer::default);
             let before = peer.assigned().grpc;
             peer.flags = self.flags.get(id).cloned().unwrap_or_default();
             peer.record = roster.members.get(id).cloned().unwrap_or_default();
@@ -178,7 +180,7 @@ impl AddressBook {
     }
 
     /// Returns the route of each peer that has one.
-    pub(crate) fn routes(&self) -> BTreeMap<NodeId, Route> {
+    pub(crate) fn routes(&self) -> SmallMap<NodeId, Route> {
         let routed = self.peers.iter().filter(|(_, peer)| !peer.route.current.is_empty());
         routed.map(|(id, peer)| (*id, peer.route.clone())).collect()
     }

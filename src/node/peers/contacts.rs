@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use raftkv_frontends::task;
 use raftkv_ops::vital::vital;
 use raftkv_storage::members::{Addresses, Incarnation};
 use raftkv_storage::types::{ClusterId, NodeId};
@@ -10,6 +11,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tonic::transport::Endpoint;
 
 use super::address_book::Route;
+use crate::small_map::SmallMap;
 
 /// A node's description of itself in its polls.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,7 +30,7 @@ pub(crate) struct Caller {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Contacts {
     pub(crate) caller: Option<Caller>,
-    pub(crate) routes: BTreeMap<NodeId, Route>,
+    pub(crate) routes: SmallMap<NodeId, Route>,
     /// The roster's incarnations, unless zero.
     pub(crate) incarnations: BTreeMap<NodeId, Incarnation>,
 }
@@ -52,16 +54,16 @@ pub(super) fn spawn_per_peer<F: Future<Output = ()> + Send + 'static>(
     mut contacts: watch::Receiver<Contacts>,
     start: impl Fn(NodeId, String) -> F + Send + 'static,
 ) {
-    tokio::spawn(vital(name, async move {
+    task::spawn(vital(name, async move {
         let mut tasks = JoinSet::new();
-        let mut running = BTreeMap::<(NodeId, String), AbortHandle>::new();
+        let mut running = SmallMap::<(NodeId, String), AbortHandle>::new();
         contacts.mark_changed();
         while contacts.changed().await.is_ok() {
             let mut obsolete = std::mem::take(&mut running);
             let routes = contacts.borrow().routes.clone();
             for (id, Route { current, .. }) in routes {
                 let key = (id, current.clone());
-                let spawn = || tasks.spawn(vital(name, start(id, current)));
+                let spawn = || task::spawn_in(&mut tasks, vital(name, start(id, current)));
                 let task = obsolete.remove(&key).unwrap_or_else(spawn);
                 running.insert(key, task);
             }

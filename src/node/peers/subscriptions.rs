@@ -16,6 +16,7 @@ use raftkv_frontends::resp::sentinel::PeerTable;
 use raftkv_frontends::subscriptions::{
     Count, Directory, MirrorError, SHARED_NAME_BYTES_MAX, Topic, Update,
 };
+use raftkv_frontends::task;
 use raftkv_storage::types::NodeId;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -168,7 +169,7 @@ impl Subscriptions for Service {
     ) -> Result<Response<Self::ShareStream>, Status> {
         let (responses, stream) = mpsc::channel(1);
         let (service, identity) = (self.clone(), Identity::of(&request));
-        tokio::spawn(async move {
+        task::spawn(async move {
             let Err(status) = service.receive(&identity, request.into_inner(), &responses).await;
             let _ = responses.send(Err(status)).await;
         });

@@ -7,6 +7,7 @@ pub(super) mod listen;
 use std::time::Duration;
 
 use raftkv_frontends::resp::sentinel;
+use raftkv_frontends::task;
 use raftkv_frontends::{http, resp};
 use raftkv_ops::config::Config;
 use raftkv_ops::vital::vital;
@@ -45,21 +46,21 @@ impl Servers {
 
         let options = resp_options(config, &connections);
         let resp = resp::serve_with_tls(listeners.resp, tls(), handle.clone(), options, stopped());
-        tasks.spawn(vital("resp-server", resp));
+        tasks.spawn(task::boxed(vital("resp-server", resp)));
 
         let options = http_options(config, &connections);
         let http = http::serve_with_tls(listeners.http, tls(), handle.clone(), options, stopped());
-        tasks.spawn(vital("http-server", http));
+        tasks.spawn(task::boxed(vital("http-server", http)));
 
         if let Some(listener) = listeners.sentinel {
             let options = sentinel_options(config, &connections);
             let (backend, sentinels) = (handle.clone().into(), shared.sentinels.clone());
             let server =
                 sentinel::serve_backend(listener, tls(), backend, sentinels, options, stopped());
-            tasks.spawn(vital("sentinel-server", async {
+            tasks.spawn(task::boxed(vital("sentinel-server", async {
                 server.await;
                 Ok(())
-            }));
+            })));
         }
         Ok(Self { tasks, stop })
     }

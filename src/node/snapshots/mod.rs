@@ -18,6 +18,7 @@ mod shrinkage;
 
 use std::time::Duration;
 
+use raftkv_frontends::task;
 use raftkv_ops::limits::Limits;
 use raftkv_ops::vital::Vital;
 use raftkv_storage::Error;
@@ -265,7 +266,7 @@ impl Snapshots {
         let work = SnapshotWriter::work(self.expected_bytes());
         let mut throttle = Throttle::new(self.due.clone(), work);
         let (dir, taken) = (self.dir.clone(), self.taken.clone());
-        tokio::task::spawn_blocking(move || {
+        task::spawn_blocking(move || {
             let _vital = Vital("snapshot-writer");
             let (started, keys) = (std::time::Instant::now(), view.len());
             let on_progress = move |bytes| throttle.pause_after(bytes);
@@ -290,7 +291,7 @@ impl Snapshots {
         }
         self.saves.begin();
         let (saves, newest) = (self.saves.clone(), self.newest.clone());
-        tokio::task::spawn_blocking(move || {
+        task::spawn_blocking(move || {
             let newest = newest.as_deref().inspect(|path| on_demand::touch(path));
             saves.finish(newest.ok_or_else(|| "this node has applied no entries yet".to_owned()));
         });

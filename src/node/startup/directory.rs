@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use raftkv_frontends::task;
 use raftkv_ops::config::Config;
 use raftkv_ops::tls::node::NodeTls;
 use raftkv_storage::data_dir::{self, DataDir};
@@ -144,7 +145,7 @@ pub(super) async fn recover(
         opened.data_dir.record_lease_grant(lease_grant_us)?;
         Ok((opened, replayed))
     };
-    tokio::task::spawn_blocking(open)
+    task::spawn_blocking(open)
         .await
         .context("recovery from the data directory failed")?
         .map_err(|error| advise(error, config))

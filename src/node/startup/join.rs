@@ -14,6 +14,7 @@ use raftkv_frontends::backend::{Admin, Store};
 use raftkv_ops::api_client::{self, Access, Endpoint, Trust};
 use raftkv_ops::config::Config;
 use raftkv_ops::config::credentials::Credentials;
+use raftkv_ops::status_json;
 use raftkv_ops::tls::node::NodeTls;
 use raftkv_storage::members::{Addresses, ClusterStatus, Incarnation, MemberStatus};
 use raftkv_storage::types::{ClusterId, NodeId};
@@ -285,7 +286,7 @@ impl Joiner {
 
     async fn view(endpoint: Endpoint) -> Option<(Endpoint, ClusterStatus)> {
         let view = timeout(CHECK_TIMEOUT, endpoint.get("/cluster/status")).await.ok()?.ok()?;
-        Some((endpoint, serde_json::from_value(view).ok()?))
+        Some((endpoint, status_json::decode_cluster(&view.to_string())?))
     }
 
     /// Lets the members in these views connect, before the log names them.

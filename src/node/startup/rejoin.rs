@@ -9,12 +9,12 @@ use std::path::Path;
 
 use anyhow::{Context, anyhow};
 use raftkv_frontends::access::TOKEN_FILE;
+use raftkv_frontends::task;
 use raftkv_ops::config::Config;
 use raftkv_ops::tls::node::NodeTls;
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::types::{ClusterId, NodeId};
 use tokio::sync::mpsc;
-use tokio::task::spawn_blocking;
 
 use super::directory::{enter_cluster, next_member};
 use super::restoration::Restart;
@@ -58,7 +58,7 @@ pub(super) async fn wait_and_discard(
         }
     };
     tracing::warn!(%cluster, "this node's id was added again; deleting its old data, and joining");
-    spawn_blocking(move || {
+    task::spawn_blocking(move || {
         discard_open(&path, data_dir)?;
         enter_cluster(&mut DataDir::open(&path, node)?, cluster)
     })

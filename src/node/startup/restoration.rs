@@ -4,9 +4,9 @@ use std::io;
 use std::path::PathBuf;
 
 use anyhow::Context;
+use raftkv_frontends::task;
 use raftkv_ops::config::Config;
 use raftkv_storage::members::Roster;
-use tokio::task::spawn_blocking;
 
 use crate::node::markers::restored;
 use crate::persist::{Opened, adoption};
@@ -52,12 +52,12 @@ pub(super) async fn guard(
         }
         anyhow::Ok(state)
     };
-    Ok(guard(spawn_blocking(prepare).await??))
+    Ok(guard(task::spawn_blocking(prepare).await??))
 }
 
 /// Moves the closed data directory into the cluster of `origin`. Succeeds with [`Restart`].
 pub(crate) async fn adopt(data_dir: PathBuf, origin: Origin) -> anyhow::Result<Restart> {
-    let adopted = spawn_blocking(move || adoption::adopt(data_dir.into(), origin)).await?;
+    let adopted = task::spawn_blocking(move || adoption::adopt(data_dir.into(), origin)).await?;
     adopted.context("cannot move into the cluster that the peers restored")?;
     Ok(Restart)
 }

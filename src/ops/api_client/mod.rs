@@ -20,6 +20,7 @@ use hyper::header::HeaderValue;
 use hyper::{Method, Request, Response, StatusCode, Uri, header};
 use hyper_util::rt::TokioIo;
 use raftkv_frontends::access::TOKEN_HEADER;
+use raftkv_frontends::task::BoxFuture;
 use raftkv_frontends::tls::{Stream, explain_io};
 use serde_json::Value;
 use tokio::net::TcpStream;
@@ -96,16 +97,24 @@ impl Endpoint {
     }
 
     /// Reads a status route.
-    pub async fn get(&self, path: &str) -> Result<Value, Error> {
-        let response = self.send(Method::GET, path, Bytes::new(), STATUS_TIMEOUT).await?;
-        self.read_json(response).await
+    pub fn get<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Value, Error>> {
+        Box::pin(async move {
+            let response = self.send(Method::GET, path, Bytes::new(), STATUS_TIMEOUT).await?;
+            self.read_json(response).await
+        })
     }
 
     /// Sends an administrative request. `Value::Null` sends no body.
-    pub async fn post(&self, path: &str, body: &Value) -> Result<Value, Error> {
-        let body = if body.is_null() { Bytes::new() } else { body.to_string().into() };
-        let response = self.send(Method::POST, path, body, REQUEST_TIMEOUT).await?;
-        self.read_json(response).await
+    pub fn post<'a>(
+        &'a self,
+        path: &'a str,
+        body: &'a Value,
+    ) -> BoxFuture<'a, Result<Value, Error>> {
+        Box::pin(async move {
+            let body = if body.is_null() { Bytes::new() } else { body.to_string().into() };
+            let response = self.send(Method::POST, path, body, REQUEST_TIMEOUT).await?;
+            self.read_json(response).await
+        })
     }
 
     /// Starts a GET whose response is streamed.
@@ -115,17 +124,19 @@ impl Endpoint {
     }
 
     /// Opens a TCP connection to the node.
-    pub async fn connect(&self) -> Result<TcpStream, Error> {
-        let host = self.uri.host().unwrap_or_default();
-        let port = self.uri.port_u16().unwrap_or(if self.uses_tls() { 443 } else { 80 });
-        let connect = async { Ok(connect_any(&resolve(host, port).await?).await?) };
-        let connected = within(CONNECT_TIMEOUT, connect);
-        connected.await.map_err(|cause| {
-            let cause = match self.uri.port_u16() {
-                Some(_) => cause,
-                None => cause.context(format!("tried port {port}; a node's default is 8001")),
-            };
-            Error::Connect { node: self.to_string(), cause }
+    pub fn connect(&self) -> BoxFuture<'_, Result<TcpStream, Error>> {
+        Box::pin(async move {
+            let host = self.uri.host().unwrap_or_default();
+            let port = self.uri.port_u16().unwrap_or(if self.uses_tls() { 443 } else { 80 });
+            let connect = async { Ok(connect_any(&resolve(host, port).await?).await?) };
+            let connected = within(CONNECT_TIMEOUT, connect);
+            connected.await.map_err(|cause| {
+                let cause = match self.uri.port_u16() {
+                    Some(_) => cause,
+                    None => cause.context(format!("tried port {port}; a node's default is 8001")),
+                };
+                Error::Connect { node: self.to_string(), cause }
+            })
         })
     }
 

@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use raftkv_frontends::task::BoxFuture;
 use raftkv_frontends::tls::Stream;
 use rustls::pki_types::ServerName;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -69,17 +70,19 @@ pub(crate) fn for_source(
 }
 
 /// Runs a handshake, without a time limit. An IPv6 `host` may have brackets.
-pub async fn connect(
+pub fn connect(
     config: Arc<ClientConfig>,
     host: &str,
     socket: TcpStream,
-) -> io::Result<Stream> {
-    let name = match ServerName::try_from(host.trim_matches(['[', ']']).to_owned()) {
-        Ok(name) => name,
-        // No certificate can have this name, but it may have the address.
-        Err(_) => socket.peer_addr()?.ip().into(),
-    };
-    let socket = BufReader::with_capacity(READ_AHEAD_BYTES, socket);
-    let stream = Box::pin(TlsConnector::from(config).connect(name, socket)).await?;
-    Ok(Stream::tls(stream.into()))
+) -> BoxFuture<'_, io::Result<Stream>> {
+    Box::pin(async move {
+        let name = match ServerName::try_from(host.trim_matches(['[', ']']).to_owned()) {
+            Ok(name) => name,
+            // No certificate can have this name, but it may have the address.
+            Err(_) => socket.peer_addr()?.ip().into(),
+        };
+        let socket = BufReader::with_capacity(READ_AHEAD_BYTES, socket);
+        let stream = TlsConnector::from(config).connect(name, socket).await?;
+        Ok(Stream::tls(stream.into()))
+    })
 }

@@ -13,7 +13,7 @@
 
 mod steady;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use raftkv_ops::limits::Limits;
 use raftkv_storage::keyspace::command::EntryHeader;
@@ -22,6 +22,8 @@ use raftkv_storage::random::SplitMix64;
 use raftkv_storage::types::{Configuration, Index, NodeId};
 
 use steady::{SLEW_RANGE_MS, SteadyClock, Target};
+
+use crate::small_map::SmallMap;
 
 /// Two clocks agree if they differ by no more than this, plus the round trip of the sample.
 const TOLERANCE_MS: u64 = 250;
@@ -98,7 +100,7 @@ pub(crate) struct Clock {
     majority: usize,
     /// Only the samples of these peers count toward a majority.
     voters: BTreeSet<NodeId>,
-    samples: BTreeMap<NodeId, Sample>,
+    samples: SmallMap<NodeId, Sample>,
     quorum: Quorum,
     was_compared: bool,
     /// Draws the seed that accompanies each timestamp.
@@ -121,7 +123,7 @@ impl Clock {
             is_leader: false,
             majority: 1,
             voters: BTreeSet::new(),
-            samples: BTreeMap::new(),
+            samples: SmallMap::new(),
             quorum: Quorum::Unchecked,
             was_compared: false,
             seeds: SplitMix64::new(seed),

@@ -2,7 +2,7 @@
 
 pub(super) mod report;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use raftkv_ops::limits::Limits;
 use raftkv_storage::keyspace::FeatureLevel;
@@ -10,6 +10,7 @@ use raftkv_storage::members::Addresses;
 use raftkv_storage::types::NodeId;
 
 use crate::raft::Raft;
+use crate::small_map::SmallMap;
 use report::{HealthReport, Report, Settings};
 
 /// At feature level 1 an entry is at most this much larger than the longest value.
@@ -50,7 +51,7 @@ impl Peer {
 pub(crate) struct Peers {
     own: Option<Settings>,
     own_addresses: Option<Addresses>,
-    known: BTreeMap<NodeId, Peer>,
+    known: SmallMap<NodeId, Peer>,
     /// The last [`Report::required_maxmemory`] of a leader, which an empty log does not list.
     required_by_leader: u64,
 }
@@ -107,7 +108,9 @@ impl Peers {
     }
 
     pub(super) fn mark_unreachable(&mut self, id: NodeId) {
-        self.known.entry(id).and_modify(|peer| peer.is_reachable = false);
+        if let Some(peer) = self.known.get_mut(&id) {
+            peer.is_reachable = false;
+        }
     }
 
     /// Returns whether a peer has answered a poll that began after this monotonic time.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use raftkv_frontends::task;
 use raftkv_ops::vital::vital;
 use raftkv_storage::types::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -41,7 +42,7 @@ impl Client {
         let header = Header { cluster: shared.cluster(), from: shared.node, to: peer, term: 0 };
         let mut first = Packet { header: header.encode(), ..Packet::default() };
         wire::stamp(&mut first.header, shared.incarnation());
-        tokio::spawn(vital("forwarding-client", async move {
+        task::spawn(vital("forwarding-client", async move {
             let event = match run(peer, connector, first, queued, &events).await {
                 Ok(()) => Event::Unreachable,
                 Err(status) if status.code() == Code::Unimplemented => Event::Unsupported,

@@ -12,7 +12,6 @@ mod server;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use raftkv_storage::types::NodeId;
@@ -20,6 +19,7 @@ use tokio::sync::mpsc;
 
 use super::shared::Shared;
 use crate::router::{Frame, ToFollower, ToLeader};
+use crate::small_map::SmallMap;
 use client::Client;
 pub(crate) use events::Event;
 use events::{Events, ResponseQueue};
@@ -30,7 +30,7 @@ const EVENTS_MAX: usize = 16;
 /// The event loop's end of all forwarding streams.
 #[derive(Debug)]
 pub(crate) struct Streams {
-    peers: BTreeMap<NodeId, Peer>,
+    peers: SmallMap<NodeId, Peer>,
     shared: Arc<Shared>,
     events: Events,
 }
@@ -48,7 +48,7 @@ struct Peer {
 impl Streams {
     pub(super) fn new(shared: Arc<Shared>) -> (Self, mpsc::Receiver<(NodeId, Event)>) {
         let (events, receiver) = mpsc::channel(EVENTS_MAX);
-        (Self { peers: BTreeMap::new(), shared, events }, receiver)
+        (Self { peers: SmallMap::new(), shared, events }, receiver)
     }
 
     /// Returns the gRPC service through which followers reach this node.
@@ -59,7 +59,7 @@ impl Streams {
     /// Tracks the opening and closing of streams. Returns false for the end of a replaced stream,
     /// which the router must not see.
     pub(crate) fn observe(&mut self, peer: NodeId, event: &Event) -> bool {
-        let peer = self.peers.entry(peer).or_default();
+        let peer = self.peers.get_or_insert_with(peer, Peer::default);
         match event {
             Event::Opened(queue) => peer.response_queue = Some(queue.clone()),
             Event::Ended => {
@@ -72,7 +72,7 @@ impl Streams {
     }
 
     pub(crate) fn queue_request(&mut self, to: NodeId, frame: Frame<ToLeader>) {
-        self.peers.entry(to).or_default().requests.push(frame);
+        self.peers.get_or_insert_with(to, Peer::default).requests.push(frame);
     }
 
     pub(crate) fn queue_response(&mut self, to: NodeId, frame: Frame<ToFollower>) {

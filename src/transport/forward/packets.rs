@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use prost::Message as _;
+use raftkv_frontends::task;
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -111,5 +112,5 @@ impl Reader {
 async fn offload<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Status> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| Status::internal(error.to_string()))
+    task::spawn_blocking(work).await.map_err(|error| Status::internal(error.to_string()))
 }

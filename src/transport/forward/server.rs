@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use raftkv_frontends::task;
 use raftkv_storage::types::NodeId;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
@@ -43,7 +44,7 @@ impl Forwarding for Service {
         identity.check_sender(peer)?;
         let (outgoing, body) = mpsc::channel(PACKETS_QUEUED);
         let service = self.clone();
-        tokio::spawn(async move {
+        task::spawn(async move {
             if let Err(status) = service.serve(peer, incoming, outgoing).await
                 && status.code() == Code::InvalidArgument
             {

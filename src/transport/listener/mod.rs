@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use raftkv_frontends::rate_limit::RateLimiter;
+use raftkv_frontends::task;
 use raftkv_frontends::tls::{Port, log_failure};
 use raftkv_ops::tls::client::READ_AHEAD_BYTES;
 use raftkv_ops::tls::node::NodeTls;
@@ -105,7 +106,7 @@ async fn accept(
         match listener.accept().await {
             Ok((stream, _)) => {
                 let (sender, tls) = (sender.clone(), tls.clone());
-                tokio::spawn(async move {
+                task::spawn(async move {
                     let connection =
                         tokio::time::timeout(timeouts.stall(), check(stream, tls, slot, timeouts));
                     if let Ok(Ok(Some(connection))) = connection.await {

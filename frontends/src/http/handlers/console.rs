@@ -24,6 +24,7 @@ use crate::http::body::Received;
 use crate::http::error::Failure;
 use crate::http::{body, params, response};
 use crate::resp::scanner::{Limits, Request as Scanned, Scanner};
+use crate::task;
 
 /// A form cannot send this type, and a script of another origin needs a preflight for it.
 pub(super) const RESP: &str = "application/x-resp";
@@ -105,7 +106,9 @@ pub(crate) async fn commands(
     let (peer, caller) = (requester.login.peer(), Arc::clone(requester.caller()?));
     server.connect(Tunnel { stream, peer, caller, db, permit });
     let (sender, replies) = mpsc::channel(1);
-    tokio::spawn(tokio::time::timeout(COMMANDS_TIMEOUT, exchange(ours, received, sender)));
+    task::spawn(async move {
+        let _ = tokio::time::timeout(COMMANDS_TIMEOUT, exchange(ours, received, sender)).await;
+    });
     Ok(response::with_type(StatusCode::OK, Body::new(Replies(replies)), RESP))
 }
 

@@ -22,6 +22,7 @@ use crate::http::auth::Requester;
 use crate::http::error::Failure;
 use crate::http::handlers::command::results::explain;
 use crate::http::watch::{WatcherSlot, event_stream};
+use crate::task;
 
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The last event. Clients do not notice the end of a stream, but pass this to their listeners.
@@ -55,7 +56,7 @@ pub(super) async fn start(
     };
     let (server, stopped) = (app.dispatcher()?, Arc::clone(app));
     let (mut events, body) = Events::new();
-    tokio::spawn(async move {
+    task::spawn(async move {
         // One task, so that a dropped subscriber frees the message that it is being sent.
         let abandoned = events.abandoned();
         tokio::select! {

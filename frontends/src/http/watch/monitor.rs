@@ -13,6 +13,7 @@ use raftkv_storage::types::RESTORE_TERM_GAP;
 use tokio::time::{sleep, timeout};
 
 use crate::http::app::App;
+use crate::task;
 use crate::watchers::Watchers;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -61,7 +62,7 @@ async fn is_suspended(app: &App) -> bool {
 /// Starts the monitor, unless it is running. It ends with the last watcher.
 pub(super) fn start(app: Arc<App>, watchers: Arc<Watchers>) {
     if !std::mem::replace(&mut watchers.lock().has_monitor, true) {
-        tokio::spawn(run(app, watchers));
+        task::spawn(run(app, watchers));
     }
 }
 

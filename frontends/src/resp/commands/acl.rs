@@ -23,6 +23,7 @@ use crate::resp::codec::scanner;
 use crate::resp::errors;
 use crate::resp::shared::registry::Client;
 use crate::resp::shared::{Shared, barrier};
+use crate::task;
 
 /// The most bytes of arguments of one ACL SETUSER.
 const RULES_BYTES_MAX: usize = 1 << 20;
@@ -156,7 +157,7 @@ impl Acl<'_> {
         work: impl FnOnce(&Access) -> Option<Result<T, FileError>> + Send + 'static,
     ) -> Result<T, Reply> {
         let access = Arc::clone(&self.shared.access);
-        let done = tokio::task::spawn_blocking(move || work(&access)).await;
+        let done = task::spawn_blocking(move || work(&access)).await;
         let done = done.map_err(|_| self.failed(Error::Unknown))?.ok_or(Reply::error(NO_FILE))?;
         done.map_err(|error| Reply::error(format!("ERR {error}")))
     }

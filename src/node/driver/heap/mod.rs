@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftkv_frontends::metrics::Metrics;
+use raftkv_frontends::task;
 use raftkv_storage::health::Alarm;
 use raftkv_storage::keyspace::defragment::{Cursor, Progress};
 use raftkv_storage::keyspace::memory::WorkingMemory;
@@ -111,5 +112,5 @@ impl Heap {
 /// Returns free pages to the OS. Most of that work is done on a worker thread.
 fn purge() {
     allocator::release_free_memory();
-    tokio::task::spawn_blocking(allocator::purge);
+    task::spawn_blocking(allocator::purge);
 }

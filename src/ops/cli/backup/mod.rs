@@ -5,6 +5,8 @@
 mod destination;
 pub(super) mod download;
 #[doc(hidden)]
+pub mod inspect;
+#[doc(hidden)]
 pub mod summary;
 mod token;
 #[doc(hidden)]

@@ -165,7 +165,7 @@ pub(crate) async fn from_file<T: Send + 'static>(
 }
 
 /// As `from_file`, from a path or URL. `consume` gets decrypted, decompressed bytes.
-pub async fn from_backup<T: Send + 'static>(
+pub(crate) async fn from_backup<T: Send + 'static>(
     verb: &str,
     location: &Location,
     access: &Access,

@@ -4,15 +4,14 @@
 //! that was committed when the round began. The learner is caught up once all rounds during one
 //! election timeout were shorter than that timeout. Lag is thus measured in time, not in entries.
 
-use std::collections::BTreeMap;
-
 use raftkv_storage::types::{Index, NodeId};
 
 use crate::raft::{ProgressState, Raft};
+use crate::small_map::SmallMap;
 
 /// The current round of each learner that the leader is replicating to.
 #[derive(Debug, Default)]
-pub(super) struct CatchUp(BTreeMap<NodeId, Round>);
+pub(super) struct CatchUp(SmallMap<NodeId, Round>);
 
 #[derive(Clone, Copy, Debug)]
 struct Round {

@@ -188,6 +188,11 @@ impl Membership {
     fn update_roster(&mut self, writes: &Writes, cx: &mut Context<'_>) {
         let configuration = cx.raft.configuration();
         let members = configuration.members();
+        if members.len() == self.roster().members.len()
+            && members.iter().all(|id| self.is_recorded(*id, cx))
+        {
+            return;
+        }
         let mut roster = Roster::clone(self.roster());
         for id in self.roster().members.keys().filter(|id| !members.contains(id)) {
             roster.remove(*id);
@@ -204,6 +209,16 @@ impl Membership {
             }
         }
         self.append_roster(roster, writes, cx);
+    }
+
+    /// Returns true only if the roster needs no update for this member. It spares each tick a copy.
+    fn is_recorded(&self, id: NodeId, cx: &Context<'_>) -> bool {
+        let roster = self.roster();
+        let Some(record) = roster.members.get(&id) else { return false };
+        !record.awaits_promotion
+            && !roster.is_removed(id)
+            && cx.peers.addresses_of(id, cx.raft).is_none_or(|new| *new == record.addresses)
+            && (roster.is_reconfigured || record.founding == record.addresses)
     }
 
     fn append_roster(&mut self, roster: Roster, writes: &Writes, cx: &mut Context<'_>) {

@@ -3,7 +3,6 @@
 //! Like a configuration, a roster takes effect when it is appended. A restarted node needs its
 //! peers' addresses to learn what is committed, so it cannot wait until the entry is applied.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use raftkv_storage::keyspace::Keyspace;
@@ -11,21 +10,23 @@ use raftkv_storage::keyspace::admin::decode_roster;
 use raftkv_storage::members::Roster;
 use raftkv_storage::types::{Entry, Index, Payload};
 
+use crate::small_map::SmallMap;
+
 /// The last committed roster and all later ones. Never empty.
 #[derive(Debug)]
-pub(super) struct Rosters(BTreeMap<Index, Arc<Roster>>);
+pub(super) struct Rosters(SmallMap<Index, Arc<Roster>>);
 
 impl Rosters {
     /// Starts from the roster of a snapshot.
     pub(super) fn new(keyspace: &Keyspace) -> Self {
-        Self(BTreeMap::from([(0, Arc::clone(&keyspace.cluster().roster))]))
+        Self(SmallMap::from_iter([(0, Arc::clone(&keyspace.cluster().roster))]))
     }
 
     /// Takes consecutive entries that replace the log from their first index on.
     pub(super) fn splice<'a>(&mut self, entries: impl Iterator<Item = &'a Entry>) {
         let mut entries = entries.peekable();
         if let Some(first) = entries.peek().filter(|first| first.id.index <= self.last_index()) {
-            self.0.split_off(&first.id.index);
+            self.0.retain(|at, _| *at < first.id.index);
         }
         for entry in entries {
             if let Payload::Command(payload) = &entry.payload
@@ -42,9 +43,8 @@ impl Rosters {
 
     /// Forgets the rosters that a committed one has replaced.
     pub(super) fn compact(&mut self, commit: Index) {
-        while self.0.keys().nth(1).is_some_and(|next| *next <= commit) {
-            self.0.pop_first();
-        }
+        let committed = self.0.keys().copied().rfind(|at| *at <= commit).unwrap_or(0);
+        self.0.retain(|at, _| *at >= committed);
     }
 
     pub(super) fn in_force(&self) -> &Arc<Roster> {

@@ -4,17 +4,16 @@
 //! counted in this leader's ticks, so an election or a pause only delays a replacement. A wrong
 //! verdict is safe: the replacement is an ordinary change by joint consensus.
 
-use std::collections::BTreeMap;
-
 use raftkv_storage::types::NodeId;
 
 use super::plan::{Planner, Step};
 use crate::raft::{Change, Raft};
 use crate::replica::peers::{Peer, Peers};
+use crate::small_map::SmallMap;
 
 /// For how many microseconds each dead voter has been so.
 #[derive(Debug, Default)]
-pub(super) struct DeadVoters(BTreeMap<NodeId, u64>);
+pub(super) struct DeadVoters(SmallMap<NodeId, u64>);
 
 impl DeadVoters {
     pub(super) fn tick(&mut self, raft: &Raft, peers: &Peers) {

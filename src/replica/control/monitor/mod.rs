@@ -12,8 +12,6 @@ mod health;
 mod priority;
 pub(super) mod readiness;
 
-use std::collections::BTreeMap;
-
 use raftkv_ops::limits::Limits;
 use raftkv_storage::health::Health;
 use raftkv_storage::keyspace::{Keyspace, View};
@@ -25,6 +23,7 @@ use crate::replica::applier::Applier;
 use crate::replica::clock::Clock;
 use crate::replica::peers::Peers;
 use crate::replica::peers::report::{Checkpoint, DiskState, Polled, Report, Settings};
+use crate::small_map::SmallMap;
 
 use digests::Digests;
 use fitness::{Fitness, Topology};
@@ -47,7 +46,7 @@ pub(crate) struct Monitor {
     undialable_leader: Option<NodeId>,
     readiness: Readiness,
     /// The latest vote of each peer whose report is still missing.
-    held_votes: BTreeMap<NodeId, Envelope>,
+    held_votes: SmallMap<NodeId, Envelope>,
     /// Whether a peer has reported that this node was removed.
     is_removed: bool,
     /// Whether the split guard refuses clients.

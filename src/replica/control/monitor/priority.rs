@@ -6,14 +6,13 @@
 //! A starting node prefers a more recent log to any priority. It may run on an old copy of its data
 //! directory, and that log may then hold the only copy of acknowledged writes.
 
-use std::collections::BTreeMap;
-
 use raftkv_storage::types::{EntryId, Index, NodeId};
 
 use super::fitness::Topology;
 use crate::raft::{Message, ProgressState, Raft, Role};
 use crate::replica::peers::Peers;
 use crate::replica::peers::report::Report;
+use crate::small_map::SmallMap;
 
 /// A successor must keep up for this many election timeouts in a row.
 const STABLE_TIMEOUTS: u32 = 5;
@@ -32,7 +31,7 @@ pub(super) struct Priority {
     /// Ticks since the start; the maximum once a leader was seen.
     leaderless_ticks: u32,
     /// The peers of higher priority that are healthy, while this node leads.
-    candidates: BTreeMap<NodeId, Candidate>,
+    candidates: SmallMap<NodeId, Candidate>,
     /// Transfers begun since this node was elected.
     attempts: u32,
 }

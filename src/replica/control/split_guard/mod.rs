@@ -18,7 +18,7 @@
 pub(crate) mod standing;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use raftkv_storage::health::{Alarm, Health};
 use raftkv_storage::keyspace::Reply;
@@ -26,6 +26,7 @@ use raftkv_storage::members::{Addresses, MemberRequest, Roster};
 use raftkv_storage::types::{ClusterId, NodeId, RESTORE_TERM_GAP};
 
 use crate::raft::Raft;
+use crate::small_map::SmallMap;
 use standing::{Origin, Restoration, Sighting, Standing};
 
 /// How long a cluster must be the best before it is adopted, so that nodes which start together
@@ -42,7 +43,7 @@ pub(crate) struct SplitGuard {
     /// The named peers that a restored cluster neither has nor has removed.
     awaited: BTreeSet<NodeId>,
     /// The named peers that answered their last poll.
-    sightings: BTreeMap<NodeId, Sighting>,
+    sightings: SmallMap<NodeId, Sighting>,
     /// Whether an awaited peer serves another cluster.
     has_rival: bool,
     /// The named peers whose first poll has not ended.

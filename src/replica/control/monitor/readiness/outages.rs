@@ -2,8 +2,6 @@
 //!
 //! Time is counted in ticks, so a process that was paused raises no alarm as it resumes.
 
-use std::collections::BTreeMap;
-
 use raftkv_storage::health::Alarm;
 use raftkv_storage::types::NodeId;
 
@@ -12,6 +10,7 @@ use super::reason::Reason;
 use super::{Inputs, Period};
 use crate::raft::Raft;
 use crate::replica::peers::Peer;
+use crate::small_map::SmallMap;
 
 /// How long a condition must last. Elections, restarts and the start of a cluster take less.
 const ALARM_DELAY: Period = Period { ms_min: 5_000, election_timeouts: 5 };
@@ -24,7 +23,7 @@ pub(super) struct Outages {
     no_quorum_ms: u64,
     no_leader_ms: u64,
     no_forwarding_ms: u64,
-    broken_links_ms: BTreeMap<NodeId, u64>,
+    broken_links_ms: SmallMap<NodeId, u64>,
 }
 
 impl Outages {

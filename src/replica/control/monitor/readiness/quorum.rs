@@ -3,7 +3,7 @@
 //! The leader counts from its replication progress and the voters' reports, and its followers take
 //! its result. A node without a leader takes a ready peer's result, or else counts its own polls.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use raftkv_storage::types::{Configuration, NodeId};
 
@@ -12,6 +12,7 @@ use super::reason::{self, Reason};
 use crate::raft::ProgressState;
 use crate::replica::peers::Peer;
 use crate::replica::peers::report::{DiskState, HealthReport};
+use crate::small_map::SmallMap;
 
 #[derive(Debug)]
 pub(super) struct Quorum {
@@ -20,7 +21,7 @@ pub(super) struct Quorum {
     /// How many more voters may fail, whichever they are, without an outage.
     pub(super) failures_tolerated: u32,
     /// The voters that do not count, each with the reason. Empty if this is a peer's result.
-    pub(super) missing: BTreeMap<NodeId, String>,
+    pub(super) missing: SmallMap<NodeId, String>,
 }
 
 /// What a voter can do for the cluster.
@@ -37,9 +38,9 @@ impl Quorum {
     pub(super) fn count(inputs: Inputs<'_>, own: Option<&str>) -> Self {
         let reported = inputs.leader_health().or_else(|| inputs.serving_peer());
         if let Some(&HealthReport { has_quorum, failures_tolerated, .. }) = reported {
-            return Self { exists: has_quorum, failures_tolerated, missing: BTreeMap::new() };
+            return Self { exists: has_quorum, failures_tolerated, missing: SmallMap::new() };
         }
-        let (raft, mut fit, mut missing) = (inputs.raft, BTreeSet::new(), BTreeMap::new());
+        let (raft, mut fit, mut missing) = (inputs.raft, BTreeSet::new(), SmallMap::new());
         let configuration = raft.configuration();
         for &id in configuration.voters.union(&configuration.outgoing) {
             let is_own = id == raft.id();
