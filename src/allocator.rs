@@ -40,6 +40,7 @@ pub struct Allocator;
 // layout, tells which of the two allocators owns it.
 #[allow(unsafe_code)]
 unsafe impl GlobalAlloc for Allocator {
+    #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: Any size will do, and an alignment of a layout is a power of two.
         let block = unsafe {
@@ -64,6 +65,7 @@ unsafe impl GlobalAlloc for Allocator {
         block.cast()
     }
 
+    #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         // SAFETY: The caller guarantees that the block was allocated here, with this layout.
         unsafe {

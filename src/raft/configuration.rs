@@ -107,6 +107,6 @@ mod tests {
         all.compact(7);
         assert_eq!(all.at(7), &of(&["a", "b"]));
         assert_eq!(all.in_force(), &of(&["b"]));
-        assert_eq!(all.0.len(), 2);
+        assert_eq!(all.0.keys().count(), 2);
     }
 }

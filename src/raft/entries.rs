@@ -99,6 +99,7 @@ impl Entries {
 impl Index<usize> for Entries {
     type Output = Entry;
 
+    #[inline]
     fn index(&self, at: usize) -> &Entry {
         let position = self.removed + at;
         let chunk = position / CHUNK;

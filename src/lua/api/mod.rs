@@ -23,8 +23,10 @@ const REPLICATION_MODES: [(&str, u8); 5] =
 
 /// Returns the SHA-1 digest of a text.
 pub(super) fn sha1(text: &[u8]) -> Sha {
-    let hex = sha1_smol::Sha1::from(text).digest().to_string();
-    hex.as_bytes().try_into().expect("a SHA-1 digest has 40 hex digits")
+    let digest = sha1_smol::Sha1::from(text).digest().bytes();
+    let digit = |half: u8| b"0123456789abcdef"[usize::from(half)];
+    let hex = digest.map(|byte| [digit(byte >> 4), digit(byte & 15)]);
+    hex.as_flattened().try_into().expect("a SHA-1 digest has 40 hex digits")
 }
 
 /// Adds the API of running code to a table of globals.

@@ -31,7 +31,7 @@ fn book(flag: &str, founding: &str, logged: &str, hint: &str) -> AddressBook {
 }
 
 fn route(book: &AddressBook) -> Route {
-    book.routes()[&peer()].clone()
+    book.routes().remove(&peer()).expect("the peer has a route")
 }
 
 /// Answers the next poll, and returns the address that it went to.
@@ -101,7 +101,7 @@ fn hints_of_unknown_nodes_are_bounded_and_do_not_evict_those_of_peers() {
     poll(&mut book, Answer::Failed);
     assert_eq!(route(&book).probe, "new");
     book.set_peers(&ids, &Roster::default());
-    assert!((1..=HINTS_MAX).contains(&book.routes().len()));
+    assert!((1..=HINTS_MAX).contains(&book.routes().keys().count()));
 }
 
 #[test]

@@ -68,6 +68,12 @@ fn explain(name: &str, known: &[&str]) -> Option<String> {
     if known.contains(&name) || is_service || name.len() > 100 {
         return None;
     }
+    // Most variables belong to other programs. Two edits leave four letters of the prefix.
+    let start = &given[..given.floor_char_boundary(8)];
+    let is_ours = "RAFTKV".chars().filter(|it| start.contains(*it)).count() >= 4;
+    if !is_ours && !upper.starts_with("REQUIREPASS") {
+        return None;
+    }
     let distance = |known: &&str| strsim::damerau_levenshtein(&given, &letters(known));
     // Each edit brings in at most one new letter. This test is much cheaper than the distance.
     let is_related = |known: &str| given.chars().filter(|it| !known.contains(*it)).count() <= 2;

@@ -13,8 +13,6 @@
 
 mod steady;
 
-use std::collections::BTreeSet;
-
 use raftkv_ops::limits::Limits;
 use raftkv_storage::keyspace::command::EntryHeader;
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace};
@@ -99,7 +97,7 @@ pub(crate) struct Clock {
     is_leader: bool,
     majority: usize,
     /// Only the samples of these peers count toward a majority.
-    voters: BTreeSet<NodeId>,
+    voters: Vec<NodeId>,
     samples: SmallMap<NodeId, Sample>,
     quorum: Quorum,
     was_compared: bool,
@@ -122,7 +120,7 @@ impl Clock {
             reset_index: 0,
             is_leader: false,
             majority: 1,
-            voters: BTreeSet::new(),
+            voters: Vec::new(),
             samples: SmallMap::new(),
             quorum: Quorum::Unchecked,
             was_compared: false,
@@ -134,7 +132,8 @@ impl Clock {
     pub(super) fn set_members(&mut self, configuration: &Configuration, majority: usize) {
         self.samples
             .retain(|id, _| configuration.is_voter(*id) || configuration.learners.contains(id));
-        self.voters.clone_from(&configuration.voters);
+        self.voters.clear();
+        self.voters.extend(&configuration.voters);
         self.majority = majority;
     }
 
