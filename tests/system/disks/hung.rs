@@ -5,13 +5,15 @@ use std::time::{Duration, Instant};
 
 use raftkv_test_support::process::client::{Resp, Value};
 use raftkv_test_support::process::load::{Load, Mix};
-use raftkv_test_support::process::{TIMEOUT, wait_for};
+use raftkv_test_support::process::{TIMEOUT, wait_for, wait_until};
 
 use super::namespace::{Machines, Namespace};
 
 const MIX: Mix =
     Mix { resp: 3, http: 1, pipeline: 8, ballast: 4 << 10, pause: Duration::from_millis(4) };
-/// A leader notices after 3 s; an election, and a slow machine, come on top.
+/// The least time after which a node considers its disk hung.
+const HANG_TIMEOUT: Duration = Duration::from_secs(3);
+/// The hang timeout and an election, on a slow machine.
 const TAKE_OVER_MAX: Duration = Duration::from_secs(12);
 
 /// The leader's disk hangs: it gives up leading, another takes over, and it comes back in the end.
@@ -45,38 +47,46 @@ pub(crate) fn leader(namespace: &Namespace) {
     machines.cluster.assert_converged();
 }
 
-/// The leader's disk hangs for a moment, and more is written than memory has room for: the clients
-/// wait, and nothing is refused.
+/// The leader's disk hangs briefly, and more is written than fits in memory: the clients wait, and
+/// nothing is refused. On a slow machine the hang timeout may expire first, and only then may a
+/// write fail.
 pub(crate) fn briefly(namespace: &Namespace) {
     const CLIENTS: usize = 8;
     const WRITES: usize = 20;
     let mut machines = Machines::start(namespace, 1 << 30);
-    let at = machines.cluster.leader();
+    let (at, frozen) = (machines.cluster.leader(), Instant::now());
     machines.disks[at].freeze();
     let node = &machines.cluster.nodes[at];
-    thread::scope(|scope| {
-        let write = |client: usize| {
-            let mut resp = node.resp();
-            let value = vec![b'v'; 1 << 20];
-            for count in 0..WRITES {
-                let key = format!("{client}:{count}");
-                let reply = resp.call(&["SET".as_bytes(), key.as_bytes(), &value]).unwrap();
-                assert_eq!(reply, Value::Simple("OK".to_owned()));
+    let has_timed_out =
+        || frozen.elapsed() >= HANG_TIMEOUT && node.log().contains("the disk hangs");
+    let write = |client: usize| {
+        let (mut resp, value) = (node.resp(), vec![b'v'; 1 << 20]);
+        let is_written = |key: &String| {
+            let reply = resp.call(&["SET".as_bytes(), key.as_bytes(), &value]);
+            let is_ok = reply == Ok(Value::Simple("OK".to_owned()));
+            if !is_ok {
+                assert!(frozen.elapsed() >= HANG_TIMEOUT, "{reply:?}");
+                wait_until(&format!("the alarm that explains {reply:?}"), has_timed_out);
             }
+            is_ok
         };
+        let keys = (0..WRITES).map(|count| format!("{client}:{count}"));
+        keys.take_while(is_written).collect::<Vec<_>>()
+    };
+    let written: Vec<String> = thread::scope(|scope| {
         let clients: Vec<_> =
             (0..CLIENTS).map(|client| scope.spawn(move || write(client))).collect();
-        wait_for("a write that waits", || {
+        wait_until("a write that waits", || {
             let mut impatient =
                 Resp::connect_within(node.resp, Duration::from_millis(300)).unwrap();
-            impatient.call(&["SET", "impatient", "v"]).is_err().then_some(())
+            impatient.call(&["SET", "impatient", "v"]).is_err() || has_timed_out()
         });
         machines.disks[at].thaw();
-        for client in clients {
-            client.join().unwrap();
-        }
+        clients.into_iter().flat_map(|client| client.join().unwrap()).collect()
     });
-    let count = node.resp().call(&["DBSIZE"]).unwrap();
-    assert!(matches!(count, Value::Integer(count) if count as usize >= CLIENTS * WRITES));
-    machines.cluster.assert_converged();
+    println!("brief hang: {} of {} writes were acknowledged", written.len(), CLIENTS * WRITES);
+    let mut leader = machines.cluster.nodes[machines.cluster.settle()].resp();
+    for key in written {
+        assert_eq!(leader.call(&["STRLEN", &key]), Ok(Value::Integer(1 << 20)), "{key}");
+    }
 }
