@@ -38,7 +38,8 @@ fn main() {
     let stop: End = |node| assert!(node.stop().success());
     for (name, end) in [("kill -9", Node::kill as End), ("SIGTERM", stop)] {
         // The harness would choose smaller segments than the default.
-        let mut cluster = Cluster::start(3, &["--wal-segment-bytes", "67108864"]);
+        let mut cluster = Cluster::stopped_on_disk(3, &["--wal-segment-bytes", "67108864"]);
+        cluster.start_all();
         let load = Load::start(&cluster, Mix::plain(8));
         load.wait_for_progress();
         let mut gaps: Vec<_> = (0..rounds).map(|_| round(&mut cluster, &load, end)).collect();

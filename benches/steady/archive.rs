@@ -77,7 +77,7 @@ fn lost_seconds(load_time: Duration) -> Fallible<f64> {
     peer.cluster().kill_all();
     let acknowledged = counter.join().map_err(|_| "the counting client panicked")?;
 
-    let mut restored = Cluster::stopped(1, &[]);
+    let mut restored = Cluster::stopped_on_disk(1, &[]);
     restored.nodes[0].restore(dir.path())?;
     restored.start_all();
     let kept: usize = restored.run("GET acknowledged").text().unwrap_or("0").parse()?;

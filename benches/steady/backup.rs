@@ -61,7 +61,7 @@ struct Round {
 
 fn round(ours: &Peer, redis: &Peer, keys: u64) -> Fallible<Round> {
     wait_until_idle(ours)?;
-    let mut restored = Cluster::stopped(1, &[]);
+    let mut restored = Cluster::stopped_on_disk(1, &[]);
     let file = restored.dir().join("backup");
     let (backup_s, added_bytes) = back_up(&ours.nodes()[0], &file)?;
 

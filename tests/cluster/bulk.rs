@@ -4,6 +4,7 @@ use raftkv_test_support::process::client::{Value, encode};
 use raftkv_test_support::process::{Cluster, ONE_LEADER, Permit, wait_for};
 
 #[test]
+#[ignore = "heavy"]
 fn pipeline_of_60_mb_is_answered_after_it_was_sent() {
     let _alone = Permit::exclusive();
     let cluster = Cluster::start(1, &[]);
@@ -20,6 +21,7 @@ fn pipeline_of_60_mb_is_answered_after_it_was_sent() {
 }
 
 #[test]
+#[ignore = "heavy"]
 fn transaction_of_300_000_commands_is_applied_once() {
     let _alone = Permit::exclusive();
     let cluster = Cluster::start(1, &[]);
@@ -35,6 +37,7 @@ fn transaction_of_300_000_commands_is_applied_once() {
 }
 
 #[test]
+#[ignore = "heavy"]
 fn million_arguments_are_replicated_and_survive_a_restart() {
     let _alone = Permit::exclusive();
     let mut cluster = Cluster::ready(3, &[ONE_LEADER]);

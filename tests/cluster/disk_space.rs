@@ -20,6 +20,7 @@ fn bytes_in(dir: &Path) -> u64 {
 }
 
 #[test]
+#[ignore = "heavy"]
 fn flush_and_expiry_free_the_log_and_the_snapshots_of_every_node() {
     let _alone = Permit::exclusive();
     let cluster = Cluster::start(2, &[ONE_LEADER]);

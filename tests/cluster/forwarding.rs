@@ -101,6 +101,7 @@ impl Counters {
 }
 
 #[test]
+#[ignore = "heavy"]
 fn increments_apply_exactly_once_through_twenty_leader_kills() {
     let _alone = Permit::exclusive();
     // Frequent snapshots keep restarts short, and must preserve the deduplication table.
@@ -119,6 +120,7 @@ fn increments_apply_exactly_once_through_twenty_leader_kills() {
 }
 
 #[test]
+#[ignore = "heavy"]
 fn paused_stopped_and_killed_leaders_cause_no_error_in_commands_or_scripts() {
     let _alone = Permit::exclusive();
     let mut cluster = start(&[FAST_ELECTIONS]);
@@ -237,6 +239,7 @@ fn check_http(node: &Node) {
 }
 
 #[test]
+#[ignore = "heavy"]
 fn large_requests_and_replies_are_forwarded() {
     let _alone = Permit::exclusive();
     let cluster = start(&[ONE_LEADER]);

@@ -22,6 +22,7 @@ fn pipeline(resp: &mut Resp, commands: &[Vec<String>]) {
 }
 
 #[test]
+#[ignore = "heavy"]
 fn heap_of_every_node_shrinks_after_sparse_deletes_of_strings_and_fields() {
     let _alone = Permit::exclusive();
     let cluster = Cluster::start(2, &[ONE_LEADER, "--node-memory=320MiB", "--watch-history=1mb"]);

@@ -65,6 +65,7 @@ fn under_load(node: &Node, load: &[&(dyn Fn(&mut Resp) + Sync)], checks: &[Task<
 }
 
 #[test]
+#[ignore = "heavy"]
 fn caches_never_keep_a_stale_value() {
     let (_alone, cluster) = start();
     let node = &cluster.nodes[cluster.leader()];
@@ -105,6 +106,7 @@ fn next_frame(subscriber: &mut Resp) -> (String, i64) {
 }
 
 #[test]
+#[ignore = "heavy"]
 fn messages_stay_between_their_confirmations() {
     let (_alone, cluster) = start();
     let node = &cluster.nodes[cluster.leader()];
@@ -135,6 +137,7 @@ fn messages_stay_between_their_confirmations() {
 }
 
 #[test]
+#[ignore = "heavy"]
 fn publish_waits_for_an_unconfirmed_subscription() {
     let (_alone, cluster) = start();
     let node = &cluster.nodes[cluster.leader()];
@@ -153,6 +156,7 @@ fn publish_waits_for_an_unconfirmed_subscription() {
 }
 
 #[test]
+#[ignore = "heavy"]
 fn busy_subscribers_get_nothing_after_a_revocation() {
     let (_alone, cluster) = start();
     let node = &cluster.nodes[cluster.leader()];
@@ -188,6 +192,7 @@ fn ping_until_closed(subscriber: &mut Resp, must_be_closed: &AtomicBool) {
 }
 
 #[test]
+#[ignore = "heavy"]
 fn killed_clients_are_gone_at_once() {
     let (_alone, cluster) = start();
     let node = &cluster.nodes[cluster.leader()];
@@ -205,6 +210,7 @@ fn killed_clients_are_gone_at_once() {
 }
 
 #[test]
+#[ignore = "heavy"]
 fn killed_or_closed_blocked_clients_take_no_element() {
     let (_alone, cluster) = start();
     let node = &cluster.nodes[cluster.leader()];
@@ -233,6 +239,7 @@ fn killed_or_closed_blocked_clients_take_no_element() {
 
 /// A deadlock fails this with a read timeout.
 #[test]
+#[ignore = "heavy"]
 fn administration_does_not_deadlock() {
     let (_alone, cluster) = start();
     let node = &cluster.nodes[cluster.leader()];

@@ -30,6 +30,7 @@ fn is_steady(cluster: &Cluster, key: &str, value: &[u8]) -> bool {
 }
 
 #[test]
+#[ignore = "heavy"]
 fn a_value_of_100_mb_is_a_value_like_any_other() {
     let _alone = Permit::exclusive();
     let (limit, segment) = (VALUE_BYTES_MAX.to_string(), (256 << 20).to_string());
@@ -67,6 +68,7 @@ fn a_value_of_100_mb_is_a_value_like_any_other() {
 }
 
 #[test]
+#[ignore = "heavy"]
 fn default_limit_is_64_mib_while_every_voter_has_the_memory() {
     let _alone = Permit::exclusive();
     let flags = [ONE_LEADER, "--node-memory=2gb", "--maxmemory=0"];
@@ -95,6 +97,7 @@ fn default_limit_is_64_mib_while_every_voter_has_the_memory() {
 }
 
 #[test]
+#[ignore = "heavy"]
 fn voter_with_a_lower_limit_stores_the_entries_written_while_it_was_down() {
     let _alone = Permit::exclusive();
     let flags = [ONE_LEADER, "--node-memory=16gb", "--maxmemory=0"];

@@ -15,6 +15,7 @@ fn is_applying(node: &Node) -> bool {
 }
 
 #[test]
+#[ignore = "heavy"]
 fn nobody_else_notices_that_a_command_takes_long() {
     let _alone = Permit::exclusive();
     let cluster = Cluster::start(3, &[]);

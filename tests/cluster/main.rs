@@ -1,7 +1,8 @@
 //! End-to-end tests: clusters of real `raftkv` processes on loopback.
 //!
 //! Tests run in parallel, each with its own ports and directory. A test that saturates the machine
-//! or is sensitive to load begins with `Permit::exclusive()`.
+//! or is sensitive to load begins with `Permit::exclusive()`, and is marked
+//! `#[ignore = "heavy"]`. The gate's job `heavy` runs those.
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 

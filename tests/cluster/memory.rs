@@ -19,6 +19,7 @@ fn maxmemory(node: &Node) -> u64 {
 }
 
 #[test]
+#[ignore = "heavy"]
 fn node_under_an_rlimit_survives_filling_a_snapshot_and_a_restart() {
     let _alone = Permit::exclusive();
     for limit in ["--data=536870912", "--as=536870912"] {

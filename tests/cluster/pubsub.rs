@@ -46,6 +46,7 @@ fn messages_and_notifications_reach_every_node_in_redirect_mode() {
 }
 
 #[test]
+#[ignore = "heavy"]
 fn failover_loses_no_message_and_replay_repeats_none() {
     let _alone = Permit::exclusive();
     let mut cluster = Cluster::ready(3, &["--routing=forward"]);

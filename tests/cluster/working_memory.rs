@@ -47,6 +47,7 @@ fn error(resp: &mut Resp, args: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "heavy"]
 fn large_reads_that_do_not_fit_together_all_succeed() {
     let _alone = Permit::exclusive();
     let cluster = small_node(&[FORWARD]);
@@ -72,6 +73,7 @@ fn large_reads_that_do_not_fit_together_all_succeed() {
 }
 
 #[test]
+#[ignore = "heavy"]
 fn client_that_reads_nothing_is_closed_only_when_its_memory_is_needed() {
     let _alone = Permit::exclusive();
     let cluster = small_node(&[]);

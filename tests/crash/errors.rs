@@ -3,7 +3,7 @@
 
 use raftkv_storage::Error;
 use raftkv_test_support::disk::{SimDisk, Survival};
-use raftkv_test_support::random::Random;
+use raftkv_test_support::parallel;
 use rustix::io::Errno;
 
 use crate::runner::{Runner, recover, recover_and_go_on};
@@ -79,22 +79,25 @@ fn run(script: &Script, call: u64, errno: Errno, survival: Survival, recoveries:
 #[test]
 fn io_error_at_any_call_acknowledges_only_durable_data() {
     let (mut recoveries, mut healed, mut runs) = (0, 0, 0);
-    let scripts = if cfg!(debug_assertions) { 2 } else { 8 };
-    let one_in = if cfg!(debug_assertions) { 10 } else { 1 };
-    let mut random = Random(1);
-    for seed in 200..200 + scripts {
+    for seed in 200..208 {
         let script = Script::new(seed, STEPS);
         let disk = SimDisk::new(0);
         Runner::new(&disk, &script).run().unwrap();
+        let mut cases = Vec::new();
         for call in 1..=disk.fallible_calls() {
             for errno in [Errno::IO, Errno::NOSPC, Errno::MFILE] {
-                for survival in [Survival::LoseAll, Survival::KeepAll, Survival::Random] {
-                    if random.below(one_in) == 0 {
-                        runs += 1;
-                        healed += u64::from(run(&script, call, errno, survival, &mut recoveries));
-                    }
-                }
+                let survivals = [Survival::LoseAll, Survival::KeepAll, Survival::Random];
+                cases.extend(survivals.map(|survival| (call, errno, survival)));
             }
+        }
+        let results = parallel::map(&cases, |&(call, errno, survival)| {
+            let mut count = 0;
+            (run(&script, call, errno, survival, &mut count), count)
+        });
+        for (is_healed, count) in results {
+            runs += 1;
+            healed += u64::from(is_healed);
+            recoveries += count;
         }
     }
     println!("{runs} runs with an error, {healed} went on, {recoveries} recoveries");

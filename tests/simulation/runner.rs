@@ -7,6 +7,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use raftkv_test_support::parallel;
+
 use crate::applications::Coverage;
 use crate::leases::Tally;
 use crate::partial_failure::PartialFailure;
@@ -274,7 +276,7 @@ impl Total {
     fn line(&self, elapsed: Duration) -> String {
         let hours = self.simulated as f64 / 3_600e6;
         format!(
-            "{} seeds, {hours:.2} cluster-hours ({:.1} in a minute of one core), \
+            "{} seeds, {hours:.2} cluster-hours ({:.1} per minute), \
              {} operations ({} done), {} faults of {} kinds, {} played twice, {} undecided, \
              {}, {}, {}",
             self.runs,
@@ -292,22 +294,34 @@ impl Total {
     }
 }
 
+/// Runs the selected seeds in batches, each on one thread, and yields their results in order.
+fn play_in_parallel(
+    arguments: &Arguments,
+) -> impl Iterator<Item = (Plan, Result<Summary, String>)> {
+    let is_selected = |plan: &Plan| {
+        (!arguments.only_applications || plan.applications.is_some())
+            && (!arguments.only_membership || plan.changes_members)
+            && (!arguments.only_focused || plan.focus.is_some())
+    };
+    let plans = (arguments.first..).map(|seed| plan_of(seed, arguments)).filter(is_selected);
+    let mut plans = plans.take(usize::try_from(arguments.seeds).unwrap_or(usize::MAX));
+    let batches = std::iter::from_fn(move || {
+        let batch: Vec<Plan> = plans.by_ref().take(10 * parallel::threads()).collect();
+        let results = parallel::map(&batch, |plan| play(plan, false));
+        (!batch.is_empty()).then(|| batch.into_iter().zip(results))
+    });
+    batches.flatten()
+}
+
 fn play_many(arguments: &Arguments) -> ExitCode {
     let started = Instant::now();
     let mut shown = started;
     let mut total = Total::default();
     let end = arguments.minutes.map(|minutes| Duration::from_secs(60 * minutes));
-    let mut seed = arguments.first;
-    while total.runs < arguments.seeds && end.is_none_or(|end| started.elapsed() < end) {
-        let plan = plan_of(seed, arguments);
-        if (arguments.only_applications && plan.applications.is_none())
-            || (arguments.only_membership && !plan.changes_members)
-            || (arguments.only_focused && plan.focus.is_none())
-        {
-            seed += 1;
-            continue;
-        }
-        let summary = match play(&plan, false) {
+    let is_in_time = |_: &_| end.is_none_or(|end| started.elapsed() < end);
+    for (plan, played) in play_in_parallel(arguments).take_while(is_in_time) {
+        let seed = plan.seed;
+        let summary = match played {
             Ok(summary) => summary,
             Err(failure) => return report(plan, failure, arguments),
         };
@@ -323,7 +337,6 @@ fn play_many(arguments: &Arguments) -> ExitCode {
             }
         }
         total.add(&summary);
-        seed += 1;
         if shown.elapsed() >= PROGRESS {
             shown = Instant::now();
             println!("... {}", total.line(started.elapsed()));

@@ -1,7 +1,7 @@
 //! System tests: long-running suites against real processes, one subcommand each.
 //!
 //! `cargo test --test system -- SUITE [OPTIONS]` runs one suite. Without a suite, as in a plain
-//! `cargo test`, the short form of each runs in turn.
+//! `cargo test`, the short forms of the [`QUICK`] suites run in turn.
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
@@ -43,6 +43,9 @@ const SUITES: &[Suite] = &[
     Suite { name: "sharding", about: "two clusters behind a proxy", main: sharding::main },
 ];
 
+/// The gate runs each of the other suites in a job.
+const QUICK: [&str; 4] = ["monitoring", "nemesis", "redis_py", "sharding"];
+
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let first = arguments.first().map_or("", String::as_str);
@@ -52,13 +55,13 @@ fn main() -> ExitCode {
     if matches!(first, "--help" | "-h") {
         println!("usage: cargo test --test system -- [SUITE [OPTIONS | --help]]\n");
         SUITES.iter().for_each(|suite| println!("  {:13}{}", suite.name, suite.about));
-        println!("\nWithout a suite, runs the short form of each.");
+        println!("\nWithout a suite, runs the short forms of {}.", QUICK.join(", "));
         return ExitCode::SUCCESS;
     }
     // One process per suite: they change process-wide state, such as the mount namespace.
     let program = std::env::current_exe().unwrap();
     let mut outcome = ExitCode::SUCCESS;
-    for Suite { name, .. } in SUITES {
+    for Suite { name, .. } in SUITES.iter().filter(|suite| QUICK.contains(&suite.name)) {
         let status = Command::new(&program).arg(name).args(&arguments).status().unwrap();
         if !status.success() {
             println!("FAILED: suite {name} ({status})");

@@ -105,26 +105,29 @@ const QUIET: &[&str] = &[
     "ft.build",
 ];
 
-/// Returns the client-visible state of a key.
+/// Returns the client-visible state of a key, which is empty if the key does not exist.
 fn seen(db: &Db, key: &str) -> Vec<Reply> {
-    let mut batch = Batch::new();
-    for command in [
-        "GET KEY",
-        "HGETALL KEY",
-        "HPEXPIRETIME KEY FIELDS 1 f",
-        "LRANGE KEY 0 -1",
-        "SMEMBERS KEY",
-        "ZRANGE KEY 0 -1 WITHSCORES",
-        "XRANGE KEY - +",
-        "JSON.GET KEY",
-        "TYPE KEY",
-        "PEXPIRETIME KEY",
-    ] {
-        let words = command.split(' ').map(|word| if word == "KEY" { key } else { word });
-        push(&mut batch, &words.map(str::as_bytes).collect::<Vec<_>>());
+    let read = |batch: Batch| {
+        db.keyspace.view().read(&batch.into_parts(EntryHeader::new(db.now, 0)).0, db.now)
+    };
+    let mut exists = Batch::new();
+    push(&mut exists, &[b"EXISTS", key.as_bytes()]);
+    if read(exists) == [Reply::Integer(0)] {
+        return Vec::new();
     }
-    let header = EntryHeader::new(db.now, 0);
-    db.keyspace.view().read(&batch.into_parts(header).0, db.now)
+    let mut batch = Batch::new();
+    let key = key.as_bytes();
+    push(&mut batch, &[b"GET", key]);
+    push(&mut batch, &[b"HGETALL", key]);
+    push(&mut batch, &[b"HPEXPIRETIME", key, b"FIELDS", b"1", b"f"]);
+    push(&mut batch, &[b"LRANGE", key, b"0", b"-1"]);
+    push(&mut batch, &[b"SMEMBERS", key]);
+    push(&mut batch, &[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"]);
+    push(&mut batch, &[b"XRANGE", key, b"-", b"+"]);
+    push(&mut batch, &[b"JSON.GET", key]);
+    push(&mut batch, &[b"TYPE", key]);
+    push(&mut batch, &[b"PEXPIRETIME", key]);
+    read(batch)
 }
 
 /// Checks that every key that differs from `before` was reported. Returns their number.

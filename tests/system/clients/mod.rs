@@ -5,7 +5,7 @@
 //! cargo test --test system -- clients --only celery
 //! ```
 //!
-//! Packages are downloaded once. A plain `cargo test` runs one client with one kill, if it is
+//! Packages are downloaded once. The short form runs one client with one kill, if it is
 //! already installed.
 
 mod applications;
@@ -23,7 +23,7 @@ use raftkv_test_support::command_line::{self, Parser};
 use applications::tls;
 use language::Language;
 
-/// The client that a plain `cargo test` runs.
+/// The client that the short form runs.
 const SHORT: &str = "redis-py-cluster";
 
 /// Returns the name and language of every library client and application.
@@ -45,7 +45,7 @@ struct Arguments {
 }
 
 impl Arguments {
-    /// Returns whether clients were selected. A plain `cargo test` selects none.
+    /// Returns whether clients were selected. The short form selects none.
     fn is_explicit(&self) -> bool {
         self.all || !self.only.is_empty()
     }

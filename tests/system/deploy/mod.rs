@@ -5,7 +5,7 @@
 //! cargo test --test system -- deploy --only helm
 //! ```
 //!
-//! A plain `cargo test` checks only the crates and what the chart renders. The other cases need
+//! The short form checks only the crates and what the chart renders. The other cases need
 //! root, a Debian system, the tools in [`sandbox`] and `.ci/install-kubernetes`. They use no
 //! systemd and no container engine: each reads the unit or the manifest, and runs its commands as
 //! its user, with its environment and mounts.

@@ -30,13 +30,13 @@ use raftkv_test_support::command_line::{self, Parser};
 
 use namespace::Namespace;
 
-/// Power cuts that a plain `cargo test` makes, and those of `--all`.
+/// Power cuts that the short form makes, and those of `--all`.
 const POWER_CUTS: (u64, u64) = (2, 100);
 
 /// One kind of trouble.
 struct Case {
     name: &'static str,
-    /// Whether a plain `cargo test` runs it.
+    /// Whether the short form runs it.
     is_cheap: bool,
     run: fn(&Namespace),
 }
@@ -75,7 +75,7 @@ impl Arguments {
         }
     }
 
-    /// Returns whether somebody relies on what they asked for, which a plain `cargo test` does not.
+    /// Returns whether somebody relies on what they asked for, which the short form does not.
     fn is_explicit(&self) -> bool {
         self.all || self.only.is_some() || self.power_cuts.is_some()
     }

@@ -12,7 +12,7 @@
 //! it must stay within three times its value before the flood, or 5 ms. Floods of ordinary
 //! requests and of incomplete ones are exempt, because they cost as much as the measured load.
 //!
-//! A plain `cargo test` may share the machine, so it runs small, short floods and checks only that
+//! The short form may share the machine, so it runs small, short floods and checks only that
 //! traffic is sent, memory stays bounded and the other clients are answered.
 
 mod attack;

@@ -13,7 +13,7 @@
 //! The `skip*.txt` files list the tests that fail by design, with reasons. Listed tests still run,
 //! and an unexpected pass is a failure, which keeps the lists accurate.
 //!
-//! A plain `cargo test` runs a few short files, if tclsh and the source are already present.
+//! The short form runs a few short files, if tclsh and the source are already present.
 
 pub(crate) mod known;
 mod report;
@@ -34,7 +34,7 @@ use report::{Report, Test, Verdict};
 use run::Runner;
 use source::{Protocol, REDIS_7, REDIS_8, Source};
 
-/// The files of the suite that are about what raftkv has, and whether a plain `cargo test` runs
+/// The files of the suite that are about what raftkv has, and whether the short form runs
 /// them. Those that take longest come first: several may run at once.
 const FILES: [(&str, bool); 36] = [
     ("unit/hyperloglog", false),
@@ -93,7 +93,7 @@ struct Arguments {
 }
 
 impl Arguments {
-    /// Returns whether somebody relies on what they asked for, which a plain `cargo test` does not.
+    /// Returns whether somebody relies on what they asked for, which the short form does not.
     fn is_explicit(&self) -> bool {
         self.all || !self.files.is_empty()
     }

@@ -13,6 +13,7 @@ mod ports;
 mod probes;
 pub mod redis;
 pub mod relay;
+mod scratch;
 pub mod seaweed;
 pub mod shim;
 
@@ -170,7 +171,16 @@ impl Cluster {
 
     /// As [`Cluster::start`], but no node runs yet, so that each can be given flags of its own.
     pub fn stopped(size: usize, extra: &[&str]) -> Self {
-        let mut cluster = Self::on(vec![Host::default(); size], tempfile::tempdir().unwrap());
+        Self::stopped_in(scratch::directory(), size, extra)
+    }
+
+    /// As [`Cluster::stopped`], but always in the system's temporary directory, for benchmarks.
+    pub fn stopped_on_disk(size: usize, extra: &[&str]) -> Self {
+        Self::stopped_in(tempfile::tempdir().unwrap(), size, extra)
+    }
+
+    fn stopped_in(dir: tempfile::TempDir, size: usize, extra: &[&str]) -> Self {
+        let mut cluster = Self::on(vec![Host::default(); size], dir);
         cluster.connect_directly(extra);
         cluster
     }

@@ -1,8 +1,8 @@
 //! Concurrency limit for tests that start real clusters.
 //!
-//! The test harness runs one test per core, but all clusters sync to the same disk, and a stalled
-//! sync causes an election. Permits are counted per thread, so a test that starts several clusters
-//! never waits for itself. It must not start one on another thread while it holds a permit.
+//! A node that gets no CPU, or whose sync stalls, causes an election. Permits are counted per
+//! thread, so a test that starts several clusters never waits for itself. It must not start one on
+//! another thread while it holds a permit.
 //!
 //! Permits are granted in the order of the requests. If shared ones could overtake an exclusive
 //! one, more and more test threads would wait for it, until tests ran one at a time.
@@ -11,8 +11,12 @@ use std::collections::HashSet;
 use std::sync::{Condvar, Mutex};
 use std::thread::{self, ThreadId};
 
-/// The number of threads that may run clusters at once.
-const THREADS_MAX: usize = 8;
+use super::scratch;
+
+/// Returns the number of threads that may run clusters at once.
+fn threads_max() -> usize {
+    if scratch::is_in_memory() { 8 } else { 4 }
+}
 
 /// Granted and waiting requests, oldest first.
 static HOLDERS: Mutex<Vec<Holder>> = Mutex::new(Vec::new());
@@ -46,7 +50,8 @@ impl Permit {
         let must_wait = |holders: &mut Vec<Holder>| {
             let earlier = || holders.iter().take_while(|other| other.thread != this.thread);
             earlier().any(|other| is_exclusive || other.is_exclusive)
-                || earlier().map(|other| other.thread).collect::<HashSet<_>>().len() >= THREADS_MAX
+                || earlier().map(|other| other.thread).collect::<HashSet<_>>().len()
+                    >= threads_max()
         };
         let mut holders = HOLDERS.lock().unwrap();
         // A thread's further permits share the place of its first.
