@@ -200,8 +200,12 @@ impl Peer {
             vital("snapshot-sender", async move {
                 let answer = tokio::select! {
                     answer = link.stream_snapshot(&shared, &envelope) => answer,
-                    () = shared.stop_snapshots.notified() => Err(Status::cancelled("not the leader")),
-                    () = link.retired() => Err(Status::cancelled("the peer was removed or has moved")),
+                    () = shared.stop_snapshots.notified() => {
+                        Err(Status::cancelled("not the leader"))
+                    }
+                    () = link.retired() => {
+                        Err(Status::cancelled("the peer was removed or has moved"))
+                    }
                 };
                 if let Err(status) = &answer {
                     tracing::warn!(peer = %link.id, error = reason(status), "snapshot not sent");
