@@ -2,7 +2,7 @@
 //!
 //! Tests run in parallel, each with its own ports and directory. A test that saturates the machine
 //! or is sensitive to load begins with `Permit::exclusive()`, and is marked
-//! `#[ignore = "heavy"]`. The gate's job `heavy` runs those.
+//! `#[ignore = "heavy"]`. `.ci/run heavy` runs those.
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 

@@ -305,8 +305,15 @@ fn play_in_parallel(
     };
     let plans = (arguments.first..).map(|seed| plan_of(seed, arguments)).filter(is_selected);
     let mut plans = plans.take(usize::try_from(arguments.seeds).unwrap_or(usize::MAX));
+    let started = Instant::now();
+    let end = arguments.minutes.map(|minutes| Duration::from_secs(60 * minutes));
+    // With a planted bug, a later seed may loop forever and hide an earlier failure.
+    let batch_len = if arguments.no_shrink { 1 } else { 10 * parallel::threads() };
     let batches = std::iter::from_fn(move || {
-        let batch: Vec<Plan> = plans.by_ref().take(10 * parallel::threads()).collect();
+        if end.is_some_and(|end| started.elapsed() >= end) {
+            return None;
+        }
+        let batch: Vec<Plan> = plans.by_ref().take(batch_len).collect();
         let results = parallel::map(&batch, |plan| play(plan, false));
         (!batch.is_empty()).then(|| batch.into_iter().zip(results))
     });
@@ -317,9 +324,7 @@ fn play_many(arguments: &Arguments) -> ExitCode {
     let started = Instant::now();
     let mut shown = started;
     let mut total = Total::default();
-    let end = arguments.minutes.map(|minutes| Duration::from_secs(60 * minutes));
-    let is_in_time = |_: &_| end.is_none_or(|end| started.elapsed() < end);
-    for (plan, played) in play_in_parallel(arguments).take_while(is_in_time) {
+    for (plan, played) in play_in_parallel(arguments) {
         let seed = plan.seed;
         let summary = match played {
             Ok(summary) => summary,

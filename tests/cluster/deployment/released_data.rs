@@ -208,7 +208,8 @@ fn wait_until_archived(node: &Node) {
 /// Stores the data with a released program, which leaves `data`, `backup` and `archive` in `files`.
 /// Returns the format.
 fn record_run(program: &str, files: &Path, flags: &[&str]) -> u8 {
-    let mut cluster = Cluster::stopped(1, &[&["--snapshot-log-bytes=262144"], flags].concat());
+    let mut cluster =
+        Cluster::stopped_on_disk(1, &[&["--snapshot-log-bytes=262144"], flags].concat());
     program.clone_into(&mut cluster.nodes[0].program);
     cluster.start_all();
     // The write waits until a new cluster has raised its feature level.

@@ -75,7 +75,7 @@ impl Arguments {
         }
     }
 
-    /// Returns whether somebody relies on what they asked for, which the short form does not.
+    /// Returns whether cases were selected explicitly.
     fn is_explicit(&self) -> bool {
         self.all || self.only.is_some() || self.power_cuts.is_some()
     }

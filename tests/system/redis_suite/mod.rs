@@ -93,7 +93,7 @@ struct Arguments {
 }
 
 impl Arguments {
-    /// Returns whether somebody relies on what they asked for, which the short form does not.
+    /// Returns whether cases were selected explicitly.
     fn is_explicit(&self) -> bool {
         self.all || !self.files.is_empty()
     }

@@ -174,7 +174,7 @@ impl Cluster {
         Self::stopped_in(scratch::directory(), size, extra)
     }
 
-    /// As [`Cluster::stopped`], but always in the system's temporary directory, for benchmarks.
+    /// As [`Cluster::stopped`], but always in the system's temporary directory.
     pub fn stopped_on_disk(size: usize, extra: &[&str]) -> Self {
         Self::stopped_in(tempfile::tempdir().unwrap(), size, extra)
     }

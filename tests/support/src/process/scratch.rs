@@ -22,6 +22,7 @@ pub(super) fn is_in_memory() -> bool {
     static IS_USABLE: LazyLock<bool> = LazyLock::new(|| {
         remove_abandoned();
         std::env::var_os("TMPDIR").is_none()
+            && available_memory() >= Some(FREE_BYTES_MIN)
             && access(TMPFS, Access::WRITE_OK).is_ok()
             && statvfs(TMPFS).is_ok_and(|it| {
                 it.f_bavail * it.f_frsize >= FREE_BYTES_MIN && it.f_flag.bits() & NO_EXEC == 0
@@ -32,6 +33,12 @@ pub(super) fn is_in_memory() -> bool {
 
 pub(super) fn directory() -> TempDir {
     if is_in_memory() { TempDir::with_prefix_in(PREFIX, TMPFS) } else { TempDir::new() }.unwrap()
+}
+
+fn available_memory() -> Option<u64> {
+    let info = fs::read_to_string("/proc/meminfo").ok()?;
+    let kibibytes = info.split_once("MemAvailable:")?.1.split_whitespace().next()?;
+    Some(kibibytes.parse::<u64>().ok()? << 10)
 }
 
 fn remove_abandoned() {
