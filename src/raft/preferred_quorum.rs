@@ -101,6 +101,17 @@ impl Raft {
         if !self.options.asks_quorum_first {
             return;
         }
+        // Usually exactly the preferred followers have responded, and they stay preferred.
+        let is_unchanged = |(id, peer): (&NodeId, &Progress)| {
+            if leader.preferred.followers.contains(id) {
+                has_answered(peer) && peer.state() == ProgressState::Replicate
+            } else {
+                !has_answered(peer)
+            }
+        };
+        if leader.peers.values().any(&has_answered) && leader.peers.iter().all(is_unchanged) {
+            return;
+        }
         // Rank responders first, and among them the currently preferred. The leader always counts,
         // even if its disk was slowest, because it writes anyway.
         let rank = |id: NodeId| {

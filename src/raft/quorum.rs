@@ -21,8 +21,8 @@ pub(super) fn quorum_reached<T: Ord + Copy>(
     value: impl Fn(NodeId) -> T,
 ) -> T {
     let reached = |servers: &BTreeSet<NodeId>| {
-        let values: Vec<T> = servers.iter().map(|id| value(*id)).collect();
-        (!values.is_empty()).then(|| majority_reached(&values))
+        let values = || servers.iter().map(|id| value(*id)).collect::<Vec<T>>();
+        (!servers.is_empty()).then(|| majority_reached(&values()))
     };
     let halves = [reached(&configuration.voters), reached(&configuration.outgoing)];
     halves.into_iter().flatten().min().expect("a configuration must have at least one voter")

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use raftkv_frontends::Member;
 use raftkv_storage::members::{Addresses, ClusterStatus, Incarnation, Roster};
-use raftkv_storage::types::{ClusterId, Configuration, NodeId};
+use raftkv_storage::types::{ClusterId, Configuration, EntryId, NodeId};
 
 use super::cluster::ClusterView;
 use crate::node::peers::address_book::{AddressBook, Answer};
@@ -26,6 +26,8 @@ pub(crate) struct Members {
     configuration: Configuration,
     roster: Arc<Roster>,
     leader: Option<NodeId>,
+    /// The end of the log at the last comparison. Only a change of the log changes the members.
+    last: EntryId,
     /// The first member that has called an empty node whose flags name no other.
     finder: Option<NodeId>,
     is_outdated: bool,
@@ -47,6 +49,7 @@ impl Members {
             configuration: Configuration::bootstrap([]),
             roster: Arc::default(),
             leader: None,
+            last: EntryId::default(),
             finder: None,
             is_outdated: true,
             has_logged_second_cluster: false,
@@ -61,10 +64,12 @@ impl Members {
         transport: &mut Transport,
         shared: &Shared,
     ) {
+        let last = replica.raft().last();
+        let is_same_log = std::mem::replace(&mut self.last, last) == last;
         let is_current = Arc::ptr_eq(&self.roster, replica.roster())
             && (self.leader, self.own.cluster) == (replica.raft().leader(), view.identity())
             && self.own.incarnation == replica.claimed_incarnation()
-            && self.configuration == *replica.raft().configuration();
+            && (is_same_log || self.configuration == *replica.raft().configuration());
         if std::mem::take(&mut self.is_outdated) || !is_current {
             replica.advertise(self.own.addresses.clone());
             self.follow(replica, view.identity());

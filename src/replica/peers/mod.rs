@@ -2,8 +2,6 @@
 
 pub(super) mod report;
 
-use std::collections::BTreeSet;
-
 use raftkv_ops::limits::Limits;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::members::Addresses;
@@ -84,8 +82,8 @@ impl Peers {
     }
 
     /// Forgets the nodes that are not members.
-    pub(super) fn retain(&mut self, members: &BTreeSet<NodeId>) {
-        self.known.retain(|id, _| members.contains(id));
+    pub(super) fn retain(&mut self, is_member: impl Fn(&NodeId) -> bool) {
+        self.known.retain(|id, _| is_member(id));
     }
 
     /// Returns the known peers that vote.
@@ -156,9 +154,12 @@ impl Peers {
         self.known.values().map(Peer::supported_level).fold(own, FeatureLevel::min)
     }
 
-    /// Returns the last report of each other voter. Learners have no say in the cluster's limits.
-    fn voter_reports(&self, raft: &Raft) -> impl Iterator<Item = &Report> {
-        self.voters(raft).filter_map(|(_, peer)| peer.report())
+    /// Returns the smallest of `own` and the other voters' limits. Learners do not count.
+    fn smallest<T: Ord + Copy>(&self, raft: &Raft, own: T, limit: impl Fn(&Report) -> T) -> T {
+        self.iter().fold(own, |smallest, (id, peer)| match peer.report().map(&limit) {
+            Some(limit) if limit < smallest && raft.configuration().is_voter(id) => limit,
+            _ => smallest,
+        })
     }
 
     /// Returns whether every other voter has sent a report.
@@ -188,8 +189,11 @@ impl Peers {
     /// Returns the smallest memory limit of the known voters.
     pub(crate) fn smallest_maxmemory(&self, raft: &Raft) -> Option<u64> {
         let own = self.own.filter(|_| raft.configuration().is_voter(raft.id()));
-        let settings = self.voter_reports(raft).map(|report| report.settings).chain(own);
-        settings.map(|settings| settings.maxmemory).filter(|bytes| *bytes > 0).min()
+        // Zero means no limit, so it sorts last.
+        let order = |settings: Settings| (settings.maxmemory == 0, settings.maxmemory);
+        let (is_unlimited, bytes) =
+            self.smallest(raft, own.map_or((true, 0), order), |peer| order(peer.settings));
+        (!is_unlimited).then_some(bytes)
     }
 
     /// Returns the largest entry that every voter accepts at a feature level.
@@ -207,7 +211,6 @@ impl Peers {
         // Below level 6, a voter that has not reported may run a release with the base limits.
         let limits = if level < FeatureLevel::V6 { limits.base() } else { limits };
         let own = limit(limits.entry_bytes(), limits.value_bytes());
-        let reports = self.voter_reports(raft);
-        reports.map(|peer| limit(peer.entry_bytes_max, peer.value_bytes_max)).fold(own, usize::min)
+        self.smallest(raft, own, |peer| limit(peer.entry_bytes_max, peer.value_bytes_max))
     }
 }

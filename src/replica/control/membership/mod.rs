@@ -19,7 +19,7 @@ use raftkv_storage::keyspace::admin::roster_entry;
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
 use raftkv_storage::members::{Addresses, MemberRequest, Roster};
 use raftkv_storage::outcome::{Error, Unavailable};
-use raftkv_storage::types::{NodeId, Term};
+use raftkv_storage::types::{Configuration, NodeId, Term};
 
 use crate::raft::{Change, Raft, Role, Write};
 use crate::replica::clock::Clock;
@@ -187,12 +187,14 @@ impl Membership {
     /// Logs a roster if the configuration or the advertised addresses differ from the last one.
     fn update_roster(&mut self, writes: &Writes, cx: &mut Context<'_>) {
         let configuration = cx.raft.configuration();
-        let members = configuration.members();
-        if members.len() == self.roster().members.len()
-            && members.iter().all(|id| self.is_recorded(*id, cx))
+        let Configuration { voters, outgoing, learners, .. } = configuration;
+        if outgoing.is_empty()
+            && voters.len() + learners.len() == self.roster().members.len()
+            && voters.iter().chain(learners).all(|id| self.is_recorded(*id, cx))
         {
             return;
         }
+        let members = configuration.members();
         let mut roster = Roster::clone(self.roster());
         for id in self.roster().members.keys().filter(|id| !members.contains(id)) {
             roster.remove(*id);

@@ -77,9 +77,10 @@ impl Monitor {
 
     /// Adapts the peer table, the clock quorum and the disk loss fence to the current members.
     pub(super) fn follow_members(&mut self, raft: &mut Raft, clock: &mut Clock) {
-        let members = raft.configuration().members();
-        self.peers.retain(&members);
-        self.held_votes.retain(|id, _| members.contains(id));
+        let members = raft.configuration();
+        let is_member = |id: &NodeId| members.is_voter(*id) || members.learners.contains(id);
+        self.peers.retain(is_member);
+        self.held_votes.retain(|id, _| is_member(id));
         clock.set_members(raft.configuration(), majority(raft));
         raft.set_reconfigured(!self.peers.confirm_founders(raft));
     }
