@@ -10,13 +10,16 @@ import { resultOf, run } from "./workload.mjs";
 
 // Long enough that no window ends during a run.
 const WINDOW = "36500 d";
+// After its timeout, 5 s by default, the library allows a request without an answer. That time
+// includes loading Node's HTTP client, while all other applications start too.
+const TIMEOUT_MS = 40_000;
 
 const redis = Redis.fromEnv();
 const limiters = Object.entries({
   fixed: Ratelimit.fixedWindow(2, WINDOW),
   sliding: Ratelimit.slidingWindow(2, WINDOW),
   bucket: Ratelimit.tokenBucket(1, WINDOW, 2),
-}).map(([prefix, limiter]) => new Ratelimit({ redis, limiter, prefix }));
+}).map(([prefix, limiter]) => new Ratelimit({ redis, limiter, prefix, timeout: TIMEOUT_MS }));
 
 async function request(number, expected) {
   const responses = await Promise.all(limiters.map((limiter) => limiter.limit(`user ${number}`)));
