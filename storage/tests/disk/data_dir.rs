@@ -252,7 +252,7 @@ fn other_formats_are_upgraded_or_refused() {
     assert_eq!(data.segment(), 7);
     assert_eq!(std::fs::read_to_string(&path).unwrap(), today);
     drop(data);
-    for format in ["format 1", "format 9"] {
+    for format in ["format 1", "format 10"] {
         std::fs::write(&path, of_format(format)).unwrap();
         let refused = DataDir::open_for_repair(dir.path(), node("A")).unwrap_err().to_string();
         assert!(refused.contains("written by another version"), "{refused}");
@@ -282,6 +282,8 @@ fn format_rises_with_the_feature_level_and_is_never_lowered() {
     assert!(says("format 7") && data.feature_level() == 5);
     data.record_feature_level(6).unwrap();
     assert!(says("format 8") && data.feature_level() == 6);
+    data.record_feature_level(7).unwrap();
+    assert!(says("format 9") && data.feature_level() == 7);
     drop(data);
     std::fs::write(&path, "damaged").unwrap();
     let mut data = DataDir::open_for_repair(dir.path(), node("A")).unwrap();

@@ -28,8 +28,10 @@ impl FeatureLevel {
     /// limits the working memory of XCLAIM and of all reads whose replies are recorded. Adds the
     /// commands and options that Redis 8.6 and 8.8 gave the existing types, and the JSON type.
     pub const V6: Self = Self(6);
+    /// Corrects the results of transactions, WATCH and search queries; see `docs/upgrades.md`.
+    pub const V7: Self = Self(7);
     /// The highest level that this build can apply.
-    pub const LATEST: Self = Self::V6;
+    pub const LATEST: Self = Self::V7;
 
     /// Returns the Redis version whose commands a cluster at this level has.
     #[must_use]
