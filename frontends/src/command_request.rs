@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 use bytes::Bytes;
 use raftkv_storage::keyspace::acl::Caller;
@@ -24,6 +25,8 @@ pub struct CommandRequest {
     pub(crate) has_node_token: bool,
     pub(crate) db: DbIndex,
     pub(crate) key: Option<Arc<dyn RetryKey>>,
+    /// The bytes of JSON that the response can still take, if it has a limit.
+    pub(crate) capacity: Option<Arc<AtomicUsize>>,
     /// Receives one outcome per command, in order. If it closes early, the rest are unknown.
     pub(crate) outcomes: mpsc::Sender<Vec<CommandOutcome>>,
 }

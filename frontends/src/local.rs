@@ -100,6 +100,7 @@ impl Pipeline {
             has_node_token: false,
             db,
             key: None,
+            capacity: None,
             outcomes,
         });
         let collect = async move {

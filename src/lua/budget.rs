@@ -32,6 +32,7 @@ struct State {
     max_output_bytes: Cell<usize>,
     reserved_bytes: Cell<usize>,
     is_memory_exceeded: Cell<bool>,
+    reached_limit: Cell<Option<String>>,
     generation: Cell<u64>,
 }
 
@@ -44,6 +45,7 @@ impl Budget {
             max_output_bytes: Cell::new(DEFAULT_MAX_OUTPUT_BYTES),
             reserved_bytes: Cell::new(0),
             is_memory_exceeded: Cell::new(false),
+            reached_limit: Cell::new(None),
             generation: Cell::new(0),
         }))
     }
@@ -62,6 +64,7 @@ impl Budget {
     /// of the global `cjson`.
     pub fn reset(&self) {
         self.0.is_memory_exceeded.set(false);
+        self.0.reached_limit.set(None);
         self.0.generation.set(self.generation() + 1);
     }
 
@@ -72,6 +75,15 @@ impl Budget {
 
     pub(super) fn set_memory_exceeded(&self) {
         self.0.is_memory_exceeded.set(true);
+    }
+
+    /// Records the message of a fixed limit that Redis lacks, which discards the script's writes.
+    pub(super) fn note_limit(&self, message: &str) {
+        self.0.reached_limit.set(Some(message.to_owned()));
+    }
+
+    pub(super) fn take_reached_limit(&self) -> Option<String> {
+        self.0.reached_limit.take()
     }
 
     /// Starts an empty reservation.

@@ -120,6 +120,13 @@ impl<'a, 'h> Calls<'a, 'h> {
         Ok(reply)
     }
 
+    /// Reports a limit that Redis lacks, and returns its error; see [`Host::note_limit`].
+    pub(super) fn note_limit(&mut self, message: &str) -> Reply {
+        let error = Reply::error(format!("ERR {message}"));
+        self.host.note_limit(error.clone());
+        error
+    }
+
     /// Returns whether the script's user may make a call.
     pub(super) fn permits(&self, command: &Spec, args: &[&[u8]]) -> bool {
         self.host.caller().is_none_or(|caller| caller.user().authorize(command, args).is_ok())
@@ -138,7 +145,7 @@ impl<'a, 'h> Calls<'a, 'h> {
         }
     }
 
-    fn check(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
+    fn check(&mut self, spec: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
         let has = |flag| spec.flags.contains(flag);
         let bytes_max = self.host.value_bytes_max();
         Err(if !spec.accepts(args.len()) {
@@ -151,8 +158,8 @@ impl<'a, 'h> Calls<'a, 'h> {
         } else if self.denies_growth && has(Flags::DENYOOM) {
             OUT_OF_MEMORY
         } else if args.iter().any(|arg| arg.len() > bytes_max) {
-            Reply::error(format!(
-                "ERR argument is longer than {bytes_max} bytes (--max-value-bytes)"
+            self.note_limit(&format!(
+                "argument is longer than {bytes_max} bytes (--max-value-bytes)"
             ))
         } else {
             return Ok(());

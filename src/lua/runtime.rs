@@ -206,8 +206,14 @@ impl Runtime {
                 stack.push_nil();
                 stack.set_field(globals, global);
             }
-            result.map_err(|_| errors::script_error(stack, name))?;
-            Ok(from_lua::reply(stack, calls.protocol).unwrap_or(Reply::Null))
+            let reply = match result {
+                Ok(_) => Ok(from_lua::reply(stack, calls.protocol).unwrap_or(Reply::Null)),
+                Err(_) => Err(errors::script_error(stack, name)),
+            };
+            if let Some(message) = stack.meter().budget().take_reached_limit() {
+                calls.note_limit(&message);
+            }
+            reply
         })
     }
 }

@@ -568,13 +568,13 @@ impl Replica {
     fn apply_committed(&mut self, committed: Vec<Entry>) -> Option<Box<Work>> {
         self.applier.enqueue(committed);
         while let Some(entry) = self.applier.next_entry(&self.common.limits) {
-            let write = self.writes.take(entry.id, &mut self.common);
+            let mut write = self.writes.take(entry.id, &mut self.common);
             let clock_ms = self.common.clock.now_ms();
-            if !self.applier.admit_entry(&entry, write.as_ref(), &self.common.limits) {
+            let applied = self.applier.apply(&entry, &mut write, clock_ms, &self.common.limits);
+            let Some(applied) = applied else {
                 control::note_offloaded(&entry, &mut self.parts().0);
                 return Some(Box::new(self.applier.offload(entry, write, clock_ms)));
-            }
-            let applied = self.applier.apply(&entry, write, clock_ms);
+            };
             self.finish_entry(applied);
         }
         if self.applier.can_apply() {

@@ -97,6 +97,7 @@ impl Receiver {
                 if self.admit(job, batch.size(), output) {
                     let mut batch = Arc::unwrap_or_clone(batch);
                     batch.set_origin(NOBODY);
+                    batch.limit_reply_bytes(self.reply_bytes_max);
                     if let Some(dedup_id) = dedup_id {
                         batch.set_dedup_id(dedup_id);
                     }

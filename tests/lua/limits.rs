@@ -108,3 +108,21 @@ fn busy_script_can_be_killed_after_a_write() {
     leader.assert_error(&["SCRIPT", "KILL"], "NOTBUSY");
     assert_eq!(leader.eval("return 1"), ":1");
 }
+
+#[test]
+fn fixed_limits_discard_the_writes_of_a_script_even_inside_pcall() {
+    let mut leader = Leader::new();
+    for beyond in [
+        "redis.call('SET', 'big', string.rep('x', 1048577))",
+        "bit.bor(string.byte(string.rep('x', 7600), 1, -1))",
+        "cmsgpack.unpack(string.rep('x', 7600))",
+        "struct.unpack(string.rep('b', 7600), string.rep('x', 7600))",
+    ] {
+        for call in [beyond.to_owned(), format!("pcall(function() {beyond} end)")] {
+            leader.assert_fails(&format!("redis.call('SET', 'k', 1) {call}"), "none of its writes");
+            assert_eq!(leader.call(&["EXISTS", "k"]), ":0", "{call}");
+        }
+    }
+    let nested = "redis.call('SET', 'k', 1) local t = {} for _ = 1, 300 do t = {t} end return t";
+    leader.assert_fails(nested, "none of its writes");
+}

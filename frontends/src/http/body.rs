@@ -57,6 +57,11 @@ impl Budget {
         Self { bytes, work: Arc::new(Semaphore::new(OFFLOAD_JOBS_MAX)) }
     }
 
+    /// Returns the bytes that are free now.
+    pub(super) fn available(&self) -> usize {
+        self.bytes.available_permits()
+    }
+
     /// Takes a share until the permit is dropped, or fails at once.
     pub(super) fn take(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Failure> {
         let busy = || Failure::Busy("the memory limit for HTTP bodies is reached; retry later");

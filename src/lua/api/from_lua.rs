@@ -37,7 +37,11 @@ impl Converter {
             }
             Value::Boolean(true) => Reply::Integer(1),
             Value::Boolean(false) | Value::Nil | Value::Function | Value::Other => Reply::Null,
-            Value::Table if self.depth == DEPTH_MAX => Reply::error("ERR reached lua stack limit"),
+            Value::Table if self.depth == DEPTH_MAX => {
+                let message = format!("the reply is nested deeper than {DEPTH_MAX} levels");
+                stack.meter().budget().note_limit(&message);
+                Reply::error("ERR reached lua stack limit")
+            }
             Value::Table => return self.table(stack, slot),
         };
         self.charge(stack, reply.bytes())?;

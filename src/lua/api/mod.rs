@@ -104,7 +104,9 @@ fn with_command<T>(
     }
     // The same large string can be passed thousands of times.
     if words.iter().map(|word| word.len()).sum::<usize>() > stack.meter().heap_bytes_max() {
-        return Err("the command's arguments exceed the script memory limit");
+        let message = "the command's arguments exceed the script memory limit";
+        stack.meter().budget().note_limit(message);
+        return Err(message);
     }
     let (name, args) = words
         .split_first()

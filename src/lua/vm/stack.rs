@@ -318,7 +318,9 @@ impl Stack<'_> {
             return Err(self.error("precompiled code is not allowed"));
         }
         if source.len() > SOURCE_BYTES_MAX {
-            return Err(self.error(format!("source is longer than {SOURCE_BYTES_MAX} bytes")));
+            let message = format!("source is longer than {SOURCE_BYTES_MAX} bytes");
+            self.meter().budget().note_limit(&message);
+            return Err(self.error(message));
         }
         // CVE-2025-49844: the parser does not protect the name from collection, but this copy does.
         self.push_string(until_nul(name));

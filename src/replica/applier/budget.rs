@@ -7,7 +7,7 @@ use raftkv_ops::limits::Limits;
 use raftkv_storage::keyspace::command::{Batch, EntryHeader, Reads};
 use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::keyspace::{Cost, Keyspace, Reply};
-use raftkv_storage::types::{Entry, Payload};
+use raftkv_storage::types::Entry;
 
 /// The most stream entries that a blocking read returns from the event loop, over all its keys.
 const INLINE_STREAM_ENTRIES_MAX: usize = 1024;
@@ -30,20 +30,9 @@ impl Budget {
         self.read_cost <= limits.entries_on_loop()
     }
 
-    /// Charges an entry and its leading reads. Returns false if they must be offloaded.
-    pub(super) fn charge_entry(
-        &mut self,
-        entry: &Entry,
-        reads: Option<&Reads>,
-        keyspace: &Keyspace,
-        limits: &Limits,
-    ) -> bool {
-        let Some(cost) = entry_cost(entry, reads, keyspace, limits.entries_on_loop()) else {
-            return false;
-        };
+    pub(super) fn charge_entry(&mut self, entry: &Entry, cost: usize) {
         self.entry_bytes += entry.payload.size();
         self.entry_cost += cost;
-        true
     }
 
     /// Charges reads, which may be an attempt of `call`. Returns false if they must be offloaded.
@@ -61,19 +50,6 @@ impl Budget {
         self.read_cost += cost;
         true
     }
-}
-
-/// Returns how many elements an entry adds or visits; `None` if it must be offloaded.
-fn entry_cost(
-    entry: &Entry,
-    reads: Option<&Reads>,
-    keyspace: &Keyspace,
-    cost_max: usize,
-) -> Option<usize> {
-    let Payload::Command(payload) = &entry.payload else { return Some(0) };
-    let read_cost = reads.map(|reads| keyspace.estimate_cost(reads, cost_max).elements());
-    let entry_cost = keyspace.estimate_entry_cost_after(reads, payload, cost_max);
-    Some(read_cost.unwrap_or(Some(0))? + entry_cost.elements()?)
 }
 
 /// Probes whether a blocking stream read would return too many entries for the event loop.

@@ -33,6 +33,8 @@ pub(crate) struct Applied {
     pub(crate) read_replies: Vec<Reply>,
     pub(crate) replies: Vec<Reply>,
     pub(super) lookups: Lookups,
+    /// The estimated number of elements that it has visited on the event loop.
+    pub(super) cost: usize,
     /// The number of expired keys that the entry has removed.
     pub(super) expired: u64,
     /// The same for hash fields.
@@ -60,31 +62,50 @@ impl Work {
     /// Applies the entry. This may take long.
     #[must_use]
     pub fn run(self) -> Done {
-        let Self { entry, write, clock_ms, mut keyspace } = self;
-        Done { applied: apply(&mut keyspace, &entry, write, clock_ms), keyspace }
+        let Self { entry, mut write, clock_ms, mut keyspace } = self;
+        let applied = apply(&mut keyspace, &entry, &mut write, clock_ms, None);
+        Done { applied: applied.expect("a worker thread has no cost limit"), keyspace }
     }
 }
 
-/// Applies an entry. Replies are built only if a client of this node waits for them.
+/// Applies an entry, and takes its `write`. Replies are built only if there is one. If the entry
+/// exceeds `cost_max`, this changes nothing and returns `None`.
 pub(super) fn apply(
     keyspace: &mut Keyspace,
     entry: &Entry,
-    write: Option<PendingWrite>,
+    write: &mut Option<PendingWrite>,
     clock_ms: u64,
-) -> Applied {
+    cost_max: Option<usize>,
+) -> Option<Applied> {
     let reads = write.as_ref().map(|write| &write.leading_reads).filter(|reads| !reads.is_empty());
+    let read_cost = match reads.zip(cost_max) {
+        Some((reads, cost_max)) => keyspace.estimate_cost(reads, cost_max).elements()?,
+        None => 0,
+    };
     let (read_replies, mut lookups) =
         reads.map(|reads| keyspace.read_counted(reads, clock_ms)).unwrap_or_default();
-    let replies = match &entry.payload {
-        Payload::Command(payload) if write.is_some() => keyspace.apply(entry.id.index, payload),
-        Payload::Command(payload) => {
-            keyspace.apply_without_replies(entry.id.index, payload);
-            Vec::new()
+    let index = entry.id.index;
+    let (replies, cost) = match (&entry.payload, cost_max) {
+        (Payload::Command(payload), Some(cost_max)) => {
+            keyspace.apply_if_light(index, payload, write.is_some(), cost_max)?
         }
-        Payload::Noop | Payload::Configuration(_) => Vec::new(),
+        (Payload::Command(payload), None) if write.is_some() => (keyspace.apply(index, payload), 0),
+        (Payload::Command(payload), None) => {
+            keyspace.apply_without_replies(index, payload);
+            (Vec::new(), 0)
+        }
+        (Payload::Noop | Payload::Configuration(_), _) => (Vec::new(), 0),
     };
     lookups += keyspace.take_lookups();
-    let (expired, expired_fields) = (keyspace.take_expired(), keyspace.take_expired_fields());
-    let (entry, audited) = (entry.id, keyspace.take_audited());
-    Applied { entry, write, read_replies, replies, lookups, expired, expired_fields, audited }
+    Some(Applied {
+        entry: entry.id,
+        write: write.take(),
+        read_replies,
+        replies,
+        lookups,
+        cost: read_cost + cost,
+        expired: keyspace.take_expired(),
+        expired_fields: keyspace.take_expired_fields(),
+        audited: keyspace.take_audited(),
+    })
 }

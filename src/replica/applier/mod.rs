@@ -167,23 +167,13 @@ impl Applier {
         if may_apply { self.backlog.pop_front() } else { None }
     }
 
-    /// Charges an entry to the budget. Returns false if it is too expensive for the event loop.
-    pub(super) fn admit_entry(
-        &mut self,
-        entry: &Entry,
-        write: Option<&PendingWrite>,
-        limits: &Limits,
-    ) -> bool {
-        let reads = write.map(|write| &write.leading_reads);
-        self.budget.charge_entry(entry, reads, &self.keyspace, limits)
-    }
-
     /// Returns whether this iteration may run more reads.
     pub(super) fn has_read_budget(&self, limits: &Limits) -> bool {
         self.budget.allows_read(limits)
     }
 
-    /// As [`Applier::admit_entry`], for reads. `call` is their blocking command, if any.
+    /// Charges reads to the budget. Returns false if they are too expensive for the event loop.
+    /// `call` is their blocking command, if any.
     pub(super) fn admit_reads(
         &mut self,
         reads: &Reads,
@@ -193,15 +183,20 @@ impl Applier {
         self.budget.charge_reads(reads, call, &self.keyspace, limits)
     }
 
+    /// Applies an entry and takes its `write`, unless it is too expensive for the event loop.
     pub(super) fn apply(
         &mut self,
         entry: &Entry,
-        write: Option<PendingWrite>,
+        write: &mut Option<PendingWrite>,
         clock_ms: u64,
-    ) -> Applied {
+        limits: &Limits,
+    ) -> Option<Applied> {
         let origin = self.origin(entry, write.as_ref()).unwrap_or(NOBODY);
         self.keyspace.changes().attribute(origin);
-        entry::apply(&mut self.keyspace, entry, write, clock_ms)
+        let cost_max = Some(limits.entries_on_loop());
+        let applied = entry::apply(&mut self.keyspace, entry, write, clock_ms, cost_max)?;
+        self.budget.charge_entry(entry, applied.cost);
+        Some(applied)
     }
 
     /// Adds an applied entry to the audit events and the key statistics.

@@ -76,13 +76,21 @@ impl Writes {
     }
 
     /// Checks a write against the memory limit, adds the blocked clients that it may unblock, and
-    /// appends it. While scripts run, holds it instead. Returns false if it was refused.
+    /// appends it. While scripts run, holds it instead. A transaction that may reach a limit runs
+    /// like a script. Returns false if it was refused.
     pub(super) fn submit(
         &mut self,
         request: RequestId,
         mut batch: Batch,
         cx: &mut Context<'_>,
     ) -> bool {
+        if self.scripts.has_thread()
+            && cx.leadership.is_some()
+            && cx.applier.keyspace().needs_speculation(&batch, cx.limits.logged_value_bytes())
+        {
+            self.submit_script(request, batch, cx);
+            return true;
+        }
         if self.scripts.holds_writes() {
             self.scripts.hold(request, batch);
             return true;

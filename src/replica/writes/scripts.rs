@@ -150,6 +150,8 @@ pub(super) struct Scripts {
     /// The number of the running job, and its requests.
     running: Option<(u64, Vec<RequestId>)>,
     last_job: u64,
+    /// Whether the caller has ever offered to run a job. One that sends no scripts need not.
+    has_thread: bool,
     /// Whether the next job waits for entries to be applied. Writes are then held too, or they
     /// could starve it.
     is_stalled: bool,
@@ -166,6 +168,10 @@ impl Scripts {
 
     pub(super) fn is_running(&self) -> bool {
         self.running.is_some()
+    }
+
+    pub(super) fn has_thread(&self) -> bool {
+        self.has_thread
     }
 
     pub(super) fn holds_writes(&self) -> bool {
@@ -218,6 +224,7 @@ impl Scripts {
         blocked: &mut BlockedClients,
         cx: &mut Context<'_>,
     ) -> Option<ScriptWork> {
+        self.has_thread = true;
         if self.queue.is_empty() || self.is_running() || cx.raft.is_transferring() {
             return None;
         }

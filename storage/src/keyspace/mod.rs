@@ -86,6 +86,7 @@ pub mod command {
     pub use super::engine::batch::steps::{Step, StepKind, WATCHED_KEY_CHANGED};
     pub use super::engine::entry::{Commands, DecodeError, EntryHeader, decode, time_entry};
     pub use super::engine::keyspace::is_valid;
+    pub use super::engine::own_limits::is_discarded;
     pub use super::engine::reads::Reads;
     pub use super::spec::args::Args;
     pub use super::spec::command::{Handler, Spec};
@@ -194,7 +195,7 @@ pub mod waits {
 
 /// Optimistic locking for WATCH and EXEC.
 pub mod watch {
-    pub use super::engine::requests::watch::{guard, versions};
+    pub use super::engine::requests::watch::{guard, start, versions};
     #[allow(deprecated)]
     pub use crate::deprecated::see;
 }

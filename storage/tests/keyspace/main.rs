@@ -51,6 +51,7 @@ mod strings;
 mod table;
 mod txn;
 mod users;
+mod watch;
 mod working_memory;
 mod zsets;
 mod zsets_redis;

@@ -11,7 +11,7 @@ use raftkv_frontends::Routing;
 use raftkv_frontends::backend::Store;
 use raftkv_frontends::resp::scanner::{ProtocolError, Scanner};
 use raftkv_frontends::resp::{Options, Server};
-use raftkv_storage::keyspace::command::{Flags, lookup};
+use raftkv_storage::keyspace::command::{Batch, Flags, lookup};
 use raftkv_storage::keyspace::watch;
 use raftkv_storage::keyspace::{DbIndex, Reply};
 use raftkv_test_mock::resp::{Memory, request, talk_to};
@@ -255,7 +255,7 @@ impl Model {
             return text.into();
         }
         for (db, key, seen) in watched {
-            if self.see(db, &key).await != seen {
+            if self.has_changed(db, &key, seen).await {
                 return if self.is_resp3 { b"_\r\n".to_vec() } else { b"*-1\r\n".to_vec() };
             }
         }
@@ -297,6 +297,14 @@ impl Model {
     }
 
     async fn see(&self, db: DbIndex, key: &[u8]) -> Reply {
-        self.kv.execute(watch::versions(&[key]).in_database(db)).await.unwrap().pop().unwrap()
+        self.kv.execute(watch::start(&[key]).in_database(db)).await.unwrap().pop().unwrap()
+    }
+
+    async fn has_changed(&self, db: DbIndex, key: &[u8], seen: Reply) -> bool {
+        let Reply::Array(seen) = seen else { panic!("WATCH has failed") };
+        let Reply::Bulk(token) = &seen[0] else { panic!("a token is a string") };
+        let mut guard = Batch::new();
+        watch::guard(&mut guard, &[key, token]);
+        self.kv.execute(guard.in_database(db)).await.unwrap() != [Reply::Ok]
     }
 }

@@ -20,7 +20,7 @@ fn new_cluster_starts_at_the_latest_level_also_with_two_of_three() {
     let mut cluster = Cluster::reporting(&[0, 0, 0]);
     cluster.cut_off.insert(node("C"));
     cluster.elect();
-    assert_eq!(levels(&mut cluster), [6, 6, 1]);
+    assert_eq!(levels(&mut cluster), [7, 7, 1]);
 }
 
 #[test]
@@ -38,8 +38,8 @@ fn upgrade_is_explicit_and_needs_every_member() {
     assert!(refusal.contains("node A is unreachable"), "{refusal}");
     cluster.cut_off.clear();
     assert_eq!(levels(&mut cluster), [1, 1, 1]);
-    assert_eq!(cluster.administer(next, AdminAction::Upgrade), Ok(6));
-    assert_eq!(levels(&mut cluster), [6, 6, 6]);
+    assert_eq!(cluster.administer(next, AdminAction::Upgrade), Ok(7));
+    assert_eq!(levels(&mut cluster), [7, 7, 7]);
 }
 
 #[test]

@@ -4,6 +4,7 @@ use raftkv_storage::keyspace::Reply::{self, Integer, Null};
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::{Batch, Step, StepKind};
 use raftkv_storage::keyspace::memory::TRANSACTION_OUT_OF_MEMORY;
+use raftkv_storage::keyspace::watch;
 use raftkv_storage::outcome::Error;
 use raftkv_storage::types::NodeId;
 use raftkv_test_replicas::replicas::{Cluster, batch, bulk, pair, upgraded};
@@ -185,4 +186,61 @@ fn memory_limit_refuses_a_transaction_and_not_its_neighbours() {
     let refused = TRANSACTION_OUT_OF_MEMORY;
     assert_eq!(replies, [Integer(1), refused.clone(), refused, Integer(1)]);
     assert_eq!(cluster.run(leader, "EXISTS a b c d"), Ok(vec![Integer(1)]));
+}
+
+#[test]
+fn large_replies_are_not_logged_and_a_retry_still_gets_them() {
+    let (mut cluster, old) = upgraded();
+    let members: String = (0..500).map(|number| format!(" member{number}")).collect();
+    cluster.run(old, &format!("SETRANGE page 100000 x; SADD set{members}")).unwrap();
+    let mut request = joined(&[
+        "GET page; INCR n; SRANDMEMBER set 200; SRANDMEMBER set 200",
+        "EVAL s 0 DEL page | ABORT",
+        "MULTI SPOP set 200; APPEND page y; GET page; EVAL s 0 INCR n",
+        "SELECT 1; GET page; SELECT 0; GETDEL page; SMEMBERS set",
+    ]);
+    request.set_dedup_id(id(1, 0));
+    let first = cluster.submit_batch(old, request.clone());
+    evaluate(&mut cluster, old);
+    let replies = cluster.outcome(first).unwrap().clone().unwrap();
+    assert_eq!(replies.len(), request.len());
+    let bytes = cluster.logs[&old].last().unwrap().payload.size();
+    assert!(bytes < 500, "{bytes}");
+
+    cluster.cut_off.insert(old);
+    let new = cluster.elect();
+    request.set_dedup_id(id(1, 1));
+    let retry = cluster.submit_batch(new, request);
+    evaluate(&mut cluster, new);
+    assert!(cluster.outcome(retry) == Some(&Ok(replies)));
+    cluster.assert_converges();
+}
+
+#[test]
+fn large_reply_of_a_script_without_writes_shares_no_entry() {
+    let (mut cluster, leader) = upgraded();
+    cluster.run(leader, "SETRANGE page 100000 x").unwrap();
+    let steps = ["INCR n", "EVAL s 0 GET page", "INCR n"];
+    for (sequence, steps) in (1..).zip([&steps[..], &steps[1..]]) {
+        let mut request = joined(steps);
+        request.set_dedup_id(id(sequence, 0));
+        let request = cluster.submit_batch(leader, request);
+        evaluate(&mut cluster, leader);
+        assert_eq!(cluster.outcome(request).unwrap().as_ref().map(Vec::len), Ok(1));
+        assert!(cluster.logs[&leader].last().unwrap().payload.size() < 500);
+    }
+}
+
+#[test]
+fn watch_ignores_a_key_of_the_same_name_in_another_database() {
+    let (mut cluster, leader) = upgraded();
+    for (between, commits) in [("SELECT 1; INCR k", true), ("INCR k", false)] {
+        let mut steps = joined(&["INCR k", between, "MULTI SET x 1"]).steps().to_vec();
+        steps.insert(1, Step::new(watch::versions(&[b"k"]), StepKind::Watch));
+        steps[1..3].iter_mut().for_each(|step| step.is_bound = true);
+        let request = cluster.submit_batch(leader, Batch::join(steps));
+        evaluate(&mut cluster, leader);
+        let replies = cluster.outcome(request).unwrap().as_ref().unwrap();
+        assert_eq!(replies[3] == Reply::Ok, commits, "{between}");
+    }
 }

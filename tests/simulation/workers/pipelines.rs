@@ -20,6 +20,10 @@ enum Action {
     Script,
     KilledScript,
     Transaction,
+    /// A transaction that reaches the limit on strings, and must have no effect.
+    Oversized,
+    /// A read whose reply the replicas compute for a retry.
+    Range,
     Push,
     BlockingPop,
     Watch,
@@ -60,6 +64,10 @@ impl Pipeliner {
                     let between = self.random.pick(&[Get, Increment, Script, KilledScript, Push]);
                     self.pending.extend([(Watch, true), (between, true), (Transaction, false)]);
                 }
+                Get if self.random.one_in(2) => {
+                    self.pending.extend([(Push, false), (Range, false)])
+                }
+                Transaction if self.random.one_in(3) => self.pending.push_back((Oversized, false)),
                 action => self.pending.push_back((action, false)),
             }
         }
@@ -80,6 +88,12 @@ impl Pipeliner {
                 let commands = vec![words(&format!("INCR {counter}")); 2];
                 Commands::Transaction { seen: Vec::new(), commands }
             }
+            Action::Oversized => {
+                let lines = [format!("INCR {counter}"), format!("SETRANGE {counter} 99999999 x")];
+                let commands = lines.iter().map(|line| words(line)).collect();
+                Commands::Transaction { seen: Vec::new(), commands }
+            }
+            Action::Range => one(format!("LRANGE {counter}:list 0 -1")),
             Action::Push => one(format!("RPUSH {counter}:list x")),
             Action::BlockingPop => one(format!("BRPOPLPUSH {counter}:list {counter}:done 0")),
             Action::Watch => Commands::Watch(vec![counter.into()]),
@@ -137,6 +151,12 @@ impl Model {
                     _ => vec![self.increment(), self.increment()],
                 };
             }
+            Action::Oversized => {
+                let text = "EXECABORT Transaction discarded because of: string exceeds maximum \
+                            allowed size (proto-max-bulk-len)";
+                return vec![Reply::error(text); 2];
+            }
+            Action::Range => Reply::Array((0..self.elements).map(|_| Reply::bulk("x")).collect()),
             Action::Push => {
                 self.elements += 1;
                 Reply::Integer(self.elements)

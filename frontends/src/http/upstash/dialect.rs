@@ -47,6 +47,10 @@ impl Dialect for Upstash {
         self.entries.arrange(outcomes)
     }
 
+    fn plain_bytes(&self, bytes: usize) -> usize {
+        if matches!(self.encoding, Encoding::Base64) { bytes / 4 * 3 } else { bytes }
+    }
+
     fn write_reply(&self, reply: &Reply, output: impl io::Write) -> serde_json::Result<()> {
         match reply.in_protocol(false) {
             Reply::Error(text) => {

@@ -52,6 +52,7 @@ pub(super) async fn start(
         has_node_token: requester.login.has_node_token,
         db: DbIndex::ZERO,
         key: None,
+        capacity: None,
         outcomes,
     };
     let (server, stopped) = (app.dispatcher()?, Arc::clone(app));

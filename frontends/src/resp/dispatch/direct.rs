@@ -42,7 +42,8 @@ pub(crate) async fn run(shared: &Shared, client: &Arc<Client>, request: CommandR
         has_key: key.is_some(),
         is_transaction: matches!(purpose, Purpose::Transaction),
         sink: Collector::new(context, outcomes),
-        dispatcher: Dispatcher::new(context, session).for_direct(DirectRequest::new(key)),
+        dispatcher: Dispatcher::new(context, session)
+            .for_direct(DirectRequest::new(key, request.capacity)),
         pipeline: Pipeline::collecting(&commands.input),
     };
     runner.dispatcher.begin_requests();

@@ -8,6 +8,7 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use raftkv_storage::keyspace::command::{Batch, Flags, Spec};
@@ -32,17 +33,22 @@ pub(super) const HALTED: Reply = Reply::Error(Cow::Borrowed(b"ERR the request ha
 /// The progress of a request that has no connection; see [`direct`](super::direct).
 pub(super) struct DirectRequest {
     key: Option<Arc<dyn RetryKey>>,
+    capacity: Option<Arc<AtomicUsize>>,
     /// The number of commands that the store has answered.
     answered: usize,
     halt: Option<Halt>,
 }
 
 impl DirectRequest {
-    pub(super) fn new(key: Option<Arc<dyn RetryKey>>) -> Self {
-        Self { key, answered: 0, halt: None }
+    pub(super) fn new(key: Option<Arc<dyn RetryKey>>, capacity: Option<Arc<AtomicUsize>>) -> Self {
+        Self { key, capacity, answered: 0, halt: None }
     }
 
-    fn attach_key(&self, batch: &mut Batch) {
+    /// Gives a batch the request's limit on replies and its idempotency key.
+    fn prepare(&self, batch: &mut Batch, level: FeatureLevel) {
+        if let Some(capacity) = self.capacity.as_ref().filter(|_| level >= FeatureLevel::V7) {
+            batch.limit_reply_text(capacity.load(Ordering::Relaxed));
+        }
         if let Some(key) = &self.key {
             key.attach(batch, self.answered);
         }
@@ -222,7 +228,7 @@ impl<'a> Executor<'a> {
             () = shared.pause.wait(|| classify::may_write(&batch)) => {
                 let (started, has_writes) = (Instant::now(), batch.has_writes());
                 if let Some(request) = &self.direct {
-                    request.attach_key(&mut batch);
+                    request.prepare(&mut batch, shared.backend.store.feature_level());
                 }
                 let result = shared.backend.store.execute(batch).await;
                 let (duration, is_read) = (started.elapsed(), !has_writes && result.is_ok());

@@ -4,9 +4,9 @@ use std::io;
 use std::time::Instant;
 
 use raftkv_storage::keyspace::acl::TRANSACTION_DENIED;
-use raftkv_storage::keyspace::command::{Batch, Pieces, Spec, WATCHED_KEY_CHANGED};
+use raftkv_storage::keyspace::command::{Batch, Pieces, Spec, WATCHED_KEY_CHANGED, is_discarded};
 use raftkv_storage::keyspace::memory::TRANSACTION_OUT_OF_MEMORY;
-use raftkv_storage::keyspace::{DbIndex, Reply, watch};
+use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply, watch};
 
 use super::context::Context;
 use super::executor::Executor;
@@ -55,7 +55,9 @@ pub(super) fn watch_batch(
         return Err(Reply::error("ERR WATCH inside MULTI is not allowed"));
     }
     transaction.check_watch(keys, context.shared.options.max_request_bytes)?;
-    let mut batch = watch::versions(keys).in_database(*db);
+    let has_touches = context.shared.backend.store.feature_level() >= FeatureLevel::V7;
+    let read = if has_touches { watch::start } else { watch::versions };
+    let mut batch = read(keys).in_database(*db);
     login.attach_caller(&mut batch);
     Ok((batch, keys.first().map_or(errors::NO_KEY_SLOT, |key| errors::slot(key))))
 }
@@ -287,8 +289,10 @@ pub(super) fn check_replies(
     if replies.last() == Some(&WATCHED_KEY_CHANGED) {
         return Err((Reply::NullArray, CallStatus::Done));
     }
-    let is_refusal =
-        |reply: &mut Reply| [TRANSACTION_OUT_OF_MEMORY, TRANSACTION_DENIED].contains(reply);
+    let is_discarded = is_discarded(&replies);
+    let is_refusal = |reply: &mut Reply| {
+        is_discarded || [TRANSACTION_OUT_OF_MEMORY, TRANSACTION_DENIED].contains(reply)
+    };
     if let Some(refusal) = replies.pop_if(is_refusal) {
         return Err((refusal, CallStatus::Failed));
     }

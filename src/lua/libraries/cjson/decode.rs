@@ -112,7 +112,8 @@ impl Parser<'_> {
     fn new_table(&self, depth: usize) -> Result<Table> {
         if depth > self.max_depth {
             let position = self.lexer.position();
-            return Err(Error::message(format!(
+            let error = if depth > MAX_DEPTH { Error::Limit } else { Error::Message };
+            return Err(error(format!(
                 "Found too many nested data structures ({depth}) at character {position}"
             )));
         }

@@ -69,7 +69,8 @@ impl Encoder<'_> {
 
     fn table(&mut self, table: &Table, depth: usize) -> Result<()> {
         if depth > self.settings.encode_max_depth.min(MAX_DEPTH) {
-            return Err(Error::message(format!("Cannot serialise, excessive nesting ({depth})")));
+            let error = if depth > MAX_DEPTH { Error::Limit } else { Error::Message };
+            return Err(error(format!("Cannot serialise, excessive nesting ({depth})")));
         }
         let mark = table.metatable().map(|metatable| metatable.raw_get::<bool>(ARRAY_MARK));
         let length = match mark.transpose()? {

@@ -27,7 +27,7 @@ pub(super) fn unpack(call: &Call<'_>, limit: i64, offset: i64) -> Result<MultiVa
     let mut values = MultiValue::new();
     while !reader.rest.is_empty() && (!is_partial || values.len() < limit) {
         if values.len() == MAX_VALUES {
-            return Err(Error::message(TOO_MANY_VALUES));
+            return Err(Error::Limit(TOO_MANY_VALUES.into()));
         }
         values.push_back(reader.value(0)?);
     }
@@ -125,7 +125,7 @@ impl Reader<'_> {
     /// the length of an array that contains nil.
     fn new_table(&self, depth: usize) -> Result<Table> {
         if depth > MAX_DEPTH {
-            return Err(Error::message(format!("Input is nested deeper than {MAX_DEPTH} levels.")));
+            return Err(Error::Limit(format!("Input is nested deeper than {MAX_DEPTH} levels.")));
         }
         Ok(self.call.lua.create_table()?)
     }

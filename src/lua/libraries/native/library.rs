@@ -4,7 +4,7 @@ use mlua::{Function, IntoLuaMulti, Lua, MultiValue, Table};
 
 use super::call::{Call, STEPS_PER_VALUE};
 use super::error::{Error, Result};
-use super::trampoline;
+use super::trampoline::{self, MAX_VALUES};
 use crate::lua::budget::Budget;
 
 /// A table of functions under construction. Only for use before scripts run: each callback has a
@@ -31,7 +31,12 @@ impl Library<'_> {
     pub(crate) fn callback(&self, body: Body) -> mlua::Result<Callback> {
         let budget = self.budget.clone();
         let function = self.lua.create_function(move |lua, (state, args): (_, MultiValue)| {
-            let spent = budget.spend((1 + args.len()) * STEPS_PER_VALUE).map_err(Error::from);
+            let spent = match args.len() {
+                count @ ..=MAX_VALUES => {
+                    budget.spend((1 + count) * STEPS_PER_VALUE).map_err(Error::from)
+                }
+                _ => Err(Error::Limit(format!("too many arguments (limit is {MAX_VALUES})"))),
+            };
             let results = spent.and_then(|()| body(&Call { lua, budget: &budget, state, args }));
             Ok(results.unwrap_or_else(|error| trampoline::failure(lua, &budget, error)))
         });

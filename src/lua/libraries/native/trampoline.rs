@@ -40,6 +40,10 @@ pub(super) fn failure(lua: &Lua, budget: &Budget, error: Error) -> MultiValue {
     };
     let (code, value) = match error {
         Error::Message(text) => message(WITH_LINE, text.as_bytes()),
+        Error::Limit(text) => {
+            budget.note_limit(&text);
+            message(WITH_LINE, text.as_bytes())
+        }
         Error::Argument(position, text) => message(position as c_int, &text),
         Error::Value(value) => (UNCHANGED, value),
         Error::Exhausted(Exhausted::Memory) => (OUT_OF_MEMORY, Value::Nil),
@@ -67,10 +71,9 @@ unsafe extern "C-unwind" fn trampoline(state: *mut ffi::lua_State) -> c_int {
     // frame owns nothing, so errors may jump over it. Only `failure` produces the marker, and it
     // pairs `WITH_LINE` and argument positions with a string.
     unsafe {
-        let (arguments, limit) = (ffi::lua_gettop(state), MAX_VALUES as c_int);
-        if arguments > limit {
-            return ffi::luaL_error(state, c"too many arguments (limit is %d)".as_ptr(), limit);
-        }
+        // One argument too many is enough for the callback to refuse the call.
+        let arguments = ffi::lua_gettop(state).min(MAX_VALUES as c_int + 1);
+        ffi::lua_settop(state, arguments);
         for upvalue in 1..=2 {
             ffi::lua_pushvalue(state, ffi::lua_upvalueindex(upvalue));
             ffi::lua_insert(state, upvalue);

@@ -87,7 +87,7 @@ fn unpack(call: &Call<'_>) -> Result<MultiValue> {
         };
         values.extend(value);
         if values.len() > MAX_VALUES {
-            return Err(Error::message("stack overflow (too many results)"));
+            return Err(Error::Limit("stack overflow (too many results)".into()));
         }
         offset = data.len() - rest.len();
     }

@@ -25,6 +25,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("generic", &[F::CAT_KEYSPACE]).of
         .tips(&["nondeterministic_output"])
         .work(WHOLE),
     Spec::write_key(80, "restore", -4, restore)
+        .limited_if(|_| true)
         .with(&[F::DENYOOM, F::CAT_DANGEROUS])
         .grows(Growth::Derived)
         .key_flags(&["OW update"])

@@ -67,11 +67,13 @@ pub(super) const SPECS: &[Spec] = &Family::new("generic", &[F::CAT_KEYSPACE]).of
         "nondeterministic_output",
     ]),
     Spec::write(72, "rename", 3, rename)
+        .moves_values()
         .grows(Growth::Bookkeeping)
         .keys_at(1, 2, 1)
         .key_flags(&["RW access delete", "OW update"])
         .since("1.0.0"),
     Spec::write(73, "renamenx", 3, renamenx)
+        .moves_values()
         .with(&[F::FAST])
         .grows(Growth::Bookkeeping)
         .keys_at(1, 2, 1)
@@ -79,6 +81,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("generic", &[F::CAT_KEYSPACE]).of
         .since("1.0.0")
         .dry_run_if(ANY),
     Spec::write(74, "copy", -3, copy)
+        .moves_values()
         .with(&[F::DENYOOM])
         .grows(Growth::Derived)
         .keys_at(1, 2, 1)
@@ -86,6 +89,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("generic", &[F::CAT_KEYSPACE]).of
         .since("6.2.0")
         .validated_by(|args| CopyOptions::parse(args).map(drop)),
     Spec::write_key(81, "move", 3, move_key)
+        .moves_values()
         .with(&[F::FAST])
         .key_flags(&["RW access update"])
         .dry_run_if(ANY)

@@ -14,6 +14,7 @@ use crate::keyspace::spec::flags::Flags as F;
 
 pub(super) const SPECS: &[Spec] = &[
     Spec::write(82, "swapdb", 3, swapdb)
+        .moves_values()
         .audited_at_apply(|args, _| Some(Audited::new("SWAPDB", args)))
         .with(&[F::FAST, F::CAT_KEYSPACE, F::CAT_DANGEROUS])
         .doc("server", "4.0.0"),

@@ -85,30 +85,35 @@ impl ChangeRecorder {
     #[inline]
     pub(super) fn put(&mut self, db: DbIndex, key: &[u8], value: Value<'_>, store: &Store) {
         self.feed.put(db, key, value, store);
-        self.changes.note(key);
+        self.changes.note(Some(db), key);
     }
 
     /// Records a string that was edited in place, and is now in `store`.
     pub(super) fn edit_str(&mut self, db: DbIndex, key: &[u8], store: &Store) {
         self.feed.edit_str(db, key, store);
-        self.changes.note(key);
+        self.changes.note(Some(db), key);
     }
 
     /// Records a change of a collection's elements.
     pub(super) fn edit_collection(&mut self, db: DbIndex, key: &[u8], type_name: &'static str) {
         self.feed.note(db, EventKind::Put, key, type_name);
-        self.changes.note(key);
+        self.changes.note(Some(db), key);
     }
 
-    /// Records a change of a key's deadline or consumer groups, which the change feed omits.
+    /// Records a change of a key's deadline, which the change feed omits.
+    pub(super) fn edit_deadline(&mut self, db: DbIndex, key: &[u8]) {
+        self.changes.note(Some(db), key);
+    }
+
+    /// Records a change that the change feed and WATCH omit, such as one of consumer groups.
     pub(crate) fn edit_metadata(&mut self, key: &[u8]) {
-        self.changes.note(key);
+        self.changes.note(None, key);
     }
 
     /// Records a key that a command has removed.
     pub(super) fn remove(&mut self, db: DbIndex, item: &Item) {
         self.feed.remove(db, item);
-        self.changes.note(item.key());
+        self.changes.note(Some(db), item.key());
     }
 
     /// Records a key that active expiry has removed.

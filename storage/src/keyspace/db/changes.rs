@@ -10,6 +10,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use crate::keyspace::primitives::db_index::DbIndex;
+
 /// The origin of a change that no client is responsible for.
 pub const NOBODY: u64 = 0;
 
@@ -26,6 +28,9 @@ pub struct Change {
     pub origin: u64,
 }
 
+/// A changed key, after its database if the change counts for WATCH.
+pub(crate) type Followed = (Option<DbIndex>, Bytes);
+
 /// The changes since they were last taken.
 #[derive(Debug, Default)]
 pub struct Changes {
@@ -35,7 +40,7 @@ pub struct Changes {
     bytes: usize,
     count: u64,
     /// While an entry serves blocked clients: the changed keys that it has yet to examine.
-    followed: Option<VecDeque<Bytes>>,
+    followed: Option<VecDeque<Followed>>,
 }
 
 impl Changes {
@@ -93,15 +98,15 @@ impl Changes {
     }
 
     /// Takes the next key of that queue. A key may occur more than once.
-    pub(crate) fn next_followed(&mut self) -> Option<Bytes> {
+    pub(crate) fn next_followed(&mut self) -> Option<Followed> {
         self.followed.as_mut()?.pop_front()
     }
 
     /// Records that a command has changed a key.
-    pub(super) fn note(&mut self, key: &[u8]) {
+    pub(super) fn note(&mut self, db: Option<DbIndex>, key: &[u8]) {
         self.count += 1;
         if let Some(followed) = &mut self.followed {
-            followed.push_back(Bytes::copy_from_slice(key));
+            followed.push_back((db, Bytes::copy_from_slice(key)));
         }
         if self.is_enabled {
             self.add(Some(Bytes::copy_from_slice(key)), self.origin);

@@ -16,6 +16,7 @@
 //! tag 13   = clock offset i64                            absent if zero
 //! tag 20   = subkey channels u8                          absent if empty
 //! tag 21   = search indexes                              see `search::catalog`
+//! tag 22   = touched keys                                see `touches`
 //! ```
 //!
 //! An unknown tag is an error: a replica that skipped a section would diverge.
@@ -29,6 +30,7 @@ use super::imports::Imports;
 use super::level::FeatureLevel;
 use super::scratch::budget;
 use super::scripts::ScriptStore;
+use super::touches::{Touch, Touches};
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::encoding::{
     corrupt, invalid, read_array, read_bytes, read_u64, write_bytes,
@@ -55,6 +57,7 @@ const IDEMPOTENCY: u8 = 12;
 const CLOCK_OFFSET: u8 = 13;
 const SUBKEY_CHANNELS: u8 = 20;
 const INDEXES: u8 = 21;
+const TOUCHES: u8 = 22;
 
 /// Cluster-wide state that only log entries change. FLUSHALL drops only its search indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -85,6 +88,7 @@ pub struct ClusterState {
     pub(crate) imports: Imports,
     pub(crate) idempotency: Arc<IdempotencyTable>,
     pub(crate) indexes: Catalog,
+    pub(crate) touches: Touches,
 }
 
 impl ClusterState {
@@ -103,6 +107,13 @@ impl ClusterState {
     /// Returns whether hash events are published with their fields.
     pub(crate) fn notifies_fields(&self) -> bool {
         !self.subkey_channels.is_empty() && self.notified_events.contains(EventClasses::HASH)
+    }
+
+    /// Records a change for WATCH.
+    pub(crate) fn touch(&mut self, touch: Touch) {
+        if self.level >= FeatureLevel::V7 {
+            self.touches.push(touch);
+        }
     }
 
     /// Scales down a budget for the temporary memory of one request if the nodes are small.
@@ -137,7 +148,7 @@ impl ClusterState {
         self.level > FeatureLevel::V1
     }
 
-    /// Writes the sections. The digest omits the recorded replies of requests. It also omits
+    /// Writes the sections. The digest omits recorded replies and touched keys. It also omits
     /// the roster, so that a restored cluster has the digest of its backup.
     pub(crate) fn write_to(&self, output: &mut impl Write, is_snapshot: bool) -> io::Result<()> {
         write_section(LEVEL, &self.level.0.to_le_bytes(), output)?;
@@ -169,6 +180,9 @@ impl ClusterState {
             write_section(SUBKEY_CHANNELS, &[self.subkey_channels.bits()], output)?;
         }
         write_section(INDEXES, &self.indexes.encode()?, output)?;
+        if is_snapshot {
+            write_section(TOUCHES, &self.touches.encode(), output)?;
+        }
         output.write_all(&[END])
     }
 
@@ -217,6 +231,7 @@ impl ClusterState {
                         channels.ok_or_else(|| corrupt("unknown subkey channel"))?;
                 }
                 INDEXES => state.indexes = Catalog::decode(section)?,
+                TOUCHES => state.touches = Touches::decode(section)?,
                 _ => return Err(invalid(format!("unknown cluster state section {tag}"))),
             }
             if !section.is_empty() {

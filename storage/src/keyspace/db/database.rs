@@ -11,19 +11,25 @@ use super::cluster_state::ClusterState;
 use super::defragment::{Cursor, Progress};
 use super::item::{Item, Written};
 use super::tables::Tables;
+use super::touches::Touch;
+use super::trie::Replaced;
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::deadline::Deadline;
 use crate::keyspace::primitives::event_classes::EventClasses;
+use crate::keyspace::primitives::hash;
 use crate::keyspace::search::catalog::Listing;
 use crate::keyspace::values::collection::Kind;
 use crate::keyspace::values::content::Content;
 use crate::keyspace::values::hash::Hash;
+use crate::keyspace::values::value::Value;
 use crate::types::Index;
 
 /// The most expired keys and hash fields that one entry removes.
 pub(crate) const REMOVED_MAX: usize = 1024;
 /// An expired key counts as one more for each this many bytes that it frees in search indexes.
 const INDEX_BYTES_PER_KEY: u64 = 256;
+/// The most bytes of collections that one entry frees on the event loop.
+const FREED_BYTES_MAX: usize = 4 << 20;
 
 /// The keys, their expiry index and the cluster state.
 #[derive(Debug, Default)]
@@ -31,6 +37,8 @@ pub(crate) struct Database {
     tables: Tables,
     /// Large deleted values, to be freed off the event loop.
     garbage: Vec<Garbage>,
+    /// The size of the collections that the current entry has removed.
+    freed_bytes: usize,
     /// Whether the current entry runs on a worker thread, which can free large values itself.
     is_offloaded: bool,
     /// Whether this is a fork that will be discarded.
@@ -83,6 +91,7 @@ impl Database {
         Self {
             tables: self.tables.clone(),
             garbage: Vec::new(),
+            freed_bytes: 0,
             is_offloaded: true,
             is_speculative: true,
             recorder: self.recorder.fork(),
@@ -100,7 +109,7 @@ impl Database {
     }
 
     pub(crate) fn end_entry(&mut self) {
-        self.is_offloaded = false;
+        (self.is_offloaded, self.freed_bytes) = (false, 0);
         self.recorder.feed.end_entry();
     }
 
@@ -137,16 +146,16 @@ impl Database {
         self.tables.next_deadline().map(|(deadline, _)| deadline)
     }
 
-    /// Creates or overwrites a key. Returns the deadline of the key that it has replaced.
-    pub(crate) fn put(&mut self, db: DbIndex, key: &[u8], written: Written<'_>) -> Option<u64> {
+    /// Creates or overwrites a key. Returns its previous state, without the value.
+    pub(crate) fn put(&mut self, db: DbIndex, key: &[u8], written: Written<'_>) -> Replaced {
         let table = self.tables.get_mut(db);
         self.recorder.feed.expire_overwritten(db, key, table);
-        let replaced = table.put(key, written);
+        let mut replaced = table.put(key, written);
         self.recorder.put(db, key, written.value, &table.store);
-        if let Some(large) = replaced.large {
+        if let Some(large) = replaced.large.take() {
             self.discard(large);
         }
-        replaced.deadline
+        replaced
     }
 
     /// Edits the item of a string, if the key exists.
@@ -185,7 +194,12 @@ impl Database {
     pub(crate) fn set_deadline(&mut self, db: DbIndex, key: &[u8], deadline: Option<Deadline>) {
         let table = self.tables.get_mut(db);
         if let Some(replaced) = table.store.set_deadline(key, deadline) {
-            self.recorder.edit_metadata(key);
+            if replaced.is_some() || deadline.is_some() {
+                self.recorder.edit_deadline(db, key);
+                self.cluster.touch(Touch::of_key(db, hash::position(key)));
+            } else {
+                self.recorder.edit_metadata(key);
+            }
             table.deadlines.change(key, replaced, deadline.map(Deadline::ms));
         }
     }
@@ -200,10 +214,17 @@ impl Database {
     /// Removes a key without recording a change.
     fn unlink(&mut self, db: DbIndex, key: &[u8]) -> Option<Item> {
         let item = self.tables.get_mut(db).remove(key)?;
-        if let Some(large) = item.large() {
-            self.discard(large);
-        }
+        self.release(&item);
         Some(item)
+    }
+
+    /// Leaves a removed value to another thread if it is large, or if the entry has removed many.
+    fn release(&mut self, item: &Item) {
+        let Value::Collection(collection) = item.value() else { return };
+        self.freed_bytes += collection.content().footprint();
+        if self.freed_bytes > FREED_BYTES_MAX || item.large().is_some() {
+            self.discard(collection.clone());
+        }
     }
 
     /// Removes up to [`REMOVED_MAX`] expired keys and hash fields, earliest first, in the entry at
@@ -233,9 +254,7 @@ impl Database {
         let removed = self.tables.get_mut(db).remove_earliest();
         let removed = removed.expect("every deadline belongs to a key of the store");
         self.recorder.expire_key(&self.cluster, db, &removed);
-        if let Some(large) = removed.large() {
-            self.discard(large);
-        }
+        self.release(&removed);
     }
 
     /// Records the expiry of the fields that `remove` removes from the hash at a key, and deletes
@@ -308,6 +327,7 @@ impl Database {
         let both = [one, other];
         for db in both {
             self.cluster.swapped_at[usize::from(db.get())] = index;
+            self.cluster.touch(Touch::of_database(db));
             let outdated = std::mem::take(&mut self.tables.get_mut(db).indexes);
             if !outdated.is_empty() {
                 self.discard(outdated);

@@ -24,5 +24,6 @@ pub(super) mod scratch;
 pub(super) mod scripts;
 pub(super) mod snapshot;
 pub(super) mod tables;
+pub(super) mod touches;
 pub(super) mod trie;
 pub(super) mod writer;

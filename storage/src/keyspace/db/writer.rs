@@ -14,10 +14,12 @@ use super::lookups::Lookups;
 use super::reader::Reader;
 use super::scratch::Usage;
 use super::tables::Tables;
+use super::touches::Touch;
 use super::trie::Store;
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::deadline::Deadline;
 use crate::keyspace::primitives::event_classes::EventClasses;
+use crate::keyspace::primitives::hash;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::values::collection::Kind;
 use crate::keyspace::values::hash::Hash;
@@ -146,6 +148,8 @@ impl Writer<'_> {
         if has_changed && !value.should_delete() {
             let collection = value.into_collection();
             self.put(key, Value::Collection(&collection), None);
+        } else if has_changed {
+            database.cluster_mut().touch(Touch::of_key(self.db, hash::position(key)));
         }
         Ok(result)
     }
@@ -172,11 +176,11 @@ impl Writer<'_> {
         }
         if let Some(database) = self.database.change() {
             let written = Written { value, version: self.index, deadline };
-            if database
-                .put(self.db, key, written)
-                .is_some_and(|deadline| deadline <= self.expiry_time)
-            {
-                database.recorder.expired_keys += 1;
+            let replaced = database.put(self.db, key, written);
+            let had_expired = replaced.deadline.is_some_and(|it| it <= self.expiry_time);
+            database.recorder.expired_keys += u64::from(had_expired);
+            if replaced.is_new || had_expired {
+                database.cluster_mut().touch(Touch::of_key(self.db, replaced.position));
             }
         }
     }

@@ -1,17 +1,22 @@
 //! Cost estimation: decides whether a request runs on the event loop or on a worker thread.
 //!
 //! The estimate uses the commands' arguments and the sizes of their keys. It never affects results.
+//!
+//! An entry's earlier commands change the keys of its later ones. If that could matter, the entry
+//! runs under a savepoint, and each command is estimated again just before it runs.
 
 use super::batch::Batch;
 use super::edit_cost;
 use super::entry::{Commands, Prelude};
 use super::reads::Reads;
 use crate::keyspace::commands::internal::serve;
+use crate::keyspace::db::database::REMOVED_MAX;
 use crate::keyspace::db::messages::MessageLog;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags;
+use crate::keyspace::spec::memory::Growth;
 use crate::keyspace::spec::work::{BYTES_PER_ELEMENT, WorkEstimate};
 use crate::keyspace::values::content::Content;
 use crate::keyspace::values::list::List;
@@ -77,19 +82,40 @@ pub(super) fn of_step(
     batch.commands().into_iter().map(cost).sum()
 }
 
-/// Estimates commands. Each argument also counts as one element. With `messages`, so does the
-/// work of counting the receivers of PUBLISH. The replies to `leading_reads` may share strings that
-/// the commands edit; the work of those reads is not included.
+/// Estimates commands from the keys as they are before the first one; see [`estimate`].
 pub(super) fn of_commands<'a>(
+    reader: &Reader<'_>,
+    leading_reads: Option<&'a Reads>,
+    commands: Commands<'a>,
+    messages: Option<&MessageLog>,
+    elements_max: usize,
+) -> Cost {
+    estimate(reader, leading_reads, commands, messages, elements_max)
+        .map_or(Cost::Heavy, |estimate| Cost::Light(estimate.elements))
+}
+
+/// The work of some commands, in elements.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Estimate {
+    /// The work if no command changed the keys of a later one.
+    pub(super) elements: usize,
+    /// The most that such changes may add.
+    pub(super) margin: usize,
+}
+
+/// Estimates commands, or returns `None` above `elements_max`. Each argument also counts as one
+/// element. With `messages`, so does the work of counting the receivers of PUBLISH. The replies to
+/// `leading_reads` may share strings that the commands edit; their own work is not included.
+pub(super) fn estimate<'a>(
     reader: &Reader<'_>,
     leading_reads: Option<&'a Reads>,
     mut commands: Commands<'a>,
     messages: Option<&MessageLog>,
     elements_max: usize,
-) -> Cost {
+) -> Option<Estimate> {
     // Few arguments can be much work: a sorted set copies and hashes a member several times.
     if commands.rest.len() >= Batch::LARGE_BYTES {
-        return Cost::Heavy;
+        return None;
     }
     let Prelude { cost: measured, effects, .. } = commands.prelude().unwrap_or_default();
     // The effects of a script are never rolled back, so their transaction marker shares no string.
@@ -98,57 +124,169 @@ pub(super) fn of_commands<'a>(
     }
     let (mut args, mut total) = (Args::default(), measured.unwrap_or(0) as usize);
     let (all, mut here, mut has_edits) = (commands.clone(), commands.clone(), false);
-    let has_indexes = !reader.cluster.indexes.is_empty();
+    let mut drift = Drift { has_indexes: !reader.cluster.indexes.is_empty(), ..Drift::default() };
     while let Ok(Some((spec, count))) = commands.skip() {
+        let before = total;
         total = total.saturating_add(count);
         if total > elements_max || spec.is_heavy() {
-            return Cost::Heavy;
+            return None;
         }
-        if has_indexes && spec.is_write() {
-            total = total.saturating_add(of_indexing(reader, here.clone(), &mut args));
-        }
-        if let Some(messages) = messages.filter(|_| spec.flags.contains(Flags::PUBSUB)) {
+        if has_variable_cost(spec) || drift.has_indexes && spec.is_write() {
+            let earlier_bytes = all.rest.len() - here.rest.len();
             let _ = here.next(&mut args);
-            total = total.saturating_add(messages.publish_cost(args.at(0)));
-        } else if spec.cost.edit_end.is_some() {
-            has_edits = true;
-        } else if spec.copies() && spec.cost.work.is_none() {
-            let _ = here.next(&mut args);
-            if has_large_end(&reader.select(here.db()), args.at(0)) {
-                return Cost::Heavy;
+            let reader = reader.select(here.db());
+            let work = spec.cost.work.filter(|_| measured.is_none());
+            let indexing = of_indexing(&reader, spec, &args);
+            let own = of_command(&reader, spec, work, &args, messages, elements_max);
+            total = total.saturating_add(indexing).saturating_add(own);
+            has_edits |= spec.cost.edit_end.is_some();
+            if indexing > 0 {
+                drift.margin = drift.margin.saturating_add(earlier_bytes);
             }
-        } else if let Some(work) = spec.cost.work.filter(|_| measured.is_none()) {
-            let _ = here.next(&mut args);
-            total = total.saturating_add(of_call(
-                &reader.select(here.db()),
-                spec,
-                work,
-                &args,
-                elements_max,
-            ));
-        }
-        if total > elements_max {
-            return Cost::Heavy;
+            let added = before.saturating_add(earlier_bytes / BYTES_PER_ELEMENT);
+            drift.note(spec, work, args.from(0), added, elements_max);
         }
         here = commands.clone();
     }
-    if has_edits {
+    if has_edits && total <= elements_max {
         let runs = leading_reads.map(Reads::commands).into_iter().chain([all]);
         total = total.saturating_add(edit_cost::of_edits(reader, runs));
     }
-    if total > elements_max { Cost::Heavy } else { Cost::Light(total) }
+    // Blocked calls are listed first, but run after the commands and without a further check.
+    let is_light = total <= elements_max && !(drift.has_moved && drift.has_blocking_call);
+    is_light.then_some(Estimate { elements: total, margin: drift.margin })
 }
 
-/// Estimates the work of updating the search indexes for the next command, which is a write.
-fn of_indexing<'a>(reader: &Reader<'_>, mut commands: Commands<'a>, call: &mut Args<'a>) -> usize {
-    let Ok(Some(spec)) = commands.next(call) else { return 0 };
-    let (table, args) = (reader.tables.get(commands.db()), call.from(0));
+/// How far the commands so far may have moved the keys from the state that estimates see.
+#[derive(Debug, Default)]
+struct Drift {
+    has_indexes: bool,
+    /// Whether any key may now have any size.
+    has_moved: bool,
+    /// Whether there is a blocking command whose work depends on its keys.
+    has_blocking_call: bool,
+    /// The length, in elements, to which edits may have extended a string.
+    reach: usize,
+    margin: usize,
+}
+
+impl Drift {
+    /// Notes the next command. The arguments of earlier ones have `added` so many elements.
+    fn note(
+        &mut self,
+        spec: &Spec,
+        work: Option<WorkEstimate>,
+        args: &[&[u8]],
+        added: usize,
+        elements_max: usize,
+    ) {
+        let unbounded = work.filter(|work| work(args, usize::MAX) > elements_max);
+        let depends_on_keys = unbounded.is_some()
+            || spec.copies()
+            || spec.cost.extra_work.is_some()
+            || self.has_indexes && spec.is_write();
+        if self.has_moved && depends_on_keys {
+            self.margin = usize::MAX;
+        } else if let Some(end) = spec.cost.edit_end {
+            self.reach = self.reach.max(end(args, 0) / BYTES_PER_ELEMENT);
+        } else if let Some(work) = unbounded.filter(|_| added > 0) {
+            let keys = spec.keys(args).count().max(1);
+            let more = work(args, added.saturating_add(self.reach).saturating_mul(keys));
+            self.margin = self.margin.saturating_add(more);
+        }
+        let changes_indexes = spec.is_write() && spec.access.prefixes.is_some();
+        self.has_blocking_call |= spec.blocks_on.is_some() && unbounded.is_some();
+        self.has_indexes |= changes_indexes;
+        self.has_moved |=
+            changes_indexes || spec.cost.moves_values || spec.growth(args) == Growth::Derived;
+    }
+}
+
+fn has_variable_cost(spec: &Spec) -> bool {
+    spec.cost.work.is_some()
+        || spec.cost.extra_work.is_some()
+        || spec.cost.moves_values
+        || spec.copies()
+        || spec.flags.contains(Flags::PUBSUB)
+}
+
+/// The work of an entry that is checked between its commands.
+#[derive(Debug)]
+pub(super) struct Meter {
+    pub(super) spent: usize,
+    pub(super) elements_max: usize,
+}
+
+impl Meter {
+    /// Adds the command that runs next on `reader`. Returns whether the entry is still light.
+    pub(super) fn admit(&mut self, reader: &Reader<'_>, spec: &Spec, call: &Args<'_>) -> bool {
+        let edit = spec.cost.edit_end.map_or(0, |end| edit_cost::of_edit(reader, end, call));
+        let left = self.elements_max.saturating_sub(self.spent);
+        let own = of_command(reader, spec, spec.cost.work, call, None, left);
+        let parts = [call.len(), edit, own, of_indexing(reader, spec, call)];
+        self.spent = parts.into_iter().fold(self.spent, usize::saturating_add);
+        self.spent <= self.elements_max
+    }
+}
+
+/// Estimates a command, apart from its arguments, its string edit and the search indexes.
+fn of_command(
+    reader: &Reader<'_>,
+    spec: &Spec,
+    work: Option<WorkEstimate>,
+    call: &Args<'_>,
+    messages: Option<&MessageLog>,
+    elements_max: usize,
+) -> usize {
+    let own = if let Some(messages) = messages.filter(|_| spec.flags.contains(Flags::PUBSUB)) {
+        messages.publish_cost(call.at(0))
+    } else if spec.cost.edit_end.is_some() {
+        0
+    } else if spec.copies() && spec.cost.work.is_none() {
+        if has_large_end(reader, call.at(0)) { usize::MAX } else { 0 }
+    } else {
+        work.map_or(0, |work| of_call(reader, spec, work, call, elements_max))
+    };
+    let extra = spec.cost.extra_work.and_then(|count| count(reader, call.from(0)));
+    own.saturating_add(extra.unwrap_or(0))
+}
+
+/// Estimates the work of updating the search indexes for a command.
+fn of_indexing(reader: &Reader<'_>, spec: &Spec, call: &Args<'_>) -> usize {
+    if !spec.is_write() || reader.cluster.indexes.is_empty() {
+        return 0;
+    }
+    let args = call.from(0);
     let keys: Vec<&[u8]> = spec.keys(args).map(|place| call.at(place)).collect();
     // An internal command may change keys that its spec does not name.
     if keys.is_empty() && !spec.flags.contains(Flags::INTERNAL) {
         return 0;
     }
-    table.indexes.write_work(&table.store, &keys, args.iter().map(|arg| arg.len()).sum())
+    // MOVE and COPY may put the value under the indexes of another database.
+    let tables = reader.tables.iter().filter(|(db, _)| *db == reader.db || spec.cost.moves_values);
+    let bytes = args.iter().map(|arg| arg.len()).sum();
+    tables.map(|(_, table)| table.indexes.write_work(reader.store, &keys, bytes)).sum()
+}
+
+/// Estimates the removal of expired documents from search indexes, with which an entry begins.
+pub(super) fn of_expiry(reader: &Reader<'_>, elements_max: usize) -> usize {
+    let (now, mut total) = (reader.expiry_time, 0usize);
+    if reader.cluster.indexes.is_empty() || now < reader.cluster.imports.held_until() {
+        return 0;
+    }
+    for (_, table) in reader.tables.iter().filter(|(_, table)| !table.indexes.is_empty()) {
+        let deadlines = [&table.deadlines, &table.field_deadlines].into_iter();
+        let due = deadlines.filter(|it| it.is_due(now)).flat_map(|it| {
+            it.iter().take_while(|(deadline, _)| *deadline <= now).take(REMOVED_MAX)
+        });
+        for (_, key) in due {
+            total = total.saturating_add(table.indexes.write_work(&table.store, &[key], 0));
+            if total > elements_max {
+                return total;
+            }
+        }
+    }
+    total
 }
 
 /// Returns whether a key is a list from which LMOVE might copy a large element.

@@ -124,7 +124,8 @@ impl Keyspace {
         let mut replies = Vec::new();
         for commands in wants_replies.then_some(reads).into_iter().chain([entry]) {
             writer.seed = header.seed;
-            let more = execute::entry(&mut writer, commands, wants_replies, batch.is_atomic());
+            let more =
+                execute::entry(&mut writer, commands, wants_replies, batch.is_atomic(), None);
             replies.extend(more.expect("a batch decodes its own encoding"));
         }
         (!writer.database.is_abandoned()).then_some((replies, writer.lookups?))

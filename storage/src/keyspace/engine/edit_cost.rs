@@ -51,6 +51,11 @@ pub(super) fn of_edits<'a>(
     total
 }
 
+/// Returns the elements that one edit writes or copies.
+pub(super) fn of_edit(reader: &Reader<'_>, end: EditEnd, args: &Args<'_>) -> usize {
+    Prediction::default().edit(reader, end, args) / BYTES_PER_ELEMENT
+}
+
 /// Returns whether one of the commands edits a string that is too long to copy on the event loop.
 pub(super) fn has_long_edit(reader: &Reader<'_>, mut commands: Commands<'_>) -> bool {
     const LONG_BYTES_MIN: usize = 1 << 20;

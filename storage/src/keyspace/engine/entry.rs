@@ -16,6 +16,7 @@
 //! | 412 | length varint, replies | The commands are a script's effects; see [`Prelude::effects`] |
 //! | 413 | elements u32 | The work of the effects, as the leader measured it |
 //! | 414 | [`IdempotencyKey`] | Identifies the request for its client; from feature level 5 |
+//! | 415 | length varint, list | The replies that marker 412 omits; from feature level 7 |
 //!
 //! The decoder accepts any bytes, and allocates nothing for a length that the input does not
 //! contain.
@@ -42,6 +43,7 @@ const DEDUP_ID: u16 = 411;
 const EFFECTS: u16 = 412;
 const COST: u16 = 413;
 const IDEMPOTENCY_KEY: u16 = 414;
+const OMITTED: u16 = 415;
 
 /// Returns the marker that selects a database.
 pub(super) fn select_marker(db: DbIndex) -> [u8; 3] {
@@ -59,8 +61,10 @@ pub(super) struct Prelude<'a> {
     /// Present if the leader has already run the commands and checked the memory limit. It holds
     /// the request's encoded replies if they are to be recorded.
     pub(super) effects: Option<&'a [u8]>,
+    /// The list of the replies that `effects` lacks; see [`logged_replies`](super::logged_replies).
+    pub(super) omitted: &'a [u8],
     /// The elements that the commands visit, if that is many. It only decides which thread applies
-    /// the entry: an estimate would miss the keys that the entry itself creates.
+    /// the entry, and spares the replicas their own checks.
     pub(super) cost: Option<u32>,
 }
 
@@ -70,6 +74,10 @@ impl Prelude<'_> {
             + self.effects.map_or(0, |replies| 2 + varint::len(replies.len()) + replies.len())
             + self.cost.map_or(0, |_| 2 + 4)
             + self.idempotency_key.map_or(0, |_| 2 + IdempotencyKey::BYTES)
+            + match self.omitted.len() {
+                0 => 0,
+                bytes => 2 + varint::len(bytes) + bytes,
+            }
     }
 
     pub(super) fn encode(self, output: &mut Vec<u8>) {
@@ -89,6 +97,10 @@ impl Prelude<'_> {
         if let Some(key) = self.idempotency_key {
             output.extend(IDEMPOTENCY_KEY.to_le_bytes());
             key.encode(output);
+        }
+        if !self.omitted.is_empty() {
+            output.extend(OMITTED.to_le_bytes());
+            varint::put_bytes(output, self.omitted);
         }
     }
 }
@@ -209,7 +221,7 @@ impl<'a> Commands<'a> {
     /// Takes the markers before the next command.
     pub(super) fn prelude(&mut self) -> Result<Prelude<'a>, DecodeError> {
         let mut prelude = Prelude::default();
-        while let Some(marker @ SELECT..=IDEMPOTENCY_KEY) = self.peek_id() {
+        while let Some(marker @ SELECT..=OMITTED) = self.peek_id() {
             self.array::<2>()?;
             match marker {
                 SELECT => {
@@ -221,6 +233,7 @@ impl<'a> Commands<'a> {
                     (prelude.dedup_id, prelude.is_blocking) = (Some(id), self.array()? != [0]);
                 }
                 EFFECTS => prelude.effects = Some(self.arg()?),
+                OMITTED => prelude.omitted = self.arg()?,
                 COST => prelude.cost = Some(u32::from_le_bytes(self.array()?)),
                 _ => {
                     let key = IdempotencyKey::decode(&mut self.rest);
@@ -261,7 +274,7 @@ impl<'a> Commands<'a> {
 
     /// Takes the markers, the ID and the argument count of a command.
     fn head(&mut self) -> Result<Option<(&'static Spec, usize)>, DecodeError> {
-        if let Some(SELECT..=IDEMPOTENCY_KEY) = self.peek_id() {
+        if let Some(SELECT..=OMITTED) = self.peek_id() {
             self.prelude()?;
         }
         if self.rest.is_empty() {

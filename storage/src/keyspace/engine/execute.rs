@@ -2,12 +2,15 @@
 //!
 //! A short request can read a whole large collection, and a pipeline can repeat that thousands of
 //! times. Once the budget is spent, a pipeline's remaining reads are left for the caller to
-//! resubmit. A transaction cannot be split, so its remaining large reads get an error.
+//! resubmit. A transaction cannot be split, so its remaining large reads get an error. If it also
+//! writes, the leader finds that out first; see `own_limits`.
 
 use super::blocking::serve::BlockedCalls;
 use super::blocking::waits::is_nothing;
+use super::cost::Meter;
 use super::dedup::RequestIds;
 use super::entry::{Commands, DecodeError};
+use super::logged_replies::LoggedReplies;
 use super::memory::{
     Admission, OUT_OF_MEMORY, Quota, TRANSACTION_OUT_OF_MEMORY, has_refused_every_write,
 };
@@ -32,15 +35,17 @@ pub(super) const PART_BYTES: usize = 16 << 20;
 /// The reply budget for an entry or a transaction, in bytes. The last reply may exceed it.
 pub(super) const WHOLE_BYTES: usize = 256 << 20;
 /// A reply up to this size is returned even beyond that budget.
-const SMALL_BYTES: usize = 1 << 10;
+pub(super) const SMALL_BYTES: usize = 1 << 10;
 
 /// Runs the commands of a log entry. Returns their replies, then those of the blocked calls.
-/// Without `wants_replies` it may skip reads and omit replies. A dry run stops at the first change.
+/// Without `wants_replies` it may skip reads and omit replies. A dry run stops at the first change,
+/// and a run with a `meter` before the command that exceeds it.
 pub(super) fn entry(
     writer: &mut Writer<'_>,
     mut commands: Commands<'_>,
     wants_replies: bool,
     mut is_transaction: bool,
+    meter: Option<&mut Meter>,
 ) -> Result<Vec<Reply>, DecodeError> {
     let replies = Replies::new(writer.database.cluster().scratch_bytes(WHOLE_BYTES));
     let prelude = commands.prelude()?;
@@ -52,6 +57,8 @@ pub(super) fn entry(
         blocked: None,
         quota: Quota::of(writer),
         wants_replies: wants_replies || records_replies,
+        meter,
+        effects: prelude.effects.map(|logged| LoggedReplies::new(logged, prelude.omitted)),
     };
     if commands.peek_id() == Some(serve::SERVE) {
         let mut args = Args::default();
@@ -78,8 +85,8 @@ pub(super) fn entry(
     if ids.key.take_if(is_refused).is_some() {
         run.replies.all = vec![KEY_OUT_OF_MEMORY];
     }
-    dedup::record(writer, ids, || match (prelude.effects, &run.replies.all[..]) {
-        (Some(replies), _) => Some(replies.to_vec().into()),
+    dedup::record(writer, ids, || match (run.effects, &run.replies.all[..]) {
+        (Some(replies), _) => Some(replies.finish()),
         (None, [reply]) if prelude.is_blocking && is_nothing(reply) => None,
         (None, replies) => Some(dedup::encode(replies)),
     });
@@ -106,11 +113,14 @@ fn usage(writer: &Writer<'_>, records_replies: bool) -> Usage {
 }
 
 /// The execution of one entry.
-struct Run {
+struct Run<'a> {
     replies: Replies,
     blocked: Option<BlockedCalls>,
     quota: Quota,
     wants_replies: bool,
+    meter: Option<&'a mut Meter>,
+    /// Present if the leader has already run the commands.
+    effects: Option<LoggedReplies<'a>>,
 }
 
 /// How the memory limit applies to a run of commands.
@@ -127,12 +137,12 @@ enum Check {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum End {
     Done,
-    /// A watched key has changed, or a dry run has attempted a change.
+    /// A watched key has changed, a dry run has attempted a change, or the meter is exceeded.
     Stopped,
     OutOfMemory,
 }
 
-impl Run {
+impl Run<'_> {
     /// Applies all of the commands or, if the memory limit refuses them, none.
     fn transaction(
         &mut self,
@@ -169,6 +179,9 @@ impl Run {
         while let Some(spec) = prefetcher.next(&mut commands, &mut args, writer.store())? {
             writer.db = commands.db();
             let growth = spec.growth(args.from(0));
+            if self.meter.as_mut().is_some_and(|it| !it.admit(&writer.reader(), spec, &args)) {
+                return Ok(End::Stopped);
+            }
             let reply = if is_pipeline && quota.refuses(growth, writer.used_memory()) {
                 OUT_OF_MEMORY
             } else if writer
@@ -213,10 +226,21 @@ impl Run {
         Ok(End::Done)
     }
 
-    fn command(&self, writer: &mut Writer<'_>, spec: &Spec, args: &Args<'_>) -> Reply {
+    fn command(&mut self, writer: &mut Writer<'_>, spec: &Spec, args: &Args<'_>) -> Reply {
         key_miss::notify(writer, spec, args.from(0));
+        if let Some(effects) = &mut self.effects
+            && let Some(omitted) = effects.next_command()
+        {
+            // The leader has checked the limits.
+            writer.usage.read_bytes_left = None;
+            let seed = std::mem::replace(&mut writer.seed, omitted.seed);
+            let reply = call(writer, spec, args);
+            writer.seed = seed;
+            effects.insert(omitted, &reply);
+            return reply;
+        }
         match spec.handler {
-            Handler::Read(_) if !self.wants_replies => Reply::Null,
+            Handler::Read(_) if !self.wants_replies || self.effects.is_some() => Reply::Null,
             Handler::Read(_) if self.replies.refuses(spec) => replies_too_large(),
             _ => call(writer, spec, args),
         }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::batch::Batch;
 use super::batch::steps::Step;
 use super::blocking::waits::{BlockedCall, Call, WaitQueue};
-use super::cost::{self, Cost};
+use super::cost::{self, Cost, Estimate, Meter};
 use super::entry::{DecodeError, EntryHeader, decode};
 use super::reads::Reads;
 use super::requests::admin::AdminEntry;
@@ -55,24 +55,64 @@ impl Keyspace {
     /// If the payload cannot be decoded, or the entry was already applied. Either is a bug, and
     /// stopping is safer than diverging from the other replicas.
     pub fn apply(&mut self, index: Index, payload: &Bytes) -> Vec<Reply> {
-        let replies = self.run(index, payload, true);
+        let replies = self.run(index, payload, true, None);
         self.database.end_entry();
         replies
     }
 
     /// As [`Keyspace::apply`], but skips reads and discards replies. Followers use this.
     pub fn apply_without_replies(&mut self, index: Index, payload: &Bytes) {
-        self.run(index, payload, false);
+        self.run(index, payload, false, None);
         self.database.end_entry();
     }
 
-    pub(super) fn run(&mut self, index: Index, payload: &Bytes, wants_replies: bool) -> Vec<Reply> {
+    /// Applies an entry if it visits at most about `elements_max` elements. Returns the replies, if
+    /// they are wanted, and that number. A heavier entry changes nothing: apply it on a worker
+    /// thread, after [`Keyspace::offload`].
+    ///
+    /// # Panics
+    ///
+    /// As [`Keyspace::apply`].
+    pub fn apply_if_light(
+        &mut self,
+        index: Index,
+        payload: &Bytes,
+        wants_replies: bool,
+        elements_max: usize,
+    ) -> Option<(Vec<Reply>, usize)> {
+        let Estimate { elements, margin } = self.estimate_entry(None, payload, elements_max)?;
+        let result = if elements.saturating_add(margin) <= elements_max {
+            (self.run(index, payload, wants_replies, None), elements + margin)
+        } else {
+            let (savepoint, before) =
+                (self.database.savepoint(), (self.now, self.applied, self.lookups));
+            let mut meter = Meter { spent: 0, elements_max };
+            let replies = self.run(index, payload, wants_replies, Some(&mut meter));
+            if meter.spent > elements_max {
+                self.database.roll_back(savepoint);
+                (self.now, self.applied, self.lookups) = before;
+                return None;
+            }
+            self.database.commit(savepoint);
+            (replies, meter.spent.max(elements))
+        };
+        self.database.end_entry();
+        Some(result)
+    }
+
+    pub(super) fn run(
+        &mut self,
+        index: Index,
+        payload: &Bytes,
+        wants_replies: bool,
+        meter: Option<&mut Meter>,
+    ) -> Vec<Reply> {
         assert!(index > self.applied, "entry {index} applied after entry {}", self.applied);
         let (header, commands) =
             decode(payload).unwrap_or_else(|error| panic_undecodable(index, error));
         let mut writer = self.begin_entry(index, header, payload);
         writer.lookups = wants_replies.then(Lookups::default);
-        let replies = execute::entry(&mut writer, commands, wants_replies, false)
+        let replies = execute::entry(&mut writer, commands, wants_replies, false, meter)
             .unwrap_or_else(|error| panic_undecodable(index, error));
         let lookups = writer.lookups.unwrap_or_default();
         (self.now, self.applied) = (writer.now, index);
@@ -363,12 +403,24 @@ impl Keyspace {
         payload: &[u8],
         elements_max: usize,
     ) -> Cost {
+        self.estimate_entry(leading_reads, payload, elements_max)
+            .map_or(Cost::Heavy, |estimate| Cost::Light(estimate.elements))
+    }
+
+    fn estimate_entry(
+        &self,
+        leading_reads: Option<&Reads>,
+        payload: &[u8],
+        elements_max: usize,
+    ) -> Option<Estimate> {
         // Apply rejects an undecodable entry at once.
-        let Ok((header, commands)) = decode(payload) else { return Cost::Light(0) };
-        let mut reader = self.reader();
-        reader.expiry_time = self.time_at(header);
-        let messages = Some(&self.database.recorder.messages);
-        cost::of_commands(&reader, leading_reads, commands, messages, elements_max)
+        let Ok((header, commands)) = decode(payload) else { return Some(Estimate::default()) };
+        let reader = Reader { expiry_time: self.time_at(header), ..self.reader() };
+        let expiry = cost::of_expiry(&reader, elements_max);
+        let (messages, left) =
+            (&self.database.recorder.messages, elements_max.checked_sub(expiry)?);
+        let estimate = cost::estimate(&reader, leading_reads, commands, Some(messages), left)?;
+        Some(Estimate { elements: estimate.elements + expiry, ..estimate })
     }
 
     /// Returns how many of the first steps of a joined batch visit at most `elements_max` elements

@@ -1,6 +1,7 @@
 //! Wire encoding of a batch that a follower forwards to the leader.
 //!
 //! ```text
+//! limited = 3 u8 | limit of the replies as text u32 | joined or batch     from feature level 7
 //! joined = 2 u8 | (kind u8 | is_bound u8 | length varint | batch)+        from feature level 6
 //! batch = is_atomic u8 | length varint | caller, if any | length varint | leading reads
 //!       | idempotency key marker, if any | commands from the first write on
@@ -35,6 +36,8 @@ const LEADER_ONLY: [u16; 9] = [
 
 /// The first byte of a joined batch.
 const JOINED: u8 = 2;
+/// The first byte of a batch with [`Batch::limit_reply_text`].
+const LIMITED: u8 = 3;
 /// A kind is encoded as its position here.
 const STEP_KINDS: [StepKind; 3] = [StepKind::Commands, StepKind::Watch, StepKind::Attempt];
 
@@ -43,13 +46,18 @@ impl Batch {
     /// are a transaction.
     #[must_use]
     pub fn to_wire(&self) -> Vec<u8> {
+        let mut output = Vec::new();
+        if let Some(bytes) = self.reply_limits().text_bytes {
+            output.push(LIMITED);
+            output.extend(bytes.get().to_le_bytes());
+        }
         if !self.steps().is_empty() {
-            return encode_steps(self.steps());
+            return encode_steps(self.steps(), output);
         }
         let (reads, written) = self.parts();
         let has_permissions = self.has_scripts() || self.uses_indexes;
         let caller = self.caller().map(|it| it.to_wire(has_permissions)).unwrap_or_default();
-        let mut output = Vec::with_capacity(11 + caller.len() + self.size());
+        output.reserve_exact(11 + caller.len() + self.size());
         output.push(self.is_atomic().into());
         varint::put_bytes(&mut output, &caller);
         varint::put_bytes(&mut output, reads.rest);
@@ -62,6 +70,14 @@ impl Batch {
     /// Decodes [`Batch::to_wire`]. Any bytes are safe; malformed ones give `None`.
     #[must_use]
     pub fn from_wire(input: &[u8]) -> Option<Self> {
+        let [LIMITED, rest @ ..] = input else { return Self::decode_unlimited(input) };
+        let (bytes, rest) = rest.split_first_chunk()?;
+        let mut batch = Self::decode_unlimited(rest)?;
+        batch.limit_reply_text(u32::from_le_bytes(*bytes) as usize);
+        Some(batch)
+    }
+
+    fn decode_unlimited(input: &[u8]) -> Option<Self> {
         match input {
             [JOINED, steps @ ..] => decode_steps(steps).map(Self::join),
             _ => Self::decode_commands(input),
@@ -97,8 +113,8 @@ impl Batch {
     }
 }
 
-fn encode_steps(steps: &[Step]) -> Vec<u8> {
-    let mut output = vec![JOINED];
+fn encode_steps(steps: &[Step], mut output: Vec<u8>) -> Vec<u8> {
+    output.push(JOINED);
     for Step { batch, kind, is_bound } in steps {
         let kind = STEP_KINDS.iter().position(|it| it == kind).expect("every kind is listed");
         output.extend([kind as u8, u8::from(*is_bound)]);

@@ -79,6 +79,8 @@ pub(crate) struct CostHints {
     pub(crate) work: Option<WorkEstimate>,
     pub(crate) edit_end: Option<EditEnd>,
     pub(crate) counted_by: Option<ElementCount>,
+    pub(crate) extra_work: Option<ElementCount>,
+    pub(crate) moves_values: bool,
     dry_run_if: Option<Condition>,
     runs_alone: Option<Condition>,
     pub(crate) uses_key_order: bool,
@@ -89,6 +91,7 @@ pub(crate) struct CostHints {
 pub(crate) struct MemoryUse {
     pub(crate) grows: Growth,
     multiplies_if: Option<Condition>,
+    limited_if: Option<Condition>,
     pub(crate) scratch: Option<Estimate>,
     pub(crate) delivery_scratch: Option<Estimate>,
     pub(crate) demand: Demand,
@@ -538,6 +541,16 @@ impl Spec {
                 self.may_be_costly(args) || self.deliveries(args) > FEW_DELIVERIES
             }
             _ => self.has_memory_estimate(),
+        }
+    }
+
+    /// Returns whether a limit that Redis lacks may refuse the call, other than the limits on the
+    /// length of an edited string and on the working memory of a write.
+    pub(crate) fn may_reach_own_limit(&self, args: &[&[u8]]) -> bool {
+        if self.is_write() {
+            self.memory.limited_if.is_some_and(|condition| condition(args))
+        } else {
+            self.may_walk() || self.is_heavy() || self.needs_estimate(args)
         }
     }
 

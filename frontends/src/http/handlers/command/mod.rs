@@ -104,6 +104,7 @@ pub(in crate::http) async fn run<D: Dialect>(
         has_node_token: requester.login.has_node_token,
         db,
         key: key.map(|key| Arc::new(key) as _),
+        capacity: Some(results.capacity()),
         outcomes,
     });
     let collect = async move {

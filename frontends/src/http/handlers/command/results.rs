@@ -5,6 +5,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use axum::http::Uri;
 use axum::response::Response;
@@ -42,6 +43,11 @@ pub(in crate::http) trait Dialect: Send + 'static {
         outcomes
     }
 
+    /// Returns the size of the plain JSON that fits into `bytes` in this dialect.
+    fn plain_bytes(&self, bytes: usize) -> usize {
+        bytes
+    }
+
     /// Writes the entry for a reply, which may be an error.
     fn write_reply(&self, reply: &Reply, output: impl io::Write) -> serde_json::Result<()>;
 
@@ -65,6 +71,7 @@ pub(super) struct Results<D> {
     /// The error that becomes the whole response.
     failure: Option<Failure>,
     text: Text,
+    capacity: Arc<AtomicUsize>,
 }
 
 impl<D: Dialect> Results<D> {
@@ -87,7 +94,21 @@ impl<D: Dialect> Results<D> {
             is_reply_gone: false,
             failure: None,
             text,
+            capacity: Arc::default(),
         })
+    }
+
+    /// Returns the space for further replies, which follows the response as it grows.
+    pub(super) fn capacity(&self) -> Arc<AtomicUsize> {
+        self.update_capacity();
+        Arc::clone(&self.capacity)
+    }
+
+    fn update_capacity(&self) {
+        let Text { app, bytes, allowed_bytes, .. } = &self.text;
+        let total = app.options.max_results_bytes().min(allowed_bytes + app.budget.available());
+        let left = total.saturating_sub(bytes.len());
+        self.capacity.store(self.dialect.plain_bytes(left), Ordering::Relaxed);
     }
 
     /// Takes the outcomes of the next commands.
@@ -107,6 +128,7 @@ impl<D: Dialect> Results<D> {
         let app = Arc::clone(&self.text.app);
         body::offload_if_large(work_bytes, &app.budget, move || {
             outcomes.into_iter().for_each(|outcome| self.push(outcome));
+            self.update_capacity();
             Ok(self)
         })
         .await

@@ -68,6 +68,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("geo", &[F::CAT_GEO]).of([
         .gated(|args| search::required_level(from(args, 1)))
         .work(WHOLE),
     Spec::write(385, "geosearchstore", -8, geosearchstore)
+        .limited_if(|_| true)
         .stores_result()
         .keys_at(1, 2, 1)
         .key_flags(&["OW update", "RO access"])

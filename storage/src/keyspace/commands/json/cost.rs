@@ -40,6 +40,11 @@ pub(super) fn may_multiply(args: &[&[u8]]) -> bool {
     bytes_of(args) > 1 << 10 || !args.iter().skip(1).step_by(3).all(|path| is_plain(path))
 }
 
+/// Returns whether JSON.SET replaces a whole document by one that is far below every limit.
+pub(super) fn sets_small_document(args: &[&[u8]]) -> bool {
+    matches!(at(args, 1), b"$" | b".") && bytes_of(args) <= 1 << 20
+}
+
 /// Estimates finding the matches of a path among `values`.
 fn of_path(path: &[u8], values: usize) -> usize {
     const FEW_PASSES: usize = 64;

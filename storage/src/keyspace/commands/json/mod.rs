@@ -20,8 +20,11 @@ use crate::keyspace::spec::demand::Demand;
 use crate::keyspace::spec::family::Family;
 use crate::keyspace::spec::flags::Flags as F;
 
+const SET: u16 = 440;
+
 pub(super) const SPECS: &[Spec] = &family([
-    adding(writing(Spec::write_key(440, "json.set", -4, set::set)))
+    adding(writing(Spec::write_key(SET, "json.set", -4, set::set)))
+        .limited_if(|args| !cost::sets_small_document(args))
         .dry_run_if(|args| args.len() > 3),
     Spec::read_key(441, "json.get", -2, get::get)
         .work(cost::of_get)
@@ -88,11 +91,14 @@ const DEBUG: &[Spec] = &Family::new("json", &[]).of([
         .since("1.0.0"),
 ]);
 
-/// Adds the feature level, and the default version and work estimate.
+/// Adds the feature level, and the default version, limits and work estimate.
 const fn family<const N: usize>(mut specs: [Spec; N]) -> [Spec; N] {
     let mut i = 0;
     while i < N {
         specs[i] = specs[i].gated(|_| FeatureLevel::V6);
+        if specs[i].id != SET {
+            specs[i] = specs[i].limited_if(ANY);
+        }
         if specs[i].since.is_empty() {
             specs[i] = specs[i].since("1.0.0");
         }

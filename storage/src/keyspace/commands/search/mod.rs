@@ -68,7 +68,7 @@ const fn read(spec: Spec) -> Spec {
 }
 
 const fn write(spec: Spec) -> Spec {
-    on_index(spec).alone()
+    on_index(spec).alone().limited_if(|_| true)
 }
 
 fn prefixes(reader: &Reader<'_>, name: &[u8]) -> Option<Prefixes> {

@@ -34,6 +34,7 @@ use pattern::{Finder, Found, Pattern};
 
 pub(super) const SPECS: &[Spec] = &[
     Spec::write_key(77, "sort", -2, sort)
+        .limited_if(|_| true)
         .with(&[F::CAT_SET, F::CAT_SORTEDSET, F::CAT_LIST, F::CAT_DANGEROUS])
         .stores_result()
         .key_flags(&["RO access"])

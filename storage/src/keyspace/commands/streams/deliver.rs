@@ -48,6 +48,15 @@ pub(crate) fn missing_group(key: &[u8], group: &[u8]) -> Reply {
     no_group(key, group, " in XREADGROUP with GROUP option")
 }
 
+/// Estimates the work that CLAIM needs to find idle entries.
+pub(super) fn claim_work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
+    let call = Call::parse(args, true, true).ok()?;
+    let ([name, _], min_idle_ms) = (call.group?, call.min_idle_ms?);
+    let latest = reader.expiry_time.saturating_sub(min_idle_ms);
+    let work = |(key, _)| reader.kind::<Stream>(key).ok()??.idle_work(name, latest, call.count);
+    Some(call.streams().filter_map(work).sum())
+}
+
 pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let is_v4 = is_v4(writer.database.cluster());
     let call = Call::parse(args.from(0), true, is_v4)?;

@@ -150,6 +150,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("stream", &[F::CAT_STREAM]).of([
         .blocks_on(BlocksOn::Streams)
         .work(read::read_work)
         .delivers(|args| read::read_work(args, usize::MAX))
+        .extra_work(deliver::claim_work)
         .delivery_scratch(deliver::group_cost)
         .since("5.0.0")
         .gated_before_log(read::required_level)

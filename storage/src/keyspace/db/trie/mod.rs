@@ -52,6 +52,10 @@ pub(crate) struct Store {
 /// The state of a key before it was overwritten.
 #[derive(Debug, Default)]
 pub(crate) struct Replaced {
+    /// The key's position.
+    pub(crate) position: u64,
+    /// Whether the key did not exist.
+    pub(crate) is_new: bool,
     /// The key's deadline.
     pub(crate) deadline: Option<u64>,
     /// The earliest deadline of its hash fields.
@@ -192,6 +196,8 @@ impl Store {
             Ok(place) => {
                 let item = &mut items[place];
                 let replaced = Replaced {
+                    position,
+                    is_new: false,
                     deadline: item.deadline(),
                     field_deadline: item.field_deadline(),
                     large: item.large(),
@@ -208,7 +214,7 @@ impl Store {
                 items.insert(place, Item::new(position, key, written));
                 self.len += 1;
                 self.footprint += items[place].footprint();
-                Replaced::default()
+                Replaced { position, is_new: true, ..Replaced::default() }
             }
         }
     }

@@ -20,6 +20,10 @@ pub(crate) struct MemoryNeeds {
     copies: u8,
     /// The number of those that precede a returned string.
     pub(super) held_copies: u8,
+    /// Whether [`Spec::may_reach_own_limit`] holds for a command.
+    has_limited_call: bool,
+    /// The longest string that an edit may need.
+    edit_end: u32,
 }
 
 impl MemoryNeeds {
@@ -30,9 +34,12 @@ impl MemoryNeeds {
             spec.may_be_costly(args) || spec.memory.grows == Growth::Bookkeeping;
         if spec.copies() {
             self.copies = self.copies.saturating_add(1);
+            let end = spec.cost.edit_end.map_or(0, |end| end(args, usize::MAX));
+            self.edit_end = self.edit_end.max(end.try_into().unwrap_or(u32::MAX));
         } else if self.copies > 0 && spec.returns_string(args) {
             self.held_copies = self.copies;
         }
+        self.has_limited_call |= spec.may_reach_own_limit(args);
         self.needs_estimate |= spec.needs_estimate(args);
         self.known_demand += match spec.memory.demand {
             Demand::PerArgument(bytes) => args.len() * bytes,
@@ -45,6 +52,15 @@ impl MemoryNeeds {
     /// Returns whether the writes may exceed the budget for working memory.
     pub(crate) fn may_be_costly(&self) -> bool {
         self.has_costly_write || self.held_copies > 0
+    }
+
+    /// Returns whether a limit that Redis lacks may refuse a command without a rollback at apply.
+    pub(crate) fn may_reach_own_limit(&self, has_reads: bool, value_bytes_max: u32) -> bool {
+        /// Far less than the working memory of any node.
+        const SAFE_DEMAND_BYTES: usize = 1 << 20;
+        self.has_limited_call
+            || self.edit_end > value_bytes_max
+            || has_reads && (self.copies > 0 || self.known_demand > SAFE_DEMAND_BYTES)
     }
 
     /// Returns whether a limit may refuse one of the writes.

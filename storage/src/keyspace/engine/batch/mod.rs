@@ -13,6 +13,7 @@ use bytes::Bytes;
 
 use super::blocking::waits::{BlockedCall, Call};
 use super::entry::{Commands, EntryHeader, HEADER_BYTES, Prelude, select_marker, with_header};
+use super::own_limits::ReplyLimits;
 use super::reads::Reads;
 use super::working_memory::{Reservation, UNRESERVED_BYTES_MAX};
 use crate::keyspace::commands::internal::serve;
@@ -72,6 +73,7 @@ struct Routing {
     caller: Option<Arc<Caller>>,
     allows_follower_read: bool,
     is_forwardable: bool,
+    reply_limits: ReplyLimits,
 }
 
 /// The owned form of a [`Prelude`].
@@ -81,6 +83,7 @@ struct Markers {
     idempotency_key: Option<IdempotencyKey>,
     is_blocking: bool,
     effects: Option<Bytes>,
+    omitted: Bytes,
     cost: Option<u32>,
     /// Not a marker: see [`Batch::prepare_duplicate`].
     entry_copy: Option<Vec<u8>>,
@@ -256,9 +259,10 @@ impl Batch {
         batch
     }
 
-    /// Sets [`Prelude::effects`].
-    pub(super) fn set_effects(&mut self, replies: Bytes) {
-        self.markers.get_or_insert_default().effects = Some(replies);
+    /// Sets [`Prelude::effects`] and [`Prelude::omitted`].
+    pub(super) fn set_effects(&mut self, replies: Bytes, omitted: Bytes) {
+        let markers = self.markers.get_or_insert_default();
+        (markers.effects, markers.omitted) = (Some(replies), omitted);
     }
 
     /// Sets [`Prelude::cost`].
@@ -268,8 +272,9 @@ impl Batch {
 
     fn prelude(&self) -> Prelude<'_> {
         let Some(markers) = &self.markers else { return Prelude::default() };
-        let Markers { dedup_id, idempotency_key, is_blocking, ref effects, cost, .. } = **markers;
-        Prelude { dedup_id, idempotency_key, is_blocking, effects: effects.as_deref(), cost }
+        let Markers { dedup_id, idempotency_key, is_blocking, cost, .. } = **markers;
+        let (effects, omitted) = (markers.effects.as_deref(), &markers.omitted);
+        Prelude { dedup_id, idempotency_key, is_blocking, effects, omitted, cost }
     }
 
     /// Returns whether a command needs the script interpreter. Only the effects of such a batch
@@ -300,6 +305,22 @@ impl Batch {
     #[must_use]
     pub fn is_forwardable(&self) -> bool {
         self.routing.is_forwardable
+    }
+
+    /// Discards a transaction or a script that writes, if the replies would exceed this size by
+    /// [`Reply::bytes`](crate::keyspace::Reply::bytes). It is neither logged nor forwarded.
+    pub fn limit_reply_bytes(&mut self, bytes: usize) {
+        self.routing.reply_limits.bytes = ReplyLimits::encode(bytes);
+    }
+
+    /// As [`Batch::limit_reply_bytes`], for the approximate size of the replies as JSON. This limit
+    /// is forwarded, so it must not be set below feature level 7.
+    pub fn limit_reply_text(&mut self, bytes: usize) {
+        self.routing.reply_limits.text_bytes = ReplyLimits::encode(bytes);
+    }
+
+    pub(super) fn reply_limits(&self) -> ReplyLimits {
+        self.routing.reply_limits
     }
 
     /// Reserves capacity for more commands after the first write, so that a large entry is not

@@ -114,6 +114,7 @@ impl Batch {
         } else if let Some(first) = kept.first() {
             let mut first = Self::clone(&first.batch);
             first.routing.origin = self.routing.origin;
+            first.routing.reply_limits = self.routing.reply_limits;
             first.reservation = self.reservation.take();
             // An earlier attempt may have run more steps, so a retry is logged even if it reads.
             if first.has_writes() || self.is_retry() {

@@ -17,12 +17,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bytes::Bytes;
-
 use super::waits::{BlockedCall, Call, WaitQueue, is_nothing};
 use crate::keyspace::commands::internal::import;
 use crate::keyspace::commands::table::by_id;
-use crate::keyspace::db::changes::NOBODY;
+use crate::keyspace::db::changes::{Followed, NOBODY};
 use crate::keyspace::db::dedup::DedupId;
 use crate::keyspace::db::scratch::{self, NO_WORKING_MEMORY};
 use crate::keyspace::db::writer::Writer;
@@ -104,7 +102,7 @@ impl BlockedCalls {
     /// Serves the queues of the changed keys, in order of change. A served call may change further
     /// keys.
     fn serve_changed(&mut self, writer: &mut Writer<'_>) {
-        while let Some(key) = writer.next_followed() {
+        while let Some((_, key)) = writer.next_followed() {
             let lanes = self.lanes.range(WaitQueue::first(&key, "")..).map(|(lane, _)| lane);
             let lanes = lanes.take_while(|queue| queue.lane.key == key).cloned();
             for lane in lanes.collect::<Vec<_>>() {
@@ -171,7 +169,7 @@ impl Writer<'_> {
         reply
     }
 
-    pub(crate) fn next_followed(&mut self) -> Option<Bytes> {
+    pub(crate) fn next_followed(&mut self) -> Option<Followed> {
         self.database.change()?.recorder.changes.next_followed()
     }
 }

@@ -11,6 +11,15 @@ pub fn versions(keys: &[&[u8]]) -> Batch {
     batch
 }
 
+/// As [`versions`], but [`guard`] then also notices changes that leave a key as it was, such as
+/// its creation and deletion. It needs feature level 7.
+#[must_use]
+pub fn start(keys: &[&[u8]]) -> Batch {
+    let mut batch = Batch::new();
+    batch.push(internal("watch.start").expect("internal commands are in the table"), keys);
+    batch
+}
+
 /// Makes the rest of the batch conditional on `seen`: pairs of a key and its version from
 /// [`versions`]. The reply is OK, or null if a key has changed; then no other replies follow.
 pub fn guard(batch: &mut Batch, seen: &[&[u8]]) {

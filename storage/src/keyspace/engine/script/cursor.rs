@@ -1,15 +1,19 @@
 //! The progress of a speculation through one batch, or through the steps of a joined batch.
 
-use super::host::{Aborted, Host};
+use super::host::{Aborted, Host, REPLY_BYTES_PER_ELEMENT};
 use super::speculation::Interpreter;
 use super::waiters::Waiters;
 use super::watches::Watches;
+use crate::keyspace::db::level::FeatureLevel;
+use crate::keyspace::db::scratch;
 use crate::keyspace::engine::batch::Batch;
 use crate::keyspace::engine::batch::steps::{Step, StepKind, WATCHED_KEY_CHANGED};
 use crate::keyspace::engine::blocking::waits::is_nothing;
 use crate::keyspace::engine::entry::Commands;
-use crate::keyspace::engine::execute::replies_too_large;
+use crate::keyspace::engine::execute::{SMALL_BYTES, replies_too_large};
+use crate::keyspace::engine::logged_replies::Omitted;
 use crate::keyspace::engine::memory::{Admission, OUT_OF_MEMORY, TRANSACTION_OUT_OF_MEMORY};
+use crate::keyspace::engine::own_limits::{self, ReplyLimits};
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
@@ -19,9 +23,12 @@ use crate::keyspace::spec::memory::Growth;
 /// A joined batch ends once its replies and effects reach this size. The rest then gets the limits
 /// of a new request.
 const JOINED_BYTES_MAX: usize = 2 << 20;
+/// A script without writes and with a longer reply shares no entry that would have to hold it.
+const LOGGED_REPLY_BYTES_MAX: usize = 16 << 10;
 
 /// The position in a batch, which survives a rollback.
 pub(super) struct Cursor<'a> {
+    request: &'a Batch,
     /// The batch, or that of the current step.
     pub(super) batch: &'a Batch,
     /// The leading reads of `batch`, then its other commands.
@@ -34,6 +41,11 @@ pub(super) struct Cursor<'a> {
     pub(super) replies: Vec<Reply>,
     reply_bytes: usize,
     reply_bytes_left: usize,
+    reply_limits: ReplyLimits,
+    /// The working memory that the reads of the current transaction hold.
+    held_bytes: usize,
+    /// The replies that replicas compute, each with whether its command is logged only for that.
+    pub(super) omitted: Vec<(Omitted, bool)>,
     /// Only a script or a heavy command can take long: the leader has checked the cost of the rest.
     may_be_overdue: bool,
     watches: Watches,
@@ -45,6 +57,7 @@ pub(super) struct Cursor<'a> {
 impl<'a> Cursor<'a> {
     pub(super) fn new(batch: &'a Batch, reply_bytes_left: usize, waiters: Waiters) -> Self {
         Self {
+            request: batch,
             batch,
             remaining: batch.commands(),
             step: None,
@@ -54,6 +67,9 @@ impl<'a> Cursor<'a> {
             replies: Vec::new(),
             reply_bytes: 0,
             reply_bytes_left,
+            reply_limits: batch.reply_limits(),
+            held_bytes: 0,
+            omitted: Vec::new(),
             may_be_overdue: batch.steps().is_empty(),
             watches: Watches::default(),
             waiters,
@@ -100,6 +116,7 @@ impl<'a> Cursor<'a> {
     fn begin_step(&mut self, step: &'a Step, host: &mut Host<'_>) {
         (self.step, self.batch, self.remaining) = (Some(step), &step.batch, step.batch.commands());
         (self.replies_before, self.effects_before) = (self.replies.len(), host.effects.len());
+        self.held_bytes = 0;
         if !step.is_bound && self.watches.end(host) {
             self.refuse_transaction(WATCHED_KEY_CHANGED);
         }
@@ -114,8 +131,10 @@ impl<'a> Cursor<'a> {
 
     /// Takes the changes of a command that will not be rolled back.
     fn note_changes(&mut self, host: &mut Host<'_>) {
-        while let Some(key) = host.writer.next_followed() {
-            self.watches.note_changes(&key);
+        while let Some((db, key)) = host.writer.next_followed() {
+            if let Some(db) = db {
+                self.watches.note_changes(db, &key);
+            }
             self.waiters.note_change(key);
         }
     }
@@ -143,10 +162,12 @@ impl<'a> Cursor<'a> {
     /// Runs the remaining commands of `batch`.
     fn run(&mut self, host: &mut Host<'_>, interpreter: &mut dyn Interpreter) -> Result<(), usize> {
         let mut args = Args::default();
-        while let Some((spec, db)) = self.remaining.iter_mut().find_map(|commands| {
-            let spec = commands.next(&mut args).expect("a batch decodes its own encoding")?;
-            Some((spec, commands.db()))
-        }) {
+        while let Some((spec, db, is_leading)) =
+            self.remaining.iter_mut().zip([true, false]).find_map(|(commands, is_leading)| {
+                let spec = commands.next(&mut args).expect("a batch decodes its own encoding")?;
+                Some((spec, commands.db(), is_leading))
+            })
+        {
             if !self.batch.is_atomic() {
                 self.serve_waiters(host);
                 if self.may_end() && self.is_spent(host, interpreter) {
@@ -156,11 +177,29 @@ impl<'a> Cursor<'a> {
             }
             host.writer.db = db;
             self.may_be_overdue |= spec.is_scripting() || spec.is_heavy();
-            let kept = host.effects.len();
-            match self.command(spec, args.from(0), host, interpreter) {
-                Ok(reply) => self.accept(spec, args.from(0), reply, host),
-                Err(_) if self.batch.is_atomic() && !spec.is_scripting() => {
-                    self.refuse_transaction(TRANSACTION_OUT_OF_MEMORY);
+            host.read_bytes_max = self.read_bytes_max(spec, is_leading, host);
+            let (kept, writes, seed) = (host.effects.len(), host.writes, host.writer.seed);
+            let result = self.command(spec, args.from(0), host, interpreter);
+            let has_written = host.writes > writes;
+            match self.check_limits(spec, result, host.reached_limit.take(), has_written) {
+                Ok(reply) if !has_written && self.is_too_long_to_log(spec, &reply) => {
+                    // After a write, the script runs again as the first command of the next request.
+                    if writes == 0 {
+                        self.accept(spec, args.from(0), reply, host);
+                    }
+                    self.stop();
+                }
+                Ok(reply) => {
+                    let seed = (host.effects.len() > kept).then_some(seed);
+                    self.omit_if_long(spec, &args, &reply, seed, host);
+                    self.accept(spec, args.from(0), reply, host);
+                }
+                Err(Aborted(error)) if self.batch.is_atomic() && !is_killed(&error) => {
+                    if error == OUT_OF_MEMORY {
+                        self.refuse_transaction(TRANSACTION_OUT_OF_MEMORY);
+                    } else {
+                        self.end_transaction(own_limits::discard(&error, self.batch.len()));
+                    }
                     return Err(self.effects_before);
                 }
                 Err(Aborted(reply)) => {
@@ -174,6 +213,18 @@ impl<'a> Cursor<'a> {
         Ok(())
     }
 
+    /// Returns the working memory of a command's reads. Scripts do not wait for theirs, so they get
+    /// half of the node's. A transaction gets what it would get without a fork.
+    fn read_bytes_max(&self, spec: &Spec, is_leading: bool, host: &Host<'_>) -> Option<usize> {
+        let node = self.request.memory_limit()?;
+        if spec.is_scripting() || !self.batch.is_atomic() {
+            return Some(node / 2);
+        }
+        let entry = host.writer.database.cluster().working_memory();
+        let all = if is_leading || entry == usize::MAX { node } else { entry };
+        Some(all.saturating_sub(self.held_bytes))
+    }
+
     fn command(
         &self,
         spec: &'static Spec,
@@ -181,25 +232,109 @@ impl<'a> Cursor<'a> {
         host: &mut Host<'_>,
         interpreter: &mut dyn Interpreter,
     ) -> Result<Reply, Aborted> {
-        if !spec.accepts(args.len()) {
-            Ok(spec.wrong_arity())
-        } else if self.reply_bytes_left == 0 && (spec.is_scripting() || !spec.is_write()) {
+        let (is_full, is_atomic) = (self.reply_bytes_left == 0, self.batch.is_atomic());
+        let refuse = |host: &mut Host<'_>| {
+            host.note_limit(replies_too_large());
             Ok(replies_too_large())
+        };
+        if !spec.accepts(args.len()) {
+            return Ok(spec.wrong_arity());
+        } else if is_full && (spec.is_scripting() || spec.may_walk() || spec.is_heavy()) {
+            return refuse(host);
         } else if spec.is_scripting() {
-            interpreter.execute(spec, args, host)
-        } else if !self.batch.is_atomic()
-            && host.quota.refuses(spec.growth(args), host.writer.used_memory())
-        {
-            Ok(OUT_OF_MEMORY)
-        } else {
-            let (reply, growth) = (host.call(spec, args)?, spec.growth(args));
-            // A step has the ceiling that apply enforces, not the higher one of a script.
-            let has_ceiling =
-                self.step.is_some() && (self.batch.is_atomic() || growth == Growth::Derived);
-            if has_ceiling && host.quota.is_overrun(growth, host.writer.used_memory()) {
+            return interpreter.execute(spec, args, host);
+        }
+        let growth = spec.growth(args);
+        if !is_atomic && host.quota.refuses(growth, host.writer.used_memory()) {
+            return Ok(OUT_OF_MEMORY);
+        }
+        let reply = match host.call(spec, args) {
+            // At apply a transaction has one error for both kinds of memory.
+            Err(Aborted(error)) if is_atomic && error == scratch::NO_WORKING_MEMORY => {
                 return Err(Aborted(OUT_OF_MEMORY));
             }
-            Ok(reply)
+            result => result?,
+        };
+        // Only a batch with scripts has the higher ceiling of a script.
+        let has_ceiling = (self.step.is_some() || !self.batch.has_scripts())
+            && (is_atomic || growth == Growth::Derived);
+        if has_ceiling && host.quota.is_overrun(growth, host.writer.used_memory()) {
+            return Err(Aborted(OUT_OF_MEMORY));
+        }
+        match reply {
+            _ if spec.is_write() || !self.may_hold_copies() => Ok(reply),
+            _ if is_full && reply.bytes() > SMALL_BYTES => refuse(host),
+            // A slice would keep the whole string alive.
+            Reply::Bulk(slice) if spec.memory.returns_slice => Ok(Reply::bulk(slice)),
+            _ => Ok(reply),
+        }
+    }
+
+    /// As at apply, replies that only share stored strings do not count against the limit.
+    fn may_hold_copies(&self) -> bool {
+        self.batch.has_scripts() || self.batch.memory.may_be_costly()
+    }
+
+    /// Aborts a transaction or a script that writes, if it has `reached` one of our own limits or
+    /// its reply cannot be delivered.
+    fn check_limits(
+        &mut self,
+        spec: &Spec,
+        result: Result<Reply, Aborted>,
+        reached: Option<Reply>,
+        has_written: bool,
+    ) -> Result<Reply, Aborted> {
+        let reply = result?;
+        let is_writing_script = spec.is_scripting() && has_written;
+        // Over `maxmemory` a script can publish before it is refused, and OOM means "not done".
+        let is_refused = is_writing_script
+            && matches!(&reply, Reply::Error(text) if text.starts_with(b"OOM command not allowed"));
+        let undeliverable = self.reply_limits.deduct(&reply).err();
+        match reached.or(undeliverable) {
+            Some(error) if self.batch.is_atomic() && self.batch.has_writes() => Err(Aborted(error)),
+            Some(Reply::Error(text)) if is_writing_script => {
+                let suffix = "; the script has ended, and none of its writes were applied";
+                Err(Aborted(Reply::error_quoting("", &text, suffix)))
+            }
+            _ if is_refused => Err(Aborted(reply)),
+            _ => Ok(reply),
+        }
+    }
+
+    /// Returns whether the request should end at a script without writes, so that its reply stays
+    /// out of the log.
+    fn is_too_long_to_log(&self, spec: &Spec, reply: &Reply) -> bool {
+        spec.is_scripting()
+            && self.request.dedup_id().is_some()
+            && self.request.idempotency_key().is_none()
+            && !self.batch.is_atomic()
+            && self.step.is_none_or(|step| !step.is_bound)
+            && scratch::weight(reply) > LOGGED_REPLY_BYTES_MAX
+    }
+
+    /// Lets the replicas compute a recorded reply that is longer than its command. `seed` is that
+    /// of the command, if it is among the effects already.
+    fn omit_if_long(
+        &mut self,
+        spec: &'static Spec,
+        args: &Args<'_>,
+        reply: &Reply,
+        seed: Option<u64>,
+        host: &mut Host<'_>,
+    ) {
+        const OVERHEAD_BYTES: usize = 32;
+        let is_recorded =
+            self.request.dedup_id().is_some() || self.request.idempotency_key().is_some();
+        if !is_recorded || spec.is_scripting() || host.level() < FeatureLevel::V7 {
+            return;
+        }
+        let (is_added, bytes) = (seed.is_none(), scratch::weight(reply));
+        if bytes > OVERHEAD_BYTES + args.from(0).iter().map(|arg| arg.len()).sum::<usize>()
+            && let Some(seed) = seed.or_else(|| host.record_read(spec, args))
+        {
+            host.add_cost(bytes / REPLY_BYTES_PER_ELEMENT);
+            let (command, place) = (host.effects.len() as u32 - 1, self.replies.len() as u32);
+            self.omitted.push((Omitted { command, place, seed }, is_added));
         }
     }
 
@@ -220,9 +355,10 @@ impl<'a> Cursor<'a> {
         }
         let bytes = reply.bytes();
         self.reply_bytes = self.reply_bytes.saturating_add(bytes);
-        // As at apply, a reply that only shares a stored string does not count against the limit.
-        let may_copy = self.batch.has_scripts() || self.batch.memory.may_be_costly();
-        if may_copy || spec.is_write() || spec.may_walk() {
+        if self.batch.is_atomic() && !spec.is_write() {
+            self.held_bytes = self.held_bytes.saturating_add(scratch::held(&reply));
+        }
+        if self.may_hold_copies() || spec.is_write() || spec.may_walk() || spec.is_heavy() {
             self.reply_bytes_left = self.reply_bytes_left.saturating_sub(bytes);
         }
         self.replies.push(reply);
@@ -230,8 +366,13 @@ impl<'a> Cursor<'a> {
 
     /// Gives every command of `batch` this reply, and skips those that remain.
     fn refuse_transaction(&mut self, reply: Reply) {
+        self.end_transaction(std::iter::repeat_n(reply, self.batch.len()));
+    }
+
+    fn end_transaction(&mut self, replies: impl Iterator<Item = Reply>) {
+        self.omitted.retain(|(it, _)| (it.place as usize) < self.replies_before);
         self.replies.truncate(self.replies_before);
-        self.replies.resize(self.replies_before + self.batch.len(), reply);
+        self.replies.extend(replies);
         self.remaining = [Commands::new(&[]), Commands::new(&[])];
     }
 
@@ -244,4 +385,9 @@ impl<'a> Cursor<'a> {
     fn stop(&mut self) {
         (self.remaining, self.later_steps) = ([Commands::new(&[]), Commands::new(&[])], &[]);
     }
+}
+
+/// As in Redis, SCRIPT KILL ends only the script, and not its transaction.
+fn is_killed(error: &Reply) -> bool {
+    matches!(error, Reply::Error(text) if text.starts_with(b"ERR Script killed by user"))
 }

@@ -15,7 +15,7 @@ use crate::keyspace::engine::blocking::serve::call_args;
 use crate::keyspace::engine::blocking::waits::BlockedCall;
 use crate::keyspace::engine::execute::{self, next_seed};
 use crate::keyspace::engine::memory::{OUT_OF_MEMORY, Quota};
-use crate::keyspace::engine::{cost, key_miss};
+use crate::keyspace::engine::{cost, key_miss, own_limits};
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
@@ -27,8 +27,8 @@ use crate::keyspace::users::caller::Caller;
 const KEY_BYTES_MAX: usize = 64 << 10;
 /// Effects that visit more elements state their cost in the entry.
 const CHEAP_ELEMENTS: usize = 1024;
-/// This much of the reply to a blocked client counts as one element.
-const REPLY_BYTES_PER_ELEMENT: usize = 256;
+/// This much of a reply that apply builds counts as one element.
+pub(super) const REPLY_BYTES_PER_ELEMENT: usize = 256;
 
 /// Ends a script with this error reply, and discards all its writes. Lua code must not catch it.
 #[derive(Clone, Debug, PartialEq)]
@@ -43,8 +43,12 @@ pub struct Host<'a> {
     pub(super) caller: Option<&'a Caller>,
     origin: u64,
     effects_bytes_max: usize,
-    /// The working memory of one read: half of the node's, which scripts do not wait for.
-    read_bytes_max: Option<usize>,
+    /// The working memory of each read of the current command or script.
+    pub(super) read_bytes_max: Option<usize>,
+    /// The first of our [own limits](own_limits) that the current command or script has reached.
+    pub(super) reached_limit: Option<Reply>,
+    /// The number of effects that change keys or publish.
+    pub(super) writes: usize,
     /// The elements that the effects visit.
     cost: usize,
     /// The seed of commands that are not recorded.
@@ -53,7 +57,6 @@ pub struct Host<'a> {
 
 impl<'a> Host<'a> {
     pub(super) fn new(mut writer: Writer<'a>, batch: &'a Batch, effects_bytes_max: usize) -> Self {
-        let (caller, read_bytes_max) = (batch.caller(), batch.memory_limit().map(|all| all / 2));
         writer.usage.data_before = writer.used_memory();
         let mut effects = Batch::new();
         effects.set_atomic();
@@ -63,10 +66,12 @@ impl<'a> Host<'a> {
             writer,
             quota,
             effects,
-            caller,
+            caller: batch.caller(),
             origin: batch.origin(),
             effects_bytes_max,
-            read_bytes_max,
+            read_bytes_max: None,
+            reached_limit: None,
+            writes: 0,
             cost: 0,
             read_seed,
         }
@@ -146,6 +151,20 @@ impl<'a> Host<'a> {
     ///
     /// If the writes exceed the size of a log entry or the memory of the nodes.
     pub fn call(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Result<Reply, Aborted> {
+        let reply = self.run(spec, args)?;
+        if own_limits::is_reached(&self.writer, spec, args, &reply) {
+            self.note_limit(reply.clone());
+        }
+        Ok(reply)
+    }
+
+    /// Records the error of a limit that Redis lacks. The script may go on, but if it has any
+    /// writes when it ends, they are discarded and this error is its reply.
+    pub fn note_limit(&mut self, error: Reply) {
+        self.reached_limit.get_or_insert(error);
+    }
+
+    fn run(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Result<Reply, Aborted> {
         if let Err(error) = self.check(spec, args) {
             return Ok(error);
         }
@@ -197,7 +216,7 @@ impl<'a> Host<'a> {
         self.effects.size() + bytes <= self.effects_bytes_max
     }
 
-    fn add_cost(&mut self, elements: usize) {
+    pub(super) fn add_cost(&mut self, elements: usize) {
         self.cost = self.cost.saturating_add(elements);
         if self.cost > CHEAP_ELEMENTS && self.level() >= FeatureLevel::V3 {
             self.effects.set_cost(self.cost);
@@ -238,14 +257,28 @@ impl<'a> Host<'a> {
         self.writer.value_bytes_max
     }
 
-    /// Runs a command and adds it to the effects.
-    pub(super) fn record(&mut self, spec: &'static Spec, args: &Args<'_>) -> Reply {
+    /// Adds the read that has just run to the effects, if it fits. Returns its seed.
+    pub(super) fn record_read(&mut self, spec: &'static Spec, args: &Args<'_>) -> Option<u64> {
+        self.has_capacity(args.from(0)).then(|| {
+            self.push(spec.in_effect(args.from(0)), args);
+            self.writer.seed = next_seed(self.writer.seed);
+            self.read_seed
+        })
+    }
+
+    fn push(&mut self, spec: &'static Spec, args: &Args<'_>) {
+        self.writes += usize::from(spec.is_write() && spec.id != CHANGE_STORE);
         self.effects.select(self.writer.db);
         self.effects.push(spec, args.from(0));
         // The cost of a string edit depends on what shares the string when the entry is applied.
         if let Some(work) = spec.cost.work.filter(|_| spec.cost.edit_end.is_none()) {
             self.add_cost(cost::of_call(&self.writer.reader(), spec, work, args, CHEAP_ELEMENTS));
         }
+    }
+
+    /// Runs a command and adds it to the effects.
+    pub(super) fn record(&mut self, spec: &'static Spec, args: &Args<'_>) -> Reply {
+        self.push(spec, args);
         let reply = self.execute(spec, args);
         if spec.is_write() {
             self.writer.usage.replies += scratch::weight(&reply);

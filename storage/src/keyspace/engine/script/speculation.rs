@@ -1,4 +1,5 @@
-//! Speculative execution: evaluates scripts and joined batches, ahead of the commit index.
+//! Speculative execution: evaluates scripts, joined batches and the transactions that may reach a
+//! limit, ahead of the commit index.
 //!
 //! One batch becomes at most one log entry. An aborted script is rolled back by forking again and
 //! replaying the writes before it. A savepoint per script would copy every value that it touches.
@@ -19,6 +20,7 @@ use crate::keyspace::engine::dedup::{self, RequestIds};
 use crate::keyspace::engine::entry::{EntryHeader, Prelude};
 use crate::keyspace::engine::execute::WHOLE_BYTES;
 use crate::keyspace::engine::keyspace::Keyspace;
+use crate::keyspace::engine::logged_replies;
 use crate::keyspace::engine::memory::has_refused_every_write;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
@@ -106,7 +108,7 @@ impl Speculation {
 
     /// Applies the next entry of the leader's log.
     pub fn apply(&mut self, index: Index, payload: Bytes) {
-        self.tip.run(index, &payload, false);
+        self.tip.run(index, &payload, false, None);
         self.entries.push((index, payload));
     }
 
@@ -135,21 +137,31 @@ impl Speculation {
         }
         // A script that has seen a key expire must log that, or a later read could see the key.
         let expires_keys = self.tip.has_deadline_by(now);
-        let (mut effects, mut replies) = self.run(cursor, index, header, bytes_max, interpreter);
+        let mut effects = self.run(&mut cursor, index, header, bytes_max, interpreter);
+        let Cursor { mut replies, omitted, waiters, .. } = cursor;
+        self.waiters = waiters;
+        let has_effect = effects.len() > omitted.iter().filter(|(_, is_added)| *is_added).count();
+        let mut omitted: Vec<_> = omitted.into_iter().map(|(omitted, _)| omitted).collect();
         let is_refused =
-            |_: &mut _| effects.is_empty() && has_refused_every_write(batch.written(), &replies);
+            |_: &mut _| !has_effect && has_refused_every_write(batch.written(), &replies);
         if ids.key.take_if(is_refused).is_some() {
-            replies = vec![KEY_OUT_OF_MEMORY];
+            (replies, omitted) = (vec![KEY_OUT_OF_MEMORY], Vec::new());
         }
-        if effects.is_empty() && !expires_keys && !batch.is_retry() && ids.key.is_none() {
+        if !has_effect && !expires_keys && !batch.is_retry() && ids.key.is_none() {
             self.tip.now = time_before;
             return Evaluated { effects: None, replies };
         }
-        let mut recorded = Bytes::new();
+        let (mut logged, mut list) = Default::default();
         if !ids.is_empty() {
-            let fits = |replies: &Bytes| effects.size() + replies.len() <= bytes_max;
-            recorded = Some(dedup::encode(&replies)).filter(fits).unwrap_or_default();
-            ids.record(self.tip.database.cluster_mut(), (index, now), Some(recorded.clone()));
+            let mut recorded = dedup::encode(&replies);
+            (logged, list) = match recorded.is_empty() || omitted.is_empty() {
+                true => (recorded.clone(), Bytes::new()),
+                false => logged_replies::encode(&replies, &omitted),
+            };
+            if effects.size() + logged.len() + list.len() > bytes_max {
+                (recorded, logged, list) = Default::default();
+            }
+            ids.record(self.tip.database.cluster_mut(), (index, now), Some(recorded));
         }
         self.tip.database.cluster_mut().expire_idempotency_keys(now);
         if let Some(id) = ids.dedup_id {
@@ -159,7 +171,7 @@ impl Speculation {
             effects.set_idempotency_key(key);
         }
         if self.tip.cluster().level >= FeatureLevel::V3 {
-            effects.set_effects(recorded);
+            effects.set_effects(logged, list);
         }
         effects.set_origin(batch.origin());
         if let Some(caller) = batch.caller().filter(|_| effects.is_audited()) {
@@ -170,15 +182,15 @@ impl Speculation {
         Evaluated { effects: Some(effects), replies }
     }
 
-    /// Runs the remaining commands of a batch on the tip. Returns their effects and all replies.
+    /// Runs the remaining commands of a batch on the tip. Returns their effects.
     fn run(
         &mut self,
-        mut cursor: Cursor<'_>,
+        cursor: &mut Cursor<'_>,
         index: Index,
         header: EntryHeader,
         bytes_max: usize,
         interpreter: &mut dyn Interpreter,
-    ) -> (Batch, Vec<Reply>) {
+    ) -> Batch {
         interpreter.begin_request();
         let (batch, no_payload) = (cursor.batch, Bytes::new());
         let mut host =
@@ -189,7 +201,7 @@ impl Speculation {
             let (effects, lookups) = (host.effects, host.writer.lookups);
             self.tip = self.base.fork();
             for (index, payload) in &self.entries {
-                self.tip.run(*index, payload, false);
+                self.tip.run(*index, payload, false, None);
             }
             host = Host::new(self.tip.begin_entry(index, header, &no_payload), batch, bytes_max);
             let (mut commands, mut args) = (effects.written(), Args::default());
@@ -203,7 +215,6 @@ impl Speculation {
             host.writer.lookups = lookups;
         }
         self.lookups = host.writer.lookups.unwrap_or_default();
-        self.waiters = cursor.waiters;
-        (host.effects, cursor.replies)
+        host.effects
     }
 }

@@ -2,14 +2,15 @@
 //! only the pipeline's own writes can abort it.
 //!
 //! All writes of one entry give a key the same version. If the entry has written a key before its
-//! WATCH, a further write is therefore detected by the key's name.
+//! WATCH, a further write is therefore detected by the key's name and database.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 use super::host::Host;
-use crate::keyspace::commands::internal::watch::watch_version;
+use crate::keyspace::commands::internal::watch::{is_unchanged, token};
+use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::primitives::db_index::DbIndex;
 
 /// The keys that are watched for the next transaction.
@@ -21,8 +22,10 @@ pub(super) struct Watches {
 #[derive(Debug)]
 struct Watch {
     db: DbIndex,
-    version: Vec<u8>,
-    /// Whether a key of this name has been written since, in any database.
+    token: Vec<u8>,
+    /// Whether this entry had written the key before the WATCH.
+    was_written: bool,
+    /// Whether the key has been written since.
     is_written: bool,
 }
 
@@ -30,10 +33,12 @@ impl Watches {
     /// Watches keys of the selected database.
     pub(super) fn add(&mut self, keys: &[&[u8]], host: &Host<'_>) {
         for key in keys {
-            let (db, version) = (host.db(), watch_version(&host.writer.reader(), key));
+            let (db, token) = (host.db(), token(&host.writer.reader(), key));
+            let was_written = host.writer.get(key).is_some()
+                && token.starts_with(&host.writer.index.to_le_bytes());
             let watches = self.keys.entry(Bytes::copy_from_slice(key)).or_default();
             if watches.iter().all(|watch| watch.db != db) {
-                watches.push(Watch { db, version, is_written: false });
+                watches.push(Watch { db, token, was_written, is_written: false });
             }
         }
     }
@@ -43,8 +48,8 @@ impl Watches {
     }
 
     /// Notes that a command has changed a key, and will not be rolled back.
-    pub(super) fn note_changes(&mut self, key: &[u8]) {
-        for watch in self.keys.get_mut(key).into_iter().flatten() {
+    pub(super) fn note_changes(&mut self, db: DbIndex, key: &[u8]) {
+        for watch in self.keys.get_mut(key).into_iter().flatten().filter(|it| it.db == db) {
             watch.is_written = true;
         }
     }
@@ -53,11 +58,12 @@ impl Watches {
     pub(super) fn end(&mut self, host: &Host<'_>) -> bool {
         let keys = std::mem::take(&mut self.keys);
         let index = host.writer.index;
-        let has_changed = |key: &[u8], Watch { db, version, is_written }: &Watch| {
+        let has_changed = |key: &[u8], Watch { db, token, was_written, is_written }: &Watch| {
             let reader = host.writer.reader().select(*db);
-            let is_swapped = reader.cluster.swapped_at[usize::from(db.get())] == index;
-            watch_version(&reader, key) != *version
-                || version.starts_with(&index.to_le_bytes()) && (*is_written || is_swapped)
+            // From level 7 the token tells whether a swap came before or after the WATCH.
+            let is_swapped = reader.cluster.level < FeatureLevel::V7
+                && reader.cluster.swapped_at[usize::from(db.get())] == index;
+            *was_written && (*is_written || is_swapped) || !is_unchanged(&reader, &[[key, token]])
         };
         keys.iter().any(|(key, watches)| watches.iter().any(|watch| has_changed(key, watch)))
     }

@@ -53,6 +53,8 @@ impl Spec {
                 work: None,
                 edit_end: None,
                 counted_by: None,
+                extra_work: None,
+                moves_values: false,
                 dry_run_if: None,
                 runs_alone: None,
                 uses_key_order: false,
@@ -60,6 +62,7 @@ impl Spec {
             memory: MemoryUse {
                 grows: Growth::None,
                 multiplies_if: None,
+                limited_if: None,
                 scratch: None,
                 delivery_scratch: None,
                 demand: Demand::Small,
@@ -259,6 +262,25 @@ impl Spec {
     /// command it is the only estimate, and lets a cheap call be a step of a joined batch.
     pub(crate) const fn counted_by(mut self, count: ElementCount) -> Self {
         self.cost.counted_by = Some(count);
+        self
+    }
+
+    /// Counts work on other structures than its values, such as an index that is built on first use.
+    pub(crate) const fn extra_work(mut self, count: ElementCount) -> Self {
+        self.cost.extra_work = Some(count);
+        self
+    }
+
+    /// Gives values of any size another key or database, with little work.
+    pub(crate) const fn moves_values(mut self) -> Self {
+        self.cost.moves_values = true;
+        self
+    }
+
+    /// Selects the calls of a write that a limit may refuse although Redis would run them. The
+    /// limit's error must be listed in `engine::own_limits`.
+    pub(crate) const fn limited_if(mut self, condition: Condition) -> Self {
+        self.memory.limited_if = Some(condition);
         self
     }
 

@@ -333,6 +333,28 @@ impl Group {
         found.into_iter().filter_map(|id| self.delivery(id)).collect()
     }
 
+    /// Estimates the work of [`Self::idle`] beyond the entries that it finds, which were delivered
+    /// by `latest`: it builds the index, or drops deleted entries from it.
+    pub(super) fn idle_work(&self, entries: &Sequence, latest: u64, count: usize) -> usize {
+        const PER_RECORD: usize = 4;
+        const FEW: usize = 256;
+        let all = self.pending.len() * PER_RECORD;
+        let Some(index) = &self.idle else { return all };
+        let (mut found, mut deleted) = (0, 0);
+        for (_, id) in index.until(latest) {
+            if found == count {
+                break;
+            } else if deleted == FEW || found == 8 * FEW {
+                return all;
+            } else if place(entries, id).is_ok() {
+                found += 1;
+            } else {
+                deleted += 1;
+            }
+        }
+        deleted * PER_RECORD
+    }
+
     /// Returns upper bounds of the `count` longest idle times that [`Self::idle`] would find.
     pub(crate) fn idle_times(&self, last_id: Id, now: u64, count: usize) -> Vec<u64> {
         let Some(index) = &self.idle else { return vec![u64::MAX; self.pending.len().min(1)] };

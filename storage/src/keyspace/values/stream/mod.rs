@@ -255,6 +255,11 @@ impl Stream {
         self.groups().get(name)
     }
 
+    /// See [`Group::idle_work`].
+    pub(crate) fn idle_work(&self, group: &[u8], latest: u64, count: usize) -> Option<usize> {
+        Some(self.group(group)?.idle_work(&self.entries, latest, count))
+    }
+
     /// Returns the number of entries not yet delivered to a group, if the group exists.
     pub(crate) fn unread(&self, group: &[u8]) -> Option<usize> {
         let next = self.group(group)?.last_id.next();

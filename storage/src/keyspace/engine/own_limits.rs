@@ -1,0 +1,178 @@
+//! Limits that Redis lacks, in transactions and scripts.
+//!
+//! Redis goes on after a command's error, and programs are written for the errors that Redis has.
+//! `LRANGE` and `DEL` in a transaction would delete a list unread if only we refused the read. So a
+//! transaction or a script that reaches one of our own limits loses all its writes.
+//!
+//! The leader decides that on a fork, and logs only the effects. Followers skip reads, and nodes
+//! differ in their memory, so apply could not decide it. Nothing here is replicated.
+
+use std::borrow::Cow;
+use std::num::NonZeroU32;
+
+use super::batch::Batch;
+use super::keyspace::Keyspace;
+use crate::keyspace::commands::internal::import;
+use crate::keyspace::db::level::FeatureLevel;
+use crate::keyspace::db::scratch::PART;
+use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::random::{self, Count};
+use crate::keyspace::primitives::reply::{
+    OUT_OF_RANGE, Reply, TOO_LONG, TOO_MANY_STEPS, WRONG_TYPE,
+};
+use crate::keyspace::spec::args::{Args, at};
+use crate::keyspace::spec::command::Spec;
+use crate::keyspace::values::value::VALUE_BYTES_MAX;
+
+/// The starts of the errors of our own limits.
+const PREFIXES: [&str; 13] = [
+    "OOM command needs more working memory",
+    "ERR key is longer than",
+    "ERR SORT patterns read too much",
+    "ERR BYPOLYGON takes at most",
+    "ERR JSON.GET takes at most",
+    "ERR the JSON document would take more",
+    "ERR the reply would be larger",
+    "ERR the path is longer",
+    "ERR the path is nested too deeply",
+    "ERR the path takes more",
+    "ERR the path has more",
+    "ERR invalid regular expression in the path",
+    "ERR the filter operator",
+];
+/// Parts of the errors of search, which begin with the name of a limit or a feature.
+const SEARCH_PHRASES: [&str; 2] = [" exceeds the limit of ", " is not supported; "];
+const DISCARDED: &str = "EXECABORT Transaction discarded because of: ";
+
+/// Returns whether a command's reply is the error of a limit that Redis lacks.
+pub(super) fn is_reached(writer: &Writer<'_>, spec: &Spec, args: &[&[u8]], reply: &Reply) -> bool {
+    let Reply::Error(text) = reply else { return false };
+    let contains = |part: &&str| text.windows(part.len()).any(|it| it == part.as_bytes());
+    // Redis has the errors of edits and of draws too, but at a far higher limit.
+    if PREFIXES.iter().any(|prefix| text.starts_with(prefix.as_bytes())) {
+        true
+    } else if let Some(end) = spec.cost.edit_end {
+        let length = writer.string(at(args, 0)).ok().flatten().map_or(0, |string| string.len());
+        *reply != WRONG_TYPE
+            && (writer.value_bytes_max + 1..=VALUE_BYTES_MAX).contains(&end(args, length))
+    } else if *reply == OUT_OF_RANGE {
+        let count = random::draw_count(at(args, 1));
+        spec.may_walk() && matches!(count, Ok(Count::Repeated(count)) if count < 1 << 62)
+    } else {
+        [TOO_LONG, TOO_MANY_STEPS].contains(reply)
+            || spec.access.prefixes.is_some() && SEARCH_PHRASES.iter().any(contains)
+    }
+}
+
+/// Returns the replies to the `count` commands of a transaction that an error has discarded. The
+/// first and the last have the reason; a copy for each of a million commands would be large.
+pub(super) fn discard(error: &Reply, count: usize) -> impl Iterator<Item = Reply> + use<> {
+    const SHORT: Reply = Reply::Error(Cow::Borrowed(b"EXECABORT Transaction discarded"));
+    let text = if let Reply::Error(text) = error { &text[..] } else { &[] };
+    let reason = Reply::error_quoting(DISCARDED, text.strip_prefix(b"ERR ").unwrap_or(text), "");
+    (1..=count).map(move |number| if [1, count].contains(&number) { reason.clone() } else { SHORT })
+}
+
+/// Returns whether these are the replies of a transaction that a limit has discarded. The last one
+/// is then the reply to EXEC.
+#[must_use]
+pub fn is_discarded(replies: &[Reply]) -> bool {
+    matches!(replies.last(), Some(Reply::Error(text)) if text.starts_with(DISCARDED.as_bytes()))
+        && replies.first() == replies.last()
+}
+
+/// The sizes above which the replies of a batch cannot reach its client.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ReplyLimits {
+    pub(super) bytes: Option<NonZeroU32>,
+    pub(super) text_bytes: Option<NonZeroU32>,
+}
+
+impl ReplyLimits {
+    pub(super) fn encode(bytes: usize) -> Option<NonZeroU32> {
+        NonZeroU32::new(bytes.max(1).try_into().ok()?)
+    }
+
+    /// Deducts a reply. Returns the error if it does not fit. Frontends always send a short one.
+    pub(super) fn deduct(&mut self, reply: &Reply) -> Result<(), Reply> {
+        const SHORT_BYTES: usize = 128;
+        let rest = |left: NonZeroU32, bytes: usize, route: &str| {
+            let capacity = left.get() as usize;
+            if bytes > capacity.max(SHORT_BYTES) {
+                return Err(Reply::error(format!(
+                    "ERR a reply of {bytes} bytes exceeds the {left} bytes that are left for \
+                     {route}; read less at once"
+                )));
+            }
+            Ok(Self::encode(capacity.saturating_sub(bytes)))
+        };
+        if let Some(left) = self.bytes {
+            self.bytes = rest(left, reply.bytes(), "a forwarded batch")?;
+        }
+        if let Some(left) = self.text_bytes {
+            self.text_bytes = rest(left, text_bytes(reply), "the HTTP response")?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns about the size of a reply as JSON, with base64 for bytes that are not text.
+fn text_bytes(reply: &Reply) -> usize {
+    let escaped = |byte: &u8| match byte {
+        b'"' | b'\\' | b'\n' | b'\r' | b'\t' => 2,
+        ..b' ' => 6,
+        _ => 1,
+    };
+    3 + match reply.in_protocol(true) {
+        Reply::Bulk(bytes) | Reply::Verbatim(bytes) => match str::from_utf8(bytes) {
+            Ok(_) => bytes.iter().map(escaped).sum(),
+            Err(_) => 11 + bytes.len().div_ceil(3) * 4,
+        },
+        Reply::Array(items) | Reply::Set(items) => items.iter().map(text_bytes).sum(),
+        Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::ByKey(pairs) => {
+            pairs.iter().map(|(key, value)| 2 + text_bytes(key) + text_bytes(value)).sum()
+        }
+        Reply::Error(text) => 40 + text.len(),
+        _ => 20,
+    }
+}
+
+impl Keyspace {
+    /// Returns whether a batch is a transaction that may reach a limit that Redis lacks. The leader
+    /// should then run it in a [`Speculation`](crate::keyspace::script::Speculation).
+    #[must_use]
+    pub fn needs_speculation(&self, batch: &Batch, value_bytes_max: u32) -> bool {
+        batch.is_atomic()
+            && self.cluster().level >= FeatureLevel::V3
+            // An import records its own failures.
+            && batch.first_spec().is_some_and(|first| first.id != import::STEP)
+            && (batch.len() > 1
+                && batch.memory.may_reach_own_limit(batch.has_reads(), value_bytes_max)
+                || self.may_exceed_reply_limits(batch))
+    }
+
+    /// Estimates the replies from the keys as they are now, with a wide margin.
+    fn may_exceed_reply_limits(&self, batch: &Batch) -> bool {
+        /// Looking up the keys of a larger batch would stall the event loop.
+        const INSPECTED_BYTES_MAX: usize = 256 << 10;
+        const MARGIN: usize = 8;
+        let ReplyLimits { bytes, text_bytes } = batch.reply_limits();
+        let Some(limit) = bytes.into_iter().chain(text_bytes).min() else { return false };
+        if batch.size() > INSPECTED_BYTES_MAX {
+            return batch.has_reads() || batch.memory.may_be_costly() || text_bytes.is_some();
+        }
+        let (mut call, mut total) = (Args::default(), batch.size());
+        for mut commands in batch.commands() {
+            while let Ok(Some(spec)) = commands.next(&mut call) {
+                let reader = self.reader().select(commands.db());
+                let keys = spec.flagged_keys(call.from(0));
+                for (place, _) in keys.filter(|(_, flags)| flags.contains("access")) {
+                    let Some(item) = reader.get(call.at(place)) else { continue };
+                    let parts = reader.elements(item.key()).unwrap_or(0);
+                    total = total.saturating_add(item.footprint() + parts * PART / MARGIN);
+                }
+            }
+        }
+        total > limit.get() as usize / MARGIN
+    }
+}
