@@ -130,13 +130,20 @@ impl<'a, 'h> Calls<'a, 'h> {
     /// Returns whether the script's user may make a call.
     pub(super) fn permits(&self, command: &Spec, args: &[&[u8]]) -> bool {
         self.host.caller().is_none_or(|caller| caller.user().authorize(command, args).is_ok())
+            && self.host.index_denial(command, args).is_none()
     }
 
     fn authorize(&self, command: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
         let Some(caller) = self.host.caller() else { return Ok(()) };
-        let Err(denial) = caller.user().authorize(command, args) else { return Ok(()) };
-        let event = Event::denied(caller, &denial, "lua");
-        self.services.acl_log.record_for(event, self.host.origin());
+        let record = |denial: &_| {
+            let event = Event::denied(caller, denial, "lua");
+            self.services.acl_log.record_for(event, self.host.origin());
+        };
+        let Err(denial) = caller.user().authorize(command, args) else {
+            self.host.index_denial(command, args).iter().for_each(record);
+            return Ok(());
+        };
+        record(&denial);
         match denial.reply_to(caller.name()) {
             Reply::Error(text) if text.starts_with(b"NOPERM ") => {
                 Err(Reply::error_quoting("ERR ACL failure in script:", &text["NOPERM".len()..], ""))

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use raftkv_storage::keyspace::acl::{Change, Definitions, Users};
+use raftkv_storage::keyspace::acl::{Change, Definitions, IndexPrefixes, Users};
 use raftkv_storage::types::Term;
 use tokio::sync::watch;
 
@@ -80,6 +80,7 @@ struct State {
     seeds: Vec<Seed>,
     in_force: Arc<Users>,
     is_locked: bool,
+    indexes: IndexPrefixes,
 }
 
 /// The users in force at one moment.
@@ -141,6 +142,15 @@ impl Access {
             state.logged.take_if(|logged| logged.revision() <= users.revision());
             state.applied = users;
         });
+    }
+
+    /// Sets the search indexes that the node has applied.
+    pub fn set_indexes(&self, indexes: IndexPrefixes) {
+        self.state.send_modify(|state| state.indexes = indexes);
+    }
+
+    pub(crate) fn indexes(&self) -> IndexPrefixes {
+        self.state.borrow().indexes.clone()
     }
 
     /// Records the node's term at a change of the users. Call it before [`Access::set_applied`].

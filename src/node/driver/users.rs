@@ -1,9 +1,10 @@
-//! Publishes the applied users to the frontends.
+//! Publishes the applied users, and the prefixes of search indexes, to the frontends.
 
 use std::sync::Arc;
 
 use raftkv_frontends::task;
 use raftkv_ops::persist::users_marker;
+use raftkv_storage::keyspace::acl::IndexPrefixes;
 
 use crate::node::shared::Shared;
 use crate::replica::Replica;
@@ -12,6 +13,7 @@ use crate::replica::Replica;
 #[derive(Debug)]
 pub(super) struct UsersView {
     revision: u64,
+    indexes: IndexPrefixes,
 }
 
 impl UsersView {
@@ -20,7 +22,7 @@ impl UsersView {
         if replica.keyspace().cluster().users.revision() > 0 || replica.logged_users().is_some() {
             shared.access.lock();
         }
-        let mut view = Self { revision: 0 };
+        let mut view = Self { revision: 0, indexes: IndexPrefixes::default() };
         view.publish(replica, shared);
         view
     }
@@ -28,6 +30,9 @@ impl UsersView {
     /// Call it after entries are applied, and before their messages and replies are delivered.
     pub(super) fn publish(&mut self, replica: &Replica, shared: &Shared) {
         self.publish_users(replica, shared);
+        if self.indexes.refresh(replica.keyspace().cluster()) {
+            shared.access.set_indexes(self.indexes.clone());
+        }
         if let Some(term) = replica.raft().term_at(replica.applied()) {
             shared.access.set_applied_term(term);
         }

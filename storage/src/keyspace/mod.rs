@@ -61,7 +61,7 @@ pub use primitives::{glob, reply, reply_codec};
 /// Users, ACL rules and the permission check.
 pub mod acl {
     pub use super::engine::authorize::{NO_AUTH, TRANSACTION_DENIED, users_after};
-    pub use super::spec::permission::Denial;
+    pub use super::spec::permission::{Denial, IndexPrefixes};
     pub use super::users::caller::{Caller, Revoked};
     pub use super::users::change::{Change, Definitions, Operation};
     pub use super::users::password::Hash;

@@ -10,7 +10,7 @@ use raftkv_storage::keyspace::acl::{
     Selector, UNKNOWN_NAME, User, Users, check_name,
 };
 use raftkv_storage::keyspace::command::{self as table, Batch};
-use raftkv_storage::keyspace::{FeatureLevel, Reply};
+use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use ring::rand::{SecureRandom, SystemRandom};
 
@@ -41,7 +41,12 @@ pub(super) struct Acl<'a> {
 
 impl Acl<'_> {
     /// `args` begin with the name of the subcommand as the client wrote it.
-    pub(super) async fn run(self, subcommand: &str, args: &[&[u8]]) -> Result<Reply, Reply> {
+    pub(super) async fn run(
+        self,
+        db: DbIndex,
+        subcommand: &str,
+        args: &[&[u8]],
+    ) -> Result<Reply, Reply> {
         let log = &self.shared.access.log;
         Ok(match (subcommand, &args[1..]) {
             ("setuser", [name, rules @ ..]) => self.set_user(name, rules).await?,
@@ -62,7 +67,7 @@ impl Acl<'_> {
             ("cat", [category]) => commands_in(category)?,
             ("genpass", []) => generate_password(Some(256))?,
             ("genpass", [bits]) => generate_password(scanner::integer(bits))?,
-            ("dryrun", [user, name, args @ ..]) => dry_run(&*self.users()?, user, name, args)?,
+            ("dryrun", [user, name, args @ ..]) => dry_run(self, db, user, name, args)?,
             ("log", []) => log.reply(10),
             ("log", [word]) if word.eq_ignore_ascii_case(b"reset") => {
                 log.clear();
@@ -287,7 +292,14 @@ fn generate_password(bits: Option<i64>) -> Result<Reply, Reply> {
 }
 
 /// ACL DRYRUN.
-fn dry_run(users: &Users, user_name: &[u8], name: &[u8], args: &[&[u8]]) -> Result<Reply, Reply> {
+fn dry_run(
+    acl: Acl<'_>,
+    db: DbIndex,
+    user_name: &[u8],
+    name: &[u8],
+    args: &[&[u8]],
+) -> Result<Reply, Reply> {
+    let users = acl.users()?;
     let not_found = |kind: &str, name| Reply::error_quoting(kind, name, "' not found");
     let user = users.get(user_name).ok_or_else(|| not_found("ERR User '", user_name))?;
     let spec = table::lookup(name).filter(|spec| classify::resolve(spec, args).is_some());
@@ -296,7 +308,10 @@ fn dry_run(users: &Users, user_name: &[u8], name: &[u8], args: &[&[u8]]) -> Resu
     // As in Redis, a script with a wrong key count is a syntax error, not a denial.
     let args =
         if spec.has_optional_keys() && !spec.has_required_keys(args) { &args[..1] } else { args };
-    let Err(denial) = user.authorize(spec, args) else { return Ok(Reply::Ok) };
+    let of_index = || user.authorize_index(|| acl.shared.access.indexes(), db, spec, args)?.err();
+    let Some(denial) = user.authorize(spec, args).err().or_else(of_index) else {
+        return Ok(Reply::Ok);
+    };
     let verb = if matches!(denial, Denial::Command(_)) { "run" } else { "access" };
     let action = format!(" has no permissions to {verb} the '");
     let (object, reason) = (denial.object(), denial.reason().as_bytes());

@@ -66,7 +66,7 @@ pub(super) async fn run(
         }
         "acl" => {
             let acl = Acl { shared, client, login: &session.login };
-            Box::pin(acl.run(subcommand, args)).await.unwrap_or_else(|error| error)
+            Box::pin(acl.run(session.db, subcommand, args)).await.unwrap_or_else(|error| error)
         }
         "cluster" | "readonly" | "readwrite" | "asking" if shared.is_standalone() => {
             Reply::error("ERR This instance has cluster support disabled")

@@ -58,6 +58,19 @@ impl<'a> Gate<'a> {
     pub(super) fn permits(&self, session: &Session, spec: &'static Spec, args: &[&[u8]]) -> bool {
         session.login.caller().is_some_and(|caller| caller.user().authorize(spec, args).is_ok())
             && !is_sensitive(spec, args)
+            && matches!(self.check_index(session, spec, args), Some(Ok(())))
+    }
+
+    /// Predicts the store's check of a search index. Returns `None` if this node lacks the index.
+    #[inline]
+    fn check_index(
+        &self,
+        session: &Session,
+        spec: &Spec,
+        args: &[&[u8]],
+    ) -> Option<Result<(), Denial>> {
+        let indexes = || self.context.shared.access.indexes();
+        session.login.caller()?.user().authorize_index(indexes, session.db, spec, args)
     }
 
     /// Checks a call against the latest users. A denial may be outdated, too.
@@ -85,7 +98,13 @@ impl<'a> Gate<'a> {
             }
         }
         let context = if session.transaction.queued().is_some() { "multi" } else { "toplevel" };
-        let Some(denial) = self.check(session, spec, args, context)? else { return Ok(()) };
+        let Some(denial) = self.check(session, spec, args, context)? else {
+            // Only the store refuses this, because an earlier command may still change the index.
+            if let Some(Err(denial)) = self.check_index(session, spec, args) {
+                self.record(session, &denial, context);
+            }
+            return Ok(());
+        };
         Err(denial.reply_to(session.login.caller().ok_or(NO_AUTH)?.name()))
     }
 
@@ -156,13 +175,17 @@ impl<'a> Gate<'a> {
         args: &[&[u8]],
         context: &'static str,
     ) -> Result<Option<Denial>, Reply> {
+        let denial = session.login.caller().ok_or(NO_AUTH)?.user().authorize(spec, args).err();
+        Ok(denial.inspect(|denial| self.record(session, denial, context)))
+    }
+
+    fn record(&self, session: &Session, denial: &Denial, context: &'static str) {
         let Context { shared, client } = self.context;
-        let caller = session.login.caller().ok_or(NO_AUTH)?;
-        Ok(caller.user().authorize(spec, args).err().inspect(|denial| {
+        if let Some(caller) = session.login.caller() {
             session.publish(client);
             let event = Event::denied(caller, denial, context);
             shared.access.log.record(event, client::describe(shared, client));
-        }))
+        }
     }
 }
 

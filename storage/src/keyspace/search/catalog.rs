@@ -41,6 +41,11 @@ impl Catalog {
         self.0.is_empty()
     }
 
+    /// Returns whether one is an unchanged clone of the other, in O(1).
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = (DbIndex, &Listing)> {
         self.0.iter().map(|((db, _), listing)| (*db, listing))
     }

@@ -19,6 +19,7 @@ use crate::keyspace::db::scratch::ALWAYS_ALLOWED;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::reply::{Reply, wrong_arity};
+use crate::keyspace::search::catalog::Catalog;
 
 /// A command spec: one entry of the command table.
 #[derive(Clone, Copy, Debug)]
@@ -161,7 +162,7 @@ type ExactKeys = fn(&[&[u8]]) -> Vec<(usize, &'static str)>;
 type PatternOption = fn(&[&[u8]]) -> Option<&'static str>;
 
 /// Returns the keys that a call accesses through a search index, if that exists.
-type FindPrefixes = fn(&Reader<'_>, &[&[u8]]) -> Option<Prefixes>;
+type FindPrefixes = fn(&Catalog, DbIndex, &[&[u8]]) -> Option<Prefixes>;
 
 /// Returns whether the argument at a position may be a secret.
 type Secrets = fn(&[&[u8]], usize) -> bool;

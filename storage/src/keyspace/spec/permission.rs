@@ -2,8 +2,11 @@
 
 use super::command::Spec;
 use super::flags::Flags;
+use crate::keyspace::db::cluster_state::ClusterState;
 use crate::keyspace::db::reader::Reader;
+use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::reply::{Reply, SHOWN_BYTES};
+use crate::keyspace::search::catalog::Catalog;
 use crate::keyspace::users::rule::module_category;
 use crate::keyspace::users::selector::Selector;
 use crate::keyspace::users::user::User;
@@ -47,6 +50,21 @@ pub(crate) struct Prefixes {
 impl Prefixes {
     pub(crate) fn read(all: &[Vec<u8>]) -> Self {
         Self { all: all.to_vec(), writes: false }
+    }
+}
+
+/// The key prefixes of all search indexes, for checks outside the keyspace. A clone is O(1).
+#[derive(Clone, Debug, Default)]
+pub struct IndexPrefixes(pub(crate) Catalog);
+
+impl IndexPrefixes {
+    /// Takes the indexes of a state. Returns whether they may have changed.
+    pub fn refresh(&mut self, cluster: &ClusterState) -> bool {
+        let has_changed = !self.0.is_same(&cluster.indexes);
+        if has_changed {
+            self.0 = cluster.indexes.clone();
+        }
+        has_changed
     }
 }
 
@@ -153,18 +171,46 @@ impl User {
         spec: &Spec,
         args: &[&[u8]],
     ) -> Result<(), Reply> {
-        let find = spec.access.prefixes.filter(|_| !self.has_all_keys());
-        let Some(Prefixes { all, writes }) = find.and_then(|find| find(reader, args)) else {
-            return Ok(());
-        };
-        let mut selectors = self.selectors().filter(|it| check_command(it, spec, args).is_ok());
-        if selectors.any(|it| all.iter().all(|prefix| it.permits_prefix(prefix, writes))) {
+        let indexes = || IndexPrefixes(reader.cluster.indexes.clone());
+        if self.authorize_index(indexes, reader.db, spec, args).is_none_or(|it| it.is_ok()) {
             return Ok(());
         }
         Err(Reply::error(
             "NOPERM User does not have the required permissions to query the index: its key \
              patterns must cover all prefixes of the index",
         ))
+    }
+
+    /// Checks a call against the prefixes of its search index, if it has one. Returns `None` if the
+    /// outcome depends on an unknown index. The keyspace enforces this itself.
+    #[inline]
+    pub fn authorize_index(
+        &self,
+        indexes: impl FnOnce() -> IndexPrefixes,
+        db: DbIndex,
+        spec: &Spec,
+        args: &[&[u8]],
+    ) -> Option<Result<(), Denial>> {
+        match spec.access.prefixes.filter(|_| !self.has_all_keys()) {
+            Some(find) => Some(self.check_prefixes(&find(&indexes().0, db, args)?, spec, args)),
+            None => Some(Ok(())),
+        }
+    }
+
+    fn check_prefixes(
+        &self,
+        prefixes: &Prefixes,
+        spec: &Spec,
+        args: &[&[u8]],
+    ) -> Result<(), Denial> {
+        let mut denial = Denial::Command(spec.name);
+        for selector in self.selectors().filter(|it| check_command(it, spec, args).is_ok()) {
+            match prefixes.all.iter().find(|it| !selector.permits_prefix(it, prefixes.writes)) {
+                Some(prefix) => denial = Denial::Key(0, shown(&[prefix, &b"*"[..]].concat())),
+                None => return Ok(()),
+            }
+        }
+        Err(denial)
     }
 
     /// Returns whether a subscription may continue. `is_pattern` is true for PSUBSCRIBE.
@@ -181,9 +227,12 @@ impl User {
     }
 }
 
+fn shown(name: &[u8]) -> Vec<u8> {
+    name[..name.len().min(8 * SHOWN_BYTES)].to_vec()
+}
+
 fn check(selector: &Selector, spec: &Spec, args: &[&[u8]]) -> Result<(), Denial> {
     check_command(selector, spec, args)?;
-    let shown = |name: &[u8]| name[..name.len().min(8 * SHOWN_BYTES)].to_vec();
     if !selector.has_all_keys() {
         let mut denied = None;
         spec.visit_accessed_keys(args, |position, flags| {

@@ -13,7 +13,7 @@ use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number;
 use crate::keyspace::primitives::reply::Reply;
-use crate::keyspace::search::catalog::Listing;
+use crate::keyspace::search::catalog::{Catalog, Listing};
 use crate::keyspace::search::definition::{Definition, NAME_BYTES_MAX};
 use crate::keyspace::search::query::Node;
 use crate::keyspace::search::words::{Words, check_limit, unknown_argument, unsupported};
@@ -41,7 +41,7 @@ pub(super) fn validate_create(args: &[&[u8]]) -> Result<(), Reply> {
     Definition::parse(args).map(drop)
 }
 
-pub(super) fn new_prefixes(_: &Reader<'_>, args: &[&[u8]]) -> Option<Prefixes> {
+pub(super) fn new_prefixes(_: &Catalog, _: DbIndex, args: &[&[u8]]) -> Option<Prefixes> {
     Some(Prefixes::read(&Definition::parse(args).ok()?.prefixes))
 }
 
@@ -133,8 +133,8 @@ pub(super) fn drop_work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     Some(if deletes { reader.store.len() * ELEMENTS_PER_TEST + bytes / 4 } else { 0 })
 }
 
-pub(super) fn dropped_prefixes(reader: &Reader<'_>, args: &[&[u8]]) -> Option<Prefixes> {
-    let prefixes = Prefixes::read(&reader.index(at(args, 0))?.definition.prefixes);
+pub(super) fn dropped_prefixes(catalog: &Catalog, db: DbIndex, args: &[&[u8]]) -> Option<Prefixes> {
+    let prefixes = Prefixes::read(&catalog.find(db, at(args, 0))?.definition.prefixes);
     Some(Prefixes { writes: deletes_documents(args).unwrap_or(false), ..prefixes })
 }
 
@@ -168,8 +168,12 @@ pub(super) fn update_alias(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<R
 }
 
 /// Returns the prefixes of the index that loses an alias, and of the one that gets it.
-pub(super) fn moved_alias_prefixes(reader: &Reader<'_>, args: &[&[u8]]) -> Option<Prefixes> {
-    let indexes = args.iter().filter_map(|name| reader.index(name));
+pub(super) fn moved_alias_prefixes(
+    catalog: &Catalog,
+    db: DbIndex,
+    args: &[&[u8]],
+) -> Option<Prefixes> {
+    let indexes = args.iter().filter_map(|name| catalog.find(db, name));
     Some(Prefixes::read(&Vec::from_iter(indexes.flat_map(|it| it.definition.prefixes.clone()))))
 }
 

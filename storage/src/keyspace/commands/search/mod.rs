@@ -9,7 +9,9 @@ mod request;
 
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
+use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::search::catalog::Catalog;
 use crate::keyspace::search::words::shown;
 use crate::keyspace::spec::args::{Args, at};
 use crate::keyspace::spec::command::Spec;
@@ -44,7 +46,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("search", &[]).of([
         .counted_by(|reader, _| Some(manage::first_step_work(reader))),
     write(Spec::write(486, "ft.aliasadd", 3, manage::add_alias))
         .with(&[F::DENYOOM])
-        .accesses_prefixes(|reader, args| prefixes(reader, at(args, 1))),
+        .accesses_prefixes(|catalog, db, args| prefixes(catalog, db, at(args, 1))),
     write(Spec::write(487, "ft.aliasupdate", 3, manage::update_alias))
         .with(&[F::DENYOOM])
         .accesses_prefixes(manage::moved_alias_prefixes),
@@ -60,7 +62,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("search", &[]).of([
 const fn on_index(spec: Spec) -> Spec {
     spec.since("1.0.0")
         .gated(|_| FeatureLevel::V6)
-        .accesses_prefixes(|reader, args| prefixes(reader, at(args, 0)))
+        .accesses_prefixes(|catalog, db, args| prefixes(catalog, db, at(args, 0)))
 }
 
 const fn read(spec: Spec) -> Spec {
@@ -71,8 +73,8 @@ const fn write(spec: Spec) -> Spec {
     on_index(spec).alone().limited_if(|_| true)
 }
 
-fn prefixes(reader: &Reader<'_>, name: &[u8]) -> Option<Prefixes> {
-    Some(Prefixes::read(&reader.index(name)?.definition.prefixes))
+fn prefixes(catalog: &Catalog, db: DbIndex, name: &[u8]) -> Option<Prefixes> {
+    Some(Prefixes::read(&catalog.find(db, name)?.definition.prefixes))
 }
 
 fn parse<'a>(reader: &Reader<'a>, args: &[&[u8]]) -> Result<(Finder<'a>, Request), Reply> {

@@ -21,6 +21,7 @@ use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::memory::Growth;
+use crate::keyspace::spec::permission::{Denial, IndexPrefixes};
 use crate::keyspace::users::caller::Caller;
 
 /// The longest key, as in the frontends.
@@ -81,6 +82,13 @@ impl<'a> Host<'a> {
     #[must_use]
     pub fn caller(&self) -> Option<&'a Caller> {
         self.caller
+    }
+
+    /// Returns the reason, if [`Host::call`] would deny a call for the prefixes of a search index.
+    #[must_use]
+    pub fn index_denial(&self, spec: &Spec, args: &[&[u8]]) -> Option<Denial> {
+        let indexes = || IndexPrefixes(self.writer.database.cluster().indexes.clone());
+        self.caller?.user().authorize_index(indexes, self.writer.db, spec, args)?.err()
     }
 
     /// Returns the client that has sent the script; see [`Batch::set_origin`].
