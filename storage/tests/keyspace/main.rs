@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
+#[path = "../../../tests/lua/allocations.rs"]
+mod allocations;
 mod bitmaps;
 mod changes;
 mod clock_offset;

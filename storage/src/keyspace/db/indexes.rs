@@ -163,7 +163,8 @@ impl Indexes {
             let definition = &index.definition;
             let covered = keys.iter().find(|key| definition.covers(key));
             let work = |key: &&[u8]| stored(index, covered?, store.get(key)?.value());
-            let documents: usize = keys.iter().filter_map(work).map(|it| it.work(definition)).sum();
+            let documents: usize =
+                keys.iter().filter_map(work).map(|it| it.work_bound(definition)).sum();
             if covered.is_some() || keys.is_empty() { documents + bytes / 4 } else { 0 }
         };
         self.iter().map(of_index).sum()

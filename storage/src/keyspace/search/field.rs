@@ -166,13 +166,25 @@ impl Field {
 }
 
 /// The values of one field. Only JSON can have more than one.
-#[derive(Debug)]
+#[derive(Debug, Default, PartialEq)]
 pub(crate) enum Values<'a> {
+    #[default]
     Missing,
     Strings(Vec<Cow<'a, [u8]>>),
     Numbers(Vec<f64>),
     /// Concatenated.
     Vectors(Vec<f32>),
+}
+
+impl Values<'_> {
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Missing => 0,
+            Self::Strings(strings) => strings.iter().map(|text| 1 + text.len()).sum(),
+            Self::Numbers(numbers) => size_of_val(&numbers[..]),
+            Self::Vectors(elements) => size_of_val(&elements[..]),
+        }
+    }
 }
 
 /// Parses `algorithm count (name value)...`.

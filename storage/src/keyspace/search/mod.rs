@@ -8,6 +8,7 @@
 //! which writes are refused. Changing them needs a new feature level.
 
 pub(super) mod catalog;
+mod change;
 pub(super) mod definition;
 pub(super) mod field;
 pub(super) mod index;

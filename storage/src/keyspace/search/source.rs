@@ -9,6 +9,7 @@ use crate::keyspace::primitives::float::double;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::values::collection::Collection;
 use crate::keyspace::values::hash::LiveHash;
+use crate::keyspace::values::json::limits::Budget;
 use crate::keyspace::values::json::value::Json;
 use crate::keyspace::values::value::Value;
 
@@ -51,27 +52,6 @@ impl<'a> Source<'a> {
         definition.fields.iter().all(|field| self.values(field).is_some())
     }
 
-    /// Returns whether another version of the document has the same values in a field.
-    pub(super) fn agrees(self, other: Self, field: &Field) -> bool {
-        let location = &field.location;
-        match (self, other) {
-            (Self::Hash(one), Self::Hash(other)) => {
-                match [one, other].map(|hash| hash.get(&location.identifier).map(|it| it.value())) {
-                    [Some(one), Some(other)] => std::ptr::eq(one, other) || one == other,
-                    [one, other] => one == other,
-                }
-            }
-            (Self::Json(one), Self::Json(other)) => {
-                let (Ok(one), Ok(other)) = (select(one, location), select(other, location)) else {
-                    return false;
-                };
-                let is_equal = |(one, other): (&&Json, &&Json)| one.is_same(other) || one == other;
-                one.len() == other.len() && one.iter().zip(&other).all(is_equal)
-            }
-            _ => false,
-        }
-    }
-
     /// Returns the distance to the nearest vector of a field.
     pub(crate) fn distance(self, field: &Field, probe: &Probe) -> Option<f32> {
         if let Values::Vectors(vectors) = self.values(field)? {
@@ -79,6 +59,26 @@ impl<'a> Source<'a> {
         } else {
             None
         }
+    }
+
+    /// As [`Source::work`], but in bounded time: it assumes the worst if a field has many values.
+    pub(crate) fn work_bound(self, definition: &Definition) -> usize {
+        const INSPECTED_VALUES_MAX: usize = 1024;
+        let Self::Json(root) = self else { return self.work(definition) };
+        let is_long = |field: &Field| {
+            let Some(path) = &field.location.path else { return false };
+            let length = |node: &&Json| match (node, &field.field_type) {
+                (_, FieldType::Vector(..)) => node.weight() / 16,
+                (Json::Array(array), _) => array.len(),
+                _ => 1,
+            };
+            let nodes = path.select_within(root, &mut Budget::with_steps(INSPECTED_VALUES_MAX));
+            !nodes.is_ok_and(|it| it.iter().map(length).sum::<usize>() <= INSPECTED_VALUES_MAX)
+        };
+        if root.weight() > INSPECTED_VALUES_MAX && definition.fields.iter().any(is_long) {
+            return root.footprint() * definition.fields.len();
+        }
+        self.work(definition)
     }
 
     /// Estimates the work of indexing the document, in collection elements. The steps of a build
@@ -128,14 +128,6 @@ fn json_values<'a>(mut nodes: Vec<&'a Json>, field_type: &FieldType) -> Option<V
     nodes.retain(|node| !matches!(node, Json::Null));
     Some(match field_type {
         _ if nodes.is_empty() => Values::Missing,
-        FieldType::Tag { .. } => Values::Strings(elements(&nodes).filter_map(tag).collect()),
-        FieldType::Text { .. } => {
-            let texts = elements(&nodes).filter_map(Json::as_str);
-            Values::Strings(texts.map(|text| text.as_bytes().into()).collect())
-        }
-        FieldType::Numeric => {
-            Values::Numbers(elements(&nodes).map(Json::as_f64).collect::<Option<_>>()?)
-        }
         FieldType::Vector(space, _) => {
             let mut vectors = Vec::with_capacity(space.dimensions);
             for node in nodes {
@@ -147,11 +139,29 @@ fn json_values<'a>(mut nodes: Vec<&'a Json>, field_type: &FieldType) -> Option<V
             }
             Values::Vectors(vectors)
         }
+        _ => scalar_values(elements(&nodes), field_type)?,
+    })
+}
+
+/// Returns the tags, texts or numbers among some [`elements`].
+pub(super) fn scalar_values<'a>(
+    elements: impl Iterator<Item = &'a Json>,
+    field_type: &FieldType,
+) -> Option<Values<'a>> {
+    Some(match field_type {
+        FieldType::Tag { .. } => Values::Strings(elements.filter_map(tag).collect()),
+        FieldType::Text { .. } => {
+            let texts = elements.filter_map(Json::as_str);
+            Values::Strings(texts.map(|text| text.as_bytes().into()).collect())
+        }
+        _ => Values::Numbers(elements.map(Json::as_f64).collect::<Option<_>>()?),
     })
 }
 
 /// Returns the nodes, with each array replaced by its elements, and without nulls.
-fn elements<'a, 's>(nodes: &'s [&'a Json]) -> impl Iterator<Item = &'a Json> + use<'a, 's> {
+pub(super) fn elements<'a, 's>(
+    nodes: &'s [&'a Json],
+) -> impl Iterator<Item = &'a Json> + use<'a, 's> {
     let flat = nodes.iter().copied().flat_map(|node| {
         let array = if let Json::Array(array) = node { Some(array) } else { None };
         array.into_iter().flat_map(|array| array.iter()).chain(array.is_none().then_some(node))

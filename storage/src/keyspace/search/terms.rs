@@ -35,32 +35,68 @@ impl StopWords {
     }
 }
 
-/// Returns the distinct terms of a field's values, sorted.
-pub(crate) fn of<'a>(field: &Field, values: Values<'a>, stop: &StopWords) -> Vec<Cow<'a, [u8]>> {
-    let mut terms = Vec::new();
-    match values {
-        Values::Numbers(numbers) => {
-            terms.extend(numbers.iter().map(|it| Cow::Owned(number(*it).to_be_bytes().to_vec())));
-        }
-        Values::Strings(strings) => strings.into_iter().for_each(|string| match string {
-            Cow::Borrowed(text) => split(field, text, stop, |term| add(&mut terms, term)),
-            Cow::Owned(text) => split(field, &text, stop, |it| terms.push(it.into_owned().into())),
-        }),
-        Values::Missing | Values::Vectors(_) => {}
+/// Terms, each with a change in the number of its occurrences.
+pub(crate) type Counts<'a> = Vec<(Cow<'a, [u8]>, isize)>;
+
+/// Returns the distinct terms that old and new values have a different number of times, sorted.
+pub(crate) fn changes<'a>(
+    field: &Field,
+    mut values: [Values<'a>; 2],
+    stop: &StopWords,
+) -> Counts<'a> {
+    let mut counts = Vec::new();
+    if values[0] == values[1] {
+        return counts;
     }
-    terms.sort_unstable();
-    terms.dedup();
-    terms
+    if let [Values::Strings(old), Values::Strings(new)] = &mut values
+        && let ([Cow::Borrowed(old)], [Cow::Borrowed(new)]) = (&mut old[..], &mut new[..])
+    {
+        let start = last_common_separator(field, old, new).unwrap_or(0);
+        (*old, *new) = (&old[start..], &new[start..]);
+    }
+    for (values, sign) in values.into_iter().zip([-1, 1]) {
+        let mut add = |term: Cow<'a, [u8]>| {
+            // Merging before the list grows bounds the memory of a long text.
+            if counts.len() == counts.capacity() && counts.len() >= 1024 {
+                merge(&mut counts);
+                counts.reserve(counts.len());
+            }
+            counts.push((term, sign));
+        };
+        match values {
+            Values::Numbers(numbers) => {
+                numbers.iter().for_each(|it| add(number(*it).to_be_bytes().to_vec().into()));
+            }
+            Values::Strings(strings) => strings.into_iter().for_each(|string| match string {
+                Cow::Borrowed(text) => split(field, text, stop, &mut add),
+                Cow::Owned(text) => split(field, &text, stop, |it| add(it.into_owned().into())),
+            }),
+            Values::Missing | Values::Vectors(_) => {}
+        }
+    }
+    merge(&mut counts);
+    counts
 }
 
-/// Adds a term. Dropping the duplicates before the list grows bounds the memory of a long text.
-fn add<'a>(terms: &mut Vec<Cow<'a, [u8]>>, term: Cow<'a, [u8]>) {
-    if terms.len() == terms.capacity() && terms.len() >= 1024 {
-        terms.sort_unstable();
-        terms.dedup();
-        terms.reserve(terms.len());
-    }
-    terms.push(term);
+fn merge(counts: &mut Counts<'_>) {
+    counts.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+    counts.dedup_by(|(term, count), (kept, sum)| {
+        let is_same = term == kept;
+        *sum += if is_same { *count } else { 0 };
+        is_same
+    });
+    counts.retain(|(_, count)| *count != 0);
+}
+
+/// Returns the position of a separator before which two strings have the same terms.
+fn last_common_separator(field: &Field, old: &[u8], new: &[u8]) -> Option<usize> {
+    let chunks = old.chunks(64).zip(new.chunks(64)).take_while(|(old, new)| old == new);
+    let mut end: usize = chunks.map(|(chunk, _)| chunk.len()).sum();
+    end += old[end..].iter().zip(&new[end..]).take_while(|(old, new)| old == new).count();
+    (1..end).rfind(|at| match field.field_type {
+        FieldType::Tag { separator } => Some(old[*at]) == separator,
+        _ => !is_word_byte(old[*at]) && !old[at - 1..=*at].contains(&b'\\'),
+    })
 }
 
 /// Visits the tags or the words of a string.

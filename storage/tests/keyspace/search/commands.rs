@@ -96,7 +96,7 @@ fn json_values_are_indexed_and_returned() {
     assert_eq!(info(db, "hash_indexing_failures"), "1");
     assert_eq!(
         resp2(db, "FT.SEARCH i x RETURN 7 t n s $.o $.o.p $.none unknown"),
-        r#"[1 "a" {"t": "1", "n": "1", "s": "x y", "$.o": "{\"p\":null}"}]"#
+        r#"[1 "a" {"t": "1", "n": "1", "s": "x y", "$.o": "{\"p\":null}", "$.o.p": null}]"#
     );
     assert_eq!(resp2(db, "FT.SEARCH i x RETURN 1 n DIALECT 3"), r#"[1 "a" {"n": "[1,5.5]"}]"#);
     assert_like(
@@ -104,6 +104,19 @@ fn json_values_are_indexed_and_returned() {
         r#"[1 "a" {"n": "1", "$": "{\"t\":true…"#,
         "",
     );
+}
+
+#[test]
+fn key_is_returned_unless_a_hash_field_has_its_name() {
+    let db = &mut prepared(
+        "FT.CREATE i SCHEMA t TAG\nFT.CREATE j ON JSON SCHEMA $.t TAG
+         HSET a t x\nHSET b __key own\nJSON.SET c $ {}",
+    );
+    assert_eq!(
+        resp2(db, "FT.SEARCH i * RETURN 1 __key"),
+        r#"[2 "a" {"__key": "a"} "b" {"__key": "own"}]"#
+    );
+    assert_eq!(resp2(db, "FT.SEARCH j * RETURN 3 __key AS k"), r#"[1 "c" {"k": "c"}]"#);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Search: the commands, the query language, and a comparison with a brute-force scan.
 
 mod commands;
+mod edits;
 mod lifecycle;
 mod model;
 mod permissions;

@@ -77,7 +77,8 @@ fn text_matches_words_phrases_and_affixes() {
            "hello world" -> a
            "world hello" ->
            'lord of the rings' -> a
-           "lord rings" ->
+           "lord rings" -> a
+           "lord in the rings" ->
            école -> b
            ring* -> a d
            *bearer -> d
@@ -120,8 +121,84 @@ fn precedence_follows_the_dialect() {
         "@t:{red} @n:[1 1] | @t:{reddish} -> a
          -peace hello -> a c d
          @title:world hello -> a
-         (@title:'world hel*') -> a",
+         (@title:'world hel*') -> a b",
     );
+}
+
+#[test]
+fn field_covers_a_union_and_negation_an_intersection_in_dialect_1() {
+    check_both(
+        "",
+        r#"@title:none | hello -> a
+           @title:peace | @body:lord -> b
+           (@title:peace) | (@body:lord) -> a b
+           @title:peace | @t:{reddish} -> b d
+           @title:none|wor* lord -> a
+           @title:world of lord -> a
+           @t:{reddish} | new york | peace -> a d
+           -@t:{red} @t:{blue} -> a b d
+           -lord | peace -> c d
+           -lord -peace -> c d
+           -lord "world peace" -> b"#,
+    );
+    check_both("", &format!("{}hello -> a", "@title:none | ".repeat(300)));
+}
+
+#[test]
+fn prefix_covers_following_numbers_patterns_and_parameters_in_dialect_2() {
+    check_both(
+        "DIALECT 2 PARAMS 2 p hello",
+        "@title:world hel* -> a
+         @title:(world) $p -> a
+         @title:world (hel*) -> a b
+         @title:none | hello -> a b
+         -peace 7 -> a b c d
+         -peace hel* world -> a",
+    );
+    check_both("DIALECT 2 INFIELDS 1 body", "@title:hello ->");
+}
+
+#[test]
+fn sign_and_fraction_belong_to_a_number() {
+    let db = &mut prepared(
+        r"FT.CREATE i SCHEMA s TEXT
+          HSET a s part-1
+          HSET b s part-2.5
+          HSET c s part,\-1,2\.5,3d",
+    );
+    for dialect in ["DIALECT 1", "DIALECT 2"] {
+        let table = "@s:(part-1) -> c\n part-3d ->\n 2.5 -> c\n 3d -> c\n part -(1) -> b c";
+        check(db, dialect, table);
+    }
+}
+
+#[test]
+fn parameters_are_unescaped() {
+    check_both(
+        r"DIALECT 2 PARAMS 6 tag a\-b\:c word users\.al star red*",
+        "@t:{$tag} -> b\n $word* -> c\n @t:{$star} ->",
+    );
+}
+
+#[test]
+fn long_phrase_is_found_and_many_scans_of_a_long_text_are_refused() {
+    let db = &mut prepared("FT.CREATE i SCHEMA s TEXT");
+    let text = format!("{}y {}", "x ".repeat(120_000), "z".repeat(200_000));
+    db.call(&[b"HSET", b"k", b"s", text.as_bytes()]);
+    for _ in ["indexed", "scanned"] {
+        assert_eq!(found(db, &format!("\"{}y\"", "x ".repeat(60_000)), ""), "k");
+        for condition in ["\"y x\"|", "*q*|"] {
+            let reply = found(db, &format!("{}q", condition.repeat(21_000)), "");
+            assert_like(&reply, "ERR the work of the query in steps exceeds…", condition);
+        }
+        run_all(db, "SWAPDB 0 1\nSWAPDB 0 1");
+    }
+}
+
+#[test]
+fn phrase_is_found_after_a_partial_match() {
+    let db = &mut prepared("FT.CREATE i SCHEMA s TEXT\nHSET k s x,x,y,x,x,x,y,x,x,x,z");
+    check(db, "", "\"x x y x x x z\" -> k\n \"y x x z\" ->\n \"x x x x\" ->");
 }
 
 #[test]

@@ -17,10 +17,10 @@ use crate::keyspace::search::index::Index;
 use crate::keyspace::search::index::documents::Id;
 use crate::keyspace::search::index::select::{Estimate, Selector};
 use crate::keyspace::search::query::matcher::Matcher;
+use crate::keyspace::search::query::steps::{STEPS_MAX, Steps};
 use crate::keyspace::search::query::{Ball, Node, Query};
 use crate::keyspace::search::source::Source;
 use crate::keyspace::search::terms;
-use crate::keyspace::search::words::check_limit;
 
 /// Looking up a small document and testing it costs about as much as this many elements.
 pub(super) const ELEMENTS_PER_TEST: usize = 8;
@@ -28,8 +28,6 @@ pub(super) const ELEMENTS_PER_TEST: usize = 8;
 const STEPS_PER_ELEMENT: usize = 8;
 /// Testing or returning this many bytes of a document costs as much as one element.
 const BYTES_PER_ELEMENT: usize = 64;
-/// The most steps of one search: tens of seconds.
-const STEPS_MAX: usize = 4_000_000_000;
 /// Estimating a longer query would itself take too long on the event loop.
 const ESTIMATED_CONDITIONS_MAX: usize = 128;
 /// The working memory of one result, before it becomes a reply.
@@ -42,6 +40,7 @@ pub(super) struct Finder<'a> {
     table: &'a Table,
     /// Whether the table has expired keys or hash fields that await removal.
     has_expired: bool,
+    steps: Steps,
 }
 
 /// The number of matches, and the keys of the requested page.
@@ -60,7 +59,7 @@ impl<'a> Finder<'a> {
     pub(super) fn new(reader: &Reader<'a>, index: &'a Index) -> Self {
         let (table, time) = (reader.tables.get(reader.db), reader.expiry_time);
         let has_expired = table.deadlines.is_due(time) || table.field_deadlines.is_due(time);
-        Self { reader: *reader, index, table, has_expired }
+        Self { reader: *reader, index, table, has_expired, steps: Steps::default() }
     }
 
     /// Returns the unexpired part of a document.
@@ -92,15 +91,16 @@ impl<'a> Finder<'a> {
         items.filter_map(move |item| {
             let (key, source) =
                 (item.key(), Source::of(definition, item.key(), item.value(), time)?);
-            let is_match =
-                item.is_live(time) && Matcher::new(definition, key, source).matches(filter);
+            let is_match = item.is_live(time)
+                && Matcher::new(definition, key, source, &self.steps).matches(filter);
             (is_match && source.fits(definition)).then_some((key, source))
         })
     }
 
     /// Returns the sorted IDs of the matches in the index, or `None` for all.
     fn select(&self, filter: &Node) -> Option<Vec<Id>> {
-        let selector = Selector { index: self.index, load: &|key| self.load(key) };
+        let selector =
+            Selector { index: self.index, steps: &self.steps, load: &|key| self.load(key) };
         (!matches!(filter, Node::All)).then(|| selector.select(filter, None))
     }
 
@@ -120,12 +120,18 @@ impl<'a> Finder<'a> {
     }
 
     pub(super) fn find(&self, request: &Request) -> Result<Found<'a>, Reply> {
-        let Request { query, order, page, .. } = request;
+        let Request { query, page, .. } = request;
         let (filter, scanned) = (self.estimate_filter(query), self.scanned());
         let steps = filter.steps + (filter.tests + scanned) * query.conditions * 4;
-        check_limit("the work of the query in steps", steps, STEPS_MAX)?;
+        self.steps.begin(&query.filter, steps)?;
         let held = page.end.max(query.nearest.unwrap_or(0)).min(filter.matches + scanned);
         self.reader.check_memory(held * HIT_BYTES)?;
+        let found = self.evaluate(request);
+        self.steps.check().map(|()| found)
+    }
+
+    fn evaluate(&self, request: &Request) -> Found<'a> {
+        let Request { query, order, page, .. } = request;
         let (mut best, mut total) = (Best::new(page.end), 0);
         let mut offer = |key| {
             total += 1;
@@ -141,21 +147,21 @@ impl<'a> Finder<'a> {
             let keys = self.nearest(query, ids.as_deref(), count);
             if order.is_none() {
                 let total = keys.len();
-                return Ok(Found {
+                return Found {
                     total,
                     keys: keys.into_iter().take(page.end).skip(page.start).collect(),
-                });
+                };
             }
             keys.into_iter().for_each(offer);
         } else if let Some(found) = self.walk_keys(request, ids.as_deref()) {
-            return Ok(found);
+            return found;
         } else if let Some(found) = self.walk_numbers(request, ids.as_deref()) {
-            return Ok(found);
+            return found;
         } else {
             self.visit_selected(&query.filter, ids, &mut offer);
         }
         let keys = best.into_sorted().into_iter().skip(page.start).map(|(_, key)| key).collect();
-        Ok(Found { total, keys })
+        Found { total, keys }
     }
 
     /// Finds a page in the order of the keys without looking at every match, if that is cheaper.

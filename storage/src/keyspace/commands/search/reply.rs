@@ -3,11 +3,11 @@
 use bytes::Bytes;
 
 use super::find::{Finder, Found};
-use super::request::{Content, Order, Property, Request, Returned};
+use super::request::{Content, KEY, Order, Property, Request, Returned};
 use crate::keyspace::db::scratch::PART;
 use crate::keyspace::primitives::number;
 use crate::keyspace::primitives::reply::{Reply, significant_text};
-use crate::keyspace::search::field::Location;
+use crate::keyspace::search::field::{Location, Options};
 use crate::keyspace::search::source::{self, Source};
 use crate::keyspace::values::json::text::to_text;
 use crate::keyspace::values::json::value::Json;
@@ -30,7 +30,7 @@ pub(super) fn results(
         let mut map = vec![(Reply::Simple("id"), id.clone())];
         flat.push(id);
         if !matches!(request.content, Content::Nothing) {
-            row.fill(finder.load(key).expect("a result is an unexpired document"))?;
+            row.fill(key, finder.load(key).expect("a result is an unexpired document"))?;
             let values = std::mem::take(&mut row.values);
             flat.push(Reply::Map(values.clone()));
             map.push((Reply::Simple("extra_attributes"), Reply::Map(values)));
@@ -61,11 +61,12 @@ struct Row<'r, 'a> {
 }
 
 impl Row<'_, '_> {
-    fn fill(&mut self, source: Source<'_>) -> Result<(), Reply> {
+    fn fill(&mut self, key: &[u8], source: Source<'_>) -> Result<(), Reply> {
         let Request { query, order, content, .. } = self.request;
         if let Content::Selected(selected) = content {
             return selected.iter().try_for_each(|(name, returned)| match returned {
                 Returned::Stored(location) => self.add_stored(name, source, location),
+                Returned::Key => self.add_key(name, key, source),
                 Returned::Distance(at) => self.add_distance(name, source, *at),
             });
         }
@@ -76,6 +77,7 @@ impl Row<'_, '_> {
         if let Some(Order { by: Property::Field(at), .. }) = order {
             let field = &self.finder.index.definition.fields[*at];
             self.add_stored(&field.name, source, &field.location)?;
+            self.values.pop_if(|(_, value)| *value == Reply::Null && field.has(Options::SORTABLE));
             sorted_by = Some(&field.name[..]).filter(|_| !self.values.is_empty());
         }
         let is_taken = |name: &[u8]| {
@@ -89,6 +91,11 @@ impl Row<'_, '_> {
                 fields.try_for_each(|field| self.add(field.name(), field.share_value(&mut sharer)))
             }
         }
+    }
+
+    fn add_key(&mut self, name: &[u8], key: &[u8], source: Source<'_>) -> Result<(), Reply> {
+        let field = if let Source::Hash(hash) = source { hash.get(KEY) } else { None };
+        self.add(name, Bytes::copy_from_slice(field.map_or(key, |field| field.value())))
     }
 
     fn add_distance(&mut self, name: &[u8], source: Source<'_>, at: usize) -> Result<(), Reply> {
@@ -118,7 +125,7 @@ impl Row<'_, '_> {
                 self.finder.reader.check_memory(self.bytes + bytes)?;
                 to_text(&Json::Array(nodes.iter().copied().cloned().collect()))
             }
-            [Json::Null, ..] => return Ok(()),
+            [Json::Null, ..] => return self.add_reply(name, Reply::Null, 0),
             [Json::Bool(value), ..] => vec![b'0' + u8::from(*value)],
             [node, ..] => node.as_str().map_or_else(|| to_text(node), |text| text.into()),
         };
@@ -126,8 +133,13 @@ impl Row<'_, '_> {
     }
 
     fn add(&mut self, name: &[u8], value: Bytes) -> Result<(), Reply> {
-        self.charge(VALUE_BYTES + name.len() + value.len())?;
-        self.values.push((Reply::bulk(name), Reply::Bulk(value)));
+        let bytes = value.len();
+        self.add_reply(name, Reply::Bulk(value), bytes)
+    }
+
+    fn add_reply(&mut self, name: &[u8], value: Reply, bytes: usize) -> Result<(), Reply> {
+        self.charge(VALUE_BYTES + name.len() + bytes)?;
+        self.values.push((Reply::bulk(name), value));
         Ok(())
     }
 

@@ -14,6 +14,8 @@ use crate::keyspace::search::words::{
 };
 use crate::keyspace::spec::args::{at, from};
 
+/// The name of the key in RETURN.
+pub(super) const KEY: &[u8] = b"__key";
 /// The most results that LIMIT may skip and return together: Redis' `MAXSEARCHRESULTS`.
 const RESULTS_MAX: usize = 1_000_000;
 /// The most fields of RETURN, and the most uses of FILTER.
@@ -58,6 +60,8 @@ pub(super) enum Content {
 #[derive(Debug)]
 pub(super) enum Returned {
     Stored(Location),
+    /// The key, or a hash field that is named [`KEY`].
+    Key,
     Distance(usize),
 }
 
@@ -205,6 +209,7 @@ fn selection(
             _ if selected.iter().any(|(other, _)| other == name) => continue,
             Some(Property::Distance(at)) => Returned::Distance(at),
             Some(Property::Field(at)) => Returned::Stored(definition.fields[at].location.clone()),
+            None if identifier == KEY => Returned::Key,
             None if definition.key_type == KeyType::Json && !identifier.starts_with(b"$") => {
                 continue;
             }

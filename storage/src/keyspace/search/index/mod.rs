@@ -11,14 +11,20 @@ mod vectors;
 
 use std::sync::Arc;
 
+use super::change::Change;
 use super::definition::Definition;
 use super::field::{Field, FieldType, Options, Values};
 use super::source::Source;
 use super::terms::{self, StopWords};
 use super::vector::Probe;
+use crate::keyspace::values::cow_map::CowMap;
+use crate::keyspace::values::json::path::difference::Tally;
 use documents::{Documents, Id};
 use postings::Postings;
 use vectors::Vectors;
+
+/// A tally of fewer steps is computed again for each edit.
+const CACHED_STEPS_MIN: usize = 64;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Index {
@@ -39,6 +45,8 @@ struct Column {
     /// With INDEXMISSING: the documents without a value, under the empty term.
     missing: Postings,
     vectors: Option<Vectors>,
+    /// A local cache for edited JSON documents.
+    tallies: CowMap<Id, Tally>,
 }
 
 impl Index {
@@ -68,28 +76,36 @@ impl Index {
         self.columns.iter().map(|column| column.terms.len() + vectors(column)).sum()
     }
 
-    /// Follows a change of a key. Fields that are the same in both versions are not indexed again.
-    pub(crate) fn update(&mut self, key: &[u8], old: Option<Source<'_>>, new: Option<Source<'_>>) {
+    /// Follows a change of a key. Values that are the same in both versions are not indexed again.
+    pub(crate) fn update<'a>(
+        &mut self,
+        key: &[u8],
+        old: Option<Source<'a>>,
+        new: Option<Source<'a>>,
+    ) {
         let Definition { fields, stop_words, .. } = &*self.definition;
         let indexed = old.and_then(|old| Some((old, self.documents.id(key)?)));
-        let has_changed =
-            |new: Source<'_>, field| indexed.is_none_or(|it| !new.agrees(it.0, field));
-        let changes: Option<Vec<(usize, Values<'_>)>> = new.and_then(|new| {
-            let changed = fields.iter().enumerate().filter(|(_, field)| has_changed(new, field));
-            changed.map(|(number, field)| Some((number, new.values(field)?))).collect()
-        });
+        let changes_to = |new| -> Option<Vec<Change<'a>>> {
+            let change = |(field, column): (_, &Column)| {
+                let tally = indexed.and_then(|(_, id)| column.tallies.get(&id).copied());
+                Change::between([indexed.map(|(old, _)| old), new], field, tally)
+            };
+            fields.iter().zip(&self.columns).map(change).collect()
+        };
+        let changes = new.and_then(|new| changes_to(Some(new)));
         self.failures += usize::from(new.is_some() && changes.is_none());
         self.failures -= usize::from(old.is_some() && indexed.is_none());
-        let mut change = |id, number: usize, new: Option<Values<'_>>| {
-            let old = indexed.and_then(|(old, _)| old.values(&fields[number]));
-            self.columns[number].change((&fields[number], stop_words), id, [old, new]);
+        let (changes, id) = match (changes, indexed) {
+            (Some(changes), Some((_, id))) => (changes, id),
+            (Some(changes), None) => (changes, self.documents.insert(key)),
+            (None, Some((_, id))) => {
+                self.documents.remove(key, id);
+                (changes_to(None).expect("an indexed document fits its fields"), id)
+            }
+            (None, None) => return,
         };
-        if let Some(changes) = changes {
-            let id = indexed.map_or_else(|| self.documents.insert(key), |(_, id)| id);
-            changes.into_iter().for_each(|(number, values)| change(id, number, Some(values)));
-        } else if let Some((_, id)) = indexed {
-            (0..fields.len()).for_each(|number| change(id, number, None));
-            self.documents.remove(key, id);
+        for ((column, field), change) in self.columns.iter_mut().zip(fields).zip(changes) {
+            column.apply((field, stop_words), id, change);
         }
     }
 
@@ -126,38 +142,33 @@ impl Column {
             FieldType::Vector(space, _) => Some(Vectors::new(space.dimensions)),
             _ => None,
         };
-        Self { terms: Postings::default(), missing: Postings::default(), vectors }
+        Self {
+            terms: Postings::default(),
+            missing: Postings::default(),
+            vectors,
+            tallies: CowMap::default(),
+        }
     }
 
-    /// Replaces the values of a document. `None` stands for a document that is not in the index.
-    fn change(
-        &mut self,
-        (field, stop_words): (&Field, &StopWords),
-        id: Id,
-        versions: [Option<Values<'_>>; 2],
-    ) {
+    fn apply(&mut self, (field, stop_words): (&Field, &StopWords), id: Id, change: Change<'_>) {
+        let Change { values, is_missing: [was_missing, is_missing], tally } = change;
+        match tally.filter(|tally| tally.steps >= CACHED_STEPS_MIN) {
+            Some(tally) => self.tallies.insert(id, tally),
+            None => _ = self.tallies.remove(&id),
+        }
         if !field.is_indexed() {
             return;
         }
-        if field.has(Options::INDEXMISSING) {
-            match versions.each_ref().map(|values| matches!(values, Some(Values::Missing))) {
-                [true, false] => self.missing.remove(&[], id),
-                [false, true] => self.missing.insert(&[], id),
-                _ => {}
-            }
+        if field.has(Options::INDEXMISSING) && was_missing != is_missing {
+            self.missing.change(&[], id, if is_missing { 1 } else { -1 });
         }
-        match (&mut self.vectors, &versions) {
-            (Some(vectors), [_, Some(Values::Vectors(elements))]) => vectors.set(id, elements),
-            (Some(vectors), [Some(Values::Vectors(_)), _]) => vectors.set(id, &[]),
+        match (&mut self.vectors, &values) {
+            (Some(vectors), [_, Values::Vectors(elements)]) => vectors.set(id, elements),
+            (Some(vectors), [Values::Vectors(_), _]) => vectors.set(id, &[]),
             _ => {}
         }
-        let [old, new] = versions
-            .map(|values| values.map(|it| terms::of(field, it, stop_words)).unwrap_or_default());
-        for term in old.iter().filter(|term| new.binary_search(term).is_err()) {
-            self.terms.remove(term, id);
-        }
-        for term in new.iter().filter(|term| old.binary_search(term).is_err()) {
-            self.terms.insert(term, id);
+        for (term, change) in terms::changes(field, values, stop_words) {
+            self.terms.change(&term, id, change);
         }
     }
 }

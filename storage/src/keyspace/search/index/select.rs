@@ -6,6 +6,7 @@
 use super::Index;
 use super::documents::Id;
 use crate::keyspace::search::query::matcher::Matcher;
+use crate::keyspace::search::query::steps::Steps;
 use crate::keyspace::search::query::{Node, Pattern};
 use crate::keyspace::search::source::Source;
 
@@ -15,6 +16,7 @@ const POSTINGS_PER_TEST: usize = 32;
 /// An index, and access to the documents for the conditions that postings cannot decide.
 pub(crate) struct Selector<'a, 's> {
     pub(crate) index: &'a Index,
+    pub(crate) steps: &'s Steps,
     pub(crate) load: &'s dyn Fn(&[u8]) -> Option<Source<'a>>,
 }
 
@@ -34,7 +36,7 @@ impl Selector<'_, '_> {
         let index = self.index;
         let candidates = || among.map_or_else(|| index.documents.ids(), <[Id]>::to_vec);
         match node {
-            _ if among.is_some_and(<[Id]>::is_empty) => Vec::new(),
+            _ if among.is_some_and(<[Id]>::is_empty) || self.steps.is_exhausted() => Vec::new(),
             Node::All => candidates(),
             Node::And(parts) => self.intersect(parts, among),
             Node::Or(parts) => self.unite(parts, among),
@@ -43,7 +45,7 @@ impl Selector<'_, '_> {
                 let postings = &index.columns[*field].terms;
                 let is_few = |ids: &&[Id]| is_few(ids.len(), postings.span(pattern).len());
                 match (among.filter(is_few), pattern) {
-                    (None, _) => restrict(postings.find(pattern), among),
+                    (None, _) => restrict(postings.find(pattern, self.steps), among),
                     (Some(ids), Pattern::Exact(term)) => {
                         ids.iter().copied().filter(|id| postings.contains(term, *id)).collect()
                     }
@@ -57,7 +59,7 @@ impl Selector<'_, '_> {
                     Some(ids) => {
                         ids.iter().copied().filter(|id| missing.contains(&[], *id)).collect()
                     }
-                    None => restrict(missing.find(&Pattern::Exact(Vec::new())), among),
+                    None => restrict(missing.find(&Pattern::Exact(Vec::new()), self.steps), among),
                 }
             }
             Node::Within(ball) => {
@@ -102,7 +104,7 @@ impl Selector<'_, '_> {
     fn test(&self, node: &Node, mut ids: Vec<Id>) -> Vec<Id> {
         ids.retain(|id| {
             let key = self.index.documents.key(*id);
-            let matcher = |source| Matcher::new(&self.index.definition, key, source);
+            let matcher = |source| Matcher::new(&self.index.definition, key, source, self.steps);
             (self.load)(key).is_some_and(|source| matcher(source).matches(node))
         });
         ids

@@ -1,7 +1,7 @@
 //! Parses the conditions on one field: tags, numeric ranges and patterns of words.
 
 use super::input::Input;
-use super::{Node, Pattern};
+use super::{Node, Pattern, token};
 use crate::keyspace::primitives::float::double;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::field::{Field, Options};
@@ -29,12 +29,12 @@ impl PatternBuilder {
         }
     }
 
-    pub(super) fn wildcard(&mut self, wildcard: u8) {
+    fn wildcard(&mut self, wildcard: u8) {
         self.rest.push(wildcard);
     }
 
     /// Adds a text in which the unescaped `wildcards` are special.
-    pub(super) fn escaped(&mut self, text: &[u8], wildcards: &[u8]) {
+    fn escaped(&mut self, text: &[u8], wildcards: &[u8]) {
         let (mut start, mut at) = (0, 0);
         while let Some(byte) = text.get(at) {
             if wildcards.contains(byte) {
@@ -45,6 +45,24 @@ impl PatternBuilder {
             at += if *byte == b'\\' { 2 } else { 1 };
         }
         self.literal(&terms::unescape(&text[start..]));
+    }
+
+    /// Parses and adds a word or a parameter, which may have a `*` at either end.
+    pub(super) fn word(&mut self, input: &mut Input<'_>) -> Result<(), Reply> {
+        if input.accept_adjacent("*") {
+            self.wildcard(b'*');
+        }
+        match input.parameter()? {
+            Some(value) => self.escaped(value, &[]),
+            None => match input.take(token::word_length(input.rest)) {
+                [] => return Err(input.syntax_error()),
+                word => self.escaped(word, &[]),
+            },
+        }
+        if input.accept_adjacent("*") {
+            self.wildcard(b'*');
+        }
+        Ok(())
     }
 
     pub(super) fn finish(self, keeps_case: bool) -> Result<Pattern, Reply> {
@@ -83,7 +101,7 @@ pub(super) fn tag(input: &mut Input<'_>, field: &Field) -> Result<Pattern, Reply
         if input.rest.starts_with(b"*$") {
             builder.wildcard(input.take(1)[0]);
         }
-        builder.literal(input.parameter()?.unwrap_or_default());
+        builder.escaped(input.parameter()?.unwrap_or_default(), &[]);
         builder.escaped(trim_end(input.take_until(|byte| b"|{}".contains(&byte))), b"*");
     }
     let pattern = builder.finish(field.has(Options::CASESENSITIVE))?;

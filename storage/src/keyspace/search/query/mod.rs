@@ -4,7 +4,10 @@ mod conditions;
 mod input;
 pub(crate) mod matcher;
 pub(crate) mod parser;
+mod phrase;
 mod similarity;
+pub(crate) mod steps;
+mod token;
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -12,7 +15,8 @@ use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use super::vector::Probe;
-use crate::keyspace::primitives::glob;
+use phrase::Phrase;
+use steps::Steps;
 
 pub(crate) use conditions::numeric_filter;
 
@@ -38,14 +42,27 @@ pub(crate) enum Node {
     Not(Box<Node>),
     /// The field has a matching term.
     Term(usize, Pattern),
-    /// A value of the field has these words in a row. Each is an exact [`Node::Term`].
+    /// A value of the field has the phrase. Each distinct word is an exact [`Node::Term`].
     Phrase {
         field: usize,
+        phrase: Rc<Phrase>,
         words: Vec<Node>,
     },
     Missing(usize),
     Within(Rc<Ball>),
     Keys(BTreeSet<Vec<u8>>),
+}
+
+impl Node {
+    /// Returns the number of conditions that a look-up of one term cannot decide.
+    fn scans(&self) -> usize {
+        match self {
+            Self::And(parts) | Self::Or(parts) => parts.iter().map(Self::scans).sum(),
+            Self::Not(part) => part.scans(),
+            Self::Term(_, Pattern::Glob { .. } | Pattern::Numbers(_)) | Self::Phrase { .. } => 1,
+            _ => 0,
+        }
+    }
 }
 
 /// The vectors of a field up to a distance from a probe.
@@ -86,12 +103,11 @@ impl Pattern {
         }
     }
 
-    pub(crate) fn matches(&self, term: &[u8]) -> bool {
+    pub(crate) fn matches(&self, term: &[u8], steps: &Steps) -> bool {
         self.locate(term).is_eq()
             && match self {
                 Self::Glob { prefix, rest } if rest != b"*" => {
-                    // The parser bounds the length of a glob, and so the steps for each byte.
-                    glob::matches(rest, &term[prefix.len()..], &mut { u64::MAX })
+                    steps.match_glob(rest, &term[prefix.len()..])
                 }
                 _ => true,
             }

@@ -1,22 +1,30 @@
 //! Recursive-descent parser for the query language of FT.SEARCH.
 //!
 //! ```text
-//! query        = union ["=>" "[" "KNN" ... "]"]
-//! union        = intersection ("|" intersection)*
-//! intersection = operand+
-//! operand      = "-" operand | "(" union ")" | "*" | "@" fields ":" operand | condition | word
+//! query        = expression ["=>" "[" "KNN" ... "]"]
+//! operand      = "(" expression ")" | "*" | condition | phrase | word | prefixed
+//!
+//! From dialect 2 on:
+//! expression   = operand+ ("|" operand+)*
+//! prefixed     = ("-" | "@" fields ":") operand (number | pattern | parameter)*
+//!
+//! In dialect 1, where a run of plain words is one operand:
+//! expression   = union+
+//! union        = operand ("|" operand)*
+//! prefixed     = "@" fields ":" union | "-" union+      up to the next "-" or phrase
 //! ```
 //!
-//! In dialect 1, `|` binds more tightly than a space, and a run of plain words is one operand.
 //! An operand that has only stop words is left out, which the parser expresses as `None`. A
 //! condition on a named field is never left out: that would widen a filter.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use super::conditions::{self, PatternBuilder};
 use super::input::Input;
+use super::phrase::Phrase;
 use super::similarity::{self, Clause};
+use super::token::Token;
 use super::{Ball, Node, Pattern, Query};
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::definition::Definition;
@@ -36,7 +44,7 @@ pub(crate) struct Context<'a> {
     pub(crate) parameters: BTreeMap<&'a [u8], &'a [u8]>,
     pub(crate) dialect: usize,
     pub(crate) stop_words: &'a StopWords,
-    /// The fields in which a word without a field is searched.
+    /// The fields in which words may be searched, sorted.
     pub(crate) text_fields: Vec<usize>,
 }
 
@@ -46,9 +54,11 @@ pub(crate) fn parse(text: &[u8], context: &Context<'_>) -> Result<Query, Reply> 
     check_limit("the length of the query in bytes", text.len(), QUERY_BYTES_MAX)?;
     let input = Input::new(text, &context.parameters);
     let (stop_words, distances) = (context.stop_words, Vec::new());
-    let mut parser = Parser { input, context, stop_words, depth: 0, conditions: 0, distances };
+    let scope = context.text_fields[..].into();
+    let mut parser =
+        Parser { input, context, scope, stop_words, depth: 0, conditions: 0, distances };
     let is_empty = parser.input.peek().is_none();
-    let filter = if is_empty { None } else { parser.expression(&context.text_fields)? };
+    let filter = if is_empty { None } else { parser.expression()? };
     let mut nearest = None;
     if parser.input.accept_all(&["=>", "["]) {
         let (count, clause) = similarity::nearest(&mut parser.input, context.definition)?;
@@ -66,50 +76,80 @@ pub(crate) fn parse(text: &[u8], context: &Context<'_>) -> Result<Query, Reply> 
 struct Parser<'a> {
     input: Input<'a>,
     context: &'a Context<'a>,
+    /// The fields in which words are searched at this point, sorted.
+    scope: Rc<[usize]>,
     stop_words: &'a StopWords,
     depth: usize,
     conditions: usize,
     distances: Vec<(Vec<u8>, Rc<Ball>)>,
 }
 
-/// Operators. `scope` has the fields in which words are searched.
+/// Operators.
 impl Parser<'_> {
-    fn expression(&mut self, scope: &[usize]) -> Parsed {
-        // The operands of the outer operator, and those of the current inner one.
-        let (mut outer, mut inner) = (Vec::new(), Vec::new());
-        let is_legacy = self.context.dialect == 1;
+    fn is_legacy(&self) -> bool {
+        self.context.dialect == 1
+    }
+
+    fn peek(&mut self) -> Token {
+        self.skip_punctuation();
+        Token::of(self.input.rest)
+    }
+
+    fn expression(&mut self) -> Parsed {
+        if self.is_legacy() { self.intersection(|_| true) } else { self.union() }
+    }
+
+    fn union(&mut self) -> Parsed {
+        let (mut parts, scope) = (Vec::new(), Rc::clone(&self.scope));
         loop {
-            inner.extend(self.operand(scope)?);
-            let is_union = self.input.accept("|");
-            let is_end = !is_union && self.is_at_end();
-            if is_end || is_union != is_legacy {
-                outer.extend(join(std::mem::take(&mut inner), is_legacy));
-            }
-            if is_end {
-                return Ok(join(outer, !is_legacy));
+            parts.extend(if self.is_legacy() {
+                self.operand()
+            } else {
+                self.intersection(|_| true)
+            }?);
+            if !self.input.accept("|") {
+                self.scope = scope;
+                return Ok(join(parts, true));
             }
         }
     }
 
-    fn is_at_end(&mut self) -> bool {
-        matches!(self.input.peek(), None | Some(b')')) || self.input.rest.starts_with(b"=>")
+    /// Parses one part, and further ones while `continues` accepts their first token.
+    fn intersection(&mut self, continues: fn(Token) -> bool) -> Parsed {
+        let mut parts = Vec::new();
+        loop {
+            parts.extend(if self.is_legacy() { self.union() } else { self.operand() }?);
+            let next = self.peek();
+            if next == Token::End || self.input.peek() == Some(b'|') || !continues(next) {
+                return Ok(join(parts, false));
+            }
+        }
     }
 
-    fn operand(&mut self, scope: &[usize]) -> Parsed {
+    /// Parses the operands that a `-` covers. From dialect 2 on, a field covers the same.
+    fn covered(&mut self) -> Parsed {
+        if self.is_legacy() {
+            self.intersection(|next| !matches!(next, Token::Negation | Token::Phrase))
+        } else {
+            self.intersection(|it| matches!(it, Token::Number | Token::Pattern | Token::Parameter))
+        }
+    }
+
+    fn operand(&mut self) -> Parsed {
         self.depth += 1;
         check_limit("the nesting of the query", self.depth, DEPTH_MAX)?;
         self.count(1)?;
-        self.skip_punctuation();
-        let node = if self.input.accept("-") {
-            self.operand(scope)?.map(|node| Node::Not(Box::new(node)))
+        let node = if self.peek() == Token::Negation {
+            self.input.take(1);
+            self.covered()?.map(|node| Node::Not(Box::new(node)))
         } else if self.input.accept("(") {
-            let node = self.expression(scope)?;
+            let node = self.expression()?;
             self.input.expect(")")?;
             node
         } else if self.input.accept("@") {
             self.qualified()?
         } else {
-            self.leaf(scope)?
+            self.leaf()?
         };
         if self.input.accept_all(&["=>", "{"]) {
             return Err(unsupported("a query attribute such as $weight or $slop"));
@@ -121,7 +161,7 @@ impl Parser<'_> {
 
     /// Skips the punctuation that has no meaning in a query, and so only separates words.
     fn skip_punctuation(&mut self) {
-        let is_legacy = self.context.dialect == 1;
+        let is_legacy = self.is_legacy();
         let is_skipped = |byte| b",.!?/&#^+`".contains(&byte) || is_legacy && byte == b'\'';
         while self.input.peek().is_some_and(is_skipped) {
             self.input.take(1);
@@ -146,8 +186,7 @@ impl Parser<'_> {
         let has_colon = self.input.accept(":");
         if has_colon && !matches!(self.input.peek(), Some(b'{' | b'[')) {
             fields.iter().try_for_each(|field| self.require_type(*field, "TEXT"))?;
-            fields.retain(|field| self.context.definition.fields[*field].is_indexed());
-            return self.text(&fields);
+            return self.in_fields(fields);
         }
         let [field] = fields[..] else { return Err(self.input.syntax_error()) };
         let node = self.condition(field, has_colon)?;
@@ -158,16 +197,30 @@ impl Parser<'_> {
         if self.context.definition.fields[field].is_indexed() { node } else { Node::Or(Vec::new()) }
     }
 
-    fn text(&mut self, fields: &[usize]) -> Parsed {
+    fn in_fields(&mut self, mut fields: Vec<usize>) -> Parsed {
+        let allowed = if self.is_legacy() { &self.scope[..] } else { &self.context.text_fields };
+        fields.retain(|field| allowed.binary_search(field).is_ok());
+        fields.sort_unstable();
+        let outer = std::mem::replace(&mut self.scope, fields.into());
+        if self.is_legacy() {
+            // The union restores the scope at its end, so a long one needs no recursion.
+            return self.text(Self::operand);
+        }
+        let node = self.text(Self::covered);
+        self.scope = outer;
+        node
+    }
+
+    fn text(&mut self, parse: fn(&mut Self) -> Parsed) -> Parsed {
         let start = self.input.rest;
-        match self.operand(fields)? {
+        match parse(self)? {
             Some(Node::All) => {
-                self.in_any_field(&Pattern::Glob { prefix: Vec::new(), rest: "*".into() }, fields)
+                self.in_any_field(&Pattern::Glob { prefix: Vec::new(), rest: "*".into() })
             }
             None => {
                 self.input.rest = start;
                 let stop_words = std::mem::replace(&mut self.stop_words, StopWords::NONE);
-                let node = self.operand(fields)?;
+                let node = parse(self)?;
                 self.stop_words = stop_words;
                 Ok(node.or(Some(Node::Or(Vec::new()))))
             }
@@ -182,14 +235,7 @@ impl Parser<'_> {
             self.require_type(field, "NUMERIC").map(|()| node)
         } else if self.input.accept("{") {
             self.require_type(field, "TAG")?;
-            let mut tags = Vec::new();
-            while tags.is_empty() || self.input.accept("|") {
-                self.count(1)?;
-                let pattern = conditions::tag(&mut self.input, &definition.fields[field])?;
-                tags.push(Node::Term(field, pattern));
-            }
-            self.input.expect("}")?;
-            Ok(Node::Or(tags))
+            self.tags(field)
         } else if self.input.accept_all(&["[", "VECTOR_RANGE"]) {
             let clause = similarity::range(&mut self.input, definition, field)?;
             self.add_distance(clause).map(Node::Within)
@@ -198,6 +244,34 @@ impl Parser<'_> {
             self.input.expect("[")?;
             conditions::range(&mut self.input, field)
         }
+    }
+
+    /// Parses the rest of `{tag | ...}`. In dialect 1, a union with words continues the list.
+    fn tags(&mut self, number: usize) -> Result<Node, Reply> {
+        let (mut tags, field) = (Vec::new(), &self.context.definition.fields[number]);
+        while tags.is_empty() || self.input.accept("|") {
+            self.count(1)?;
+            tags.push(conditions::tag(&mut self.input, field)?);
+        }
+        self.input.expect("}")?;
+        let mut end = self.input.rest;
+        while self.is_legacy()
+            && self.input.accept("|")
+            && let first = self.peek()
+            && (first.is_plain() || first == Token::Pattern)
+        {
+            self.count(1)?;
+            let mut builder = PatternBuilder::default();
+            builder.word(&mut self.input)?;
+            while first.is_plain() && self.peek().is_plain() {
+                builder.literal(b" ");
+                builder.word(&mut self.input)?;
+            }
+            tags.push(builder.finish(field.has(Options::CASESENSITIVE))?);
+            end = self.input.rest;
+        }
+        self.input.rest = end;
+        Ok(Node::Or(tags.into_iter().map(|tag| Node::Term(number, tag)).collect()))
     }
 
     fn field(&mut self) -> Result<usize, Reply> {
@@ -246,96 +320,86 @@ impl Parser<'_> {
 
 /// Words and phrases.
 impl Parser<'_> {
-    fn leaf(&mut self, scope: &[usize]) -> Parsed {
+    fn leaf(&mut self) -> Parsed {
         if self.input.accept_all(&["ismissing", "(", "@"]) {
             return self.missing().map(Some);
         }
-        self.input.peek();
+        let first = self.peek();
         if let Some(builder) = conditions::wildcard_pattern(&mut self.input)? {
-            return self.in_any_field(&builder.finish(false)?, scope);
+            return self.in_any_field(&builder.finish(false)?);
         }
         match self.input.rest {
             [b'~', ..] => Err(unsupported("the optional operator ~")),
             [b'%', ..] => Err(unsupported("fuzzy matching with %")),
-            [b'"' | b'\'', ..] => self.phrase(scope),
-            [b'*', rest @ ..] if !starts_word(rest) => {
+            [b'"' | b'\'', ..] => self.phrase(),
+            [b'*', ..] if first != Token::Pattern => {
                 self.input.take(1);
                 Ok(Some(Node::All))
             }
-            _ => {
-                let mut words = Vec::from_iter(self.word(scope)?);
-                while self.context.dialect == 1 && self.continues_words() {
-                    self.count(1)?;
-                    words.extend(self.word(scope)?);
-                }
-                Ok(join(words, false))
+            _ if self.is_legacy() && first.is_plain() => self.run_of_words(),
+            _ => self.word(),
+        }
+    }
+
+    /// Parses plain words, up to a stop word that follows another word.
+    fn run_of_words(&mut self) -> Parsed {
+        let mut words = Vec::from_iter(self.word()?);
+        while self.peek().is_plain() {
+            let start = self.input.rest;
+            let word = self.word()?;
+            if word.is_none() && !words.is_empty() {
+                self.input.rest = start;
+                break;
             }
+            self.count(1)?;
+            words.extend(word);
         }
+        Ok(join(words, false))
     }
 
-    fn continues_words(&mut self) -> bool {
-        self.skip_punctuation();
-        let rest = self.input.rest;
-        starts_word(rest) && !rest.starts_with(b"w'") && !rest.starts_with(b"ismissing(")
-    }
-
-    /// Parses a word or a parameter, which may have a `*` at either end.
-    fn word(&mut self, scope: &[usize]) -> Parsed {
+    fn word(&mut self) -> Parsed {
         let mut builder = PatternBuilder::default();
-        if self.input.accept_adjacent("*") {
-            builder.wildcard(b'*');
-        }
-        match self.input.parameter()? {
-            Some(value) => builder.literal(value),
-            None => match self.input.take(terms::word_length(self.input.rest)) {
-                [] => return Err(self.input.syntax_error()),
-                word => builder.escaped(word, &[]),
-            },
-        }
-        if self.input.accept_adjacent("*") {
-            builder.wildcard(b'*');
-        }
+        builder.word(&mut self.input)?;
         // An apostrophe after a word does not open a phrase.
         self.input.accept_adjacent("'");
         match builder.finish(false)? {
             Pattern::Exact(word) if self.stop_words.contains(&word) => Ok(None),
-            pattern => self.in_any_field(&pattern, scope),
+            pattern => self.in_any_field(&pattern),
         }
     }
 
-    fn phrase(&mut self, scope: &[usize]) -> Parsed {
+    fn phrase(&mut self) -> Parsed {
         let text = self.input.quoted()?;
         if text.is_empty() {
             let fields = &self.context.definition.fields;
-            if let [field] = scope {
+            if let [field] = &*self.scope {
                 conditions::require_empty(&fields[*field])?;
             }
-            return self.in_any_field(&Pattern::Exact(Vec::new()), scope);
+            return self.in_any_field(&Pattern::Exact(Vec::new()));
         }
-        let words: Vec<_> = terms::words(text, &self.context.definition.stop_words).collect();
-        self.count((words.len() + text.len() / 1024) * scope.len())?;
+        let stop_words = &self.context.definition.stop_words;
+        let words: Vec<_> = terms::words(text, stop_words).take(CONDITIONS_MAX).collect();
+        self.count((words.len() + text.len() / 1024) * self.scope.len())?;
+        let (phrase, distinct) =
+            (Rc::new(Phrase::new(&words, stop_words)), BTreeSet::from_iter(&words));
         let in_field = |&field: &usize| {
-            let exact = words.iter().map(|word| Node::Term(field, Pattern::Exact(word.to_vec())));
+            let exact = distinct.iter().map(|it| Node::Term(field, Pattern::Exact(it.to_vec())));
             match words.len() {
                 1 => Node::And(exact.collect()),
-                _ => Node::Phrase { field, words: exact.collect() },
+                _ => Node::Phrase { field, phrase: Rc::clone(&phrase), words: exact.collect() },
             }
         };
-        Ok((!words.is_empty()).then(|| Node::Or(scope.iter().map(in_field).collect())))
+        Ok((!words.is_empty()).then(|| Node::Or(self.scope.iter().map(in_field).collect())))
     }
 
-    fn in_any_field(&mut self, pattern: &Pattern, scope: &[usize]) -> Parsed {
+    fn in_any_field(&mut self, pattern: &Pattern) -> Parsed {
         let bytes = match pattern {
             Pattern::Exact(text) | Pattern::Glob { prefix: text, .. } => text.len(),
             Pattern::Numbers(_) => 0,
         };
-        self.count((1 + bytes / 1024) * scope.len())?;
-        Ok(Some(Node::Or(scope.iter().map(|it| Node::Term(*it, pattern.clone())).collect())))
+        self.count((1 + bytes / 1024) * self.scope.len())?;
+        Ok(Some(Node::Or(self.scope.iter().map(|it| Node::Term(*it, pattern.clone())).collect())))
     }
-}
-
-fn starts_word(text: &[u8]) -> bool {
-    text.starts_with(b"$") || terms::word_length(&text[..text.len().min(2)]) > 0
 }
 
 /// Joins operands into a union or an intersection, and merges those of the same kind into it.

@@ -71,6 +71,11 @@ impl Array {
         }
     }
 
+    /// See [`Tree::unshared`].
+    pub(super) fn unshared(arrays: [&Self; 2]) -> [Vec<&Json>; 2] {
+        Tree::unshared(arrays.map(|array| &*array.0)).map(Iterator::collect)
+    }
+
     pub(super) fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }

@@ -43,6 +43,15 @@ impl Budget {
         Self { steps: STEPS_MAX, matches: 0, matches_max: matches_max.min(MATCHES_MAX) }
     }
 
+    /// Returns a budget with another limit of steps.
+    pub(crate) fn with_steps(steps: usize) -> Self {
+        Self { steps, ..Self::default() }
+    }
+
+    pub(super) fn steps_left(&self) -> usize {
+        self.steps
+    }
+
     pub(crate) fn spend(&mut self, steps: usize) -> Result<(), JsonError> {
         self.steps = self.steps.checked_sub(steps).ok_or(JsonError::TooManySteps)?;
         Ok(())

@@ -171,6 +171,12 @@ impl Object {
         }
     }
 
+    /// See [`Tree::unshared`].
+    pub(super) fn unshared(objects: [&Self; 2]) -> [Vec<&Json>; 2] {
+        let members = Tree::unshared(objects.map(|object| &object.0.ordered));
+        members.map(|members| members.map(|member| &member.value).collect())
+    }
+
     pub(super) fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }

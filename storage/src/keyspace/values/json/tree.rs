@@ -4,7 +4,8 @@
 //! on their path. Unlike a [`Sequence`](crate::keyspace::values::sequence::Sequence), which packs
 //! byte strings, it holds values that own other trees. A small tree is one vector.
 
-use std::slice;
+use std::collections::BTreeSet;
+use std::{ptr, slice};
 
 use triomphe::Arc;
 
@@ -160,6 +161,31 @@ impl<T: Entry> Tree<T> {
                 }
             }
         }
+    }
+
+    fn children(&self) -> impl Iterator<Item = &Self> {
+        let children = if let Node::Inner(children) = &self.node { &children[..] } else { &[] };
+        children.iter().map(|child| &*child.tree)
+    }
+
+    fn height(&self) -> usize {
+        self.children().next().map_or(0, |child| 1 + child.height())
+    }
+
+    /// Returns the entries of two trees in order, without visiting the subtrees that they share.
+    pub(super) fn unshared(trees: [&Self; 2]) -> [impl Iterator<Item = &T>; 2] {
+        let (mut levels, heights) = (trees.map(|tree| vec![tree]), trees.map(Self::height));
+        for height in (0..heights[0].max(heights[1])).rev() {
+            for (level, _) in levels.iter_mut().zip(heights).filter(|(_, top)| *top > height) {
+                *level = level.iter().copied().flat_map(Self::children).collect();
+            }
+            let addresses: [BTreeSet<_>; 2] =
+                levels.each_ref().map(|level| level.iter().copied().map(ptr::from_ref).collect());
+            for (level, others) in levels.iter_mut().zip(addresses.iter().rev()) {
+                level.retain(|tree| !others.contains(&ptr::from_ref(*tree)));
+            }
+        }
+        levels.map(|leaves| leaves.into_iter().flat_map(|leaf| leaf.leaf_from(0)))
     }
 
     /// Changes the entry at a position, which must exist.

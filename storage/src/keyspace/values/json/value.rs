@@ -105,6 +105,22 @@ impl Json {
         })
     }
 
+    /// Returns the children of two versions of a container, without most of those that both have.
+    /// If one is an edited clone of the other, the time follows the edit.
+    pub(crate) fn changed_children(versions: [&Self; 2]) -> [Vec<&Self>; 2] {
+        let [mut old, mut new] = match versions {
+            [Self::Array(old), Self::Array(new)] => Array::unshared([old, new]),
+            [Self::Object(old), Self::Object(new)] => Object::unshared([old, new]),
+            _ => versions.map(|version| version.children().collect()),
+        };
+        while old.last().zip(new.last()).is_some_and(|(old, new)| old.is_same(new)) {
+            old.pop();
+            new.pop();
+        }
+        let start = old.iter().zip(&new).take_while(|(old, new)| old.is_same(new)).count();
+        [old.split_off(start), new.split_off(start)]
+    }
+
     /// Changes the child at a position, which must exist.
     pub(crate) fn edit_child<R>(
         &mut self,

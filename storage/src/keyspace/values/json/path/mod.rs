@@ -4,6 +4,7 @@
 //! evaluates a logged path, so a change to what one selects, or to the steps that it takes, needs a
 //! new feature level.
 
+pub(crate) mod difference;
 mod filter;
 mod parser;
 mod select;
@@ -21,6 +22,8 @@ pub(crate) struct Path {
     segments: Vec<Segment>,
     is_legacy: bool,
     has_regex: bool,
+    /// Whether a filter has a path from `$`.
+    refers_to_root: bool,
 }
 
 /// One step from a value to some of its children.

@@ -44,6 +44,7 @@ pub(super) fn parse(text: &[u8], budget: &mut Budget) -> Parsed<Path> {
         filters: 0,
         parentheses: 0,
         has_regex: false,
+        refers_to_root: false,
         budget,
     };
     // A legacy name may begin with a dollar sign.
@@ -59,7 +60,12 @@ pub(super) fn parse(text: &[u8], budget: &mut Budget) -> Parsed<Path> {
     if !parser.rest.is_empty() {
         return Err(parser.error("'.', '[' or the end"));
     }
-    Ok(Path { segments, is_legacy, has_regex: parser.has_regex })
+    Ok(Path {
+        segments,
+        is_legacy,
+        has_regex: parser.has_regex,
+        refers_to_root: parser.refers_to_root,
+    })
 }
 
 struct Parser<'a> {
@@ -70,6 +76,7 @@ struct Parser<'a> {
     filters: usize,
     parentheses: usize,
     has_regex: bool,
+    refers_to_root: bool,
     budget: &'a mut Budget,
 }
 
@@ -271,6 +278,7 @@ impl<'a> Parser<'a> {
             return self.segments(Vec::new()).map(Operand::Relative);
         }
         if self.eat("$") {
+            self.refers_to_root = true;
             return self.segments(Vec::new()).map(Operand::Absolute);
         }
         if let Some(text) = self.string()? {

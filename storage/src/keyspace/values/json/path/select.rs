@@ -109,11 +109,11 @@ impl<'a, 'b> Walk<'a, 'b> {
     }
 }
 
-fn from_start(index: i64, array: &Array) -> i64 {
+pub(super) fn from_start(index: i64, array: &Array) -> i64 {
     if index < 0 { index + array.len() as i64 } else { index }
 }
 
-fn element(array: &Array, index: i64) -> Option<(usize, &Json)> {
+pub(super) fn element(array: &Array, index: i64) -> Option<(usize, &Json)> {
     let position = usize::try_from(index).ok()?;
     Some((position, array.get(position)?))
 }

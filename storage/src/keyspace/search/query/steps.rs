@@ -1,0 +1,56 @@
+//! The step limit of a search.
+//!
+//! The postings are estimated in advance. Work that depends on the length of a value or a term is
+//! counted as it happens. The outcome does not depend on the order of the documents, so it is the
+//! same on every node.
+
+use std::cell::Cell;
+
+use super::Node;
+use crate::keyspace::primitives::glob;
+use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::search::words::check_limit;
+
+/// The most steps of one search: tens of seconds.
+pub(crate) const STEPS_MAX: usize = 4_000_000_000;
+
+/// The steps of one search. Beyond the limit, evaluation stops early with a meaningless result.
+#[derive(Debug, Default)]
+pub(crate) struct Steps {
+    spent: Cell<usize>,
+    /// The conditions of the query that may each read the same text.
+    scans: Cell<usize>,
+}
+
+impl Steps {
+    /// Starts the evaluation of a filter with its estimated steps.
+    pub(crate) fn begin(&self, filter: &Node, estimate: usize) -> Result<(), Reply> {
+        self.spent.set(estimate);
+        self.scans.set(filter.scans());
+        self.check()
+    }
+
+    pub(crate) fn check(&self) -> Result<(), Reply> {
+        check_limit("the work of the query in steps", self.spent.get(), STEPS_MAX)
+    }
+
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.spent.get() > STEPS_MAX
+    }
+
+    /// Counts the reading of a text, and returns whether it may begin. If this text alone could
+    /// take the query beyond the limit, the search fails at once.
+    pub(super) fn scan(&self, steps: usize) -> bool {
+        let repeated = steps.saturating_mul(self.scans.get());
+        let counted = if repeated > STEPS_MAX { repeated } else { steps };
+        self.spent.update(|spent| spent.saturating_add(counted));
+        !self.is_exhausted()
+    }
+
+    pub(super) fn match_glob(&self, pattern: &[u8], text: &[u8]) -> bool {
+        let allowed = (STEPS_MAX + 1).saturating_sub(self.spent.get()) as u64;
+        let mut left = allowed;
+        let is_match = glob::matches(pattern, text, &mut left);
+        self.scan((allowed - left) as usize) && is_match
+    }
+}
