@@ -65,7 +65,7 @@ fn user_behind_a_follower_reaches_only_indexes_within_its_keys() {
         assert!(client.say(line).contains("NOPERM"), "{line}");
     }
     let denials = cluster.nodes.iter().map(|node| node.resp().info("acl_access_denied_key"));
-    assert_eq!(denials.sum::<u64>(), 5);
+    assert_eq!(denials.sum::<i64>(), 5);
     let mut admin = cluster.nodes[cluster.follower()].resp();
     assert_eq!(admin.say("ACL DRYRUN app FT.SEARCH own *"), "OK");
     assert!(admin.say("ACL DRYRUN app FT.SEARCH all *").contains("access the '*' key"));
