@@ -66,7 +66,15 @@ pub(crate) async fn catch_up(
     if freshness == Freshness::Preferred {
         return Ok(timeout(SHORT_TIMEOUT, attempts).await.unwrap_or(false));
     }
-    match timeout(LONG_TIMEOUT, attempts).await {
+    let passed = tokio::select! {
+        biased;
+        passed = timeout(LONG_TIMEOUT, attempts) => passed,
+        () = wait_for_same_users(access, backend) => {
+            access.forget_logged();
+            Ok(true)
+        }
+    };
+    match passed {
         Ok(is_current) => Ok(is_current),
         Err(_) if backend.cluster().leader.is_some() && is_diverged(backend).await => Ok(false),
         Err(_) => Err(timeout_error(backend)),
@@ -92,12 +100,6 @@ pub(crate) async fn confirm(
             }
         }
     };
-    let comparisons = async {
-        sleep(COMPARE_INTERVAL).await;
-        while !matches_leader(access, backend).await {
-            sleep(COMPARE_INTERVAL).await;
-        }
-    };
     let leaderless = async {
         sleep(election_wait).await;
         let _ = backend.store.cluster().wait_for(|it| it.leader.is_none()).await;
@@ -105,7 +107,7 @@ pub(crate) async fn confirm(
     tokio::select! {
         biased;
         passed = barriers => passed?,
-        () = comparisons => {}
+        () = wait_for_same_users(access, backend) => {}
         () = leaderless => return Err(Error::NoLeader),
         () = sleep(LONG_TIMEOUT) => return Err(timeout_error(backend)),
     }
@@ -147,8 +149,15 @@ fn barrier() -> Batch {
     batch
 }
 
-/// Returns whether a follower has the leader's users. One that lags in other entries, such as a
-/// node that is joining, can then still serve an operator.
+/// Waits until a follower has the leader's users. One that lags in other entries, because it is
+/// joining or has a slow disk, can then still admit clients.
+async fn wait_for_same_users(access: &Access, backend: &Backend) {
+    sleep(COMPARE_INTERVAL).await;
+    while !matches_leader(access, backend).await {
+        sleep(COMPARE_INTERVAL).await;
+    }
+}
+
 async fn matches_leader(access: &Access, backend: &Backend) -> bool {
     if backend.cluster().role == Role::Leader {
         return false;

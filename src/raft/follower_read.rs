@@ -5,10 +5,12 @@
 //! 1. [`Raft::read_anywhere`] queues a read. At the end of the turn the follower sends one
 //!    `RequestReadIndex` for all queued reads, unless one is in flight.
 //! 2. The leader adds the request to its next ReadIndex round (`read.rs`).
-//! 3. It responds once the round is confirmed and the follower has acknowledged all entries
+//! 3. It responds once the round is confirmed and the follower has received all entries
 //!    committed by then. Meanwhile it replicates to this follower without delay, even outside the
 //!    preferred quorum.
-//! 4. The follower commits up to the read index, and returns the reads in `Ready::reads`.
+//! 4. The follower commits up to the read index, and returns the reads in `Ready::reads`. It need
+//!    not have synced those entries: a majority has, and the term at the read index proves that
+//!    they are the leader's (Log Matching).
 //!
 //! Reads are returned in `Ready::refused`, to be retried at the leader, if the follower is catching
 //! up, has lost acknowledged entries, or gets no response in time.
@@ -18,7 +20,6 @@
 //! detects this from the change of leader.
 
 use super::message::Message;
-use super::progress::ProgressState;
 use super::{Index, NodeId, NotLeader, Raft, ReadId, RoleState, Term};
 use crate::small_map::SmallMap;
 
@@ -142,15 +143,15 @@ impl Raft {
         }
     }
 
-    /// Responds to the followers that have reached their read index. A follower outside the
-    /// Replicate state gets index zero, a refusal: it may be far behind or have lost entries.
+    /// Responds to the followers that have reached their read index. A follower that is not
+    /// receiving entries gets index zero, a refusal: it may be far behind or have lost entries.
     pub(super) fn answer_read_index_requests(&mut self) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let mut answers = Vec::new();
         leader.reads.follower_requests.confirmed.retain(|follower, (nonce, index)| {
             let Some(progress) = leader.peers.get(follower) else { return false };
-            let is_replicating = progress.state() == ProgressState::Replicate;
-            let is_caught_up = progress.match_index >= *index;
+            let is_replicating = progress.is_receiving();
+            let is_caught_up = progress.match_index.max(progress.received_index) >= *index;
             if is_caught_up || !is_replicating {
                 answers.push((*follower, *nonce, if is_replicating { *index } else { 0 }));
             }
@@ -162,7 +163,7 @@ impl Raft {
     }
 
     /// Commits up to the read index, and releases the reads in flight. Refuses them if the leader
-    /// has refused the request, or if this log has lost the entry at the read index.
+    /// has refused the request, or if this log lacks the entry at the read index.
     pub(super) fn handle_request_read_index_response(
         &mut self,
         from: NodeId,
@@ -177,7 +178,7 @@ impl Raft {
             return;
         }
         let mut reads = std::mem::take(&mut pending.in_flight);
-        // A read index is of the leader's term. A rolled-back log may hold another entry there.
+        // A read index is of the leader's term. This log may hold another entry there.
         let is_held = index <= self.commit_index || self.log.term_at(index) == Some(self.term());
         if index == 0 || !is_held {
             self.effects.refused.append(&mut reads);

@@ -125,7 +125,7 @@ pub enum Message {
         /// As in the request.
         nonce: u64,
         /// The read index: it covers all entries committed before the request, and the follower has
-        /// acknowledged the log up to it. Zero is a refusal: retry the reads at the leader.
+        /// reported a log that long. Zero is a refusal: retry the reads at the leader.
         index: Index,
     },
     /// The leader sends its snapshot, because it has compacted entries that the follower needs

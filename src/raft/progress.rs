@@ -30,6 +30,9 @@ pub(super) struct Progress {
     pub(super) match_index: Index,
     /// The next index to send (Figure 2).
     pub(super) next_index: Index,
+    /// The end of its log in its last heartbeat response. Those entries may be unsynced, or differ
+    /// from ours.
+    pub(super) received_index: Index,
     /// The newest read round it has answered.
     pub(super) round: Round,
     /// Ticks since it was last heard from.
@@ -115,6 +118,7 @@ impl Progress {
         Self {
             match_index: 0,
             next_index: last + 1,
+            received_index: 0,
             round: 0,
             silent_ticks: 0,
             floor: 0,
@@ -202,6 +206,16 @@ impl Progress {
         self.silent_ticks < options.election_ticks.start
     }
 
+    /// Returns whether new entries reach the follower. One with a slow disk is probed, because its
+    /// acknowledgements are late, but the probes carry the entries.
+    pub(super) fn is_receiving(&self) -> bool {
+        match self.state() {
+            ProgressState::Replicate => true,
+            ProgressState::Probe => self.received_index >= self.next_index,
+            ProgressState::Snapshot | ProgressState::Lost => false,
+        }
+    }
+
     /// Returns whether it is a learner that gets nothing but heartbeats.
     pub(super) fn is_paused(&self) -> bool {
         self.floor == Index::MAX
@@ -273,6 +287,7 @@ impl Progress {
     /// AppendEntries or snapshot has gone unacknowledged for too long, because only the leader
     /// retransmits.
     pub(super) fn answered_heartbeat(&mut self, last: Index, options: &Options) {
+        self.received_index = last;
         match &mut self.state {
             State::Probe { sent } => {
                 let has_timed_out = |probe: SentProbe| {

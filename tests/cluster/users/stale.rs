@@ -187,3 +187,30 @@ fn last_node_without_users_obeys_shutdown() {
     let _ = cluster.nodes[0].resp().call(&["SHUTDOWN"]);
     assert!(cluster.nodes[0].end().success());
 }
+
+#[test]
+fn follower_with_a_slow_disk_admits_only_the_current_password() {
+    let mut cluster = Cluster::stopped(3, &[FORWARD, ONE_LEADER]);
+    let sentinels: Vec<_> = cluster.nodes.iter_mut().map(Node::add_sentinel).collect();
+    let shim = cluster.add_shim();
+    cluster.start_all();
+    let leader = cluster.settle();
+    let slow = (leader + 1) % 3;
+    let (node, mut admin) = (&cluster.nodes[slow], cluster.nodes[leader].resp());
+    converse(&mut admin, "ACL SETUSER app on >old ~* &* +@all => OK");
+    drop(log_in(node, "app old"));
+    let sentinel = wait_for("the Sentinel port", || Resp::connect(sentinels[slow]).ok());
+
+    shim.set_sync(slow, TIMEOUT);
+    converse(&mut admin, "ACL SETUSER app resetpass >new => OK");
+    for mut client in [node.resp(), sentinel] {
+        converse(&mut client, "AUTH app old => WRONGPASS\n HELLO 2 AUTH app new => [server");
+    }
+    assert_eq!(request(node, &basic("app:old"), "GET /status").0, 401);
+
+    // These writes fill the leader's window, so the follower can pass no further read barrier.
+    for key in 0..10 {
+        admin.call(&["SET", &key.to_string(), &"v".repeat(1 << 20)]).unwrap();
+    }
+    converse(&mut node.resp(), "AUTH app new => OK");
+}

@@ -65,7 +65,7 @@ impl Progress {
             (self.is_current, self.target) = (false, None);
             return;
         }
-        // A leader commits without its own disk. A follower's reads wait for its disk.
+        // A leader commits without its own disk. A follower gets entries only as it syncs.
         self.follow_target(
             inputs,
             if leads { applied } else { applied.min(raft.persisted_index()) },
