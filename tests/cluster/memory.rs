@@ -101,3 +101,17 @@ fn smallest_flag_holds_while_its_node_is_down() {
     cluster.nodes[2].start();
     wait_for_limit(&cluster, 20 << 20);
 }
+
+#[test]
+fn used_memory_follows_the_size_that_maxmemory_limits() {
+    let cluster = Cluster::start(1, &[]);
+    let mut resp = cluster.nodes[leader(&cluster)].resp();
+    assert_eq!(resp.say("CONFIG SET maxmemory 1mb"), "OK");
+    resp.run("SETRANGE k 500000 x");
+    let used = resp.info("used_memory");
+    assert_eq!(10 * used / resp.info("maxmemory"), 5);
+    assert_eq!(used - resp.info("mem_not_counted_for_evict"), resp.info("used_memory_dataset"));
+    resp.run("DEL k");
+    assert!((1..used / 10).contains(&resp.info("used_memory")));
+    assert_eq!(resp.info("used_memory_peak"), used);
+}

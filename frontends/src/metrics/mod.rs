@@ -16,6 +16,7 @@ pub(crate) mod latency;
 pub(crate) mod monitor;
 pub(crate) mod slowlog;
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use raftkv_storage::keyspace::command::Spec;
@@ -73,6 +74,7 @@ pub struct Metrics {
     /// 1 while the keyspace is being defragmented, otherwise 0.
     pub defragmenting: Gauge,
 
+    dataset_peak_bytes: AtomicU64,
     pub(crate) keyspace_hits: Counter,
     pub(crate) keyspace_misses: Counter,
     pub(crate) http_requests: Counter,
@@ -132,6 +134,7 @@ impl Default for Metrics {
             certificate_expiry_s: Gauge::default(),
             last_backup_s: Gauge::default(),
             defragmenting: Gauge::default(),
+            dataset_peak_bytes: AtomicU64::new(0),
             keyspace_hits: Counter::default(),
             keyspace_misses: Counter::default(),
             http_requests: Counter::default(),
@@ -166,6 +169,11 @@ impl Metrics {
         let (commit, read) = (self.commit.buckets(), self.read.buckets());
         let command = self.other_commands.buckets().merged_with(&read);
         Totals { commands: command.count(), commit, read, command }
+    }
+
+    /// Records the size of the data, and returns the largest so far.
+    pub fn record_dataset_bytes(&self, bytes: u64) -> u64 {
+        self.dataset_peak_bytes.fetch_max(bytes, Ordering::Relaxed).max(bytes)
     }
 
     /// Records the time to write and sync one batch of the log.

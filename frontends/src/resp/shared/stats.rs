@@ -6,7 +6,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::platform;
 
 use crate::metrics::Counter;
 
@@ -70,8 +69,6 @@ pub(crate) struct Stats {
     pub(crate) writes: Counter,
     pub(crate) input_peak: Peak,
     pub(crate) output_peak: Peak,
-    /// The resident size of the process when the server was created.
-    pub(crate) startup_resident_bytes: u64,
     rate: Mutex<Rate>,
     /// Errors by their first word.
     errors: Mutex<BTreeMap<Box<[u8]>, u64>>,
@@ -91,9 +88,6 @@ impl Default for Stats {
             writes: Counter::default(),
             input_peak: Peak::default(),
             output_peak: Peak::default(),
-            startup_resident_bytes: platform::process()
-                .resident_memory()
-                .map_or(0, |it| it.current),
             rate: Mutex::new(Rate { since: Instant::now(), processed: 0, per_second: 0 }),
             errors: Mutex::default(),
         }

@@ -64,6 +64,7 @@ impl Heap {
             self.sampled_at = now;
             self.take_sample(replica, now);
         }
+        self.metrics.record_dataset_bytes(replica.keyspace().used_memory());
         self.metrics.defragmenting.set(self.pass.is_some().into());
         let Some(cursor) = &mut self.pass else { return };
         let slice = if self.schedule.is_urgent(self.sample) { URGENT_SLICE } else { SLICE };

@@ -1,23 +1,28 @@
 //! The memory section of INFO, and MEMORY STATS.
 //!
-//! The memory in use is the resident size of the process. The allocator keeps no statistics, so
-//! Redis' `allocator` fields are omitted.
+//! `used_memory` follows the size that `maxmemory` limits, because dashboards divide the two. The
+//! rest of the process shows in `used_memory_rss` and, as in Redis, in the fragmentation fields.
+//! The allocator keeps no statistics, so Redis' `allocator` fields are omitted.
 
 use std::fmt::{self, Write};
 
 use raftkv_storage::health::Health;
-use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::{Keyspace, Reply};
 use raftkv_storage::platform::{self, ResidentMemory};
 
 use crate::resp::shared::registry::Client;
 use crate::resp::shared::{Shared, barrier};
 use crate::status::{NodeStatus, Status};
 
+/// The size of an empty keyspace. It keeps `used_memory`, a common divisor, above zero.
+const OVERHEAD_BYTES: u64 = size_of::<Keyspace>() as u64;
+
 /// The figures that both commands show, in bytes.
 struct Usage {
-    resident: u64,
+    used: u64,
     peak: u64,
-    startup: u64,
+    resident: u64,
+    resident_peak: u64,
     dataset: u64,
     clients: u64,
     scripts: u64,
@@ -32,24 +37,25 @@ impl Usage {
         let ResidentMemory { current, peak } =
             platform::process().resident_memory().unwrap_or(guess);
         let unread: u64 = shared.clients.all().iter().map(|it| it.mailbox.size().1).sum();
+        let dataset = health.map_or(0, |health| health.used_memory_dataset);
         Self {
+            used: OVERHEAD_BYTES + dataset,
+            peak: OVERHEAD_BYTES + shared.metrics.record_dataset_bytes(dataset),
             resident: current,
-            peak: peak.max(current),
-            startup: shared.stats.startup_resident_bytes,
-            dataset: health.map_or(0, |health| health.used_memory_dataset),
+            resident_peak: peak.max(current),
+            dataset,
             clients: shared.buffer_usage.bytes() + unread,
             scripts: health.map_or(0, |health| health.script_bytes),
             libraries: health.map_or(0, |health| health.library_bytes),
         }
     }
 
-    fn overhead(&self) -> u64 {
-        self.resident.saturating_sub(self.dataset)
+    fn fragmentation_ratio(&self) -> f64 {
+        self.resident as f64 / self.used as f64
     }
 
-    /// Returns the data's share of the memory that the process has gained since its start.
-    fn dataset_percent(&self) -> f64 {
-        percent(self.dataset, self.resident.saturating_sub(self.startup))
+    fn fragmentation_bytes(&self) -> i64 {
+        self.resident.wrapping_sub(self.used).cast_signed()
     }
 }
 
@@ -63,8 +69,9 @@ pub(super) fn write_section(sources: &super::Sources<'_>, text: &mut String) -> 
     let scripts = shared.scripts.stats();
     let (eval_bytes, function_bytes) = (scripts.eval_heap_bytes, scripts.function_heap_bytes);
     for (name, bytes) in [
-        ("used_memory", Some(usage.resident)),
+        ("used_memory", Some(usage.used)),
         ("used_memory_rss", Some(usage.resident)),
+        ("used_memory_rss_peak", Some(usage.resident_peak)),
         ("used_memory_peak", Some(usage.peak)),
         ("total_system_memory", platform::process().machine_memory()),
         ("used_memory_lua", Some(eval_bytes as u64)),
@@ -76,21 +83,21 @@ pub(super) fn write_section(sources: &super::Sources<'_>, text: &mut String) -> 
         write!(text, "{name}:{bytes}\r\n{name}_human:{}\r\n", human(bytes))?;
     }
     if let Some(Health { search_indexes, used_memory_search, .. }) = health {
-        let (dataset, overhead, share) = (usage.dataset, usage.overhead(), usage.dataset_percent());
+        let (dataset, share) = (usage.dataset, percent(usage.dataset, usage.used));
         write!(
             text,
             "used_memory_dataset:{dataset}\r\n\
              used_memory_dataset_perc:{share:.2}%\r\n\
-             used_memory_overhead:{overhead}\r\n\
+             used_memory_overhead:{OVERHEAD_BYTES}\r\n\
              search_used_memory_indexes:{used_memory_search}\r\n\
              search_number_of_indexes:{search_indexes}\r\n\
-             mem_not_counted_for_evict:{overhead}\r\n"
+             mem_not_counted_for_evict:{OVERHEAD_BYTES}\r\n"
         )?;
     }
     write!(
         text,
         "used_memory_peak_perc:{:.2}%\r\n\
-         used_memory_startup:{}\r\n\
+         used_memory_startup:{OVERHEAD_BYTES}\r\n\
          used_memory_scripts_eval:{}\r\n\
          used_memory_functions:{}\r\n\
          used_memory_vm_eval:{eval_bytes}\r\n\
@@ -99,21 +106,22 @@ pub(super) fn write_section(sources: &super::Sources<'_>, text: &mut String) -> 
          number_of_functions:{}\r\n\
          number_of_libraries:{}\r\n\
          maxmemory_policy:noeviction\r\n\
-         mem_fragmentation_ratio:1.00\r\n\
-         mem_fragmentation_bytes:0\r\n\
+         mem_fragmentation_ratio:{:.2}\r\n\
+         mem_fragmentation_bytes:{}\r\n\
          mem_clients_normal:{}\r\n\
          mem_clients_slaves:0\r\n\
          mem_allocator:mimalloc\r\n\
          active_defrag_running:{}\r\n\
          lazyfree_pending_objects:0\r\n\
          raft_log_bytes:{}\r\n",
-        percent(usage.resident, usage.peak),
-        usage.startup,
+        percent(usage.used, usage.peak),
         usage.scripts,
         usage.libraries,
         scripts.scripts,
         scripts.functions,
         scripts.libraries,
+        usage.fragmentation_ratio(),
+        usage.fragmentation_bytes(),
         usage.clients,
         shared.metrics.defragmenting.get().unwrap_or(0),
         sources.node.status.log_bytes,
@@ -143,8 +151,8 @@ pub(crate) async fn stats(shared: &Shared, client: &Client) -> Reply {
     let number = |value: u64| Reply::Integer(i64::try_from(value).unwrap_or(i64::MAX));
     let fields = [
         ("peak.allocated", number(usage.peak)),
-        ("total.allocated", number(usage.resident)),
-        ("startup.allocated", number(usage.startup)),
+        ("total.allocated", number(usage.used)),
+        ("startup.allocated", number(OVERHEAD_BYTES)),
         ("replication.backlog", number(status.log_bytes as u64)),
         ("clients.slaves", number(0)),
         ("clients.normal", number(usage.clients)),
@@ -153,14 +161,14 @@ pub(crate) async fn stats(shared: &Shared, client: &Client) -> Reply {
         ("lua.caches", number(usage.scripts)),
         ("functions.caches", number(usage.libraries)),
         ("script.VMs", number((scripts.eval_heap_bytes + scripts.function_heap_bytes) as u64)),
-        ("overhead.total", number(usage.overhead())),
+        ("overhead.total", number(OVERHEAD_BYTES)),
         ("keys.count", number(keys)),
         ("keys.bytes-per-key", number(usage.dataset.checked_div(keys).unwrap_or(0))),
         ("dataset.bytes", number(usage.dataset)),
-        ("dataset.percentage", Reply::Double(usage.dataset_percent())),
-        ("peak.percentage", Reply::Double(percent(usage.resident, usage.peak))),
-        ("fragmentation", Reply::Double(1.0)),
-        ("fragmentation.bytes", number(0)),
+        ("dataset.percentage", Reply::Double(percent(usage.dataset, usage.used))),
+        ("peak.percentage", Reply::Double(percent(usage.used, usage.peak))),
+        ("fragmentation", Reply::Double(usage.fragmentation_ratio())),
+        ("fragmentation.bytes", Reply::Integer(usage.fragmentation_bytes())),
     ];
     Reply::Map(fields.map(|(name, value)| (Reply::bulk(name), value)).into())
 }
