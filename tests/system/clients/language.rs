@@ -16,6 +16,7 @@ pub(crate) enum Language {
     JavaScript,
     Ruby,
     Rust,
+    Go,
 }
 
 impl Language {
@@ -26,6 +27,7 @@ impl Language {
             Self::JavaScript => "javascript",
             Self::Ruby => "ruby",
             Self::Rust => "redis_rs",
+            Self::Go => "go",
         }
     }
 
@@ -43,7 +45,7 @@ impl Language {
         self.install_dir().join("installed").exists()
     }
 
-    /// Installs whatever is missing or outdated. Ruby's libraries must come from the system.
+    /// Installs whatever is missing or outdated. Ruby's and Go's libraries come from the system.
     pub(crate) fn install(self) -> Result<(), String> {
         let (sources, dir) = (self.source_dir(), self.install_dir());
         let install_packages =
@@ -62,6 +64,7 @@ impl Language {
             }
             Self::Ruby => run(Command::new("sidekiq").arg("--version"))
                 .map_err(|error| format!("{error}; install the Debian package ruby-sidekiq")),
+            Self::Go => run(Command::new(sources.join("build")).arg(dir)),
             Self::Rust => {
                 let mut cargo = Command::new("cargo");
                 cargo.args(["build", "--locked", "--quiet", "--target-dir"]).arg(dir);
@@ -77,6 +80,7 @@ impl Language {
             Self::Python | Self::PythonSearch => (dir.join("bin/python"), sources.join(program)),
             Self::JavaScript => ("node".into(), dir.join(program)),
             Self::Ruby => ("ruby".into(), sources.join(program)),
+            Self::Go => return Command::new(dir.join(program)),
             Self::Rust => return Command::new(dir.join("debug").join(program)),
         };
         let mut command = Command::new(interpreter);

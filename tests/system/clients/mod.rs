@@ -52,14 +52,15 @@ impl Arguments {
 
     fn wants(&self, name: &str) -> bool {
         let is_short = !self.is_explicit() && name == SHORT;
-        self.all || is_short || self.only.contains(&name)
+        let needs_go = clients().any(|client| client == (name, Language::Go));
+        self.all && !needs_go || is_short || self.only.contains(&name)
     }
 }
 
 const USAGE: &str = "\
 usage: cargo test --test system -- clients [OPTIONS]
 
-  --all                 test every library and application
+  --all                 test every library and application, except those that need Go
   --only NAME           test this client (repeatable)
   --kills N             kill the leader N times (default 3; 1 in the short form)
   --install             only download and build the selected clients

@@ -14,7 +14,7 @@ pub(super) mod tls;
 use raftkv_test_support::process::{Cluster, FORWARD, Node, ONE_LEADER};
 
 use super::failover::{leader_other_than, restart};
-use super::language::Language::{self, JavaScript, Python, PythonSearch, Ruby};
+use super::language::Language::{self, Go, JavaScript, Python, PythonSearch, Ruby};
 use super::program::{Program, now};
 use journal::Journal;
 
@@ -35,7 +35,7 @@ pub(super) struct Application {
 
 pub(super) const ROUTINGS: &[&str] = &["forward", "redirect"];
 
-pub(super) const ALL: [Application; 15] = [
+pub(super) const ALL: [Application; 16] = [
     by_url("bullmq", JavaScript, "bullmq.mjs"),
     by_url("celery", Python, "celery_jobs.py"),
     by_url("rq", Python, "rq_jobs.py"),
@@ -49,6 +49,7 @@ pub(super) const ALL: [Application; 15] = [
     store("redis-om-node", JavaScript, "redis_om.mjs"),
     by_sentinel("redis-py-sentinel", Python, "sentinel.py"),
     by_sentinel("ioredis-sentinel", JavaScript, "sentinel.mjs"),
+    by_sentinel("go-redis-sentinel", Go, "sentinel"),
     by_rest("upstash-redis", JavaScript, "upstash_redis.mjs"),
     by_rest("upstash-ratelimit", JavaScript, "upstash_ratelimit.mjs"),
 ];
