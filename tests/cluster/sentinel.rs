@@ -107,3 +107,48 @@ fn failover_command_moves_the_master_to_a_voter() {
     assert_eq!(failover(), Ok(Value::Simple("OK".into())));
     assert_eq!(master_port(sentinel), Some(cluster.nodes[other].resp));
 }
+
+#[test]
+fn only_followers_that_act_as_replicas_are_listed() {
+    let mut cluster = Cluster::stopped(1, &[]);
+    let replica = cluster.add_joiner(0, &["--learner"]);
+    cluster.add_joiner(0, &["--learner", FORWARD]);
+    let sentinels: Vec<_> = cluster.nodes.iter_mut().map(Node::add_sentinel).collect();
+    cluster.start_all();
+    for sentinel in sentinels {
+        wait_for("two peers", || query(sentinel, "SENTINELS").filter(|all| all.len() == 2));
+        let listed = wait_for("the replicas", || query(sentinel, "REPLICAS"));
+        let [Value::Array(fields)] = &listed[..] else { panic!("{} replicas", listed.len()) };
+        assert!(fields.contains(&bulk(cluster.nodes[replica].resp)));
+    }
+}
+
+#[test]
+fn sentinel_port_has_the_connection_commands_of_redis_sentinel() {
+    let mut cluster = Cluster::stopped(1, &[]);
+    let port = cluster.nodes[0].add_sentinel();
+    cluster.start_all();
+    wait_for("a master", || master_port(port));
+    let [mut client, mut subscriber] = [port; 2].map(|port| Resp::connect(port).unwrap());
+    subscriber.run("SUBSCRIBE +switch-master");
+    for (line, part) in [
+        ("CLIENT TRACKING ON OPTIN", "OK"),
+        ("CLIENT TRACKING ON BCAST", "ERR You can't switch"),
+        ("CLIENT CACHING YES", "OK"),
+        ("CLIENT TRACKINGINFO", "optin"),
+        ("CLIENT NO-EVICT ON", "OK"),
+        ("CLIENT INFO", "flags=t"),
+        ("CLIENT SETNAME", "ERR wrong number"),
+        ("CLIENT LIST TYPE pubsub", " sub=1"),
+        ("CLIENT KILL TYPE pubsub", "1"),
+        ("COMMAND COUNT", "13"),
+        ("ACL WHOAMI", "default"),
+        ("ACL SETUSER app", "use the Redis port"),
+    ] {
+        let reply = client.say(line);
+        assert!(reply.contains(part), "{line}: {reply}");
+    }
+    assert!(subscriber.receive().is_err());
+    let replies = client.converse(b"CLIENT REPLY OFF\r\nPING\r\nCLIENT REPLY ON\r\nQUIT\r\n");
+    assert_eq!(replies, b"+OK\r\n+OK\r\n");
+}

@@ -102,6 +102,17 @@ async fn learner_is_no_candidate_and_does_not_count_toward_the_quorum() {
 }
 
 #[tokio::test]
+async fn follower_that_forwards_or_redirects_reads_is_no_replica_but_votes() {
+    for (routing, port) in [(Routing::Forward, Some(26_002)), (Routing::Redirect, None)] {
+        let sentinel = Sentinel::start(|_| ()).await;
+        sentinel.kv.set_routing(routing);
+        sentinel.peers.set_port(node("B"), port);
+        sentinel.expect("SENTINEL REPLICAS main;SENTINEL CKQUORUM main", "*0 +OK 2 usable").await;
+        sentinel.expect("SENTINEL MASTER main", "num-slaves 0").await;
+    }
+}
+
+#[tokio::test]
 async fn query_waits_through_an_election() {
     let sentinel = Sentinel::start(|options| options.leader_timeout = Duration::MAX).await;
     sentinel.kv.change(|cluster| cluster.leader = None);

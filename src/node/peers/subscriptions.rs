@@ -1,6 +1,6 @@
 //! gRPC transport for subscriber counts (`proto/subscriptions.proto`): one sending task for each
 //! peer, and the service that receives the peers' streams. A stream also announces its sender's
-//! Sentinel port.
+//! Sentinel port and routing mode.
 //!
 //! One update is in flight per stream, so changes are batched under load. An idle stream carries
 //! only HTTP/2 pings. Both ends close a silent connection, which expires its counts.
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftkv_frontends::Cluster;
-use raftkv_frontends::backend::Backend;
+use raftkv_frontends::backend::{Backend, Routing};
 use raftkv_frontends::resp::sentinel::PeerTable;
 use raftkv_frontends::subscriptions::{
     Count, Directory, MirrorError, SHARED_NAME_BYTES_MAX, Topic, Update,
@@ -53,7 +53,9 @@ pub(crate) fn start(
     peer_table: PeerTable,
 ) -> SubscriptionsServer<Service> {
     let (directory, cluster) = (backend.services.subscriptions.clone(), backend.store.cluster());
-    let sender = Sender { directory: directory.clone(), cluster: cluster.clone(), sentinel_port };
+    let forwards = backend.store.routing() == Routing::Forward;
+    let sender =
+        Sender { directory: directory.clone(), cluster: cluster.clone(), sentinel_port, forwards };
     spawn_per_peer("subscription-sender", contacts, move |peer, address| {
         sender.clone().run(peer, endpoint(&address).map(|at| connector(peer, at)))
     });
@@ -67,6 +69,7 @@ struct Sender {
     directory: Arc<Directory>,
     cluster: watch::Receiver<Arc<Cluster>>,
     sentinel_port: Option<u16>,
+    forwards: bool,
 }
 
 impl Sender {
@@ -118,6 +121,7 @@ impl Sender {
             node: cluster.node.to_string(),
             cluster: cluster.cluster.map(|id| id.to_string()),
             sentinel_port: self.sentinel_port.map(u32::from),
+            forwards: Some(self.forwards),
         };
         let recipient = Some(peer.to_string());
         proto::Update { sender: Some(sender), recipient, ..proto::Update::default() }
@@ -192,6 +196,7 @@ impl Service {
         let mut sender = update.sender.take().unwrap_or_default();
         let peer = check_sender(&sender, &self.cluster.borrow())?;
         identity.check_sender(peer)?;
+        self.peer_table.set_forwards(peer, sender.forwards);
         self.peer_table.set_port(peer, sender.sentinel_port.and_then(|port| port.try_into().ok()));
         let mirror = self.directory.mirror(peer);
         let mut has_warned = false;
@@ -326,7 +331,7 @@ mod tests {
             ("", None, false),
         ] {
             let id = id.map(|id| id.to_string());
-            let sender = proto::Sender { node: node.into(), cluster: id, sentinel_port: None };
+            let sender = proto::Sender { node: node.into(), cluster: id, ..Default::default() };
             assert_eq!(check_sender(&sender, &cluster).is_ok(), is_accepted, "{sender:?}");
         }
     }

@@ -71,6 +71,9 @@ fn every_command_and_route_refuses_a_caller_without_the_right() {
          AUTH app wrong => WRONGPASS
          HELLO 2 AUTH app a => [server
          SENTINEL GET-MASTER-ADDR-BY-NAME mymaster => [127.0.0.1
+         CLIENT TRACKING ON => OK
+         CLIENT LIST => NOPERM
+         CLIENT KILL USER default => NOPERM
          SENTINEL FAILOVER mymaster => NOPERM",
     );
 }

@@ -21,7 +21,7 @@ use crate::resp::shared::tracking::Mode;
 const NAME_BYTES_MAX: usize = 1024;
 
 /// `args` begin with the name of the subcommand as the client wrote it.
-pub(super) fn run(
+pub(in crate::resp) fn run(
     session: &mut Session,
     shared: &Shared,
     client: &Client,

@@ -129,7 +129,7 @@ fn run_stateless(shared: &Shared, spec: &Spec, subcommand: &str, args: &[&[u8]])
         "json.debug" => help(JSON_DEBUG_HELP),
         "xgroup" => help(XGROUP_HELP),
         "xinfo" => help(XINFO_HELP),
-        "command" => command::run(args.first().map(|_| subcommand), args),
+        "command" => command::run(args.first().map(|_| subcommand), args, |_| true),
         "slowlog" => slowlog::run(&shared.metrics.slowlog, subcommand, args),
         "latency" => latency::run(&shared.metrics, subcommand, &args[1..]),
         "module" => help(MODULE_HELP),

@@ -62,7 +62,7 @@ async fn failover(monitor: &Monitor, args: &[&[u8]]) -> Reply {
     if !is_monitored(monitor, name) {
         return no_such_master();
     }
-    match monitor.backend.admin.change_members(MemberRequest::TransferLeader(None)).await {
+    match monitor.shared.backend.admin.change_members(MemberRequest::TransferLeader(None)).await {
         Ok(Reply::Error(text)) => match text.strip_prefix(b"ERR") {
             Some(reason) => Reply::error_quoting("NOGOODSLAVE", reason, ""),
             None => Reply::error("INPROG an election or a membership change is in progress"),
@@ -75,7 +75,7 @@ async fn failover(monitor: &Monitor, args: &[&[u8]]) -> Reply {
 pub(super) fn failover_error(monitor: &Monitor, error: &Error) -> Reply {
     match error {
         Error::NoLeader | Error::NotLeader { .. } => no_quorum(),
-        error => errors::reply(error, &monitor.backend.cluster(), errors::NO_KEY_SLOT),
+        error => errors::reply(error, &monitor.shared.backend.cluster(), errors::NO_KEY_SLOT),
     }
 }
 
@@ -155,8 +155,7 @@ fn check_quorum(topology: &Topology) -> Reply {
     if topology.live_master().is_none() {
         return no_quorum();
     }
-    let voters = topology.replicas.iter().filter(|replica| replica.is_voter);
-    let usable = 1 + voters.filter(|replica| !replica.is_down).count();
+    let usable = 1 + topology.voting_followers;
     let text =
         format!("OK {usable} usable Sentinels. Quorum and failover authorization can be reached");
     Scalar::Status(text.into()).into()
@@ -175,11 +174,11 @@ pub(super) fn info(monitor: &Monitor, topology: &Topology, port: u16, wanted: &[
         env!("CARGO_PKG_VERSION"),
         std::process::id(),
         node_id(topology.node),
-        monitor.started.elapsed().as_secs(),
+        monitor.shared.started.elapsed().as_secs(),
     );
     let clients = format!(
         "connected_clients:{}\r\nmaxclients:{}\r\n",
-        monitor.clients.all().len(),
+        monitor.shared.clients.all().len(),
         monitor.options.max_connections,
     );
     let masters = topology.master.iter().len();
@@ -219,7 +218,7 @@ const HELP: &[&str] = &[
     "MYID",
     "    Return the node id.",
     "REPLICAS <master-name>",
-    "    Describe the followers.",
+    "    Describe the followers that act as replicas.",
     "SENTINELS <master-name>",
     "    Describe the Sentinel listeners of the other nodes.",
     "HELP",

@@ -1,7 +1,8 @@
 //! Redis Sentinel discovery protocol, served on a port of its own.
 //!
 //! Each node acts as a sentinel that monitors one master, the Raft leader, whose replicas are the
-//! followers. It reports the node's view of the cluster: Raft detects failures and elects.
+//! followers in redirect mode. It reports the node's view of the cluster: Raft detects failures and
+//! elects.
 //!
 //! Each module imports only from those below it:
 //!

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use raftkv_storage::types::NodeId;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::topology::{Details, Topology, has_master};
-use crate::access::Access;
-use crate::backend::Backend;
+use crate::backend::{Backend, Routing};
 use crate::cluster::Cluster;
-use crate::resp::shared::registry::Registry;
+use crate::resp::options;
+use crate::resp::shared::Shared;
 
 /// Settings of the Sentinel server.
 #[derive(Clone, Debug)]
@@ -42,7 +42,8 @@ impl Options {
     }
 }
 
-/// The members' Sentinel ports and voting rights, which [`Cluster`] lacks. Clones share one table.
+/// The members' Sentinel ports, routing modes and voting rights, which [`Cluster`] lacks.
+/// Clones share one table.
 #[derive(Clone, Debug, Default)]
 pub struct PeerTable(watch::Sender<Details>);
 
@@ -50,6 +51,11 @@ impl PeerTable {
     /// Records a peer's Sentinel port, or that it has none.
     pub fn set_port(&self, peer: NodeId, port: Option<u16>) {
         self.0.send_if_modified(|Details { ports, .. }| ports.insert(peer, port) != Some(port));
+    }
+
+    /// Records whether a peer is in forward mode, or that its release does not tell.
+    pub fn set_forwards(&self, peer: NodeId, forwards: Option<bool>) {
+        self.0.send_if_modified(|it| it.forwards.insert(peer, forwards) != Some(forwards));
     }
 
     /// Sets the members that neither vote nor lead.
@@ -62,11 +68,9 @@ impl PeerTable {
 
 /// The state that all Sentinel connections share.
 pub(super) struct Monitor {
-    pub(super) backend: Backend,
-    pub(super) access: Arc<Access>,
+    /// This port's clients, which are separate from those of the Redis port.
+    pub(super) shared: Shared,
     pub(super) options: Options,
-    pub(super) clients: Registry,
-    pub(super) started: Instant,
     cluster: watch::Receiver<Arc<Cluster>>,
     peer_table: PeerTable,
     /// Whether the current election has outlasted the timeout. A node that is cut off then answers
@@ -78,11 +82,8 @@ impl Monitor {
     pub(super) fn new(backend: Backend, peer_table: PeerTable, options: Options) -> Self {
         Self {
             options,
-            clients: Registry::default(),
-            started: Instant::now(),
             cluster: backend.store.cluster(),
-            access: Arc::clone(&backend.services.access),
-            backend,
+            shared: Shared::unobserving(backend, options::Options::default(), 0),
             peer_table,
             is_election_overdue: watch::Sender::new(false),
         }
@@ -139,7 +140,12 @@ impl Monitor {
 
     /// Returns the view of a client that has connected to `local_host`.
     pub(super) fn view(&self, local_host: String) -> View {
-        View { cluster: self.cluster.clone(), details: self.peer_table.0.subscribe(), local_host }
+        View {
+            cluster: self.cluster.clone(),
+            details: self.peer_table.0.subscribe(),
+            routing: self.shared.backend.store.routing(),
+            local_host,
+        }
     }
 }
 
@@ -147,12 +153,18 @@ impl Monitor {
 pub(super) struct View {
     cluster: watch::Receiver<Arc<Cluster>>,
     details: watch::Receiver<Details>,
+    routing: Routing,
     local_host: String,
 }
 
 impl View {
     pub(super) fn topology(&self) -> Topology {
-        Topology::new(&self.cluster.borrow(), &self.details.borrow(), &self.local_host)
+        Topology::new(
+            &self.cluster.borrow(),
+            &self.details.borrow(),
+            self.routing,
+            &self.local_host,
+        )
     }
 
     fn knows_live_peers(&self) -> bool {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use raftkv_storage::keyspace::Reply;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::timeout;
@@ -102,8 +102,15 @@ async fn accept(
 async fn serve_connection(monitor: Arc<Monitor>, port: Port, stream: TcpStream) -> io::Result<()> {
     set_socket_options(&stream)?;
     let (peer, local) = (stream.peer_addr()?, stream.local_addr()?);
-    let Some(mut stream) = port.open(stream).await else { return Ok(()) };
-    let mut session = Session::new(&monitor, peer, local);
+    let Some(stream) = port.open(stream).await else { return Ok(()) };
+    let session = Session::new(&monitor, peer, local);
+    Arc::clone(&session.client).run_until_killed(serve_session(session, stream)).await
+}
+
+async fn serve_session(
+    mut session: Session<'_>,
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+) -> io::Result<()> {
     let (mut scanner, mut input) = (Scanner::new(LIMITS), BytesMut::new());
     while !session.is_closing {
         let is_inline = !input.starts_with(b"*");
@@ -114,7 +121,7 @@ async fn serve_connection(monitor: Arc<Monitor>, port: Port, stream: TcpStream) 
                     || words.first().is_some_and(|name| is_http_word(name))
                 {
                     tracing::warn!(
-                        client = %peer,
+                        client = %session.client.peer,
                         "closing a client that sent HTTP or binary data to the Sentinel port"
                     );
                     break;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::acl::NO_AUTH;
-use raftkv_storage::keyspace::command::lookup;
+use raftkv_storage::keyspace::command::{Spec, lookup};
 use tokio::time::{Instant, sleep_until};
 
 use super::monitor::{Monitor, View};
@@ -17,20 +17,27 @@ use crate::access::Event;
 use crate::freshness::Freshness;
 use crate::login::{self, Login, LoginError};
 use crate::resp::codec::encode::{self, Protocol};
-use crate::resp::commands::client;
 use crate::resp::commands::hello::Handshake;
-use crate::resp::commands::version;
-use crate::resp::errors;
+use crate::resp::commands::outcome::Outcome;
+use crate::resp::commands::{classify, client, command, version};
+use crate::resp::shared::Shared;
 use crate::resp::shared::registry::Client;
+use crate::resp::{errors, session};
 use raftkv_storage::keyspace::FeatureLevel;
+
+/// The commands that this port has in common with the Redis port.
+const COMMANDS: &str = "acl auth client command hello info ping psubscribe punsubscribe quit role subscribe \
+     unsubscribe";
 
 pub(super) struct Session<'a> {
     monitor: &'a Monitor,
-    client: Arc<Client>,
-    login: Login,
+    pub(super) client: Arc<Client>,
+    /// The login, the protocol and the settings of CLIENT.
+    state: session::Session,
+    /// Whether CLIENT REPLY suppresses the reply to the current request.
+    is_silent: bool,
     port: u16,
     view: View,
-    protocol: Protocol,
     subscriber: Subscriber,
     /// The topology up to which events have been sent.
     announced: Topology,
@@ -48,13 +55,13 @@ impl<'a> Session<'a> {
         let view = monitor.view(local.ip().to_canonical().to_string());
         Self {
             monitor,
-            client: monitor.clients.register(peer.to_string(), local.to_string()),
-            login: Login::new(Some(peer)),
+            client: monitor.shared.clients.register(peer.to_string(), local.to_string()),
+            state: session::Session { login: Login::new(Some(peer)), ..Default::default() },
+            is_silent: false,
             port: local.port(),
             announced: view.topology(),
             has_queried: false,
             view,
-            protocol: Protocol::Resp2,
             subscriber: Subscriber::default(),
             output: BytesMut::new(),
             is_closing: false,
@@ -66,14 +73,20 @@ impl<'a> Session<'a> {
         let Some((typed, args)) = request.split_first() else { return };
         let name = String::from_utf8_lossy(typed).to_ascii_lowercase();
         self.refresh_login();
-        self.is_closing |= !self.login.admit();
+        self.is_closing |= !self.state.login.admit();
         if self.is_closing {
             return;
         }
-        if let Err(error) = self.authorize(&name, args).await {
+        let spec = lookup(typed).filter(|spec| is_served(spec.name));
+        let resolved = spec.and_then(|spec| classify::resolve(spec, args));
+        self.is_silent = self.state.is_silent_next();
+        self.state.last_command = resolved.unwrap_or(self.state.last_command);
+        self.state.publish(&self.client);
+        if let Err(error) = self.authorize(&name, resolved, args).await {
             return self.reply(error);
         }
-        let is_restricted = self.protocol == Protocol::Resp2 && self.subscriber.is_subscribed();
+        let is_restricted =
+            self.state.protocol == Protocol::Resp2 && self.subscriber.is_subscribed();
         let reply = match (&*name, args) {
             ("subscribe" | "psubscribe" | "sentinel" | "client" | "auth", [])
             | ("role", [_, ..])
@@ -93,7 +106,10 @@ impl<'a> Session<'a> {
                 "': only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / QUIT are allowed in this context",
             ),
             ("sentinel", [subcommand, args @ ..]) => self.query(subcommand, args).await,
-            ("client", [subcommand, args @ ..]) => self.client_command(subcommand, args),
+            ("client" | "command" | "acl", _) => {
+                let outcome = self.run_container(spec.expect("the command is served"), args);
+                return self.finish(outcome.unwrap_or_else(Outcome::Reply));
+            }
             ("info", _) => discovery::info(self.monitor, &self.view.topology(), self.port, args),
             ("role", _) => {
                 let masters = vec![Reply::bulk(&self.monitor.options.master_name)];
@@ -115,50 +131,70 @@ impl<'a> Session<'a> {
         reply
     }
 
-    /// Every user may discover the nodes. A failover needs the permission for FAILOVER.
-    async fn authorize(&mut self, name: &str, args: &[&[u8]]) -> Result<(), Reply> {
-        let access = &self.monitor.access;
+    /// Every user may discover the nodes. A failover needs the permission for FAILOVER, and a
+    /// command that shows or changes other clients needs its own.
+    async fn authorize(
+        &mut self,
+        name: &str,
+        spec: Option<&'static Spec>,
+        args: &[&[u8]],
+    ) -> Result<(), Reply> {
+        let access = &self.monitor.shared.access;
         let is_failover = name == "sentinel"
             && args.first().is_some_and(|it| it.eq_ignore_ascii_case(b"failover"));
+        let guarded = if is_failover {
+            lookup(b"failover").map(|spec| (spec, &[][..]))
+        } else if name == "client" && spec.is_some_and(Spec::needs_current_users) {
+            lookup(b"client").map(|spec| (spec, args))
+        } else {
+            None
+        };
         if matches!(name, "auth" | "hello" | "quit") {
             return Ok(());
         }
         login::wait_until_unlocked(access).await;
         self.refresh_login();
-        if is_failover && self.login.caller().is_some() {
-            let synced = self.login.sync(access, &self.monitor.backend, Freshness::Required).await;
+        if guarded.is_some() && self.state.login.caller().is_some() {
+            let synced = self
+                .state
+                .login
+                .sync(access, &self.monitor.shared.backend, Freshness::Required)
+                .await;
             synced.map_err(|error| discovery::failover_error(self.monitor, &error))?;
         }
         let loading = access.is_locked().then(|| errors::login(LoginError::Loading));
-        let caller = self.login.caller().ok_or(loading.unwrap_or(NO_AUTH))?;
-        if is_failover {
-            let spec = lookup(b"failover").expect("the command is in the table");
-            caller.user().authorize(spec, &[]).map_err(|denial| {
+        let caller = self.state.login.caller().ok_or(loading.unwrap_or(NO_AUTH))?;
+        if let Some((spec, args)) = guarded {
+            caller.user().authorize(spec, args).map_err(|denial| {
                 access
                     .log
                     .record(Event::denied(caller, &denial, "toplevel"), describe(&self.client));
                 denial.reply_to(caller.name())
             })?;
-            self.login.audit("SENTINEL FAILOVER");
+        }
+        if is_failover {
+            self.state.login.audit("SENTINEL FAILOVER");
         }
         Ok(())
     }
 
     /// Closes the connection if its user was deleted, or if it is too late to authenticate.
     fn refresh_login(&mut self) {
-        self.login.refresh(&self.monitor.access);
-        let is_late = self.login.deadline().is_some_and(|deadline| deadline <= Instant::now());
-        let is_listening = self.login.caller().is_none() && self.subscriber.is_subscribed();
-        self.is_closing |= self.login.is_deleted() || is_late || is_listening;
+        self.state.login.refresh(&self.monitor.shared.access);
+        self.client.info().caller = self.state.login.caller().cloned();
+        let is_late =
+            self.state.login.deadline().is_some_and(|deadline| deadline <= Instant::now());
+        let is_listening = self.state.login.caller().is_none() && self.subscriber.is_subscribed();
+        self.is_closing |= self.state.login.is_deleted() || is_late || is_listening;
     }
 
     /// Waits for a change of the login or the topology, and encodes the subscribed events. Cancel
     /// safe.
     pub(super) async fn next_events(&mut self) {
-        let access = &self.monitor.access;
+        let access = &self.monitor.shared.access;
         let seen = access.generation();
         self.refresh_login();
-        let deadline = self.login.deadline();
+        let deadline = self.state.login.deadline();
         let late = sleep_until(deadline.unwrap_or_else(Instant::now));
         tokio::select! {
             biased;
@@ -200,17 +236,18 @@ impl<'a> Session<'a> {
 
     /// AUTH or HELLO.
     async fn handshake(&mut self, name: &str, args: &[&[u8]]) -> Result<Reply, Reply> {
-        let (Monitor { access, backend, .. }, client) = (self.monitor, &*self.client);
-        let (login, describe) = (&mut self.login, &|| describe(client));
+        let (Shared { access, backend, .. }, client) = (&self.monitor.shared, &*self.client);
+        let (login, describe) = (&mut self.state.login, &|| describe(client));
         let handshake = Handshake { access, backend, client, login, describe };
         if name == "auth" {
             return handshake.auth(args).await.map(|()| Reply::Ok);
         }
-        self.protocol = handshake.hello(args).await?;
+        self.state.protocol = handshake.hello(args).await?;
+        self.state.publish(client);
         let fields = [
             ("server", Reply::bulk("redis")),
             ("version", Reply::bulk(version::text(FeatureLevel::LATEST))),
-            ("proto", Reply::Integer(if self.protocol == Protocol::Resp3 { 3 } else { 2 })),
+            ("proto", Reply::Integer(if self.state.protocol == Protocol::Resp3 { 3 } else { 2 })),
             ("id", Reply::Integer(self.client.id.cast_signed())),
             ("mode", Reply::bulk("sentinel")),
             ("modules", Reply::Array(Vec::new())),
@@ -218,37 +255,57 @@ impl<'a> Session<'a> {
         Ok(Reply::Map(fields.map(|(field, value)| (Reply::bulk(field), value)).into()))
     }
 
-    fn client_command(&self, typed: &[u8], args: &[&[u8]]) -> Reply {
-        match (&typed.to_ascii_lowercase()[..], args) {
-            (b"id", []) => Reply::Integer(self.client.id.cast_signed()),
-            (b"getname", []) => {
-                let name = &self.client.info().name;
-                if name.is_empty() { Reply::Null } else { Reply::bulk(name) }
+    /// Runs a subcommand of CLIENT, COMMAND or ACL.
+    fn run_container(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Result<Outcome, Reply> {
+        classify::check_arity(spec, args)?;
+        let resolved = classify::resolve(spec, args).unwrap_or(spec);
+        match (spec.name, resolved.short_name()) {
+            ("client", name) => {
+                if resolved.is_audited() {
+                    self.state.login.audit(&format!("CLIENT {}", name.to_ascii_uppercase()));
+                }
+                Ok(client::run(&mut self.state, &self.monitor.shared, &self.client, name, args))
             }
-            (b"setname", [name]) => {
-                let named = client::checked_name(name).map(|name| self.client.info().name = name);
-                named.err().unwrap_or(Reply::Ok)
+            ("command", name) => {
+                Ok(command::run(args.first().map(|_| name), args, is_served).into())
             }
-            (b"setinfo", [attribute, value]) => client::set_info(&self.client, attribute, value),
-            _ => Reply::error_quoting(
-                "ERR unknown subcommand or wrong number of arguments for '",
-                typed,
-                "'. The Sentinel port has CLIENT ID, GETNAME, SETNAME and SETINFO.",
-            ),
+            (_, "whoami") => {
+                Ok(Reply::bulk(self.state.login.caller().ok_or(NO_AUTH)?.name()).into())
+            }
+            _ => Err(Reply::error("ERR the Sentinel port has only ACL WHOAMI; use the Redis port")),
+        }
+    }
+
+    fn finish(&mut self, outcome: Outcome) {
+        self.is_silent &= !matches!(outcome, Outcome::Always(_));
+        self.is_closing |= matches!(outcome, Outcome::Close(_));
+        if !matches!(outcome, Outcome::NoReply) {
+            self.reply(outcome.into_element());
         }
     }
 
     fn reply(&mut self, reply: Reply) {
-        encode::encode(reply, self.protocol, &mut self.output);
+        if !self.is_silent {
+            encode::encode(reply, self.state.protocol, &mut self.output);
+        }
     }
 
     fn push(&mut self, messages: Vec<Push>) {
-        let kind = if self.protocol == Protocol::Resp3 { b'>' } else { b'*' };
+        let [channels, patterns] =
+            [Kind::Channel, Kind::Pattern].map(|it| self.subscriber.count(it));
+        self.client.info().subscriptions = [channels, patterns, 0];
+        let kind = if self.state.protocol == Protocol::Resp3 { b'>' } else { b'*' };
         for elements in messages {
             encode::length(kind, elements.len(), &mut self.output);
-            elements.into_iter().for_each(|element| self.reply(element));
+            for element in elements {
+                encode::encode(element, self.state.protocol, &mut self.output);
+            }
         }
     }
+}
+
+fn is_served(name: &str) -> bool {
+    COMMANDS.split(' ').any(|served| served == name)
 }
 
 /// Returns the `client-info` of ACL LOG.
@@ -258,6 +315,7 @@ fn describe(client: &Client) -> String {
 
 impl Drop for Session<'_> {
     fn drop(&mut self) {
-        self.monitor.clients.unregister(self.client.id);
+        self.monitor.shared.tracking.stop(self.client.id);
+        self.monitor.shared.clients.unregister(self.client.id);
     }
 }

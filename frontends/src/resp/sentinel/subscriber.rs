@@ -29,6 +29,10 @@ impl Subscriber {
         !self.subscriptions.is_empty()
     }
 
+    pub(super) fn count(&self, kind: Kind) -> usize {
+        self.subscriptions.iter().filter(|(of, _)| *of == kind).count()
+    }
+
     /// Subscribes to all names, or to none if that would exceed a limit.
     pub(super) fn subscribe(&mut self, kind: Kind, names: &[&[u8]]) -> Result<Vec<Push>, Reply> {
         let wanted = names.iter().map(|name| (kind, name.to_vec())).collect();

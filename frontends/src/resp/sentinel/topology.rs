@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftkv_storage::types::{NodeId, Term};
 
+use crate::backend::Routing;
 use crate::cluster::{Cluster, Member};
 
 /// The facts about members that only Sentinel shows.
@@ -11,7 +12,18 @@ use crate::cluster::{Cluster, Member};
 pub(super) struct Details {
     /// The Sentinel ports of the peers that have introduced themselves.
     pub(super) ports: BTreeMap<NodeId, Option<u16>>,
+    /// Whether each peer is in forward mode, if it has said so.
+    pub(super) forwards: BTreeMap<NodeId, Option<bool>>,
     pub(super) learners: BTreeSet<NodeId>,
+}
+
+impl Details {
+    /// Returns whether a follower acts as a replica. A forwarding one calls itself a master, and
+    /// one without a Sentinel port redirects reads. By default it is set up like this node.
+    fn is_replica(&self, node: NodeId, own_routing: Routing) -> bool {
+        let forwards = self.forwards.get(&node).copied().flatten();
+        !forwards.unwrap_or(own_routing == Routing::Forward) && self.ports.get(&node) != Some(&None)
+    }
 }
 
 /// A server that clients can connect to.
@@ -38,6 +50,8 @@ pub(super) struct Topology {
     pub(super) node: NodeId,
     pub(super) epoch: Term,
     pub(super) quorum: usize,
+    /// The followers that are up and vote.
+    pub(super) voting_followers: usize,
     /// The leader, or else the last leader, which then counts as down.
     pub(super) master: Option<Instance>,
     pub(super) replicas: Vec<Instance>,
@@ -47,8 +61,13 @@ pub(super) struct Topology {
 
 impl Topology {
     /// `local_host` is the address that the client connected to. It replaces wildcard addresses.
-    pub(super) fn new(cluster: &Cluster, details: &Details, local_host: &str) -> Self {
-        let Details { ports, learners } = details;
+    pub(super) fn new(
+        cluster: &Cluster,
+        details: &Details,
+        routing: Routing,
+        local_host: &str,
+    ) -> Self {
+        let Details { ports, learners, .. } = details;
         let voters = cluster.members.iter().filter(|member| !learners.contains(&member.id));
         let instance = |mut member: Member| {
             member.replace_wildcard(local_host);
@@ -62,14 +81,18 @@ impl Topology {
             |on: &Instance| Some(Instance { port: (*ports.get(&on.node)?)?, ..on.clone() });
         let sentinels = members.iter().filter_map(sentinel).collect();
         let leader = cluster.leader.or(cluster.last_leader);
-        let (mut masters, replicas): (Vec<_>, _) =
+        let (mut masters, followers): (Vec<_>, _) =
             members.into_iter().partition(|member| Some(member.node) == leader);
         Self {
             node: cluster.node,
             epoch: cluster.term,
             quorum: voters.count() / 2 + 1,
             master: masters.pop().map(|last| Instance { is_down: !has_master(cluster), ..last }),
-            replicas,
+            voting_followers: followers.iter().filter(|it| it.is_voter && !it.is_down).count(),
+            replicas: followers
+                .into_iter()
+                .filter(|it| details.is_replica(it.node, routing))
+                .collect(),
             sentinels,
         }
     }

@@ -93,12 +93,19 @@ pub(super) struct Shared {
 impl Shared {
     /// Creates the state, and registers for the store's key changes and messages.
     pub(super) fn new(backend: Backend, options: Options, port: u16) -> Self {
+        let shared = Self::unobserving(backend, options, port);
+        shared.backend.store.observe(Arc::new(shared.notifier()));
+        shared
+    }
+
+    /// Creates the state of a server without keys or channels.
+    pub(super) fn unobserving(backend: Backend, options: Options, port: u16) -> Self {
         let (clients, runtimes) = (Arc::<Registry>::default(), Arc::<Runtimes>::default());
         let tracking = Arc::new(Tracking::new(Arc::clone(&clients)));
         let Services { access, metrics, scripts, subscriptions: directory, .. } =
             backend.services.clone();
         let (routing, io_threads) = (backend.store.routing(), backend.services.io_threads);
-        let shared = Self {
+        Self {
             rediscovery: backend
                 .services
                 .has_sentinel
@@ -131,9 +138,7 @@ impl Shared {
             tracking,
             port,
             started: Instant::now(),
-        };
-        shared.backend.store.observe(Arc::new(shared.notifier()));
-        shared
+        }
     }
 
     /// Returns whether the node presents itself as a standalone primary, as in forward mode.

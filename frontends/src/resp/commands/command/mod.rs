@@ -15,30 +15,30 @@ use crate::resp::errors;
 /// The most names that INFO and DOCS take at once: more than there are commands and subcommands.
 const NAMES_MAX: usize = 512;
 
-/// `args` begin with the name of the subcommand, if there is one.
-pub(super) fn run(subcommand: Option<&str>, args: &[&[u8]]) -> Reply {
+/// `args` begin with the name of the subcommand, if there is one. `is_served` selects the
+/// commands of the port by name.
+pub(crate) fn run(subcommand: Option<&str>, args: &[&[u8]], is_served: fn(&str) -> bool) -> Reply {
+    let all = || table::all().iter().filter(|spec| is_served(spec.name));
+    let find =
+        |name: &[u8]| find(name).filter(|it| it.name.split('|').next().is_some_and(is_served));
     let names = args.get(1..).unwrap_or_default();
     match subcommand {
         // Limit the count, because each short name produces a long reply.
         Some("info" | "docs") if names.len() > NAMES_MAX => {
             Reply::error(format!("ERR too many command names: the limit is {NAMES_MAX}"))
         }
-        None => Reply::Array(table::all().iter().map(info::entry).collect()),
-        Some("info") if names.is_empty() => {
-            Reply::Array(table::all().iter().map(info::entry).collect())
-        }
+        None => Reply::Array(all().map(info::entry).collect()),
+        Some("info") if names.is_empty() => Reply::Array(all().map(info::entry).collect()),
         Some("info") => {
             let one = |name: &&[u8]| find(name).map_or(Reply::Null, info::entry);
             Reply::Array(names.iter().map(one).collect())
         }
-        Some("docs") if names.is_empty() => {
-            Reply::Map(table::all().iter().map(docs::entry).collect())
-        }
+        Some("docs") if names.is_empty() => Reply::Map(all().map(docs::entry).collect()),
         Some("docs") => {
             Reply::Map(names.iter().filter_map(|name| find(name)).map(docs::entry).collect())
         }
-        Some("count") => Reply::Integer(table::all().len() as i64),
-        Some("list") => list(names),
+        Some("count") => Reply::Integer(all().count() as i64),
+        Some("list") => list(names, is_served),
         Some("getkeys") => with_keys(names, |key, _| Reply::bulk(key)),
         Some("getkeysandflags") => with_keys(names, |key, flags| {
             Reply::Array(vec![Reply::bulk(key), info::flag_set(flags)])
@@ -57,10 +57,10 @@ fn find(name: &[u8]) -> Option<&'static Spec> {
 }
 
 /// COMMAND LIST. Subcommands are filtered independently of their container.
-fn list(options: &[&[u8]]) -> Reply {
+fn list(options: &[&[u8]], is_served: fn(&str) -> bool) -> Reply {
     let names = |is_in: &mut dyn FnMut(&Spec) -> bool| {
-        let specs =
-            table::all().iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
+        let served = table::all().iter().filter(|spec| is_served(spec.name));
+        let specs = served.flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
         let specs = specs.filter(|spec| is_in(spec));
         Reply::Array(specs.map(|spec| Reply::bulk(spec.name)).collect())
     };
