@@ -170,10 +170,8 @@ fn after_readonly_followers_answer_with_what_was_written_last() {
             }
         }
         assert!(answered > 400, "followers answer, too: {answered} of 600");
-        for command in [&["SET", "k", "v"][..], &["WATCH", "k"]] {
-            let reply = readers[(leader + 1) % 3].call(command).unwrap();
-            assert!(reply.moved_to().is_some(), "{reply:?}");
-        }
+        let reply = readers[(leader + 1) % 3].run("SET k v");
+        assert!(reply.moved_to().is_some(), "{reply:?}");
         cluster.nodes[leader].kill();
         wait_for("another leader", || {
             let reply = readers[(leader + 1) % 3].call(&["GET", "k"]).ok()?;

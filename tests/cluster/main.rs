@@ -46,6 +46,7 @@ mod recipes;
 mod recovery;
 mod redis_replies;
 mod repair;
+mod replica_reads;
 mod restore;
 mod runbooks;
 mod scripts;

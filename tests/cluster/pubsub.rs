@@ -86,3 +86,38 @@ fn subscriber_counts_of_a_hung_node_expire_and_return() {
     hung.resume();
     cluster.nodes.iter().for_each(|node| wait_for_count(node, 2));
 }
+
+/// The leader is paused, so both commands reach the follower before either can complete.
+#[test]
+fn message_does_not_overtake_an_unconfirmed_subscription_on_a_follower() {
+    let cluster = Cluster::ready(3, &["--routing=forward", ONE_LEADER]);
+    let (leader, follower) = (&cluster.nodes[cluster.leader()], &cluster.nodes[cluster.follower()]);
+    follower.run("CONFIG SET notify-keyspace-events El");
+    follower.run(&format!("RPUSH q{}", " a".repeat(100)));
+    for (subscribe, write, payload) in [
+        ("SUBSCRIBE c", "PUBLISH c first", "first"),
+        ("PSUBSCRIBE c*", "PUBLISH c first", "first"),
+        ("SSUBSCRIBE c", "SPUBLISH c first", "first"),
+        ("MULTI\nSUBSCRIBE c\nEXEC", "PUBLISH c first", "first"),
+        ("SUBSCRIBE __keyevent@0__:lpop", "LPOP q", "q"),
+        ("SUBSCRIBE __keyevent@0__:lpop", "BLPOP q 0", "q"),
+    ] {
+        let is_delivered = || {
+            let (mut subscriber, mut writer) = (follower.resp(), follower.resp());
+            subscriber.run("HELLO 3");
+            subscriber.run("SUBSCRIBE end");
+            leader.pause();
+            subscriber.send_raw(format!("{subscribe}\n").as_bytes()).unwrap();
+            writer.run("PING");
+            writer.send_line(write);
+            follower.run("PING");
+            leader.resume();
+            writer.receive().unwrap();
+            writer.run("PUBLISH end last");
+            let mut pushes = std::iter::repeat_with(|| subscriber.receive().unwrap().to_string());
+            pushes.find(|push| push.contains("message")).unwrap().ends_with(&format!(" {payload}]"))
+        };
+        // A write waits only for a bounded time, which a busy machine can exceed.
+        assert!((0..10).any(|_| (0..5).all(|_| is_delivered())), "{subscribe}; {write}");
+    }
+}

@@ -127,13 +127,6 @@ impl Session {
         }
     }
 
-    /// Returns whether a follower may serve a read. Reads of keys need READONLY; keyless reads do
-    /// not, since they have no slot to redirect to. Tracking clients always use the leader, because
-    /// a follower learns of a write too late to invalidate in time.
-    pub(super) fn allows_follower_reads(&self, needs_readonly: bool) -> bool {
-        (self.is_readonly || !needs_readonly) && !self.caching.is_on()
-    }
-
     /// Copies the session's state to the client registry, for CLIENT LIST.
     pub(super) fn publish(&self, client: &Client) {
         let mut info = client.info();

@@ -442,7 +442,6 @@ async fn a_follower_answers_reads_that_name_no_key() {
     assert_eq!(answers, expected + &moved(0) + &moved(7629));
 }
 
-/// Only non-blocking reads qualify, and only without client tracking.
 #[tokio::test]
 async fn after_readonly_a_follower_answers_reads() {
     let kv = Memory::new();
@@ -450,13 +449,11 @@ async fn after_readonly_a_follower_answers_reads() {
         (cluster.node, cluster.role, cluster.leader) = (id("B"), Role::Follower, Some(id("A")));
     });
     let moved = "-MOVED 7629 127.0.0.1:7001\r\n";
-    let input = "READONLY\r\nGET k\r\nSET k v\r\nXREAD BLOCK 1 STREAMS k 0\r\n\
-                 BITFIELD k GET u8 0\r\nREADWRITE\r\nGET k\r\n";
-    let expected = format!("+OK\r\n$-1\r\n{moved}{moved}*1\r\n:0\r\n+OK\r\n{moved}");
-    assert_eq!(text(&kv, input).await, expected);
-    for before in ["CLIENT TRACKING on BCAST\r\n", "CLIENT TRACKING on\r\n", "RESET\r\n"] {
-        let input = format!("HELLO 3\r\nREADONLY\r\n{before}GET k\r\n");
-        let answer = text(&kv, input).await;
+    let input = "READONLY\r\nGET k\r\nXREAD COUNT 1 STREAMS k 0\r\n\
+                 BITFIELD k GET u8 0\r\nSET k v\r\n";
+    assert_eq!(text(&kv, input).await, format!("+OK\r\n$-1\r\n*-1\r\n*1\r\n:0\r\n{moved}"));
+    for before in ["READWRITE", "RESET"] {
+        let answer = text(&kv, format!("READONLY\r\n{before}\r\nGET k\r\n")).await;
         assert!(answer.ends_with(moved), "{answer}");
     }
 }

@@ -17,6 +17,7 @@ mod options;
 mod pipeline;
 mod pubsub;
 mod redis;
+mod refusals;
 mod routing;
 mod scanner;
 mod scripts;

@@ -31,14 +31,18 @@ async fn forwarding_follower_is_a_standalone_primary_and_never_redirects() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn forwarding_follower_invalidates_caches_when_it_loses_its_leader() {
-    let kv = Memory::upgraded(Routing::Forward);
-    kv.follow(Some("B"));
-    let mut client = Client::connect(&server(&kv));
-    client.ask("HELLO 3|CLIENT TRACKING ON|GET k").await;
-    assert_eq!(client.ask("SET k 1").await, "+OK >2 $10 invalidate *1 $1 k");
-    kv.follow(None);
-    assert_eq!(client.read().await, ">2 $10 invalidate _");
+async fn follower_invalidates_caches_when_it_loses_its_leader() {
+    for routing in [Routing::Forward, Routing::Redirect] {
+        let kv = Memory::upgraded(routing);
+        kv.follow(Some("B"));
+        let mut client = Client::connect(&server(&kv));
+        client.ask("HELLO 3|READONLY|CLIENT TRACKING ON|GET k").await;
+        if routing == Routing::Forward {
+            assert_eq!(client.ask("SET k 1").await, "+OK >2 $10 invalidate *1 $1 k");
+        }
+        kv.follow(None);
+        assert_eq!(client.read().await, ">2 $10 invalidate _");
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -47,10 +51,11 @@ async fn redirecting_follower_forwards_publishes_and_script_management_apart() {
     kv.follow(Some("B"));
     let mut client = Client::connect(&server(&kv));
     let replies = client.ask("DBSIZE|PUBLISH c m|SPUBLISH c m|EVAL s 0|DBSIZE").await;
-    assert_eq!(replies, ":0 :0 :0 -MOVED 0 127.0.0.1:7002 :0");
+    assert_eq!(replies, ":0 :0 :0 -MOVED 0 127.0.0.1:7002 -MOVED 0 127.0.0.1:7002");
     client.ask("SCRIPT LOAD s|FUNCTION LIST|MULTI|PUBLISH c m|SET k v|EXEC").await;
     assert_eq!(kv.forwardable_batches(), [2, 1, 1]);
-    assert!(client.ask("EVAL_RO s 0|READONLY|EVAL_RO s 0|EVAL s 0").await.starts_with("-MOVED"));
+    assert!(client.ask("EVAL_RO s 1 k").await.starts_with("-MOVED"));
+    client.ask("READONLY|EVAL_RO s 1 k|EVAL s 0").await;
     assert_eq!(kv.forwardable_batches(), [2, 1, 1, 2]);
 }
 

@@ -121,12 +121,10 @@ async fn expiry_of_a_watched_key_aborts_the_transaction() {
     dialogue.expect(&["EXEC"], "*1\r\n+PONG\r\n").await;
 }
 
-/// MULTI, queueing and DISCARD need no leader. EXEC and WATCH are redirected, which ends the
-/// transaction.
+/// A node that learns of a new leader only at EXEC redirects that, which ends the transaction.
 #[tokio::test]
-async fn only_exec_depends_on_the_cluster() {
+async fn transaction_is_redirected_as_soon_as_the_leader_is_known() {
     let kv = Memory::new();
-    kv.follow(Some("B"));
     kv.fail([Error::NotLeader { leader: id("B") }]);
     let moved = "-MOVED 11361 127.0.0.1:7002\r\n";
     let queued = "+OK\r\n+QUEUED\r\n+QUEUED\r\n";
@@ -140,6 +138,9 @@ async fn only_exec_depends_on_the_cluster() {
     kv.fail([Error::Unknown]);
     let unknown = "-TIMEOUT The outcome is unknown: the command may have run, or may still run\r\n";
     assert_eq!(say(&kv, &commands[..4]).await, format!("{queued}{unknown}"));
+    kv.follow(Some("B"));
+    let aborted = "-EXECABORT Transaction discarded because of previous errors.\r\n";
+    assert_eq!(say(&kv, &commands[..4]).await, format!("+OK\r\n+QUEUED\r\n{moved}{aborted}"));
     kv.fail([Error::NoLeader]);
     // A leader is elected by the time of the reply.
     assert_eq!(say(&kv, &["WATCH other"]).await, moved);

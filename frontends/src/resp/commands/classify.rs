@@ -7,6 +7,7 @@ use raftkv_storage::keyspace::{DbIndex, Reply};
 use super::info;
 use crate::resp::codec::encode::Protocol;
 use crate::resp::session::Session;
+use crate::resp::shared::parameters::{CHANNELS_DEFAULT, EVENTS, MAXMEMORY, PASSWORD};
 
 /// Refuses a wrong number of arguments, and a subcommand that does not exist.
 pub(crate) fn check_arity(spec: &'static Spec, args: &[&[u8]]) -> Result<(), Reply> {
@@ -38,6 +39,21 @@ pub(crate) fn is_session_call(spec: &Spec, args: &[&[u8]]) -> bool {
             || !spec.is_scripting() && spec.subcommand(name).is_some_and(|it| it.first_key == 0)
     };
     spec.is_session() || !spec.subcommands.is_empty() && args.first().is_some_and(is_local)
+}
+
+/// Returns whether a call reads keys or changes replicated state. Unlike a command for this node or
+/// connection, it has the same effect on the node to which it is redirected.
+pub(crate) fn uses_store(spec: &'static Spec, args: &[&[u8]]) -> bool {
+    let is_replicated = |name: &&[u8]| {
+        let replicated = [CHANNELS_DEFAULT, EVENTS, MAXMEMORY, PASSWORD];
+        replicated.iter().any(|it| name.eq_ignore_ascii_case(it.as_bytes()))
+    };
+    match resolve(spec, args).unwrap_or(spec).name {
+        "acl|setuser" | "acl|deluser" | "acl|load" => true,
+        "cluster|countkeysinslot" | "cluster|getkeysinslot" | "cluster|slot-stats" => true,
+        "config|set" => args.iter().skip(1).step_by(2).any(is_replicated),
+        _ => !is_session_call(spec, args),
+    }
 }
 
 /// Returns whether a session command neither uses nor changes any state.

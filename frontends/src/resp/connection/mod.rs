@@ -12,7 +12,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Duration, Instant, timeout_at};
 
 use input::Reader;
 use output::Writer;
@@ -34,12 +34,20 @@ use crate::{large, login};
 
 /// Requests with up to this many arguments are dispatched without an allocation.
 const STACK_ARGS_MAX: usize = 12;
+/// Clients write a long pipeline in pieces. After refusing at least this much input, the connection
+/// waits this long for another piece.
+const PIECE_BYTES_MIN: usize = 4096;
+const PIECE_TIMEOUT: Duration = Duration::from_millis(20);
+/// A refusal covers new input for at most this long, because a shared connection may never pause.
+const REFUSAL_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// One client connection.
 pub(super) struct Connection<'a> {
     context: Context<'a>,
     socket: Socket<'a>,
     dispatcher: Dispatcher<'a>,
+    /// When the current pipeline was first refused, and the size of its largest read since then.
+    refused: Option<(Instant, usize)>,
 }
 
 impl<'a> Connection<'a> {
@@ -53,7 +61,7 @@ impl<'a> Connection<'a> {
         shared.runtimes.register();
         let context = Context { shared, client };
         let socket = Socket::new(context, reader, writer);
-        Self { context, socket, dispatcher: Dispatcher::new(context, session) }
+        Self { context, socket, dispatcher: Dispatcher::new(context, session), refused: None }
     }
 
     /// Serves requests until the client disconnects, breaks the protocol or exceeds a limit, or the
@@ -116,9 +124,29 @@ impl<'a> Connection<'a> {
             result => result?,
         };
         drop(pipeline);
+        if self.dispatcher.is_refusing()
+            && !Box::pin(self.pipeline_continues(input.len(), consumed)).await
+        {
+            self.refused = None;
+            self.dispatcher.end_pipeline();
+        }
         self.socket.flush().await?;
         self.socket.return_input(input, consumed);
         Ok(flow)
+    }
+
+    /// Returns whether the next input belongs to the refused pipeline. RESP does not mark its end,
+    /// but a client that waits for the replies sends nothing else before they are flushed.
+    async fn pipeline_continues(&mut self, input_bytes: usize, consumed: usize) -> bool {
+        let (since, largest) = self.refused.get_or_insert_with(|| (Instant::now(), 0));
+        *largest = input_bytes.max(*largest);
+        if since.elapsed() < REFUSAL_TIME_MAX {
+            if consumed < input_bytes {
+                return true;
+            }
+            self.socket.probe_input((*largest >= PIECE_BYTES_MIN).then_some(PIECE_TIMEOUT)).await;
+        }
+        self.socket.has_backlog()
     }
 
     /// Parses and executes requests. Also returns how many bytes of input they took.

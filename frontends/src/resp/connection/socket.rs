@@ -158,6 +158,25 @@ impl Socket<'_> {
         }
     }
 
+    /// Returns whether input has been read ahead.
+    pub(super) fn has_backlog(&self) -> bool {
+        self.input.backlog_bytes() > 0
+    }
+
+    /// Reads ahead once, unless there is a backlog. Without `wait`, it takes only input that has
+    /// arrived. An error counts as the end of the stream.
+    pub(super) async fn probe_input(&mut self, wait: Option<Duration>) {
+        if self.has_backlog() || self.is_at_eof {
+            return;
+        }
+        tokio::select! {
+            biased;
+            _ = tokio::task::coop::unconstrained(self.watch_input(false)) => {}
+            () = ready(()), if wait.is_none() => {}
+            () = sleep(wait.unwrap_or_default()) => {}
+        }
+    }
+
     pub(super) fn scanner(&mut self) -> &mut Scanner {
         self.input.scanner()
     }

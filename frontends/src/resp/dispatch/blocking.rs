@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::context::Context;
 use super::executor::Executor;
+use super::follower;
 use super::recorder::Recorder;
 use super::sink::Sink;
 use crate::metrics::Occupant;
@@ -91,7 +92,13 @@ pub(super) async fn run(
     if session.caching.is_on() {
         Box::pin(begin_tracking(context, &call, is_tracked)).await;
     }
-    let wakeup = wait(context, session, sink, call, timeout_ms).await?;
+    let (shared, is_write) = (context.shared, call.spec.is_write());
+    if is_write && !shared.subscription_changes.is_empty() {
+        Box::pin(shared.subscription_changes.settle(&shared.runtimes)).await;
+    }
+    let is_routed = session.is_standalone
+        || !is_write && executor.is_serving_follower() && follower::reads_keys(context, session);
+    let wakeup = wait(context, session, sink, call, timeout_ms, is_routed).await?;
     let Some(Wakeup { result, unblocked, duration }) = wakeup else { return Ok(None) };
     sink.release(call_bytes);
     session.refresh_login(context.shared, context.client);
@@ -148,6 +155,7 @@ async fn wait(
     sink: &mut impl Sink,
     call: Call,
     timeout_ms: u64,
+    is_routed: bool,
 ) -> io::Result<Option<Wakeup>> {
     let timeout = Duration::from_millis(timeout_ms);
     let deadline = Instant::now().checked_add(timeout).filter(|_| timeout_ms > 0);
@@ -164,7 +172,7 @@ async fn wait(
         let call = BlockedCall { call, db: session.db, dedup_id: None, caller };
         let started = Instant::now();
         let store = &shared.backend.store;
-        let result = match session.is_standalone {
+        let result = match is_routed {
             true => store.block_forwardable(call, client.id, on_blocked, cancelled),
             false => store.block(call, client.id, on_blocked, cancelled),
         };

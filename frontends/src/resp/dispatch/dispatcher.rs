@@ -24,7 +24,7 @@ use super::recorder::Recorder;
 use super::request::{self, Call};
 use super::sink::{REQUEST_COST_BYTES, Sink};
 use super::subscription::Verb;
-use super::transaction;
+use super::{follower, transaction};
 use crate::command_request::Halt;
 use crate::metrics::commands::CallStatus;
 use crate::metrics::slowlog::Words;
@@ -105,6 +105,16 @@ impl<'a> Dispatcher<'a> {
         self.executor.begin_requests();
     }
 
+    /// Returns whether the cluster has refused a command of the current pipeline.
+    pub(crate) fn is_refusing(&self) -> bool {
+        self.executor.failure().is_some()
+    }
+
+    /// Lets commands run again after a refusal.
+    pub(crate) fn end_pipeline(&mut self) {
+        self.executor.end_pipeline();
+    }
+
     /// Updates INFO and CLIENT LIST after the `count` requests of one read.
     pub(crate) fn end_requests(&self, count: u64) {
         self.context.shared.stats.commands_processed.add(count);
@@ -173,10 +183,9 @@ impl<'a> Dispatcher<'a> {
         let args = &call.args[1..];
         let CallFlags { is_silent, is_tracked } = flags;
         self.session.last_command = spec;
-        let limits = &self.context.shared.client_limits;
         let mut checked = classify::check_arity(spec, args);
         if checked.is_ok() && !self.gate.permits(&self.session, spec, args) {
-            checked = Box::pin(self.gate.authorize(&mut self.session, spec, args)).await;
+            checked = Box::pin(self.authorize(sink, pipeline, spec, args)).await?;
         }
         if checked.is_ok() {
             checked = request::check(self.context.shared, &self.session, spec, args);
@@ -194,11 +203,12 @@ impl<'a> Dispatcher<'a> {
             }
             self.session.transaction.refuse(spec, error)
         } else if is_queued {
+            if let Some(error) = self.redirect_of_queued(spec, args) {
+                return Box::pin(self.refuse(sink, pipeline, (spec, call), error, is_silent)).await;
+            }
             self.session.caching.note_queued(spec, args);
-            self.session
-                .transaction
-                .queue(spec, call.args, is_tracked, limits.request_bytes())
-                .await
+            let max_bytes = self.context.shared.client_limits.request_bytes();
+            self.session.transaction.queue(spec, call.args, is_tracked, max_bytes).await
         } else if spec.is_session()
             && self.joiner(pipeline, spec, call).defer_session_call(sink, is_silent).await
         {
@@ -233,6 +243,74 @@ impl<'a> Dispatcher<'a> {
         Ok(Flow::Continue)
     }
 
+    /// Checks a call against the latest users, which may take a round trip to the leader.
+    async fn authorize(
+        &mut self,
+        sink: &mut impl Sink,
+        pipeline: &mut Pipeline<'_>,
+        spec: &'static Spec,
+        args: &[&[u8]],
+    ) -> io::Result<Result<(), Reply>> {
+        // Later writes on this node must not overtake a subscription during that round trip.
+        let caller = self.session.login.caller().filter(|_| Verb::of(spec).is_some());
+        if caller.is_some_and(|it| it.user().authorize(spec, args).is_ok()) {
+            pipeline.begin_subscription_change(self.context);
+        }
+        let checked = self.gate.authorize(&mut self.session, spec, args).await;
+        if let Some(error) = checked.as_ref().err().and_then(|it| self.executor.error_behind(it)) {
+            self.stop_pipeline(sink, pipeline, &error).await?;
+        }
+        Ok(checked)
+    }
+
+    /// Notes a refusal at dispatch. The commands before it still run, except in a direct request.
+    async fn stop_pipeline(
+        &mut self,
+        sink: &mut impl Sink,
+        pipeline: &mut Pipeline<'_>,
+        error: &Error,
+    ) -> io::Result<()> {
+        if pipeline.has_batch() && !self.executor.is_direct() {
+            self.execute(sink, pipeline).await?;
+        }
+        self.executor.note_refusal(error);
+        Ok(())
+    }
+
+    /// Answers a command with the cluster's refusal, which also fails an open transaction.
+    async fn refuse(
+        &mut self,
+        sink: &mut impl Sink,
+        pipeline: &mut Pipeline<'_>,
+        (spec, call): (&'static Spec, &Call<'_>),
+        error: Error,
+        is_silent: bool,
+    ) -> io::Result<Flow> {
+        self.stop_pipeline(sink, pipeline, &error).await?;
+        self.session.transaction.fail();
+        self.recorder().reject(classify::resolve(spec, &call.args[1..]).unwrap_or(spec));
+        let error = self.executor.failure().unwrap_or(error);
+        let reply = self.executor.error_reply(&error, call.first_key(spec).slot(pipeline.input()));
+        self.queue_reply(pipeline, reply, is_silent);
+        Ok(Flow::Continue)
+    }
+
+    /// Returns the redirect for a command of a transaction. Redis Cluster sends it in place of
+    /// QUEUED, and some clients look for it only there.
+    fn redirect_of_queued(&self, spec: &'static Spec, args: &[&[u8]]) -> Option<Error> {
+        self.executor.known_refusal().filter(|error| {
+            matches!(error, Error::NotLeader { .. })
+                && !self.executor.is_direct()
+                && !classify::is_session_call(spec, args)
+                && !self.serves_as_follower(spec, args)
+        })
+    }
+
+    fn serves_as_follower(&self, spec: &'static Spec, args: &[&[u8]]) -> bool {
+        self.executor.is_serving_follower()
+            && follower::serves(self.context, &self.session, spec, args)
+    }
+
     async fn session_command(
         &mut self,
         sink: &mut impl Sink,
@@ -246,6 +324,9 @@ impl<'a> Dispatcher<'a> {
         }
         let Context { shared, client } = self.context;
         let (args, started) = (&call.args[1..], Instant::now());
+        if let Some(error) = self.executor.failure().filter(|_| classify::uses_store(spec, args)) {
+            return Box::pin(self.refuse(sink, pipeline, (spec, call), error, is_silent)).await;
+        }
         let outcome = commands::run(&mut self.session, shared, client, spec, args).await;
         if classify::describes_keys(spec) {
             sink.send_invalidations(self.session.protocol);
@@ -262,6 +343,9 @@ impl<'a> Dispatcher<'a> {
             }
         };
         self.finish_local(pipeline, (spec, call), CallStatus::of(&reply), started.elapsed());
+        if let Some(error) = self.executor.error_behind(&reply) {
+            Box::pin(self.stop_pipeline(sink, pipeline, &error)).await?;
+        }
         // Building the reply was work, even if it is suppressed.
         sink.maybe_yield(reply.bytes()).await;
         self.queue_reply(pipeline, reply, is_silent);
@@ -284,17 +368,9 @@ impl<'a> Dispatcher<'a> {
             self.execute(sink, pipeline).await?;
         }
         let refusal = self.executor.leadership_error(sink).await;
-        // With an idempotency key, a follower redirects every command.
-        let is_follower =
-            matches!(refusal, Some(Error::NotLeader { .. })) && !self.executor.has_key();
-        let is_forwarded = is_follower && self.is_forwardable(spec);
-        if let Some(error) = refusal
-            && !(is_forwarded || is_follower && self.is_follower_read(spec, args))
-        {
-            self.recorder().reject(resolved);
-            let reply = self.executor.error_reply(&error, key.slot(pipeline.input()));
-            self.queue_reply(pipeline, reply, is_silent);
-            return Ok(Flow::Continue);
+        let is_forwarded = refusal.is_some() && follower::forwards(self.context, spec);
+        if let Some(error) = refusal.filter(|_| !self.serves_as_follower(spec, args)) {
+            return Box::pin(self.refuse(sink, pipeline, (spec, call), error, is_silent)).await;
         }
         // Invalid options cost no log entry, and are reported even without a quorum.
         let mut early = spec.validate(args).err();
@@ -391,28 +467,6 @@ impl<'a> Dispatcher<'a> {
         flow
     }
 
-    /// Returns whether a follower forwards a data command in redirect mode. A client that reads
-    /// from replicas sends its scripts there, but only the leader runs scripts.
-    fn is_forwardable(&self, spec: &Spec) -> bool {
-        classify::is_forwardable(spec)
-            || spec.is_scripting()
-                && (self.session.is_readonly || spec.flags.contains(Flags::READONLY))
-                && self
-                    .session
-                    .allows_follower_reads(!self.context.shared.backend.services.has_sentinel)
-    }
-
-    /// Returns whether a follower may serve a data command: a non-blocking read that the session
-    /// allows. WATCH and EXEC never qualify, since a redirected transaction would lose its watches.
-    fn is_follower_read(&self, spec: &'static Spec, args: &[&[u8]]) -> bool {
-        // Sentinel clients read from replicas without sending READONLY.
-        let needs_readonly =
-            spec.keys(args).next().is_some() && !self.context.shared.backend.services.has_sentinel;
-        self.session.allows_follower_reads(needs_readonly)
-            && !spec.in_effect(args).is_write()
-            && spec.block_timeout_ms(args).is_none()
-    }
-
     async fn exec(
         &mut self,
         sink: &mut impl Sink,
@@ -421,6 +475,9 @@ impl<'a> Dispatcher<'a> {
     ) -> io::Result<Flow> {
         let Self { context, session, gate, executor } = self;
         if let Err(error) = gate.authorize_queue(session, sink).await {
+            if let Some(refusal) = executor.error_behind(&error) {
+                executor.note_refusal(&refusal);
+            }
             session.transaction.discard();
             Recorder(*context).reject(exec.spec);
             return self.send_reply(sink, error, is_silent).await;

@@ -5,6 +5,9 @@
 //! that arrives while there is no leader waits briefly for one. If that wait times out, later
 //! commands in the same term fail immediately. In forward mode the store waits for elections
 //! itself, and only start-up is awaited here.
+//!
+//! Every refusal passes [`Executor::note_refusal`]. The rest of the pipeline then gets the same
+//! error, so that nothing overtakes the refused command before the client resends it.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -81,8 +84,7 @@ pub(super) struct Executor<'a> {
     barrier: Option<Result<(), Error>>,
     /// Whether [`Executor::poll_other_threads`] has run for the requests being dispatched.
     has_polled: bool,
-    /// The error of a request that was not done. The requests that arrived with it get it too, so
-    /// that none overtakes it before the client retries.
+    /// The first refusal of the current pipeline.
     failure: Option<Error>,
     direct: Option<Box<DirectRequest>>,
 }
@@ -116,12 +118,58 @@ impl<'a> Executor<'a> {
 
     /// Prepares for the requests of one read.
     pub(super) fn begin_requests(&mut self) {
-        self.failure = None;
         self.refresh_cluster();
         self.expire_barrier();
     }
 
-    /// Returns the error of an earlier request of this read that was not done.
+    /// Lets commands run again after a refusal.
+    pub(super) fn end_pipeline(&mut self) {
+        self.failure = None;
+    }
+
+    /// Stops the pipeline, if the client may resend a command that has got this error. All earlier
+    /// commands must have been executed.
+    pub(super) fn note_refusal(&mut self, error: &Error) {
+        if !matches!(error, Error::Unknown | Error::Unavailable(Unavailable::TooLarge)) {
+            self.failure.get_or_insert_with(|| error.clone());
+        }
+    }
+
+    /// Returns the cluster's error behind a reply of the gate or of a session command, which call
+    /// the store themselves.
+    pub(super) fn error_behind(&self, reply: &Reply) -> Option<Error> {
+        let Reply::Error(text) = reply else { return None };
+        let loading = text.starts_with(b"LOADING ").then_some(Unavailable::Loading);
+        loading.map(Error::Unavailable).or_else(|| errors::store_error(reply, &self.cluster))
+    }
+
+    /// Returns the error of a command that only the leader can run, if it is known without a wait.
+    pub(super) fn known_refusal(&self) -> Option<Error> {
+        self.failure().or_else(|| refusal(&self.cluster, self.is_standalone))
+    }
+
+    /// Returns whether this node serves the commands of a [`follower`](super::follower) now. With
+    /// an idempotency key, a follower redirects every command.
+    pub(super) fn is_serving_follower(&self) -> bool {
+        matches!(refusal(&self.cluster, self.is_standalone), Some(Error::NotLeader { .. }))
+            && self.failure.is_none()
+            && !self.has_key()
+    }
+
+    /// Lets a follower route a batch as in forward mode, if it serves all of its commands.
+    pub(super) async fn route_on_follower(
+        &mut self,
+        sink: &mut impl Sink,
+        batch: &mut Batch,
+        is_served: impl FnOnce() -> bool,
+    ) {
+        self.leadership_error(sink).await;
+        if self.is_serving_follower() && is_served() {
+            batch.set_forwardable();
+        }
+    }
+
+    /// Returns the refusal of an earlier command of this pipeline.
     pub(super) fn failure(&self) -> Option<Error> {
         self.failure.clone()
     }
@@ -268,6 +316,7 @@ impl<'a> Executor<'a> {
     /// Returns the reply for a store error. `slot` is that of the command's first key. A node
     /// with a Sentinel port may disconnect the client instead. A direct request ends.
     pub(super) fn error_reply(&mut self, error: &Error, slot: u16) -> Reply {
+        self.note_refusal(error);
         if let Some(request) = &mut self.direct {
             request.halt.get_or_insert_with(|| Halt::Store(error.clone()));
             return HALTED;
@@ -294,12 +343,16 @@ impl<'a> Executor<'a> {
             self.cluster.loading && shared.started.elapsed() > shared.options.leader_patience;
         is_transient(refusal(&self.cluster, self.is_standalone).as_ref())
             && self.timed_out_term != Some(self.cluster.term)
+            && self.failure.is_none()
             && !is_slow_start
     }
 
-    /// Returns why this node cannot act as the leader, or `None` if it can. If no leader is known,
-    /// first waits up to `Options::leader_patience` for one.
+    /// As [`Executor::known_refusal`]. If no leader is known, first waits up to
+    /// `Options::leader_patience` for one.
     pub(super) async fn leadership_error(&mut self, sink: &mut impl Sink) -> Option<Error> {
+        if self.failure.is_some() {
+            return self.failure();
+        }
         if self.will_wait_for_leader() {
             self.wait_for_leader(sink).await;
         }
@@ -316,21 +369,14 @@ impl<'a> Executor<'a> {
         result: Result<T, Error>,
     ) -> Result<T, Error> {
         self.refresh_cluster();
-        let result = match result {
+        match result {
             Err(Error::NoLeader) => {
                 // If this node wins, a redirect to itself makes the client retry.
                 let leader = self.cluster.node;
                 Err(self.leadership_error(sink).await.unwrap_or(Error::NotLeader { leader }))
             }
             result => result,
-        };
-        if let Err(error) = &result
-            && !matches!(error, Error::Unknown | Error::Unavailable(Unavailable::TooLarge))
-            && self.context.shared.backend.store.takes_joined_batches()
-        {
-            self.failure = Some(error.clone());
         }
-        result
     }
 
     /// Waits for a leader or the timeout. Keeps reading to notice a disconnect, because the

@@ -88,7 +88,7 @@ impl Joiner<'_, '_, '_> {
 
     /// Makes a transaction a step, unless it needs a guard: its WATCH must be a step too.
     async fn defer_exec(&mut self, sink: &mut impl Sink, is_silent: bool) -> bool {
-        let Self { context, session, gate, pipeline, spec, call, .. } = self;
+        let Self { context, session, gate, executor, pipeline, spec, call } = self;
         let (options, state) = (&context.shared.options, &session.transaction);
         let watch = state.deferred_watch;
         let is_step = |queue: &CommandQueue| {
@@ -107,6 +107,8 @@ impl Joiner<'_, '_, '_> {
                 Recorder(*context).record(call.words(spec), CallStatus::Failed, Duration::ZERO);
                 pipeline.show(*context, session.db, spec, call.args);
             }),
+            // The gate repeats the cluster's refusal once the earlier commands have run.
+            Err(error) if executor.error_behind(&error).is_some() => return false,
             Err(error) => {
                 session.transaction.discard();
                 Recorder(*context).reject(spec);

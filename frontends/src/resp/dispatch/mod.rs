@@ -6,6 +6,7 @@
 //! | `direct`, `collector` | The entry and the sink for callers without a connection |
 //! | `dispatcher` | Owns the session, and decides where each command runs |
 //! | `gate` | Checks the login and its permissions |
+//! | `follower` | Selects the commands that a follower serves in redirect mode |
 //! | `request` | Checks a parsed request |
 //! | `pipeline`, `transaction`, `blocking` | The three ways to run data commands |
 //! | `joiner`, `deferred`, `submitter` | Let all kinds of commands share a pipeline's syncs |
@@ -21,6 +22,7 @@ pub(super) mod deferred;
 pub(super) mod direct;
 pub(super) mod dispatcher;
 mod executor;
+mod follower;
 mod gate;
 mod joiner;
 pub(super) mod pipeline;

@@ -99,7 +99,7 @@ impl Submitter {
     ) {
         let result = match self.joinable().map(<[Step]>::to_vec) {
             Some(steps) => Box::pin(self.submit_joined(steps, executor, sink)).await,
-            None => self.submit_alone(session, executor, sink).await,
+            None => self.submit_alone(executor, sink).await,
         };
         let commands = result.as_ref().map_or(0, Vec::len);
         self.submitted = Submitted { commands, ..executor.take_submitted() };
@@ -114,7 +114,6 @@ impl Submitter {
 
     async fn submit_alone(
         &mut self,
-        session: &Session,
         executor: &mut Executor<'_>,
         sink: &mut impl Sink,
     ) -> Result<Vec<Reply>, Error> {
@@ -126,8 +125,7 @@ impl Submitter {
             }
         };
         // Dispatch has already redirected the commands that a follower must not serve.
-        if kind == StepKind::Commands && !batch.is_atomic() && session.allows_follower_reads(false)
-        {
+        if kind == StepKind::Commands && !batch.is_atomic() {
             batch.allow_follower_read();
         }
         let commands = batch.len();

@@ -150,6 +150,7 @@ impl Tentative {
         if queue.specs().all(|spec| subscribing(spec).is_none()) {
             return Ok(());
         }
+        let _change = shared.subscription_changes.begin();
         for queued in queue.iter() {
             sink.maybe_yield(REQUEST_COST_BYTES).await;
             let is_valid = |verb: &Verb| verb.check_queued(&queued.args).is_ok();

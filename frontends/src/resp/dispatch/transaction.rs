@@ -10,6 +10,7 @@ use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply, watch};
 
 use super::context::Context;
 use super::executor::Executor;
+use super::follower;
 use super::recorder::{Recorder, Submitted};
 use super::sink::{REQUEST_COST_BYTES, Sink};
 use super::subscription::{Tentative, Verb};
@@ -35,10 +36,11 @@ pub(super) async fn watch(
     sink: &mut impl Sink,
     keys: &[&[u8]],
 ) -> Reply {
-    let (batch, slot) = match watch_batch(context, session, keys) {
+    let (mut batch, slot) = match watch_batch(context, session, keys) {
         Ok(built) => built,
         Err(error) => return error,
     };
+    executor.route_on_follower(sink, &mut batch, || follower::reads_keys(context, session)).await;
     match executor.submit(sink, batch).await {
         Ok(mut replies) => keep_versions(context, session, sink, keys, replies.pop()).await,
         Err(error) => executor.error_reply(&error, slot),
@@ -264,7 +266,7 @@ async fn commit(
     let (queue, watched) = ended.map_err(|error| (error, CallStatus::Failed))?;
     let started = subscriptions.start(context, executor, sink, &queue).await;
     started.map_err(|error| (error, CallStatus::Rejected))?;
-    let (batch, slot) = build_batch(session, &queue, &watched).await;
+    let (mut batch, slot) = build_batch(session, &queue, &watched).await;
     if session.caching.is_on() {
         for Queued { spec, args, is_tracked, .. } in data_commands(&queue) {
             context.shared.tracking.begin(context.client.id, spec, &args, is_tracked).await;
@@ -272,7 +274,15 @@ async fn commit(
         }
     }
     let mut replies = Vec::new();
+    let uses_store = |queued: Queued<'_>| classify::uses_store(queued.spec, &queued.args);
+    if let Some(error) = executor.failure().filter(|_| queue.iter().any(uses_store)) {
+        return Err((executor.error_reply(&error, slot), CallStatus::of_error(&error)));
+    }
     if !batch.is_empty() {
+        let serves = |it: Queued<'_>| follower::serves(context, session, it.spec, &it.args);
+        let allows_watch = watched.is_empty() || follower::reads_keys(context, session);
+        let is_served = || allows_watch && data_commands(&queue).all(serves);
+        executor.route_on_follower(sink, &mut batch, is_served).await;
         let result = executor.submit(sink, batch).await;
         replies = result
             .map_err(|error| (executor.error_reply(&error, slot), CallStatus::of_error(&error)))?;

@@ -1,8 +1,7 @@
 //! Transaction state: the commands queued since MULTI, and the watched keys.
 //!
-//! Queueing checks only a command's name, arity, size, permissions and feature level. So MULTI,
-//! queued commands and DISCARD work without a leader. An EXEC that is rejected for lack of one has
-//! no effect.
+//! Queueing never waits for a leader, though a follower may redirect the command. An EXEC that is
+//! rejected for lack of a leader has no effect.
 
 use std::collections::{BTreeMap, HashSet};
 

@@ -16,7 +16,7 @@ use super::registry::{Client, Registry};
 use super::tracking::Tracking;
 use crate::access::{Access, InForce};
 use crate::backend::{Observer, Routing};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Role};
 use crate::subscriptions::Topic;
 
 /// The RESP server's observer of the store.
@@ -36,11 +36,19 @@ impl Notifier {
 
     async fn watch_leader(&self, mut cluster: watch::Receiver<Arc<Cluster>>, routing: Routing) {
         let has_leader = |cluster: &Arc<Cluster>| cluster.leader.is_some();
-        while cluster.wait_for(has_leader).await.is_ok()
-            && cluster.wait_for(|cluster| !has_leader(cluster)).await.is_ok()
-        {
-            // In redirect mode clients cache only from the leader, which reports this itself.
-            if routing == Routing::Forward {
+        while cluster.wait_for(has_leader).await.is_ok() {
+            let mut was_follower = false;
+            let is_lost = |cluster: &Arc<Cluster>| {
+                if has_leader(cluster) {
+                    was_follower = cluster.role != Role::Leader;
+                }
+                !has_leader(cluster)
+            };
+            if cluster.wait_for(is_lost).await.is_err() {
+                return;
+            }
+            // A deposed leader reports this itself.
+            if was_follower || routing == Routing::Forward {
                 self.tracking.changed(&[Change { key: None, origin: NOBODY }]);
             }
             if timeout(DEADLINE, cluster.wait_for(has_leader)).await.is_err() {
