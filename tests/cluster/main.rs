@@ -18,6 +18,7 @@ mod config_file;
 mod console;
 mod deployment;
 mod dev;
+mod differential;
 mod disk_loss;
 mod disk_space;
 mod documents;
