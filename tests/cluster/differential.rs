@@ -25,9 +25,6 @@ const FAMILIES: [&str; 6] = ["strings", "hashes", "lists", "sets", "zsets", "str
 /// Parts of the shapes whose results depend on a clock, on randomness or on the memory layout.
 const UNSTABLE: [&str; 9] =
     ["EXPIRE", "TTL", "CLAIM", "XINFO", "XPENDING", "RAND", "SCAN", "OBJECT", "FLUSHALL"];
-/// Commands whose effect on a watched key differs from Redis.
-const WATCH_DIFFERS: &[&str] =
-    &["XGROUP", "XREADGROUP", "XACK", "XACKDEL", "XSETID", "GETEX", "HSETEX"];
 /// The harness probes for a leader in database 0.
 const SELECT: &str = "SELECT 1";
 const CALL: &str = "return redis.pcall(unpack(ARGV))";
@@ -119,9 +116,7 @@ impl Workload {
         let mut commands = Vec::new();
         while self.random.one_in(3) {
             let (command, key) = self.data_command();
-            if !WATCH_DIFFERS.iter().any(|name| command[0] == name.as_bytes()) {
-                commands.extend([vec!["WATCH".into(), key], command]);
-            }
+            commands.extend([vec!["WATCH".into(), key], command]);
         }
         commands.push(words("MULTI"));
         (0..self.random.below(5)).for_each(|_| commands.extend(self.item()));

@@ -50,7 +50,7 @@ pub(super) async fn watch(
 /// Checks a WATCH. Returns the batch that reads its versions, and the slot of its first key.
 pub(super) fn watch_batch(
     context: Context<'_>,
-    Session { transaction, db, login, .. }: &Session,
+    Session { transaction, db, login, .. }: &mut Session,
     keys: &[&[u8]],
 ) -> Result<(Batch, u16), Reply> {
     if transaction.queued().is_some() {

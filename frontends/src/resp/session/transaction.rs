@@ -22,7 +22,7 @@ pub(crate) type Watched = BTreeMap<DbIndex, Vec<(Bytes, Bytes)>>;
 pub(crate) struct Transaction {
     /// The commands since MULTI, if there was one.
     queue: Option<CommandQueue>,
-    /// Whether a command was refused since MULTI, which makes EXEC abort.
+    /// Whether a command was refused since MULTI, or a WATCH by a limit. That makes EXEC abort.
     has_failed: bool,
     watched: Watched,
     /// The keys of `watched`, to find duplicates.
@@ -107,6 +107,8 @@ impl Transaction {
     /// transaction.
     pub(crate) fn refuse(&mut self, spec: &Spec, error: Reply) -> Reply {
         if spec.name != "exec" {
+            self.has_failed |= spec.name == "watch"
+                && matches!(&error, Reply::Error(text) if text.starts_with(b"ERR key is longer"));
             self.fail();
             return error;
         }
@@ -128,12 +130,13 @@ impl Transaction {
     /// UNWATCH.
     pub(crate) fn unwatch(&mut self) -> Reply {
         (self.watched, self.watched_keys, self.watched_bytes) = Default::default();
-        self.deferred_watch = None;
+        (self.deferred_watch, self.has_failed) = (None, false);
         Reply::Ok
     }
 
-    /// Refuses a WATCH that would take the watched keys over `max_bytes`.
-    pub(crate) fn check_watch(&self, keys: &[&[u8]], max_bytes: usize) -> Result<(), Reply> {
+    /// Refuses a WATCH that would take the watched keys over `max_bytes`. The next EXEC then fails,
+    /// because a pipelined one would run unguarded.
+    pub(crate) fn check_watch(&mut self, keys: &[&[u8]], max_bytes: usize) -> Result<(), Reply> {
         let mut bytes = self.watched_bytes;
         let Some(fitting) = keys.iter().position(|key| {
             bytes += key.len() + WATCH_COST_BYTES;
@@ -141,6 +144,7 @@ impl Transaction {
         }) else {
             return Ok(());
         };
+        self.has_failed = true;
         Err(Reply::error(format!(
             "ERR more than {} keys are watched: the limit is {max_bytes} bytes (grows with \
              --max-value-bytes)",
