@@ -186,3 +186,12 @@ async fn watched_keys_are_limited_by_bytes() {
     let reply = talk_to(&Server::new(Memory::new(), options, 7001), &[&watch]).await;
     assert!(reply.ends_with(b"the limit is 1000000 bytes (grows with --max-value-bytes)\r\n"));
 }
+
+#[tokio::test]
+async fn exec_fails_after_a_watch_that_a_limit_has_refused() {
+    let (kv, watch) = (Memory::new(), format!("WATCH a {}", "k".repeat(70_000)));
+    let answers = say(&kv, &[&watch, "MULTI", "INCR n", "EXEC"]).await;
+    assert!(answers.contains("-EXECABORT"), "{answers}");
+    let answers = say(&kv, &[&watch, "UNWATCH", "MULTI", "INCR n", "EXEC"]).await;
+    assert!(answers.ends_with("*1\r\n:1\r\n"), "{answers}");
+}

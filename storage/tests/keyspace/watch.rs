@@ -63,6 +63,7 @@ fn changes_that_are_undone_abort_also_after_a_restart() {
         ("", "RPUSH k v; LPOP k", false),
         ("", "SET k v PX 5", false),
         ("", "SET k v; FLUSHALL", false),
+        ("", "SELECT 1; SET k v; SELECT 0; SWAPDB 0 1; DEL k", false),
         ("SELECT 1; SET k v", "SWAPDB 0 1; SWAPDB 0 1", false),
         ("SET k v; EXPIRE k 100; PERSIST k", "PERSIST k; SET other v; DEL other", true),
         ("SET k v; DEL k", "SELECT 1; SET k v; EXPIRE k 100; DEL k", true),

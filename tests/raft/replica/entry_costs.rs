@@ -53,6 +53,12 @@ fn work_on_a_moved_value_is_offloaded() {
 }
 
 #[test]
+fn move_of_another_key_leaves_an_edit_in_place() {
+    let setup = "SET a v; SETRANGE long 3000000 x; APPEND long x";
+    assert!(!is_offloaded(setup, "RENAME a b; SETBIT long 0 1"));
+}
+
+#[test]
 fn work_on_a_new_value_is_offloaded() {
     let text = words(100).replace(' ', ",");
     for (first, repeated) in [

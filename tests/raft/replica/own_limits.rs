@@ -152,6 +152,7 @@ fn writes_are_discarded_if_the_replies_cannot_be_delivered() {
     let mut limited = Limited::new();
     for request in [
         transaction("GET full; SET mark 1"),
+        transaction("SWAPDB 0 1; SELECT 1; GET full; SELECT 0; SWAPDB 0 1; SET mark 1"),
         batch("EVAL s 0 SET mark 1 | GET full"),
         joined(&["INCR n", "MULTI SET mark 1; GET full"]),
     ] {

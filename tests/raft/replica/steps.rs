@@ -217,17 +217,20 @@ fn large_replies_are_not_logged_and_a_retry_still_gets_them() {
 }
 
 #[test]
-fn large_reply_of_a_script_without_writes_shares_no_entry() {
+fn large_replies_of_scripts_without_writes_share_no_entry() {
     let (mut cluster, leader) = upgraded();
-    cluster.run(leader, "SETRANGE page 100000 x").unwrap();
-    let steps = ["INCR n", "EVAL s 0 GET page", "INCR n"];
-    for (sequence, steps) in (1..).zip([&steps[..], &steps[1..]]) {
+    cluster.run(leader, "SETRANGE page 20000 x").unwrap();
+    const READS: &str = "EVAL s 0 GET page; EVAL s 0 GET page";
+    let before_script = format!("{READS}; EVAL s 0 INCR n");
+    let all = [["INCR n", READS], [READS, "MULTI INCR n"], [&before_script, "INCR n"]];
+    for (sequence, steps) in (1..).zip(&all) {
         let mut request = joined(steps);
         request.set_dedup_id(id(sequence, 0));
         let request = cluster.submit_batch(leader, request);
         evaluate(&mut cluster, leader);
-        assert_eq!(cluster.outcome(request).unwrap().as_ref().map(Vec::len), Ok(1));
-        assert!(cluster.logs[&leader].last().unwrap().payload.size() < 500);
+        assert_eq!(cluster.outcome(request).unwrap().as_ref().map(Vec::len), Ok(2));
+        assert!(cluster.logs[&leader].last().unwrap().payload.size() < 21_000);
+        assert_eq!(cluster.run(leader, "GET n"), Ok(vec![bulk("1")]));
     }
 }
 

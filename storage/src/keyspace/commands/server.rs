@@ -2,6 +2,7 @@
 
 use super::internal::import::check_whole_databases;
 use crate::keyspace::db::audit::Audited;
+use crate::keyspace::db::database::SWAPPED_KEYS_MAX;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
@@ -15,6 +16,7 @@ use crate::keyspace::spec::flags::Flags as F;
 pub(super) const SPECS: &[Spec] = &[
     Spec::write(82, "swapdb", 3, swapdb)
         .moves_values()
+        .extra_work(|reader, _| Some(reader.tables.keys().min(2 * SWAPPED_KEYS_MAX) / 4))
         .audited_at_apply(|args, _| Some(Audited::new("SWAPDB", args)))
         .with(&[F::FAST, F::CAT_KEYSPACE, F::CAT_DANGEROUS])
         .doc("server", "4.0.0"),

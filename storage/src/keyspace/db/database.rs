@@ -28,6 +28,8 @@ use crate::types::Index;
 pub(crate) const REMOVED_MAX: usize = 1024;
 /// An expired key counts as one more for each this many bytes that it frees in search indexes.
 const INDEX_BYTES_PER_KEY: u64 = 256;
+/// SWAPDB touches each key of a database with at most this many.
+pub(crate) const SWAPPED_KEYS_MAX: usize = 1024;
 /// The most bytes of collections that one entry frees on the event loop.
 const FREED_BYTES_MAX: usize = 4 << 20;
 
@@ -328,6 +330,10 @@ impl Database {
         for db in both {
             self.cluster.swapped_at[usize::from(db.get())] = index;
             self.cluster.touch(Touch::of_database(db));
+            let store = &self.tables.get(db).store;
+            for item in store.iter().take_while(|_| store.len() <= SWAPPED_KEYS_MAX) {
+                both.iter().for_each(|db| self.cluster.touch(Touch::of_key(*db, item.position)));
+            }
             let outdated = std::mem::take(&mut self.tables.get_mut(db).indexes);
             if !outdated.is_empty() {
                 self.discard(outdated);

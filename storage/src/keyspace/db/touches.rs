@@ -1,8 +1,8 @@
 //! The latest changes that WATCH cannot see in a key's version, from feature level 7.
 //!
 //! A *touch* is the creation of a key, which may be deleted again, or a change of its deadline,
-//! which keeps its version. SWAPDB touches a whole database. WATCH notes the number of touches so
-//! far, and EXEC looks for its keys among the later ones.
+//! which keeps its version. SWAPDB touches a whole database, and the keys of a small one. WATCH
+//! notes the number of touches so far, and EXEC looks for its keys among the later ones.
 //!
 //! ```text
 //! touches = count u64 | touch u64*          the latest, oldest first

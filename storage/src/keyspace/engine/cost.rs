@@ -5,6 +5,8 @@
 //! An entry's earlier commands change the keys of its later ones. If that could matter, the entry
 //! runs under a savepoint, and each command is estimated again just before it runs.
 
+use std::collections::BTreeSet;
+
 use super::batch::Batch;
 use super::edit_cost;
 use super::entry::{Commands, Prelude};
@@ -153,16 +155,17 @@ pub(super) fn estimate<'a>(
         total = total.saturating_add(edit_cost::of_edits(reader, runs));
     }
     // Blocked calls are listed first, but run after the commands and without a further check.
-    let is_light = total <= elements_max && !(drift.has_moved && drift.has_blocking_call);
+    let is_light = total <= elements_max && !(drift.has_moved() && drift.has_blocking_call);
     is_light.then_some(Estimate { elements: total, margin: drift.margin })
 }
 
 /// How far the commands so far may have moved the keys from the state that estimates see.
 #[derive(Debug, Default)]
-struct Drift {
+struct Drift<'a> {
     has_indexes: bool,
-    /// Whether any key may now have any size.
-    has_moved: bool,
+    /// The keys that may now have any size in any database, and whether all keys may.
+    moved: BTreeSet<&'a [u8]>,
+    has_moved_all: bool,
     /// Whether there is a blocking command whose work depends on its keys.
     has_blocking_call: bool,
     /// The length, in elements, to which edits may have extended a string.
@@ -170,13 +173,17 @@ struct Drift {
     margin: usize,
 }
 
-impl Drift {
+impl<'a> Drift<'a> {
+    fn has_moved(&self) -> bool {
+        self.has_moved_all || !self.moved.is_empty()
+    }
+
     /// Notes the next command. The arguments of earlier ones have `added` so many elements.
     fn note(
         &mut self,
         spec: &Spec,
         work: Option<WorkEstimate>,
-        args: &[&[u8]],
+        args: &[&'a [u8]],
         added: usize,
         elements_max: usize,
     ) {
@@ -185,20 +192,27 @@ impl Drift {
             || spec.copies()
             || spec.cost.extra_work.is_some()
             || self.has_indexes && spec.is_write();
-        if self.has_moved && depends_on_keys {
+        let keys = || spec.keys(args).filter_map(|place| args.get(place).copied());
+        // SORT does not name all its keys.
+        let names_keys = || keys().next().is_some() && spec.access.reads_any_key.is_none();
+        let uses_moved =
+            || self.has_moved_all || !names_keys() || keys().any(|key| self.moved.contains(key));
+        if depends_on_keys && self.has_moved() && uses_moved() {
             self.margin = usize::MAX;
         } else if let Some(end) = spec.cost.edit_end {
             self.reach = self.reach.max(end(args, 0) / BYTES_PER_ELEMENT);
         } else if let Some(work) = unbounded.filter(|_| added > 0) {
-            let keys = spec.keys(args).count().max(1);
+            let keys = keys().count().max(1);
             let more = work(args, added.saturating_add(self.reach).saturating_mul(keys));
             self.margin = self.margin.saturating_add(more);
         }
         let changes_indexes = spec.is_write() && spec.access.prefixes.is_some();
         self.has_blocking_call |= spec.blocks_on.is_some() && unbounded.is_some();
         self.has_indexes |= changes_indexes;
-        self.has_moved |=
-            changes_indexes || spec.cost.moves_values || spec.growth(args) == Growth::Derived;
+        if changes_indexes || spec.cost.moves_values || spec.growth(args) == Growth::Derived {
+            self.has_moved_all |= !names_keys();
+            self.moved.extend(keys());
+        }
     }
 }
 

@@ -161,16 +161,25 @@ impl Keyspace {
         if batch.size() > INSPECTED_BYTES_MAX {
             return batch.has_reads() || batch.memory.may_be_costly() || text_bytes.is_some();
         }
-        let (mut call, mut total) = (Args::default(), batch.size());
+        let (mut call, mut total, mut added) = (Args::default(), 0usize, 0usize);
         for mut commands in batch.commands() {
             while let Ok(Some(spec)) = commands.next(&mut call) {
                 let reader = self.reader().select(commands.db());
                 let keys = spec.flagged_keys(call.from(0));
                 for (place, _) in keys.filter(|(_, flags)| flags.contains("access")) {
+                    total = total.saturating_add(added);
                     let Some(item) = reader.get(call.at(place)) else { continue };
                     let parts = reader.elements(item.key()).unwrap_or(0);
                     total = total.saturating_add(item.footprint() + parts * PART / MARGIN);
                 }
+                // Any later command may return what this one has stored.
+                let args = call.from(0);
+                added = added.saturating_add(match spec.cost.edit_end {
+                    Some(end) => end(args, 0),
+                    None if spec.cost.moves_values || spec.copies() => usize::MAX,
+                    None if spec.is_write() => args.iter().map(|arg| arg.len()).sum(),
+                    None => 0,
+                });
             }
         }
         total > limit.get() as usize / MARGIN

@@ -23,8 +23,8 @@ use crate::keyspace::spec::memory::Growth;
 /// A joined batch ends once its replies and effects reach this size. The rest then gets the limits
 /// of a new request.
 const JOINED_BYTES_MAX: usize = 2 << 20;
-/// A script without writes and with a longer reply shares no entry that would have to hold it.
-const LOGGED_REPLY_BYTES_MAX: usize = 16 << 10;
+/// Replies of this size are worth another request, or repeating a slow read, to stay out of the log.
+const LOGGED_BYTES_MAX: usize = 32 << 10;
 
 /// The position in a batch, which survives a rollback.
 pub(super) struct Cursor<'a> {
@@ -44,6 +44,8 @@ pub(super) struct Cursor<'a> {
     reply_limits: ReplyLimits,
     /// The working memory that the reads of the current transaction hold.
     held_bytes: usize,
+    /// The size of the replies of scripts without writes, which an entry would have to hold.
+    script_read_bytes: usize,
     /// The replies that replicas compute, each with whether its command is logged only for that.
     pub(super) omitted: Vec<(Omitted, bool)>,
     /// Only a script or a heavy command can take long: the leader has checked the cost of the rest.
@@ -69,6 +71,7 @@ impl<'a> Cursor<'a> {
             reply_bytes_left,
             reply_limits: batch.reply_limits(),
             held_bytes: 0,
+            script_read_bytes: 0,
             omitted: Vec::new(),
             may_be_overdue: batch.steps().is_empty(),
             watches: Watches::default(),
@@ -106,7 +109,9 @@ impl<'a> Cursor<'a> {
             // After a SWAPDB, all keys of its databases have this entry's WATCH version.
             let needs_entry = step.is_bound
                 && host.writer.database.cluster().swapped_at.contains(&host.writer.index);
-            if self.may_end() && (needs_entry || self.is_spent(host, interpreter)) {
+            let has_long_reads = self.script_read_bytes > LOGGED_BYTES_MAX;
+            if self.may_end() && (needs_entry || has_long_reads || self.is_spent(host, interpreter))
+            {
                 return Ok(());
             }
             self.begin_step(step, host);
@@ -182,12 +187,12 @@ impl<'a> Cursor<'a> {
             let result = self.command(spec, args.from(0), host, interpreter);
             let has_written = host.writes > writes;
             match self.check_limits(spec, result, host.reached_limit.take(), has_written) {
-                Ok(reply) if !has_written && self.is_too_long_to_log(spec, &reply) => {
-                    // After a write, the script runs again as the first command of the next request.
-                    if writes == 0 {
-                        self.accept(spec, args.from(0), reply, host);
-                    }
+                // The command runs again, as the first of the next request.
+                Ok(reply) if self.would_log_reads(spec, &reply, has_written, host) => {
                     self.stop();
+                    if has_written {
+                        return Err(kept);
+                    }
                 }
                 Ok(reply) => {
                     let seed = (host.effects.len() > kept).then_some(seed);
@@ -301,15 +306,25 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Returns whether the request should end at a script without writes, so that its reply stays
-    /// out of the log.
-    fn is_too_long_to_log(&self, spec: &Spec, reply: &Reply) -> bool {
-        spec.is_scripting()
-            && self.request.dedup_id().is_some()
-            && self.request.idempotency_key().is_none()
+    /// Counts a reply. Returns whether the request should end before its command, because writes
+    /// would take long replies of read-only scripts into the log.
+    fn would_log_reads(
+        &mut self,
+        spec: &Spec,
+        reply: &Reply,
+        has_written: bool,
+        host: &Host<'_>,
+    ) -> bool {
+        // With an idempotency key, even a request without writes is logged.
+        let is_forwarded =
+            self.request.dedup_id().is_some() && self.request.idempotency_key().is_none();
+        if is_forwarded && spec.is_scripting() && !has_written {
+            self.script_read_bytes += scratch::weight(reply);
+        }
+        self.script_read_bytes > LOGGED_BYTES_MAX
+            && host.writes > 0
             && !self.batch.is_atomic()
-            && self.step.is_none_or(|step| !step.is_bound)
-            && scratch::weight(reply) > LOGGED_REPLY_BYTES_MAX
+            && self.may_end()
     }
 
     /// Lets the replicas compute a recorded reply that is longer than its command. `seed` is that
@@ -330,6 +345,7 @@ impl<'a> Cursor<'a> {
         }
         let (is_added, bytes) = (seed.is_none(), scratch::weight(reply));
         if bytes > OVERHEAD_BYTES + args.from(0).iter().map(|arg| arg.len()).sum::<usize>()
+            && (!is_added || bytes > LOGGED_BYTES_MAX || host.is_cheap(spec, args))
             && let Some(seed) = seed.or_else(|| host.record_read(spec, args))
         {
             host.add_cost(bytes / REPLY_BYTES_PER_ELEMENT);

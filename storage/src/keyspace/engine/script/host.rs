@@ -265,6 +265,12 @@ impl<'a> Host<'a> {
         self.writer.value_bytes_max
     }
 
+    /// Returns whether a read visits few elements.
+    pub(super) fn is_cheap(&self, spec: &Spec, args: &Args<'_>) -> bool {
+        let cost = |work| cost::of_call(&self.writer.reader(), spec, work, args, CHEAP_ELEMENTS);
+        !spec.is_heavy() && spec.cost.work.map_or(0, cost) <= CHEAP_ELEMENTS
+    }
+
     /// Adds the read that has just run to the effects, if it fits. Returns its seed.
     pub(super) fn record_read(&mut self, spec: &'static Spec, args: &Args<'_>) -> Option<u64> {
         self.has_capacity(args.from(0)).then(|| {

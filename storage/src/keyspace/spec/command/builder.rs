@@ -19,6 +19,14 @@ use crate::keyspace::spec::work::{DeliveryCount, EditEnd, ElementCount, WHOLE, W
 type ReadFn = fn(&Reader<'_>, &Args<'_>) -> Result<Reply, Reply>;
 type WriteFn = fn(&mut Writer<'_>, &Args<'_>) -> Result<Reply, Reply>;
 
+const FRONTEND_RULES: FrontendRules = FrontendRules {
+    waits: false,
+    stops_node: false,
+    session_effect: SessionEffect::None,
+    no_multi: false,
+    no_async_loading: false,
+};
+
 impl Spec {
     const fn new(id: u16, name: &'static str, arity: i16, handler: Handler) -> Self {
         Self {
@@ -84,13 +92,7 @@ impl Spec {
                 is_cluster_action: false,
                 reveals_data: false,
             },
-            frontend: FrontendRules {
-                waits: false,
-                stops_node: false,
-                session_effect: SessionEffect::None,
-                no_multi: false,
-                no_async_loading: false,
-            },
+            frontend: FRONTEND_RULES,
             handler,
         }
     }
