@@ -186,9 +186,13 @@ fn compare(redis: &mut Resp<impl Read + Write>, commands: &[Command], replies: &
 }
 
 fn assert_nothing_overtakes_a_refusal(commands: &[Command], replies: &[Reply]) {
+    let mut has_queued_data = false;
     for (command, reply) in commands.iter().zip(replies).skip_while(|it| !is_refusal(it.1)) {
         let spec = lookup(&command[0]).unwrap();
-        let is_local = spec.is_session() && spec.name != "watch";
+        has_queued_data = spec.name != "multi"
+            && (has_queued_data || !spec.is_session() && *reply == Reply::Simple("QUEUED"));
+        let is_local =
+            spec.is_session() && spec.name != "watch" && !(spec.name == "exec" && has_queued_data);
         let has_run = !matches!(reply, Reply::Error(_) | Reply::Simple("QUEUED"));
         assert!(is_local || !has_run, "{} has run after a refusal: {reply:?}", spec.name);
     }
@@ -224,11 +228,13 @@ fn depose(cluster: &mut Cluster, leader: usize, kills: bool) {
 }
 
 fn run_rounds(mode: &str) {
-    let (mut cluster, mut redis) = (Cluster::ready(3, &[mode, ONE_LEADER]), Redis::start(CURRENT));
+    // A forwarded request must outlast several elections, so that mode keeps the short timeout.
+    let flags: &[&str] = if mode == FORWARD { &[mode] } else { &[mode, ONE_LEADER] };
+    let (mut cluster, mut redis) = (Cluster::ready(3, flags), Redis::start(CURRENT));
     cluster.nodes.iter().for_each(|it| it.wait_for_status("feature_level", FeatureLevel::LATEST.0));
     // Redis checks the timeouts of blocked clients at this rate.
     redis.reply_to(&["CONFIG", "SET", "hz", "500"]);
-    let mut workload = Workload::new(mode);
+    let (mut workload, mut faults) = (Workload::new(mode), 0);
     for round in 0..ROUNDS {
         let depths = DEPTHS.into_iter().chain([FAULT_DEPTH]);
         let pipelines: Vec<_> = depths.map(|depth| workload.pipeline(depth)).collect();
@@ -252,6 +258,7 @@ fn run_rounds(mode: &str) {
             if at == DEPTHS.len() {
                 std::thread::sleep(delay);
                 depose(&mut cluster, leader, kills);
+                faults += 1;
             }
             let replies = receive(&mut ours, commands.len());
             let done = compare(&mut theirs, commands, &replies);
@@ -267,6 +274,7 @@ fn run_rounds(mode: &str) {
         cluster.start_all();
         assert_same_data(&cluster, &redis, &mut theirs, unknown);
     }
+    assert!(faults >= 2, "most rounds were refused before their fault");
     cluster.assert_converged();
 }
 

@@ -15,6 +15,7 @@ fn assert_serves_reads(cluster: &Cluster, replica: &mut Resp) {
     wait_until("a follower read", || replica.say("GET k") == "v");
     assert_replies(replica, &format!("EVAL {GET} 1 k; EVAL_RO {GET} 1 k"), "v; v");
     assert_replies(replica, &format!("MULTI; EVAL_RO {GET} 1 k; EXEC"), "OK; QUEUED; [v]");
+    assert_replies(replica, "WATCH k; MULTI; SET k v; EXEC", "OK; OK; QUEUED; [OK]");
     assert_replies(replica, "WATCH k; MULTI; GET k; EXEC; WATCH k", "OK; OK; QUEUED; [v]; OK");
     cluster.run("SET k w");
     assert_replies(replica, "MULTI; GET k; EXEC", "OK; QUEUED; nil");

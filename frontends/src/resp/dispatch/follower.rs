@@ -14,6 +14,12 @@ pub(super) fn reads_keys(context: Context<'_>, session: &Session) -> bool {
     session.is_readonly || context.shared.backend.services.has_sentinel
 }
 
+/// Returns whether a follower forwards the open transaction even if it writes, because it has
+/// accepted its WATCH. After a redirect, some clients would resend it without the WATCH.
+pub(super) fn keeps_transaction(context: Context<'_>, session: &Session) -> bool {
+    session.transaction.watched() > 0 && reads_keys(context, session)
+}
+
 /// Returns whether a follower serves a data command, alone or in a transaction.
 pub(super) fn serves(
     context: Context<'_>,

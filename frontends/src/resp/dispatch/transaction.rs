@@ -261,6 +261,7 @@ async fn commit(
     sink: &mut impl Sink,
     subscriptions: &mut Tentative,
 ) -> Committed<CommandQueue> {
+    let is_kept = follower::keeps_transaction(context, session);
     let ended = session.transaction.end();
     sink.set_transaction_bytes(session.transaction.bytes());
     let (queue, watched) = ended.map_err(|error| (error, CallStatus::Failed))?;
@@ -280,8 +281,7 @@ async fn commit(
     }
     if !batch.is_empty() {
         let serves = |it: Queued<'_>| follower::serves(context, session, it.spec, &it.args);
-        let allows_watch = watched.is_empty() || follower::reads_keys(context, session);
-        let is_served = || allows_watch && data_commands(&queue).all(serves);
+        let is_served = || is_kept || watched.is_empty() && data_commands(&queue).all(serves);
         executor.route_on_follower(sink, &mut batch, is_served).await;
         let result = executor.submit(sink, batch).await;
         replies = result

@@ -1,8 +1,8 @@
 //! The memory section of INFO, and MEMORY STATS.
 //!
 //! `used_memory` follows the size that `maxmemory` limits, because dashboards divide the two. The
-//! rest of the process shows in `used_memory_rss` and, as in Redis, in the fragmentation fields.
-//! The allocator keeps no statistics, so Redis' `allocator` fields are omitted.
+//! rest of the process shows in `used_memory_rss`. The allocator keeps no statistics, so Redis'
+//! `allocator` fields are omitted, and no fragmentation is reported.
 
 use std::fmt::{self, Write};
 
@@ -48,14 +48,6 @@ impl Usage {
             scripts: health.map_or(0, |health| health.script_bytes),
             libraries: health.map_or(0, |health| health.library_bytes),
         }
-    }
-
-    fn fragmentation_ratio(&self) -> f64 {
-        self.resident as f64 / self.used as f64
-    }
-
-    fn fragmentation_bytes(&self) -> i64 {
-        self.resident.wrapping_sub(self.used).cast_signed()
     }
 }
 
@@ -106,8 +98,8 @@ pub(super) fn write_section(sources: &super::Sources<'_>, text: &mut String) -> 
          number_of_functions:{}\r\n\
          number_of_libraries:{}\r\n\
          maxmemory_policy:noeviction\r\n\
-         mem_fragmentation_ratio:{:.2}\r\n\
-         mem_fragmentation_bytes:{}\r\n\
+         mem_fragmentation_ratio:1.00\r\n\
+         mem_fragmentation_bytes:0\r\n\
          mem_clients_normal:{}\r\n\
          mem_clients_slaves:0\r\n\
          mem_allocator:mimalloc\r\n\
@@ -120,8 +112,6 @@ pub(super) fn write_section(sources: &super::Sources<'_>, text: &mut String) -> 
         scripts.scripts,
         scripts.functions,
         scripts.libraries,
-        usage.fragmentation_ratio(),
-        usage.fragmentation_bytes(),
         usage.clients,
         shared.metrics.defragmenting.get().unwrap_or(0),
         sources.node.status.log_bytes,
@@ -167,8 +157,8 @@ pub(crate) async fn stats(shared: &Shared, client: &Client) -> Reply {
         ("dataset.bytes", number(usage.dataset)),
         ("dataset.percentage", Reply::Double(percent(usage.dataset, usage.used))),
         ("peak.percentage", Reply::Double(percent(usage.used, usage.peak))),
-        ("fragmentation", Reply::Double(usage.fragmentation_ratio())),
-        ("fragmentation.bytes", Reply::Integer(usage.fragmentation_bytes())),
+        ("fragmentation", Reply::Double(1.0)),
+        ("fragmentation.bytes", number(0)),
     ];
     Reply::Map(fields.map(|(name, value)| (Reply::bulk(name), value)).into())
 }
