@@ -10,15 +10,20 @@ fn assert_replies(client: &mut Resp, lines: &str, expected: &str) {
     assert_eq!(replies.join("; "), expected, "{lines}");
 }
 
-fn assert_serves_reads(cluster: &Cluster, replica: &mut Resp) {
+fn assert_serves_reads(cluster: &Cluster, replica: &mut Resp, is_readonly: bool) {
     cluster.run("SET k v");
     wait_until("a follower read", || replica.say("GET k") == "v");
     assert_replies(replica, &format!("EVAL {GET} 1 k; EVAL_RO {GET} 1 k"), "v; v");
     assert_replies(replica, &format!("MULTI; EVAL_RO {GET} 1 k; EXEC"), "OK; QUEUED; [v]");
-    assert_replies(replica, "WATCH k; MULTI; SET k v; EXEC", "OK; OK; QUEUED; [OK]");
-    assert_replies(replica, "WATCH k; MULTI; GET k; EXEC; WATCH k", "OK; OK; QUEUED; [v]; OK");
-    cluster.run("SET k w");
-    assert_replies(replica, "MULTI; GET k; EXEC", "OK; QUEUED; nil");
+    if is_readonly {
+        assert!(replica.say("WATCH k").starts_with("MOVED"));
+        cluster.run("SET k w");
+    } else {
+        assert_replies(replica, "WATCH k; MULTI; SET k v; EXEC", "OK; OK; QUEUED; [OK]");
+        assert_replies(replica, "WATCH k; MULTI; GET k; EXEC; WATCH k", "OK; OK; QUEUED; [v]; OK");
+        cluster.run("SET k w");
+        assert_replies(replica, "MULTI; GET k; EXEC", "OK; QUEUED; nil");
+    }
 
     assert_replies(replica, "MULTI; GET k", "OK; QUEUED");
     assert!(replica.say("DEL k").starts_with("MOVED"));
@@ -42,7 +47,7 @@ fn follower_serves_every_kind_of_read_after_readonly() {
     let cluster = Cluster::ready(3, &[ONE_LEADER]);
     let mut replica = cluster.nodes[cluster.follower()].resp();
     replica.run("READONLY");
-    assert_serves_reads(&cluster, &mut replica);
+    assert_serves_reads(&cluster, &mut replica, true);
 }
 
 #[test]
@@ -52,7 +57,7 @@ fn follower_with_a_sentinel_port_serves_every_kind_of_read() {
     cluster.start_all();
     cluster.settle();
     let mut replica = cluster.nodes[cluster.follower()].resp();
-    assert_serves_reads(&cluster, &mut replica);
+    assert_serves_reads(&cluster, &mut replica, false);
     // Only the leader can publish the `keymiss` event of a read.
     replica.run("CONFIG SET notify-keyspace-events Em");
     assert_eq!(replica.run("GET missing"), Value::Null);

@@ -31,7 +31,11 @@ impl Interpreter for TestInterpreter {
         // This is not logged, so it must not change the random seed of the next command.
         call(b"randomkey", &[])?;
         let reply = call(name, args)?;
-        if *script == b"abort" { Err(Aborted(Reply::error("ERR killed"))) } else { Ok(reply) }
+        if *script == b"abort" {
+            Err(Aborted(Reply::error("ERR Script killed by user")))
+        } else {
+            Ok(reply)
+        }
     }
 }
 

@@ -144,7 +144,7 @@ impl Model {
             Action::Increment | Action::Script => self.increment(),
             Action::Get if self.counter == 0 => Reply::Null,
             Action::Get => Reply::bulk(self.counter.to_string()),
-            Action::KilledScript => Reply::error("ERR killed"),
+            Action::KilledScript => Reply::error("ERR Script killed by user"),
             Action::Transaction => {
                 return match self.watched.take() {
                     Some(seen) if seen != self.counter => vec![WATCHED_KEY_CHANGED; 2],

@@ -303,8 +303,8 @@ impl<'a> Dispatcher<'a> {
                 && !self.executor.is_direct()
                 && !classify::is_session_call(spec, args)
                 && !self.serves_as_follower(spec, args)
-                && !(self.executor.is_serving_follower()
-                    && follower::keeps_transaction(self.context, &self.session))
+                // ioredis would resend such a transaction without its WATCH.
+                && self.session.transaction.watched() == 0
         })
     }
 

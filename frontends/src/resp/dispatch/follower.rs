@@ -14,10 +14,16 @@ pub(super) fn reads_keys(context: Context<'_>, session: &Session) -> bool {
     session.is_readonly || context.shared.backend.services.has_sentinel
 }
 
+/// Returns whether a follower accepts WATCH. During a failover, a cluster client may send it to a
+/// replica and its transaction to the leader, where that would run unguarded.
+pub(super) fn serves_watch(context: Context<'_>, session: &Session) -> bool {
+    !session.is_readonly && context.shared.backend.services.has_sentinel
+}
+
 /// Returns whether a follower forwards the open transaction even if it writes, because it has
 /// accepted its WATCH. After a redirect, some clients would resend it without the WATCH.
 pub(super) fn keeps_transaction(context: Context<'_>, session: &Session) -> bool {
-    session.transaction.watched() > 0 && reads_keys(context, session)
+    session.transaction.watched() > 0 && serves_watch(context, session)
 }
 
 /// Returns whether a follower serves a data command, alone or in a transaction.

@@ -40,7 +40,7 @@ pub(super) async fn watch(
         Ok(built) => built,
         Err(error) => return error,
     };
-    executor.route_on_follower(sink, &mut batch, || follower::reads_keys(context, session)).await;
+    executor.route_on_follower(sink, &mut batch, || follower::serves_watch(context, session)).await;
     match executor.submit(sink, batch).await {
         Ok(mut replies) => keep_versions(context, session, sink, keys, replies.pop()).await,
         Err(error) => executor.error_reply(&error, slot),

@@ -25,6 +25,7 @@ pub(super) mod memory;
 pub(super) mod own_limits;
 mod prefetch;
 pub(super) mod reads;
+mod reply_limits;
 pub(super) mod requests;
 pub(super) mod script;
 pub(super) mod view;

@@ -5,7 +5,7 @@
 //! differs.
 //!
 //! From feature level 7, `watch.start` adds a position in the log of
-//! [touches](crate::keyspace::db::touches), so that the guard also notices a change that was undone.
+//! [touches](crate::keyspace::db::touches), so that the guard notices a change that was undone.
 //!
 //! ```text
 //! token = version | touches so far u64 | 1 u8          its length is odd, unlike a version's

@@ -13,8 +13,8 @@ use bytes::Bytes;
 
 use super::blocking::waits::{BlockedCall, Call};
 use super::entry::{Commands, EntryHeader, HEADER_BYTES, Prelude, select_marker, with_header};
-use super::own_limits::ReplyLimits;
 use super::reads::Reads;
+use super::reply_limits::ReplyLimits;
 use super::working_memory::{Reservation, UNRESERVED_BYTES_MAX};
 use crate::keyspace::commands::internal::serve;
 use crate::keyspace::commands::table::internal;

@@ -13,7 +13,8 @@ use crate::keyspace::engine::entry::Commands;
 use crate::keyspace::engine::execute::{SMALL_BYTES, replies_too_large};
 use crate::keyspace::engine::logged_replies::Omitted;
 use crate::keyspace::engine::memory::{Admission, OUT_OF_MEMORY, TRANSACTION_OUT_OF_MEMORY};
-use crate::keyspace::engine::own_limits::{self, ReplyLimits};
+use crate::keyspace::engine::own_limits;
+use crate::keyspace::engine::reply_limits::ReplyLimits;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
@@ -23,7 +24,7 @@ use crate::keyspace::spec::memory::Growth;
 /// A joined batch ends once its replies and effects reach this size. The rest then gets the limits
 /// of a new request.
 const JOINED_BYTES_MAX: usize = 2 << 20;
-/// Replies of this size are worth another request, or repeating a slow read, to stay out of the log.
+/// Replies of this size stay out of the log, even if that repeats a request or a slow read.
 const LOGGED_BYTES_MAX: usize = 32 << 10;
 
 /// The position in a batch, which survives a rollback.

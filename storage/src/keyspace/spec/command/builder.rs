@@ -267,7 +267,7 @@ impl Spec {
         self
     }
 
-    /// Counts work on other structures than its values, such as an index that is built on first use.
+    /// Counts work on other structures than its values, such as an index built on first use.
     pub(crate) const fn extra_work(mut self, count: ElementCount) -> Self {
         self.cost.extra_work = Some(count);
         self
