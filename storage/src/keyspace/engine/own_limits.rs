@@ -13,7 +13,6 @@ use super::batch::Batch;
 use super::keyspace::Keyspace;
 use super::reply_limits::ReplyLimits;
 use crate::keyspace::commands::internal::import;
-use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::scratch::PART;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::random::{self, Count};
@@ -87,7 +86,6 @@ impl Keyspace {
     #[must_use]
     pub fn needs_speculation(&self, batch: &Batch, value_bytes_max: u32) -> bool {
         batch.is_atomic()
-            && self.cluster().level >= FeatureLevel::V3
             // An import records its own failures.
             && batch.first_spec().is_some_and(|first| first.id != import::STEP)
             && (batch.len() > 1
