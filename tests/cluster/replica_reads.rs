@@ -33,6 +33,8 @@ fn assert_serves_reads(cluster: &Cluster, replica: &mut Resp, is_readonly: bool)
     cluster.run("XADD s 1-1 f v");
     assert_eq!(replica.receive().unwrap().to_string(), "[[s [[1-1 [f v]]]]]");
 
+    // A write that the follower applied only during a tracked read would be reported too.
+    assert_replies(replica, "GET k", "w");
     replica.run("HELLO 3");
     assert_replies(replica, "CLIENT TRACKING ON; MULTI; GET k; EXEC", "OK; OK; QUEUED; [w]");
     for value in ["x", "y"] {
@@ -59,6 +61,6 @@ fn follower_with_a_sentinel_port_serves_every_kind_of_read() {
     let mut replica = cluster.nodes[cluster.follower()].resp();
     assert_serves_reads(&cluster, &mut replica, false);
     // Only the leader can publish the `keymiss` event of a read.
-    replica.run("CONFIG SET notify-keyspace-events Em");
+    assert_replies(&mut replica, "CONFIG SET notify-keyspace-events Em", "OK");
     assert_eq!(replica.run("GET missing"), Value::Null);
 }

@@ -211,13 +211,19 @@ fn compressed_encrypted_and_piped_backups_are_read_and_damaged_ones_write_nothin
     let file = back_up(&cluster, &with_key);
     let encrypted = fs::read(&file).unwrap();
     assert_says(&import(node, &file, &[]).unwrap_err(), &["--archive-key-file"]);
-    let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
-    gzip.write_all(&plain).unwrap();
-    let zstd = zstd::encode_all(&plain[..], 1).unwrap();
-    for bytes in [plain, gzip.finish().unwrap(), zstd, encrypted] {
+    let gzip = |bytes: &[u8]| {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+        encoder.write_all(bytes).unwrap();
+        encoder.finish().unwrap()
+    };
+    let zstd = |bytes: &[u8]| zstd::encode_all(bytes, 1).unwrap();
+    let copy: fn(&[u8]) -> Vec<u8> = <[u8]>::to_vec;
+    for (content, pack) in [(&plain, copy), (&plain, gzip), (&plain, zstd), (&encrypted, copy)] {
         run(node, &["FLUSHALL"]);
-        let mut flipped = bytes.clone();
-        flipped[bytes.len() - 30] ^= 1;
+        // A bit that is flipped after compression may leave the content unchanged.
+        let mut flipped = content.clone();
+        flipped[content.len() - 30] ^= 1;
+        let (bytes, flipped) = (pack(content), pack(&flipped));
         for damaged in [&flipped[..], &bytes[..bytes.len() - 1]] {
             fs::write(&file, damaged).unwrap();
             assert_says(&import(node, &file, &with_key).unwrap_err(), &["cluster.backup"]);
