@@ -117,7 +117,8 @@ fn only_followers_that_act_as_replicas_are_listed() {
     cluster.start_all();
     for sentinel in sentinels {
         wait_for("two peers", || query(sentinel, "SENTINELS").filter(|all| all.len() == 2));
-        let listed = wait_for("the replicas", || query(sentinel, "REPLICAS"));
+        let listed =
+            wait_for("the replicas", || query(sentinel, "REPLICAS").filter(|all| !all.is_empty()));
         let [Value::Array(fields)] = &listed[..] else { panic!("{} replicas", listed.len()) };
         assert!(fields.contains(&bulk(cluster.nodes[replica].resp)));
     }
