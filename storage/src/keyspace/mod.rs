@@ -82,7 +82,9 @@ pub mod admin {
 pub mod command {
     pub use super::commands::table::{all, by_id, internal, lookup};
     pub use super::engine::batch::Batch;
+    pub use super::engine::batch::merge::Merger;
     pub use super::engine::batch::pieces::Pieces;
+    pub use super::engine::batch::routing::Position;
     pub use super::engine::batch::steps::{Step, StepKind, WATCHED_KEY_CHANGED};
     pub use super::engine::entry::{Commands, DecodeError, EntryHeader, decode, time_entry};
     pub use super::engine::keyspace::is_valid;

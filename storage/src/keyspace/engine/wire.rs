@@ -1,6 +1,7 @@
 //! Wire encoding of a batch that a follower forwards to the leader.
 //!
 //! ```text
+//! follows = 4 u8 | deduplication ID of the predecessor | any of the below from feature level 7
 //! limited = 3 u8 | limit of the replies as text u32 | joined or batch     from feature level 7
 //! joined = 2 u8 | (kind u8 | is_bound u8 | length varint | batch)+        from feature level 6
 //! batch = is_atomic u8 | length varint | caller, if any | length varint | leading reads
@@ -12,11 +13,13 @@
 use std::sync::Arc;
 
 use super::batch::Batch;
+use super::batch::routing::Position;
 use super::batch::steps::{Step, StepKind};
 use super::entry::{Commands, Prelude};
 use crate::keyspace::commands::internal::{admin, serve};
 use crate::keyspace::commands::scripting;
 use crate::keyspace::commands::search::manage;
+use crate::keyspace::db::dedup::DedupId;
 use crate::keyspace::primitives::varint;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::users::caller::Caller;
@@ -38,6 +41,8 @@ const LEADER_ONLY: [u16; 9] = [
 const JOINED: u8 = 2;
 /// The first byte of a batch with [`Batch::limit_reply_text`].
 const LIMITED: u8 = 3;
+/// The first byte of a batch that follows a [`Position::Logged`].
+const FOLLOWS: u8 = 4;
 /// A kind is encoded as its position here.
 const STEP_KINDS: [StepKind; 3] = [StepKind::Commands, StepKind::Watch, StepKind::Attempt];
 
@@ -47,6 +52,10 @@ impl Batch {
     #[must_use]
     pub fn to_wire(&self) -> Vec<u8> {
         let mut output = Vec::new();
+        if let Some(Position::Logged(id)) = self.predecessor() {
+            output.push(FOLLOWS);
+            id.encode(&mut output);
+        }
         if let Some(bytes) = self.reply_limits().text_bytes {
             output.push(LIMITED);
             output.extend(bytes.get().to_le_bytes());
@@ -70,6 +79,16 @@ impl Batch {
     /// Decodes [`Batch::to_wire`]. Any bytes are safe; malformed ones give `None`.
     #[must_use]
     pub fn from_wire(input: &[u8]) -> Option<Self> {
+        let Some(mut rest) = input.strip_prefix(&[FOLLOWS]) else {
+            return Self::decode_alone(input);
+        };
+        let id = DedupId::decode(&mut rest).ok()?;
+        let mut batch = Self::decode_alone(rest)?;
+        batch.follow(Some(Position::Logged(id)));
+        Some(batch)
+    }
+
+    fn decode_alone(input: &[u8]) -> Option<Self> {
         let [LIMITED, rest @ ..] = input else { return Self::decode_unlimited(input) };
         let (bytes, rest) = rest.split_first_chunk()?;
         let mut batch = Self::decode_unlimited(rest)?;
@@ -105,6 +124,9 @@ impl Batch {
                 batch.select(commands.db());
                 batch.push(spec, args.from(0));
             }
+        }
+        if !written.is_empty() && !batch.has_writes() {
+            batch.log_reads();
         }
         if let Some(key) = Commands::new(written).prelude().ok()?.idempotency_key {
             batch.set_idempotency_key(key);

@@ -4,9 +4,12 @@
 //! separate buffer and never reach the log, so proposing a pipeline copies it at most once.
 
 mod memory_needs;
+pub(in crate::keyspace) mod merge;
 pub(in crate::keyspace) mod pieces;
+pub(in crate::keyspace) mod routing;
 pub(in crate::keyspace) mod steps;
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -27,7 +30,9 @@ use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::users::caller::Caller;
 use memory_needs::MemoryNeeds;
+use merge::Merger;
 use pieces::Pieces;
+use routing::Position;
 use steps::Step;
 
 /// The spare capacity of a large entry, so that the leader can add markers and blocked calls
@@ -62,6 +67,8 @@ pub struct Batch {
     /// Whether a command names a search index.
     pub(super) uses_indexes: bool,
     is_audited: bool,
+    /// Set if a [`Merger`] may take the only command.
+    merge_key: Option<NonZeroU32>,
     /// Boxed, because most batches have none and batches are moved often.
     markers: Option<Box<Markers>>,
 }
@@ -74,6 +81,7 @@ struct Routing {
     allows_follower_read: bool,
     is_forwardable: bool,
     reply_limits: ReplyLimits,
+    predecessor: Option<Box<Position>>,
 }
 
 /// The owned form of a [`Prelude`].
@@ -113,7 +121,11 @@ impl Batch {
     ///
     /// If the spec is that of a session command.
     pub fn push(&mut self, spec: &'static Spec, args: &[&[u8]]) {
-        self.push_in_pieces(spec, args).for_each(drop);
+        let buffer = self.begin_command(spec, args);
+        for arg in args {
+            varint::put(buffer, arg.len());
+            buffer.extend_from_slice(arg);
+        }
     }
 
     /// As [`Batch::push`], but copies the arguments in steps, so that a huge value does not block
@@ -127,6 +139,12 @@ impl Batch {
         spec: &'static Spec,
         args: &'a [&'a [u8]],
     ) -> Pieces<'a> {
+        Pieces { buffer: self.begin_command(spec, args), args, copied: 0 }
+    }
+
+    /// Adds a command without its arguments, and returns the buffer for them.
+    #[inline]
+    fn begin_command(&mut self, spec: &'static Spec, args: &[&[u8]]) -> &mut Vec<u8> {
         assert!(!spec.is_session(), "a session command cannot be added to a batch");
         let bytes: usize = args.iter().map(|arg| varint::len(arg.len()) + arg.len()).sum();
         let bytes = size_of_val(&spec.id) + varint::len(args.len()) + bytes;
@@ -138,6 +156,9 @@ impl Batch {
             self.begin_entry();
             self.may_be_no_op = spec.may_be_no_op(args);
         }
+        self.memory.add(spec, args, self.is_atomic);
+        let is_first = self.len == 0 && bytes <= Merger::BYTES_MAX;
+        self.merge_key = if is_first { self.merge_key_of(spec, args) } else { None };
         let buffer = if self.entry.is_empty() {
             self.is_heavy |= spec.is_heavy();
             self.may_walk |= spec.may_walk();
@@ -155,12 +176,11 @@ impl Batch {
         varint::put(buffer, args.len());
         self.len += 1;
         self.required_level = self.required_level.max(spec.required_level(args));
-        self.memory.add(spec, args, self.is_atomic);
         self.has_reads |= !spec.is_write();
         self.has_scripts |= spec.is_scripting();
         self.uses_indexes |= spec.access.prefixes.is_some();
         self.is_audited |= spec.access.audit_record.is_some();
-        Pieces { buffer, args, copied: 0 }
+        buffer
     }
 
     /// Sends all further commands to the log entry, reads too.
@@ -283,6 +303,7 @@ impl Batch {
     /// A log entry does not name its user. So a write that uses a search index takes the same path,
     /// if the user's keys must be checked against the index.
     #[must_use]
+    #[inline]
     pub fn has_scripts(&self) -> bool {
         let has_key_patterns = |caller: &Caller| !caller.user().has_all_keys();
         self.has_scripts
@@ -294,33 +315,6 @@ impl Batch {
     #[must_use]
     pub fn is_audited(&self) -> bool {
         self.is_audited
-    }
-
-    /// Asks a follower to forward the batch to the leader, also in redirect mode. It is not logged.
-    pub fn set_forwardable(&mut self) {
-        self.routing.is_forwardable = true;
-    }
-
-    /// Returns whether [`Batch::set_forwardable`] was called.
-    #[must_use]
-    pub fn is_forwardable(&self) -> bool {
-        self.routing.is_forwardable
-    }
-
-    /// Discards a transaction or a script that writes, if the replies would exceed this size by
-    /// [`Reply::bytes`](crate::keyspace::Reply::bytes). It is neither logged nor forwarded.
-    pub fn limit_reply_bytes(&mut self, bytes: usize) {
-        self.routing.reply_limits.bytes = ReplyLimits::encode(bytes);
-    }
-
-    /// As [`Batch::limit_reply_bytes`], for the approximate size of the replies as JSON. This limit
-    /// is forwarded, so it must not be set below feature level 7.
-    pub fn limit_reply_text(&mut self, bytes: usize) {
-        self.routing.reply_limits.text_bytes = ReplyLimits::encode(bytes);
-    }
-
-    pub(super) fn reply_limits(&self) -> ReplyLimits {
-        self.routing.reply_limits
     }
 
     /// Reserves capacity for more commands after the first write, so that a large entry is not
@@ -360,6 +354,7 @@ impl Batch {
     /// Returns whether a pipeline should start a new batch for this command. Otherwise the replies
     /// to SETBIT, GET, SETBIT, GET and so on would keep every version of a string alive.
     #[must_use]
+    #[inline]
     pub fn should_end_before(&self, spec: &Spec) -> bool {
         const HELD_COPIES_MAX: u8 = 4;
         self.memory.held_copies >= HELD_COPIES_MAX && spec.copies()
@@ -391,6 +386,7 @@ impl Batch {
 
     /// Returns the bytes that must precede the commands, so that the memory limit treats them as
     /// one transaction.
+    #[inline]
     fn transaction_marker(&self) -> &'static [u8] {
         let is_needed = self.is_atomic
             && self.memory.is_limited()
@@ -454,29 +450,6 @@ impl Batch {
         self.db = selection.0;
     }
 
-    /// Sets the client ID, so that tracking can omit a client's own changes. It is not logged.
-    pub fn set_origin(&mut self, origin: u64) {
-        self.routing.origin = origin;
-    }
-
-    /// Returns the client ID, or zero if none was set.
-    #[must_use]
-    pub fn origin(&self) -> u64 {
-        self.routing.origin
-    }
-
-    /// Sets the user whose permissions apply. Without one, everything is permitted. It is not
-    /// logged.
-    pub fn set_caller(&mut self, caller: Arc<Caller>) {
-        self.routing.caller = Some(caller);
-    }
-
-    /// Returns the user whose permissions apply.
-    #[must_use]
-    pub fn caller(&self) -> Option<&Caller> {
-        self.routing.caller.as_deref()
-    }
-
     /// Returns an empty batch with the same caller and routing.
     pub(super) fn without_commands(&self) -> Self {
         let (routing, reservation) = (self.routing.clone(), self.reservation.clone());
@@ -492,17 +465,6 @@ impl Batch {
         }
     }
 
-    /// Allows a follower read, if the batch has no writes. It is not logged.
-    pub fn allow_follower_read(&mut self) {
-        self.routing.allows_follower_read = true;
-    }
-
-    /// Returns whether a follower may answer.
-    #[must_use]
-    pub fn allows_follower_read(&self) -> bool {
-        self.routing.allows_follower_read && !self.has_writes()
-    }
-
     /// Returns whether a leading read may iterate over a large value ([`Spec::may_walk`]).
     #[must_use]
     pub fn may_walk(&self) -> bool {
@@ -512,10 +474,18 @@ impl Batch {
     /// Returns a copy if the store may execute only a prefix of the commands: those of a pipeline
     /// with long reads or with scripts. Use [`Batch::skip`] on the copy to submit the rest.
     #[must_use]
+    #[inline]
     pub fn divisible(&self) -> Option<Self> {
+        self.is_divisible().then(|| self.clone())
+    }
+
+    /// Returns whether [`Batch::divisible`] returns a copy.
+    #[inline]
+    #[must_use]
+    pub fn is_divisible(&self) -> bool {
         let may_end_early =
             self.has_scripts || self.uses_indexes || self.may_walk && !self.has_writes();
-        (may_end_early && !self.is_atomic && self.len > 1).then(|| self.clone())
+        may_end_early && !self.is_atomic && self.len > 1
     }
 
     /// Removes the first `count` commands of a [divisible](Batch::divisible) batch or a [`Step`].
@@ -569,6 +539,7 @@ impl Batch {
 
     /// Returns the encoded size in bytes.
     #[must_use]
+    #[inline]
     pub fn size(&self) -> usize {
         self.reads.len()
             + self.entry.len()

@@ -1,0 +1,104 @@
+//! Merged batches: the single commands of several clients, which run as one pipeline.
+//!
+//! A command is merged only if it cannot affect the others' limits or replies. The writes of one
+//! batch have different keys, so that each write gives its key a new version.
+
+use std::num::NonZeroU32;
+
+use super::Batch;
+use crate::keyspace::db::changes::NOBODY;
+use crate::keyspace::engine::entry::HEADER_BYTES;
+use crate::keyspace::spec::command::Spec;
+use crate::keyspace::spec::flags::Flags;
+use crate::keyspace::spec::memory::Growth;
+
+/// The most commands in a merged batch.
+const COMMANDS_MAX: usize = 128;
+
+/// Adds batches to the latest one of a queue.
+#[derive(Debug, Default)]
+pub struct Merger {
+    /// The key hashes of that batch, once it has two commands.
+    keys: Vec<u32>,
+}
+
+impl Merger {
+    /// The largest batch that is merged.
+    pub const BYTES_MAX: usize = 512;
+
+    /// Moves the command of `batch` to the end of `group`, and returns whether that was possible.
+    /// `group` must be a new batch, or that of the last call that has returned true. It loses its
+    /// [origin](Batch::set_origin).
+    pub fn merge(&mut self, group: &mut Batch, batch: &mut Batch) -> bool {
+        let (Some(first), Some(key)) = (group.mergeable_key(), batch.mergeable_key()) else {
+            return false;
+        };
+        let kind = |it: &Batch| {
+            let routing = (it.routing.is_forwardable, it.routing.allows_follower_read);
+            (it.has_writes(), it.encoded_db, it.required_level, routing)
+        };
+        let is_alike = kind(group) == kind(batch) && group.routing.caller == batch.routing.caller;
+        if !is_alike || group.len == COMMANDS_MAX {
+            return false;
+        }
+        if let Some(command) = batch.entry.get(HEADER_BYTES..) {
+            if group.len == 1 {
+                self.keys.clear();
+                self.keys.push(first.get());
+            }
+            if self.keys.contains(&key.get()) {
+                return false;
+            }
+            self.keys.push(key.get());
+            group.entry.extend_from_slice(command);
+        } else {
+            group.reads.extend_from_slice(&batch.reads);
+        }
+        group.len += 1;
+        group.routing.origin = NOBODY;
+        batch.clear();
+        true
+    }
+}
+
+impl Batch {
+    #[inline]
+    fn mergeable_key(&self) -> Option<NonZeroU32> {
+        let routing = &self.routing;
+        // Reads that fall back on the leader would share a limit on their replies.
+        let is_routed_read = routing.is_forwardable && !self.has_writes();
+        let is_special = self.is_atomic || self.markers.is_some() || routing.predecessor.is_some();
+        self.merge_key.filter(|_| !is_special && !is_routed_read)
+    }
+
+    /// Empties the batch, and keeps its buffers.
+    fn clear(&mut self) {
+        let (mut reads, mut entry) =
+            (std::mem::take(&mut self.reads), std::mem::take(&mut self.entry));
+        reads.clear();
+        entry.clear();
+        *self = Self { reads, entry, ..Self::default() };
+    }
+
+    /// Returns a hash of the key, if the batch's first command may be merged. A collision only
+    /// prevents a merge.
+    pub(super) fn merge_key_of(&self, spec: &Spec, args: &[&[u8]]) -> Option<NonZeroU32> {
+        let is_simple = spec.has_one_key()
+            && spec.cost.work.is_none()
+            && !(spec.flags.contains(Flags::INTERNAL)
+                || spec.is_heavy()
+                || spec.has_memory_estimate());
+        if !is_simple || !spec.is_write() {
+            return is_simple.then_some(NonZeroU32::MIN);
+        }
+        let only_adds = self.memory.growth == Growth::Arguments
+            && !(self.may_be_no_op || spec.copies() || spec.returns_string(args));
+        let (words, rest) = args.first().filter(|_| only_adds)?.as_chunks();
+        let mix = |hash: u64, word: u64| {
+            (hash.rotate_left(26) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+        };
+        let tail = rest.iter().fold(1, |tail, byte| tail << 8 | u64::from(*byte));
+        let hash = words.iter().map(|word| u64::from_le_bytes(*word)).fold(mix(0, tail), mix);
+        NonZeroU32::new((hash >> 32) as u32)
+    }
+}

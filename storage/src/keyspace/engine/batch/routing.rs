@@ -1,0 +1,137 @@
+//! The attributes of a batch that are not logged: its sender, and where and when it may run.
+
+use std::sync::Arc;
+
+use super::Batch;
+use crate::keyspace::db::dedup::DedupId;
+use crate::keyspace::engine::reply_limits::ReplyLimits;
+use crate::keyspace::users::caller::Caller;
+use crate::types::{Index, Term};
+
+/// A forwarding node logs at most so many reads to keep them behind a write.
+const LOGGED_READS_MAX: usize = 64;
+
+/// The place of an unanswered batch in the order of execution. Its client's next batch may
+/// [follow](Batch::follow) it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Position {
+    /// The batch is this entry of the local log.
+    Write(Term, Index),
+    /// The batch waits on the local replica, and reads at this index or later.
+    Read(Term, Index),
+    /// The router has sent this request to the leader's log. So many batches of reads may follow it
+    /// there.
+    RoutedWrite(u64, u8),
+    /// The router has this request, which only reads.
+    RoutedRead(u64),
+    /// The leader should have logged the forwarded request with this ID. From feature level 7.
+    Logged(DedupId),
+}
+
+impl Batch {
+    /// Returns whether the batch may be submitted before the one at `position` is answered.
+    #[must_use]
+    pub fn can_follow(&self, position: Position) -> bool {
+        let is_local = !self.is_forwardable() && !self.is_atomic && self.steps().is_empty();
+        let is_routed = self.is_forwardable() && self.is_plain();
+        match position {
+            Position::Write(..) => is_local,
+            // A script runs at once, so it could see an older state than the read.
+            Position::Read(..) => is_local && !self.has_scripts(),
+            Position::RoutedWrite(_, reads) => {
+                is_routed && (self.has_writes() || reads > 0 && self.len <= LOGGED_READS_MAX)
+            }
+            // A retry of the read would see the write.
+            Position::RoutedRead(_) => is_routed && !self.has_writes(),
+            Position::Logged(_) => false,
+        }
+    }
+
+    /// Returns whether the batch is no transaction, and has neither scripts nor long commands.
+    #[must_use]
+    pub fn is_plain(&self) -> bool {
+        !(self.is_atomic || self.is_heavy || self.may_walk || self.uses_indexes)
+            && !self.may_need_reservation()
+    }
+
+    /// Makes the batch run after its client's previous one, and before the one that follows it. It
+    /// writes nothing unless the earlier writes are done. [`Batch::can_follow`] must hold.
+    #[inline]
+    pub fn follow(&mut self, position: Option<Position>) {
+        if let Some(Position::Logged(_)) = position {
+            // Only their recorded replies keep reads in order through a retry.
+            self.log_reads();
+        }
+        self.routing.predecessor = position.map(Box::new);
+    }
+
+    /// Returns the position that the batch follows.
+    #[inline]
+    #[must_use]
+    pub fn predecessor(&self) -> Option<Position> {
+        self.routing.predecessor.as_deref().copied()
+    }
+
+    /// Sets the client ID, so that tracking can omit a client's own changes. It is not logged.
+    pub fn set_origin(&mut self, origin: u64) {
+        self.routing.origin = origin;
+    }
+
+    /// Returns the client ID, or zero if none was set.
+    #[must_use]
+    pub fn origin(&self) -> u64 {
+        self.routing.origin
+    }
+
+    /// Sets the user whose permissions apply. Without one, everything is permitted. It is not
+    /// logged.
+    #[inline]
+    pub fn set_caller(&mut self, caller: Arc<Caller>) {
+        self.routing.caller = Some(caller);
+    }
+
+    /// Returns the user whose permissions apply.
+    #[must_use]
+    pub fn caller(&self) -> Option<&Caller> {
+        self.routing.caller.as_deref()
+    }
+
+    /// Asks a follower to forward the batch to the leader, also in redirect mode. It is not logged.
+    pub fn set_forwardable(&mut self) {
+        self.routing.is_forwardable = true;
+    }
+
+    /// Returns whether [`Batch::set_forwardable`] was called.
+    #[must_use]
+    pub fn is_forwardable(&self) -> bool {
+        self.routing.is_forwardable
+    }
+
+    /// Allows a follower read, if the batch has no writes. It is not logged.
+    pub fn allow_follower_read(&mut self) {
+        self.routing.allows_follower_read = true;
+    }
+
+    /// Returns whether a follower may answer.
+    #[must_use]
+    pub fn allows_follower_read(&self) -> bool {
+        self.routing.allows_follower_read && !self.has_writes()
+    }
+
+    /// Discards a transaction or a script that writes, if the replies would exceed this size by
+    /// [`Reply::bytes`](crate::keyspace::Reply::bytes). It is neither logged nor forwarded.
+    pub fn limit_reply_bytes(&mut self, bytes: usize) {
+        self.routing.reply_limits.bytes = ReplyLimits::encode(bytes);
+    }
+
+    /// As [`Batch::limit_reply_bytes`], for the approximate size of the replies as JSON. This limit
+    /// is forwarded, so it must not be set below feature level 7.
+    pub fn limit_reply_text(&mut self, bytes: usize) {
+        self.routing.reply_limits.text_bytes = ReplyLimits::encode(bytes);
+    }
+
+    pub(in crate::keyspace::engine) fn reply_limits(&self) -> ReplyLimits {
+        self.routing.reply_limits
+    }
+}
