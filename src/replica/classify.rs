@@ -1,6 +1,6 @@
 //! Batch classification: decides whether a batch is refused, read, run as a script or logged.
 
-use raftkv_storage::keyspace::command::{Batch, EntryHeader};
+use raftkv_storage::keyspace::command::{Batch, EntryHeader, Position};
 use raftkv_storage::keyspace::{DryRun, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 
@@ -36,7 +36,9 @@ pub(super) fn classify(
     service: Service,
     cx: &Context<'_>,
 ) -> Class {
-    if service == Service::Unfit {
+    // The predecessor's entry may have been replaced.
+    let is_outdated = matches!(batch.predecessor(), Some(Position::Write(term, _) | Position::Read(term, _)) if term != cx.raft.term());
+    if service == Service::Unfit || is_outdated {
         Class::Refused(not_done(cx.raft.leader()))
     } else if service == Service::Suspended && !batch.is_empty() {
         // Read barriers pass, so that operators and joining nodes can log in.

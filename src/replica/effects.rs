@@ -1,6 +1,7 @@
 //! Replica output: the effects of one iteration of the event loop.
 
 use raftkv_storage::keyspace::changes::Change;
+use raftkv_storage::keyspace::command::Position;
 use raftkv_storage::keyspace::pubsub::Messages;
 use raftkv_storage::keyspace::{Garbage, View};
 use raftkv_storage::types::NodeId;
@@ -31,6 +32,8 @@ pub struct Effects {
     pub published: Messages,
     /// Blocking commands that found nothing and are now blocked.
     pub blocked: Vec<RequestId>,
+    /// Requests that the next batch of their client may now follow.
+    pub positions: Vec<(RequestId, Position)>,
     /// Requests that ended.
     pub outcomes: Vec<(RequestId, Outcome)>,
 

@@ -3,9 +3,10 @@
 //! Most of it describes log entries that are not applied yet. Another leader may overwrite those,
 //! so the whole value is dropped when leadership is lost.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use raftkv_storage::keyspace::acl::Users;
+use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::types::{EntryId, Index, Term};
 
 use super::applier::Applier;
@@ -24,6 +25,8 @@ pub(super) struct Leadership {
     /// The entry in flight that advances log time past the next key expiry, or builds an index.
     pub(super) time_entry: Option<EntryId>,
     pub(super) reservations: Reservations,
+    /// The highest sequence number that was proposed, by session and slot.
+    forwarded: BTreeMap<(u64, u16), u64>,
 }
 
 impl Leadership {
@@ -36,7 +39,23 @@ impl Leadership {
             logged_maxmemory: None,
             time_entry: None,
             reservations: Reservations::default(),
+            forwarded: BTreeMap::new(),
         }
+    }
+
+    pub(super) fn note_logged(&mut self, id: DedupId) {
+        /// Forgetting a request only makes its successor's first attempt fail.
+        const SLOTS_MAX: usize = 1 << 16;
+        if self.forwarded.len() == SLOTS_MAX {
+            self.forwarded.clear();
+        }
+        let sequence = self.forwarded.entry((id.session, id.slot)).or_default();
+        *sequence = id.sequence.max(*sequence);
+    }
+
+    /// Returns whether a forwarded request is known to have an entry of this term.
+    pub(super) fn has_logged(&self, id: DedupId) -> bool {
+        self.forwarded.get(&(id.session, id.slot)) == Some(&id.sequence)
     }
 
     /// Returns users that include every acknowledged change.

@@ -42,7 +42,7 @@ use std::sync::Arc;
 use raftkv_ops::limits::Limits;
 use raftkv_storage::health::{AdminAction, Health};
 use raftkv_storage::keyspace::acl::Users;
-use raftkv_storage::keyspace::command::{self, Batch};
+use raftkv_storage::keyspace::command::{self, Batch, Position};
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::defragment;
 use raftkv_storage::keyspace::feed::Recorder;
@@ -329,19 +329,28 @@ impl Replica {
         match classify(&batch, header, service, cx) {
             Class::Refused(error) => cx.outbox.respond(request, Err(error)),
             Class::AboveLevel(reply) => writes.refuse_above_level(request, &batch, reply, cx),
-            Class::Read => {
-                let allows_follower = batch.allows_follower_read();
-                let read = PendingRead::ReadOnly(batch.into_parts(header).0);
-                reads.submit(request, read, allows_follower, cx);
-            }
+            Class::Read => reads.submit_batch(request, batch, header, cx),
             Class::NoopWrite(dry_run) => {
-                reads.submit(request, PendingRead::NoopWrite(Box::new(batch), dry_run), false, cx);
+                reads.submit(
+                    request,
+                    PendingRead::NoopWrite(Box::new(batch), dry_run),
+                    0,
+                    false,
+                    cx,
+                );
             }
             Class::Script => {
                 writes.submit_script(request, batch, cx);
                 return true;
             }
-            Class::Write => return writes.submit(request, batch, cx),
+            Class::Write => {
+                if cx.leadership.is_some()
+                    && matches!(batch.predecessor(), Some(Position::Read(..)))
+                {
+                    reads.fence(cx.raft);
+                }
+                return writes.submit(request, batch, cx);
+            }
         }
         false
     }
@@ -533,6 +542,7 @@ impl Replica {
             messages_after_sync: ready.promises,
             changes,
             blocked: writes.blocked.take_newly_blocked(),
+            positions: cx.outbox.take_positions(),
             outcomes: cx.outbox.take_outcomes(),
             offloaded_reads: cx.outbox.take_offloaded_reads(),
             offloaded_entry,
@@ -567,7 +577,14 @@ impl Replica {
     /// Applies committed entries until the budget is spent, or one has to be offloaded.
     fn apply_committed(&mut self, committed: Vec<Entry>) -> Option<Box<Work>> {
         self.applier.enqueue(committed);
-        while let Some(entry) = self.applier.next_entry(&self.common.limits) {
+        loop {
+            if self.reads.has_fences()
+                && let (cx, writes, reads) = &mut self.parts()
+                && !reads.pass_fence(writes, cx)
+            {
+                break;
+            }
+            let Some(entry) = self.applier.next_entry(&self.common.limits) else { break };
             let mut write = self.writes.take(entry.id, &mut self.common);
             let clock_ms = self.common.clock.now_ms();
             let applied = self.applier.apply(&entry, &mut write, clock_ms, &self.common.limits);

@@ -1,6 +1,6 @@
 //! Outbox: collects the replica's outcomes, offloaded reads and garbage of one iteration.
 
-use raftkv_storage::keyspace::command::Reads;
+use raftkv_storage::keyspace::command::{Position, Reads};
 use raftkv_storage::keyspace::dedup::REPLIES_UNAVAILABLE;
 use raftkv_storage::keyspace::{Garbage, Reply, View};
 use raftkv_storage::outcome::Error;
@@ -35,6 +35,7 @@ pub(super) fn not_done(leader: Option<NodeId>) -> Error {
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     outcomes: Vec<(RequestId, Outcome)>,
+    positions: Vec<(RequestId, Position)>,
     offloaded_reads: Vec<OffloadedReads>,
     garbage: Vec<Garbage>,
     is_iteration_requested: bool,
@@ -61,6 +62,14 @@ impl Outbox {
 
     pub(super) fn take_outcomes(&mut self) -> Vec<(RequestId, Outcome)> {
         std::mem::take(&mut self.outcomes)
+    }
+
+    pub(super) fn place(&mut self, request: RequestId, position: Position) {
+        self.positions.push((request, position));
+    }
+
+    pub(super) fn take_positions(&mut self) -> Vec<(RequestId, Position)> {
+        std::mem::take(&mut self.positions)
     }
 
     pub(super) fn offload(&mut self, reads: OffloadedReads) {

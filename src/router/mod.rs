@@ -25,6 +25,7 @@
 //! | `sender`, `request` | the requests of this node's clients, and the retry rules |
 //! | `receiver` | the requests of a follower, on the leader |
 //! | `upstream`, `link` | the route to the leader, and loss detection |
+//! | `order` | several requests of one client in flight |
 //! | `slots` | deduplication IDs |
 //! | `held`, `watch` | replies that wait for the local apply; progress for WAIT |
 //! | `message`, `output` | the protocol and the effects |
@@ -32,6 +33,7 @@
 mod held;
 mod link;
 mod message;
+mod order;
 mod output;
 mod receiver;
 mod request;
@@ -45,7 +47,7 @@ use std::sync::Arc;
 
 use raftkv_ops::limits::Limits;
 use raftkv_storage::keyspace::FeatureLevel;
-use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::keyspace::command::{Batch, Position};
 use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::types::NodeId;
 
@@ -192,6 +194,12 @@ impl Router {
         let origin = batch.origin();
         let request = Request::new(Command::Batch(Arc::new(batch)), origin);
         self.sender.submit(id, request, replica);
+    }
+
+    /// Returns the position of a batch that was just submitted, if another may follow it.
+    #[must_use]
+    pub fn position(&self, id: RequestId) -> Option<Position> {
+        self.sender.position(id)
     }
 
     /// Routes a blocking command. No deadline runs while it is blocked on a leader.

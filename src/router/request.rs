@@ -4,16 +4,18 @@ use std::sync::Arc;
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::admin::AdminEntry;
-use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::keyspace::command::{Batch, Position};
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::waits::{BlockedCall, is_nothing};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{NodeId, Term};
 
-use crate::replica::{Outcome, SCRIPT_QUEUE_TIMEOUT_MS};
+use crate::replica::{Outcome, RequestId, SCRIPT_QUEUE_TIMEOUT_MS};
 
 /// A million members take seconds to apply.
 const TIMEOUT_MS_PER_MIB: u64 = 2_000;
+/// So many batches of reads may follow a write into the log. The next waits, and reads locally.
+const LOGGED_READS: u8 = 16;
 
 #[derive(Debug)]
 pub(super) enum Command {
@@ -34,6 +36,10 @@ pub(super) struct Request {
     pub(super) command: Command,
     pub(super) origin: u64,
     pub(super) dedup_id: Option<DedupId>,
+    /// The request that it follows, until that ends.
+    pub(super) predecessor: Option<RequestId>,
+    /// The batches of reads that may still follow it into the log.
+    pub(super) logged_reads: u8,
     /// The number of the attempt in flight, or else of the next one.
     pub(super) attempt: u32,
     pub(super) in_flight: Option<Target>,
@@ -50,7 +56,21 @@ pub(super) struct Request {
 
 impl Request {
     pub(super) fn new(command: Command, origin: u64) -> Self {
+        let (predecessor, logged_reads) = match &command {
+            Command::Batch(batch) => match batch.predecessor() {
+                Some(Position::RoutedWrite(id, left)) if !batch.has_writes() => {
+                    (Some(id), left.saturating_sub(1))
+                }
+                Some(Position::RoutedWrite(id, _) | Position::RoutedRead(id)) => {
+                    (Some(id), LOGGED_READS)
+                }
+                _ => (None, LOGGED_READS),
+            },
+            Command::Blocking(_) => (None, 0),
+        };
         Self {
+            predecessor: predecessor.map(RequestId),
+            logged_reads,
             command,
             origin,
             dedup_id: None,
@@ -62,6 +82,21 @@ impl Request {
             is_abandoned: false,
             is_in_doubt: false,
             unknown_in: None,
+        }
+    }
+
+    /// Returns whether its last attempt has named a predecessor.
+    pub(super) fn follows(&self) -> bool {
+        matches!(&self.command, Command::Batch(batch) if batch.predecessor().is_some())
+    }
+
+    /// Makes the next attempt follow a logged request, or none.
+    pub(super) fn follow(&mut self, logged: Option<DedupId>) {
+        let position = logged.map(Position::Logged);
+        if let Command::Batch(batch) = &mut self.command
+            && batch.predecessor() != position
+        {
+            Arc::make_mut(batch).follow(position);
         }
     }
 

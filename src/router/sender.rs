@@ -1,13 +1,13 @@
 //! The sending side: dispatches the requests of this node's clients, and retries them.
 //!
-//! A request is queued, in flight, or backing off after a refusal. The queue is in order of
-//! arrival, so blocked clients keep their order on a new leader.
+//! A request is queued, in flight, backing off after a refusal, or waiting for its predecessor. The
+//! queue is in order of arrival, so blocked clients keep their order on a new leader.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use raftkv_storage::keyspace::FeatureLevel;
-use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::keyspace::command::{Batch, Position};
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::waits::{BlockedCall, Call};
 use raftkv_storage::outcome::{Error, Unavailable};
@@ -15,6 +15,7 @@ use raftkv_storage::types::{Index, NodeId};
 
 use super::held::HeldReplies;
 use super::message::{Tag, ToLeader};
+use super::order::Order;
 use super::output::{JobId, Output};
 use super::request::{Command, Request, Target};
 use super::slots::Slots;
@@ -39,6 +40,7 @@ pub(super) struct Sender {
     backing_off: BTreeMap<RequestId, u64>,
     pub(super) held: HeldReplies,
     slots: Slots,
+    order: Order,
     now_ms: u64,
 }
 
@@ -53,6 +55,7 @@ impl Sender {
             backing_off: BTreeMap::new(),
             held: HeldReplies::default(),
             slots: Slots::new(session),
+            order: Order::default(),
             now_ms: 0,
         }
     }
@@ -63,13 +66,35 @@ impl Sender {
 
     pub(super) fn submit(&mut self, id: RequestId, mut request: Request, replica: &mut Replica) {
         request.start_deadline(self.now_ms);
-        let is_follower_read = request.is_plain_read() && self.upstream.leader().is_some();
+        let ended = request.predecessor.take_if(|it| !self.requests.contains_key(it));
+        let predecessor = request.predecessor.map(|it| &self.requests[&it]);
+        request.follow(predecessor.and_then(|it| it.dedup_id));
+        let is_follower_read = request.is_plain_read()
+            && self.upstream.leader().is_some()
+            && predecessor.is_none_or(Request::is_reading_locally);
+        if let Some(predecessor) = request.predecessor {
+            self.order.add(predecessor, id);
+        }
         self.requests.insert(id, request);
-        if is_follower_read {
+        if let Some(error) = ended.and_then(|it| self.order.failure(it)) {
+            self.finish(id, Err(error));
+        } else if is_follower_read {
             self.send(id, Target::Local);
         } else {
             self.queued.insert(id);
             self.dispatch(replica);
+        }
+    }
+
+    pub(super) fn position(&self, id: RequestId) -> Option<Position> {
+        let request = self.requests.get(&id).filter(|it| it.in_flight.is_some())?;
+        match (&request.command, self.upstream.route()) {
+            (Command::Batch(batch), _) if !batch.is_plain() => None,
+            _ if request.is_plain_read() => Some(Position::RoutedRead(id.0)),
+            (Command::Batch(_), Route::Ready(_, level)) if level >= FeatureLevel::V7 => {
+                Some(Position::RoutedWrite(id.0, request.logged_reads))
+            }
+            _ => None,
         }
     }
 
@@ -85,7 +110,8 @@ impl Sender {
     }
 
     pub(super) fn abandon(&mut self, id: RequestId) {
-        if let Some(request) = self.requests.get_mut(&id) {
+        let is_last = self.order.successors(id).is_empty();
+        if let Some(request) = self.requests.get_mut(&id).filter(|_| is_last) {
             request.is_abandoned = true;
             self.cancel(id);
         }
@@ -172,7 +198,17 @@ impl Sender {
         let (id, term, is_listening) = (tag.request, self.upstream.term(), self.is_listening);
         let is_leader = self.upstream.leader() == Some(from);
         let Some(request) = self.awaiting(from, tag) else { return };
-        let is_refusal = outcome.is_err() && (is_leader || request.is_barrier());
+        if request.predecessor.is_some() {
+            // It has overtaken its predecessor, or was refused for that reason.
+            if outcome.is_ok() {
+                request.lose_attempt();
+            } else {
+                request.end_attempt(outcome, term);
+            }
+            return self.recall_successors(id);
+        }
+        let is_refusal =
+            outcome.is_err() && (is_leader || request.is_barrier()) && !request.follows();
         let Some(outcome) = request.end_attempt(outcome, term) else {
             let backoff_ms = (BACKOFF_STEP_MS * u64::from(request.attempt)).min(BACKOFF_MS_MAX);
             return self.retry(id, if is_refusal { backoff_ms } else { 0 });
@@ -180,7 +216,7 @@ impl Sender {
         // CONFIG GET reads the local state, so CONFIG SET waits for the local apply too.
         if from != Target::Local && (is_listening || request.changes_settings()) {
             let origin = request.origin;
-            self.remove(id);
+            self.remove(id, outcome.as_ref().err());
             self.held.hold(Output::Reply(id, outcome), origin, applied, self.now_ms);
         } else {
             self.finish(id, outcome);
@@ -194,6 +230,10 @@ impl Sender {
             Route::Ready(target, level) => {
                 let level = level.max(replica.keyspace().cluster().level);
                 while let Some(id) = self.queued.pop_first() {
+                    let predecessor = self.requests[&id].predecessor;
+                    if predecessor.is_some_and(|it| self.requests[&it].in_flight != Some(target)) {
+                        continue;
+                    }
                     if level < FeatureLevel::V3 || self.assign_dedup_id(id, replica) {
                         self.send(id, target);
                     } else {
@@ -226,6 +266,9 @@ impl Sender {
         let request = self.requests.get_mut(&id).expect("a queued request exists");
         let target = if request.is_barrier() { Target::Local } else { target };
         request.in_flight = Some(target);
+        if request.predecessor.is_none() {
+            request.follow(None);
+        }
         let Request { origin, attempt, is_cancelled, .. } = *request;
         let tag = Tag { request: id, attempt };
         let job = JobId { source: None, tag };
@@ -258,6 +301,7 @@ impl Sender {
         if is_cancelled {
             self.unblock(id);
         }
+        self.queued.extend(self.order.successors(id));
     }
 
     /// Cancels the attempt in flight, if it is a blocking command.
@@ -277,6 +321,7 @@ impl Sender {
 
     /// Schedules the next attempt, or ends the request if there must be none.
     fn retry(&mut self, id: RequestId, backoff_ms: u64) {
+        self.recall_successors(id);
         let now_ms = self.now_ms;
         let request = self.request(id);
         request.start_deadline(now_ms);
@@ -289,8 +334,20 @@ impl Sender {
         }
     }
 
+    /// Gives up on the attempts behind a request. They are repeated after its next one.
+    fn recall_successors(&mut self, id: RequestId) {
+        for successor in self.order.successors(id) {
+            self.request(successor).lose_attempt();
+            self.recall_successors(successor);
+        }
+    }
+
     /// Ends a request with `error`, or as unknown if it may have been executed.
     fn fail(&mut self, id: RequestId, error: Error) {
+        // A successor ends with its predecessor, and may have done so already.
+        if self.requests.get(&id).is_none_or(|it| it.predecessor.is_some()) {
+            return;
+        }
         self.unblock(id);
         let request = self.request(id);
         request.lose_attempt();
@@ -299,15 +356,26 @@ impl Sender {
     }
 
     fn finish(&mut self, id: RequestId, outcome: Outcome) {
-        self.remove(id);
+        self.remove(id, outcome.as_ref().err());
         self.output.push_back(Output::Reply(id, outcome));
     }
 
-    fn remove(&mut self, id: RequestId) {
+    fn remove(&mut self, id: RequestId, error: Option<&Error>) {
         self.queued.remove(&id);
         self.backing_off.remove(&id);
-        if let Some(dedup_id) = self.requests.remove(&id).and_then(|request| request.dedup_id) {
-            self.slots.release(dedup_id);
+        let request = self.requests.remove(&id).expect("the request has not ended");
+        request.dedup_id.into_iter().for_each(|dedup_id| self.slots.release(dedup_id));
+        request.predecessor.into_iter().for_each(|it| self.order.remove(it, id));
+        error.into_iter().for_each(|error| self.order.note_failure(id, error.clone()));
+        for successor in self.order.successors(id) {
+            self.order.remove(id, successor);
+            let request = self.request(successor);
+            request.predecessor = None;
+            if let Some(error) = error {
+                self.finish(successor, Err(error.clone()));
+            } else if request.in_flight.is_none() {
+                self.queued.insert(successor);
+            }
         }
     }
 

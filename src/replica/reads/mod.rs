@@ -7,15 +7,20 @@
 //! A no-op write is handled as a read. A dry run detects it on arrival, and is repeated after the
 //! confirmation if entries were applied in between: only that state is known to be no older than
 //! the request. If the write has an effect after all, it is proposed like any other.
+//!
+//! Reads run in order of arrival: whatever confirms one also confirms those before it. A client may
+//! have several batches in flight. Its read then waits for its earlier write, and runs before its
+//! later write is applied. The commit of that write proves as much as a ReadIndex round.
 
 mod lease;
 mod listings;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
-use raftkv_storage::keyspace::command::{self, Batch};
+use raftkv_storage::keyspace::command::{self, Batch, EntryHeader, Position};
+use raftkv_storage::keyspace::memory::Reservation;
 use raftkv_storage::keyspace::{DryRun, Lookups, Reply};
-use raftkv_storage::types::{Index, NodeId, Term};
+use raftkv_storage::types::{EntryId, Index, NodeId, Term};
 
 use super::context::Context;
 use super::outbox::{Outbox, RequestId};
@@ -39,10 +44,25 @@ pub(super) enum PendingRead {
 /// The replies to a read, and its hits and misses.
 type Executed = (Vec<Reply>, Lookups);
 
+#[derive(Debug)]
+struct Queued {
+    id: ReadId,
+    request: RequestId,
+    /// The entry of its client's last write, which it must see.
+    after: Index,
+    read: PendingRead,
+}
+
 /// The reads that have no outcome yet.
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
-    pending: BTreeMap<RequestId, PendingRead>,
+    /// In order of arrival, and so of their IDs.
+    pending: VecDeque<Queued>,
+    last_id: u64,
+    /// Confirmed reads that wait for a write, in order of its index.
+    behind_writes: VecDeque<Queued>,
+    /// Entries in log order, each with the last read that must not see it.
+    fences: VecDeque<(EntryId, ReadId)>,
     /// Confirmed reads with their read index, in order.
     confirmed: VecDeque<(Index, ReadId)>,
     /// The term and leader on which the pending reads rely.
@@ -56,40 +76,93 @@ impl Reads {
         self.lease.counters()
     }
 
-    /// Asks Raft to confirm a read, or redirects it.
+    /// Asks Raft to confirm a read that must see the entry at `after`. Returns false if it was
+    /// redirected instead.
     pub(super) fn submit(
         &mut self,
         request: RequestId,
         read: PendingRead,
+        after: Index,
         allows_follower: bool,
         cx: &mut Context<'_>,
-    ) {
+    ) -> bool {
+        self.last_id += 1;
+        let id = ReadId(self.last_id);
         let confirm = if allows_follower { Raft::read_anywhere } else { Raft::read };
-        match confirm(cx.raft, ReadId(request.0)) {
-            Ok(()) => {
-                self.pending.insert(request, read);
-            }
-            Err(error) => cx.outbox.redirect(request, error.leader),
+        if let Err(error) = confirm(cx.raft, id) {
+            cx.outbox.redirect(request, error.leader);
+            return false;
         }
+        self.pending.push_back(Queued { id, request, after, read });
+        true
+    }
+
+    /// Submits a batch without writes. It gets a position if it is sure to run in order and whole,
+    /// and its replies are small.
+    pub(super) fn submit_batch(
+        &mut self,
+        request: RequestId,
+        batch: Batch,
+        header: EntryHeader,
+        cx: &mut Context<'_>,
+    ) {
+        let after = match batch.predecessor() {
+            Some(Position::Write(_, index) | Position::Read(_, index)) => index,
+            _ => 0,
+        };
+        let allows_follower = batch.allows_follower_read();
+        let is_small =
+            !batch.is_divisible() && batch.reservation().is_none_or(Reservation::is_empty);
+        let reads = batch.into_parts(header).0;
+        let is_placed = is_small && !reads.is_heavy();
+        if self.submit(request, PendingRead::ReadOnly(reads), after, allows_follower, cx)
+            && is_placed
+        {
+            cx.outbox.place(request, Position::Read(cx.raft.term(), after));
+        }
+    }
+
+    /// Makes the reads so far run before the next entry that this leader proposes.
+    pub(super) fn fence(&mut self, raft: &Raft) {
+        let next = EntryId { term: raft.term(), index: raft.last().index + 1 };
+        self.fences.pop_back_if(|(entry, _)| *entry == next);
+        self.fences.push_back((next, ReadId(self.last_id)));
+    }
+
+    pub(super) fn has_fences(&self) -> bool {
+        !self.fences.is_empty()
+    }
+
+    /// Serves the reads that must not see the next committed entry. Returns false if that exceeds
+    /// the budget, so that the entry must wait.
+    pub(super) fn pass_fence(&mut self, writes: &mut Writes, cx: &mut Context<'_>) -> bool {
+        let next = cx.applier.unapplied(cx.raft).next().filter(|_| cx.applier.can_apply());
+        if let Some(&(entry, last)) = self.fences.front()
+            && next.is_some_and(|next| next.id == entry)
+        {
+            if !self.serve_through(last, writes, cx) {
+                return false;
+            }
+            self.fences.pop_front();
+        }
+        true
     }
 
     /// Confirms leadership for the scripts without effects whose input is now committed.
     pub(super) fn submit_script_replies(&mut self, writes: &mut Writes, cx: &mut Context<'_>) {
         while let Some((request, replies)) = writes.next_script_read(cx.applied()) {
-            self.submit(request, PendingRead::Evaluated(replies), false, cx);
+            self.submit(request, PendingRead::Evaluated(replies), 0, false, cx);
             cx.outbox.request_iteration();
         }
     }
 
-    /// Takes a read, unless it has ended already.
-    fn take(&mut self, id: ReadId) -> Option<(RequestId, PendingRead)> {
-        self.pending.remove_entry(&RequestId(id.0))
-    }
-
     /// Redirects follower reads that Raft has refused.
     pub(super) fn redirect(&mut self, refused: &[ReadId], cx: &mut Context<'_>) {
-        for (request, _) in refused.iter().filter_map(|id| self.take(*id)) {
-            cx.outbox.redirect(request, cx.raft.leader());
+        for id in refused {
+            let place = self.pending.binary_search_by_key(id, |queued| queued.id).ok();
+            if let Some(queued) = place.and_then(|place| self.pending.remove(place)) {
+                cx.outbox.redirect(queued.request, cx.raft.leader());
+            }
         }
     }
 
@@ -98,7 +171,9 @@ impl Reads {
         let leader = raft.leader().map(|leader| (raft.term(), leader));
         if leader != self.leader {
             self.leader = leader;
-            for request in std::mem::take(&mut self.pending).into_keys() {
+            self.fences.clear();
+            for Queued { request, .. } in self.behind_writes.drain(..).chain(self.pending.drain(..))
+            {
                 outbox.redirect(request, raft.leader());
             }
         }
@@ -113,20 +188,47 @@ impl Reads {
     ) {
         self.confirmed.extend(confirmed.iter().map(|id| (cx.raft.applied(), *id)));
         let applied = cx.applied();
+        // A new leader's snapshot or entry has skipped a fence. The reads will be redirected.
+        if self.fences.front().is_some_and(|(entry, _)| entry.index <= applied) {
+            return;
+        }
         while let Some(&(_, id)) = self.confirmed.front().filter(|(index, _)| *index <= applied) {
-            if !cx.applier.has_read_budget(cx.limits) {
-                return cx.outbox.request_iteration();
+            if !self.serve_through(id, writes, cx) {
+                return;
             }
             self.confirmed.pop_front();
-            if let Some((request, mut read)) = self.take(id) {
-                let replies = execute(request, &mut read, writes, cx);
-                self.finish(request, read, replies, writes, cx);
+        }
+        if !self.behind_writes.is_empty() {
+            self.serve_through(ReadId(0), writes, cx);
+        }
+    }
+
+    /// Serves the reads up to `last`, unless they wait for a write. Returns false if the budget
+    /// ends first.
+    fn serve_through(&mut self, last: ReadId, writes: &mut Writes, cx: &mut Context<'_>) -> bool {
+        let applied = cx.applied();
+        loop {
+            let queue = match (self.behind_writes.front(), self.pending.front()) {
+                (Some(first), _) if first.after <= applied => &mut self.behind_writes,
+                (_, Some(first)) if first.id <= last => &mut self.pending,
+                _ => return true,
+            };
+            let Some(mut queued) = queue.pop_front_if(|_| cx.applier.has_read_budget(cx.limits))
+            else {
+                cx.outbox.request_iteration();
+                return false;
+            };
+            if queued.after > applied {
+                let place = self.behind_writes.partition_point(|it| it.after <= queued.after);
+                self.behind_writes.insert(place, queued);
+            } else {
+                let replies = execute(queued.request, &mut queued.read, writes, cx);
+                self.finish(queued.request, queued.read, replies, writes, cx);
             }
         }
     }
 
-    /// Executes reads, then replies if the lease still holds. Reads that fail the check or exceed
-    /// the budget go back to Raft.
+    /// Serves reads if the lease still holds. Otherwise they go back to Raft.
     pub(super) fn serve_leased(
         &mut self,
         leased: &[ReadId],
@@ -134,34 +236,8 @@ impl Reads {
         writes: &mut Writes,
         cx: &mut Context<'_>,
     ) {
-        if leased.is_empty() {
-            return;
-        }
-        if cx.applied() < cx.raft.applied() {
-            // They cannot run yet, but a valid lease confirms the commit index as their read index.
-            if self.lease.confirm(leased.iter().copied(), cx.raft, now_us()) {
-                self.serve_confirmed(leased, writes, cx);
-            }
-            return;
-        }
-        let mut executed = Vec::new();
-        for &id in leased {
-            if !cx.applier.has_read_budget(cx.limits) {
-                lease::requeue(id, cx.raft);
-                cx.outbox.request_iteration();
-            } else if let Some((request, mut read)) = self.take(id) {
-                let replies = execute(request, &mut read, writes, cx);
-                executed.push((request, read, replies));
-            }
-        }
-        let ids = executed.iter().map(|(request, ..)| ReadId(request.0));
-        let is_confirmed = self.lease.confirm(ids, cx.raft, now_us());
-        for (request, read, replies) in executed {
-            if is_confirmed {
-                self.finish(request, read, replies, writes, cx);
-            } else {
-                self.pending.insert(request, read);
-            }
+        if !leased.is_empty() && self.lease.confirm(leased, cx.raft, now_us()) {
+            self.serve_confirmed(leased, writes, cx);
         }
     }
 

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raftkv_storage::health::Health;
 use raftkv_storage::keyspace::changes::Change;
-use raftkv_storage::keyspace::command::{Batch, EntryHeader, time_entry};
+use raftkv_storage::keyspace::command::{Batch, EntryHeader, Position, time_entry};
 use raftkv_storage::keyspace::waits::{WaitQueue, is_nothing};
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
 use raftkv_storage::types::{EntryId, Index};
@@ -37,6 +37,9 @@ use scripts::{ScriptResult, Scripts};
 pub(crate) use memory::explain_shortage;
 pub(crate) use scripts::QUEUE_TIMEOUT_MS as SCRIPT_QUEUE_TIMEOUT_MS;
 pub use scripts::{ScriptControl, ScriptWork, ScriptsDone};
+
+/// No batch follows scripts with larger replies, which bounds the memory of a connection.
+const PLACED_REPLY_BYTES_MAX: usize = 16 << 10;
 
 /// The requests that wait for a log entry, for data or for the script thread.
 #[derive(Debug)]
@@ -96,12 +99,25 @@ impl Writes {
             self.scripts.hold(request, batch);
             return true;
         }
+        if let Some(Position::Logged(id)) = batch.predecessor()
+            && !cx.leadership.as_ref().is_some_and(|it| it.has_logged(id))
+        {
+            cx.outbox.redirect(request, cx.raft.leader());
+            return false;
+        }
         if let Err(replies) = self.memory.reserve(&batch, cx) {
             cx.outbox.respond(request, Ok(replies));
             return false;
         }
         let served = self.blocked.attach(&mut batch, cx.entry_bytes_max());
-        self.append(request, batch, served, cx)
+        let dedup_id = batch.dedup_id();
+        let is_appended = self.append(request, batch, served, cx);
+        match (cx.leadership.as_mut().filter(|_| is_appended), dedup_id) {
+            (Some(leadership), Some(id)) => leadership.note_logged(id),
+            (Some(_), None) => place_last(request, cx),
+            (None, _) => {}
+        }
+        is_appended
     }
 
     /// Proposes a request's batch, which also serves the blocked clients in `served`. Returns false
@@ -408,6 +424,11 @@ impl Writes {
             served = self.blocked.attach(&mut effects, cx.entry_bytes_max());
         }
         if self.append_stamped(request, effects, served, stamp, cx) {
+            let is_small =
+                replies.iter().map(Reply::bytes).sum::<usize>() <= PLACED_REPLY_BYTES_MAX;
+            if is_small && replies.len() == queued.batch.len() {
+                place_last(request, cx);
+            }
             self.pending.set_replies_of_last(replies, served_replies);
         }
     }
@@ -424,4 +445,10 @@ impl Writes {
             self.submit(request, batch, cx);
         }
     }
+}
+
+/// Reports that a request is the last entry of the log.
+fn place_last(request: RequestId, cx: &mut Context<'_>) {
+    let EntryId { term, index } = cx.raft.last();
+    cx.outbox.place(request, Position::Write(term, index));
 }

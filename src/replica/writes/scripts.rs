@@ -48,7 +48,7 @@ pub trait ScriptControl: fmt::Debug + Send + Sync {
 #[derive(Debug)]
 pub(super) struct Queued {
     pub(super) request: RequestId,
-    batch: Batch,
+    pub(super) batch: Batch,
     pub(super) awaited: Awaited,
     since_ms: u64,
 }
