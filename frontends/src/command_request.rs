@@ -89,12 +89,12 @@ impl Commands {
         self.input.len() + size_of_val(&self.index[..]) + size_of_val(&self.words[..])
     }
 
-    /// Returns the offset of a command, the positions of its words, and the words.
-    pub(crate) fn get(&self, position: usize) -> (usize, &[Range<u32>], Vec<&[u8]>) {
+    /// Returns the offset of a command, and its words.
+    pub(crate) fn get(&self, position: usize) -> (usize, Vec<&[u8]>) {
         let (start, words) = &self.index[position];
         let (frame, ranges) = (&self.input[*start..], &self.words[words.clone()]);
         let words = ranges.iter().map(|range| &frame[range.start as usize..range.end as usize]);
-        (*start, ranges, words.collect())
+        (*start, words.collect())
     }
 }
 

@@ -52,7 +52,7 @@ impl ExactSizeIterator for Replies {}
 
 impl Drop for Replies {
     fn drop(&mut self) {
-        if are_many(self.0.as_slice()) {
+        if self.0.len() > 0 && are_many(self.0.as_slice()) {
             free(std::mem::take(&mut self.0));
         }
     }

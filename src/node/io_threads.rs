@@ -8,12 +8,11 @@
 use std::cell::Cell;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Waker;
 
 use raftkv_ops::vital::{self, Vital};
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
-
-use crate::replica::Outcome;
+use tokio::sync::mpsc;
 
 /// The least worker threads of one I/O thread, for large values.
 const WORKERS_MIN: usize = 2;
@@ -33,14 +32,11 @@ impl ThreadIndex {
     }
 }
 
-/// An outcome on its way to a connection, and the permit that is released with it.
-pub(super) type Delivery = (oneshot::Sender<Outcome>, Outcome, Option<OwnedSemaphorePermit>);
-
 #[derive(Debug)]
 struct Thread {
     runtime: Handle,
     /// Unbounded, because each request has only one reply. `None` ends the thread.
-    replies: mpsc::UnboundedSender<Option<Vec<Delivery>>>,
+    replies: mpsc::UnboundedSender<Option<Vec<Waker>>>,
 }
 
 /// The I/O threads of a node; often none. They end when this is stopped or dropped.
@@ -68,8 +64,8 @@ impl IoThreads {
         Some(self.threads[number.checked_rem(self.len())?].runtime.clone())
     }
 
-    /// Passes outcomes to the connections of one thread.
-    pub(super) fn deliver(&self, ThreadIndex(index): ThreadIndex, replies: Vec<Delivery>) {
+    /// Wakes connections of one thread, whose replies are ready.
+    pub(super) fn deliver(&self, ThreadIndex(index): ThreadIndex, replies: Vec<Waker>) {
         let _ = self.threads[index].replies.send(Some(replies));
     }
 
@@ -81,7 +77,7 @@ impl IoThreads {
 
 fn start_thread(index: ThreadIndex, workers: usize) -> io::Result<Thread> {
     let runtime = vital::runtime(workers)?;
-    let (replies, mut received) = mpsc::unbounded_channel::<Option<Vec<Delivery>>>();
+    let (replies, mut received) = mpsc::unbounded_channel::<Option<Vec<Waker>>>();
     let thread = Thread { runtime: runtime.handle().clone(), replies };
     std::thread::Builder::new().name(format!("io-{}", index.0)).spawn(vital::in_scope(
         move || {
@@ -89,9 +85,7 @@ fn start_thread(index: ThreadIndex, workers: usize) -> io::Result<Thread> {
             CURRENT.set(Some(index));
             runtime.block_on(async {
                 while let Some(Some(replies)) = received.recv().await {
-                    for (client, outcome, _permit) in replies {
-                        let _ = client.send(outcome);
-                    }
+                    replies.into_iter().for_each(Waker::wake);
                 }
             });
         },

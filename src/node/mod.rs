@@ -29,6 +29,7 @@ mod lifecycle;
 mod markers;
 mod peers;
 mod request;
+mod responder;
 mod sampler;
 mod servers;
 mod shared;

@@ -11,10 +11,10 @@ use raftkv_storage::keyspace::memory::Reservation;
 use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::members::{Addresses, ClusterStatus, MemberRequest};
 use raftkv_storage::types::NodeId;
-use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::backup::Frozen;
-use super::io_threads::ThreadIndex;
+use super::responder::Responder;
 use crate::replica::Outcome;
 use crate::router::JobId;
 
@@ -108,50 +108,4 @@ pub(super) struct BlockedClient {
 pub(super) enum Ticket {
     Client(u64),
     Job(JobId),
-}
-
-/// The destination of a result.
-#[derive(Debug)]
-pub(super) enum Responder<T = Outcome> {
-    /// A connection to this node.
-    Client(oneshot::Sender<T>),
-    /// The same, on an I/O thread.
-    OnThread(oneshot::Sender<T>, ThreadIndex),
-    /// The router. The ID is boxed to keep all other requests small.
-    Job(Box<JobId>, mpsc::UnboundedSender<(JobId, T)>),
-}
-
-impl<T> Responder<T> {
-    /// Returns the responder for a client on the calling thread.
-    pub(super) fn for_caller(client: oneshot::Sender<T>) -> Self {
-        match ThreadIndex::current() {
-            Some(thread) => Self::OnThread(client, thread),
-            None => Self::Client(client),
-        }
-    }
-
-    /// Sends the result. It is discarded if the client has disconnected or the node is stopping.
-    pub(super) fn send(self, result: T) {
-        match self {
-            Self::Client(client) | Self::OnThread(client, _) => drop(client.send(result)),
-            Self::Job(job, router) => drop(router.send((*job, result))),
-        }
-    }
-
-    pub(super) fn is_job(&self) -> bool {
-        matches!(self, Self::Job(..))
-    }
-
-    /// Returns whether the client has disconnected. A job always needs its result.
-    pub(super) fn is_closed(&self) -> bool {
-        matches!(self, Self::Client(client) | Self::OnThread(client, _) if client.is_closed())
-    }
-
-    /// Waits until the result is no longer needed.
-    pub(super) async fn closed(&mut self) {
-        match self {
-            Self::Client(client) | Self::OnThread(client, _) => client.closed().await,
-            Self::Job(_, router) => router.closed().await,
-        }
-    }
 }

@@ -11,12 +11,14 @@
 
 mod admin;
 mod services;
+mod slot;
 mod store;
 
 use std::sync::Arc;
 
 pub use admin::{Admin, Download};
 pub use services::{DispatcherSlot, Services, SessionCalls};
+pub use slot::{Slot, SlotSender};
 pub use store::{Observer, Pending, Routing, Store};
 
 use crate::cluster::Cluster;

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Instant;
 
 use raftkv_storage::keyspace::changes::Change;
 use raftkv_storage::keyspace::command::Batch;
@@ -12,6 +13,7 @@ use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::outcome::Error;
 use tokio::sync::{oneshot, watch};
 
+use super::slot::Slot;
 use crate::cluster::Cluster;
 use crate::status::Followers;
 
@@ -39,6 +41,13 @@ pub trait Store: Send + Sync + 'static {
     /// Linearizable: reads see every write that was acknowledged before the call. An error is for
     /// the whole batch.
     fn execute(&self, batch: Batch) -> Pending<'_, Vec<Reply>>;
+
+    /// As [`Store::execute`], if the store can take the batch without a wait. It then leaves the
+    /// batch empty, returns true, and sends the outcome to the slot. It may drop the batch's
+    /// [origin](Batch::set_origin).
+    fn try_start(&self, _batch: &mut Batch, _slot: &Slot, _now: Instant) -> bool {
+        false
+    }
 
     /// Executes a blocking command. `begun` is signalled if the command has to block. Dropping the
     /// sender of `stop` ends the wait, with any result obtained so far or else the empty reply.

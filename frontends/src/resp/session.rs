@@ -4,6 +4,8 @@ pub(super) mod caching;
 pub(super) mod command_queue;
 pub(super) mod transaction;
 
+use std::time::Instant;
+
 use raftkv_storage::keyspace::command::{self as table, Spec};
 use raftkv_storage::keyspace::rdb_file::ExportOptions;
 use raftkv_storage::keyspace::{DbIndex, Reply};
@@ -129,9 +131,13 @@ impl Session {
 
     /// Copies the session's state to the client registry, for CLIENT LIST.
     pub(super) fn publish(&self, client: &Client) {
+        self.publish_at(client, Instant::now());
+    }
+
+    pub(super) fn publish_at(&self, client: &Client, now: Instant) {
         let mut info = client.info();
         info.last_command = self.last_command.name;
-        info.last_active = std::time::Instant::now();
+        info.last_active = now;
         info.protocol = self.protocol;
         info.db = self.db;
         info.queued = self.transaction.queued().or(self.in_exec);

@@ -54,7 +54,7 @@ use super::disk::{Disk, Done};
 use super::markers::incarnation;
 use super::peers::contacts::Caller;
 use super::peers::reports::ReportEvent;
-use super::request::{Control, Request, Responder};
+use super::request::{Control, Request};
 use super::shared::Shared;
 use super::snapshots::{Snapshots, Space, Taken};
 use crate::raft;
@@ -595,10 +595,10 @@ impl Driver {
     fn handle_status(&self, with_digest: bool, reply: oneshot::Sender<NodeStatus>) {
         let mut node = self.status();
         if with_digest {
-            let (view, reply) = (self.replica.view(), Responder::Client(reply));
-            self.workers.read(reply, move || {
+            let view = self.replica.view();
+            self.workers.read(reply, oneshot::Sender::poll_closed, move |reply| {
                 node.status.digest = Some(view.digest());
-                node
+                let _ = reply.send(node);
             });
         } else {
             let _ = reply.send(node);

@@ -1,6 +1,8 @@
 //! Offloading to worker threads: expensive reads, expensive log entries, and freeing large values.
 
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use raftkv_frontends::metrics::Metrics;
@@ -10,7 +12,7 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 
 use crate::allocator;
-use crate::node::request::Responder;
+use crate::node::responder::Responder;
 use crate::replica::{Done, OffloadedReads, Work};
 
 /// The maximum of concurrent offloaded reads. Each uses a thread.
@@ -41,19 +43,20 @@ impl Workers {
         }
     }
 
-    /// Runs `read` once a slot is free and sends its result, unless the client disconnects first.
-    pub(super) fn read<T: Send + 'static>(
+    /// Runs `read` once a slot is free, unless the client disconnects first.
+    pub(super) fn read<R: Send + 'static>(
         &self,
-        mut reply: Responder<T>,
-        read: impl FnOnce() -> T + Send + 'static,
+        mut reply: R,
+        poll_closed: fn(&mut R, &mut Context<'_>) -> Poll<()>,
+        read: impl FnOnce(R) + Send + 'static,
     ) {
         let slots = Arc::clone(&self.read_slots);
         task::spawn(async move {
             let _slot = tokio::select! {
                 slot = slots.acquire_owned() => slot,
-                () = reply.closed() => return,
+                () = poll_fn(|context| poll_closed(&mut reply, context)) => return,
             };
-            let _ = task::spawn_blocking(move || reply.send(read())).await;
+            let _ = task::spawn_blocking(move || read(reply)).await;
         });
     }
 
@@ -65,12 +68,12 @@ impl Workers {
         held: impl Send + 'static,
     ) {
         let metrics = Arc::clone(&self.metrics);
-        self.read(reply, move || {
-            let _held = held;
+        self.read(reply, Responder::poll_closed, move |reply| {
             let (replies, lookups) =
                 offloaded.view.read_counted(&offloaded.reads, offloaded.clock_ms);
             metrics.record_lookups(lookups);
-            Ok(replies)
+            drop((held, offloaded));
+            reply.send(Ok(replies));
         });
     }
 

@@ -33,10 +33,16 @@ struct Batch {
 /// Held requests, and the measurements that decide when to release them.
 #[derive(Debug)]
 pub(super) struct Gate<T> {
-    held: VecDeque<T>,
+    /// Each request with the number of its clients.
+    held: VecDeque<(T, usize)>,
+    clients: usize,
+    /// Whether the held requests are due at once.
+    is_urgent: bool,
     batch: Batch,
-    /// The average time from a batch's release to its last reply.
-    latency: Duration,
+    /// The average time from a batch's release to its first reply.
+    pub(super) latency: Duration,
+    /// The number and the release time of the batch that is being measured.
+    sample: Option<(u64, Instant)>,
     /// The replies that no request has followed yet, and the end of the wait for those requests.
     missing: usize,
     deadline: Instant,
@@ -50,6 +56,9 @@ impl<T> Gate<T> {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             held: VecDeque::new(),
+            clients: 0,
+            is_urgent: false,
+            sample: None,
             batch: Batch {
                 number: 0,
                 released_at: now,
@@ -70,10 +79,26 @@ impl<T> Gate<T> {
         if self.held.is_empty() && now > self.deadline {
             self.missing = 0;
         }
-        self.held.push_back(request);
+        self.held.push_back((request, 0));
+        self.add_client(now);
+    }
+
+    /// Makes the held requests due.
+    pub(super) fn hurry(&mut self) {
+        self.is_urgent = true;
+    }
+
+    pub(super) fn last_mut(&mut self) -> Option<&mut T> {
+        self.held.back_mut().map(|(request, _)| request)
+    }
+
+    /// Counts one more client of the last request.
+    pub(super) fn add_client(&mut self, now: Instant) {
+        self.held.back_mut().expect("a request is held").1 += 1;
+        self.clients += 1;
         self.missing = self.missing.saturating_sub(1);
         let Batch { size, unanswered, is_complete, .. } = self.batch;
-        if is_complete && unanswered > 0 && is_many(self.held.len(), size) {
+        if is_complete && unanswered > 0 && is_many(self.clients, size) {
             self.back_off(now);
         }
     }
@@ -84,7 +109,7 @@ impl<T> Gate<T> {
         self.held.front()?;
         let Batch { released_at, unanswered, .. } = self.batch;
         Some(match self.is_waiting {
-            _ if self.held.len() >= BATCH_MAX => released_at,
+            _ if self.is_urgent || self.clients >= BATCH_MAX => released_at,
             true if unanswered > 0 => released_at + spacing.max(WAIT_MAX),
             false if unanswered > 0 => released_at + spacing,
             true if self.missing > 0 => self.deadline,
@@ -92,9 +117,14 @@ impl<T> Gate<T> {
         })
     }
 
-    /// Starts a batch of the held requests. Yields each with the batch's number.
-    pub(super) fn release(&mut self, now: Instant) -> impl Iterator<Item = (T, u64)> {
-        let size = self.held.len().min(BATCH_MAX);
+    /// Starts a batch of the held requests. Yields each with its clients and the batch's number.
+    pub(super) fn release(&mut self, now: Instant) -> impl Iterator<Item = ((T, usize), u64)> {
+        let (mut count, mut size) = (0, 0);
+        while let Some((_, clients)) = self.held.get(count).filter(|_| size < BATCH_MAX) {
+            (count, size) = (count + 1, size + clients);
+        }
+        self.clients -= size;
+        self.is_urgent &= self.clients > 0;
         if size > 0 {
             if self.is_waiting && (self.batch.unanswered > 0 || is_many(self.missing, size)) {
                 self.back_off(now);
@@ -105,29 +135,34 @@ impl<T> Gate<T> {
             let (number, is_complete) = (self.batch.number + 1, self.is_waiting);
             self.batch = Batch { number, released_at: now, size, unanswered: size, is_complete };
             self.is_waiting |= now >= self.retry_at;
+            self.sample.get_or_insert((number, now));
         }
-        self.held.drain(..size).zip(std::iter::repeat(self.batch.number))
+        self.held.drain(..count).zip(std::iter::repeat(self.batch.number))
     }
 
-    /// Records the reply to a request of a batch.
-    pub(super) fn record_reply(&mut self, number: u64, now: Instant) {
+    /// Records the replies to some clients of a batch.
+    pub(super) fn record_replies(&mut self, number: u64, clients: usize, now: Instant) {
+        // The measured batch may have been rejected, and so never be recorded.
+        if let Some((measured, since)) = self.sample.take_if(|(measured, _)| *measured <= number)
+            && measured == number
+        {
+            smooth(&mut self.latency, now - since);
+        }
         let batch = &mut self.batch;
         if number == batch.number {
-            batch.unanswered -= 1;
-            if batch.unanswered == 0 {
-                smooth(&mut self.latency, now - batch.released_at);
-                if batch.is_complete && batch.size > 1 {
-                    smooth(&mut self.backoff, Duration::ZERO);
-                }
+            batch.unanswered -= clients;
+            if batch.unanswered == 0 && batch.is_complete && batch.size > 1 {
+                smooth(&mut self.backoff, Duration::ZERO);
             }
         }
-        self.missing += 1;
+        self.missing += clients;
         self.deadline = now + (self.latency * 2).clamp(WAIT_MIN, WAIT_MAX);
     }
 
     /// Removes all held requests.
     pub(super) fn clear(&mut self) -> impl Iterator<Item = T> + use<T> {
-        std::mem::take(&mut self.held).into_iter()
+        self.clients = 0;
+        std::mem::take(&mut self.held).into_iter().map(|(request, _)| request)
     }
 
     /// Stops waiting for clients, for twice as long as after the last failed attempt.
@@ -180,7 +215,7 @@ mod tests {
                 while let Some((_, (client, sent), batch)) =
                     running.pop_front_if(|(done, ..)| *done == step)
                 {
-                    gate.record_reply(batch, now);
+                    gate.record_replies(batch, 1, now);
                     latencies.extend((step > STEPS / 2).then_some(step - sent));
                     if let Some(at) = client {
                         arrivals.entry(step + self.returns[at]).or_default().push(client);
@@ -192,7 +227,7 @@ mod tests {
                 }
                 if gate.due_at(STEP * self.spacing).is_some_and(|at| at <= now) {
                     running.extend(
-                        gate.release(now).map(|(it, batch)| (step + self.latency, it, batch)),
+                        gate.release(now).map(|((it, _), batch)| (step + self.latency, it, batch)),
                     );
                 }
             }

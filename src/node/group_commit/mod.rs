@@ -4,7 +4,8 @@
 //! costs a ReadIndex round. Reads and writes each pass a [`Gate`] with two rules:
 //!
 //! 1. **Wait for the batch in flight**, because the disk could not sync another one sooner. A write
-//!    waits for at most two measured sync times, so batches are pipelined over a slow network.
+//!    waits for at most two measured sync times. Over a slow network both kinds wait much less, so
+//!    that their round trips overlap.
 //! 2. **Then wait for the clients that it has answered**, for at most two measured batch latencies.
 //!    Otherwise closed-loop clients form two groups, and each request takes two syncs.
 //!
@@ -13,7 +14,9 @@
 //! load, it stops waiting, and tries again after an exponential backoff. While it does wait, it
 //! allows the batch in flight at least [`WAIT_MAX`].
 //!
-//! Blocking commands and control requests are never held.
+//! Single commands that wait together are [merged](Merger), and pass all later stages as one
+//! request. Blocking commands and control requests are never held. Nor is a batch that follows
+//! another of its connection, because the connection has kept the spacing itself.
 
 mod gate;
 
@@ -22,21 +25,45 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
+use raftkv_frontends::backend::Slot;
 use raftkv_frontends::{Error, Unavailable};
+use raftkv_storage::keyspace::command::{Batch, Merger, Position};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
+use super::io_threads::ThreadIndex;
 use super::request::Request;
+use super::responder::Responder;
 use gate::{Gate, WAIT_MAX, smooth};
 
 const STOPPING: Error = Error::Unavailable(Unavailable::Stopping);
+/// About the most batches of one connection, or rounds of reads, per round trip.
+const OVERLAP: u32 = 16;
+/// The least time between those.
+const SPACING_MIN: Duration = Duration::from_micros(250);
+/// The network counts as slow if a write takes this much longer than three syncs.
+const SLOW_NETWORK: Duration = Duration::from_millis(2);
 
 /// Identifies the batch of a request, until its reply is recorded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum BatchId {
     /// The request was not held.
     None,
-    Reads(u64),
-    Writes(u64),
+    Held {
+        is_write: bool,
+        number: u64,
+        clients: usize,
+        next_at: Instant,
+    },
+}
+
+impl BatchId {
+    /// Lets the clients of a request follow it, once the next batch may begin.
+    pub(super) fn place(self, reply: &Responder, position: Position) {
+        if let Self::Held { next_at, .. } = self {
+            reply.place(position, next_at.into_std());
+        }
+    }
 }
 
 /// The requests that wait to be submitted. Any thread may add one.
@@ -51,6 +78,12 @@ struct State {
     others: Vec<Request>,
     /// The average duration of an fsync.
     sync_time: Duration,
+    /// The least time between two batches that are in flight together.
+    read_spacing: Duration,
+    write_spacing: Duration,
+    merger: Merger,
+    /// Whether commands may be merged into the last read, and into the last write.
+    is_open: [bool; 2],
     /// When the event loop will next look at the queue, unless it is woken.
     armed: Option<Instant>,
     is_signalled: bool,
@@ -62,19 +95,41 @@ impl State {
     fn add(&mut self, request: Request, now: Instant) {
         match &request {
             _ if self.is_closed => reject(request),
-            Request::Execute { batch, .. } if batch.has_writes() => self.writes.push(request, now),
-            Request::Execute { .. } => self.reads.push(request, now),
+            Request::Execute { batch, .. } => {
+                let (is_write, follows) = (batch.has_writes(), batch.predecessor().is_some());
+                let gate = if is_write { &mut self.writes } else { &mut self.reads };
+                gate.push(request, now);
+                if follows {
+                    gate.hurry();
+                }
+                self.is_open[usize::from(is_write)] = false;
+            }
             _ => self.others.push(request),
         }
     }
 
-    fn writes_due_at(&self) -> Option<Instant> {
-        self.writes.due_at(self.sync_time * 2)
+    fn release(&mut self, is_write: bool, batch: &mut Vec<(Request, BatchId)>, now: Instant) {
+        let gate = if is_write { &mut self.writes } else { &mut self.reads };
+        let mut spacing = (gate.latency / OVERLAP).max(SPACING_MIN);
+        if is_write {
+            let is_far = gate.latency > self.sync_time * 3 + SLOW_NETWORK;
+            self.write_spacing = if is_far { self.sync_time / 2 } else { self.sync_time * 2 };
+            spacing = spacing.max(self.write_spacing);
+        } else {
+            self.read_spacing = spacing.min(WAIT_MAX);
+        }
+        let next_at = now + spacing;
+        batch.extend(gate.release(now).map(|((request, clients), number)| {
+            (request, BatchId::Held { is_write, number, clients, next_at })
+        }));
     }
 
     fn due_at(&self, now: Instant) -> Option<Instant> {
-        let others = (!self.others.is_empty()).then_some(now);
-        [self.reads.due_at(WAIT_MAX), self.writes_due_at(), others].into_iter().flatten().min()
+        match (self.reads.due_at(self.read_spacing), self.writes.due_at(self.write_spacing)) {
+            _ if !self.others.is_empty() => Some(now),
+            (Some(reads), Some(writes)) => Some(reads.min(writes)),
+            (reads, writes) => reads.or(writes),
+        }
     }
 }
 
@@ -85,6 +140,10 @@ impl GroupCommit {
             writes: Gate::new(now),
             others: Vec::new(),
             sync_time: Duration::ZERO,
+            read_spacing: SPACING_MIN,
+            write_spacing: Duration::ZERO,
+            merger: Merger::default(),
+            is_open: [false; 2],
             armed: None,
             is_signalled: false,
             waker: None,
@@ -92,10 +151,43 @@ impl GroupCommit {
         }))
     }
 
-    /// Adds a request. Wakes the event loop only if a batch is due, or will be before its timer.
     pub(super) fn push(&self, request: Request, now: Instant) {
         let mut state = self.lock();
         state.add(request, now);
+        Self::signal(state, now);
+    }
+
+    /// Takes the commands of a client on the calling thread, and leaves its batch empty.
+    pub(super) fn push_batch(
+        &self,
+        batch: &mut Batch,
+        slot: &Slot,
+        permit: Option<OwnedSemaphorePermit>,
+        may_merge: bool,
+        now: Instant,
+    ) {
+        let (mut guard, is_write) = (self.lock(), batch.has_writes());
+        let recipient = (slot.sender(is_write), ThreadIndex::current());
+        let state = &mut *guard;
+        let gate = if is_write { &mut state.writes } else { &mut state.reads };
+        if may_merge
+            && state.is_open[usize::from(is_write)]
+            && let Some(Request::Execute { batch: group, reply: Responder::Slots(all), .. }) =
+                gate.last_mut()
+            && state.merger.merge(group, batch)
+        {
+            all.push(recipient);
+            gate.add_client(now);
+        } else {
+            let (batch, reply) = (std::mem::take(batch), Responder::Slots(vec![recipient]));
+            state.add(Request::Execute { batch, reply, permit }, now);
+            state.is_open[usize::from(is_write)] = may_merge;
+        }
+        Self::signal(guard, now);
+    }
+
+    /// Wakes the event loop only if a batch is due, or will be before its timer.
+    fn signal(mut state: MutexGuard<'_, State>, now: Instant) {
         let is_urgent = |at: Instant| at <= now || state.armed.is_none_or(|armed| at < armed);
         if !state.is_signalled && state.due_at(now).is_some_and(is_urgent) {
             state.is_signalled = true;
@@ -142,14 +234,16 @@ impl GroupCommit {
         arrivals.for_each(|request| state.add(request, now));
         let is_over = |at: Option<Instant>| at.is_some_and(|at| at <= now);
         // A blocking command usually writes, and the held writes can share its sync.
-        let writes = is_over(state.writes_due_at())
+        let writes = is_over(state.writes.due_at(state.write_spacing))
             || state.others.iter().any(|request| matches!(request, Request::Block(_)));
-        batch.extend(state.others.drain(..).map(|request| (request, BatchId::None)));
-        if writes {
-            batch.extend(state.writes.release(now).map(|(it, id)| (it, BatchId::Writes(id))));
+        if !state.others.is_empty() {
+            batch.extend(state.others.drain(..).map(|request| (request, BatchId::None)));
         }
-        if is_over(state.reads.due_at(WAIT_MAX)) {
-            batch.extend(state.reads.release(now).map(|(it, id)| (it, BatchId::Reads(id))));
+        if writes {
+            state.release(true, batch, now);
+        }
+        if is_over(state.reads.due_at(state.read_spacing)) {
+            state.release(false, batch, now);
         }
     }
 
@@ -157,10 +251,9 @@ impl GroupCommit {
     pub(super) fn record_replies(&self, replies: impl Iterator<Item = BatchId>, now: Instant) {
         let mut state = self.lock();
         for id in replies {
-            match id {
-                BatchId::None => {}
-                BatchId::Reads(batch) => state.reads.record_reply(batch, now),
-                BatchId::Writes(batch) => state.writes.record_reply(batch, now),
+            if let BatchId::Held { is_write, number, clients, .. } = id {
+                let gate = if is_write { &mut state.writes } else { &mut state.reads };
+                gate.record_replies(number, clients, now);
             }
         }
     }

@@ -5,12 +5,13 @@ mod blocking;
 mod inspect;
 mod members;
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use raftkv_frontends::access::Access;
-use raftkv_frontends::backend::{Admin, Backend, Download, NodeStatus, SessionCalls, Store};
+use raftkv_frontends::backend::{Admin, Backend, Download, NodeStatus, SessionCalls, Slot, Store};
 use raftkv_frontends::console::NodeState;
 use raftkv_frontends::task;
 use raftkv_frontends::{
@@ -18,20 +19,19 @@ use raftkv_frontends::{
 };
 use raftkv_storage::health::SaveStatus;
 use raftkv_storage::keyspace::acl::Users;
-use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::keyspace::command::{Batch, Merger};
 use raftkv_storage::keyspace::rdb_file::ExportOptions;
 use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::members::{ClusterStatus, MemberRequest};
 use raftkv_storage::types::NodeId;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
 use super::archive::Source;
 use super::backup::{Content, Frozen};
-use super::request::{
-    BlockedClient, BlockingRequest, Control, Request, Responder, Ticket, timeout_error,
-};
+use super::request::{BlockedClient, BlockingRequest, Control, Request, Ticket, timeout_error};
+use super::responder::Responder;
 use super::shared::{Shared, StopRequest};
 use blocking::QueuedCommand;
 use inspect::Inspector;
@@ -143,23 +143,23 @@ impl Handle {
 
     async fn submit(&self, mut batch: Batch) -> Result<Vec<Reply>, Error> {
         self.check_loaded()?;
-        let permit = self.reserve_bytes(&batch).await?;
         let stopping = Error::Unavailable(Unavailable::Stopping);
+        let permit = match self.byte_limit(&batch) {
+            Some((limit, bytes)) => {
+                Some(limit.acquire_many_owned(bytes).await.map_err(|_| stopping.clone())?)
+            }
+            None => None,
+        };
         if self.is_copied_for_retries(&batch) {
             let prepared = task::spawn_blocking(move || {
                 batch.prepare_duplicate();
                 batch
             });
-            batch = prepared.await.map_err(|_| stopping.clone())?;
+            batch = prepared.await.map_err(|_| stopping)?;
         }
-        // Once the loop has a write it may append it: a loop that ends before it answers leaves the
-        // outcome open.
-        let lost = if batch.has_writes() { Error::Unknown } else { stopping };
-        let (reply, outcome) = oneshot::channel();
-        let reply = Responder::for_caller(reply);
-        let request = Request::Execute { batch, reply, permit: Some(permit) };
-        self.shared.group_commit.push(request, Instant::now());
-        outcome.await.unwrap_or(Err(lost))
+        let slot = Slot::default();
+        self.shared.group_commit.push_batch(&mut batch, &slot, permit, false, Instant::now());
+        poll_fn(|context| slot.poll(context)).await.0
     }
 
     /// Returns whether the router will keep a large write for retries, and propose a copy here.
@@ -170,16 +170,13 @@ impl Handle {
             && self.cluster.borrow().role == Role::Leader
     }
 
-    /// Waits until the batch fits within the limit on in-flight bytes.
-    async fn reserve_bytes(&self, batch: &Batch) -> Result<OwnedSemaphorePermit, Error> {
-        let size = batch.size().clamp(1, self.shared.limits.waiting_bytes());
+    /// Returns the limit on in-flight bytes, and the batch's share of it. The limits on connections
+    /// bound the memory of small batches.
+    fn byte_limit(&self, batch: &Batch) -> Option<(Arc<Semaphore>, u32)> {
+        let size = Some(batch.size()).filter(|size| *size > Merger::BYTES_MAX)?;
+        let size = size.min(self.shared.limits.waiting_bytes());
         let size = u32::try_from(size).expect("the limit on in-flight bytes fits in u32");
-        let all = if batch.has_writes() { &self.writes } else { &self.reads };
-        if let Ok(permit) = Arc::clone(all).try_acquire_many_owned(size) {
-            return Ok(permit);
-        }
-        let permit = Arc::clone(all).acquire_many_owned(size).await;
-        permit.map_err(|_| Error::Unavailable(Unavailable::Stopping))
+        Some((Arc::clone(if batch.has_writes() { &self.writes } else { &self.reads }), size))
     }
 
     async fn submit_admin(&self, action: AdminAction) -> Result<Reply, Error> {
@@ -272,6 +269,17 @@ impl Source for Handle {
 impl Store for Handle {
     fn execute(&self, batch: Batch) -> Pending<'_, Vec<Reply>> {
         Box::pin(self.submit(batch))
+    }
+
+    fn try_start(&self, batch: &mut Batch, slot: &Slot, now: std::time::Instant) -> bool {
+        if self.cluster.borrow().loading || self.is_copied_for_retries(batch) {
+            return false;
+        }
+        let permit = self.byte_limit(batch).map(|(limit, size)| limit.try_acquire_many_owned(size));
+        let Ok(permit) = permit.transpose() else { return false };
+        let may_merge = permit.is_none() && self.feature_level() >= FeatureLevel::V7;
+        self.shared.group_commit.push_batch(batch, slot, permit, may_merge, now.into());
+        true
     }
 
     fn block(

@@ -109,7 +109,7 @@ pub(crate) const ARGUMENT_BYTES_MIN: usize = b"$0\r\n\r\n".len();
 const REDIS_BULK_BYTES_MAX: usize = 512 << 20;
 
 /// Lists of arguments up to this capacity are kept from one request to the next.
-const LIST_CAPACITY_MAX: usize = 1024;
+pub(crate) const LIST_CAPACITY_MAX: usize = 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {

@@ -304,7 +304,7 @@ fn dry_run(
     let user = users.get(user_name).ok_or_else(|| not_found("ERR User '", user_name))?;
     let spec = table::lookup(name).filter(|spec| classify::resolve(spec, args).is_some());
     let spec = spec.ok_or_else(|| not_found("ERR Command '", name))?;
-    classify::check_arity(spec, args)?;
+    classify::Command::new(spec, args).check_arity(args)?;
     // As in Redis, a script with a wrong key count is a syntax error, not a denial.
     let args =
         if spec.has_optional_keys() && !spec.has_required_keys(args) { &args[..1] } else { args };

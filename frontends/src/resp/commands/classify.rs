@@ -1,7 +1,7 @@
 //! Command classification: subcommand look-up, arity checks, and session versus data commands.
 
 use raftkv_storage::keyspace::acl::DEFAULT_USER;
-use raftkv_storage::keyspace::command::{Args, Batch, Flags, Spec};
+use raftkv_storage::keyspace::command::{Args, Batch, Flags, Spec, lookup};
 use raftkv_storage::keyspace::{DbIndex, Reply};
 
 use super::info;
@@ -9,21 +9,50 @@ use crate::resp::codec::encode::Protocol;
 use crate::resp::session::Session;
 use crate::resp::shared::parameters::{CHANNELS_DEFAULT, EVENTS, MAXMEMORY, PASSWORD};
 
-/// Refuses a wrong number of arguments, and a subcommand that does not exist.
-pub(crate) fn check_arity(spec: &'static Spec, args: &[&[u8]]) -> Result<(), Reply> {
-    if !spec.accepts(args.len()) {
-        return Err(spec.wrong_arity());
+/// The command of a request, as it is resolved once for all stages of dispatch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Command {
+    pub(crate) spec: &'static Spec,
+    /// The spec of a known subcommand, or else `spec`.
+    pub(crate) resolved: &'static Spec,
+    /// False for a subcommand that does not exist.
+    pub(crate) is_known: bool,
+    /// See [`is_session_call`].
+    pub(crate) is_local: bool,
+}
+
+impl Command {
+    /// Looks up a request, whose words begin with the command's name.
+    #[inline]
+    pub(crate) fn find(words: &[&[u8]]) -> Option<Self> {
+        let (name, args) = words.split_first()?;
+        Some(Self::new(lookup(name)?, args))
     }
-    let Some(name) = args.first().filter(|_| !spec.subcommands.is_empty()) else { return Ok(()) };
-    match spec.subcommand(name) {
-        None => Err(Reply::unknown_subcommand(spec.name, name)),
-        Some(subcommand) if !subcommand.accepts(args.len()) => Err(subcommand.wrong_arity()),
-        Some(_) => Ok(()),
+
+    #[inline]
+    pub(crate) fn new(spec: &'static Spec, args: &[&[u8]]) -> Self {
+        let (resolved, is_local) = (resolve(spec, args), is_session_call(spec, args));
+        Self { spec, resolved: resolved.unwrap_or(spec), is_known: resolved.is_some(), is_local }
+    }
+
+    /// Refuses a wrong number of arguments, and a subcommand that does not exist.
+    #[inline]
+    pub(crate) fn check_arity(self, args: &[&[u8]]) -> Result<(), Reply> {
+        if !self.spec.accepts(args.len()) {
+            Err(self.spec.wrong_arity())
+        } else if !self.is_known {
+            Err(Reply::unknown_subcommand(self.spec.name, args[0]))
+        } else if !self.resolved.accepts(args.len()) {
+            Err(self.resolved.wrong_arity())
+        } else {
+            Ok(())
+        }
     }
 }
 
 /// Returns the spec of a call: for a container command that of its subcommand, or `None` if the
 /// subcommand is unknown.
+#[inline]
 pub(crate) fn resolve(spec: &'static Spec, args: &[&[u8]]) -> Option<&'static Spec> {
     match args.first() {
         Some(name) if !spec.subcommands.is_empty() => spec.subcommand(name),
@@ -33,6 +62,7 @@ pub(crate) fn resolve(spec: &'static Spec, args: &[&[u8]]) -> Option<&'static Sp
 
 /// Returns whether the frontend runs a call itself: a session command, any HELP subcommand, or a
 /// data command's subcommand without keys, such as MEMORY STATS.
+#[inline]
 pub(crate) fn is_session_call(spec: &Spec, args: &[&[u8]]) -> bool {
     let is_local = |name: &&[u8]| {
         name.eq_ignore_ascii_case(b"help")

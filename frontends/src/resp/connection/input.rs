@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{self, Poll};
 
 use bytes::BufMut;
@@ -56,6 +56,10 @@ impl Input {
         &mut self.scanner
     }
 
+    pub(super) fn capacity(&self) -> usize {
+        self.buffer.capacity()
+    }
+
     pub(super) fn backlog_bytes(&self) -> usize {
         self.backlog.bytes()
     }
@@ -66,23 +70,53 @@ impl Input {
         self.buffer.capacity() + arguments + self.backlog.bytes()
     }
 
-    /// Reserves capacity for [`Input::read`]. Growing a large buffer yields, and cancelling that
+    /// Reserves capacity for the next read. Growing a large buffer yields, and cancelling that
     /// would waste the copy, so it is a separate step.
     pub(super) fn prepare_read(&mut self, options: &Options) -> impl Future<Output = ()> {
         self.reserve(self.read_bytes, options)
     }
 
-    /// Reads into the buffer and returns the length, zero at the end of the stream. Cancel safe.
-    pub(super) async fn read(&mut self) -> io::Result<usize> {
+    /// Returns whether [`Input::prepare_read`] has nothing to do.
+    pub(super) fn is_prepared(&self) -> bool {
+        self.buffer.is_empty() && self.buffer.capacity() >= self.read_bytes
+    }
+
+    /// Returns the buffer, and the parser for it.
+    pub(super) fn parts(&mut self) -> (&[u8], &mut Scanner) {
+        (&self.buffer, &mut self.scanner)
+    }
+
+    fn poll_append(
+        &mut self,
+        context: &mut task::Context<'_>,
+        bytes_max: usize,
+    ) -> Poll<io::Result<usize>> {
+        pin!(self.reader.read_buf(&mut (&mut self.buffer).limit(bytes_max))).poll(context)
+    }
+
+    /// Reads behind the requests in flight, until they and the new ones fill the largest read.
+    pub(super) fn poll_more(&mut self, context: &mut task::Context<'_>) -> Poll<io::Result<usize>> {
+        let length = self.buffer.len();
+        if length >= READ_BYTES_MAX || self.backlog.bytes() > 0 {
+            return Poll::Pending;
+        }
+        if length == self.buffer.capacity() {
+            self.buffer.reserve_exact(length.max(READ_BYTES_MIN).min(READ_BYTES_MAX - length));
+        }
+        self.poll_append(context, READ_BYTES_MAX - length)
+    }
+
+    /// Reads into the buffer and returns the length, zero at the end of the stream.
+    pub(super) fn poll_read(&mut self, context: &mut task::Context<'_>) -> Poll<io::Result<usize>> {
         // The spare capacity may be far more than one read if a large argument is arriving.
-        let read = self.reader.read_buf(&mut (&mut self.buffer).limit(self.read_bytes)).await?;
+        let read = task::ready!(self.poll_append(context, self.read_bytes))?;
         self.has_grown = read >= self.read_bytes && self.read_bytes < READ_BYTES_MAX;
         if read >= self.read_bytes {
             self.read_bytes = (self.read_bytes * 2).min(READ_BYTES_MAX);
         } else if read < self.read_bytes / 8 {
             self.read_bytes = (self.read_bytes / 2).max(READ_BYTES_MIN);
         }
-        Ok(read)
+        Poll::Ready(Ok(read))
     }
 
     /// Returns whether the last read was cut short by a size that has been raised since.
@@ -90,18 +124,18 @@ impl Input {
         self.has_grown
     }
 
-    /// As [`Input::read`], but returns zero instead of waiting or failing. An error recurs at the
+    /// Reads, but returns zero instead of waiting or failing. An error recurs at the
     /// next read, at least as the end of the stream.
     pub(super) async fn read_available(&mut self) -> usize {
         self.has_grown = false;
         tokio::select! {
             biased;
-            read = self.read() => read.unwrap_or(0),
+            read = poll_fn(|context| self.poll_read(context)) => read.unwrap_or(0),
             () = std::future::ready(()) => 0,
         }
     }
 
-    /// As [`Input::read`], into the backlog.
+    /// As [`Input::poll_read`], into the backlog.
     pub(super) async fn read_ahead(&mut self) -> io::Result<usize> {
         self.backlog.read_from(&mut self.reader).await
     }
@@ -139,12 +173,20 @@ impl Input {
         std::mem::take(&mut self.buffer)
     }
 
-    /// Puts the buffer back without its first `consumed` bytes, and frees excess memory.
-    pub(super) fn return_buffer(&mut self, mut buffer: Vec<u8>, consumed: usize) {
-        buffer.drain(..consumed);
-        let is_excess = buffer.is_empty() && buffer.capacity() > self.read_bytes;
-        self.buffer = if is_excess { Vec::new() } else { buffer };
-        if self.backlog.bytes() == 0 {
+    pub(super) fn return_buffer(&mut self, buffer: Vec<u8>) {
+        self.buffer = buffer;
+    }
+
+    /// Removes the first bytes of the buffer, and frees excess memory.
+    pub(super) fn consume(&mut self, bytes: usize) {
+        if bytes < self.buffer.len() {
+            self.buffer.drain(..bytes);
+        } else if self.buffer.capacity() > self.read_bytes {
+            self.buffer = Vec::new();
+        } else {
+            self.buffer.clear();
+        }
+        if self.backlog.bytes() == 0 && !self.backlog.chunks.is_empty() {
             self.backlog.clear();
         }
     }

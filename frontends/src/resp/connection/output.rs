@@ -25,6 +25,8 @@ pub(crate) type Writer = Box<dyn AsyncWrite + Unpin + Send>;
 pub(super) struct Output {
     writer: Writer,
     encoder: Encoder,
+    /// Set while the last reply is not completely encoded.
+    unfinished: Option<(Step, Protocol)>,
     buffer: BytesMut,
     /// The size at which `buffer` must be flushed.
     limit_bytes: usize,
@@ -41,6 +43,7 @@ impl Output {
         Self {
             writer,
             encoder: Encoder::default(),
+            unfinished: None,
             buffer: BytesMut::new(),
             limit_bytes,
             quantum_bytes: WRITE_BYTES_MAX,
@@ -70,17 +73,26 @@ impl Output {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.buffer.len() >= self.limit_bytes
+        self.unfinished.is_some() || self.buffer.len() >= self.limit_bytes
     }
 
     /// Encodes a reply until it is complete or the buffer must be flushed.
-    pub(super) fn start_reply(&mut self, reply: Reply, protocol: Protocol) -> Step {
-        self.encoder.start(reply, protocol, &mut self.buffer, self.limit_bytes)
+    #[inline]
+    pub(super) fn start_reply(&mut self, reply: Reply, protocol: Protocol) {
+        match self.encoder.start(reply, protocol, &mut self.buffer, self.limit_bytes) {
+            Step::Done => {}
+            step => self.unfinished = Some((step, protocol)),
+        }
+    }
+
+    pub(super) fn take_unfinished(&mut self) -> Option<(Step, Protocol)> {
+        self.unfinished.take()
     }
 
     /// Continues an incomplete reply after a flush.
-    pub(super) fn resume_reply(&mut self, protocol: Protocol) -> Step {
-        self.encoder.resume(protocol, &mut self.buffer, self.limit_bytes)
+    pub(super) fn resume_reply(&mut self, protocol: Protocol) {
+        let step = self.encoder.resume(protocol, &mut self.buffer, self.limit_bytes);
+        self.unfinished = (step != Step::Done).then_some((step, protocol));
     }
 
     pub(super) fn begin_array(&mut self, length: usize) {

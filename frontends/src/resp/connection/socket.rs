@@ -12,8 +12,10 @@
 //! Large replies count against the node's working memory until they are sent. A client that stops
 //! reading them is closed if that memory is needed.
 
-use std::future::{pending, ready};
+use std::future::{pending, poll_fn, ready};
 use std::io;
+use std::pin::pin;
+use std::task::{self, Poll};
 
 use bytes::Bytes;
 use raftkv_storage::keyspace::Reply;
@@ -23,7 +25,6 @@ use tokio::time::{Duration, Instant, sleep, sleep_until, timeout};
 
 use super::input::{Input, READ_BYTES_MAX, Reader};
 use super::output::{Output, Writer};
-use crate::large;
 use crate::resp::codec::encode::{Protocol, Step};
 use crate::resp::codec::scanner::Scanner;
 use crate::resp::dispatch::context::Context;
@@ -115,31 +116,62 @@ impl Socket<'_> {
             if self.is_at_eof || client.is_stopping() {
                 return Ok(false);
             }
-            let coalesces = client.mailbox.end().is_some()
-                && client.mailbox.size().1 < COALESCED_BYTES_MAX
-                && shared.broker.coalesces_writes();
-            if self.send_pushes(protocol).await? {
+            let mut coalescing = None;
+            if client.has_pushes() {
+                let coalesces = client.mailbox.end().is_some()
+                    && client.mailbox.size().1 < COALESCED_BYTES_MAX
+                    && shared.broker.coalesces_writes();
+                self.send_pushes(protocol).await?;
                 self.flush().await?;
                 self.output.shrink();
                 // The flush may have read ahead.
                 if self.input.backlog_bytes() > 0 || self.has_overflowed {
                     continue;
                 }
+                coalescing = coalesces.then(|| Box::pin(sleep(COALESCING_TIME)));
             }
-            self.input.prepare_read(&shared.options).await;
-            tokio::select! {
-                biased;
-                read = self.input.read() => break read?,
-                () = client.notified(), if !coalesces => {}
-                () = async { sleep(COALESCING_TIME).await }, if coalesces => {}
+            if !self.input.is_prepared() {
+                self.input.prepare_read(&shared.options).await;
+            }
+            let read = poll_fn(|context| match (self.input.poll_read(context), &mut coalescing) {
+                (Poll::Ready(read), _) => Poll::Ready(Some(read)),
+                (_, Some(timer)) => timer.as_mut().poll(context).map(|()| None),
+                (_, None) => pin!(client.notified()).poll(context).map(|()| None),
+            });
+            if let Some(read) = read.await {
+                break read?;
             }
         };
         // Pushes from before these requests precede their replies.
-        self.send_pushes(protocol).await?;
+        if client.has_pushes() {
+            self.send_pushes(protocol).await?;
+        }
         self.context.count_input(read);
         self.maybe_yield(read).await;
+        shared.stats.input_peak.record(self.input.capacity());
         // Another thread may have killed the client before it sent these requests.
         Ok(read > 0 && !client.is_killed())
+    }
+
+    /// Reads what has arrived while requests are in flight. Returns whether there was anything. An
+    /// error counts as the end of the stream.
+    #[inline]
+    pub(super) fn poll_more(&mut self, context: &mut task::Context<'_>) -> bool {
+        let mut has_read = false;
+        while !(self.is_at_eof || self.has_overflowed || self.context.client.is_stopping())
+            && let Poll::Ready(read) = self.input.poll_more(context)
+        {
+            let read = read.unwrap_or(0);
+            self.context.count_input(read);
+            self.is_at_eof = read == 0;
+            has_read |= read > 0;
+        }
+        has_read
+    }
+
+    /// Returns the input buffer, and the parser for it.
+    pub(super) fn input(&mut self) -> (&[u8], &mut Scanner) {
+        self.input.parts()
     }
 
     /// Returns whether [`Socket::fill`] may have read only the start of a pipeline.
@@ -186,16 +218,22 @@ impl Socket<'_> {
     pub(super) fn take_input(&mut self) -> Vec<u8> {
         let buffer = self.input.take_buffer();
         self.in_flight_bytes = buffer.capacity();
-        self.context.shared.stats.input_peak.record(buffer.capacity());
         buffer
     }
 
-    /// Puts the input buffer back without its first `consumed` bytes, and frees memory that only a
-    /// large request or reply needed. The output buffer must be flushed.
-    pub(super) fn return_input(&mut self, buffer: Vec<u8>, consumed: usize) {
-        self.input.return_buffer(buffer, consumed);
-        self.output.shrink();
+    pub(super) fn return_input(&mut self, buffer: Vec<u8>) {
+        self.input.return_buffer(buffer);
         self.in_flight_bytes = 0;
+    }
+
+    /// Removes the requests that have been answered from the input buffer.
+    pub(super) fn consume(&mut self, bytes: usize) {
+        self.input.consume(bytes);
+    }
+
+    /// Frees memory that only a large reply needed. The output buffer must be flushed.
+    pub(super) fn shrink(&mut self) {
+        self.output.shrink();
         self.update_usage();
     }
 
@@ -226,23 +264,29 @@ impl Socket<'_> {
 }
 
 impl Sink for Socket<'_> {
-    async fn send(&mut self, reply: Reply, protocol: Protocol, is_silent: bool) -> io::Result<()> {
-        if is_silent {
-            large::discard(reply);
-            return Ok(());
-        }
-        let mut step = self.output.start_reply(reply, protocol);
-        while step != Step::Done {
+    #[inline]
+    fn put(&mut self, reply: Reply, protocol: Protocol) {
+        self.output.start_reply(reply, protocol);
+    }
+
+    fn put_encoded(&mut self, replies: &[u8]) {
+        self.output.append(replies);
+    }
+
+    fn is_full(&self) -> bool {
+        self.output.is_full()
+    }
+
+    async fn make_room(&mut self) -> io::Result<()> {
+        while self.output.is_full() {
             self.flush().await?;
+            let Some((step, protocol)) = self.output.take_unfinished() else { break };
             if let Step::Large(value) = step {
                 self.context.count_output(value.len());
                 self.output.queue_large(value);
                 self.write_unsent(false).await?;
             }
-            step = self.output.resume_reply(protocol);
-        }
-        if self.output.is_full() {
-            self.flush().await?;
+            self.output.resume_reply(protocol);
         }
         Ok(())
     }
@@ -281,14 +325,6 @@ impl Sink for Socket<'_> {
         self.transaction_bytes = bytes;
     }
 
-    async fn send_encoded(&mut self, replies: &[u8]) -> io::Result<()> {
-        self.output.append(replies);
-        if self.output.is_full() {
-            self.flush().await?;
-        }
-        Ok(())
-    }
-
     async fn send_file(
         &mut self,
         mut chunks: mpsc::Receiver<Bytes>,
@@ -320,9 +356,13 @@ impl Sink for Socket<'_> {
         Ok(true)
     }
 
+    #[inline]
     fn send_invalidations(&mut self, protocol: Protocol) -> bool {
         let client = self.context.client;
-        let Some(encoded) = client.pushes.take(protocol) else { return false };
+        if !client.pushes.is_any() {
+            return false;
+        }
+        let encoded = client.pushes.take(protocol);
         if client.push_protocol().is_some() {
             self.output.append(&encoded);
         }

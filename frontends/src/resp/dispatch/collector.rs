@@ -1,7 +1,5 @@
 //! Reply collector: the sink of a direct request, which passes the replies on as values.
 
-use std::io;
-
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::memory::Reservation;
 use tokio::sync::mpsc;
@@ -9,7 +7,6 @@ use tokio::sync::mpsc;
 use super::context::Context;
 use super::sink::Sink;
 use crate::command_request::CommandOutcome;
-use crate::large;
 use crate::resp::codec::encode::Protocol;
 use crate::resp::shared::buffer_usage::BufferShare;
 
@@ -79,15 +76,10 @@ impl<'a> Collector<'a> {
 }
 
 impl Sink for Collector<'_> {
-    async fn send(&mut self, reply: Reply, _: Protocol, is_silent: bool) -> io::Result<()> {
-        if is_silent {
-            large::discard(reply);
-            return Ok(());
-        }
+    fn put(&mut self, reply: Reply, _: Protocol) {
         let target = self.array.as_mut().map_or(&mut self.replies, |(_, elements)| elements);
         target.push(reply);
         self.close_full_array();
-        Ok(())
     }
 
     fn begin_array(&mut self, length: usize) {
@@ -106,9 +98,7 @@ impl Sink for Collector<'_> {
     }
 
     /// Drops the confirmations of a subscription, which is reported as a whole.
-    async fn send_encoded(&mut self, _confirmations: &[u8]) -> io::Result<()> {
-        Ok(())
-    }
+    fn put_encoded(&mut self, _confirmations: &[u8]) {}
 
     async fn pass_on(&mut self) {
         self.report_replies().await;

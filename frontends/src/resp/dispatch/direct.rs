@@ -6,6 +6,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Instant;
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::acl::NO_AUTH;
@@ -44,11 +45,11 @@ pub(crate) async fn run(shared: &Shared, client: &Arc<Client>, request: CommandR
         sink: Collector::new(context, outcomes),
         dispatcher: Dispatcher::new(context, session)
             .for_direct(DirectRequest::new(key, request.capacity)),
-        pipeline: Pipeline::collecting(&commands.input),
+        pipeline: Pipeline::collecting(),
     };
     runner.dispatcher.begin_requests();
     let (dispatched, last) = runner.dispatch_all(&commands).await;
-    runner.dispatcher.end_requests(dispatched as u64);
+    runner.dispatcher.end_requests(dispatched as u64, Instant::now());
     match purpose {
         Purpose::Subscription(messages) if last.is_none() && runner.has_subscribed() => {
             runner.sink.report(vec![CommandOutcome::Reply(Reply::Ok)]).await;
@@ -61,7 +62,7 @@ pub(crate) async fn run(shared: &Shared, client: &Arc<Client>, request: CommandR
 /// Runs a session command that a script has called, in a session of its own. The script engine
 /// has already authorized and counted it.
 pub(crate) async fn run_for_script(shared: &Shared, spec: &'static Spec, args: &[&[u8]]) -> Reply {
-    if let Err(error) = classify::check_arity(spec, args) {
+    if let Err(error) = classify::Command::new(spec, args).check_arity(args) {
         return error;
     }
     if classify::resolve(spec, args).unwrap_or(spec).flags.contains(Flags::NOSCRIPT) {
@@ -79,7 +80,7 @@ struct Runner<'a> {
     is_transaction: bool,
     sink: Collector<'a>,
     dispatcher: Dispatcher<'a>,
-    pipeline: Pipeline<'a>,
+    pipeline: Pipeline,
 }
 
 impl Runner<'_> {
@@ -87,10 +88,15 @@ impl Runner<'_> {
     /// last one if it has ended the request without a reply of its own.
     async fn dispatch_all(&mut self, commands: &Commands) -> (usize, Option<CommandOutcome>) {
         for position in 0..commands.len() {
-            let (start, ranges, args) = commands.get(position);
+            let ((start, args), input) = (commands.get(position), &commands.input[..]);
             let has_successor = position + 1 < commands.len();
-            let call = Call { args: &args, start, ranges: Some(ranges), has_successor };
-            let flow = self.dispatcher.dispatch(&mut self.sink, &mut self.pipeline, &call).await;
+            let Self { dispatcher, sink, pipeline, .. } = self;
+            let call = |command| Call { command, args: &args, input, start, has_successor };
+            let flow = match classify::Command::find(&args).map(call) {
+                Some(call) if dispatcher.try_add(pipeline, &call) => Ok(Flow::Continue),
+                Some(call) => dispatcher.dispatch(sink, pipeline, &call).await,
+                None => Ok(dispatcher.reject_unknown(pipeline, &args)),
+            };
             match flow {
                 Ok(Flow::Continue) if self.dispatcher.halt().is_none() => {}
                 Ok(Flow::Continue) => return (position + 1, None),
@@ -109,7 +115,7 @@ impl Runner<'_> {
                 self.pipeline.local_bytes() >= self.context.shared.options.max_output_bytes;
             if (is_full || !has_successor)
                 && let Err(error) =
-                    self.dispatcher.execute(&mut self.sink, &mut self.pipeline).await
+                    self.dispatcher.execute(&mut self.sink, &mut self.pipeline, input).await
             {
                 return (position + 1, self.interrupted_by(&error));
             }

@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use raftkv_storage::keyspace::command::{Batch, Flags, Spec};
+use raftkv_storage::keyspace::memory::Reservation;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::Term;
@@ -24,7 +25,8 @@ use tokio::time::timeout;
 use super::context::Context;
 use super::recorder::Submitted;
 use super::sink::Sink;
-use crate::cluster::Cluster;
+use crate::backend::Slot;
+use crate::cluster::{Cluster, Role};
 use crate::command_request::{Halt, RetryKey};
 use crate::resp::commands::classify;
 use crate::resp::errors;
@@ -143,6 +145,13 @@ impl<'a> Executor<'a> {
         loading.map(Error::Unavailable).or_else(|| errors::store_error(reply, &self.cluster))
     }
 
+    /// Returns whether there is no [`Executor::known_refusal`].
+    #[inline]
+    pub(super) fn is_open(&self) -> bool {
+        let takes_writes = self.is_standalone || self.cluster.role == Role::Leader;
+        takes_writes && !self.cluster.loading && self.failure.is_none()
+    }
+
     /// Returns the error of a command that only the leader can run, if it is known without a wait.
     pub(super) fn known_refusal(&self) -> Option<Error> {
         self.failure().or_else(|| refusal(&self.cluster, self.is_standalone))
@@ -221,12 +230,18 @@ impl<'a> Executor<'a> {
     /// change the result: a SUBSCRIBE before a PUBLISH, or a blocked client's disconnect before a
     /// push, which would lose the element.
     pub(super) async fn poll_other_threads(&mut self, spec: &Spec) {
+        if self.must_poll(spec) {
+            self.has_polled = true;
+            self.context.shared.runtimes.poll_others().await;
+        }
+    }
+
+    #[inline]
+    pub(super) fn must_poll(&self, spec: &Spec) -> bool {
         let shared = self.context.shared;
         let is_needed = spec.flags.contains(Flags::PUBSUB) && !spec.is_session()
-            || classify::may_unblock(spec) && shared.metrics.blocked_clients.get() > 0;
-        if is_needed && !std::mem::replace(&mut self.has_polled, true) {
-            shared.runtimes.poll_others().await;
-        }
+            || shared.metrics.blocked_clients.get() > 0 && classify::may_unblock(spec);
+        is_needed && !self.has_polled && shared.runtimes.has_others()
     }
 
     /// Returns the refusal for a feature that the cluster is known to lack. This node may not have
@@ -241,6 +256,37 @@ impl<'a> Executor<'a> {
         backend.store.feature_level().require(required).err()
     }
 
+    /// Sets a batch's origin and routing. Returns its reservation, if it needs one.
+    #[inline]
+    pub(super) fn prepare(&self, batch: &mut Batch) -> Option<Reservation> {
+        batch.set_origin(self.context.client.id);
+        if self.is_standalone {
+            batch.set_forwardable();
+        }
+        let reservation =
+            batch.may_need_reservation().then(|| self.context.new_reservation())??;
+        batch.set_reservation(reservation.clone());
+        Some(reservation)
+    }
+
+    /// Passes a prepared batch to the store, unless [`Executor::submit`] would wait or fail first.
+    #[inline]
+    pub(super) fn try_start(&mut self, batch: &mut Batch, slot: &Slot, now: Instant) -> bool {
+        let shared = self.context.shared;
+        let is_held = shared.pause.is_active()
+            || batch.has_writes()
+                && (!shared.subscription_changes.is_empty() || shared.broker.is_congested());
+        let has_started = !is_held
+            && (self.is_open() || self.is_serving_follower())
+            && shared.backend.store.try_start(batch, slot, now);
+        if has_started {
+            self.timed_out_term = None;
+            self.expire_barrier();
+            shared.stats.batches.add(1);
+        }
+        has_started
+    }
+
     /// Executes a non-empty batch.
     pub(super) async fn submit(
         &mut self,
@@ -251,18 +297,10 @@ impl<'a> Executor<'a> {
         // Waiting for working memory while holding some could deadlock.
         sink.release_replies().await;
         self.failure().map_or(Ok(()), Err)?;
-        let reservation =
-            batch.may_need_reservation().then(|| self.context.new_reservation()).flatten();
-        if let Some(reservation) = &reservation {
-            batch.set_reservation(reservation.clone());
-        }
+        let reservation = self.prepare(&mut batch);
         // Only the wait for an election matters here: the store decides whether to take the batch.
         self.refresh_cluster();
         self.leadership_error(sink).await;
-        batch.set_origin(client.id);
-        if self.is_standalone {
-            batch.set_forwardable();
-        }
         self.expire_barrier();
         if !shared.subscription_changes.is_empty() && batch.has_writes() {
             Box::pin(shared.subscription_changes.settle(&shared.runtimes)).await;
@@ -293,24 +331,6 @@ impl<'a> Executor<'a> {
         };
         sink.hold_replies(reservation.inspect(|it| it.hold(&replies)).filter(|it| !it.is_empty()));
         Ok(replies)
-    }
-
-    /// As [`Executor::submit`], but lets the store execute only a prefix of a divisible batch.
-    /// Then it also returns the remaining commands.
-    pub(super) async fn submit_divisible(
-        &mut self,
-        sink: &mut impl Sink,
-        batch: Batch,
-    ) -> Result<(Vec<Reply>, Option<Batch>), Error> {
-        let (commands, copy) = (batch.len(), batch.divisible());
-        let replies = self.submit(sink, batch).await?;
-        let is_partial = (1..commands).contains(&replies.len()) && copy.is_some();
-        assert!(is_partial || replies.len() == commands, "the store must reply to each command");
-        let remaining = copy.filter(|_| is_partial).map(|mut remaining| {
-            remaining.skip(replies.len());
-            remaining
-        });
-        Ok((replies, remaining))
     }
 
     /// Returns the reply for a store error. `slot` is that of the command's first key. A node

@@ -20,22 +20,22 @@ use crate::resp::session::Session;
 use crate::resp::session::command_queue::CommandQueue;
 
 /// Returns whether the pipeline may have several steps.
-pub(super) fn can_join(executor: &Executor<'_>, pipeline: &Pipeline<'_>) -> bool {
+pub(super) fn can_join(executor: &Executor<'_>, pipeline: &Pipeline) -> bool {
     executor.can_join() && !pipeline.is_forwarded()
 }
 
 /// One call, and the parts of a connection that deferring it changes.
-pub(super) struct Joiner<'a, 'c, 'p> {
+pub(super) struct Joiner<'a, 'c> {
     pub(super) context: Context<'c>,
     pub(super) session: &'a mut Session,
     pub(super) gate: &'a mut Gate<'c>,
     pub(super) executor: &'a Executor<'c>,
-    pub(super) pipeline: &'a mut Pipeline<'p>,
+    pub(super) pipeline: &'a mut Pipeline,
     pub(super) spec: &'static Spec,
     pub(super) call: &'a Call<'a>,
 }
 
-impl Joiner<'_, '_, '_> {
+impl Joiner<'_, '_> {
     /// Returns whether the call may be deferred, and has a neighbour to share a sync with.
     fn can_defer(&self) -> bool {
         let Self { context, executor, pipeline, call, .. } = self;
@@ -105,7 +105,7 @@ impl Joiner<'_, '_, '_> {
         let ended = match gate.authorize_queue(session, sink).await {
             Ok(()) => session.transaction.end().inspect_err(|_| {
                 Recorder(*context).record(call.words(spec), CallStatus::Failed, Duration::ZERO);
-                pipeline.show(*context, session.db, spec, call.args);
+                pipeline.show(*context, session.db, call);
             }),
             // The gate repeats the cluster's refusal once the earlier commands have run.
             Err(error) if executor.error_behind(&error).is_some() => return false,
@@ -146,7 +146,7 @@ impl Joiner<'_, '_, '_> {
         let Self { context, session, pipeline, spec, call, .. } = self;
         // Monitors see a transaction only once it has run.
         if !matches!(kind, Kind::Exec { .. }) {
-            pipeline.show(*context, session.db, spec, call.args);
+            pipeline.show(*context, session.db, call);
         }
         let mut deferred = Deferred::new(spec, call.args, session.db, is_silent, kind);
         deferred.slot = slot.unwrap_or(deferred.slot);

@@ -7,9 +7,9 @@ use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::keyspace::waits::Call;
 
 use super::context::Context;
+use super::request::reparse;
 use crate::metrics::commands::{CallStatus, Timing};
 use crate::metrics::slowlog::{WORDS_MAX, Words};
-use crate::resp::codec::{inline, scanner};
 
 /// One call of the store.
 #[derive(Clone, Copy, Debug, Default)]
@@ -105,16 +105,19 @@ impl Recorder<'_> {
         commands: impl Iterator<Item = Finished<'c>> + Clone,
     ) {
         let metrics = &self.0.shared.metrics;
-        let (timing, mut rest) = (submitted.timing(count), commands.clone().peekable());
-        let mut executed = 0;
-        while let Some(Finished { spec, status, .. }) = rest.next() {
-            let mut run = 1;
-            while rest.next_if(|it| std::ptr::eq(it.spec, spec) && it.status == status).is_some() {
-                run += 1;
+        let (timing, mut executed) = (submitted.timing(count), 0);
+        let mut record = |(spec, status, calls)| {
+            metrics.commands.record(spec, status, calls, timing);
+            executed += if status == CallStatus::Rejected { 0 } else { calls };
+        };
+        let mut run: Option<(&Spec, CallStatus, u64)> = None;
+        for Finished { spec, status, .. } in commands.clone() {
+            match &mut run {
+                Some(run) if std::ptr::eq(run.0, spec) && run.1 == status => run.2 += 1,
+                _ => run.replace((spec, status, 1)).into_iter().for_each(&mut record),
             }
-            metrics.commands.record(spec, status, run, timing);
-            executed += if status == CallStatus::Rejected { 0 } else { run };
         }
+        run.into_iter().for_each(record);
         if executed == 0 {
             return;
         }
@@ -134,36 +137,11 @@ impl Recorder<'_> {
         shared.metrics.slowlog.add(words, count, duration, &client.peer, &name);
     }
 
-    /// Parses a request again, which is cheaper than keeping the arguments of all requests.
-    #[cold]
     fn log_slow_request(self, Finished { spec, request, .. }: Finished<'_>, duration: Duration) {
-        let split;
-        let (words, count) = if request.starts_with(b"*") {
-            leading_words(request).unwrap_or_default()
-        } else {
-            let line = request.split(|byte| *byte == b'\n').next().unwrap_or_default();
-            split = inline::split(line).unwrap_or_default();
-            (split.iter().map(Vec::as_slice).collect(), split.len())
-        };
-        if let Some((name, args)) = words.split_first() {
-            self.log_slow(Words { spec, name, args }, count, duration);
-        }
+        reparse(request, WORDS_MAX, |words, count| {
+            if let Some((name, args)) = words.split_first() {
+                self.log_slow(Words { spec, name, args }, count, duration);
+            }
+        });
     }
-}
-
-/// Returns up to [`WORDS_MAX`] words of the RESP array at the start of `input`, and its length.
-fn leading_words(mut input: &[u8]) -> Option<(Vec<&[u8]>, usize)> {
-    let count = take_length(&mut input)?;
-    let mut words = Vec::new();
-    for _ in 0..count.min(WORDS_MAX) {
-        let length = take_length(&mut input)?;
-        words.push(input.split_off(..length + 2)?.get(..length)?);
-    }
-    Some((words, count))
-}
-
-/// Takes a line such as `$3`, and returns its number.
-fn take_length(input: &mut &[u8]) -> Option<usize> {
-    let end = input.iter().position(|byte| *byte == b'\r')?;
-    usize::try_from(scanner::integer(input.split_off(..end + 2)?.get(1..end)?)?).ok()
 }

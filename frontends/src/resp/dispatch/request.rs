@@ -1,14 +1,12 @@
 //! Parsed requests, and the checks before dispatch: size limits and connection state.
 
-use std::ops::Range;
-
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Flags, Spec};
 
-use super::pipeline::Key;
 use super::subscription::Verb;
 use crate::metrics::slowlog::Words;
-use crate::resp::commands::classify;
+use crate::resp::codec::{inline, scanner};
+use crate::resp::commands::classify::Command;
 use crate::resp::errors;
 use crate::resp::options::Options;
 use crate::resp::session::Session;
@@ -18,13 +16,14 @@ use crate::resp::shared::Shared;
 /// commands, they are processed on the event loop in one step.
 const CONTROL_ARGS_MAX: usize = 65_536;
 
-/// A request that is complete: its arguments, and where they are in the input.
+/// A request that is complete, and whose command exists.
 pub(crate) struct Call<'a> {
+    pub(crate) command: Command,
+    /// The words, from the command's name on.
     pub(crate) args: &'a [&'a [u8]],
-    /// The offset of the request in the input.
+    /// The pipeline's input, and the request's place in it.
+    pub(crate) input: &'a [u8],
     pub(crate) start: usize,
-    /// The ranges of an array's arguments, counted from `start`.
-    pub(crate) ranges: Option<&'a [Range<u32>]>,
     /// Whether more input has arrived behind it.
     pub(crate) has_successor: bool,
 }
@@ -40,37 +39,59 @@ impl<'a> Call<'a> {
         self.args[1..].iter().map(|arg| arg.len()).sum()
     }
 
-    /// Returns where the first key is, without looking at it.
-    pub(super) fn first_key(&self, spec: &Spec) -> Key {
-        let Some(first) = spec.keys(&self.args[1..]).next() else {
-            return Key::Slot(errors::NO_KEY_SLOT);
-        };
-        let start = self.start;
-        match self.ranges {
-            Some(ranges) => match ranges.get(first + 1) {
-                Some(range) => Key::At(start + range.start as usize..start + range.end as usize),
-                None => Key::Slot(errors::NO_KEY_SLOT),
-            },
-            None => Key::Slot(
-                self.args.get(first + 1).map_or(errors::NO_KEY_SLOT, |key| errors::slot(key)),
-            ),
-        }
+    /// Returns the slot of the first key.
+    pub(super) fn slot(&self) -> u16 {
+        first_slot(self.command.spec, &self.args[1..]).unwrap_or(errors::NO_KEY_SLOT)
     }
+}
+
+pub(super) fn first_slot(spec: &Spec, args: &[&[u8]]) -> Option<u16> {
+    let first = spec.keys(args).next()?;
+    args.get(first).map(|key| errors::slot(key))
+}
+
+/// Parses the request at the start of `input` again, which is cheaper than keeping the arguments of
+/// all requests. Passes up to `words_max` words, and the number of all.
+#[cold]
+pub(super) fn reparse<T>(
+    input: &[u8],
+    words_max: usize,
+    take: impl FnOnce(&[&[u8]], usize) -> T,
+) -> T {
+    if input.starts_with(b"*") {
+        let (words, count) = leading_words(input, words_max).unwrap_or_default();
+        return take(&words, count);
+    }
+    let line = input.split(|byte| *byte == b'\n').next().unwrap_or_default();
+    let split = inline::split(line).unwrap_or_default();
+    take(&split.iter().map(Vec::as_slice).collect::<Vec<_>>(), split.len())
+}
+
+fn leading_words(mut input: &[u8], words_max: usize) -> Option<(Vec<&[u8]>, usize)> {
+    let count = take_length(&mut input)?;
+    let mut words = Vec::new();
+    for _ in 0..count.min(words_max) {
+        let length = take_length(&mut input)?;
+        words.push(input.split_off(..length + 2)?.get(..length)?);
+    }
+    Some((words, count))
+}
+
+/// Takes a line such as `$3`, and returns its number.
+fn take_length(input: &mut &[u8]) -> Option<usize> {
+    let end = input.iter().position(|byte| *byte == b'\r')?;
+    usize::try_from(scanner::integer(input.split_off(..end + 2)?.get(1..end)?)?).ok()
 }
 
 /// Rejects a call that is too large, or not allowed in a transaction, in subscribed or MONITOR
 /// mode, or beside a busy script.
-pub(super) fn check(
-    shared: &Shared,
-    session: &Session,
-    spec: &'static Spec,
-    args: &[&[u8]],
-) -> Result<(), Reply> {
-    check_limits(spec, args, &shared.options)?;
+#[inline]
+pub(super) fn check(shared: &Shared, session: &Session, call: &Call<'_>) -> Result<(), Reply> {
+    let Command { spec, resolved, is_local, .. } = call.command;
+    check_limits(call.command, &call.args[1..], &shared.options)?;
     if spec.is_refused_in_multi() && session.transaction.queues(spec) {
         return Err(Reply::error("ERR Command not allowed inside a transaction"));
     }
-    let resolved = || classify::resolve(spec, args).unwrap_or(spec);
     if session.is_in_subscribed_mode()
         && Verb::of(spec).is_none()
         && !matches!(spec.name, "ping" | "quit" | "reset")
@@ -78,21 +99,24 @@ pub(super) fn check(
         return Err(Reply::error(format!(
             "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET \
              are allowed in this context",
-            resolved().name
+            resolved.name
         )));
     }
-    if session.is_monitor && !classify::is_session_call(spec, args) {
+    if session.is_monitor && !is_local {
         return Err(Reply::error("ERR Replica can't interact with the keyspace"));
     }
     let busy = shared.scripts.busy_error();
-    busy.filter(|_| !resolved().flags.contains(Flags::ALLOW_BUSY)).map_or(Ok(()), Err)
+    busy.filter(|_| !resolved.flags.contains(Flags::ALLOW_BUSY)).map_or(Ok(()), Err)
 }
 
 /// Checks the limits that depend on the command: key length and argument count.
-fn check_limits(spec: &Spec, args: &[&[u8]], options: &Options) -> Result<(), Reply> {
+fn check_limits(
+    Command { spec, is_local, .. }: Command,
+    args: &[&[u8]],
+    options: &Options,
+) -> Result<(), Reply> {
     if args.len() >= CONTROL_ARGS_MAX
-        && (spec.flags.contains(Flags::BLOCKING)
-            || classify::is_session_call(spec, args) && spec.keys(args).next().is_none())
+        && (spec.flags.contains(Flags::BLOCKING) || is_local && spec.keys(args).next().is_none())
     {
         let name = spec.name;
         return Err(Reply::error(format!(

@@ -9,26 +9,50 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::memory::Reservation;
 use tokio::sync::mpsc;
 
+use crate::large;
 use crate::resp::codec::encode::Protocol;
 
 /// The fixed work of one request, expressed in bytes for [`Sink::maybe_yield`].
 pub(crate) const REQUEST_COST_BYTES: usize = 256;
 /// A task yields after processing this many bytes. Otherwise a client that sends faster than it is
 /// served would monopolise the event loop.
-const YIELD_BYTES: usize = 16 * 1024;
+pub(crate) const YIELD_BYTES: usize = 16 * 1024;
 
 /// The receiver of one client's replies, in request order.
 ///
 /// The methods with a default concern only a lasting RESP connection. Other callers must refuse the
 /// commands that [need one](raftkv_storage::keyspace::command::Spec::needs_connection).
 pub(crate) trait Sink: Send {
-    /// Takes a reply. A silent one is dropped instead, on a worker thread if it is large.
+    /// Takes a reply. The sink must not be full.
+    fn put(&mut self, reply: Reply, protocol: Protocol);
+
+    /// Takes replies that are already encoded. The sink must not be full.
+    fn put_encoded(&mut self, replies: &[u8]);
+
+    /// Returns whether [`Sink::make_room`] must precede any further output.
+    fn is_full(&self) -> bool {
+        false
+    }
+
+    /// Passes on output until the sink is not full.
+    fn make_room(&mut self) -> impl Future<Output = io::Result<()>> + Send {
+        ready(Ok(()))
+    }
+
+    /// Puts a reply and makes room. A silent one is dropped, on a worker thread if it is large.
     fn send(
         &mut self,
         reply: Reply,
         protocol: Protocol,
         is_silent: bool,
-    ) -> impl Future<Output = io::Result<()>> + Send;
+    ) -> impl Future<Output = io::Result<()>> + Send {
+        if is_silent {
+            large::discard(reply)
+        } else {
+            self.put(reply, protocol)
+        }
+        self.make_room()
+    }
 
     /// Starts an array whose elements are the next `length` replies.
     fn begin_array(&mut self, length: usize);
@@ -68,9 +92,10 @@ pub(crate) trait Sink: Send {
     /// Sets the size of the open transaction, which counts against the client buffer limit.
     fn set_transaction_bytes(&mut self, _bytes: usize) {}
 
-    /// Takes replies that are already encoded.
-    fn send_encoded(&mut self, _replies: &[u8]) -> impl Future<Output = io::Result<()>> + Send {
-        ready(Err(io::ErrorKind::Unsupported.into()))
+    /// As [`Sink::send`], for replies that are already encoded.
+    fn send_encoded(&mut self, replies: &[u8]) -> impl Future<Output = io::Result<()>> + Send {
+        self.put_encoded(replies);
+        self.make_room()
     }
 
     /// Sends a file as Redis' replication does: between two marks, or after its length, which is

@@ -1,8 +1,9 @@
 //! Submits the batches of a pipeline in order, and hands out their replies.
 //!
-//! Consecutive batches are [joined](Batch::join) into one request where that saves a sync. Only one
-//! request is in flight, and the store may answer just a prefix of it. The rest is submitted once
-//! those replies are in the sink, which bounds their memory. After an error nothing is submitted.
+//! Consecutive batches are [joined](Batch::join) into one request where that saves a sync. A
+//! pipeline has one request in flight, and the store may answer just a prefix of it. The rest is
+//! submitted once those replies are in the sink, which bounds their memory. After an error nothing
+//! is submitted.
 
 use std::sync::Arc;
 
@@ -23,8 +24,6 @@ const WINDOW_GROWTH: usize = 32;
 /// The batches that have not been answered, and the replies that have not been taken.
 #[derive(Debug, Default)]
 pub(super) struct Submitter {
-    /// The batch of a pipeline that has only one.
-    only: Option<Batch>,
     steps: Vec<Step>,
     /// The first step that is not answered.
     next: usize,
@@ -40,13 +39,10 @@ pub(super) struct Submitter {
 }
 
 impl Submitter {
-    /// Takes the steps of a pipeline, and the batch that follows them.
-    pub(super) fn new(mut steps: Vec<Step>, last: Batch, open_watch: Option<usize>) -> Self {
-        let mut only = Some(last).filter(|last| !last.is_empty());
-        if let Some(last) = only.take_if(|_| !steps.is_empty()) {
-            steps.push(Step::new(last, StepKind::Commands));
-        }
-        Self { only, window: steps.len(), steps, open_watch, ..Self::default() }
+    /// Takes the steps of a pipeline. Its earlier replies may remain.
+    pub(super) fn load(&mut self, steps: Vec<Step>, open_watch: Option<usize>) {
+        (self.next, self.window) = (0, steps.len());
+        (self.steps, self.open_watch) = (steps, open_watch);
     }
 
     /// Returns whether the next reply needs [`Submitter::submit`].
@@ -56,8 +52,7 @@ impl Submitter {
 
     /// Returns whether every command has failed, or its reply has been taken.
     pub(super) fn is_done(&self) -> bool {
-        self.error.is_some()
-            || self.replies.len() == 0 && self.only.is_none() && self.next == self.steps.len()
+        self.error.is_some() || self.replies.len() == 0 && self.next == self.steps.len()
     }
 
     /// Returns whether a step is a WATCH whose versions the session must keep. It is never joined:
@@ -77,7 +72,7 @@ impl Submitter {
     /// Returns the batches of the next request.
     pub(super) fn next_batches(&self) -> Vec<&Batch> {
         let steps = self.joinable().or_else(|| self.steps.get(self.next..=self.next));
-        steps.into_iter().flatten().map(|step| &*step.batch).chain(&self.only).collect()
+        steps.into_iter().flatten().map(|step| &*step.batch).collect()
     }
 
     /// Returns whether the next reply is due to a command of the request that has failed.
@@ -93,7 +88,7 @@ impl Submitter {
     /// Submits the next request.
     pub(super) async fn submit(
         &mut self,
-        session: &mut Session,
+        session: &Session,
         executor: &mut Executor<'_>,
         sink: &mut impl Sink,
     ) {
@@ -101,8 +96,18 @@ impl Submitter {
             Some(steps) => Box::pin(self.submit_joined(steps, executor, sink)).await,
             None => self.submit_alone(executor, sink).await,
         };
-        let commands = result.as_ref().map_or(0, Vec::len);
-        self.submitted = Submitted { commands, ..executor.take_submitted() };
+        self.accept(session, result, executor.take_submitted());
+    }
+
+    /// Takes the outcome of a request.
+    #[inline]
+    pub(super) fn accept(
+        &mut self,
+        session: &Session,
+        result: Result<Vec<Reply>, Error>,
+        submitted: Submitted,
+    ) {
+        self.submitted = Submitted { commands: result.as_ref().map_or(0, Vec::len), ..submitted };
         match result {
             Ok(replies) => {
                 session.login.note_replies(&replies);
@@ -117,24 +122,18 @@ impl Submitter {
         executor: &mut Executor<'_>,
         sink: &mut impl Sink,
     ) -> Result<Vec<Reply>, Error> {
-        let (mut batch, kind) = match self.only.take() {
-            Some(batch) => (batch, StepKind::Commands),
-            None => {
-                let step = &mut self.steps[self.next];
-                (Arc::unwrap_or_clone(std::mem::take(&mut step.batch)), step.kind)
-            }
-        };
+        let step = &mut self.steps[self.next];
+        let mut batch = std::mem::take(Arc::make_mut(&mut step.batch));
         // Dispatch has already redirected the commands that a follower must not serve.
-        if kind == StepKind::Commands && !batch.is_atomic() {
+        if step.kind == StepKind::Commands && !batch.is_atomic() {
             batch.allow_follower_read();
         }
-        let commands = batch.len();
-        let result = executor.submit_divisible(sink, batch).await;
-        let (replies, rest) = result.inspect_err(|_| self.failed = commands)?;
-        match (self.steps.get_mut(self.next), rest) {
-            (None, rest) => self.only = rest,
-            (Some(step), Some(rest)) => step.batch = Arc::new(rest),
-            (Some(_), None) => self.next += 1,
+        let (commands, copy) = (batch.len(), batch.divisible());
+        let replies = executor.submit(sink, batch).await.inspect_err(|_| self.failed = commands)?;
+        if replies.len() == commands {
+            self.next += 1;
+        } else {
+            step.batch = Arc::new(remainder(copy, replies.len()));
         }
         Ok(replies)
     }
@@ -166,6 +165,20 @@ impl Submitter {
     /// Returns the replies that have not been taken, or the error of all remaining commands.
     pub(super) fn result(&self) -> Result<&[Reply], &Error> {
         self.error.as_ref().map_or(Ok(self.replies.as_slice()), Err)
+    }
+
+    /// Takes the next reply, if it has arrived.
+    #[inline]
+    pub(super) fn try_take(&mut self) -> Option<Reply> {
+        self.replies.next()
+    }
+
+    /// Frees the buffer of many replies, which have been taken.
+    #[inline]
+    pub(super) fn shrink(&mut self) {
+        if self.submitted.commands > 1 {
+            self.replies = Replies::default();
+        }
     }
 
     /// Takes the next reply.
@@ -205,4 +218,12 @@ impl Submitter {
         self.submitted.is_repeat = true;
         submitted
     }
+}
+
+/// Returns the commands that the store has left out, given the result of [`Batch::divisible`].
+pub(super) fn remainder(copy: Option<Batch>, answered: usize) -> Batch {
+    let copy = copy.filter(|batch| (1..batch.len()).contains(&answered));
+    let mut rest = copy.expect("the store must reply to each command");
+    rest.skip(answered);
+    rest
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::time::Instant;
 
 use raftkv_storage::keyspace::acl::TRANSACTION_DENIED;
-use raftkv_storage::keyspace::command::{Batch, Pieces, Spec, WATCHED_KEY_CHANGED, is_discarded};
+use raftkv_storage::keyspace::command::{Batch, Pieces, WATCHED_KEY_CHANGED, is_discarded};
 use raftkv_storage::keyspace::memory::TRANSACTION_OUT_OF_MEMORY;
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply, watch};
 
@@ -12,6 +12,7 @@ use super::context::Context;
 use super::executor::Executor;
 use super::follower;
 use super::recorder::{Recorder, Submitted};
+use super::request::first_slot;
 use super::sink::{REQUEST_COST_BYTES, Sink};
 use super::subscription::{Tentative, Verb};
 use crate::large::{self, Replies};
@@ -384,9 +385,4 @@ pub(super) async fn build_batch(
         batch.set_forwardable();
     }
     (batch, slot.unwrap_or(errors::NO_KEY_SLOT))
-}
-
-fn first_slot(spec: &Spec, args: &[&[u8]]) -> Option<u16> {
-    let first = spec.keys(args).next()?;
-    args.get(first).map(|key| errors::slot(key))
 }

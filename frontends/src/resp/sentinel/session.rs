@@ -257,7 +257,7 @@ impl<'a> Session<'a> {
 
     /// Runs a subcommand of CLIENT, COMMAND or ACL.
     fn run_container(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Result<Outcome, Reply> {
-        classify::check_arity(spec, args)?;
+        classify::Command::new(spec, args).check_arity(args)?;
         let resolved = classify::resolve(spec, args).unwrap_or(spec);
         match (spec.name, resolved.short_name()) {
             ("client", name) => {

@@ -133,6 +133,7 @@ impl Mailbox {
     }
 
     /// Returns the position after the last message, if any are queued.
+    #[inline]
     pub(crate) fn end(&self) -> Option<u64> {
         self.has_messages.load(Ordering::SeqCst).then(|| {
             let queue = self.lock();

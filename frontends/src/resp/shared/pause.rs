@@ -34,6 +34,10 @@ impl PauseGate {
         self.0.receiver_count()
     }
 
+    pub(crate) fn is_active(&self) -> bool {
+        self.0.borrow().is_some_and(|pause| pause.until > Instant::now())
+    }
+
     /// Waits until a batch may run. `writes` is called only during a pause.
     pub(crate) async fn wait(&self, writes: impl Fn() -> bool) {
         let is_held = |pause: &Option<Pause>| {

@@ -34,18 +34,21 @@ impl Pushes {
         self.is_any.store(true, Ordering::Release);
     }
 
-    /// Takes the queued messages. Without any, it costs one atomic load.
-    pub(crate) fn take(&self, protocol: Protocol) -> Option<BytesMut> {
-        if !self.is_any.load(Ordering::Acquire) {
-            return None;
-        }
+    #[inline]
+    pub(crate) fn is_any(&self) -> bool {
+        self.is_any.load(Ordering::Acquire)
+    }
+
+    /// Takes the queued messages.
+    #[cold]
+    pub(crate) fn take(&self, protocol: Protocol) -> BytesMut {
         let (waiting, encoding) = &mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         self.is_any.store(false, Ordering::Release);
         if *encoding != protocol {
             waiting.clear();
             translate(&everything(), protocol, waiting);
         }
-        Some(std::mem::take(waiting))
+        std::mem::take(waiting)
     }
 }
 

@@ -280,6 +280,12 @@ impl Client {
         }
     }
 
+    /// Returns whether invalidations or messages wait to be sent.
+    #[inline]
+    pub(crate) fn has_pushes(&self) -> bool {
+        self.pushes.is_any() || self.mailbox.end().is_some()
+    }
+
     /// Ends a wait in [`Client::notified`].
     pub(super) fn notify(&self) {
         self.signal(&self.is_notified);

@@ -9,8 +9,8 @@
 //! reported. [`InFlight`] orders the report around the replies. Spurious invalidations are allowed;
 //! missed ones are not.
 //!
-//! In redirect mode tracking clients read only from the leader. A node that loses its leadership
-//! or, in forward mode, its leader would learn of changes too late, so it invalidates everything.
+//! A node that loses its leadership or its leader would learn of changes too late, so it
+//! invalidates everything.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

@@ -89,6 +89,10 @@ impl Admission {
         Self { postponed: VecDeque::new(), available_at: now, is_overloaded: false }
     }
 
+    pub(super) fn has_postponed(&self) -> bool {
+        !self.postponed.is_empty()
+    }
+
     /// Restarts the overload timeout if there is capacity.
     pub(super) fn observe(&mut self, capacity: Capacity, now: Instant) {
         if matches!(capacity, Capacity::Available) {
@@ -118,7 +122,10 @@ impl Admission {
         now: Instant,
     ) -> Option<Submission> {
         match self.apply_timeout(capacity, now) {
-            Capacity::Available if self.postponed.is_empty() => return Some(write),
+            Capacity::Available if self.postponed.is_empty() => {
+                self.available_at = now;
+                return Some(write);
+            }
             Capacity::Available | Capacity::Throttled | Capacity::Yielding => {
                 self.postponed.push_back(write);
             }

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use raftkv_storage::keyspace::memory::Reservation;
 
-use crate::node::request::{BlockedClient, Responder, Ticket};
+use crate::node::request::{BlockedClient, Ticket};
+use crate::node::responder::Responder;
 use crate::replica::RequestId;
 use crate::router::JobId;
 

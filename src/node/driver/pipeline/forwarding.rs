@@ -17,7 +17,8 @@ use super::followers::RelayedProgress;
 use super::pending::Submission;
 use super::replies::Replies;
 use crate::node::group_commit::{BatchId, GroupCommit};
-use crate::node::request::{BlockedClient, BlockingRequest, Request, Responder, Ticket};
+use crate::node::request::{BlockedClient, BlockingRequest, Request, Ticket};
+use crate::node::responder::Responder;
 use crate::replica::{Outcome, Replica, RequestId};
 use crate::router::{JobId, Output, Router};
 use crate::transport::forward::{Event, Streams};
@@ -27,7 +28,7 @@ use crate::transport::forward::{Event, Streams};
 struct RoutedBatch {
     reply: Responder,
     batch_id: BatchId,
-    permit: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 /// The router, and everything that waits for its output.
@@ -103,8 +104,11 @@ impl Forwarding {
         replica: &mut Replica,
     ) {
         let id = self.next_id();
-        self.batches.insert(id, RoutedBatch { reply, batch_id, permit });
         self.router.submit(id, batch, replica);
+        if let Some(position) = self.router.position(id) {
+            batch_id.place(&reply, position);
+        }
+        self.batches.insert(id, RoutedBatch { reply, batch_id, _permit: permit });
     }
 
     pub(super) fn block(&mut self, request: BlockingRequest, replica: &mut Replica) {
@@ -210,6 +214,10 @@ impl Forwarding {
 
 /// The router's output.
 impl Forwarding {
+    pub(super) fn has_output(&self) -> bool {
+        self.router.has_output()
+    }
+
     /// Performs output up to the next job of a local client, and returns that job. Its request has
     /// already passed group commit, which the jobs of peers enter here.
     pub(super) fn next_local_job(
@@ -263,8 +271,8 @@ impl Forwarding {
     }
 
     fn reply(&mut self, id: RequestId, outcome: Outcome, replies: &mut Replies) {
-        if let Some(RoutedBatch { reply, batch_id, permit }) = self.batches.remove(&id) {
-            replies.send(reply, outcome, batch_id, permit);
+        if let Some(RoutedBatch { reply, batch_id, .. }) = self.batches.remove(&id) {
+            replies.send(reply, outcome, batch_id);
         } else if let Some(reply) = self.blocked.remove(id) {
             reply.send(outcome);
         }

@@ -14,7 +14,8 @@ use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::memory::{Reservation, WorkingMemory};
 use tokio::time::Instant;
 
-use crate::node::request::{Request, Responder, Ticket};
+use crate::node::request::{Request, Ticket};
+use crate::node::responder::Responder;
 
 const MODERATE: usize = 0;
 const LARGE: usize = 1;

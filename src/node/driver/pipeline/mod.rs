@@ -134,16 +134,8 @@ impl Pipeline {
         arrivals: impl Iterator<Item = Request>,
         context: &mut Context<'_>,
     ) -> Vec<Control> {
-        self.admission.observe(context.capacity(), context.now);
-        self.admission.report_disk(context);
-        for _ in 0..RETRIES_MAX {
-            match self.admission.retry(context.capacity(), context.now) {
-                ControlFlow::Continue(Some(write)) => {
-                    self.pending.submit(context.replica, write, context.now);
-                }
-                ControlFlow::Continue(None) => {}
-                ControlFlow::Break(()) => break,
-            }
+        if self.admission.has_postponed() || context.disk.is_full() {
+            self.retry_postponed(context);
         }
         while let Some((request, unblock)) = self.memory.next_ready(context.now) {
             for request in std::iter::once(request).chain(unblock.map(Request::Unblock)) {
@@ -164,6 +156,20 @@ impl Pipeline {
         std::mem::take(&mut self.controls)
     }
 
+    fn retry_postponed(&mut self, context: &mut Context<'_>) {
+        self.admission.observe(context.capacity(), context.now);
+        self.admission.report_disk(context);
+        for _ in 0..RETRIES_MAX {
+            match self.admission.retry(context.capacity(), context.now) {
+                ControlFlow::Continue(Some(write)) => {
+                    self.pending.submit(context.replica, write, context.now);
+                }
+                ControlFlow::Continue(None) => {}
+                ControlFlow::Break(()) => break,
+            }
+        }
+    }
+
     /// Takes the outcomes out of `effects` and delivers them. `is_listening` means that this node
     /// has subscribers or tracking clients.
     pub(super) fn complete(
@@ -176,6 +182,9 @@ impl Pipeline {
             if let Some(job) = self.pending.notify_blocked(request) {
                 self.forwarding.notify_blocked(job, request, context.replica);
             }
+        }
+        for (request, position) in &effects.positions {
+            self.pending.place(*request, *position);
         }
         for (request, outcome) in effects.outcomes.drain(..) {
             self.pending.complete(request, outcome, &mut self.replies);
@@ -204,11 +213,13 @@ impl Pipeline {
     }
 
     fn drain_router(&mut self, context: &mut Context<'_>) {
-        while let Some(job) = self.forwarding.next_local_job(
-            &self.shared.group_commit,
-            &mut self.replies,
-            context.now,
-        ) {
+        while self.forwarding.has_output()
+            && let Some(job) = self.forwarding.next_local_job(
+                &self.shared.group_commit,
+                &mut self.replies,
+                context.now,
+            )
+        {
             self.dispatch(job, BatchId::None, context);
             self.needs_iteration = true;
         }

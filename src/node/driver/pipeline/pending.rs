@@ -3,7 +3,7 @@
 //! Clients cannot choose request ids, so the maps need no collision-resistant hash.
 
 use raftkv_frontends::{Error, Unavailable};
-use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::keyspace::command::{Batch, Position};
 use raftkv_storage::keyspace::memory::Reservation;
 use raftkv_storage::keyspace::waits::BlockedCall;
 use rustc_hash::FxHashMap;
@@ -14,7 +14,8 @@ use super::blocked::BlockedClients;
 use super::replies::Replies;
 use crate::node::driver::workers::Workers;
 use crate::node::group_commit::BatchId;
-use crate::node::request::{BlockedClient, Responder, Ticket, timeout_error};
+use crate::node::request::{BlockedClient, Ticket, timeout_error};
+use crate::node::responder::Responder;
 use crate::raft::Role;
 use crate::replica::{OffloadedReads, Outcome, Replica, RequestId};
 use crate::router::JobId;
@@ -110,10 +111,17 @@ impl PendingRequests {
         }
     }
 
+    /// Lets the clients of a batch send their next one.
+    pub(super) fn place(&self, id: RequestId, position: Position) {
+        if let Some(InFlight { reply, batch_id, .. }) = self.batches.get(&id) {
+            batch_id.place(reply, position);
+        }
+    }
+
     /// Sends an outcome to its client.
     pub(super) fn complete(&mut self, id: RequestId, outcome: Outcome, replies: &mut Replies) {
-        if let Some(InFlight { reply, batch_id, permit, .. }) = self.batches.remove(&id) {
-            replies.send(reply, outcome, batch_id, permit);
+        if let Some(InFlight { reply, batch_id, .. }) = self.batches.remove(&id) {
+            replies.send(reply, outcome, batch_id);
         } else if let Some(reply) = self.blocked.remove(id).or_else(|| self.admin.remove(&id)) {
             reply.send(outcome);
         }

@@ -1,13 +1,13 @@
 //! The replies of one event-loop iteration, which reach group commit and each I/O thread at once.
 
 use std::sync::Arc;
+use std::task::Waker;
 
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use crate::node::group_commit::BatchId;
-use crate::node::io_threads::{Delivery, ThreadIndex};
-use crate::node::request::Responder;
+use crate::node::io_threads::ThreadIndex;
+use crate::node::responder::Responder;
 use crate::node::shared::Shared;
 use crate::replica::Outcome;
 
@@ -15,7 +15,7 @@ use crate::replica::Outcome;
 pub(super) struct Replies {
     shared: Arc<Shared>,
     batches: Vec<BatchId>,
-    by_thread: Vec<Vec<Delivery>>,
+    by_thread: Vec<Vec<Waker>>,
 }
 
 impl Replies {
@@ -24,21 +24,13 @@ impl Replies {
         Self { shared, batches: Vec::new(), by_thread }
     }
 
-    /// Sends an outcome, or keeps it for [`Replies::flush`] if its client is on an I/O thread.
-    pub(super) fn send(
-        &mut self,
-        reply: Responder,
-        outcome: Outcome,
-        batch: BatchId,
-        permit: Option<OwnedSemaphorePermit>,
-    ) {
+    /// Sends an outcome. [`Replies::flush`] wakes the clients on I/O threads.
+    pub(super) fn send(&mut self, reply: Responder, outcome: Outcome, batch: BatchId) {
         self.record(batch);
-        match reply {
-            Responder::OnThread(client, ThreadIndex(index)) => {
-                self.by_thread[index].push((client, outcome, permit));
-            }
-            reply => reply.send(outcome),
-        }
+        reply.send_with(outcome, |thread, waker| match thread {
+            Some(ThreadIndex(index)) => self.by_thread[index].push(waker),
+            None => waker.wake(),
+        });
     }
 
     /// Tells group commit that a request no longer delays the next batch.

@@ -11,37 +11,33 @@
 //! A command that cannot join the batch may end it and begin another, without waiting. The ended
 //! batches are the pipeline's *steps*, which the `submitter` joins into one request.
 
+mod replies;
+
 use std::collections::VecDeque;
-use std::io;
-use std::ops::Range;
 
 use bytes::BytesMut;
-use raftkv_storage::keyspace::command::{Args, Batch, Flags, Spec, Step, StepKind};
+use raftkv_storage::keyspace::command::{Batch, Pieces, Spec, Step, StepKind};
 use raftkv_storage::keyspace::{DbIndex, Reply};
 
 use super::context::Context;
-use super::deferred::{Deferred, Kind, Replier};
-use super::executor::Executor;
-use super::gate::Gate;
-use super::recorder::{Finished, HeldLine, Recorder};
-use super::sink::Sink;
+use super::deferred::{Deferred, Kind};
+use super::recorder::{HeldLine, Recorder};
+use super::request::Call;
 use super::submitter::Submitter;
-use crate::large;
-use crate::metrics::commands::CallStatus;
 use crate::metrics::slowlog::Words;
 use crate::resp::codec::encode;
-use crate::resp::commands::classify;
-use crate::resp::errors;
 use crate::resp::options::Options;
 use crate::resp::session::Session;
-use crate::resp::shared::in_flight::Due;
 use crate::resp::shared::pubsub::PendingChange;
 
+pub(crate) use replies::Started;
+
+/// The initial capacity of a batch with several commands.
+const PIPELINE_BYTES: usize = 2 << 10;
+
 /// Commands that have been dispatched and whose replies are not yet in the sink.
-#[derive(Debug)]
-pub(crate) struct Pipeline<'a> {
-    /// The bytes that the commands were parsed from.
-    input: &'a [u8],
+#[derive(Debug, Default)]
+pub(crate) struct Pipeline {
     /// The batches before `batch`.
     steps: Vec<Step>,
     /// The number and the size of the commands in `steps`, and of the deferred ones.
@@ -55,12 +51,20 @@ pub(crate) struct Pipeline<'a> {
     batch: Batch,
     /// The most stream entries that the batch delivers.
     deliveries: usize,
+    /// Whether a follower in redirect mode forwards the batch.
+    is_forwarded: bool,
     order: Vec<ReplySource>,
     local: BytesMut,
     /// Takes the place of `local` for a direct request.
     unencoded: Option<Unencoded>,
     /// Set if a reply confirms a change of subscriptions, which the peers must learn first.
     subscription_change: Option<PendingChange>,
+    submitter: Submitter,
+    /// The sources and the bytes of `local` that are in the sink.
+    sent: usize,
+    sent_bytes: usize,
+    /// Whether the last reply of the store was that to a write.
+    is_after_write: bool,
 }
 
 /// Local replies that are not encoded, and their size in memory.
@@ -121,55 +125,18 @@ impl ReplySource {
 pub(super) struct Batched {
     /// The command or subcommand that `INFO commandstats` counts it under.
     pub(super) spec: &'static Spec,
-    /// The offset of its request in the input, for the slow log.
+    /// The offset of its request in the input, for the slow log and for a redirect.
     pub(super) start: usize,
-    /// The first key, for a MOVED redirect.
-    pub(super) key: Key,
     /// Whether CLIENT REPLY suppresses the reply.
     pub(super) is_silent: bool,
     /// Whether its keys are tracked for client-side caching.
     pub(super) is_tracked: bool,
 }
 
-/// A key's hash slot, computed only if a redirect needs it.
-#[derive(Clone, Debug)]
-pub(super) enum Key {
-    /// The key's position in the input.
-    At(Range<usize>),
-    Slot(u16),
-}
-
-impl Key {
-    /// Returns the slot. `input` is the buffer that the key was parsed from.
-    pub(super) fn slot(&self, input: &[u8]) -> u16 {
-        match self {
-            Self::At(range) => errors::slot(&input[range.clone()]),
-            Self::Slot(slot) => *slot,
-        }
-    }
-}
-
-impl<'a> Pipeline<'a> {
-    pub(crate) fn new(input: &'a [u8]) -> Self {
-        Self {
-            input,
-            steps: Vec::new(),
-            earlier_commands: 0,
-            earlier_bytes: 0,
-            may_block: false,
-            holds_lines: false,
-            batch: Batch::default(),
-            deliveries: 0,
-            order: Vec::new(),
-            local: BytesMut::new(),
-            unencoded: None,
-            subscription_change: None,
-        }
-    }
-
+impl Pipeline {
     /// Returns a pipeline for a sink that takes no encoded replies.
-    pub(super) fn collecting(input: &'a [u8]) -> Self {
-        Self { unencoded: Some(Unencoded::default()), ..Self::new(input) }
+    pub(super) fn collecting() -> Self {
+        Self { unencoded: Some(Unencoded::default()), ..Self::default() }
     }
 
     /// Returns the reply to the last command, if it is local and not encoded.
@@ -195,12 +162,8 @@ impl<'a> Pipeline<'a> {
     }
 
     fn take_batch(&mut self) -> Batch {
-        self.deliveries = 0;
+        (self.deliveries, self.is_forwarded) = (0, false);
         std::mem::take(&mut self.batch)
-    }
-
-    pub(crate) fn input(&self) -> &'a [u8] {
-        self.input
     }
 
     /// Returns the size of the local replies.
@@ -236,28 +199,38 @@ impl<'a> Pipeline<'a> {
 
     /// Returns whether a follower in redirect mode forwards the batch.
     pub(super) fn is_forwarded(&self) -> bool {
-        self.batch.is_forwardable()
+        self.is_forwarded
     }
 
     /// Sets where and as which user the next command runs.
     pub(super) fn set_target(&mut self, session: &Session, is_forwarded: bool) {
         session.login.attach_caller(&mut self.batch);
         self.batch.select(session.db);
+        self.is_forwarded = is_forwarded;
         if is_forwarded {
             self.batch.set_forwardable();
         }
     }
 
-    /// Adds a data command to the batch.
-    pub(super) async fn add_command(
-        &mut self,
+    /// Adds a data command to the batch. The caller must copy the `Pieces` of a large one.
+    #[inline]
+    pub(super) fn add_command<'a>(
+        &'a mut self,
         spec: &'static Spec,
-        args: &[&[u8]],
+        args: &'a [&'a [u8]],
         batched: Batched,
-    ) {
-        large::push(self.batch.push_in_pieces(spec, args)).await;
+        bytes: usize,
+    ) -> Option<Pieces<'a>> {
         self.deliveries += spec.deliveries(args);
         self.order.push(ReplySource::Store(batched));
+        if bytes > Pieces::BYTES {
+            return Some(self.batch.push_in_pieces(spec, args));
+        }
+        if self.batch.len() == 1 && self.steps.is_empty() {
+            self.batch.reserve(PIPELINE_BYTES);
+        }
+        self.batch.push(spec, args);
+        None
     }
 
     /// Makes the batch a step, unless it is empty. Returns the position of the next step.
@@ -311,17 +284,11 @@ impl<'a> Pipeline<'a> {
 
     /// Shows a command to the MONITOR clients, after the earlier ones of this connection.
     #[inline]
-    pub(super) fn show(
-        &mut self,
-        context: Context<'_>,
-        db: DbIndex,
-        spec: &'static Spec,
-        words: &[&[u8]],
-    ) {
+    pub(super) fn show(&mut self, context: Context<'_>, db: DbIndex, call: &Call<'_>) {
         if !context.shared.metrics.monitors.is_on() {
             return;
         }
-        let spec = classify::resolve(spec, &words[1..]).unwrap_or(spec);
+        let (spec, words) = (call.command.resolved, call.args);
         if self.holds_lines {
             self.order.push(ReplySource::Monitor(Box::new(HeldLine::new(db, spec, words))));
         } else {
@@ -370,138 +337,4 @@ impl<'a> Pipeline<'a> {
             _ => self.order.push(ReplySource::Local(length)),
         }
     }
-
-    /// Executes the batches and writes all replies to the sink. Leaves the pipeline empty.
-    /// For a direct request it also fails if the batch does.
-    pub(super) async fn execute(
-        &mut self,
-        context: Context<'_>,
-        session: &mut Session,
-        gate: &mut Gate<'_>,
-        executor: &mut Executor<'_>,
-        sink: &mut impl Sink,
-    ) -> io::Result<()> {
-        if let Some(_change) = self.subscription_change.take() {
-            Box::pin(context.shared.directory.synced()).await;
-        }
-        let (steps, batch) = (std::mem::take(&mut self.steps), self.take_batch());
-        (self.earlier_commands, self.earlier_bytes, self.holds_lines) = (0, 0, false);
-        let may_block = std::mem::take(&mut self.may_block);
-        let mut submitter = Submitter::new(steps, batch, session.transaction.deferred_watch.take());
-        let (mut offset, mut due) = (0, Due::Now);
-        let mut unencoded = self.unencoded.as_mut().map(std::mem::take);
-        for (position, source) in self.order.iter().enumerate() {
-            // A direct request ends with the request that has failed. Nothing later has run.
-            if executor.halt().is_some()
-                && !submitter.has_failed_commands()
-                && matches!(source, ReplySource::Store(_) | ReplySource::Deferred(_))
-            {
-                break;
-            }
-            if source.awaits(&submitter) {
-                if session.caching.is_on() {
-                    Box::pin(self.track(context, position, &submitter)).await;
-                }
-                submitter.submit(session, executor, sink).await;
-                self.record(context, position, &submitter);
-                due = Due::Now;
-            }
-            match source {
-                ReplySource::Store(Batched { spec, key, is_silent, .. }) => {
-                    send_invalidations(context, session, sink, due);
-                    due = if spec.is_write() { Due::AfterWrite } else { Due::Now };
-                    let reply = submitter
-                        .take()
-                        .unwrap_or_else(|error| executor.error_reply(error, key.slot(self.input)));
-                    context.shared.stats.note_reply(&reply);
-                    sink.send(reply, session.protocol, *is_silent).await?;
-                }
-                ReplySource::Deferred(deferred) => {
-                    send_invalidations(context, session, sink, due);
-                    due = if deferred.may_write() { Due::AfterWrite } else { Due::Now };
-                    let (submitter, gate) =
-                        (&mut submitter, Some(&mut *gate).filter(|_| may_block));
-                    let replier = Replier { context, session, gate, executor, submitter, sink };
-                    Box::pin(replier.reply(deferred)).await?;
-                }
-                ReplySource::Monitor(line) => line.show(Recorder(context)),
-                ReplySource::Messages(end) => sink.send_messages(*end, session.protocol).await?,
-                ReplySource::Unencoded => {
-                    let reply = unencoded.as_mut().and_then(|local| local.replies.pop_front());
-                    sink.send(reply.expect("it was added"), session.protocol, false).await?;
-                }
-                ReplySource::Local(length) => {
-                    sink.send_encoded(&self.local[offset..offset + length]).await?;
-                    offset += length;
-                }
-            }
-        }
-        let is_done = submitter.is_done() || executor.halt().is_some();
-        assert!(is_done, "every batched command must have been replied to");
-        sink.release_replies().await;
-        if self.order.iter().any(|source| matches!(source, ReplySource::Deferred(_))) {
-            session.publish(context.client);
-        }
-        self.order.clear();
-        self.local.clear();
-        context.finish_tracking(session);
-        sink.send_pushes(session.protocol).await?;
-        executor.halt().map_or(Ok(()), |_| Err(io::ErrorKind::Interrupted.into()))
-    }
-
-    /// Tracks the keys of the next request, whose first command is at `position`. This must not be
-    /// done earlier: a previous request could invalidate the keys before they are read.
-    async fn track(&self, context: Context<'_>, position: usize, submitter: &Submitter) {
-        let (tracking, client) = (&context.shared.tracking, context.client.id);
-        tracking.finish(client);
-        let batches = submitter.next_batches();
-        let (mut flags, count) = (Vec::new(), batches.iter().map(|batch| batch.len()).sum());
-        for source in &self.order[position..] {
-            if flags.len() >= count {
-                break;
-            }
-            source.list_tracked(&mut flags);
-        }
-        let (mut flags, mut args) = (flags.into_iter(), Args::default());
-        for batch in batches {
-            for mut commands in batch.commands() {
-                while let Ok(Some(spec)) = commands.next(&mut args) {
-                    let is_tracked = flags.next().expect("every command has a reply source");
-                    if !spec.flags.contains(Flags::INTERNAL) {
-                        tracking.begin(client, spec, args.from(0), is_tracked).await;
-                    }
-                }
-            }
-        }
-    }
-
-    /// Records the batched commands from `position` on that the store has just answered or failed.
-    fn record(&self, context: Context<'_>, position: usize, submitter: &Submitter) {
-        let result = submitter.result();
-        let answered = result.map_or(usize::MAX, <[Reply]>::len);
-        let sources = self.order[position..].iter().scan(0, |next, source| {
-            let at = *next;
-            *next += source.store_replies();
-            (at < answered).then_some((source, at))
-        });
-        let batched = sources.filter_map(|(source, at)| match source {
-            ReplySource::Store(batched) => Some((batched, at)),
-            _ => None,
-        });
-        let count = result.map_or_else(|_| batched.clone().count(), <[Reply]>::len);
-        let commands = batched.map(|(batched, at)| Finished {
-            spec: batched.spec,
-            status: result.map_or_else(CallStatus::of_error, |all| CallStatus::of(&all[at])),
-            request: &self.input[batched.start..],
-        });
-        Recorder(context).record_batch(submitter.submitted(), count, commands);
-    }
-}
-
-/// Writes the invalidations that precede a reply of the store.
-fn send_invalidations(context: Context<'_>, session: &Session, sink: &mut impl Sink, due: Due) {
-    if due != Due::Now {
-        context.release_invalidations(session, due);
-    }
-    sink.send_invalidations(session.protocol);
 }

@@ -1,0 +1,116 @@
+//! Reply slots: a reusable channel for the outcome of one batch at a time.
+
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::command::Position;
+use raftkv_storage::outcome::{Error, Unavailable};
+
+type Outcome = Result<Vec<Reply>, Error>;
+
+#[derive(Debug, Default)]
+struct State {
+    /// The outcome, and when the store had it.
+    outcome: Option<(Outcome, Instant)>,
+    /// The position, and the earliest time at which another batch should follow it.
+    position: Option<(Position, Instant)>,
+    wants_position: bool,
+    is_closed: bool,
+    client: Option<Waker>,
+    store: Option<Waker>,
+}
+
+/// The client's end. Dropping it tells the store that the outcome is not needed.
+#[derive(Debug, Default)]
+pub struct Slot(Arc<Mutex<State>>);
+
+impl Slot {
+    /// Returns the store's end for a new batch. The last outcome must have been taken.
+    #[inline]
+    #[must_use]
+    pub fn sender(&self, has_writes: bool) -> SlotSender {
+        SlotSender { state: Arc::clone(&self.0), has_writes, is_done: false }
+    }
+
+    /// Takes the outcome, and the time at which the store had it.
+    #[inline]
+    pub fn poll(&self, context: &Context<'_>) -> Poll<(Outcome, Instant)> {
+        let mut state = self.0.lock();
+        let Some(outcome) = state.outcome.take() else {
+            state.client = Some(context.waker().clone());
+            return Poll::Pending;
+        };
+        (state.position, state.wants_position) = (None, false);
+        Poll::Ready(outcome)
+    }
+
+    /// Returns the arguments of [`SlotSender::place`].
+    pub(crate) fn poll_position(&self, context: &Context<'_>) -> Poll<(Position, Instant)> {
+        let mut state = self.0.lock();
+        (state.client, state.wants_position) = (Some(context.waker().clone()), true);
+        state.position.map_or(Poll::Pending, Poll::Ready)
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        let mut state = self.0.lock();
+        (state.is_closed, state.client) = (true, None);
+        state.store.take().into_iter().for_each(Waker::wake);
+    }
+}
+
+/// The store's end. If it is dropped unused, the outcome of a write is unknown.
+#[derive(Debug)]
+pub struct SlotSender {
+    state: Arc<Mutex<State>>,
+    has_writes: bool,
+    is_done: bool,
+}
+
+impl SlotSender {
+    /// Lets the client's next batch follow this one, from a time on.
+    #[inline]
+    pub fn place(&self, position: Position, from: Instant) {
+        let mut state = self.state.lock();
+        state.position = Some((position, from));
+        state.client.iter().filter(|_| state.wants_position).for_each(Waker::wake_by_ref);
+    }
+
+    /// Stores the outcome. Returns the client's waker, which the caller must wake.
+    #[inline]
+    #[must_use]
+    pub fn send(mut self, outcome: Outcome, now: Instant) -> Option<Waker> {
+        self.finish(outcome, now)
+    }
+
+    /// Returns whether the client has left. If not, its leaving wakes `waker`.
+    #[must_use]
+    pub fn is_closed(&self, waker: &Waker) -> bool {
+        let mut state = self.state.lock();
+        state.store = Some(waker.clone());
+        state.is_closed
+    }
+
+    #[inline]
+    fn finish(&mut self, outcome: Outcome, now: Instant) -> Option<Waker> {
+        self.is_done = true;
+        let mut state = self.state.lock();
+        (state.outcome, state.store) = (Some((outcome, now)), None);
+        state.client.take()
+    }
+}
+
+impl Drop for SlotSender {
+    #[inline]
+    fn drop(&mut self) {
+        if !self.is_done {
+            let stopping = Error::Unavailable(Unavailable::Stopping);
+            let error = if self.has_writes { Error::Unknown } else { stopping };
+            self.finish(Err(error), Instant::now()).into_iter().for_each(Waker::wake);
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! A connection's batches in flight.
+//!
+//! A batch starts once the store has given the previous one a [`Position`]. The store runs them in
+//! that order. The first error covers all batches behind it, so that none overtakes a command that
+//! the client will send again.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::pin;
+use std::task::{self, Poll, ready};
+use std::time::Instant;
+
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::command::Position;
+use raftkv_storage::keyspace::memory::Reservation;
+use raftkv_storage::outcome::Error;
+use tokio::time::sleep_until;
+
+use super::{Connection, Part, Stop};
+use crate::resp::dispatch::sink::Sink;
+
+/// The most batches in flight. Together they have no more commands than one may have.
+const BATCHES_MAX: usize = 32;
+
+/// The outcome of a batch, and when the store had it.
+type Ended = (Result<Vec<Reply>, Error>, Instant);
+
+impl Connection<'_> {
+    /// Starts the open part's batch, if that needs no wait.
+    pub(super) fn start(&mut self, predecessor: Option<Position>) -> bool {
+        let Some(part) = self.open.as_mut().filter(|it| it.pipeline.single_batch().is_some())
+        else {
+            return false;
+        };
+        let (Part { pipeline, slot, uncounted, .. }, now) = (&mut **part, Instant::now());
+        self.dispatcher.end_requests(std::mem::take(uncounted), now);
+        let Some(started) = self.dispatcher.try_start(pipeline, slot, predecessor, now) else {
+            return false;
+        };
+        self.in_flight.push_back((self.open.take().expect("it has just started"), started));
+        true
+    }
+
+    /// Waits for the outcome of the oldest batch, and starts further ones meanwhile.
+    pub(super) fn poll_in_flight(&mut self, context: &mut task::Context<'_>) -> Poll<Ended> {
+        let ended = self.in_flight[0].0.slot.poll(context);
+        if ended.is_pending() {
+            // Other tasks run before the next poll.
+            *self.socket.work_bytes() = 0;
+            if self.socket.poll_more(context) {
+                self.note_input();
+            }
+            // Another thread may have killed the client before it sent these requests.
+            if self.has_requests() && !self.context.client.is_killed() {
+                let _ = self.poll_next_batch(context);
+            }
+        }
+        ended
+    }
+
+    /// Dispatches new requests, and starts their batch when it is due. If that is not possible, it
+    /// runs after the batches in flight.
+    fn poll_next_batch(&mut self, context: &mut task::Context<'_>) -> Poll<()> {
+        self.dispatch_ready();
+        if matches!(self.stop, Stop::More) {
+            // The first poll of a yield schedules the next turn.
+            return pin!(tokio::task::yield_now()).poll(context);
+        }
+        let earlier: usize = self.in_flight.iter().map(|(_, started)| started.commands).sum();
+        let commands = self.open.as_ref().and_then(|open| open.pipeline.single_batch());
+        let fits = commands
+            .is_some_and(|it| earlier + it <= self.context.shared.options.max_batch_commands);
+        // Commands before a request that has to wait would only prolong that wait.
+        if fits && matches!(self.stop, Stop::End) && self.in_flight.len() < BATCHES_MAX {
+            let (last, _) = self.in_flight.back().expect("a batch is in flight");
+            let (position, from) = ready!(last.slot.poll_position(context));
+            if from > Instant::now() {
+                ready!(
+                    self.timer.insert(Box::pin(sleep_until(from.into()))).as_mut().poll(context)
+                );
+            }
+            self.timer = None;
+            self.start(Some(position));
+        }
+        Poll::Pending
+    }
+
+    /// Sends the replies of the oldest batch.
+    pub(super) async fn reply(&mut self, mut ended: Ended) -> io::Result<()> {
+        if let Err(error) = ended.0 {
+            ended.0 = Err(Box::pin(self.covering_error(error)).await);
+        }
+        let (error, at) = (ended.0.as_ref().err().cloned(), ended.1);
+        let input_bytes = self.socket.input().0.len();
+        while let Some((mut part, started)) = self.in_flight.pop_front() {
+            let held =
+                self.dispatcher.accept(&mut part.pipeline, self.socket.input().0, started, ended);
+            self.socket.hold_replies(held.or_else(|| self.last_reservation()));
+            if !self.dispatcher.send_ready(&mut part.pipeline, &mut self.socket) {
+                Box::pin(self.execute(&mut part.pipeline)).await?;
+            }
+            self.socket.consume(std::mem::take(&mut part.bytes));
+            self.open.get_or_insert(part);
+            let Some(error) = &error else { break };
+            ended = (Err(error.clone()), at);
+        }
+        self.socket.hold_replies(self.last_reservation());
+        if self.in_flight.is_empty() {
+            self.in_flight.shrink_to(1);
+            self.timer = None;
+            if self.dispatcher.is_refusing() {
+                // The end of the refused pipeline must be found before its replies are flushed.
+                self.refused.get_or_insert((tokio::time::Instant::now(), input_bytes));
+                self.note_input();
+                return Ok(());
+            }
+        }
+        self.socket.flush().await?;
+        self.socket.shrink();
+        Ok(())
+    }
+
+    /// Only the last batch can hold working memory. A client that reads nothing must not keep it.
+    fn last_reservation(&self) -> Option<Reservation> {
+        self.in_flight.back()?.1.reservation.clone()
+    }
+
+    /// Returns the error for all batches in flight, given that of the oldest. It is unknown if any
+    /// of them may have written.
+    async fn covering_error(&mut self, mut error: Error) -> Error {
+        for (part, started) in self.in_flight.iter().skip(1) {
+            let (outcome, _) = poll_fn(|context| part.slot.poll(context)).await;
+            if started.has_writes && matches!(outcome, Ok(_) | Err(Error::Unknown)) {
+                error = Error::Unknown;
+            }
+        }
+        self.dispatcher.redirect(&mut self.socket, error).await
+    }
+}

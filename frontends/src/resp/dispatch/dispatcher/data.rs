@@ -1,0 +1,239 @@
+//! Data commands: adds them to the pipeline's batch, and starts that batch.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use raftkv_storage::keyspace::command::{Flags, Pieces, Position, Spec};
+use raftkv_storage::keyspace::memory::Reservation;
+use raftkv_storage::keyspace::{FeatureLevel, Reply, waits};
+use raftkv_storage::outcome::Error;
+
+use super::{CallFlags, Dispatcher, Flow};
+use crate::backend::Slot;
+use crate::large;
+use crate::metrics::commands::CallStatus;
+use crate::resp::commands::classify::Command;
+use crate::resp::commands::scripting;
+use crate::resp::dispatch::blocking::{self, BlockingCall};
+use crate::resp::dispatch::deferred::Kind;
+use crate::resp::dispatch::pipeline::{Batched, Pipeline, Started};
+use crate::resp::dispatch::request::{self, Call};
+use crate::resp::dispatch::sink::Sink;
+use crate::resp::dispatch::{follower, joiner};
+
+impl Dispatcher<'_> {
+    /// Adds a data command to the batch, if it passes all checks without a wait. Otherwise returns
+    /// false, and leaves the call to [`Dispatcher::dispatch`].
+    #[inline]
+    pub(crate) fn try_add(&mut self, pipeline: &mut Pipeline, call: &Call<'_>) -> bool {
+        let (Command { spec, is_local, .. }, args) = (call.command, &call.args[1..]);
+        let (shared, is_open) = (self.context.shared, self.executor.is_open());
+        let is_valid = !is_local
+            && self.session.transaction.queued().is_none()
+            && self.login_deadline().is_none()
+            && self.gate.admit(&mut self.session)
+            && call.command.check_arity(args).is_ok()
+            && self.gate.permits(&self.session, spec, args)
+            && request::check(shared, &self.session, call).is_ok()
+            && spec.validate(args).is_ok();
+        if !is_valid {
+            return false;
+        }
+        let (effective, bytes) = (spec.in_effect(args), call.size());
+        let is_forwarded = !is_open && follower::forwards(self.context, spec);
+        let level = required_level(spec, args);
+        let is_ready = (is_open || self.serves_as_follower(call))
+            && (level == FeatureLevel::V1 || level <= shared.backend.store.feature_level())
+            && !self.executor.must_poll(spec)
+            && spec.block_timeout_ms(args).is_none()
+            && !runs_alone(effective, args)
+            && bytes <= Pieces::BYTES
+            && (!pipeline.has_batch()
+                || self.fits(pipeline, bytes, is_forwarded) && pipeline.can_add(effective, args));
+        if is_ready {
+            let flags = self.begin_call(spec);
+            let batched = self.announce(pipeline, call, flags, is_forwarded);
+            pipeline.add_command(effective, args, batched, bytes);
+        }
+        is_ready
+    }
+
+    /// As [`Dispatcher::try_add`], but waits for a leader, the feature level or the pending batch.
+    pub(super) async fn data_command(
+        &mut self,
+        sink: &mut impl Sink,
+        pipeline: &mut Pipeline,
+        call: &Call<'_>,
+        flags: CallFlags,
+    ) -> io::Result<Flow> {
+        let (Command { spec, resolved, .. }, args) = (call.command, &call.args[1..]);
+        if self.executor.will_wait_for_leader() && !self.executor.has_key() {
+            self.execute(sink, pipeline, call.input).await?;
+        }
+        let refusal = self.executor.leadership_error(sink).await;
+        let is_forwarded = refusal.is_some() && follower::forwards(self.context, spec);
+        if let Some(error) = refusal.filter(|_| !self.serves_as_follower(call)) {
+            return Box::pin(self.refuse(sink, pipeline, call, error, flags.is_silent)).await;
+        }
+        // Invalid options cost no log entry, and are reported even without a quorum.
+        let early = match (spec.validate(args), scripting::without_libraries(resolved, args)) {
+            (Err(error), _) => Some(error),
+            (_, Some(reply)) => self.executor.level_error(FeatureLevel::V3).await.and(Some(reply)),
+            (_, None) => self.check_level(spec, args).await.err(),
+        };
+        if let Some(reply) = early {
+            self.finish_local(pipeline, call, CallStatus::of(&reply), Duration::ZERO);
+            self.queue_reply(pipeline, reply, flags.is_silent);
+            return Ok(Flow::Continue);
+        }
+        if let Some(timeout_ms) = spec.block_timeout_ms(args) {
+            return self.blocking_command(sink, pipeline, call, timeout_ms, flags).await;
+        }
+        let (spec, bytes) = (spec.in_effect(args), call.size());
+        let is_alone = runs_alone(spec, args);
+        // SCRIPT KILL must not wait for the script thread, which runs joined batches. And the
+        // leader cannot take a heavy command out of a WATCH block.
+        let cannot_join = resolved.flags.contains(Flags::ALLOW_BUSY)
+            || spec.is_heavy() && self.session.transaction.deferred_watch.is_some();
+        let is_joinable = !(is_alone && cannot_join);
+        if pipeline.has_batch() {
+            let fits = self.fits(pipeline, bytes, is_forwarded);
+            if !fits || is_alone || !pipeline.can_add(spec, args) {
+                self.end_batch(sink, pipeline, call, fits && is_joinable).await?;
+            }
+        }
+        let batched = self.announce(pipeline, call, flags, is_forwarded);
+        if let Some(pieces) = pipeline.add_command(spec, args, batched, bytes) {
+            large::push(pieces).await;
+        }
+        if is_alone {
+            self.end_batch(sink, pipeline, call, is_joinable).await?;
+        }
+        Ok(Flow::Continue)
+    }
+
+    #[inline]
+    fn fits(&self, pipeline: &Pipeline, bytes: usize, is_forwarded: bool) -> bool {
+        pipeline.is_forwarded() == is_forwarded
+            && pipeline.has_capacity(1, bytes, &self.context.shared.options)
+    }
+
+    /// Prepares the batch for a command, and shows that to monitors.
+    #[inline]
+    fn announce(
+        &self,
+        pipeline: &mut Pipeline,
+        call: &Call<'_>,
+        CallFlags { is_silent, is_tracked }: CallFlags,
+        is_forwarded: bool,
+    ) -> Batched {
+        let Self { context, session, .. } = self;
+        if call.command.spec.is_scripting()
+            && session.login.caller().is_some_and(|it| !it.user().is_unrestricted())
+        {
+            // ACL LOG shows the client if the script is denied a call.
+            session.publish(context.client);
+        }
+        pipeline.set_target(session, is_forwarded);
+        pipeline.show(*context, session.db, call);
+        Batched { spec: call.command.resolved, start: call.start, is_silent, is_tracked }
+    }
+
+    /// Makes the pending batch a step if it may be joined with the next, and otherwise executes it.
+    async fn end_batch(
+        &mut self,
+        sink: &mut impl Sink,
+        pipeline: &mut Pipeline,
+        call: &Call<'_>,
+        is_joinable: bool,
+    ) -> io::Result<()> {
+        if is_joinable && joiner::can_join(&self.executor, pipeline) {
+            pipeline.end_batch();
+            return Ok(());
+        }
+        self.execute(sink, pipeline, call.input).await
+    }
+
+    async fn blocking_command(
+        &mut self,
+        sink: &mut impl Sink,
+        pipeline: &mut Pipeline,
+        call: &Call<'_>,
+        timeout_ms: u64,
+        CallFlags { is_silent, is_tracked }: CallFlags,
+    ) -> io::Result<Flow> {
+        let (spec, args, db) = (call.command.spec, &call.args[1..], self.session.db);
+        let slot = call.slot();
+        let kind = Kind::Blocking { timeout_ms, is_tracked };
+        if self.joiner(pipeline, call).defer_blocking(kind, slot, is_silent) {
+            return Ok(Flow::Continue);
+        }
+        self.execute(sink, pipeline, call.input).await?;
+        let (words, call) = (call.words(spec), waits::Call::new(spec, args));
+        self.recorder().show(db, words);
+        let call = BlockingCall { words, call, timeout_ms, slot, is_tracked };
+        let Self { context, session, executor, .. } = self;
+        let reply = blocking::run(*context, session, executor, sink, call).await?;
+        let Some(reply) = reply else { return Ok(Flow::Close) };
+        let flow = self.send_reply(sink, reply, is_silent).await;
+        sink.release_replies().await;
+        flow
+    }
+}
+
+/// Batches that run while the connection goes on reading.
+impl Dispatcher<'_> {
+    /// See [`Pipeline::try_start`]. Pushes are ordered around the replies of only one batch.
+    #[inline]
+    pub(crate) fn try_start(
+        &mut self,
+        pipeline: &mut Pipeline,
+        slot: &Slot,
+        predecessor: Option<Position>,
+        now: Instant,
+    ) -> Option<Started> {
+        if self.session.caching.is_on() || self.session.is_subscribed {
+            return None;
+        }
+        pipeline.try_start(&mut self.executor, slot, predecessor, now)
+    }
+
+    /// See [`Pipeline::accept`].
+    #[inline]
+    pub(crate) fn accept(
+        &self,
+        pipeline: &mut Pipeline,
+        input: &[u8],
+        started: Started,
+        outcome: (Result<Vec<Reply>, Error>, Instant),
+    ) -> Option<Reservation> {
+        pipeline.accept((self.context, &self.session), input, started, outcome)
+    }
+
+    /// See [`Pipeline::send_ready`].
+    #[inline]
+    pub(crate) fn send_ready(&self, pipeline: &mut Pipeline, sink: &mut impl Sink) -> bool {
+        pipeline.send_ready(self.context, &self.session, sink)
+    }
+
+    /// Turns the lack of a leader into a redirect, if one is elected in time.
+    pub(crate) async fn redirect(&mut self, sink: &mut impl Sink, error: Error) -> Error {
+        let Err(error) = self
+            .executor
+            .redirect_after_election::<std::convert::Infallible>(sink, Err(error))
+            .await;
+        error
+    }
+}
+
+/// Below this level, a data command may get its reply from the frontend.
+#[inline]
+fn required_level(spec: &Spec, args: &[&[u8]]) -> FeatureLevel {
+    let level = spec.required_level(args);
+    if spec.is_scripting() { level.max(FeatureLevel::V3) } else { level }
+}
+
+#[inline]
+fn runs_alone(spec: &Spec, args: &[&[u8]]) -> bool {
+    spec.is_heavy() || spec.is_alone() && spec.runs_alone(args)
+}

@@ -1,0 +1,301 @@
+//! Runs a pipeline: submits its batches, and writes its replies in request order.
+
+use std::io;
+use std::time::Instant;
+
+use bytes::BytesMut;
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::command::{Args, Batch, Flags, Position};
+use raftkv_storage::keyspace::memory::Reservation;
+use raftkv_storage::outcome::Error;
+
+use super::{Batched, Pipeline, ReplySource};
+use crate::backend::Slot;
+use crate::large;
+use crate::metrics::commands::CallStatus;
+use crate::resp::dispatch::context::Context;
+use crate::resp::dispatch::deferred::Replier;
+use crate::resp::dispatch::executor::Executor;
+use crate::resp::dispatch::gate::Gate;
+use crate::resp::dispatch::recorder::{Finished, Recorder, Submitted};
+use crate::resp::dispatch::request::{first_slot, reparse};
+use crate::resp::dispatch::sink::Sink;
+use crate::resp::dispatch::submitter::remainder;
+use crate::resp::errors;
+use crate::resp::session::Session;
+use crate::resp::shared::in_flight::Due;
+
+/// An idle connection keeps the capacity for so many commands.
+const KEPT_COMMANDS_MAX: usize = 16;
+
+/// A pipeline's batch, while the store has it.
+#[derive(Debug)]
+pub(crate) struct Started {
+    at: Instant,
+    pub(crate) commands: usize,
+    pub(crate) has_writes: bool,
+    pub(crate) reservation: Option<Reservation>,
+    /// See [`Batch::divisible`].
+    copy: Option<Box<Batch>>,
+}
+
+impl Pipeline {
+    /// Returns the number of commands, if there is just one batch and no deferred command.
+    pub(crate) fn single_batch(&self) -> Option<usize> {
+        let is_single = self.earlier_commands == 0 && self.subscription_change.is_none();
+        Some(self.batch.len()).filter(|commands| is_single && *commands > 0)
+    }
+
+    /// Submits the single batch behind a predecessor, if that needs no wait. Its outcome must be
+    /// passed to [`Pipeline::accept`].
+    #[inline]
+    pub(in crate::resp::dispatch) fn try_start(
+        &mut self,
+        executor: &mut Executor<'_>,
+        slot: &Slot,
+        predecessor: Option<Position>,
+        at: Instant,
+    ) -> Option<Started> {
+        let (commands, batch) = (self.single_batch()?, &mut self.batch);
+        let reservation = executor.prepare(batch);
+        if predecessor.is_some_and(|position| !batch.can_follow(position)) {
+            return None;
+        }
+        // Dispatch has already redirected the commands that a follower must not serve.
+        batch.allow_follower_read();
+        let (has_writes, copy) = (batch.has_writes(), batch.divisible().map(Box::new));
+        batch.follow(predecessor);
+        if !executor.try_start(batch, slot, at) {
+            batch.follow(None);
+            return None;
+        }
+        (self.deliveries, self.is_forwarded) = (0, false);
+        Some(Started { at, commands, has_writes, reservation, copy })
+    }
+
+    /// Takes the outcome of a started batch. Returns the working memory that its replies hold.
+    #[inline]
+    pub(in crate::resp::dispatch) fn accept(
+        &mut self,
+        (context, session): (Context<'_>, &Session),
+        input: &[u8],
+        started: Started,
+        (outcome, ended): (Result<Vec<Reply>, Error>, Instant),
+    ) -> Option<Reservation> {
+        let Started { at, commands, has_writes, reservation, copy } = started;
+        if let Ok(replies) = &outcome
+            && replies.len() != commands
+        {
+            self.batch = remainder(copy.map(|batch| *batch), replies.len());
+        }
+        let held = reservation.inspect(|it| it.hold(outcome.as_deref().unwrap_or_default()));
+        let (duration, is_read) = (ended.duration_since(at), !has_writes && outcome.is_ok());
+        self.submitter.accept(
+            session,
+            outcome,
+            Submitted { duration, is_read, ..Submitted::default() },
+        );
+        self.record(context, input);
+        held.filter(|it| !it.is_empty())
+    }
+
+    /// Writes the replies that need no wait. Returns true if that has left the pipeline empty.
+    pub(in crate::resp::dispatch) fn send_ready(
+        &mut self,
+        context: Context<'_>,
+        session: &Session,
+        sink: &mut impl Sink,
+    ) -> bool {
+        while !sink.is_full() {
+            match self.order.get(self.sent) {
+                Some(&ReplySource::Store(Batched { spec, is_silent, .. })) => {
+                    let Some(reply) = self.submitter.try_take() else { break };
+                    self.send_invalidations(context, session, sink, spec.is_write());
+                    context.shared.stats.note_reply(&reply);
+                    if is_silent {
+                        large::discard(reply)
+                    } else {
+                        sink.put(reply, session.protocol)
+                    }
+                }
+                Some(ReplySource::Local(length)) => {
+                    sink.put_encoded(&self.local[self.sent_bytes..][..*length]);
+                    self.sent_bytes += length;
+                }
+                Some(ReplySource::Unencoded) => {
+                    let reply = self.unencoded.as_mut().and_then(|local| local.replies.pop_front());
+                    sink.put(reply.expect("it was added"), session.protocol);
+                }
+                Some(ReplySource::Monitor(line)) => line.show(Recorder(context)),
+                Some(ReplySource::Deferred(_) | ReplySource::Messages(_)) => break,
+                None => {
+                    self.clear();
+                    return true;
+                }
+            }
+            self.sent += 1;
+        }
+        false
+    }
+
+    /// Executes the batches and writes all replies to the sink. Leaves the pipeline empty.
+    /// For a direct request it also fails if the batch does.
+    pub(in crate::resp::dispatch) async fn execute(
+        &mut self,
+        (context, input): (Context<'_>, &[u8]),
+        session: &mut Session,
+        gate: &mut Gate<'_>,
+        executor: &mut Executor<'_>,
+        sink: &mut impl Sink,
+    ) -> io::Result<()> {
+        if let Some(_change) = self.subscription_change.take() {
+            Box::pin(context.shared.directory.synced()).await;
+        }
+        self.end_batch();
+        self.submitter
+            .load(std::mem::take(&mut self.steps), session.transaction.deferred_watch.take());
+        (self.earlier_commands, self.earlier_bytes, self.holds_lines) = (0, 0, false);
+        let may_block = std::mem::take(&mut self.may_block);
+        let has_deferred = self.order.iter().any(|it| matches!(it, ReplySource::Deferred(_)));
+        while !self.send_ready(context, session, sink) {
+            if sink.is_full() {
+                sink.make_room().await?;
+            } else if executor.halt().is_some() && !self.submitter.has_failed_commands() {
+                // A direct request ends with the request that has failed. Nothing later has run.
+                self.clear();
+            } else if self.order[self.sent].awaits(&self.submitter) {
+                if session.caching.is_on() {
+                    Box::pin(self.track(context)).await;
+                }
+                self.submitter.submit(session, executor, sink).await;
+                self.record(context, input);
+                self.is_after_write = false;
+            } else {
+                let gate = Some(&mut *gate).filter(|_| may_block);
+                Box::pin(self.complete_next((context, input), session, gate, executor, sink))
+                    .await?;
+            }
+        }
+        let is_done = std::mem::take(&mut self.submitter).is_done() || executor.halt().is_some();
+        assert!(is_done, "every batched command must have been replied to");
+        sink.release_replies().await;
+        if has_deferred {
+            session.publish(context.client);
+        }
+        context.finish_tracking(session);
+        sink.send_pushes(session.protocol).await?;
+        executor.halt().map_or(Ok(()), |_| Err(io::ErrorKind::Interrupted.into()))
+    }
+
+    /// Writes the reply to a deferred or failed command, or the messages that are due.
+    async fn complete_next(
+        &mut self,
+        (context, input): (Context<'_>, &[u8]),
+        session: &mut Session,
+        gate: Option<&mut Gate<'_>>,
+        executor: &mut Executor<'_>,
+        sink: &mut impl Sink,
+    ) -> io::Result<()> {
+        let source = std::mem::replace(&mut self.order[self.sent], ReplySource::Local(0));
+        self.sent += 1;
+        match source {
+            ReplySource::Store(Batched { spec, start, is_silent, .. }) => {
+                self.send_invalidations(context, session, sink, spec.is_write());
+                let slot = reparse(&input[start..], usize::MAX, |words, _| {
+                    first_slot(spec, words.get(1..)?)
+                });
+                let slot = slot.unwrap_or(errors::NO_KEY_SLOT);
+                let reply =
+                    self.submitter.take().unwrap_or_else(|error| executor.error_reply(error, slot));
+                context.shared.stats.note_reply(&reply);
+                sink.send(reply, session.protocol, is_silent).await
+            }
+            ReplySource::Deferred(deferred) => {
+                self.send_invalidations(context, session, sink, deferred.may_write());
+                let submitter = &mut self.submitter;
+                Replier { context, session, gate, executor, submitter, sink }.reply(&deferred).await
+            }
+            ReplySource::Messages(end) => sink.send_messages(end, session.protocol).await,
+            _ => unreachable!("the other replies need no wait"),
+        }
+    }
+
+    /// Writes the invalidations that precede the store's reply to a command.
+    #[inline]
+    fn send_invalidations(
+        &mut self,
+        context: Context<'_>,
+        session: &Session,
+        sink: &mut impl Sink,
+        is_write: bool,
+    ) {
+        if std::mem::replace(&mut self.is_after_write, is_write) {
+            context.release_invalidations(session, Due::AfterWrite);
+        }
+        sink.send_invalidations(session.protocol);
+    }
+
+    #[inline]
+    fn clear(&mut self) {
+        self.order.clear();
+        if self.order.capacity() > KEPT_COMMANDS_MAX {
+            self.order = Vec::new();
+        }
+        if !self.local.is_empty() {
+            self.local = BytesMut::new();
+        }
+        self.unencoded.as_mut().map(std::mem::take);
+        self.submitter.shrink();
+        (self.sent, self.sent_bytes, self.is_after_write) = (0, 0, false);
+    }
+
+    /// Tracks the keys of the next request. This must not be done earlier: a previous request
+    /// could invalidate the keys before they are read.
+    async fn track(&self, context: Context<'_>) {
+        let (position, submitter) = (self.sent, &self.submitter);
+        let (tracking, client) = (&context.shared.tracking, context.client.id);
+        tracking.finish(client);
+        let batches = submitter.next_batches();
+        let (mut flags, count) = (Vec::new(), batches.iter().map(|batch| batch.len()).sum());
+        for source in &self.order[position..] {
+            if flags.len() >= count {
+                break;
+            }
+            source.list_tracked(&mut flags);
+        }
+        let (mut flags, mut args) = (flags.into_iter(), Args::default());
+        for batch in batches {
+            for mut commands in batch.commands() {
+                while let Ok(Some(spec)) = commands.next(&mut args) {
+                    let is_tracked = flags.next().expect("every command has a reply source");
+                    if !spec.flags.contains(Flags::INTERNAL) {
+                        tracking.begin(client, spec, args.from(0), is_tracked).await;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Records the batched commands that the store has just answered or failed.
+    fn record(&self, context: Context<'_>, input: &[u8]) {
+        let (position, submitter) = (self.sent, &self.submitter);
+        let result = submitter.result();
+        let answered = result.map_or(usize::MAX, <[Reply]>::len);
+        let sources = self.order[position..].iter().scan(0, |next, source| {
+            let at = *next;
+            *next += source.store_replies();
+            (at < answered).then_some((source, at))
+        });
+        let batched = sources.filter_map(|(source, at)| match source {
+            ReplySource::Store(batched) => Some((batched, at)),
+            _ => None,
+        });
+        let count = result.map_or_else(|_| batched.clone().count(), <[Reply]>::len);
+        let commands = batched.map(|(batched, at)| Finished {
+            spec: batched.spec,
+            status: result.map_or_else(CallStatus::of_error, |all| CallStatus::of(&all[at])),
+            request: &input[batched.start..],
+        });
+        Recorder(context).record_batch(submitter.submitted(), count, commands);
+    }
+}
