@@ -53,6 +53,7 @@ mod runbooks;
 mod scripts;
 mod search;
 mod sentinel;
+mod shared_connection;
 mod shell;
 mod stale_dns;
 mod stored_log;

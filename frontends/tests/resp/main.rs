@@ -11,6 +11,7 @@ mod diagnosis;
 mod differences;
 mod differential;
 mod fairness;
+mod in_flight;
 mod json;
 mod login;
 mod options;

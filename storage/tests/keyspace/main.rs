@@ -33,6 +33,7 @@ mod level_six;
 mod limits;
 mod lists;
 mod memory;
+mod merge;
 mod model;
 mod notifications;
 mod options;

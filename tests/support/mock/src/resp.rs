@@ -3,10 +3,15 @@
 use std::collections::VecDeque;
 use std::future::ready;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc;
 use std::sync::{Arc, Mutex};
+use std::task::Waker;
+use std::time::Instant;
 
 use bytes::Bytes;
-use raftkv_frontends::backend::{Admin, Backend, DispatcherSlot, NodeStatus, Services, Store};
+use raftkv_frontends::backend::{
+    Admin, Backend, DispatcherSlot, NodeStatus, Services, Slot, SlotSender, Store,
+};
 use raftkv_frontends::resp::{Options, Server};
 use raftkv_frontends::script_monitor::ScriptMonitor;
 use raftkv_frontends::subscriptions::Directory;
@@ -40,6 +45,8 @@ struct Inner {
     /// Committed batches that are applied before the next request.
     unapplied: Mutex<Vec<Batch>>,
     forwardable: Mutex<Vec<usize>>,
+    /// The test that answers the started batches itself, if any.
+    interceptor: Mutex<Option<mpsc::Sender<(Batch, SlotSender)>>>,
     keyspace: Mutex<Keyspace>,
     index: AtomicU64,
     replies: Mutex<VecDeque<Reply>>,
@@ -109,6 +116,7 @@ impl Memory {
             dispatcher: Arc::default(),
             unapplied: Mutex::default(),
             forwardable: Mutex::default(),
+            interceptor: Mutex::default(),
             keyspace: Mutex::new(keyspace),
             index: AtomicU64::new(0),
             replies: Mutex::default(),
@@ -150,6 +158,13 @@ impl Memory {
         };
         let peers = status.peers.iter().filter(|_| is_leader);
         self.0.followers.send_replace(peers.map(follower).collect());
+    }
+
+    /// Passes the batches of [`Store::try_start`] to the caller instead of running them.
+    pub fn intercept(&self) -> mpsc::Receiver<(Batch, SlotSender)> {
+        let (sender, receiver) = mpsc::channel();
+        *self.0.interceptor.lock().unwrap() = Some(sender);
+        receiver
     }
 
     /// Holds or releases the replies to reads.
@@ -307,6 +322,19 @@ impl Store for Memory {
             }
             replies
         })
+    }
+
+    fn try_start(&self, batch: &mut Batch, slot: &Slot, _: Instant) -> bool {
+        let (store, sender, batch) =
+            (self.clone(), slot.sender(batch.has_writes()), std::mem::take(batch));
+        if let Some(interceptor) = &*self.0.interceptor.lock().unwrap() {
+            interceptor.send((batch, sender)).unwrap();
+        } else {
+            tokio::spawn(async move {
+                sender.send(store.execute(batch).await, Instant::now()).map(Waker::wake)
+            });
+        }
+        true
     }
 
     /// Retries after every write.
