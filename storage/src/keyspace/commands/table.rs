@@ -9,7 +9,7 @@ use super::{
     bitmaps, dump, expire, generic, geo, hashes, hyperloglog, json, lists, pubsub, scripting,
     search, server, session, sets, sort, streams, strings, zsets,
 };
-use crate::keyspace::spec::command::{Handler, Spec};
+use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags;
 
 /// The specs of all families. A new family is added here.
@@ -56,44 +56,38 @@ static TABLE: LazyLock<Table> = LazyLock::new(Table::new);
 
 struct Table {
     /// Commands that clients may call, ordered by name.
-    public: Vec<Spec>,
+    public: &'static [Spec],
     /// Commands that only frontends call.
-    internal: Vec<Spec>,
-    /// Open addressing by a hash of the name: the position in `public` plus one; zero is free.
-    by_name: [u16; SLOTS],
-    /// Indexed by log ID: whether the spec is in `internal`, and its position.
-    by_id: Vec<Option<(bool, usize)>>,
+    internal: &'static [Spec],
+    /// Open addressing by a hash of the name.
+    by_name: [Option<&'static Spec>; SLOTS],
+    by_id: Vec<Option<&'static Spec>>,
 }
 
 impl Table {
     fn new() -> Self {
-        let specs = || SPECS.iter().flat_map(|specs| specs.iter().copied());
-        let is_internal = |spec: &Spec| spec.flags.contains(Flags::INTERNAL);
-        let mut public: Vec<Spec> = specs().filter(|spec| !is_internal(spec)).collect();
+        let specs = SPECS.iter().flat_map(|specs| specs.iter().copied());
+        let (internal, mut public): (Vec<_>, Vec<_>) =
+            specs.partition(|spec| spec.flags.contains(Flags::INTERNAL));
         public.sort_by_key(|spec| spec.name);
-        let internal: Vec<Spec> = specs().filter(is_internal).collect();
+        let (public, internal) = (&*public.leak(), &*internal.leak());
 
-        let mut by_name = [0; SLOTS];
-        for (position, spec) in public.iter().enumerate() {
+        let mut by_name = [None; SLOTS];
+        for spec in public {
             let mut slot = name_slot(spec.name.as_bytes());
-            while by_name[slot] != 0 {
+            while by_name[slot].is_some() {
                 slot = (slot + 1) % SLOTS;
             }
-            by_name[slot] = u16::try_from(position + 1).expect("the command count fits in 16 bits");
+            by_name[slot] = Some(spec);
         }
 
         let mut by_id = Vec::new();
-        for (in_internal, specs) in [(false, &public), (true, &internal)] {
-            for (position, spec) in specs.iter().enumerate() {
-                if matches!(spec.handler, Handler::Session) {
-                    continue;
-                }
-                let id = usize::from(spec.id);
-                by_id.resize(by_id.len().max(id + 1), None);
-                assert!(id != 0, "command {} needs a non-zero ID", spec.name);
-                assert!(by_id[id].is_none(), "command {} reuses ID {id}", spec.name);
-                by_id[id] = Some((in_internal, position));
-            }
+        for spec in public.iter().chain(internal).filter(|spec| !spec.is_session()) {
+            let id = usize::from(spec.id);
+            by_id.resize(by_id.len().max(id + 1), None);
+            assert!(id != 0, "command {} needs a non-zero ID", spec.name);
+            assert!(by_id[id].is_none(), "command {} reuses ID {id}", spec.name);
+            by_id[id] = Some(spec);
         }
         Self { public, internal, by_name, by_id }
     }
@@ -102,12 +96,11 @@ impl Table {
 /// Looks up a command by name, ignoring case. It does not find internal commands.
 #[must_use]
 pub fn lookup(name: &[u8]) -> Option<&'static Spec> {
-    let table = &*TABLE;
-    let mut slot = name_slot(name);
+    let (table, mut slot) = (&*TABLE, name_slot(name));
     loop {
-        let position = usize::from(table.by_name[slot]).checked_sub(1)?;
-        let spec = &table.public[position];
-        if spec.name.as_bytes().eq_ignore_ascii_case(name) {
+        let spec = table.by_name[slot]?;
+        let mut pairs = spec.name.as_bytes().iter().zip(name);
+        if spec.name.len() == name.len() && pairs.all(|(own, it)| *own == it.to_ascii_lowercase()) {
             return Some(spec);
         }
         slot = (slot + 1) % SLOTS;
@@ -116,17 +109,15 @@ pub fn lookup(name: &[u8]) -> Option<&'static Spec> {
 
 /// Looks up a command by its ID in the log.
 #[must_use]
+#[inline]
 pub fn by_id(id: u16) -> Option<&'static Spec> {
-    let table = &*TABLE;
-    let (in_internal, position) = (*table.by_id.get(usize::from(id))?)?;
-    let specs = if in_internal { &table.internal } else { &table.public };
-    specs.get(position)
+    *TABLE.by_id.get(usize::from(id))?
 }
 
 /// Returns all specs except the internal ones, ordered by name.
 #[must_use]
 pub fn all() -> &'static [Spec] {
-    &TABLE.public
+    TABLE.public
 }
 
 /// Looks up an internal command by its exact name.

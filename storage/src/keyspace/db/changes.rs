@@ -103,6 +103,7 @@ impl Changes {
     }
 
     /// Records that a command has changed a key.
+    #[inline(always)]
     pub(super) fn note(&mut self, db: Option<DbIndex>, key: &[u8]) {
         self.count += 1;
         if let Some(followed) = &mut self.followed {

@@ -45,6 +45,8 @@ pub(crate) struct Database {
     is_offloaded: bool,
     /// Whether this is a fork that will be discarded.
     is_speculative: bool,
+    /// Whether this fork has patched a string, which its origin cannot edit in place meanwhile.
+    pub(crate) has_patches: bool,
     pub(crate) recorder: ChangeRecorder,
     cluster: ClusterState,
 }
@@ -91,11 +93,12 @@ impl Database {
     /// Returns a writable copy for a worker thread, which records no changes or messages.
     pub(crate) fn fork(&self) -> Self {
         Self {
-            tables: self.tables.clone(),
+            tables: self.tables.fork(),
             garbage: Vec::new(),
             freed_bytes: 0,
             is_offloaded: true,
             is_speculative: true,
+            has_patches: false,
             recorder: self.recorder.fork(),
             cluster: self.cluster.clone(),
         }

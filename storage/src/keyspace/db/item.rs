@@ -166,7 +166,13 @@ impl Item {
         }
     }
 
+    /// As [`Item::write`], if that allocates nothing and keeps the footprint. Otherwise false.
+    pub(super) fn write_inline(&mut self, written: &Written<'_>) -> bool {
+        self.record.boxed().is_none() && self.write_in_place(written)
+    }
+
     /// Overwrites the record if it is unshared and has the right layout. Returns whether it did.
+    #[inline(always)]
     fn write_in_place(&mut self, written: &Written<'_>) -> bool {
         let short = short(written.value);
         let has_deadline = written.deadline.is_some();

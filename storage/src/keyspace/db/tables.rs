@@ -179,6 +179,18 @@ impl Tables {
         Progress::Finished
     }
 
+    /// Returns a clone whose [`Tables::rewritten_bytes`] start at zero.
+    pub(super) fn fork(&self) -> Self {
+        let mut fork = self.clone();
+        fork.0.iter_mut().for_each(|table| table.store.rewritten_bytes = 0);
+        fork
+    }
+
+    /// Returns about the most memory that the keys of a fork no longer share with their origin.
+    pub(crate) fn rewritten_bytes(&self) -> usize {
+        self.0.iter().map(|table| table.store.rewritten_bytes).fold(0, usize::saturating_add)
+    }
+
     pub(crate) fn keys(&self) -> usize {
         self.0.iter().map(|table| table.store.len()).sum()
     }

@@ -187,6 +187,7 @@ impl Writer<'_> {
 
     /// As [`Writer::put`], for an argument of the entry. A large one that fills at least half of
     /// the entry shares the entry's buffer instead of being copied.
+    #[inline(always)]
     pub(crate) fn put_argument(&mut self, key: &[u8], value: &[u8], deadline: Option<Deadline>) {
         let is_small = value.len() < SHARED_BYTES_MIN || value.len() < self.payload.len() / 2;
         if is_small || self.payload.is_empty() {
@@ -224,6 +225,7 @@ impl Writer<'_> {
         if !is_patched {
             self.edit_str(key, |bytes| change(StrEditor::Flat(bytes)));
         } else if let Some(database) = self.database.change() {
+            database.has_patches = true;
             database.edit_str(self.db, key, |item| {
                 item.patch_str(self.index, |string| change(StrEditor::Patched(string)));
             });
@@ -260,6 +262,7 @@ impl Writer<'_> {
     }
 
     /// Removes the hash at a key if it is invisible only because all its fields have expired.
+    #[inline(always)]
     fn remove_expired_hash(&mut self, key: &[u8]) {
         if self.has_expired_fields()
             && let Some(item) = self.store().get(key)

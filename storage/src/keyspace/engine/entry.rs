@@ -181,6 +181,7 @@ pub enum DecodeError {
 ///
 /// If the header is truncated or has an unknown version. The commands are validated as they are
 /// read.
+#[inline]
 pub fn decode(payload: &[u8]) -> Result<(EntryHeader, Commands<'_>), DecodeError> {
     let mut input = Commands::new(payload);
     let [version] = input.array()?;
@@ -219,7 +220,15 @@ impl<'a> Commands<'a> {
     }
 
     /// Takes the markers before the next command.
+    #[inline(always)]
     pub(super) fn prelude(&mut self) -> Result<Prelude<'a>, DecodeError> {
+        match self.peek_id() {
+            Some(SELECT..=OMITTED) => self.markers(),
+            _ => Ok(Prelude::default()),
+        }
+    }
+
+    fn markers(&mut self) -> Result<Prelude<'a>, DecodeError> {
         let mut prelude = Prelude::default();
         while let Some(marker @ SELECT..=OMITTED) = self.peek_id() {
             self.array::<2>()?;
@@ -264,6 +273,7 @@ impl<'a> Commands<'a> {
     }
 
     /// Skips the next command, and returns its spec and its number of arguments.
+    #[inline(always)]
     pub(super) fn skip(&mut self) -> Result<Option<(&'static Spec, usize)>, DecodeError> {
         let Some((spec, count)) = self.head()? else { return Ok(None) };
         for _ in 0..count {
@@ -273,10 +283,9 @@ impl<'a> Commands<'a> {
     }
 
     /// Takes the markers, the ID and the argument count of a command.
+    #[inline(always)]
     fn head(&mut self) -> Result<Option<(&'static Spec, usize)>, DecodeError> {
-        if let Some(SELECT..=OMITTED) = self.peek_id() {
-            self.prelude()?;
-        }
+        self.prelude()?;
         if self.rest.is_empty() {
             return Ok(None);
         }
@@ -291,6 +300,7 @@ impl<'a> Commands<'a> {
         Ok(Some((spec, count)))
     }
 
+    #[inline(always)]
     fn arg(&mut self) -> Result<&'a [u8], DecodeError> {
         let length = self.varint()?;
         let (arg, rest) = self.rest.split_at_checked(length).ok_or(DecodeError::Short)?;
@@ -304,6 +314,7 @@ impl<'a> Commands<'a> {
         Ok(*bytes)
     }
 
+    #[inline(always)]
     fn varint(&mut self) -> Result<usize, DecodeError> {
         let (value, rest) = varint::take(self.rest).map_err(|error| match error {
             varint::Error::Short => DecodeError::Short,

@@ -47,20 +47,22 @@ pub(super) fn entry(
     mut is_transaction: bool,
     meter: Option<&mut Meter>,
 ) -> Result<Vec<Reply>, DecodeError> {
-    let replies = Replies::new(writer.database.cluster().scratch_bytes(WHOLE_BYTES));
+    let budget = writer.database.cluster().scratch_bytes(WHOLE_BYTES);
     let prelude = commands.prelude()?;
     let mut ids = RequestIds { dedup_id: prelude.dedup_id, key: prelude.idempotency_key };
     let records_replies = !ids.is_empty() && prelude.effects.is_none();
     writer.usage = usage(writer, records_replies);
     let mut run = Run {
-        replies,
+        replies: Replies::new(budget, if wants_replies { commands.rest } else { &[] }),
         blocked: None,
         quota: Quota::of(writer),
         wants_replies: wants_replies || records_replies,
         meter,
         effects: prelude.effects.map(|logged| LoggedReplies::new(logged, prelude.omitted)),
     };
-    if commands.peek_id() == Some(serve::SERVE) {
+    if let Some(rest) = commands.rest.strip_prefix(serve::TRANSACTION_MARKER) {
+        (commands.rest, is_transaction) = (rest, true);
+    } else if commands.peek_id() == Some(serve::SERVE) {
         let mut args = Args::default();
         commands.next(&mut args)?;
         let blocked = BlockedCalls::take(&args, &mut commands, writer)?;
@@ -311,7 +313,7 @@ pub(super) fn reads(reader: Reader<'_>, reads: &Reads, clock_ms: u64) -> (Vec<Re
     let Reader { cluster, now, .. } = reader;
     let mut reader = Reader { clock: clock_ms.max(now), seed: reads.seed(), ..reader };
     let budget = if reads.is_atomic() { cluster.scratch_bytes(WHOLE_BYTES) } else { PART_BYTES };
-    let mut replies = Replies::new(budget);
+    let mut replies = Replies::new(budget, &reads.bytes);
     let limit = reads.memory_limit.unwrap_or(usize::MAX);
     // The earlier replies of a pipeline do not reduce what a read may use, until they fill a part.
     let mut memory_left = limit.saturating_add(if reads.is_atomic() { 0 } else { PART_BYTES });
@@ -373,8 +375,10 @@ struct Replies {
 }
 
 impl Replies {
-    fn new(bytes: usize) -> Self {
-        Self { all: Vec::new(), bytes_left: bytes, may_hold_copies: false }
+    /// Reserves space for about as many replies as there are encoded `commands`.
+    fn new(bytes: usize, commands: &[u8]) -> Self {
+        let all = Vec::with_capacity(commands.len().div_ceil(16).min(16));
+        Self { all, bytes_left: bytes, may_hold_copies: false }
     }
 
     fn is_full(&self) -> bool {
@@ -386,6 +390,7 @@ impl Replies {
         self.is_full() && (spec.may_walk() || spec.is_heavy())
     }
 
+    #[inline(always)]
     fn add(&mut self, spec: &Spec, mut reply: Reply) {
         if spec.may_walk() || spec.is_heavy() || spec.is_write() {
             self.bytes_left = self.bytes_left.saturating_sub(reply.bytes());

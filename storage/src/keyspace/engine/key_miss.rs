@@ -31,6 +31,7 @@ pub(super) fn occurs_in(reader: Reader<'_>, mut reads: Commands<'_>) -> bool {
 }
 
 /// Publishes the notifications of a command that is about to run. Returns whether there were any.
+#[inline(always)]
 pub(super) fn notify(writer: &mut Writer<'_>, spec: &Spec, args: &[&[u8]]) -> bool {
     if !writer.notifies(EventClasses::KEY_MISS) {
         return false;

@@ -9,19 +9,23 @@ use crate::keyspace::primitives::hash;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
 
+/// A smaller database stays in the CPU's cache, so prefetching would only repeat the look-ups.
+const STORED_KEYS_MIN: usize = 8 << 10;
+
 /// Counts the upcoming commands whose keys are already prefetched.
 #[derive(Debug, Default)]
 pub(super) struct Prefetcher(usize);
 
 impl Prefetcher {
     /// Takes the next command, as [`Commands::next`] does.
+    #[inline(always)]
     pub(super) fn next<'a>(
         &mut self,
         commands: &mut Commands<'a>,
         args: &mut Args<'a>,
         store: &Store,
     ) -> Result<Option<&'static Spec>, DecodeError> {
-        if self.0 == 0 {
+        if self.0 == 0 && store.len() >= STORED_KEYS_MIN {
             self.0 = prefetch_next(commands.clone(), args, store);
         }
         self.0 = self.0.saturating_sub(1);
@@ -30,6 +34,7 @@ impl Prefetcher {
 }
 
 /// Prefetches the keys of the next commands, and returns how many commands that covers.
+#[inline(never)]
 fn prefetch_next<'a>(mut commands: Commands<'a>, args: &mut Args<'a>, store: &Store) -> usize {
     let mut names: [&[u8]; KEYS] = [&[]; KEYS];
     let (mut keys, mut count) = (0, 0);

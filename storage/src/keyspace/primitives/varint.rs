@@ -63,6 +63,7 @@ pub(crate) fn take(bytes: &[u8]) -> Result<(usize, &[u8]), Error> {
     }
 }
 
+#[inline(never)]
 fn take_long(bytes: &[u8]) -> Result<(usize, &[u8]), Error> {
     let mut value = 0u64;
     let mut rest = bytes;

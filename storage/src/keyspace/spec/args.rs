@@ -32,7 +32,16 @@ impl<'a> Args<'a> {
         from(&self.0, position)
     }
 
+    pub(crate) fn of(args: &[&'a [u8]]) -> Self {
+        Self(args.to_vec())
+    }
+
+    /// Starts the next command. Allocating at once costs half as much as growing from nothing.
+    #[inline]
     pub(crate) fn clear(&mut self) {
+        if self.0.capacity() == 0 {
+            self.0 = Vec::with_capacity(8);
+        }
         self.0.clear();
     }
 

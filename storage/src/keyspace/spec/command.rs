@@ -4,6 +4,7 @@
 //! builder method that documents it. The public fields match `COMMAND INFO` in Redis 7.0.
 
 mod builder;
+mod key_positions;
 
 use super::args::Args;
 use super::demand::Demand;
@@ -203,12 +204,14 @@ impl Spec {
     /// # Errors
     ///
     /// The reply that applying the command would give.
+    #[inline]
     pub fn validate(&self, args: &[&[u8]]) -> Result<(), Reply> {
         self.validator.map_or(Ok(()), |validator| validator(args))
     }
 
     /// Returns the cluster feature level that a call with these arguments needs.
     #[must_use]
+    #[inline]
     pub fn required_level(&self, args: &[&[u8]]) -> FeatureLevel {
         self.gate.map_or(FeatureLevel::V1, |gate| gate(args))
     }
@@ -266,6 +269,7 @@ impl Spec {
     /// Returns whether a pipeline should give the call a batch of its own. A short call can return
     /// megabytes, so this bounds the time and memory of each batch.
     #[must_use]
+    #[inline]
     pub fn runs_alone(&self, args: &[&[u8]]) -> bool {
         self.cost.runs_alone.is_some_and(|condition| condition(args))
             || self.deliveries(args) > Self::BATCH_DELIVERIES_MAX
@@ -277,14 +281,27 @@ impl Spec {
 
     /// Returns the most stream entries that a call delivers to a consumer.
     #[must_use]
+    #[inline]
     pub fn deliveries(&self, args: &[&[u8]]) -> usize {
         self.memory.deliveries.map_or(0, |count| count(args))
     }
 
     /// Looks up a subcommand by its short name (`encoding`), ignoring case.
     #[must_use]
+    #[inline]
     pub fn subcommand(&self, name: &[u8]) -> Option<&'static Spec> {
-        self.subcommands.iter().find(|spec| spec.short_name().as_bytes().eq_ignore_ascii_case(name))
+        self.subcommands.iter().find(|spec| spec.has_short_name(name))
+    }
+
+    #[inline(never)]
+    fn has_short_name(&self, name: &[u8]) -> bool {
+        self.short_name().as_bytes().eq_ignore_ascii_case(name)
+    }
+
+    /// Returns the subcommand that a call names, or else this command.
+    #[inline]
+    fn leaf(&self, args: &[&[u8]]) -> &Self {
+        args.first().and_then(|name| self.subcommand(name)).unwrap_or(self)
     }
 
     /// Returns the name without that of the container: `encoding` for `object|encoding`.
@@ -297,75 +314,6 @@ impl Spec {
     #[must_use]
     pub fn wrong_arity(&self) -> Reply {
         wrong_arity(self.name)
-    }
-
-    /// Returns the indexes of the key arguments, not counting the name. For a container they depend
-    /// on the subcommand.
-    pub fn keys<'a>(&self, args: &'a [&[u8]]) -> impl Iterator<Item = usize> + use<'a> {
-        self.flagged_keys(args).map(|(place, _)| place)
-    }
-
-    /// Returns whether a call has all its required keys: as many as it declares, and one for each
-    /// set of key flags.
-    #[must_use]
-    pub fn has_required_keys(&self, args: &[&[u8]]) -> bool {
-        let places = if self.first_key > 0 { self.key_flags.len() } else { 0 };
-        let places = places.min(usize::from(self.arity.unsigned_abs()) - 1);
-        self.keys_in_range(args.len()).take(places).count() == places
-            && self.more_keys.iter().all(|keys| keys.is_complete(args, self.counted_key_step()))
-    }
-
-    /// As [`Spec::keys`], with the key flags of each.
-    pub fn flagged_keys<'a>(
-        &self,
-        args: &'a [&[u8]],
-    ) -> impl Iterator<Item = (usize, &'static str)> + use<'a> {
-        let subcommand = args.first().and_then(|name| self.subcommand(name));
-        let spec = subcommand.unwrap_or(self);
-        let last = spec.key_flags.last().copied().unwrap_or_default();
-        let flags = spec.key_flags.iter().copied().chain(std::iter::repeat(last));
-        let step = spec.counted_key_step();
-        let more = spec.more_keys.iter().flat_map(move |keys| {
-            keys.find(args, step).step_by(step).map(|place| (place, keys.flags))
-        });
-        spec.keys_in_range(args.len()).zip(flags).chain(more)
-    }
-
-    /// Returns the distance between the keys that follow a count: 2 if each has a value.
-    #[must_use]
-    pub fn counted_key_step(&self) -> usize {
-        1 + usize::from(self.counts_pairs)
-    }
-
-    /// Returns the key flags of a call, if they depend on its arguments.
-    #[must_use]
-    pub fn variable_key_flags(&self, args: &[&[u8]]) -> Option<&'static str> {
-        self.access.key_flags_by.map(|flags| flags(args))
-    }
-
-    /// Visits the position and flags of each key that needs a permission.
-    pub(crate) fn visit_accessed_keys(
-        &self,
-        args: &[&[u8]],
-        mut visit: impl FnMut(usize, &'static str),
-    ) {
-        if let Some(keys) = self.access.exact_keys {
-            return keys(args).into_iter().for_each(|(position, flags)| visit(position, flags));
-        }
-        let variable = self.variable_key_flags(args);
-        // The common case of one key costs a fraction of the general search.
-        if let (1, 1, [flags], []) = (self.first_key, self.last_key, self.key_flags, self.more_keys)
-            && *flags != "not_key"
-        {
-            return visit(0, variable.unwrap_or(flags));
-        }
-        let keys = self.flagged_keys(args).filter(|(_, flags)| *flags != "not_key");
-        keys.for_each(|(position, flags)| visit(position, variable.unwrap_or(flags)));
-    }
-
-    /// Returns whether the first argument is the only key.
-    pub(crate) fn has_one_key(&self) -> bool {
-        (self.first_key, self.last_key) == (1, 1) && self.more_keys.is_empty()
     }
 
     /// Returns false if [`Spec::keys_reporting_misses`] is sure to be empty. It costs much less.
@@ -482,22 +430,9 @@ impl Spec {
         self.frontend.no_async_loading
     }
 
-    /// Returns the indexes of the keys at fixed positions, for a call with `args` arguments.
-    pub(crate) fn keys_in_range(&self, args: usize) -> impl Iterator<Item = usize> + use<> {
-        let count = i64::try_from(args).unwrap_or(i64::MAX).saturating_add(1);
-        let first = i64::from(self.first_key);
-        let last = match i64::from(self.last_key) {
-            from_end @ ..0 => count.saturating_add(from_end),
-            position => position.min(count - 1),
-        };
-        let step = usize::try_from(self.key_step).unwrap_or(0).max(1);
-        let positions = if first > 0 { first..last.saturating_add(1) } else { 0..0 };
-        // Position one is the first argument after the name.
-        positions.step_by(step).filter_map(|position| usize::try_from(position - 1).ok())
-    }
-
+    #[inline]
     pub(crate) fn growth(&self, args: &[&[u8]]) -> Growth {
-        let spec = args.first().and_then(|name| self.subcommand(name)).unwrap_or(self);
+        let spec = self.leaf(args);
         match spec.memory.grows {
             Growth::None if spec.flags.contains(Flags::DENYOOM) => {
                 match spec.memory.multiplies_if {
@@ -556,6 +491,7 @@ impl Spec {
     }
 
     /// Refuses a read that needs more working memory than the reader has.
+    #[inline(always)]
     pub(crate) fn check_read(&self, reader: &Reader<'_>, args: &[&[u8]]) -> Result<(), Reply> {
         match self.memory.demand {
             Demand::Small => reader.check_read(self.working_memory(reader, args)),
@@ -566,6 +502,7 @@ impl Spec {
     }
 
     /// Returns whether a write exceeds the rest of its log entry's working memory budget.
+    #[inline(always)]
     pub(crate) fn lacks_working_memory(&self, writer: &Writer<'_>, args: &[&[u8]]) -> bool {
         if !self.is_write() || (self.memory.scratch.is_none() && !self.copies()) {
             return false;

@@ -148,6 +148,10 @@ impl User {
         if self.is_unrestricted() || spec.flags.contains(Flags::NO_AUTH) {
             return Ok(());
         }
+        self.check_selectors(spec, args)
+    }
+
+    fn check_selectors(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Denial> {
         let mut denial = None;
         for selector in self.selectors() {
             match check(selector, spec, args) {

@@ -60,9 +60,13 @@ impl Deadlines {
 
     #[inline]
     pub(crate) fn change(&mut self, key: &[u8], old: Option<u64>, new: Option<u64>) {
-        if old == new {
-            return;
+        if old != new {
+            self.replace(key, old, new);
         }
+    }
+
+    #[inline(never)]
+    fn replace(&mut self, key: &[u8], old: Option<u64>, new: Option<u64>) {
         if let Some(old) = old {
             let position = self.search(old, key);
             self.remove(position.expect("every deadline is in the expiry index"));

@@ -33,7 +33,12 @@ enum Command {
 }
 
 impl<'a> Options<'a> {
+    #[inline(always)]
     fn parse(args: &[&'a [u8]], command: Command) -> Result<Self, Reply> {
+        if args.is_empty() { Ok(Self::default()) } else { Self::parse_each(args, command) }
+    }
+
+    fn parse_each(args: &[&'a [u8]], command: Command) -> Result<Self, Reply> {
         let writes = command != Command::Getex;
         let mut options = Self::default();
         let mut args = args.iter();
@@ -78,6 +83,7 @@ impl<'a> Options<'a> {
     }
 
     /// Returns whether the conditions hold for a key. A missing key differs from every value.
+    #[inline(always)]
     fn allow(&self, writer: &Writer<'_>, key: &[u8]) -> Result<bool, Reply> {
         if let Some((comparison, argument)) = self.comparison {
             let holds = |string: Str<'_>| comparison.holds(string.as_bytes(), argument);
@@ -132,6 +138,7 @@ pub(super) fn has_get_option(args: &[&[u8]]) -> bool {
 }
 
 /// Reads the options of SET, and the deadline that they ask for.
+#[inline(always)]
 fn set_options<'a>(
     args: &[&'a [u8]],
     now: u64,

@@ -94,6 +94,7 @@ impl Chunk {
         self.records[first..].iter().map(|record| self.decode(record))
     }
 
+    #[inline(always)]
     pub(super) fn push(&mut self, db: DbIndex, entry: Entry<'_>) {
         let Position { revision, sequence } = entry.position();
         let mut record = Record {
@@ -177,13 +178,15 @@ impl Chunk {
         self.weight = 0;
     }
 
-    /// Takes the entries, in buffers of exactly their size. This chunk keeps its own buffers.
+    /// Takes the entries, in buffers of about their size. This chunk gets space for as many.
     pub(super) fn take(&mut self) -> Self {
-        let (records, bytes) = (self.records.clone(), self.bytes.clone());
-        let shared = std::mem::take(&mut self.shared);
-        let taken = Self { records, bytes, shared, weight: self.weight };
-        self.clear();
-        taken
+        fn fitted<T: Copy>(buffer: &mut Vec<T>) -> Vec<T> {
+            let len = buffer.len();
+            let taken = std::mem::replace(buffer, Vec::with_capacity(len + len / 32));
+            if taken.capacity() > len + len / 16 { taken.clone() } else { taken }
+        }
+        let (shared, weight) = (std::mem::take(&mut self.shared), std::mem::take(&mut self.weight));
+        Self { records: fitted(&mut self.records), bytes: fitted(&mut self.bytes), shared, weight }
     }
 
     fn weight_of(&self, record: &Record) -> usize {

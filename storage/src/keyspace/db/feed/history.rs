@@ -47,12 +47,14 @@ impl History {
         self.full.range(first..).chain([&self.open]).flat_map(move |chunk| chunk.after(position))
     }
 
+    #[inline(always)]
     pub(super) fn push(&mut self, db: DbIndex, entry: Entry<'_>) {
         self.seal_if_full();
         self.open.push(db, entry);
         self.evict();
     }
 
+    #[inline(always)]
     fn evict(&mut self) {
         while self.full_weight + self.open.weight() > self.capacity
             && let Some(oldest) = self.full.pop_front()
@@ -64,9 +66,13 @@ impl History {
 
     fn seal_if_full(&mut self) {
         if self.open.is_full() {
-            self.full_weight += self.open.weight();
-            self.full.push_back(self.open.take());
+            self.seal();
         }
+    }
+
+    fn seal(&mut self) {
+        self.full_weight += self.open.weight();
+        self.full.push_back(self.open.take());
     }
 
     /// Removes the last entry, which must be held.
@@ -108,13 +114,18 @@ impl History {
         if later.floor > self.last_position() {
             self.restart(later.floor);
         }
-        for chunk in later.full.iter().chain([&later.open]) {
-            let mut next = chunk.last_position().map(|_| 0);
-            while let Some(first) = next {
-                self.seal_if_full();
-                next = self.open.copy_from(chunk, first);
-                self.evict();
+        for chunk in later.full.drain(..) {
+            if self.open.last_position().is_some() {
+                self.seal();
             }
+            self.open = chunk;
+            self.evict();
+        }
+        let mut next = later.open.last_position().map(|_| 0);
+        while let Some(first) = next {
+            self.seal_if_full();
+            next = self.open.copy_from(&later.open, first);
+            self.evict();
         }
         later.restart(later.last_position());
     }

@@ -39,6 +39,8 @@ const LEAF_ITEMS_MAX: usize = 32;
 const LEAF_ITEMS_MORE: usize = 4;
 /// A leaf that shrinks to this size tries to merge with its siblings.
 const LEAF_ITEMS_FEW: usize = 2;
+/// About the size of the nodes that a write copies in a large, shared trie.
+const PATH_BYTES: usize = 512;
 
 /// The trie of all items. A clone is an O(1) snapshot.
 #[derive(Clone, Default)]
@@ -47,6 +49,8 @@ pub(crate) struct Store {
     len: usize,
     /// The sum of [`Item::footprint`].
     footprint: usize,
+    /// About the most memory that writes have stopped sharing with a clone, since this was zero.
+    pub(super) rewritten_bytes: usize,
 }
 
 /// The state of a key before it was overwritten.
@@ -136,8 +140,15 @@ impl Store {
         let item = self.get_mut(key)?;
         let before = item.footprint();
         let result = change(item);
-        self.footprint = item.footprint() + self.footprint - before;
+        let after = item.footprint();
+        self.count_change(before, after);
         Some(result)
+    }
+
+    /// Counts a change of one item, given its footprints.
+    fn count_change(&mut self, before: usize, after: usize) {
+        self.footprint = self.footprint + after - before;
+        self.rewritten_bytes = self.rewritten_bytes.saturating_add(after.max(PATH_BYTES));
     }
 
     /// Returns the item of a key for modification.
@@ -151,13 +162,13 @@ impl Store {
             match node {
                 Node::Empty => unreachable!("the key was found before"),
                 Node::Leaf(items) => {
-                    let items = Arc::make_mut(items);
+                    let items = unshare(items);
                     let place =
                         find(items, position, key, level).expect("the key was found before");
                     return Some(&mut items[place]);
                 }
                 Node::Inner(children) => {
-                    node = &mut Arc::make_mut(children)[child(position, level)];
+                    node = &mut unshare(children)[child(position, level)];
                 }
             }
             level += 1;
@@ -187,11 +198,11 @@ impl Store {
         let mut level = 0;
         while node.is_inner_for(position, key, level) {
             let Node::Inner(children) = node else { unreachable!("expected an inner node") };
-            node = &mut Arc::make_mut(children)[child(position, level)];
+            node = &mut unshare(children)[child(position, level)];
             level += 1;
         }
         let Node::Leaf(items) = node else { unreachable!("expected a leaf") };
-        let items = Arc::make_mut(items);
+        let items = unshare(items);
         match find(items, position, key, level) {
             Ok(place) => {
                 let item = &mut items[place];
@@ -202,9 +213,12 @@ impl Store {
                     field_deadline: item.field_deadline(),
                     large: item.large(),
                 };
-                self.footprint -= item.footprint();
-                item.write(written);
-                self.footprint += item.footprint();
+                if !item.write_inline(&written) {
+                    let before = item.footprint();
+                    item.write(written);
+                    let after = item.footprint();
+                    self.count_change(before, after);
+                }
                 replaced
             }
             Err(place) => {
@@ -213,7 +227,8 @@ impl Store {
                 }
                 items.insert(place, Item::new(position, key, written));
                 self.len += 1;
-                self.footprint += items[place].footprint();
+                let after = items[place].footprint();
+                self.count_change(0, after);
                 Replaced { position, is_new: true, ..Replaced::default() }
             }
         }
@@ -228,7 +243,7 @@ impl Store {
         self.get_at(position, key)?;
         let item = self.root.remove(position, key, 0);
         self.len -= 1;
-        self.footprint -= item.footprint();
+        self.count_change(item.footprint(), 0);
         Some(item)
     }
 
@@ -314,7 +329,7 @@ impl Node {
         let (item, left) = match self {
             Self::Empty => unreachable!("the key was found before"),
             Self::Leaf(items) => {
-                let items = Arc::make_mut(items);
+                let items = unshare(items);
                 let place = find(items, position, key, level).expect("the key was found before");
                 (items.remove(place), items.len())
             }
@@ -344,6 +359,12 @@ impl Node {
             Self::Inner(_) => false,
         }
     }
+}
+
+/// As [`Arc::make_mut`], without a call for a node that is not shared.
+#[inline(always)]
+fn unshare<T: Clone>(node: &mut Arc<T>) -> &mut T {
+    if node.is_unique() { Arc::get_mut(node).expect("it is unique") } else { Arc::make_mut(node) }
 }
 
 /// Distributes the items of a full leaf among the leaves of a new inner node.
@@ -404,7 +425,7 @@ fn find(items: &[Item], position: u64, key: &[u8], level: u32) -> Result<usize, 
         return items.binary_search_by(order);
     }
     let mut place = expected(items.len(), position, level);
-    while place > 0 && order(&items[place - 1]) != Ordering::Less {
+    while place > 0 && items[place - 1].position >= position {
         place -= 1;
     }
     while place < items.len() {

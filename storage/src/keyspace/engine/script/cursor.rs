@@ -67,7 +67,7 @@ impl<'a> Cursor<'a> {
             later_steps: batch.steps(),
             replies_before: 0,
             effects_before: 0,
-            replies: Vec::new(),
+            replies: Vec::with_capacity(1),
             reply_bytes: 0,
             reply_bytes_left,
             reply_limits: batch.reply_limits(),

@@ -26,6 +26,8 @@ use crate::keyspace::users::caller::Caller;
 
 /// The longest key, as in the frontends.
 const KEY_BYTES_MAX: usize = 64 << 10;
+/// The initial capacity of the effects: a few short commands and their markers.
+const EFFECTS_BYTES: usize = 200;
 /// Effects that visit more elements state their cost in the entry.
 const CHEAP_ELEMENTS: usize = 1024;
 /// This much of a reply that apply builds counts as one element.
@@ -62,6 +64,7 @@ impl<'a> Host<'a> {
         let mut effects = Batch::new();
         effects.set_atomic();
         effects.begin_entry();
+        effects.reserve(EFFECTS_BYTES);
         let (quota, read_seed) = (Quota::of(&writer), !writer.seed);
         Self {
             writer,
@@ -177,8 +180,7 @@ impl<'a> Host<'a> {
             return Ok(error);
         }
         let spec = spec.in_effect(args);
-        let mut call = Args::default();
-        args.iter().for_each(|arg| call.push(arg));
+        let call = Args::of(args);
         let is_write = spec.is_write() && !spec.guards_entry;
         if !is_write && !key_miss::notify(&mut self.writer, spec, args) {
             self.read_seed = next_seed(self.read_seed);

@@ -29,6 +29,8 @@ use crate::types::Index;
 
 /// The part of a log entry that is reserved for its markers.
 const MARKER_BYTES: usize = 64;
+/// A fork is not worth keeping once it may hold this much memory of its own.
+const KEPT_BYTES_MAX: usize = 1 << 20;
 
 /// Runs the [scripting commands](Spec::is_scripting). It need not be deterministic.
 pub trait Interpreter {
@@ -64,13 +66,24 @@ pub struct Evaluated {
     pub replies: Vec<Reply>,
 }
 
+/// An entry that a rollback replays. Effects are encoded only then.
+#[derive(Debug)]
+enum Replayed {
+    Payload(Bytes),
+    Effects(Box<Batch>, EntryHeader),
+}
+
 /// A fork of the keyspace to which uncommitted entries are applied.
 #[derive(Debug)]
 pub struct Speculation {
-    base: Keyspace,
+    /// `None` while it is suspended.
+    base: Option<Keyspace>,
     /// The entries that lead from `base` to `tip`.
-    entries: Vec<(Index, Bytes)>,
+    entries: Vec<(Index, Replayed)>,
     tip: Keyspace,
+    /// The size of the data at the fork, and that of all entries since.
+    data_bytes: u64,
+    entry_bytes: usize,
     lookups: Lookups,
     waiters: Waiters,
 }
@@ -79,14 +92,36 @@ impl Speculation {
     /// Forks a keyspace in O(1).
     #[must_use]
     pub fn new(keyspace: &Keyspace) -> Self {
-        let (base, tip) = (keyspace.fork(), keyspace.fork());
         Self {
-            base,
+            base: Some(keyspace.fork()),
             entries: Vec::new(),
-            tip,
+            tip: keyspace.fork(),
+            data_bytes: keyspace.used_memory(),
+            entry_bytes: 0,
             lookups: Lookups::default(),
             waiters: Waiters::default(),
         }
+    }
+
+    /// Releases all but the tip, so that the keyspace can apply the same entries in place. Returns
+    /// whether it may be [resumed](Speculation::resume). If not, drop it.
+    pub fn suspend(&mut self) -> bool {
+        // A batch without effects advances imports on the fork only.
+        let has_imports = self.base.iter().any(|base| !base.cluster().imports.is_empty());
+        (self.base, self.entries) = (None, Vec::new());
+        self.tip.changes().follow(false);
+        let growth = self.tip.used_memory().saturating_sub(self.data_bytes) as usize;
+        let own_bytes = self.tip.database.tables().rewritten_bytes().max(growth);
+        own_bytes.max(self.entry_bytes) < KEPT_BYTES_MAX
+            && !self.tip.database.has_patches
+            && !has_imports
+            && self.tip.cluster().imports.is_empty()
+    }
+
+    /// Continues a suspended speculation, whose effects must all be in the log unchanged, and which
+    /// `keyspace` must not have passed. Then [apply](Speculation::apply) all unapplied entries.
+    pub fn resume(&mut self, keyspace: &Keyspace) {
+        self.base = Some(keyspace.fork());
     }
 
     /// Exchanges the blocked clients that the next batches serve. At first there are none. They
@@ -106,10 +141,13 @@ impl Speculation {
         &self.tip
     }
 
-    /// Applies the next entry of the leader's log.
+    /// Applies the next entry of the leader's log, unless the tip already reflects it.
     pub fn apply(&mut self, index: Index, payload: Bytes) {
-        self.tip.run(index, &payload, false, None);
-        self.entries.push((index, payload));
+        if index > self.tip.applied {
+            self.tip.run(index, &payload, false, None);
+            self.entry_bytes += payload.len();
+        }
+        self.entries.push((index, Replayed::Payload(payload)));
     }
 
     /// Evaluates a batch as the entry at `index`. Later batches see its effects.
@@ -178,8 +216,21 @@ impl Speculation {
             effects.set_caller(caller.clone().into());
         }
         self.tip.applied = index;
-        self.entries.extend(effects.clone().into_parts(header).1.map(|payload| (index, payload)));
+        self.entry_bytes += effects.size();
+        self.entries.push((index, Replayed::Effects(Box::new(effects.clone()), header)));
         Evaluated { effects: Some(effects), replies }
+    }
+
+    /// Returns the tip to the state after the last entry.
+    fn roll_back(&mut self) {
+        self.tip = self.base.as_ref().expect("a suspended speculation must be resumed").fork();
+        for (index, entry) in &self.entries {
+            let payload = match entry {
+                Replayed::Payload(payload) => Some(payload.clone()),
+                Replayed::Effects(effects, header) => Batch::clone(effects).into_parts(*header).1,
+            };
+            self.tip.run(*index, &payload.expect("effects have a payload"), false, None);
+        }
     }
 
     /// Runs the remaining commands of a batch on the tip. Returns their effects.
@@ -199,10 +250,7 @@ impl Speculation {
         cursor.admit(&host);
         while let Err(kept) = cursor.run_steps(&mut host, interpreter) {
             let (effects, lookups) = (host.effects, host.writer.lookups);
-            self.tip = self.base.fork();
-            for (index, payload) in &self.entries {
-                self.tip.run(*index, payload, false, None);
-            }
+            self.roll_back();
             host = Host::new(self.tip.begin_entry(index, header, &no_payload), batch, bytes_max);
             let (mut commands, mut args) = (effects.written(), Args::default());
             while host.effects.len() < kept
