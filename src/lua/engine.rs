@@ -1,7 +1,7 @@
 //! The script engine: dispatches the scripting commands.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use raftkv_frontends::backend;
 use raftkv_frontends::script_monitor::{
@@ -26,7 +26,6 @@ pub struct Engine {
     scripts: Scripts,
     functions: Functions,
     request_deadline: Deadline,
-    request_started: Instant,
 }
 
 impl Engine {
@@ -50,7 +49,6 @@ impl Engine {
             scripts: Scripts::new(Arc::clone(&services.monitor)),
             functions: Functions::new(Arc::clone(&services.monitor)),
             request_deadline: request_deadline(&services.monitor),
-            request_started: Instant::now(),
             services,
         }
     }
@@ -99,11 +97,10 @@ impl Engine {
 impl Interpreter for Engine {
     fn begin_request(&mut self) {
         self.request_deadline = request_deadline(&self.services.monitor);
-        self.request_started = Instant::now();
     }
 
     fn is_request_overdue(&self) -> bool {
-        self.request_started.elapsed() >= PIPELINE_TIME_SLICE
+        self.request_deadline.since.elapsed() >= PIPELINE_TIME_SLICE
     }
 
     fn execute(

@@ -3,7 +3,7 @@
 //! Below feature level 3 the log cannot carry source text, so it is kept on this node, as Redis
 //! does. After the upgrade such a script is replicated when it is next run.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -30,14 +30,17 @@ struct Compiled {
 pub(super) struct Scripts {
     runtime: Runtime,
     /// An entry does not mean that the script exists: only the stores decide that.
-    compiled: HashMap<Sha, Compiled>,
+    compiled: BTreeMap<Sha, Compiled>,
+    /// The digests of compiled scripts by the CRC of their text, which is much faster to compute.
+    digests: BTreeMap<u32, Sha>,
     unreplicated: ScriptStore,
 }
 
 impl Scripts {
     pub(super) fn new(monitor: Arc<ScriptMonitor>) -> Self {
         let runtime = Runtime::new(monitor, ScriptKind::Eval);
-        Self { runtime, compiled: HashMap::new(), unreplicated: ScriptStore::default() }
+        let (compiled, digests, unreplicated) = Default::default();
+        Self { runtime, compiled, digests, unreplicated }
     }
 
     pub(super) fn set_redis_version(&mut self, version: [u8; 3]) {
@@ -49,7 +52,7 @@ impl Scripts {
     /// Bounds the cache, and returns the size of the Lua heap.
     pub(super) fn trim(&mut self) -> usize {
         if self.runtime.trim() {
-            self.compiled = HashMap::new();
+            (self.compiled, self.digests) = Default::default();
         }
         self.runtime.heap_bytes()
     }
@@ -66,7 +69,10 @@ impl Scripts {
         args: &[&[u8]],
     ) -> Result<Reply, Failure> {
         let inputs = script_syntax::split_inputs(args[1], &args[2..], NOT_AN_INTEGER)?;
-        self.run(context, spec, &sha1(args[0]), args[0], inputs)
+        let (source, stored) = (args[0], context.host.scripts());
+        let known = self.digests.get(&crc32fast::hash(source)).copied();
+        let known = known.filter(|sha| stored.script(sha).is_some_and(|text| text == source));
+        self.run(context, spec, &known.unwrap_or_else(|| sha1(source)), source, inputs)
     }
 
     pub(super) fn eval_sha(
@@ -150,7 +156,7 @@ impl Scripts {
         }
         self.change(host, ScriptChange::FlushScripts)?;
         self.runtime.reset();
-        (self.compiled, self.unreplicated) = Default::default();
+        (self.compiled, self.digests, self.unreplicated) = Default::default();
         Ok(Reply::Ok)
     }
 
@@ -182,6 +188,7 @@ impl Scripts {
                 Err(_) => Err(compile_error(stack, "ERR Error compiling script (new function): ")),
             }
         })?;
+        self.digests.insert(crc32fast::hash(source), *sha);
         self.compiled.insert(*sha, Compiled { code, flags });
         Ok(())
     }

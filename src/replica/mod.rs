@@ -170,6 +170,8 @@ impl Replica {
         cursor: &mut defragment::Cursor,
         bytes: usize,
     ) -> defragment::Progress {
+        // Shared keys cannot move.
+        self.applier.fork = None;
         self.applier.keyspace_mut().defragment(cursor, bytes)
     }
 

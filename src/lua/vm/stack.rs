@@ -233,7 +233,8 @@ impl<'a> Stack<'a> {
     }
 
     pub(crate) fn push_handle(&mut self, handle: &Handle) {
-        self.push_item(REGISTRY, handle.reference);
+        self.reserve(1);
+        unsafe { ffi::lua_rawgeti_(self.thread, REGISTRY, handle.reference) };
     }
 }
 
@@ -276,7 +277,7 @@ impl Stack<'_> {
         let table = self.table(table);
         self.push_string(name);
         self.insert(-2);
-        self.set(table);
+        unsafe { ffi::lua_rawset(self.thread, self.table(table)) };
     }
 
     /// Pops a value into an array item.

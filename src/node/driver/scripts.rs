@@ -20,8 +20,11 @@ use crate::lua;
 use crate::node::shared::Shared;
 use crate::replica::{Replica, ScriptWork, ScriptsDone};
 
-/// A job starts no further script after this long, because other writes wait for it.
-const JOB_TIME_SLICE: Duration = Duration::from_millis(5);
+/// A job starts no further script after its time slice, because other writes wait for it.
+const TIME_SLICE_MIN: Duration = Duration::from_millis(5);
+const TIME_SLICE_MAX: Duration = Duration::from_millis(25);
+/// Each job costs a round of Raft, so a slice lasts this many times the pause between two jobs.
+const PAUSES_PER_SLICE: u32 = 8;
 /// How long a script waits for a session command, such as INFO.
 const SESSION_CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -108,9 +111,14 @@ fn spawn(shared: Arc<Shared>) -> io::Result<Channels> {
         in_scope(move || {
             let _vital = Vital("scripts");
             let mut engine = GuardedEngine::new(shared, runtime);
+            let (mut slice, mut yielded_at) = (TIME_SLICE_MIN, None::<Instant>);
             while let Some(job) = queued.blocking_recv() {
                 let start = Instant::now();
-                let done = job.run(&mut engine, || start.elapsed() >= JOB_TIME_SLICE);
+                if let Some(at) = yielded_at {
+                    slice = ((start - at) * PAUSES_PER_SLICE).clamp(TIME_SLICE_MIN, TIME_SLICE_MAX);
+                }
+                let done = job.run(&mut engine, || start.elapsed() >= slice);
+                yielded_at = done.has_yielded().then(Instant::now);
                 if finished.send(done).is_err() {
                     return;
                 }

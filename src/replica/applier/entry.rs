@@ -70,6 +70,7 @@ impl Work {
 
 /// Applies an entry, and takes its `write`. Replies are built only if there is one. If the entry
 /// exceeds `cost_max`, this changes nothing and returns `None`.
+#[inline(always)]
 pub(super) fn apply(
     keyspace: &mut Keyspace,
     entry: &Entry,

@@ -17,6 +17,7 @@
 mod audit;
 mod budget;
 mod entry;
+mod fork;
 mod key_counts;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -43,12 +44,14 @@ pub(crate) use audit::AuditEvent;
 pub(super) use audit::audited_user;
 pub(super) use entry::{Applied, PendingWrite};
 pub use entry::{Done, Work};
+pub(super) use fork::Fork;
 pub use key_counts::KeyCounts;
 
 /// The keyspace, its apply queue, and the records of what was applied.
 #[derive(Debug)]
 pub(crate) struct Applier {
     keyspace: Keyspace,
+    pub(super) fork: Option<Fork>,
     /// The entry that a worker thread is applying.
     offloaded: Option<EntryId>,
     /// Committed entries that wait for the worker or for the next iteration.
@@ -73,6 +76,7 @@ impl Applier {
     pub(super) fn new(keyspace: Keyspace, raft: &Raft) -> Self {
         Self {
             keyspace,
+            fork: None,
             offloaded: None,
             backlog: VecDeque::new(),
             staged: None,
@@ -184,6 +188,7 @@ impl Applier {
     }
 
     /// Applies an entry and takes its `write`, unless it is too expensive for the event loop.
+    #[inline(always)]
     pub(super) fn apply(
         &mut self,
         entry: &Entry,
@@ -191,6 +196,7 @@ impl Applier {
         clock_ms: u64,
         limits: &Limits,
     ) -> Option<Applied> {
+        self.fork.take_if(|fork| !fork.reflects(entry.id));
         let origin = self.origin(entry, write.as_ref()).unwrap_or(NOBODY);
         self.keyspace.changes().attribute(origin);
         let cost_max = Some(limits.entries_on_loop());
@@ -286,7 +292,7 @@ impl Applier {
     fn install_staged(&mut self, meta: &SnapshotMeta, outbox: &mut Outbox) {
         let (staged, keyspace) = self.staged.take().expect("an installed snapshot must be staged");
         assert!(staged == *meta, "the installed snapshot must be the staged one");
-        self.offloaded = None;
+        (self.offloaded, self.fork) = (None, None);
         self.backlog.clear();
         let mut old = std::mem::replace(&mut self.keyspace, keyspace);
         self.keyspace.record_feed(old.feed().capacity());

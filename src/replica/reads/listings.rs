@@ -56,7 +56,7 @@ impl Listings {
             cx.outbox.request_iteration();
         } else if can_change && now_ms.saturating_sub(used_ms) > IDLE_MS {
             keyspace.drop_ordered_indexes();
-            self.used_ms = None;
+            (self.used_ms, cx.applier.fork) = (None, None);
         }
         let must_wait = |listing: &Listing| {
             self.building.contains(&listing.db) && now_ms.saturating_sub(listing.since_ms) < WAIT_MS

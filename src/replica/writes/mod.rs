@@ -375,10 +375,11 @@ impl Writes {
 
     /// Appends the effects of a job.
     pub(super) fn finish_scripts(&mut self, done: ScriptsDone, cx: &mut Context<'_>) {
-        let mut results = self.scripts.finish(done).into_iter().peekable();
+        let mut results = self.scripts.finish(done, cx).into_iter().peekable();
         while let Some(result) = results.next_if(|result| result.after == cx.raft.last()) {
             self.propose_effects(result, results.peek().is_none(), cx);
         }
+        cx.applier.fork.take_if(|fork| results.peek().is_some() || fork.last != cx.raft.last());
         // The remaining scripts saw effects that were refused, so they run again.
         self.scripts.requeue(results.map(|result| result.queued));
         self.end_loan(cx);
@@ -406,6 +407,7 @@ impl Writes {
         if is_last && queued.awaited.is_empty() {
             self.end_loan(cx);
             served = self.blocked.attach(&mut effects, cx.entry_bytes_max());
+            cx.applier.fork.take_if(|_| !served.is_empty());
         }
         if self.append_stamped(request, effects, served, stamp, cx) {
             self.pending.set_replies_of_last(replies, served_replies);

@@ -9,6 +9,8 @@
 //! A job's effects are valid only directly after the log that it saw, so other writes are held
 //! until it ends. Heartbeats, replication and reads continue. Nothing of a job is in the log before
 //! it ends, so a loss of leadership ends its requests as not done.
+//!
+//! If the log gets exactly the effects of a job, the next job continues on its [`Fork`].
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -25,7 +27,7 @@ use raftkv_storage::types::{EntryId, Index, NodeId, Payload};
 use super::blocked::BlockedClients;
 use super::loan::{Awaited, Loan};
 use crate::raft::Raft;
-use crate::replica::applier::Applier;
+use crate::replica::applier::{Applier, Fork};
 use crate::replica::clock::Clock;
 use crate::replica::context::Context;
 use crate::replica::outbox::{Outbox, RequestId};
@@ -35,6 +37,8 @@ const JOB_REQUESTS_MAX: usize = 1024;
 /// A job ends early once its effects and replies reach this size. No job starts while the
 /// unapplied entries exceed it, which bounds both the log and the work of forking.
 const JOB_BYTES_MAX: usize = 4 << 20;
+/// The fork is dropped once no job has ended for this long.
+const FORK_IDLE_MS: u64 = 500;
 /// A request that has not started by then is refused, before its client's own timeout.
 pub(crate) const QUEUE_TIMEOUT_MS: u64 = 8_000;
 
@@ -48,7 +52,7 @@ pub trait ScriptControl: fmt::Debug + Send + Sync {
 #[derive(Debug)]
 pub(super) struct Queued {
     pub(super) request: RequestId,
-    batch: Batch,
+    batch: Box<Batch>,
     pub(super) awaited: Awaited,
     since_ms: u64,
 }
@@ -65,7 +69,7 @@ impl Queued {
 #[derive(Debug)]
 pub struct ScriptWork {
     job: u64,
-    speculation: Speculation,
+    speculation: Box<Speculation>,
     unapplied: Vec<(Index, Bytes)>,
     /// The last entry of the leader's log.
     last: EntryId,
@@ -80,6 +84,14 @@ pub struct ScriptsDone {
     job: u64,
     results: Vec<ScriptResult>,
     not_run: Vec<Queued>,
+    fork: Option<Fork>,
+}
+
+impl ScriptsDone {
+    /// Returns whether the job has left requests for the next one.
+    pub(crate) fn has_yielded(&self) -> bool {
+        !self.not_run.is_empty()
+    }
 }
 
 #[derive(Debug)]
@@ -139,7 +151,8 @@ impl ScriptWork {
                 break;
             }
         }
-        ScriptsDone { job, results, not_run: requests.map(|(queued, _)| queued).collect() }
+        let fork = speculation.suspend().then_some(Fork { speculation, last: tip });
+        ScriptsDone { job, results, not_run: requests.map(|(queued, _)| queued).collect(), fork }
     }
 }
 
@@ -150,6 +163,7 @@ pub(super) struct Scripts {
     /// The number of the running job, and its requests.
     running: Option<(u64, Vec<RequestId>)>,
     last_job: u64,
+    last_job_ended_ms: u64,
     /// Whether the caller has ever offered to run a job. One that sends no scripts need not.
     has_thread: bool,
     /// Whether the next job waits for entries to be applied. Writes are then held too, or they
@@ -195,6 +209,7 @@ impl Scripts {
         outbox: &mut Outbox,
     ) {
         let (awaited, since_ms) = (Awaited::default(), clock.monotonic_ms());
+        let batch = Box::new(batch);
         match self.intercept(&batch) {
             Some(reply) => outbox.respond(request, Ok(vec![reply])),
             None => self.queue.push_back(Queued { request, batch, awaited, since_ms }),
@@ -226,6 +241,8 @@ impl Scripts {
     ) -> Option<ScriptWork> {
         self.has_thread = true;
         if self.queue.is_empty() || self.is_running() || cx.raft.is_transferring() {
+            let idle_from_ms = self.last_job_ended_ms + FORK_IDLE_MS;
+            cx.applier.fork.take_if(|_| cx.clock.monotonic_ms() >= idle_from_ms);
             return None;
         }
         let unapplied = unapplied_commands(cx.raft, cx.applier);
@@ -239,16 +256,26 @@ impl Scripts {
         self.last_job += 1;
         let job = self.last_job;
         self.running = Some((job, requests.iter().map(|(queued, _)| queued.request).collect()));
-        let speculation = Speculation::new(cx.applier.keyspace());
+        // Only another leader can have replaced entries that the fork reflects.
+        let speculation = match cx.applier.fork.take().filter(|fork| fork.last.term == last.term) {
+            Some(Fork { mut speculation, .. }) => {
+                speculation.resume(cx.applier.keyspace());
+                speculation
+            }
+            None => Box::new(Speculation::new(cx.applier.keyspace())),
+        };
         let loan = Loan::new(requests.iter().map(|(queued, _)| &queued.awaited), blocked);
         Some(ScriptWork { job, speculation, unapplied, last, requests, loan, entry_bytes_max })
     }
 
     /// Ends the running job and returns its results. An abandoned job has none.
-    pub(super) fn finish(&mut self, done: ScriptsDone) -> Vec<ScriptResult> {
+    pub(super) fn finish(&mut self, done: ScriptsDone, cx: &mut Context<'_>) -> Vec<ScriptResult> {
         if self.running.take_if(|(job, _)| *job == done.job).is_none() {
+            // It may hold the last reference to keys that were deleted since.
+            cx.outbox.discard(Box::new(done));
             return Vec::new();
         }
+        (cx.applier.fork, self.last_job_ended_ms) = (done.fork, cx.clock.monotonic_ms());
         self.requeue(done.not_run.into_iter());
         done.results
     }
@@ -296,7 +323,8 @@ fn unapplied_commands(raft: &Raft, applier: &Applier) -> Option<Vec<(Index, Byte
     for entry in applier.unapplied(raft) {
         if let Payload::Command(payload) = &entry.payload {
             bytes_left = bytes_left.checked_sub(payload.len())?;
-            if applier.keyspace().edits_long_string(payload) {
+            let is_new = applier.fork.as_ref().is_none_or(|fork| !fork.reflects(entry.id));
+            if is_new && applier.keyspace().edits_long_string(payload) {
                 return None;
             }
             commands.push((entry.id.index, payload.clone()));

@@ -51,6 +51,51 @@ fn aborted_script_loses_only_its_own_writes() {
     assert_eq!(cluster.run(leader, "GET n"), Ok(vec![bulk("3")]));
 }
 
+/// Runs one script as a job, and returns how many key changes its fork has made so far.
+fn changes_on_fork(cluster: &mut Cluster, leader: NodeId, script: &str) -> u64 {
+    cluster.submit(leader, &format!("EVAL s 0 {script}"));
+    let mut changes = 0;
+    let done = cluster.start_scripts(leader).unwrap().run_inspecting(&mut Steps, |_, tip| {
+        changes = tip.view().changed();
+        false
+    });
+    cluster.replica(leader).finish_scripts(done);
+    cluster.settle();
+    changes
+}
+
+#[test]
+fn fork_is_kept_only_while_it_is_current_small_and_in_use() {
+    let (mut cluster, leader) = upgraded();
+    let incr = |cluster: &mut Cluster| changes_on_fork(cluster, leader, "INCR n");
+    assert_eq!([incr(&mut cluster), incr(&mut cluster)], [1, 2]);
+    cluster.submit(leader, "INCR n");
+    assert_eq!(incr(&mut cluster), 4, "it catches up with an unapplied write");
+    cluster.run(leader, "SETRANGE long 50000 x").unwrap();
+    assert_eq!(incr(&mut cluster), 1, "the keyspace has passed it");
+    cluster.wait(leader, "BLPOP q 0");
+    for script in ["LPUSH q a", "SETBIT long 7 1", "SETRANGE large 2000000 x"] {
+        changes_on_fork(&mut cluster, leader, script);
+        assert_eq!(incr(&mut cluster), 1, "after {script}");
+    }
+    cluster.tick(100);
+    assert!(cluster.start_scripts(leader).is_none());
+    assert_eq!(incr(&mut cluster), 1, "after a pause");
+}
+
+#[test]
+fn abort_on_a_kept_fork_keeps_the_unapplied_effects_of_earlier_jobs() {
+    let (mut cluster, leader) = upgraded();
+    let [.., last] = ["INCR n", "INCR n", "FLUSHALL | ABORT", "INCR n"].map(|script| {
+        let request = cluster.submit(leader, &format!("EVAL s 0 {script}"));
+        let work = cluster.start_scripts(leader).unwrap();
+        cluster.replica(leader).finish_scripts(work.run(&mut Steps, || false));
+        request
+    });
+    cluster.settle();
+    assert_eq!(cluster.outcome(last), Some(&Ok(vec![Integer(3)])));
+}
+
 #[test]
 fn script_without_writes_needs_no_entry_but_a_majority() {
     let (mut cluster, leader) = upgraded();
