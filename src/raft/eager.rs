@@ -38,6 +38,9 @@ impl Raft {
     /// Sends the commit index to the eager followers that lack it.
     pub(super) fn send_commit_to_eager(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
+        if leader.eager.0.is_empty() {
+            return;
+        }
         let lacking = leader.eager.0.iter().filter_map(|(id, sent)| {
             let commit = self.commit_index.min(leader.peers.get(id)?.match_index);
             (commit > *sent).then_some((*id, commit))

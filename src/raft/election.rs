@@ -236,7 +236,7 @@ impl Raft {
         }
         leader.preferred.tick(self.commit_index, self.log.last().index);
         // Repeat an unanswered ReadIndex round to all followers.
-        if leader.reads.is_round_in_flight() {
+        if leader.reads.tick() {
             leader.heartbeat_due |= leader.preferred.request_broadcast();
         }
         self.tick_transfer();

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::eager::EagerFollowers;
+use super::follower_read::ReadIndexRequests;
 use super::lease::Lease;
 use super::preferred_quorum::PreferredQuorum;
 use super::read::Reads;
@@ -21,6 +22,7 @@ pub(super) struct Leader {
     pub(super) heartbeat_elapsed: u32,
     pub(super) heartbeat_due: bool,
     pub(super) reads: Reads,
+    pub(super) read_requests: ReadIndexRequests,
     pub(super) lease: Lease,
     pub(super) transfer: Option<Transfer>,
 }
@@ -36,6 +38,7 @@ impl Leader {
             heartbeat_elapsed: 0,
             heartbeat_due: false,
             reads: Reads::default(),
+            read_requests: ReadIndexRequests::default(),
             lease: Lease::default(),
             transfer: None,
         }

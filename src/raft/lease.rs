@@ -37,6 +37,7 @@ use std::collections::VecDeque;
 use super::message::Round;
 use super::options::Options;
 use super::quorum::quorum_reached;
+use super::read::IN_FLIGHT_MAX;
 use super::{NodeId, Raft, RoleState};
 use crate::small_map::SmallMap;
 
@@ -46,7 +47,7 @@ const DRIFT: u64 = 10;
 /// shortens the interval to the next.
 const MARGIN_TICKS: u32 = 2;
 /// The number of rounds whose send time is kept. A grant for an older round is ignored.
-const ROUNDS_MAX: usize = 64;
+const ROUNDS_MAX: usize = 2 * IN_FLIGHT_MAX;
 /// The cap on a received grant. No election timeout is longer.
 const GRANT_US_MAX: u64 = 60_000_000;
 
@@ -143,7 +144,7 @@ impl Raft {
         let lease = &mut leader.lease;
         let grant_us = grant_us.min(GRANT_US_MAX);
         // Count from the send time: the follower started at some unknown later time.
-        let sent = lease.sent.iter().find(|(sent, _)| *sent == round);
+        let sent = lease.sent.iter().rfind(|(sent, _)| *sent == round);
         if let Some((_, sent)) = sent.filter(|_| grant_us > 0) {
             let until = sent.saturating_add(grant_us - grant_us.div_ceil(DRIFT));
             let known = lease.until.get_or_insert_with(from, || 0);
@@ -177,11 +178,11 @@ impl Raft {
 
     /// Moves all of the leader's pending reads to `Ready::leased`, if it holds a lease.
     pub(super) fn release_on_lease(&mut self) {
-        if !self.has_lease() {
+        if !self.options.lease_reads || !self.has_lease() {
             return;
         }
         let RoleState::Leader(leader) = &mut self.role else { return };
-        self.effects.leased.append(&mut leader.reads.waiting);
+        self.effects.leased.extend(leader.reads.waiting.drain(..).map(|(_, id)| id));
         self.effects.leased.append(&mut leader.reads.queued);
     }
 }

@@ -26,6 +26,8 @@ use super::{Entry, EntryId, Index, Options, Term};
 #[derive(Clone, Debug)]
 pub(super) struct Log {
     base: EntryId,
+    /// The last of `entries`, or else `base`.
+    last: EntryId,
     entries: Entries,
     /// The bytes of all `entries`.
     bytes: usize,
@@ -79,6 +81,7 @@ impl Log {
     fn empty(base: EntryId) -> Self {
         Self {
             base,
+            last: base,
             entries: Entries::default(),
             bytes: 0,
             trailing_bytes: 0,
@@ -143,7 +146,7 @@ impl Log {
 
     /// Returns the last entry.
     pub(super) fn last(&self) -> EntryId {
-        self.entries.last().map_or(self.base, |entry| entry.id)
+        self.last
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -162,6 +165,9 @@ impl Log {
 
     /// Returns the term of the entry at `index`; `None` below the base or beyond the last entry.
     pub(super) fn term_at(&self, index: Index) -> Option<Term> {
+        if index == self.last.index {
+            return Some(self.last.term);
+        }
         if index == self.base.index {
             return Some(self.base.term);
         }
@@ -211,6 +217,7 @@ impl Log {
         assert!(entry.id.index == last.index + 1, "log indexes must be consecutive");
         assert!(entry.id.term >= last.term, "terms must not decrease along the log");
         self.bytes += size_of_entry(&entry);
+        self.last = entry.id;
         self.entries.push(entry);
     }
 
@@ -220,6 +227,7 @@ impl Log {
         let cut = self.entries.range(at..self.entries.len());
         self.bytes -= cut.map(size_of_entry).sum::<usize>();
         self.entries.truncate(at);
+        self.last = self.entries.last().map_or(self.base, |entry| entry.id);
     }
 
     /// Returns the entries starting at `from`, as many as fit in `bytes_max` but at least one.

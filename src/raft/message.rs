@@ -117,7 +117,7 @@ pub enum Message {
     },
     /// A follower asks for the read index of its pending reads (thesis §6.4).
     RequestReadIndex {
-        /// Identifies the request.
+        /// Identifies the request. One above the previous nonce also confirms the leader's term.
         nonce: u64,
     },
     /// The answer to `RequestReadIndex`.
@@ -125,7 +125,7 @@ pub enum Message {
         /// As in the request.
         nonce: u64,
         /// The read index: it covers all entries committed before the request, and the follower has
-        /// reported a log that long. Zero is a refusal: retry the reads at the leader.
+        /// them or was sent them. Zero is a refusal: retry the reads at the leader.
         index: Index,
     },
     /// The leader sends its snapshot, because it has compacted entries that the follower needs

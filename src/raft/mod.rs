@@ -450,9 +450,9 @@ impl Raft {
         self.leave_joint_configuration();
         self.release_on_lease();
         self.begin_read_round();
-        self.answer_read_index_requests();
         self.request_read_index();
         self.send_to_followers();
+        self.answer_read_index_requests();
         self.advance_transfer();
         self.check();
         if self.hard_state != self.written_hard_state {
@@ -460,7 +460,7 @@ impl Raft {
             self.written_hard_state = self.hard_state;
             self.request_receipt();
         }
-        let mut ready = std::mem::take(&mut self.effects);
+        let ready = &mut self.effects;
         let last = self.log.last().index;
         if self.written_index < last {
             ready.write.entries = self.log.entries_between(self.written_index, last);
@@ -471,7 +471,7 @@ impl Raft {
             self.applied_index = self.commit_index;
             self.applied_bytes += log::size_of_entries(&ready.committed);
         }
-        ready
+        std::mem::take(ready)
     }
 
     /// Asserts the index invariants listed in the module documentation.

@@ -11,13 +11,11 @@
 //! ```
 //!
 //! If the stream to a preferred follower breaks, or two consecutive ticks see the same entry
-//! uncommitted, the leader broadcasts to all followers and prefers the first to respond. A slow or
-//! failed follower thus delays a write by at most two ticks.
+//! uncommitted or the same ReadIndex round unanswered, the leader broadcasts to all followers and
+//! prefers the first to respond. A slow or failed follower thus costs a request at most two ticks.
 //!
 //! This affects only latency. The rules for voting and committing are unchanged, and every follower
 //! still gets every entry, some a heartbeat later.
-
-use std::collections::BTreeSet;
 
 use super::progress::{Progress, ProgressState};
 use super::quorum::quorum_reached;
@@ -30,7 +28,7 @@ const BROADCAST_TICKS_MAX: u32 = 5;
 #[derive(Clone, Debug, Default)]
 pub(super) struct PreferredQuorum {
     /// Empty until a quorum has responded; all followers are then preferred.
-    followers: BTreeSet<NodeId>,
+    followers: Vec<NodeId>,
     /// Whether this turn sends to all followers.
     is_broadcast: bool,
     /// Ticks since the last broadcast.
@@ -57,7 +55,7 @@ impl PreferredQuorum {
 
     /// Dissolves the preferred quorum if it includes this follower, and returns whether it did.
     pub(super) fn remove_unreachable(&mut self, id: NodeId) -> bool {
-        let is_lost = self.followers.remove(&id);
+        let is_lost = self.followers.contains(&id);
         if is_lost {
             self.followers.clear();
             self.is_broadcast = true;

@@ -35,6 +35,8 @@ pub(super) struct Progress {
     pub(super) received_index: Index,
     /// The newest read round it has answered.
     pub(super) round: Round,
+    /// The nonce of its latest ReadIndex request.
+    pub(super) read_nonce: Option<u64>,
     /// Ticks since it was last heard from.
     pub(super) silent_ticks: u32,
     /// A learner that is below this index gets no entries, only a snapshot that reaches it.
@@ -120,6 +122,7 @@ impl Progress {
             next_index: last + 1,
             received_index: 0,
             round: 0,
+            read_nonce: None,
             silent_ticks: 0,
             floor: 0,
             stored: Vec::new(),

@@ -21,14 +21,22 @@ pub(super) fn quorum_reached<T: Ord + Copy>(
     value: impl Fn(NodeId) -> T,
 ) -> T {
     let reached = |servers: &BTreeSet<NodeId>| {
-        let values = || servers.iter().map(|id| value(*id)).collect::<Vec<T>>();
-        (!servers.is_empty()).then(|| majority_reached(&values()))
+        if servers.is_empty() {
+            return None;
+        }
+        let mut values = servers.iter().map(|id| value(*id));
+        // The usual size needs no allocation.
+        Some(match servers.len() {
+            3 => majority_reached(&[values.next()?, values.next()?, values.next()?]),
+            _ => majority_reached(&values.collect::<Vec<T>>()),
+        })
     };
     let halves = [reached(&configuration.voters), reached(&configuration.outgoing)];
     halves.into_iter().flatten().min().expect("a configuration must have at least one voter")
 }
 
 /// Returns the highest value that a majority of `values` reaches or exceeds.
+#[inline]
 fn majority_reached<T: Ord + Copy>(values: &[T]) -> T {
     let majority = values.len() / 2 + 1;
     let is_reached = |value: &&T| values.iter().filter(|other| other >= value).count() >= majority;

@@ -4,8 +4,8 @@
 //!
 //! 1. [`Raft::read`] queues the read. It waits until the leader has committed an entry of its own
 //!    term, because only then is the commit index known to be current (§8).
-//! 2. At the end of a turn, all queued reads start one *round*, unless one is in flight: a
-//!    heartbeat that carries the round number. These reads must see all entries committed by then.
+//! 2. At the end of a turn, all queued reads start one *round*: a heartbeat that carries the round
+//!    number. These reads must see all entries committed by then.
 //! 3. A response shows that its sender knew no higher term. Once a majority has responded, no newer
 //!    leader can have committed anything before the round began.
 //! 4. The reads are returned in `Ready::reads`. All entries that they must see are in
@@ -13,35 +13,56 @@
 //!    them after applying those entries.
 //!
 //! Round numbers start at zero in each term and only increase, so a delayed or duplicated response
-//! cannot confirm a round that began after it was sent. Follower reads share these rounds
-//! (`follower_read.rs`).
+//! cannot confirm a round that began after it was sent. Rounds overlap, and a response also
+//! confirms all earlier ones, so reads are confirmed in their order of arrival. Follower reads
+//! share these rounds (`follower_read.rs`).
 //!
 //! A leader that steps down drops its reads. The caller sees the role change and redirects them.
 
-use super::follower_read::ReadIndexRequests;
+use std::collections::VecDeque;
+
 use super::message::{Message, Round};
 use super::quorum::quorum_reached;
 use super::{EntryId, NodeId, NotLeader, Raft, ReadId, RoleState};
 
-/// A leader's pending reads and ReadIndex round. The caller must bound the number of reads.
+/// The most rounds of a leader, or ReadIndex requests of a follower, that are in flight. Further
+/// reads share the next one.
+pub(super) const IN_FLIGHT_MAX: usize = 256;
+
+/// A leader's pending reads and ReadIndex rounds. The caller must bound the number of reads.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Reads {
     /// The last round that was begun.
     pub(super) round: Round,
+    /// The last round that a quorum is known to have answered.
+    pub(super) confirmed_round: Round,
     /// Reads for which no round has begun yet.
     pub(super) queued: Vec<ReadId>,
-    /// Reads that wait for a round to be answered.
-    pub(super) waiting: Vec<ReadId>,
-    /// The round that `waiting` needs. A response to a later round counts too.
-    awaited_round: Round,
-    /// The ReadIndex requests of followers.
-    pub(super) follower_requests: ReadIndexRequests,
+    /// Reads with the round that they wait for, oldest first.
+    pub(super) waiting: VecDeque<(Round, ReadId)>,
+    /// Whether a follower's request needs a round that has not begun.
+    is_round_wanted: bool,
+    /// The unanswered rounds that were begun for reads.
+    in_flight: VecDeque<Round>,
+    /// The last round at the previous tick.
+    round_at_tick: Round,
 }
 
 impl Reads {
-    /// Returns whether reads wait for a round in flight.
     pub(super) fn is_round_in_flight(&self) -> bool {
-        !self.waiting.is_empty() || !self.follower_requests.waiting.is_empty()
+        !self.in_flight.is_empty()
+    }
+
+    /// Asks for a new round, and returns its number.
+    pub(super) fn request_round(&mut self) -> Round {
+        self.is_round_wanted = true;
+        self.round + 1
+    }
+
+    /// Returns whether a round that the previous tick saw is still unanswered.
+    pub(super) fn tick(&mut self) -> bool {
+        let round_at_tick = std::mem::replace(&mut self.round_at_tick, self.round);
+        self.in_flight.front().is_some_and(|oldest| *oldest <= round_at_tick)
     }
 }
 
@@ -66,23 +87,24 @@ impl Raft {
     }
 
     /// Begins one ReadIndex round for all queued reads, once an entry of this term is committed.
-    /// Only one round is in flight at a time, so reads that arrive meanwhile share the next. The
-    /// next heartbeat repeats a lost round.
+    /// The next heartbeat repeats a lost round.
     pub(super) fn begin_read_round(&mut self) {
-        let knows_commit = self.knows_commit();
-        let RoleState::Leader(leader) = &mut self.role else { return };
-        let reads = &mut leader.reads;
-        let is_wanted = !reads.queued.is_empty() || !reads.follower_requests.queued.is_empty();
-        if !is_wanted || reads.is_round_in_flight() || !knows_commit {
+        let RoleState::Leader(leader) = &self.role else { return };
+        let is_wanted = !leader.reads.queued.is_empty() || leader.reads.is_round_wanted;
+        if !is_wanted || leader.reads.in_flight.len() >= IN_FLIGHT_MAX || !self.knows_commit() {
             return;
         }
+        let RoleState::Leader(leader) = &mut self.role else { return };
+        let reads = &mut leader.reads;
         reads.round += 1;
-        reads.awaited_round = reads.round;
-        std::mem::swap(&mut reads.waiting, &mut reads.queued);
-        std::mem::swap(&mut reads.follower_requests.waiting, &mut reads.follower_requests.queued);
+        reads.is_round_wanted = false;
+        reads.in_flight.push_back(reads.round);
+        reads.waiting.extend(reads.queued.drain(..).map(|id| (reads.round, id)));
         leader.heartbeat_due = true;
-        // A leader without peers is its own majority.
-        self.confirm_reads();
+        // A sole voter is its own majority.
+        if self.configuration().voters.len() == 1 {
+            self.confirm_reads();
+        }
     }
 
     /// Handles a heartbeat. The response acknowledges no entries, so it need not wait for a log
@@ -122,24 +144,24 @@ impl Raft {
         self.confirm_reads();
     }
 
-    /// Hands out the reads of the round if a quorum has answered it.
+    /// Hands out the reads of the rounds that a quorum has answered.
     pub(super) fn confirm_reads(&mut self) {
         let RoleState::Leader(leader) = &mut self.role else { return };
-        if !leader.reads.is_round_in_flight() {
-            return;
-        }
         let reads = &mut leader.reads;
+        let Some(&oldest) = reads.in_flight.front() else { return };
         let answered = quorum_reached(self.configurations.in_force(), |id| {
             if id == self.id { reads.round } else { leader.peers.get(&id).map_or(0, |p| p.round) }
         });
-        if answered >= reads.awaited_round {
-            self.effects.reads.append(&mut reads.waiting);
-            reads.follower_requests.confirm(self.commit_index);
-            // Do not prefer a follower that answers heartbeats quickly but has a slow disk.
-            let (awaited_round, commit) = (reads.awaited_round, self.commit_index);
-            self.choose_preferred_quorum(|peer| {
-                peer.round >= awaited_round && peer.match_index >= commit
-            });
+        if answered < oldest {
+            return;
         }
+        reads.confirmed_round = answered;
+        while reads.in_flight.pop_front_if(|round| *round <= answered).is_some() {}
+        while let Some((_, id)) = reads.waiting.pop_front_if(|(round, _)| *round <= answered) {
+            self.effects.reads.push(id);
+        }
+        // Do not prefer a follower that answers heartbeats quickly but has a slow disk.
+        let commit = self.commit_index;
+        self.choose_preferred_quorum(|peer| peer.round >= answered && peer.match_index >= commit);
     }
 }

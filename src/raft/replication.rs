@@ -59,13 +59,16 @@ impl Raft {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let last = self.log.last().index;
         let heartbeat = std::mem::take(&mut leader.heartbeat_due);
-        let wanting = |(id, progress): (&NodeId, &super::Progress)| {
-            let is_due = leader.preferred.is_sent_entries(*id, progress)
-                || leader.reads.follower_requests.awaits(*id)
-                || leader.eager.contains(*id);
-            (is_due && progress.wants_append(last, &self.options)).then_some(*id)
-        };
-        let wanting: Vec<NodeId> = leader.peers.iter().filter_map(wanting).collect();
+        let mut wanting = Vec::new();
+        for (id, progress) in leader.peers.iter() {
+            if progress.wants_append(last, &self.options)
+                && (leader.preferred.is_sent_entries(*id, progress)
+                    || leader.read_requests.awaits(*id)
+                    || leader.eager.contains(*id))
+            {
+                wanting.push(*id);
+            }
+        }
         for to in wanting {
             while self.send_append(to) {}
         }
@@ -295,6 +298,9 @@ impl Raft {
     /// (§5.4.2).
     fn advance_commit(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
+        if self.commit_index == self.log.last().index {
+            return;
+        }
         let reached = quorum_reached(self.configurations.in_force(), |id| {
             if id == self.id {
                 self.persisted_index

@@ -202,7 +202,9 @@ impl Configuration {
     /// Returns every member once, in order.
     #[must_use]
     pub fn members(&self) -> BTreeSet<NodeId> {
-        self.voters.iter().chain(&self.outgoing).chain(&self.learners).copied().collect()
+        let mut members = self.voters.clone();
+        members.extend(self.outgoing.iter().chain(&self.learners));
+        members
     }
 
     /// Returns whether the server is a voter in the old or the new configuration.
