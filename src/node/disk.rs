@@ -88,7 +88,7 @@ impl Disk {
             full: Arc::clone(&full),
             free_bytes: Arc::clone(&free_bytes),
             checked: Instant::now(),
-            trimmed: Instant::now(),
+            trim_at: Instant::now() + TRIM_INTERVAL,
             metrics,
         };
         let synced_at = Arc::new(Mutex::new(Instant::now()));
@@ -211,8 +211,8 @@ struct DiskThread {
     free_bytes: Arc<AtomicU64>,
     /// When all files were last checked.
     checked: Instant,
-    /// When spare segments were last trimmed.
-    trimmed: Instant,
+    /// When spare segments are trimmed next.
+    trim_at: Instant,
     metrics: Arc<Metrics>,
 }
 
@@ -236,15 +236,15 @@ impl DiskThread {
         let mut marked = false;
         loop {
             if self.writer.is_idle() {
-                if self.trimmed.elapsed() >= TRIM_INTERVAL {
-                    self.trimmed = Instant::now();
+                if self.checked >= self.trim_at {
+                    self.trim_at = self.checked + TRIM_INTERVAL;
                     self.writer.trim_spares();
                 }
                 let quiet = if marked { CHECK_INTERVAL } else { QUIET };
                 match self.jobs.recv_timeout(quiet) {
                     Ok(job) => self.writer.push(job),
                     Err(RecvTimeoutError::Timeout) => {
-                        self.check_files()?;
+                        self.check_files(Instant::now())?;
                         if std::mem::replace(&mut marked, true) {
                             self.writer.set_idle();
                         } else {
@@ -261,8 +261,8 @@ impl DiskThread {
             }
             let started = Instant::now();
             let progress = self.writer.run()?;
-            let duration = started.elapsed();
-            self.check_files()?;
+            let finished = Instant::now();
+            self.check_files(finished)?;
             match progress {
                 Progress::Written(written) => {
                     if self.full.swap(false, Ordering::AcqRel) {
@@ -270,7 +270,7 @@ impl DiskThread {
                     }
                     if written.has_writes() {
                         marked = false;
-                        self.metrics.record_fsync(duration);
+                        self.metrics.record_fsync(finished - started);
                     }
                     let _ = self.done.send(Done::Written(written));
                 }
@@ -280,10 +280,10 @@ impl DiskThread {
     }
 
     /// Fails if a restart would not find the files that were written. Also samples the free space.
-    fn check_files(&mut self) -> Result<(), Error> {
+    fn check_files(&mut self, now: Instant) -> Result<(), Error> {
         let mut check = Check::EverySync;
-        if self.checked.elapsed() >= CHECK_INTERVAL {
-            (self.checked, check) = (Instant::now(), Check::Periodic);
+        if now - self.checked >= CHECK_INTERVAL {
+            (self.checked, check) = (now, Check::Periodic);
             let dir = self.writer.data_dir().wal_dir();
             let system = rustix::fs::statvfs(&*dir);
             let free = system.map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize));

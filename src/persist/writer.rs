@@ -114,7 +114,7 @@ impl Writer {
                 recorded => recorded.and_then(|()| self.begin())?,
             },
         };
-        let mut records = Vec::new();
+        let mut records = Vec::with_capacity(batch.writes.iter().map(|it| it.entries.len()).sum());
         for write in &batch.writes {
             push_records(write, &mut records);
         }
@@ -200,7 +200,8 @@ impl Writer {
 
     /// Collects the queued jobs into a batch, and installs their snapshots.
     fn begin(&mut self) -> Result<Batch, Error> {
-        let mut batch = Batch::default();
+        let mut batch =
+            Batch { writes: Vec::with_capacity(self.waiting.len()), ..Batch::default() };
         let written = &mut batch.written;
         for job in self.waiting.drain(..) {
             match job {

@@ -4,26 +4,16 @@
 //! behind it. Its arriving bytes stand in for them.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use tokio::sync::Notify;
 use tokio::time::{Interval, MissedTickBehavior};
 use tonic::{Request, Status, Streaming};
 
-/// The bytes of large messages that a connection has received. The listener updates it and
-/// attaches it to each request.
+/// Signals that a connection has received bytes of a large message. The listener attaches it to
+/// each request.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct BulkBytes(Arc<AtomicU64>);
-
-impl BulkBytes {
-    pub(crate) fn set(&self, bytes: u64) {
-        self.0.store(bytes, Ordering::Relaxed);
-    }
-
-    fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
-    }
-}
+pub(crate) struct BulkBytes(pub(super) Arc<Notify>);
 
 pub(super) enum Event<T> {
     Message(T),
@@ -48,17 +38,15 @@ impl<T> Incoming<T> {
     }
 
     pub(super) async fn next(&mut self) -> Result<Event<T>, Status> {
-        let before = self.bytes.get();
-        loop {
-            tokio::select! {
-                biased;
-                message = self.stream.message() => {
-                    return Ok(message?.map_or(Event::End, Event::Message));
-                }
-                _ = self.ticks.tick() => if self.bytes.get() != before {
-                    return Ok(Event::Progress);
-                }
-            }
+        // An idle stream sets no timer.
+        let progress = async {
+            self.bytes.0.notified().await;
+            self.ticks.tick().await
+        };
+        tokio::select! {
+            biased;
+            message = self.stream.message() => Ok(message?.map_or(Event::End, Event::Message)),
+            _ = progress => Ok(Event::Progress),
         }
     }
 }

@@ -10,6 +10,7 @@
 //! | Their responses | The same stream in reverse, as Raft releases them |
 //! | InstallSnapshot and its response | One `InstallSnapshot` call on a separate connection |
 
+mod codec;
 pub(crate) mod connector;
 mod events;
 pub(crate) mod forward;
@@ -217,9 +218,10 @@ impl Transport {
     /// Sends a message, or drops it.
     pub fn send(&self, mut envelope: Envelope) {
         let to = envelope.to;
+        let peer = self.peers.get(&to);
         let is_cut = self.shared.network().is_cut(to);
         if matches!(envelope.message, Message::InstallSnapshot { .. }) {
-            match self.peers.get(&to).filter(|_| !is_cut) {
+            match peer.filter(|_| !is_cut) {
                 Some(peer) => peer.send_snapshot(&self.shared, envelope),
                 None => peer::fail_snapshot(&self.shared, to),
             }
@@ -228,48 +230,33 @@ impl Transport {
         if is_cut {
             return;
         }
-        if let Message::AppendEntries { prev, entries, .. } = &mut envelope.message
-            && let Some(peer) = self.peers.get(&to)
+        let header = Header::of(&envelope, self.shared.cluster());
+        let sender = self.shared.incarnation();
+        if let Message::AppendEntries { prev, entries, commit } = &mut envelope.message
+            && let Some(peer) = peer
         {
             peer.sent().trim(envelope.term, prev, entries);
-        }
-        let envelope = match envelope {
-            Envelope {
-                from,
-                term,
-                message: Message::AppendEntries { prev, entries, commit },
-                ..
-            } if parts::has_large(&entries) => {
-                let header = Header { cluster: self.shared.cluster(), from, to, term };
-                for message in parts::split(prev, entries, commit) {
-                    if let Some(peer) = self.peers.get(&to) {
-                        let mut request = wire::append_entries(header, message);
-                        wire::stamp(&mut request.header, self.shared.incarnation());
-                        peer.send_append(request);
-                    }
+            if parts::has_large(entries) {
+                for message in parts::split(*prev, std::mem::take(entries), *commit) {
+                    peer.send_append(((header, sender), message));
                 }
                 return;
             }
-            other => other,
-        };
+        }
         let responses = &self.shared.responses;
-        let silent = match envelope.message {
-            Message::Heartbeat { .. } => self.shared.silent(),
-            _ => BTreeSet::new(),
-        };
-        let outgoing = wire::encode(envelope, self.shared.cluster(), &silent);
-        match outgoing.stamped(self.shared.incarnation()) {
+        let silent = self.shared.silent.read().unwrap_or_else(PoisonError::into_inner);
+        match wire::encode_message(envelope.message, &|| header.stamped(sender), &silent) {
             Outgoing::RequestVoteResponse(response) => responses.vote(to, response),
             Outgoing::AppendEntriesResponse(response) => responses.append(to, response),
             Outgoing::InstallSnapshotResponse(response) => responses.install(to, response),
             Outgoing::RequestVote(request) => {
-                if let Some(peer) = self.peers.get(&to) {
+                if let Some(peer) = peer {
                     peer.send_vote(&self.shared, request);
                 }
             }
             Outgoing::AppendEntries(request) => {
-                if let Some(peer) = self.peers.get(&to) {
-                    peer.send_append(request);
+                if let (Some(peer), Some(message)) = (peer, request.message) {
+                    peer.send_append(((header, sender), message));
                 }
             }
             Outgoing::InstallSnapshot => {}

@@ -10,17 +10,20 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use hyper::http::uri::PathAndQuery;
 use raftkv_frontends::task;
 use raftkv_ops::vital::vital;
 use raftkv_storage::fs::{DirectReader, Place};
 use raftkv_storage::types::{ClusterId, NodeId, SnapshotMeta};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, mpsc, watch};
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
+use tonic::client::Grpc;
 use tonic::transport::Endpoint;
 
+use super::codec::{AppendCodec, Request};
 use super::connector::Connector;
 use super::events::Inbound;
 use super::responses::lock;
@@ -30,6 +33,8 @@ use super::wire::{self, Header, proto};
 use crate::raft::{Envelope, Message};
 use proto::raft_client::RaftClient;
 
+/// The method of `proto/raft.proto`. The generated client cannot take another codec.
+const APPEND_ENTRIES: &str = "/raftkv.raft.v1.Raft/AppendEntries";
 /// The capacity of the stream's queue. Raft's flow control keeps the queue far shorter.
 const STREAM_MESSAGES_MAX: usize = 1024;
 /// The most pre-vote calls in flight to one peer. A server that times out asks again.
@@ -83,8 +88,8 @@ enum Stream {
     /// There is no stream. The next message opens one.
     Closed,
     /// Messages are queued until the stream opens.
-    Wanted(mpsc::Sender<proto::AppendEntriesRequest>, mpsc::Receiver<proto::AppendEntriesRequest>),
-    Open(mpsc::Sender<proto::AppendEntriesRequest>),
+    Wanted(mpsc::Sender<Request>, mpsc::Receiver<Request>),
+    Open(mpsc::Sender<Request>),
     /// The stream broke. Messages are dropped until the backoff ends.
     Broken,
 }
@@ -133,7 +138,7 @@ impl Peer {
 
     /// Queues a message, and opens the stream if it is closed. Drops the message if the stream is
     /// full or broken.
-    pub(super) fn send_append(&self, request: proto::AppendEntriesRequest) {
+    pub(super) fn send_append(&self, request: Request) {
         let mut stream = self.0.stream();
         if let Stream::Closed = *stream {
             let (sender, receiver) = mpsc::channel(STREAM_MESSAGES_MAX);
@@ -239,23 +244,27 @@ pub(super) fn fail_snapshot(shared: &Shared, to: NodeId) {
     });
 }
 
-/// The backoff state of the stream.
-struct Reconnect {
-    /// Whether the peer has answered since the stream was last opened.
-    answered: bool,
-    backoff: Duration,
-}
-
 impl Link {
     /// Opens the stream whenever a message waits, until the transport is dropped.
-    async fn keep_stream(&self, shared: Weak<Shared>) {
-        let mut reconnect = Reconnect { answered: false, backoff: *BACKOFF.start() };
+    async fn keep_stream(self: &Arc<Self>, shared: Weak<Shared>) {
+        let mut backoff = *BACKOFF.start();
         loop {
             self.wanted.notified().await;
             let Some(messages) = self.open() else { continue };
             let Some(shared) = shared.upgrade() else { return };
-            let status = tokio::select! {
-                Err(status) = self.run_stream(&shared, messages, &mut reconnect) => status,
+            // In its own task, a response does not poll the rare events that end the stream.
+            let (link, state, mut task) = (Arc::clone(self), Arc::clone(&shared), JoinSet::new());
+            task.spawn(async move {
+                let mut has_answered = false;
+                let Err(status) = link.run_stream(&state, messages, &mut has_answered).await;
+                (status, has_answered)
+            });
+            let (status, has_answered) = tokio::select! {
+                Some(ended) = task.join_next() => match ended {
+                    Ok(ended) => ended,
+                    Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                    Err(_) => return,
+                },
                 // The event loop has ended. Close the stream now, so that followers need not wait
                 // for the process to exit.
                 () = shared.inbound.closed() => return,
@@ -273,13 +282,13 @@ impl Link {
             }
             drop(shared);
             // Reconnect quickly to a peer that has answered.
-            if std::mem::take(&mut reconnect.answered) {
-                reconnect.backoff = *BACKOFF.start();
+            if has_answered {
+                backoff = *BACKOFF.start();
             }
-            tokio::time::sleep(reconnect.backoff).await;
+            tokio::time::sleep(backoff).await;
             *self.sent() = Sent::default();
             *self.stream() = Stream::Closed;
-            reconnect.backoff = (reconnect.backoff * 2).min(*BACKOFF.end());
+            backoff = (backoff * 2).min(*BACKOFF.end());
         }
     }
 
@@ -325,7 +334,7 @@ impl Link {
     }
 
     /// Marks the stream as open and returns its queue, if a message waits.
-    fn open(&self) -> Option<mpsc::Receiver<proto::AppendEntriesRequest>> {
+    fn open(&self) -> Option<mpsc::Receiver<Request>> {
         let mut stream = self.stream();
         match std::mem::replace(&mut *stream, Stream::Closed) {
             Stream::Wanted(sender, messages) => {
@@ -343,28 +352,28 @@ impl Link {
     async fn run_stream(
         &self,
         shared: &Shared,
-        messages: mpsc::Receiver<proto::AppendEntriesRequest>,
-        reconnect: &mut Reconnect,
+        messages: mpsc::Receiver<Request>,
+        has_answered: &mut bool,
     ) -> Result<Never, Status> {
-        let mut client = RaftClient::new(self.connector.channel())
+        let mut client = Grpc::new(self.connector.channel())
             .max_decoding_message_size(shared.message_bytes_max)
             .max_encoding_message_size(shared.message_bytes_max);
-        let opening = client.append_entries(ReceiverStream::new(messages));
+        let opening = async {
+            client.ready().await.map_err(|error| Status::from_error(error.into()))?;
+            let request = tonic::Request::new(ReceiverStream::new(messages));
+            let path = PathAndQuery::from_static(APPEND_ENTRIES);
+            client.streaming(request, path, AppendCodec::default()).await
+        };
         let mut responses = self.connector.open_stream(opening).await?.into_inner();
         while let Some(answer) = responses.message().await? {
             // Treat a message type from a newer release as lost.
-            if answer.message.is_none() {
-                continue;
-            }
-            let sender = wire::incarnation(answer.header.as_ref());
-            let (header, envelope) = wire::decode_append_entries_response(answer)
-                .map_err(|malformed| Status::invalid_argument(malformed.to_string()))?;
-            if matches!(envelope.message, Message::AppendEntriesRejected { .. }) {
+            let Some(((header, sender), message)) = answer else { continue };
+            if matches!(message, Message::AppendEntriesRejected { .. }) {
                 *self.sent() = Sent::default();
             }
-            reconnect.answered = true;
+            *has_answered = true;
             self.note_reachable();
-            shared.deliver_from(self.id, sender, (header, envelope)).await;
+            shared.deliver_from(self.id, sender, (header, header.envelope(message))).await;
         }
         Err(Status::aborted("the peer closed the stream"))
     }

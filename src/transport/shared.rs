@@ -87,10 +87,6 @@ impl Shared {
         self.network.get_or_init(Arc::default)
     }
 
-    pub(super) fn silent(&self) -> BTreeSet<NodeId> {
-        self.silent.read().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
     pub(super) fn has_quorum(&self) -> bool {
         self.has_quorum.load(Ordering::Relaxed)
     }
@@ -175,7 +171,13 @@ impl Shared {
         {
             return Ok(());
         }
-        self.inbound.send(inbound).await.map_err(|_| stopping())
+        // Preparing to wait costs more than sending.
+        let slot = match self.inbound.try_reserve() {
+            Ok(slot) => slot,
+            Err(_) => self.inbound.reserve().await.map_err(|_| stopping())?,
+        };
+        slot.send(inbound);
+        Ok(())
     }
 }
 

@@ -11,6 +11,8 @@ use raftkv_storage::types::{
 };
 
 use crate::raft::{Envelope, Message};
+use proto::append_entries_request::Message as Request;
+use proto::append_entries_response::Message as Response;
 
 /// The code that `proto/build.rs` generates.
 #[expect(missing_docs, clippy::pedantic, reason = "generated")]
@@ -63,7 +65,14 @@ impl Header {
         })
     }
 
-    fn envelope(self, message: Message) -> Envelope {
+    /// Encodes the header with the sender's incarnation.
+    pub(super) fn stamped(self, incarnation: Incarnation) -> Option<proto::Header> {
+        let mut header = self.encode();
+        stamp(&mut header, incarnation);
+        header
+    }
+
+    pub(super) fn envelope(self, message: Message) -> Envelope {
         Envelope { from: self.from, to: self.to, term: self.term, message }
     }
 }
@@ -103,21 +112,6 @@ pub enum Outgoing {
     InstallSnapshotResponse(proto::InstallSnapshotResponse),
 }
 
-impl Outgoing {
-    pub(super) fn stamped(mut self, incarnation: Incarnation) -> Self {
-        let header = match &mut self {
-            Self::RequestVote(it) => &mut it.header,
-            Self::RequestVoteResponse(it) => &mut it.header,
-            Self::AppendEntries(it) => &mut it.header,
-            Self::AppendEntriesResponse(it) => &mut it.header,
-            Self::InstallSnapshotResponse(it) => &mut it.header,
-            Self::InstallSnapshot => return self,
-        };
-        stamp(header, incarnation);
-        self
-    }
-}
-
 /// Encodes an envelope for its gRPC call. A heartbeat also lists the unresponsive (`silent`)
 /// members.
 #[must_use]
@@ -126,24 +120,36 @@ pub fn encode(
     cluster: Option<ClusterId>,
     silent: &BTreeSet<NodeId>,
 ) -> Outgoing {
-    use proto::append_entries_request::Message as Request;
-    use proto::append_entries_response::Message as Response;
-
     let header = Header::of(&envelope, cluster);
-    let request = |message| Outgoing::AppendEntries(append_entries(header, message));
+    let mut outgoing = encode_message(envelope.message, &|| header.encode(), silent);
+    if let Outgoing::AppendEntries(request) = &mut outgoing {
+        request.header = header.encode();
+    }
+    outgoing
+}
+
+/// As [`encode`], but leaves the header of [`Outgoing::AppendEntries`] to the stream's codec.
+pub(super) fn encode_message(
+    message: Message,
+    header: &dyn Fn() -> Option<proto::Header>,
+    silent: &BTreeSet<NodeId>,
+) -> Outgoing {
+    let request = |body| {
+        Outgoing::AppendEntries(proto::AppendEntriesRequest { header: None, message: Some(body) })
+    };
     let response = |message| {
         Outgoing::AppendEntriesResponse(proto::AppendEntriesResponse {
-            header: header.encode(),
+            header: header(),
             message: Some(message),
         })
     };
-    match envelope.message {
+    match message {
         Message::RequestVote { pre, last, transfer } => {
-            let (header, last) = (header.encode(), Some(encode_id(last)));
+            let (header, last) = (header(), Some(encode_id(last)));
             Outgoing::RequestVote(proto::RequestVoteRequest { header, pre, last, transfer })
         }
         Message::RequestVoteResponse { pre, granted } => {
-            let header = header.encode();
+            let header = header();
             Outgoing::RequestVoteResponse(proto::RequestVoteResponse { header, pre, granted })
         }
         Message::AppendEntries { prev, entries, commit } => {
@@ -181,18 +187,10 @@ pub fn encode(
         }
         Message::InstallSnapshot { .. } => Outgoing::InstallSnapshot,
         Message::InstallSnapshotResponse { matched } => {
-            let header = header.encode();
+            let header = header();
             Outgoing::InstallSnapshotResponse(proto::InstallSnapshotResponse { header, matched })
         }
     }
-}
-
-/// Encodes a message for the stream to a follower.
-pub(super) fn append_entries(
-    header: Header,
-    message: proto::append_entries_request::Message,
-) -> proto::AppendEntriesRequest {
-    proto::AppendEntriesRequest { header: header.encode(), message: Some(message) }
 }
 
 /// Encodes one chunk of a snapshot; the first carries `meta`.
@@ -236,8 +234,6 @@ pub fn decode_request_vote_response(
 pub fn decode_append_entries(
     request: proto::AppendEntriesRequest,
 ) -> Result<(Header, Envelope, Option<BTreeSet<NodeId>>), Malformed> {
-    use proto::append_entries_request::Message as Request;
-
     let header = Header::decode(request.header)?;
     let mut silent = None;
     let message = match request.message.ok_or(Malformed("no message"))? {
@@ -268,10 +264,13 @@ pub fn decode_append_entries(
 pub fn decode_append_entries_response(
     response: proto::AppendEntriesResponse,
 ) -> Result<(Header, Envelope), Malformed> {
-    use proto::append_entries_response::Message as Response;
-
     let header = Header::decode(response.header)?;
-    let message = match response.message.ok_or(Malformed("no message"))? {
+    let message = decode_response(response.message.ok_or(Malformed("no message"))?)?;
+    Ok((header, header.envelope(message)))
+}
+
+pub(super) fn decode_response(response: Response) -> Result<Message, Malformed> {
+    Ok(match response {
         Response::Appended(appended) => {
             Message::AppendEntriesResponse { matched: appended.matched }
         }
@@ -288,8 +287,7 @@ pub fn decode_append_entries_response(
         Response::ReadIndex(proto::RequestReadIndex { nonce }) => {
             Message::RequestReadIndex { nonce }
         }
-    };
-    Ok((header, header.envelope(message)))
+    })
 }
 
 /// Checks and decodes the metadata of a snapshot.

@@ -247,7 +247,7 @@ impl AsyncRead for Connection {
         let (now, bulk_before) = (Instant::now(), self.frames.bulk_bytes());
         let frames = self.frames.count(bytes);
         if self.frames.bulk_bytes() > bulk_before {
-            self.bulk_bytes.set(self.frames.bulk_bytes());
+            self.bulk_bytes.0.notify_waiters();
             self.report_progress(context, now);
         }
         let wait = self.rate_limiter.record(frames, now);
