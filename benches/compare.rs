@@ -17,6 +17,7 @@ mod compare {
     }
     pub(crate) mod fan_out;
     pub(crate) mod headline;
+    pub(crate) mod instructions;
     pub(crate) mod options;
     pub(crate) mod plot;
     pub(crate) mod sweep;
@@ -29,7 +30,7 @@ use clap::Parser;
 use crate::common::Fallible;
 use crate::common::machine::describe;
 use crate::compare::options::{Options, Part};
-use crate::compare::{commands, documents, etcd, fan_out, headline, sweep, variants};
+use crate::compare::{commands, documents, etcd, fan_out, headline, instructions, sweep, variants};
 
 fn main() -> Fallible<()> {
     let options = &Options::parse();
@@ -43,6 +44,7 @@ fn main() -> Fallible<()> {
         Part::Listing => etcd::listing::compare(options),
         Part::Watch => etcd::watch::compare(options),
         Part::Builds => variants::builds(options),
+        Part::Instructions => instructions::compare(),
         Part::IoThreads => variants::io_threads(options),
         Part::Forward => variants::forward(options),
         Part::Acl => variants::acl(options),

@@ -7,9 +7,8 @@ use std::time::Duration;
 use super::bullmq::BullMq;
 use super::options::Options;
 use super::plot::{self, Curve};
-use super::workloads::{BLPOP, LARGE_SET, MIXED, RATE_LIMITER, TRANSACTION, load_script};
+use super::workloads::{BLPOP, MIXED, TRANSACTION, load_script, request_loads};
 use crate::common::Fallible;
-use crate::common::clients::GET;
 use crate::common::delays::{Delays, plain_sync_ms};
 use crate::common::load::{Load, fill, measure};
 use crate::common::machine::describe;
@@ -117,28 +116,17 @@ fn curves(peers: &[Peer], peak: &Row, load: Load, rounds: u16) -> Fallible<Vec<C
 
 fn without_delays(options: &Options) -> Fallible<Vec<String>> {
     let set = options.load();
-    let get = Load { operations: &[GET], ..set };
     let pipelined = Load { connections: 1, pipeline: 50, ..set };
     let peers = Peer::start_all(&[System::Raftkv, System::Redis], THREE_NODES)?;
     peers.iter().try_for_each(|peer| fill(peer, set).and_then(|()| load_script(peer)))?;
     print_head("No added delays");
     let mut lines = vec![section("No added delays; one Redis with `appendfsync always`")];
-    for (label, load) in [
-        ("SET, 50 clients", set),
-        ("SET, pipeline of 16", Load { pipeline: 16, ..set }),
-        ("GET, 50 clients", get),
-        ("GET, pipeline of 16", Load { pipeline: 16, ..get }),
-        ("SET, one client", Load { connections: 1, ..set }),
-        ("GET, one client", Load { connections: 1, ..get }),
-        ("A rate limiter script", Load { operations: &[RATE_LIMITER], keys: 10_000, ..set }),
+    let [small @ .., large] = request_loads(set);
+    let pipelines = [
         ("50 MULTI blocks per pipeline", Load { operations: &[TRANSACTION], ..pipelined }),
         ("50 BLPOPs per pipeline", Load { operations: &[BLPOP], ..pipelined }),
-        // Last, because the snapshots and AOF rewrites that it causes outlast it.
-        (
-            "SET of 16 KiB",
-            Load { operations: &[LARGE_SET], value_bytes: 16 << 10, keys: 2_000, ..set },
-        ),
-    ] {
+    ];
+    for (label, load) in small.into_iter().chain(pipelines).chain([large]) {
         let row = Row::measure(label, &peers, options.rounds, |peer| measure(peer, load))?;
         lines.push(rate_line(&row));
     }

@@ -88,8 +88,10 @@ pub(crate) enum Part {
     Listing,
     /// Events for 1,000 watchers, against etcd
     Watch,
-    /// This build against the one in RAFTKV_OTHER_PROGRAM
+    /// This build against the one in RAFTKV_OTHER_PROGRAM and Redis; also HTTP and forward mode
     Builds,
+    /// The leader's instructions per request, against Redis; needs valgrind and redis-benchmark
+    Instructions,
     /// Four I/O threads against two and one
     IoThreads,
     /// A forwarding follower against the leader

@@ -5,16 +5,28 @@ use raftkv_test_support::process::client::{Resp, Value};
 use raftkv_test_support::process::wait_for;
 
 use super::options::Options;
+use super::workloads::{load_script, request_loads};
 use crate::common::Fallible;
 use crate::common::certificates::Certificates;
-use crate::common::clients::{GET, SET};
 use crate::common::load::{Load, fill, measure};
 use crate::common::peers::{Peer, Setup, System, THREE_NODES};
 use crate::common::report::{Row, print_head};
 
 pub(crate) fn builds(options: &Options) -> Fallible<()> {
-    let peers = Peer::start_all(&[System::Raftkv, System::OtherBuild], THREE_NODES)?;
-    compare("This build against another", &peers, options)
+    let systems = [System::Raftkv, System::OtherBuild, System::Redis];
+    let loads = request_loads(options.load());
+    let peers = Peer::start_all(&systems, THREE_NODES)?;
+    peers.iter().try_for_each(load_script)?;
+    let http = [loads[0], loads[2]].map(|(label, load)| (label, Load { uses_http: true, ..load }));
+    table("This build against another, over HTTP", &peers[..2], &http, options)?;
+    table("This build against another, and Redis", &peers, &loads, options)?;
+    drop(peers);
+
+    let mut peers = Peer::start_all(&systems[..2], Setup { flags: &[FORWARD], ..THREE_NODES })?;
+    for peer in &mut peers {
+        peer.entry = peer.cluster().follower();
+    }
+    compare("This build against another, through a forwarding follower", &peers, options)
 }
 
 /// The CPU time of the leader's main thread, which runs Raft, bounds the throughput on any number
@@ -64,14 +76,14 @@ fn against_default(title: &str, peer: Peer, options: &Options) -> Fallible<()> {
 }
 
 fn compare(title: &str, peers: &[Peer], options: &Options) -> Fallible<()> {
+    table(title, peers, &request_loads(options.load())[..6], options)
+}
+
+fn table(title: &str, peers: &[Peer], loads: &[(&str, Load)], options: &Options) -> Fallible<()> {
     peers.iter().try_for_each(|peer| fill(peer, options.load()))?;
     print_head(title);
-    for (name, operations) in [("SET", &[SET]), ("GET", &[GET])] {
-        for (connections, pipeline) in [(50, 1), (50, 16), (1, 1)] {
-            let load = Load { operations, connections, pipeline, ..options.load() };
-            let label = format!("{name} -c {connections} -P {pipeline}");
-            Row::measure(&label, peers, options.rounds, |peer| measure(peer, load))?;
-        }
+    for &(label, load) in loads {
+        Row::measure(label, peers, options.rounds, |peer| measure(peer, load))?;
     }
     Ok(())
 }

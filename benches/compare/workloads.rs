@@ -4,6 +4,7 @@ use raftkv_test_support::process::client::Resp;
 
 use crate::common::Fallible;
 use crate::common::clients::{GET, Operation, SET};
+use crate::common::load::Load;
 use crate::common::peers::Peer;
 
 /// A fixed-window rate limiter. It returns 0 if the request is allowed, and otherwise the
@@ -39,6 +40,23 @@ pub(crate) const MIXED: &[Operation] = &[
     TRANSACTION,
     RATE_LIMITER,
 ];
+
+/// Returns the loads that measure the request path, as variations of a plain SET.
+pub(crate) fn request_loads(set: Load) -> [(&'static str, Load); 8] {
+    let get = Load { operations: &[GET], ..set };
+    let large = Load { operations: &[LARGE_SET], value_bytes: 16 << 10, keys: 2_000, ..set };
+    [
+        ("SET, 50 clients", set),
+        ("SET, pipeline of 16", Load { pipeline: 16, ..set }),
+        ("GET, 50 clients", get),
+        ("GET, pipeline of 16", Load { pipeline: 16, ..get }),
+        ("SET, one client", Load { connections: 1, ..set }),
+        ("GET, one client", Load { connections: 1, ..get }),
+        ("A rate limiter script", Load { operations: &[RATE_LIMITER], keys: 10_000, ..set }),
+        // Last, because the snapshots and AOF rewrites that it causes outlast it.
+        ("SET of 16 KiB", large),
+    ]
+}
 
 /// Loads the script of [`RATE_LIMITER`].
 pub(crate) fn load_script(peer: &Peer) -> Fallible<()> {
