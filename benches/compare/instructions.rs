@@ -7,7 +7,7 @@ use std::process::Command;
 
 use raftkv_test_support::process::client::Resp;
 use raftkv_test_support::process::redis::Redis;
-use raftkv_test_support::process::{Cluster, free_port, run_to_end, wait_until};
+use raftkv_test_support::process::{Cluster, free_port, wait_until};
 
 use crate::common::Fallible;
 use crate::common::machine::redis_server;
@@ -76,6 +76,6 @@ fn count(port: u16, pid: u32, dir: &Path) -> Fallible<Vec<f64>> {
 }
 
 fn run(command: &mut Command) -> Fallible<()> {
-    let output = run_to_end(&mut *command);
+    let output = command.output()?;
     if output.status.success() { Ok(()) } else { Err(format!("{command:?}: {output:?}").into()) }
 }
