@@ -2,19 +2,18 @@
 
 use std::time::Duration;
 
-use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::outcome::{Error, Unavailable};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::access::Access;
 use crate::backend::Backend;
+use crate::barrier::{self, RETRY_INTERVAL};
 use crate::cluster::Role;
 
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const LONG_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a read barrier may take before the leader is asked for its users, and asked again.
 const COMPARE_INTERVAL: Duration = Duration::from_millis(200);
-const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How current the users must be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +48,7 @@ pub(crate) async fn catch_up(
             let passed = tokio::select! {
                 biased;
                 _ = cluster.wait_for(|it| it.leader.is_none()) => None,
-                passed = backend.store.execute(barrier()) => Some(passed),
+                passed = barrier::attempt(&*backend.store) => Some(passed),
             };
             match passed {
                 Some(Ok(_)) => {
@@ -91,25 +90,17 @@ pub(crate) async fn confirm(
     if !access.is_replicated() {
         return Ok(());
     }
-    let barriers = async {
-        loop {
-            match backend.store.execute(barrier()).await {
-                Ok(_) => return Ok(()),
-                Err(error @ Error::Unavailable(_)) => return Err(error),
-                Err(_) => sleep(RETRY_INTERVAL).await,
-            }
-        }
-    };
+    let barriers =
+        barrier::pass(&*backend.store, LONG_TIMEOUT, |it| !matches!(it, Error::Unavailable(_)));
     let leaderless = async {
         sleep(election_wait).await;
         let _ = backend.store.cluster().wait_for(|it| it.leader.is_none()).await;
     };
     tokio::select! {
         biased;
-        passed = barriers => passed?,
+        passed = barriers => passed.ok_or_else(|| timeout_error(backend))??,
         () = wait_for_same_users(access, backend) => {}
         () = leaderless => return Err(Error::NoLeader),
-        () = sleep(LONG_TIMEOUT) => return Err(timeout_error(backend)),
     }
     access.forget_logged();
     Ok(())
@@ -126,27 +117,17 @@ fn timeout_error(backend: &Backend) -> Error {
 /// retries briefly while the leader is unknown or changes.
 pub(crate) async fn pass_barrier(backend: &Backend) -> Result<(), Error> {
     let deadline = Instant::now() + SHORT_TIMEOUT;
-    loop {
-        match backend.store.execute(barrier()).await {
-            Err(Error::NoLeader | Error::NotLeader { .. }) if Instant::now() < deadline => {
-                sleep(RETRY_INTERVAL).await
-            }
-            result => return result.map(drop),
-        }
-    }
+    let retries = |error: &Error| {
+        matches!(error, Error::NoLeader | Error::NotLeader { .. }) && Instant::now() < deadline
+    };
+    barrier::pass(&*backend.store, Duration::MAX, retries).await.unwrap_or(Err(Error::NoLeader))
 }
 
 /// As [`pass_barrier`], with the timeouts and errors of a read in forward mode.
 pub(crate) async fn pass_routed_barrier(backend: &Backend) -> Result<(), Error> {
-    let mut batch = barrier();
+    let mut batch = barrier::batch();
     batch.set_forwardable();
     backend.store.execute(batch).await.map(drop)
-}
-
-fn barrier() -> Batch {
-    let mut batch = Batch::new();
-    batch.allow_follower_read();
-    batch
 }
 
 /// Waits until a follower has the leader's users. One that lags in other entries, because it is

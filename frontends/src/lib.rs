@@ -31,6 +31,8 @@
 pub mod access;
 pub mod address;
 pub mod backend;
+#[doc(hidden)]
+pub mod barrier;
 mod cluster;
 mod command_request;
 // Public only for the binary.

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use raftkv_frontends::backend::{Admin, Store};
+use raftkv_frontends::barrier;
 use raftkv_frontends::task;
 use raftkv_ops::config::Config;
 use raftkv_storage::keyspace::command::Batch;
@@ -11,7 +12,6 @@ use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::handle::Handle;
-use super::snapshots::read_barrier;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 const SEED_RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -45,9 +45,7 @@ async fn unlock(handle: &Handle, leader_timeout: Duration) {
     let mut leader_seen = Instant::now();
     loop {
         if cluster.borrow().leader.is_some() {
-            let mut barrier = Batch::new();
-            barrier.allow_follower_read();
-            if let Ok(Ok(_)) = timeout(leader_timeout, handle.execute(barrier)).await {
+            if barrier::pass(handle, leader_timeout, |_| false).await == Some(Ok(())) {
                 return access.unlock(None);
             }
             // A diverged node never passes a barrier, and an operator must be able to inspect it.
@@ -88,7 +86,7 @@ async fn replicate_seeds(handle: &Handle, has_flags: bool) {
                 }
                 Ok(_) => {
                     tracing::info!("replicated the users from --requirepass or --aclfile");
-                    if read_barrier(handle).await.is_ok() && access.pending_seeds().is_empty() {
+                    if barrier::attempt(handle).await.is_ok() && access.pending_seeds().is_empty() {
                         break;
                     }
                 }

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
+use raftkv_frontends::barrier;
 use raftkv_ops::archive::LogWriter;
 use raftkv_storage::types::{EntryId, Index};
 use raftkv_storage::wal::Reader;
@@ -15,7 +16,6 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::bases;
 use super::link::{Activity, Context, Source, offload};
-use crate::node::snapshots::read_barrier;
 use crate::persist::read_committed;
 use crate::replica::{ArchiveDuty, ArchiveEnd};
 
@@ -192,8 +192,7 @@ impl<S: Source> Uploader<'_, S> {
 
     /// Waits until the input covers every write that was acknowledged before the call.
     async fn synchronize(&self) -> bool {
-        let is_confirmed =
-            matches!(timeout(INTERVAL, read_barrier(&self.cx.node)).await, Ok(Ok(())));
+        let is_confirmed = barrier::pass(&self.cx.node, INTERVAL, |_| false).await == Some(Ok(()));
         self.cx.next_input().await;
         is_confirmed
     }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftkv_frontends::Error;
 use raftkv_frontends::backend::{Admin, Download, Store};
+use raftkv_frontends::barrier;
 use raftkv_frontends::task;
 use raftkv_ops::persist::backup::{self, Origin};
 use raftkv_ops::vital::in_scope;
@@ -19,7 +20,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, sleep};
 
 use crate::node::clock;
-use crate::node::snapshots::read_barrier;
 use crate::replica::Replica;
 
 const STREAMS_MAX: usize = 8;
@@ -90,7 +90,7 @@ impl Streams {
         }
         let allows_stale = matches!(content, Content::Backup { allows_stale: true });
         if !allows_stale {
-            read_barrier(node).await.map_err(|error| match error {
+            barrier::attempt(node).await.map_err(|error| match error {
                 Error::NotLeader { .. } => Error::NoLeader,
                 error => error,
             })?;

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use raftkv_frontends::backend::{Backend, Store};
+use raftkv_frontends::barrier;
 use raftkv_frontends::console::NodeState;
 use raftkv_frontends::{AdminAction, Error};
 use raftkv_ops::status_json;
@@ -16,7 +17,6 @@ use tonic::{Code, Request, Response, Status};
 
 use crate::node::peers::reports::checked_addresses;
 use crate::node::shared::Shared;
-use crate::node::snapshots::read_barrier;
 use proto::admin_client::AdminClient;
 use proto::admin_server::{Admin, AdminServer};
 use proto::change_request::Change;
@@ -126,7 +126,7 @@ impl Admin for Service {
     async fn get_status(&self, request: Request<StatusRequest>) -> CallResult<StatusResponse> {
         self.check_cluster(&request.get_ref().cluster)?;
         if request.get_ref().is_linearizable {
-            read_barrier(&*self.0.store).await.map_err(|error| encode_error(&error))?;
+            barrier::attempt(&*self.0.store).await.map_err(|error| encode_error(&error))?;
         }
         let status = self.0.admin.cluster_status().await.map_err(|error| encode_error(&error))?;
         status_response(status_json::encode_cluster(&status))

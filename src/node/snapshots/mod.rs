@@ -31,7 +31,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::persist;
-pub(crate) use on_demand::{Saves, read_barrier};
+pub(crate) use on_demand::Saves;
 use shrinkage::Shrinkage;
 
 /// The wait after a snapshot that could not be written (a full disk, mostly).

@@ -8,12 +8,10 @@ use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use raftkv_frontends::backend::Store;
-use raftkv_frontends::{Error, Unavailable};
+use raftkv_frontends::{Error, Unavailable, barrier};
 use raftkv_storage::health::SaveStatus;
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::keyspace::command::Batch;
 use tokio::sync::watch;
-use tokio::time::timeout;
 
 /// How long a request waits for a read barrier. A node without a quorum saves what it has.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -76,8 +74,8 @@ impl Saves {
     /// Returns the number of the attempt that will serve the request.
     async fn request(&self, store: &dyn Store) -> Result<u64, Error> {
         // A follower may not have applied the writes that this client has just made.
-        let barrier = timeout(BARRIER_TIMEOUT, read_barrier(store)).await;
-        if let Ok(Err(error @ Error::Unavailable(Unavailable::Loading | Unavailable::Stopping))) =
+        let barrier = barrier::pass(store, BARRIER_TIMEOUT, |_| false).await;
+        if let Some(Err(error @ Error::Unavailable(Unavailable::Loading | Unavailable::Stopping))) =
             barrier
         {
             return Err(error);
@@ -124,14 +122,6 @@ impl Saves {
             self.0.send_modify(|state| state.last_save_s = unix_s(modified));
         }
     }
-}
-
-/// Waits until this node has applied every write that was acknowledged before the call.
-pub(crate) async fn read_barrier(store: &dyn Store) -> Result<(), Error> {
-    // An empty follower read always completes on the local replica, in both routing modes.
-    let mut batch = Batch::new();
-    batch.allow_follower_read();
-    store.execute(batch).await.map(drop)
 }
 
 /// Sets a snapshot's modification time to now.

@@ -7,11 +7,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::RESTORE_TERM_GAP;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
+use crate::barrier;
 use crate::http::app::App;
 use crate::task;
 use crate::watchers::Watchers;
@@ -19,29 +19,21 @@ use crate::watchers::Watchers;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Long enough for an election, so that a watcher on a surviving node stays connected.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
-const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 const STOPPING: Error = Error::Unavailable(Unavailable::Stopping);
 
 /// Waits until this node has applied every entry that was committed before the call.
 pub(super) async fn catch_up(app: &App) -> Result<(), Error> {
-    let attempts = async {
-        loop {
-            let mut barrier = Batch::new();
-            barrier.allow_follower_read();
-            match app.backend.store.execute(barrier).await {
-                Ok(_) if is_suspended(app).await => return Err(Error::NoLeader),
-                Ok(_) => return Ok(()),
-                Err(error @ Error::Unavailable(Unavailable::Loading)) => return Err(error),
-                Err(_) => sleep(RETRY_INTERVAL).await,
-            }
+    let retries = |error: &Error| *error != Error::Unavailable(Unavailable::Loading);
+    let passing = async {
+        match barrier::pass(&*app.backend.store, BARRIER_TIMEOUT, retries).await {
+            Some(Ok(())) if is_suspended(app).await => Err(Error::NoLeader),
+            Some(result) => result,
+            None if app.backend.cluster().leader.is_none() => Err(Error::NoLeader),
+            None => Err(Error::Unavailable(Unavailable::Busy)),
         }
     };
-    let is_behind = || match app.backend.cluster().leader {
-        Some(_) => Error::Unavailable(Unavailable::Busy),
-        None => Error::NoLeader,
-    };
     tokio::select! {
-        passed = timeout(BARRIER_TIMEOUT, attempts) => passed.unwrap_or_else(|_| Err(is_behind())),
+        passed = passing => passed,
         () = app.stopping() => Err(STOPPING),
     }
 }
