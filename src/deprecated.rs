@@ -2,13 +2,19 @@
 
 #![allow(missing_docs, reason = "each note names the documented item")]
 
+use raftkv_storage::health::AdminAction;
 use raftkv_storage::keyspace::changes::Change;
 use raftkv_storage::keyspace::pubsub::Messages;
-use raftkv_storage::keyspace::{Garbage, View};
+use raftkv_storage::keyspace::{Garbage, Keyspace, View};
+use raftkv_storage::members::{Addresses, Incarnation, MemberRequest};
+use raftkv_storage::types::{Entry, EntryId, Index, NodeId, Term};
 
 use crate::allocator::release_free_memory;
-use crate::raft::{ElectionEvent, Envelope, Options, Raft, Ready, Write};
-use crate::replica::{KeyCounts, OffloadedReads, Outcome, Replica, RequestId, ScriptWork, Work};
+use crate::raft::{ElectionEvent, Envelope, LogRead, Options, Raft, Ready, Write};
+use crate::replica::{
+    Checkpoint, DiskState, Done, Input, KeyCounts, LocalFacts, OffloadedReads, Outcome, Polled,
+    Replica, RequestId, ScriptWork, ScriptsDone, Work,
+};
 use crate::transport::Transport;
 
 #[deprecated = "use `release_free_memory`"]
@@ -122,6 +128,58 @@ impl Replica {
     #[must_use]
     pub fn remembers_waiters(&self) -> bool {
         self.has_blocked_clients()
+    }
+}
+
+/// Defines methods that pass one [`Input`] to [`Replica::handle`]. Using them causes no warning.
+macro_rules! inputs {
+    ($($name:ident($($arg:ident: $type:ty),*) => $input:ident $(($($value:expr),*))?;)*) => {
+        impl Replica {$(
+            #[doc = concat!("Handles [`Input::", stringify!($input), "`].")]
+            pub fn $name(&mut self, $($arg: $type),*) {
+                self.handle(Input::$input $(($($value),*))?);
+            }
+        )*}
+    };
+}
+
+inputs! {
+    set_clocks(wall_ms: u64, now_us: u64) => Clocks(wall_ms, now_us);
+    set_time(wall_ms: u64) => WallClock(wall_ms);
+    set_now(now_us: u64) => Now(now_us);
+    tick(disk_hangs: bool) => Tick(disk_hangs);
+    set_local_facts(facts: LocalFacts) => LocalFacts(facts);
+    report_receiving(from: NodeId, term: Term) => Receiving(from, term);
+    report_unreachable(to: NodeId) => Unreachable(to);
+    report_stream_ended(from: NodeId) => StreamEnded(from);
+    replicate_to_all() => ReplicateToAll;
+    set_eager(follower: NodeId, is_eager: bool) => Eager(follower, is_eager);
+    handle_polled(from: NodeId, sent_us: u64, polled: Polled)
+        => Polled(from, sent_us, polled.into());
+    learn_incarnation(from: NodeId, given: Incarnation) => Incarnation(from, given);
+    advertise(addresses: Addresses) => Advertise(addresses);
+    persisted(last: EntryId) => Persisted(last);
+    set_disk(disk: DiskState) => Disk(disk);
+    set_log_retention(active: usize, silent: usize) => LogRetention(active, silent);
+    set_archived(index: Index) => Archived(index);
+    compact(last: EntryId) => SnapshotTaken(last);
+    install(envelope: Envelope, keyspace: Keyspace) => SnapshotReceived(envelope, keyspace.into());
+    report_snapshot(to: NodeId, delivered: bool) => SnapshotSent(to, delivered);
+    finish(done: Done) => Applied(done.into());
+    finish_scripts(done: ScriptsDone) => ScriptsDone(done);
+    abandon_scripts() => ScriptsAbandoned;
+    finish_log_read(read: LogRead, entries: Vec<Entry>) => LogRead(read, entries);
+    finish_digest(checkpoint: Checkpoint) => Digest(checkpoint);
+    stop_waiting(request: RequestId) => Unblock(request);
+    administer(request: RequestId, action: AdminAction) => Administer(request, action);
+    change_members(request: RequestId, change: MemberRequest) => ChangeMembers(request, change);
+}
+
+impl Replica {
+    /// Handles [`Input::Message`]. Returns the entry for which it was dropped, if any.
+    pub fn step(&mut self, envelope: Envelope) -> Option<EntryId> {
+        self.handle(Input::Message(envelope));
+        self.rejected_entry.take()
     }
 }
 

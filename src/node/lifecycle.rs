@@ -205,7 +205,8 @@ async fn drive<T: Send + 'static>(
         let _ = stop_driver.send(());
         ended
     });
-    let mut ended = match vital("event-loop", driver.run(sources, driver_stop)).await {
+    let running = tokio::task::unconstrained(driver.run(sources, driver_stop));
+    let mut ended = match vital("event-loop", running).await {
         Ok(()) => serving.await.unwrap_or_else(|error| Err(error.into())),
         Err(fatal) => Err(fatal.into()),
     };
@@ -240,7 +241,8 @@ fn start_peer_tasks(
     let election_timeout = Duration::from_millis(config.election_timeout_ms.into());
     for peers in [contacts.clone(), shared.awaited.subscribe()] {
         let (tls, network) = (shared.tls.clone(), Arc::clone(&shared.host.network));
-        reports::start_polling(peers, election_timeout, tls, network, report_events.clone());
+        let (is_steady, events) = (shared.is_steady.subscribe(), report_events.clone());
+        reports::start_polling(peers, is_steady, election_timeout, tls, network, events);
     }
     if contacts.borrow().caller.as_ref().is_some_and(|own| own.addresses.grpc.is_empty()) {
         let discovery =

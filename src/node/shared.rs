@@ -69,6 +69,8 @@ pub(super) struct Shared {
     pub(super) contacts: watch::Sender<Contacts>,
     /// The peers in the flags that a restored cluster lacks.
     pub(super) awaited: watch::Sender<Contacts>,
+    /// Whether the peers can be polled rarely. Each notification also causes a poll.
+    pub(super) is_steady: watch::Sender<bool>,
     pub(super) founding: founding::Gate,
     pub(super) sentinels: PeerTable,
     pub(super) saves: Saves,
@@ -110,6 +112,7 @@ impl Shared {
             script_monitor: Arc::new(script_monitor),
             contacts: watch::Sender::default(),
             awaited: watch::Sender::default(),
+            is_steady: watch::Sender::default(),
             founding: founding::Gate::default(),
             sentinels: PeerTable::default(),
             saves: Saves::new(),

@@ -42,6 +42,7 @@
 //! | `bootstrap.rs` | | whether an empty server may found a cluster |
 //! | `membership.rs`, `configuration.rs` | §6, thesis chapter 4 | membership changes |
 //! | `ready.rs`, `status.rs`, `events.rs` | | output: effects, introspection and election events |
+//! | `idle.rs` | | the ticks over which the caller may sleep |
 //! | `options.rs`, `random.rs` | | input: timeouts, limits and the seed |
 //!
 //! Each protocol file follows one exchange in order: request, handler, response. `tests/scenarios`
@@ -103,6 +104,7 @@ mod election;
 mod entries;
 mod events;
 mod follower_read;
+mod idle;
 mod leader;
 mod lease;
 mod log;

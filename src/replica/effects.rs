@@ -3,7 +3,7 @@
 use raftkv_storage::keyspace::changes::Change;
 use raftkv_storage::keyspace::pubsub::Messages;
 use raftkv_storage::keyspace::{Garbage, View};
-use raftkv_storage::types::NodeId;
+use raftkv_storage::types::{EntryId, NodeId};
 
 use super::applier::{AuditEvent, KeyCounts, Work};
 use super::outbox::{OffloadedReads, Outcome, RequestId};
@@ -37,16 +37,16 @@ pub struct Effects {
     /// Confirmed, expensive reads to run on a worker thread.
     pub offloaded_reads: Vec<OffloadedReads>,
     /// An expensive entry to apply on a worker thread. Pass the result to
-    /// [`Replica::finish`](super::Replica::finish).
+    /// [`Input::Applied`](super::Input::Applied).
     pub offloaded_entry: Option<Box<Work>>,
     /// A job for the script thread, if that [is idle](super::Replica::set_script_thread_idle).
-    /// Pass the result to [`Replica::finish_scripts`](super::Replica::finish_scripts).
+    /// Pass the result to [`Input::ScriptsDone`](super::Input::ScriptsDone).
     pub script_job: Option<Box<ScriptWork>>,
     /// A view to hash on a worker thread with [`Checkpoint::of`](super::Checkpoint::of). Pass the
-    /// result to [`Replica::finish_digest`](super::Replica::finish_digest).
+    /// result to [`Input::Digest`](super::Input::Digest).
     pub digest_job: Option<View>,
     /// Entries to read from the disk on a worker thread. Pass each result to
-    /// [`Replica::finish_log_read`](super::Replica::finish_log_read).
+    /// [`Input::LogRead`](super::Input::LogRead).
     pub log_reads: Vec<LogRead>,
     /// Large values to drop on a worker thread.
     pub garbage: Vec<Garbage>,
@@ -57,6 +57,8 @@ pub struct Effects {
     pub election_events: Vec<ElectionEvent>,
     /// Followers that have told this leader of losing acknowledged entries.
     pub lost_peers: Vec<NodeId>,
+    /// An entry that this version cannot apply, and whose message was dropped.
+    pub rejected_entry: Option<EntryId>,
     /// The destructive and administrative commands that were applied.
     pub(crate) audit_events: Vec<AuditEvent>,
 }

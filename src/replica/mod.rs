@@ -1,7 +1,7 @@
 //! Replicated state machine: a [`Raft`] core, the [`Keyspace`] it feeds, and the pending requests.
 //!
 //! Like the core, a [`Replica`] is deterministic. It does no I/O and reads no clock: the caller
-//! passes in events and the time, then collects the [`Effects`] once per iteration of its event
+//! passes in each [`Input`], then collects the [`Effects`] once per iteration of its event
 //! loop. A write becomes a log entry; a read or no-op write waits for ReadIndex or a lease. Every
 //! request gets exactly one of three outcomes:
 //!
@@ -30,33 +30,26 @@ mod clock;
 mod context;
 mod control;
 mod effects;
+mod input;
 mod leadership;
 mod outbox;
 mod peers;
+mod queries;
 mod reads;
+mod setup;
 mod steps;
 mod writes;
 
-use std::sync::Arc;
-
 use raftkv_ops::limits::Limits;
-use raftkv_storage::health::{AdminAction, Health};
-use raftkv_storage::keyspace::acl::Users;
 use raftkv_storage::keyspace::command::{self, Batch};
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::defragment;
 use raftkv_storage::keyspace::feed::Recorder;
-use raftkv_storage::keyspace::pubsub::Audience;
 use raftkv_storage::keyspace::waits::{BlockedCall, Call};
-use raftkv_storage::keyspace::{FeatureLevel, Keyspace, View};
-use raftkv_storage::members::{Addresses, ClusterStatus, Incarnation, MemberRequest, Roster};
-use raftkv_storage::types::{
-    Configuration, Entry, EntryId, Index, NodeId, Payload, SnapshotMeta, Term,
-};
+use raftkv_storage::keyspace::{Keyspace, View};
+use raftkv_storage::types::{Configuration, Entry, EntryId, Index, NodeId, Payload, SnapshotMeta};
 
-use crate::raft::{
-    Envelope, LogRead, Message, Options, Raft, Ready, Recovered, Replayed, Role, Status,
-};
+use crate::raft::{Envelope, Message, Options, Raft, Ready, Recovered, Role};
 
 use applier::{Applied, Applier};
 use classify::{Class, classify};
@@ -77,6 +70,7 @@ pub(crate) use control::{
     LISTENING_MS, Origin, Outlook, Restoration, Sighting, SplitGuard, Standing, admits,
 };
 pub use effects::Effects;
+pub use input::Input;
 pub use outbox::{OffloadedReads, Outcome, RequestId};
 pub(crate) use peers::holds;
 pub(crate) use peers::report::HealthReport;
@@ -94,9 +88,9 @@ pub struct Replica {
     reads: Reads,
     pub(crate) control: Control,
     is_script_thread_idle: bool,
+    pub(crate) rejected_entry: Option<EntryId>,
 }
 
-/// Construction and inspection.
 impl Replica {
     /// Creates a replica from the state recovered from disk. `keyspace` holds the contents of the
     /// newest snapshot.
@@ -125,84 +119,8 @@ impl Replica {
             control,
             common,
             is_script_thread_idle: false,
+            rejected_entry: None,
         }
-    }
-
-    /// Replaces the default limits.
-    #[must_use]
-    pub fn with_limits(mut self, limits: Limits) -> Self {
-        self.common.limits = limits;
-        self
-    }
-
-    /// Turns on node reports. The caller must then poll every peer for its [`Replica::report`],
-    /// several times a second, and pass each result to [`Replica::handle_polled`]. Also turns on
-    /// [disk loss detection](Raft::with_disk_loss_detection).
-    #[must_use]
-    pub fn with_settings(mut self, settings: Settings) -> Self {
-        self.control.monitor.enable_reports(settings);
-        self.common.raft = self.common.raft.with_disk_loss_detection();
-        self
-    }
-
-    /// Restores [`Replica::diverged_at`] from before a restart.
-    #[must_use]
-    pub fn with_diverged_at(mut self, index: Option<Index>) -> Self {
-        self.control.monitor.set_diverged_at(index, &mut self.common.raft);
-        self
-    }
-
-    /// Returns the Raft status, with the applied index of the keyspace.
-    #[must_use]
-    pub fn status(&self) -> Status {
-        Status { applied: self.applied(), ..self.common.raft.status() }
-    }
-
-    /// Returns the Raft core.
-    #[must_use]
-    pub fn raft(&self) -> &Raft {
-        &self.common.raft
-    }
-
-    /// See [`Keyspace::defragment`].
-    pub fn defragment(
-        &mut self,
-        cursor: &mut defragment::Cursor,
-        bytes: usize,
-    ) -> defragment::Progress {
-        self.applier.keyspace_mut().defragment(cursor, bytes)
-    }
-
-    /// Returns the keyspace as applied. Reading it directly is not linearizable.
-    #[must_use]
-    pub fn keyspace(&self) -> &Keyspace {
-        self.applier.keyspace()
-    }
-
-    /// Returns a view of the keyspace as applied.
-    #[must_use]
-    pub fn view(&self) -> View {
-        self.applier.keyspace().view()
-    }
-
-    /// Returns the last index applied to the keyspace. [`Raft::applied`] may be higher: it includes
-    /// entries that are queued or being applied on a worker thread.
-    #[must_use]
-    pub fn applied(&self) -> Index {
-        self.applier.applied(&self.common.raft)
-    }
-
-    /// Returns the users after all entries of the log, if the unapplied ones change them. Those may
-    /// never commit.
-    #[must_use]
-    pub fn logged_users(&self) -> Option<Users> {
-        self.applier.logged_users(&self.common.raft)
-    }
-
-    /// Returns the lease read counters.
-    #[must_use]
-    pub fn lease_reads(&self) -> LeaseReads {
-        self.reads.lease_reads()
     }
 
     /// Borrows the parts that serve requests, and their context.
@@ -212,33 +130,67 @@ impl Replica {
     }
 }
 
-/// Time, network and disk events.
+/// Inputs.
 impl Replica {
-    /// Sets the wall clock, in milliseconds since 1970, and the monotonic clock of
-    /// [`Replica::set_now`]. Call it before the other events of an iteration.
-    pub fn set_clocks(&mut self, wall_ms: u64, now_us: u64) {
-        self.common.clock.advance(wall_ms, now_us / 1_000);
-        self.set_now(now_us);
+    /// Takes an event.
+    pub fn handle(&mut self, input: Input) {
+        let Self { common, applier, writes, control, .. } = self;
+        let Common { raft, clock, limits, outbox, .. } = common;
+        match input {
+            Input::Clocks(wall_ms, now_us) => {
+                clock.advance(wall_ms, now_us / 1_000);
+                raft.set_now(now_us);
+            }
+            Input::WallClock(wall_ms) => clock.advance_wall(wall_ms),
+            Input::Now(now_us) => raft.set_now(now_us),
+            Input::Tick(disk_hangs) => {
+                control.tick(disk_hangs, common, applier);
+                self.tick_timers();
+            }
+            Input::SteadyTick => self.tick_timers(),
+            Input::LocalFacts(facts) => control.set_local_facts(facts),
+            Input::Message(envelope) => match inapplicable_entry(&envelope, limits) {
+                None => control.step(envelope, common),
+                rejected => self.rejected_entry = rejected,
+            },
+            Input::Receiving(from, term) => raft.report_receiving(from, term),
+            Input::Unreachable(to) => raft.report_unreachable(to),
+            Input::StreamEnded(from) => raft.report_stream_ended(from),
+            Input::ReplicateToAll => raft.replicate_to_all(),
+            Input::Eager(follower, is_eager) => raft.set_eager(follower, is_eager),
+            Input::Polled(from, sent_us, polled) => {
+                control.handle_polled(from, sent_us, *polled, common)
+            }
+            Input::Incarnation(from, given) => control.learn_incarnation(from, given, raft),
+            Input::Advertise(addresses) => control.monitor.advertise(addresses),
+            Input::Persisted(last) => raft.persisted(last),
+            Input::Disk(disk) => control.monitor.set_disk(disk),
+            Input::LogRetention(active, silent) => raft.set_log_retention(active, silent),
+            Input::Archived(index) => control.archiving.iter_mut().for_each(|it| it.advance(index)),
+            Input::SnapshotTaken(last) => outbox.discard(Box::new(raft.compact(last))),
+            Input::SnapshotReceived(envelope, keyspace) => {
+                let Message::InstallSnapshot { meta } = &envelope.message else { return };
+                applier.stage_snapshot(meta.clone(), *keyspace, outbox);
+                raft.step(envelope);
+            }
+            Input::SnapshotSent(to, delivered) => raft.report_snapshot(to, delivered),
+            Input::Applied(done) => self.finish_offloaded(*done),
+            Input::ScriptsDone(done) => self.finish_script_job(done),
+            Input::ScriptsAbandoned => {
+                writes.abandon_scripts(&mut common.context(applier, control.monitor.peers()))
+            }
+            Input::LogRead(read, entries) => raft.finish_log_read(read, entries),
+            Input::Digest(checkpoint) => control.monitor.finish_digest(checkpoint, raft),
+            Input::Unblock(request) => writes.blocked.cancel(request, outbox),
+            Input::Administer(request, action) => control.administer(request, action, common),
+            Input::ChangeMembers(request, change) => {
+                control.change_members(request, change, common)
+            }
+        }
     }
 
-    /// Sets the wall clock alone. Every forward step then counts as elapsed time, also one that
-    /// corrects a step back, so prefer [`Replica::set_clocks`].
-    pub fn set_time(&mut self, wall_ms: u64) {
-        self.common.clock.advance_wall(wall_ms);
-    }
-
-    /// Sets the monotonic clock for leases, in microseconds ([`Raft::set_now`]). Call it before the
-    /// other events of an iteration.
-    pub fn set_now(&mut self, now_us: u64) {
-        self.common.raft.set_now(now_us);
-    }
-
-    /// Advances the Raft timers by one tick.
-    ///
-    /// `disk_hangs` overrides [`Replica::set_disk`] with [`DiskState::Hung`] until the next tick.
-    /// A tick may begin a leadership transfer, during which writes are refused.
-    pub fn tick(&mut self, disk_hangs: bool) {
-        self.control.tick(disk_hangs, &mut self.common, &self.applier);
+    fn tick_timers(&mut self) {
+        self.control.start_digest();
         self.common.raft.tick();
         self.writes.tick(&mut self.common);
         let cut = self.common.raft.trim(self.applied());
@@ -247,63 +199,19 @@ impl Replica {
         }
     }
 
-    /// Handles a message from a peer. If it carries an entry that this version cannot apply, drops
-    /// the message and returns that entry's id: once committed, it would stop the node.
-    pub fn step(&mut self, envelope: Envelope) -> Option<EntryId> {
-        let limits = &self.common.limits;
-        if let Message::AppendEntries { entries, .. } = &envelope.message
-            && let Some(entry) = entries.iter().find(|entry| !is_applicable(entry, limits))
-        {
-            return Some(entry.id);
-        }
-        self.control.step(envelope, &mut self.common);
-        None
+    fn finish_script_job(&mut self, done: ScriptsDone) {
+        self.sync_leadership();
+        let (cx, writes, reads) = &mut self.parts();
+        writes.finish_scripts(done, cx);
+        reads.submit_script_replies(writes, cx);
+        writes.release_held(cx);
     }
 
-    /// Replicates to all followers in the next iteration, not only to the preferred quorum.
-    pub fn replicate_to_all(&mut self) {
-        self.common.raft.replicate_to_all();
-    }
-
-    /// See [`Raft::set_eager`].
-    pub fn set_eager(&mut self, follower: NodeId, is_eager: bool) {
-        self.common.raft.set_eager(follower, is_eager);
-    }
-
-    /// Reports that the log is durable up to this entry.
-    pub fn persisted(&mut self, last: EntryId) {
-        self.common.raft.persisted(last);
-    }
-
-    /// Sets the state of the disk. A leader whose disk is not healthy gives way to a voter with a
-    /// working majority, if there is one. A node with a full or hung disk does not campaign.
-    pub fn set_disk(&mut self, disk: DiskState) {
-        self.control.monitor.set_disk(disk);
-    }
-
-    /// Returns whether this node is a leader that is about to give way, because it is unfit.
-    pub(crate) fn should_yield(&self) -> bool {
-        self.control.monitor.should_yield(&self.common.raft)
-    }
-
-    /// Names the leader while this node's forwarding stream to it fails.
-    pub(crate) fn set_undialable_leader(&mut self, leader: Option<NodeId>) {
-        self.control.monitor.set_undialable_leader(leader);
-    }
-
-    /// Reports that the stream to a peer broke.
-    pub fn report_unreachable(&mut self, to: NodeId) {
-        self.common.raft.report_unreachable(to);
-    }
-
-    /// Reports that a chunk of a large entry has arrived from a leader.
-    pub fn report_receiving(&mut self, from: NodeId, term: Term) {
-        self.common.raft.report_receiving(from, term);
-    }
-
-    /// Reports that the stream from a peer has ended.
-    pub fn report_stream_ended(&mut self, from: NodeId) {
-        self.common.raft.report_stream_ended(from);
+    fn finish_offloaded(&mut self, done: Done) {
+        let applied = self.applier.finish_offloaded(done, &mut self.common.outbox);
+        // The entry may have changed the clock offset.
+        self.common.clock.catch_up(self.applier.keyspace(), self.applied());
+        self.finish_entry(applied);
     }
 }
 
@@ -346,13 +254,8 @@ impl Replica {
         false
     }
 
-    /// Returns the feature level at which an entry that is proposed now will be applied.
-    pub(crate) fn proposal_level(&self) -> FeatureLevel {
-        self.applier.proposal_level()
-    }
-
     /// Submits a blocking command. If it finds nothing, the client stays blocked until data
-    /// arrives or [`Replica::stop_waiting`] is called.
+    /// arrives or until [`Input::Unblock`].
     pub fn wait(&mut self, request: RequestId, call: Call, origin: u64) {
         self.block(request, call.into(), origin);
     }
@@ -365,78 +268,22 @@ impl Replica {
         self.submit(request, batch);
     }
 
-    /// Returns the call of a blocked client, with XREAD's `$` resolved, for a retry elsewhere.
-    #[must_use]
-    pub fn blocked_call(&self, request: RequestId) -> Option<&BlockedCall> {
-        self.writes.blocked.call(request)
-    }
-
     /// Names the local client of a forwarded request, as [`Batch::set_origin`] does on the leader.
     pub fn set_forwarded_origin(&mut self, id: DedupId, origin: u64) {
         self.applier.set_forwarded_origin(id, origin);
-    }
-
-    /// Unblocks a client. It gets the result of its attempt if one is in flight, or else nil.
-    pub fn stop_waiting(&mut self, request: RequestId) {
-        self.writes.blocked.cancel(request, &mut self.common.outbox);
-    }
-
-    /// Returns whether any state about blocked clients remains.
-    #[must_use]
-    pub fn has_blocked_clients(&self) -> bool {
-        self.writes.blocked.holds_state()
-    }
-}
-
-/// Scripts.
-impl Replica {
-    /// Lets commands such as SCRIPT KILL reach the running script.
-    pub fn set_script_control(&mut self, control: Arc<dyn ScriptControl>) {
-        self.writes.set_script_control(control);
-    }
-
-    /// Sets whether an iteration may return an [`Effects::script_job`]. The default is false.
-    pub fn set_script_thread_idle(&mut self, is_idle: bool) {
-        self.is_script_thread_idle = is_idle;
-    }
-
-    /// Returns whether a job is on the script thread. Writes are held until it ends.
-    #[must_use]
-    pub fn is_running_scripts(&self) -> bool {
-        !self.writes.can_propose()
-    }
-
-    /// Appends the effects of a job. An iteration must follow.
-    pub fn finish_scripts(&mut self, done: ScriptsDone) {
-        self.sync_leadership();
-        let (cx, writes, reads) = &mut self.parts();
-        writes.finish_scripts(done, cx);
-        reads.submit_script_replies(writes, cx);
-        writes.release_held(cx);
-    }
-
-    /// Ends the requests of the running job as not done, and lets the held writes proceed.
-    pub fn abandon_scripts(&mut self) {
-        let (cx, writes, _) = &mut self.parts();
-        writes.abandon_scripts(cx);
     }
 }
 
 /// Iterations: applying entries and serving reads.
 impl Replica {
+    /// Sets whether an iteration may return an [`Effects::script_job`]. The default is false.
+    pub fn set_script_thread_idle(&mut self, is_idle: bool) {
+        self.is_script_thread_idle = is_idle;
+    }
+
     /// Sets whether this iteration records [`Effects::changes`].
     pub fn want_changes(&mut self, is_wanted: bool) {
         self.applier.set_observed(is_wanted);
-    }
-
-    /// Sets the subscribers for which pub/sub messages are recorded.
-    pub fn set_audience(&mut self, audience: Arc<dyn Audience>) {
-        self.applier.set_audience(audience);
-    }
-
-    /// Starts recording the change feed; see [`Keyspace::record_feed`].
-    pub fn record_feed(&mut self, capacity: usize) {
-        self.applier.keyspace_mut().record_feed(capacity);
     }
 
     /// Returns the recorded events, and the index up to which they are complete. Pass them to
@@ -459,7 +306,7 @@ impl Replica {
     }
 
     /// Runs an iteration, and returns the effects of all events since the last one. `now_us` reads
-    /// the clock of [`Replica::set_now`].
+    /// the clock of [`Input::Now`].
     pub fn iterate(&mut self, now_us: impl FnOnce() -> u64) -> Effects {
         let ready = self.begin_iteration();
         self.end_iteration(ready, now_us)
@@ -492,6 +339,7 @@ impl Replica {
     pub fn end_iteration(&mut self, ready: Ready, now_us: impl FnOnce() -> u64) -> Effects {
         let mut effects = self.apply_and_serve(ready, now_us);
         effects.digest_job = self.control.take_digest_job();
+        effects.rejected_entry = self.rejected_entry.take();
         let may_start_scripts = self.is_script_thread_idle;
         let (cx, writes, _) = &mut self.parts();
         if may_start_scripts {
@@ -508,6 +356,7 @@ impl Replica {
 
     /// Applies committed entries and serves reads. Returns only the effects that concern Raft and
     /// the requests.
+    #[inline]
     pub(crate) fn apply_and_serve(
         &mut self,
         ready: Ready,
@@ -583,15 +432,6 @@ impl Replica {
         None
     }
 
-    /// Takes the result of [`Work::run`]. Its replies are valid even if a snapshot has replaced the
-    /// keyspace in the meantime.
-    pub fn finish(&mut self, done: Done) {
-        let applied = self.applier.finish_offloaded(done, &mut self.common.outbox);
-        // The entry may have changed the clock offset.
-        self.common.clock.catch_up(self.applier.keyspace(), self.applied());
-        self.finish_entry(applied);
-    }
-
     fn finish_entry(&mut self, mut applied: Applied) {
         self.applier.record(&mut applied, self.common.leader_term());
         self.control.monitor.note_applied(self.applier.keyspace(), &self.common.clock);
@@ -599,7 +439,7 @@ impl Replica {
     }
 }
 
-/// Snapshots.
+/// Maintenance.
 impl Replica {
     /// Returns the metadata and contents of a snapshot at the applied index.
     #[must_use]
@@ -607,119 +447,13 @@ impl Replica {
         (self.common.raft.snapshot_meta(self.applied()), self.view())
     }
 
-    /// Estimates the bytes of log that a snapshot taken now would cover. Entries that are not
-    /// applied yet, most of the log after a restart, are assumed to be of average size.
-    #[must_use]
-    pub fn bytes_since_snapshot(&self) -> usize {
-        let raft = self.raft();
-        let since = |index: Index| index.saturating_sub(raft.snapshot().index) as f64;
-        let applied = since(self.applied()) / since(raft.applied()).max(1.0);
-        (raft.bytes_since_snapshot() as f64 * applied) as usize
-    }
-
-    /// Compacts the log. A snapshot up to this entry must be durable.
-    pub fn compact(&mut self, last: EntryId) {
-        self.common.outbox.discard(Box::new(self.common.raft.compact(last)));
-    }
-
-    /// Handles a snapshot from the leader. [`Effects::write`] shows whether it is installed.
-    pub fn install(&mut self, envelope: Envelope, keyspace: Keyspace) {
-        let Message::InstallSnapshot { meta } = &envelope.message else { return };
-        self.applier.stage_snapshot(meta.clone(), keyspace, &mut self.common.outbox);
-        self.common.raft.step(envelope);
-    }
-
-    /// Reports whether the transport has delivered a snapshot to a follower.
-    pub fn report_snapshot(&mut self, to: NodeId, delivered: bool) {
-        self.common.raft.report_snapshot(to, delivered);
-    }
-}
-
-/// The log on disk.
-impl Replica {
-    /// See [`Raft::with_stored_log`]. The caller must then perform [`Effects::log_reads`].
-    #[must_use]
-    pub fn with_stored_log(mut self, replayed: Replayed) -> Self {
-        self.writes.note_replayed(&replayed);
-        self.common.raft = self.common.raft.with_stored_log(replayed);
-        self
-    }
-
-    /// See [`Raft::set_log_retention`].
-    pub fn set_log_retention(&mut self, active_bytes: usize, silent_bytes: usize) {
-        self.common.raft.set_log_retention(active_bytes, silent_bytes);
-    }
-
-    /// See [`Raft::finish_log_read`].
-    pub fn finish_log_read(&mut self, read: LogRead, entries: Vec<Entry>) {
-        self.common.raft.finish_log_read(read, entries);
-    }
-
-    /// Turns on the bookkeeping for a log archive. After each tick, the caller must then perform
-    /// [`Replica::archive_task`], and keep the log above its [floor](ArchiveTask::log_floor).
-    pub fn enable_archive(&mut self) {
-        self.control.archiving = Some(Default::default());
-    }
-
-    /// Returns what to upload; `None` without an archive.
-    #[must_use]
-    pub fn archive_task(&self) -> Option<ArchiveTask> {
-        self.control.archive_task(&self.common)
-    }
-
-    /// Reports that a restore from the archive can reach this index.
-    pub fn set_archived(&mut self, index: Index) {
-        self.control.archiving.iter_mut().for_each(|archiving| archiving.advance(index));
-    }
-
-    /// Returns whether unapplied entries have filled the log's memory, so that it must not grow.
-    pub(crate) fn is_log_memory_full(&self) -> bool {
-        let Common { raft, limits, .. } = &self.common;
-        raft.log_bytes_in_memory() > limits.log_bytes() * 2 + limits.cached_log_bytes()
-    }
-}
-
-/// Cluster monitoring and administration.
-impl Replica {
-    /// Returns this node's report.
-    #[must_use]
-    pub fn report(&self) -> Report {
-        self.control.report(&self.writes, &self.common, &self.applier)
-    }
-
-    /// Takes the facts about the process that affect [`Replica::health`]. Call it before each tick.
-    pub fn set_local_facts(&mut self, facts: LocalFacts) {
-        self.control.set_local_facts(facts);
-    }
-
-    /// Returns this node's report for a peer, which learns from it whether it was removed.
-    #[must_use]
-    pub fn report_for(&self, peer: NodeId) -> Report {
-        Report { is_recipient_removed: self.roster().is_removed(peer), ..self.report() }
-    }
-
-    /// Takes the result of a poll that began at `sent_us`, by the monotonic clock of
-    /// [`Replica::set_clocks`].
-    pub fn handle_polled(&mut self, from: NodeId, sent_us: u64, polled: Polled) {
-        let Common { raft, clock, .. } = &mut self.common;
-        self.control.monitor.handle_polled(from, sent_us / 1_000, polled, raft, clock);
-    }
-
-    /// Returns the health of this replica, and its view of the others.
-    #[must_use]
-    pub fn health(&self) -> Health {
-        self.control.health(&self.writes, &self.common, self.applier.keyspace())
-    }
-
-    /// Records the result of an [`Effects::digest_job`], and compares it with the peers' digests.
-    pub fn finish_digest(&mut self, checkpoint: Checkpoint) {
-        self.control.monitor.finish_digest(checkpoint, &mut self.common.raft);
-    }
-
-    /// Returns the index at which this replica was found to differ from a majority.
-    #[must_use]
-    pub fn diverged_at(&self) -> Option<Index> {
-        self.control.monitor.diverged_at()
+    /// See [`Keyspace::defragment`].
+    pub fn defragment(
+        &mut self,
+        cursor: &mut defragment::Cursor,
+        bytes: usize,
+    ) -> defragment::Progress {
+        self.applier.keyspace_mut().defragment(cursor, bytes)
     }
 
     /// Begins a leadership transfer if a node of higher priority is ready for it, and returns that
@@ -735,43 +469,9 @@ impl Replica {
         self.control.monitor.transfer_leadership(&mut self.common.raft)
     }
 
-    /// Takes an operator's request. Its outcome is one reply: an integer as [`AdminAction`]
-    /// describes it, or an error with the reason for the refusal.
-    pub fn administer(&mut self, request: RequestId, action: AdminAction) {
-        self.control.administer(request, action, &mut self.common);
-    }
-}
-
-/// Membership. It needs the reports of [`Replica::with_settings`].
-impl Replica {
-    /// Sets this node's addresses. The leader logs them when a report shows that they have changed.
-    pub fn advertise(&mut self, addresses: Addresses) {
-        self.control.monitor.advertise(addresses);
-    }
-
-    /// Returns the last roster in the log, committed or not. It is empty below feature level 3.
-    #[must_use]
-    pub fn roster(&self) -> &Arc<Roster> {
-        self.control.roster()
-    }
-
-    /// Takes a membership request. Its outcome is one reply, as [`MemberRequest`] describes it, or
-    /// a `TRYAGAIN` error. It may begin a leadership transfer, during which writes are refused.
-    pub fn change_members(&mut self, request: RequestId, change: MemberRequest) {
-        self.control.change_members(request, change, &mut self.common);
-    }
-
-    /// Makes an empty node listen for an existing cluster before it founds one. With `needs_all`,
-    /// it also waits until all other founders are known to be empty, and not only a majority.
-    #[must_use]
-    pub fn with_founding_guard(mut self, needs_all: bool) -> Self {
-        self.control.guard_founding(needs_all, &mut self.common.raft);
-        self
-    }
-
-    /// Returns what this node knows of the other founders, unless it has a log.
-    pub(crate) fn outlook(&self) -> Option<Outlook> {
-        self.control.outlook(&self.common.raft)
+    /// Names the leader while this node's forwarding stream to it fails.
+    pub(crate) fn set_undialable_leader(&mut self, leader: Option<NodeId>) {
+        self.control.monitor.set_undialable_leader(leader);
     }
 
     /// Takes a poll from a cluster that has changed its members, and lists this node.
@@ -779,76 +479,16 @@ impl Replica {
         self.common.raft.note_established();
     }
 
-    /// Turns on the split guard. The caller must then also poll the peers that it awaits.
-    pub(crate) fn with_split_guard(mut self, split_guard: SplitGuard) -> Self {
-        self.control.set_split_guard(split_guard, &self.common.raft);
-        self
-    }
-
-    pub(crate) fn split_guard(&self) -> &SplitGuard {
-        &self.control.split_guard
-    }
-
     /// Passes the result of any poll to the split guard.
     pub(crate) fn observe_peer(&mut self, peer: NodeId, sighting: Option<Sighting>) {
         self.control.split_guard.observe(peer, sighting);
     }
-
-    /// Returns whether this node's removal is known to be committed. It should then exit.
-    #[must_use]
-    pub fn is_removed(&self) -> bool {
-        self.control.monitor.is_removed()
-    }
-
-    /// Returns the members as this node sees them. The leader's view is the most exact.
-    #[must_use]
-    pub fn cluster_status(&self) -> ClusterStatus {
-        self.control.status(&self.report(), &self.common, &self.applier)
-    }
 }
 
-/// Incarnations, which let a removed id join again.
-impl Replica {
-    /// Sets the stored incarnation of this node, and lets removed ids join from feature level 6.
-    ///
-    /// The caller must then send [`Replica::incarnation`] with every message and report, step only
-    /// what [`Replica::admits`], and ignore the reports of lower incarnations than the roster's.
-    #[must_use]
-    pub fn with_incarnation(mut self, incarnation: Incarnation) -> Self {
-        self.control.set_incarnation(incarnation, &mut self.common.raft);
-        self
-    }
-
-    /// Returns this node's incarnation.
-    #[must_use]
-    pub fn incarnation(&self) -> Incarnation {
-        self.control.incarnation.number
-    }
-
-    /// Returns the incarnation to give in a poll; `None` while this node may still become any.
-    #[must_use]
-    pub fn claimed_incarnation(&self) -> Option<Incarnation> {
-        self.control.incarnation.claimed(&self.common.raft)
-    }
-
-    /// Returns whether a message from this incarnation of its sender may be stepped.
-    #[must_use]
-    pub fn admits(&self, envelope: &Envelope, sender: Incarnation) -> bool {
-        admits(&envelope.message, sender, self.roster().incarnation(envelope.from))
-    }
-
-    /// Takes this node's incarnation in the roster of a peer that polls it. If that changes
-    /// [`Replica::incarnation`], the caller must store it durably before it sends anything.
-    pub fn learn_incarnation(&mut self, from: NodeId, given: Incarnation) {
-        self.control.learn_incarnation(from, given, &mut self.common.raft);
-    }
-
-    /// Like [`Replica::report_for`], for a peer with this [`Replica::claimed_incarnation`].
-    #[must_use]
-    pub fn report_for_incarnation(&self, peer: NodeId, claimed: Option<Incarnation>) -> Report {
-        let is_removed = claimed.is_some_and(|claimed| claimed < self.roster().incarnation(peer));
-        Report { is_recipient_removed: is_removed, ..self.report() }
-    }
+/// Returns an entry that this version cannot apply. Once committed, it would stop the node.
+fn inapplicable_entry(envelope: &Envelope, limits: &Limits) -> Option<EntryId> {
+    let Message::AppendEntries { entries, .. } = &envelope.message else { return None };
+    entries.iter().find(|entry| !is_applicable(entry, limits)).map(|entry| entry.id)
 }
 
 fn is_applicable(entry: &Entry, limits: &Limits) -> bool {

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use raftkv::persist::read_committed;
-use raftkv::replica::{ArchiveDuty, ArchiveEnd, Replica};
+use raftkv::replica::{ArchiveDuty, ArchiveEnd, Input, Replica};
 use raftkv_storage::types::{EntryId, Index};
 use raftkv_storage::wal::Reader;
 use raftkv_test_support::random::Random;
@@ -146,7 +146,7 @@ impl World {
             let duration = archive.random.within(&(MS..500 * MS));
             uploader.request = object.map(|object| (object, self.now + duration));
         }
-        process.replica.set_archived(uploader.end().last().unwrap_or(0));
+        process.replica.handle(Input::Archived(uploader.end().last().unwrap_or(0)));
     }
 
     /// Returns the index up to which the archive lets a server drop its log.

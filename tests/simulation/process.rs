@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use raftkv::persist::{Job, Queue, Writer};
 use raftkv::raft::{Envelope, Message, Role};
-use raftkv::replica::{DiskState, Effects, Replica, RequestId, ScriptWork};
+use raftkv::replica::{DiskState, Effects, Input, Replica, RequestId, ScriptWork};
 use raftkv_frontends::Error;
 use raftkv_storage::fs::Place;
 use raftkv_storage::keyspace::FeatureLevel;
@@ -183,7 +183,7 @@ impl World {
         let Some(process) = &mut server.process else { return };
         // Reads that join a turn are judged by the time at its start, as in the real loop.
         if !process.is_gathering || event.needs_time() {
-            process.replica.set_clocks(wall_ms, server.clock.monotonic_us(self.now));
+            process.replica.handle(Input::Clocks(wall_ms, server.clock.monotonic_us(self.now)));
         }
         match self.route_event(at, event) {
             Some(event) => self.dispatch_event(at, event),
@@ -205,11 +205,13 @@ impl World {
             }
             ServerEvent::SnapshotSent { to, delivered } => {
                 process.sending.remove(&to);
-                process.replica.report_snapshot(self.names[to], delivered);
+                process.replica.handle(Input::SnapshotSent(self.names[to], delivered));
             }
-            ServerEvent::Unreachable(peer) => process.replica.report_unreachable(self.names[peer]),
+            ServerEvent::Unreachable(peer) => {
+                process.replica.handle(Input::Unreachable(self.names[peer]))
+            }
             ServerEvent::StreamEnded(peer) => {
-                process.replica.report_stream_ended(self.names[peer]);
+                process.replica.handle(Input::StreamEnded(self.names[peer]));
             }
             ServerEvent::Poll { from, sent_us, incarnations } => {
                 return self.answer_poll(at, from, sent_us, incarnations);
@@ -243,9 +245,9 @@ impl World {
                     return;
                 }
             }
-            ServerEvent::Work(work) => process.replica.finish(work.run()),
+            ServerEvent::Work(work) => process.replica.handle(Input::Applied(Box::new(work.run()))),
             ServerEvent::Request { client, id, request } => self.request(at, client, id, &request),
-            ServerEvent::StopWaiting(request) => process.replica.stop_waiting(request),
+            ServerEvent::StopWaiting(request) => process.replica.handle(Input::Unblock(request)),
             ServerEvent::Leave { client, id } => process.unblock(Caller::Client(client, id)),
             ServerEvent::Scripts(job) => self.finish_scripts(at, *job),
             ServerEvent::ToLeader(..) | ServerEvent::ToFollower(..) | ServerEvent::Wake => {}
@@ -264,7 +266,7 @@ impl World {
         if let Some(backup) = &mut server.backup {
             backup.observe(&envelope);
         }
-        process.replica.step(envelope);
+        process.replica.handle(Input::Message(envelope));
     }
 
     /// Sees to it that a turn is taken, once what else arrives meanwhile has arrived.
@@ -299,12 +301,12 @@ impl World {
         self.notify(at, self.plan.tick * 1000 / rate, ServerEvent::Tick);
         let Some(process) = &mut self.servers[at].process else { return };
         let hangs = process.is_writing && !process.is_full && now - process.writing_since > HUNG;
-        process.replica.set_disk(if process.is_full {
+        process.replica.handle(Input::Disk(if process.is_full {
             DiskState::Full
         } else {
             DiskState::Healthy
-        });
-        process.replica.tick(hangs);
+        }));
+        process.replica.handle(Input::Tick(hangs));
         let progress = process.replica.defragment(&mut process.defragmented, 1);
         if progress == defragment::Progress::Finished {
             process.defragmented = Cursor::default();
@@ -491,7 +493,7 @@ impl World {
             self.checks.votes.promises(&envelope);
             if envelope.to == self.names[at] {
                 if let Some(process) = &mut self.servers[at].process {
-                    process.replica.step(envelope);
+                    process.replica.handle(Input::Message(envelope));
                 }
             } else {
                 self.send(at, envelope);

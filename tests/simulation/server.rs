@@ -3,7 +3,7 @@
 use raftkv::limits::Limits;
 use raftkv::persist::{self, Opened, Writer};
 use raftkv::raft::{Envelope, Options, Replayed, Role};
-use raftkv::replica::{DiskState, Replica, Settings};
+use raftkv::replica::{DiskState, Input, Replica, Settings};
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::types::{Index, NodeId};
 use raftkv_storage::wal::{Wal, WalOptions};
@@ -307,12 +307,15 @@ impl World {
             replica = replica.with_incarnation(server.node.incarnation).with_founding_guard(true);
         }
         if self.plan.changes_members {
-            replica.advertise(server.node.addresses.clone());
+            replica.handle(Input::Advertise(server.node.addresses.clone()));
         }
         self.checks.members.check_in_force(&replica, &self.checks.logs);
-        replica.set_clocks(server.clock.now_ms(self.now), server.clock.monotonic_us(self.now));
+        replica.handle(Input::Clocks(
+            server.clock.now_ms(self.now),
+            server.clock.monotonic_us(self.now),
+        ));
         if let Some(envelope) = server.first_message.clone() {
-            replica.step(envelope);
+            replica.handle(Input::Message(envelope));
         }
         let reader = opened.wal.reader();
         let writer = Writer::new(opened.data_dir, opened.wal);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use raftkv::persist::{self, Job};
 use raftkv::raft::{Envelope, Message};
+use raftkv::replica::Input;
 use raftkv_storage::fs::FileReader;
 use raftkv_storage::keyspace::{Keyspace, View};
 use raftkv_storage::snapshot::{Received, SnapshotReceiver};
@@ -61,7 +62,10 @@ impl World {
         let (from, to) = (self.names[from], self.names[at]);
         let Some(process) = &mut self.servers[at].process else { return false };
         process.incoming = Some(file);
-        process.replica.install(Envelope { from, to, term, message }, keyspace);
+        process.replica.handle(Input::SnapshotReceived(
+            Envelope { from, to, term, message },
+            Box::new(keyspace),
+        ));
         true
     }
 
@@ -90,7 +94,7 @@ impl World {
         let Some(process) = &mut self.servers[at].process else { return false };
         process.is_taking_snapshot = false;
         if let Ok(place) = written {
-            process.replica.compact(meta.last);
+            process.replica.handle(Input::SnapshotTaken(meta.last));
             if self.plan.stored_log.is_none() {
                 process.jobs.push(Job::Compact(meta.last.index));
             }

@@ -2,6 +2,7 @@
 //! the disk at start-up.
 
 use raftkv::raft::{LogRead, Replayed};
+use raftkv::replica::Input;
 use raftkv_test_support::random::Random;
 
 use crate::check::violation;
@@ -49,7 +50,7 @@ impl World {
         else {
             return;
         };
-        process.replica.set_log_retention(stored.active_bytes, stored.silent_bytes);
+        process.replica.handle(Input::LogRetention(stored.active_bytes, stored.silent_bytes));
         process.queue.set_snapshot(process.snapshot.as_ref().map_or(0, |(_, it)| it.last.index));
         let floor = process.replica.raft().log_floor().min(archived);
         process.jobs.extend(process.queue.compact(floor));
@@ -82,7 +83,7 @@ impl World {
         }
         let entries = result.ok().filter(|_| !self.random.one_in(stored.failure_one_in));
         self.coverage.log_reads += u64::from(entries.is_some());
-        process.replica.finish_log_read(read, entries.unwrap_or_default());
+        process.replica.handle(Input::LogRead(read, entries.unwrap_or_default()));
         self.turn_soon(at);
     }
 }

@@ -52,7 +52,7 @@ impl Archiver {
 
     /// Passes the uploader's progress to the replica, and the replica's task to the uploader.
     pub(crate) fn tick(&self, replica: &mut Replica) {
-        replica.set_archived(self.link.status().archived);
+        replica.handle(crate::replica::Input::Archived(self.link.status().archived));
         let Some(task) = replica.archive_task() else { return };
         self.metrics.archive_lag_ms.set(task.lag_ms);
         self.metrics.archived_index.set(task.archived);

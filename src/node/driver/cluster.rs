@@ -35,6 +35,8 @@ pub(crate) struct ClusterView {
     lost_leader: Option<NodeId>,
     /// While the split guard refuses clients, they are shown no leader.
     is_suspended: bool,
+    /// The role, term and leader that Raft had at the last publication.
+    seen: Option<(raft::Role, Term, Option<NodeId>)>,
 }
 
 impl ClusterView {
@@ -49,6 +51,7 @@ impl ClusterView {
             silent: BTreeSet::new(),
             lost_leader: None,
             is_suspended: false,
+            seen: None,
         }
     }
 
@@ -94,16 +97,11 @@ impl ClusterView {
 
     /// Logs and publishes a change of role, term, leader or cluster.
     pub(super) fn publish_if_changed(&mut self, raft: &Raft, disk: &Disk) {
-        let now = self.published.borrow();
         let cluster = raft.committed_configuration().cluster.or(self.identity);
-        let unchanged = now.role == self.role(raft)
-            && now.term == raft.term()
-            && now.leader == self.leader(raft)
-            && now.cluster == cluster;
-        if unchanged {
+        if self.seen == Some((raft.role(), raft.term(), raft.leader())) && self.identity == cluster
+        {
             return;
         }
-        drop(now);
         if let Some(cluster) = cluster.filter(|_| self.identity != cluster) {
             self.identity = Some(cluster);
             self.transport.set_cluster(cluster);
@@ -122,9 +120,10 @@ impl ClusterView {
     ) {
         if (raft.leader(), raft.term()) == (Some(from), term) {
             // The list also covers the previous leader.
-            self.lost_leader = None;
-            self.set_silent(members);
-            self.publish(raft);
+            if self.lost_leader.take().is_some() || members != self.silent {
+                self.set_silent(members);
+                self.publish(raft);
+            }
         }
     }
 
@@ -144,6 +143,7 @@ impl ClusterView {
 
     /// Recomputes the view, and publishes it if it has changed.
     pub(super) fn publish(&mut self, raft: &Raft) {
+        self.seen = Some((raft.role(), raft.term(), raft.leader()));
         let (role, term, leader) = (self.role(raft), raft.term(), self.leader(raft));
         if role == Role::Leader {
             let ids = self.members.iter().map(|member| member.id);

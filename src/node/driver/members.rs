@@ -14,7 +14,7 @@ use crate::node::peers::advertise::{from_member, to_member};
 use crate::node::peers::contacts::{Caller, Contacts};
 use crate::node::peers::reports::{NodeReport, PollResult};
 use crate::node::shared::Shared;
-use crate::replica::{Polled, Replica};
+use crate::replica::{Input, Polled, Replica};
 use crate::transport::Transport;
 
 /// The current members and their addresses.
@@ -56,14 +56,14 @@ impl Members {
         }
     }
 
-    /// Publishes any change of members or addresses. Without one, it only compares a few values.
+    /// Publishes any change of members or addresses. Returns whether the replica has made one.
     pub(super) fn sync(
         &mut self,
         replica: &mut Replica,
         view: &mut ClusterView,
         transport: &mut Transport,
         shared: &Shared,
-    ) {
+    ) -> bool {
         let last = replica.raft().last();
         let is_same_log = std::mem::replace(&mut self.last, last) == last;
         let is_current = Arc::ptr_eq(&self.roster, replica.roster())
@@ -71,7 +71,7 @@ impl Members {
             && self.own.incarnation == replica.claimed_incarnation()
             && (is_same_log || self.configuration == *replica.raft().configuration());
         if std::mem::take(&mut self.is_outdated) || !is_current {
-            replica.advertise(self.own.addresses.clone());
+            replica.handle(Input::Advertise(self.own.addresses.clone()));
             self.follow(replica, view.identity());
             transport.set_incarnations(replica.incarnation(), &self.roster);
         }
@@ -84,6 +84,7 @@ impl Members {
             shared.subscriptions.set_learners(self.configuration.learners.clone());
             view.set_members(replica.raft(), self.for_clients());
         }
+        !is_current
     }
 
     fn follow(&mut self, replica: &Replica, cluster: Option<ClusterId>) {
@@ -155,7 +156,7 @@ impl Members {
                 self.book.add_hint(caller.id, caller.addresses.clone());
             }
         }
-        replica.learn_incarnation(caller.id, caller.recipient_incarnation);
+        replica.handle(Input::Incarnation(caller.id, caller.recipient_incarnation));
     }
 
     /// Answers a poll, and takes the caller's addresses as a hint.

@@ -1,5 +1,5 @@
-//! Health monitor: computes keyspace digests on a worker thread, updates the `DIVERGED` file, and
-//! logs readiness, alarms and replication faults once per occurrence.
+//! Health monitor: updates the `DIVERGED` file, and logs readiness, alarms and replication faults
+//! once per occurrence.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,11 +8,10 @@ use raftkv_frontends::{Alarm, Member};
 use raftkv_storage::health::NotReady;
 use raftkv_storage::types::{EntryId, Index, NodeId};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::raft::{ProgressState, Raft, Write};
-use crate::replica::{Checkpoint, Effects, Replica};
+use crate::replica::{Effects, Replica};
 
 /// How often alarms are compared with those already logged.
 const ALARM_INTERVAL: Duration = Duration::from_millis(100);
@@ -24,7 +23,6 @@ const NOT_READY_DELAY: Duration = Duration::from_secs(2);
 pub(crate) struct Monitor {
     /// The content of the `DIVERGED` file.
     diverged_at: watch::Sender<Option<Index>>,
-    digests: JoinSet<Checkpoint>,
     alarms: Vec<Alarm>,
     alarms_due: Instant,
     /// The code of the reason against readiness, and since when it has held.
@@ -42,10 +40,9 @@ pub(crate) struct Monitor {
 
 impl Monitor {
     pub(crate) fn new(diverged_at: watch::Sender<Option<Index>>, raft: &Raft) -> Self {
-        let (digests, alarms, alarms_due) = (JoinSet::new(), Vec::new(), Instant::now());
+        let (alarms, alarms_due) = (Vec::new(), Instant::now());
         Self {
             diverged_at,
-            digests,
             alarms,
             alarms_due,
             not_ready: None,
@@ -68,11 +65,9 @@ impl Monitor {
         }
     }
 
-    /// Starts an iteration's digest job, and logs the followers that have begun to recover.
-    pub(super) fn handle(&mut self, effects: &mut Effects) {
-        if let Some(view) = effects.digest_job.take() {
-            self.digests.spawn_blocking(move || Checkpoint::of(view));
-        }
+    /// Logs an iteration's replication faults.
+    pub(super) fn handle(&mut self, effects: &Effects) {
+        self.log_rejected_entry(effects.rejected_entry);
         for peer in &effects.lost_peers {
             tracing::warn!(
                 %peer,
@@ -81,12 +76,12 @@ impl Monitor {
         }
     }
 
-    pub(super) fn tick(&mut self, replica: &mut Replica, now: Instant) {
-        match self.digests.try_join_next() {
-            Some(Ok(checkpoint)) => replica.finish_digest(checkpoint),
-            Some(Err(error)) => std::panic::resume_unwind(error.into_panic()),
-            None => {}
-        }
+    /// Returns whether the last check found the node ready, and no alarm.
+    pub(super) fn is_healthy(&self) -> bool {
+        self.not_ready.is_none() && self.alarms.is_empty()
+    }
+
+    pub(super) fn tick(&mut self, replica: &Replica, now: Instant) {
         self.log_recovery(replica);
         let index = replica.diverged_at();
         self.diverged_at.send_if_modified(|stored| std::mem::replace(stored, index) != index);
@@ -99,7 +94,7 @@ impl Monitor {
     }
 
     /// Logs an entry that cannot be applied here. Once only, because the leader keeps resending it.
-    pub(super) fn log_rejected_entry(&mut self, rejected: Option<EntryId>) {
+    fn log_rejected_entry(&mut self, rejected: Option<EntryId>) {
         let Some(entry) = rejected else { return };
         if self.rejected.replace(entry) != Some(entry) {
             tracing::error!(

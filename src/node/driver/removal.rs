@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::node::shared::{Shared, StopRequest};
 use crate::raft::Role;
-use crate::replica::Replica;
+use crate::replica::{Input, Replica};
 
 /// For this long after a node has led, it may have clients that have not been redirected yet.
 const RECENT_LEADERSHIP: Duration = Duration::from_secs(3);
@@ -32,7 +32,7 @@ impl Removal {
         shared.request_stop(StopRequest::Removed { drains });
         // Heartbeats have ended, so the election timer would make Raft forget the leader.
         if let Some(leader) = leader {
-            replica.report_receiving(leader, term);
+            replica.handle(Input::Receiving(leader, term));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The event loop's metrics: commit latency, leader changes, snapshots and key statistics.
+//! The event loop's metrics: commit latency, leader changes and key statistics.
 //!
 //! Times are those of the loop's iterations, so no clock is read here.
 
@@ -30,7 +30,6 @@ pub(super) struct Telemetry {
     proposals: VecDeque<Proposal>,
     /// The last term in which a leader was known.
     led_term: Term,
-    snapshot_since: Option<Instant>,
     elections: ElectionLog,
     audit: AuditLog,
 }
@@ -39,7 +38,7 @@ impl Telemetry {
     pub(super) fn new(metrics: Arc<Metrics>) -> Self {
         let (proposals, elections) = (VecDeque::new(), ElectionLog::default());
         let audit = AuditLog::default();
-        Self { metrics, proposals, led_term: 0, snapshot_since: None, elections, audit }
+        Self { metrics, proposals, led_term: 0, elections, audit }
     }
 
     /// Records the entries that an iteration has appended, and those that it has committed.
@@ -85,16 +84,5 @@ impl Telemetry {
             }
         }
         self.metrics.voters.set(raft.configuration().voters.len() as u64);
-    }
-
-    pub(super) fn begin_snapshot(&mut self, now: Instant) {
-        self.snapshot_since = Some(now);
-    }
-
-    pub(super) fn end_snapshot(&mut self, has_succeeded: bool, now: Instant) {
-        match self.snapshot_since.take() {
-            Some(since) if has_succeeded => self.metrics.record_snapshot(now - since),
-            _ => self.metrics.snapshot_failures.add(1),
-        }
     }
 }

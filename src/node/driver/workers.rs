@@ -1,4 +1,4 @@
-//! Offloading to worker threads: expensive reads, expensive log entries, and freeing large values.
+//! Offloading to worker threads: expensive reads, and freeing large values.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,12 +6,11 @@ use std::time::Duration;
 use raftkv_frontends::metrics::Metrics;
 use raftkv_frontends::task;
 use tokio::sync::Semaphore;
-use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 
 use crate::allocator;
 use crate::node::request::Responder;
-use crate::replica::{Done, OffloadedReads, Work};
+use crate::replica::OffloadedReads;
 
 /// The maximum of concurrent offloaded reads. Each uses a thread.
 const READS_MAX: usize = 4;
@@ -24,8 +23,6 @@ const PURGE_INTERVAL: Duration = Duration::from_millis(1_100);
 #[derive(Debug)]
 pub(super) struct Workers {
     read_slots: Arc<Semaphore>,
-    /// At most one current entry, plus any whose keyspace a snapshot has since replaced.
-    applying: JoinSet<Box<Done>>,
     /// The time of the next purge, and the number of purges left.
     purge: Option<(Instant, u32)>,
     metrics: Arc<Metrics>,
@@ -33,12 +30,7 @@ pub(super) struct Workers {
 
 impl Workers {
     pub(super) fn new(metrics: Arc<Metrics>) -> Self {
-        Self {
-            read_slots: Arc::new(Semaphore::new(READS_MAX)),
-            applying: JoinSet::new(),
-            purge: None,
-            metrics,
-        }
+        Self { read_slots: Arc::new(Semaphore::new(READS_MAX)), purge: None, metrics }
     }
 
     /// Runs `read` once a slot is free and sends its result, unless the client disconnects first.
@@ -72,16 +64,6 @@ impl Workers {
             metrics.record_lookups(lookups);
             Ok(replies)
         });
-    }
-
-    /// Starts applying an expensive entry.
-    pub(super) fn apply(&mut self, work: Box<Work>) {
-        self.applying.spawn_blocking(move || Box::new(work.run()));
-    }
-
-    /// Waits for an entry to be applied. Returns `None` if there is none. Cancel-safe.
-    pub(super) async fn next_applied(&mut self) -> Option<Result<Box<Done>, JoinError>> {
-        self.applying.join_next().await
     }
 
     /// Drops `garbage` on a worker thread, and schedules returning its memory to the OS.

@@ -33,6 +33,8 @@ mod proto {
 
 /// The wait between two polls of one peer.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The same while all nodes are steady. A clock sample lasts twice as long.
+const STEADY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A poll may take this many election timeouts, with the time to connect.
 const POLL_TIMEOUTS: u32 = 5;
 /// Events that wait for the event loop; further polls wait for capacity.
@@ -64,7 +66,7 @@ pub(crate) type PollResult = Result<Box<NodeReport>, Box<Polled>>;
 #[derive(Debug)]
 pub(crate) enum ReportEvent {
     /// A node asks for this node's report. The caller is set if it has addressed this node by id.
-    Requested { caller: Option<Box<Caller>>, reply: oneshot::Sender<NodeReport> },
+    Requested { caller: Option<Box<Caller>>, is_steady: bool, reply: oneshot::Sender<NodeReport> },
     /// A poll that began at monotonic time `sent_us` has ended.
     Polled { peer: NodeId, address: String, sent_us: u64, result: PollResult },
 }
@@ -72,6 +74,7 @@ pub(crate) enum ReportEvent {
 /// Starts polling the current and future peers.
 pub(crate) fn start_polling(
     contacts: watch::Receiver<Contacts>,
+    is_steady: watch::Receiver<bool>,
     election_timeout: Duration,
     tls: Option<Arc<NodeTls>>,
     network: Arc<Network>,
@@ -81,7 +84,7 @@ pub(crate) fn start_polling(
     spawn_per_peer("report-poller", contacts.clone(), move |peer, _| {
         let network = Arc::clone(&network);
         let poller = Poller { peer, tls: tls.clone(), network, timeout, connector: None };
-        poller.run(contacts.clone(), events.clone())
+        poller.run(contacts.clone(), is_steady.clone(), events.clone())
     });
 }
 
@@ -101,16 +104,26 @@ impl Drop for Poller {
 }
 
 impl Poller {
-    async fn run(mut self, contacts: watch::Receiver<Contacts>, events: mpsc::Sender<ReportEvent>) {
+    async fn run(
+        mut self,
+        contacts: watch::Receiver<Contacts>,
+        mut steadiness: watch::Receiver<bool>,
+        events: mpsc::Sender<ReportEvent>,
+    ) {
         while !events.is_closed() {
+            let steady = *steadiness.borrow_and_update();
             let next = self.next_request(&contacts.borrow());
             if let Some((address, request)) = next {
                 let (peer, sent_us) = (self.peer, clock::now_us());
-                let result = self.poll(&address, request).await;
+                let result = self.poll(&address, proto::ReportRequest { steady, ..request }).await;
                 self.trust_members(&contacts.borrow(), &result);
                 let _ = events.send(ReportEvent::Polled { peer, address, sent_us, result }).await;
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            let pause = tokio::time::sleep(POLL_INTERVAL);
+            if steady {
+                let _ = tokio::time::timeout(STEADY_POLL_INTERVAL, steadiness.changed()).await;
+            }
+            pause.await;
         }
     }
 
@@ -195,9 +208,9 @@ impl Reports for Service {
             }
         }
         let caller = decode_caller(&request).filter(|_| request.recipient == self.node.as_str());
-        let (reply, report) = oneshot::channel();
+        let ((reply, report), is_steady) = (oneshot::channel(), request.steady);
         // If the event loop has ended, the sender is dropped, and the next line fails.
-        let _ = self.events.send(ReportEvent::Requested { caller, reply }).await;
+        let _ = self.events.send(ReportEvent::Requested { caller, is_steady, reply }).await;
         let report =
             report.await.map_err(|_| Status::unavailable("the node is starting or stopping"))?;
         Ok(Response::new(encode(report)))
@@ -398,6 +411,7 @@ fn encode_caller(caller: Caller, recipient: NodeId) -> proto::ReportRequest {
         incarnation: caller.incarnation.unwrap_or(0),
         incarnation_open: caller.incarnation.is_none(),
         recipient_incarnation: caller.recipient_incarnation,
+        steady: false,
     }
 }
 

@@ -23,7 +23,7 @@ use tonic::service::Routes;
 use super::archive::Archiver;
 use super::disk::Disk;
 use super::driver::{
-    ClusterView, Driver, Forwarding, LogReads, Members, Monitor, NamedPeers, Parts, Sources, TICK,
+    ClusterView, Driver, Durability, Forwarding, Members, Monitor, NamedPeers, Peers, Sources, TICK,
 };
 use super::markers::{diverged, incarnation, removed};
 use super::peers::address_book::AddressBook;
@@ -167,7 +167,7 @@ fn assemble(
     if let Some((path, meta)) = newest {
         transport.set_snapshot(path, meta);
     }
-    let log_reads = LogReads::new(opened.wal.reader());
+    let log_reader = opened.wal.reader();
     let writer = Writer::new(opened.data_dir, opened.wal);
     let mut disk = Disk::start(writer, limits.waiting_bytes(), done_sender, shared.metrics.clone())
         .context("cannot start the disk thread")?;
@@ -181,22 +181,14 @@ fn assemble(
     let forwarding = Forwarding::new(router, streams, shared.routing, limits);
     let cluster = ClusterView::new(cluster, transport.clone());
     let book = AddressBook::new(advertise::from_flags(config));
-    let parts = Parts {
-        members: Members::new(config.node, addresses, book),
-        named_peers: NamedPeers::new(config.peers.clone(), replica.split_guard()),
-        monitor: Monitor::new(diverged_at, replica.raft()),
-        replica,
-        disk,
-        log_reads,
-        archiver,
-        transport,
-        forwarding,
-        snapshots,
-        cluster,
-        shared,
-    };
+    let members = Members::new(config.node, addresses, book);
+    let named = NamedPeers::new(config.peers.clone(), replica.split_guard());
+    let peers = Peers::new(transport, cluster, members, named, Arc::clone(&shared));
+    let durability = Durability::new(disk, snapshots, archiver, Arc::clone(&shared));
+    let monitor = Monitor::new(diverged_at, replica.raft());
+    let driver = Driver::new(replica, durability, log_reader, peers, forwarding, monitor, shared);
     let sources = Sources { requests, inbound, forwarded, reports, done, taken };
-    Ok((Driver::new(parts), sources, services))
+    Ok((driver, sources, services))
 }
 
 fn configure_transport(transport: &Transport, replica: &Replica, shared: &Shared) {

@@ -100,6 +100,9 @@ pub(crate) struct Clock {
     voters: Vec<NodeId>,
     samples: SmallMap<NodeId, Sample>,
     quorum: Quorum,
+    /// If the samples confirm our wall clock: its lead over the monotonic clock, and the monotonic
+    /// time at which the first of them expires. They need no comparison while both hold.
+    confirmed: Option<(i64, u64)>,
     was_compared: bool,
     /// Draws the seed that accompanies each timestamp.
     seeds: SplitMix64,
@@ -123,6 +126,7 @@ impl Clock {
             voters: Vec::new(),
             samples: SmallMap::new(),
             quorum: Quorum::Unchecked,
+            confirmed: None,
             was_compared: false,
             seeds: SplitMix64::new(seed),
         }
@@ -134,7 +138,7 @@ impl Clock {
             .retain(|id, _| configuration.is_voter(*id) || configuration.learners.contains(id));
         self.voters.clear();
         self.voters.extend(&configuration.voters);
-        self.majority = majority;
+        (self.majority, self.confirmed) = (majority, None);
     }
 
     /// Returns the leader-assigned timestamp, random seed and size limit for the next batch.
@@ -162,6 +166,7 @@ impl Clock {
         let round_trip_ms = received_ms.saturating_sub(sent_ms);
         self.samples
             .insert(peer, Sample { wall_ms, received_ms, round_trip_ms, is_expired: false });
+        self.confirmed = None;
         self.was_compared |= self.has_majority(|_| true);
         self.update(0);
     }
@@ -218,13 +223,14 @@ impl Clock {
     /// Stops counting the sample of a peer that is unreachable.
     pub(super) fn expire_sample(&mut self, peer: NodeId) {
         if let Some(sample) = self.samples.get_mut(&peer) {
-            sample.is_expired = true;
+            (sample.is_expired, self.confirmed) = (true, None);
         }
     }
 
     /// Forgets a peer whose version reports no clock.
     pub(super) fn forget(&mut self, peer: NodeId) {
         self.samples.remove(&peer);
+        self.confirmed = None;
     }
 
     /// Records a change of role. Entries above `commit` may be truncated, so they are forgotten.
@@ -287,7 +293,7 @@ impl Clock {
     }
 
     fn update(&mut self, elapsed_ms: u64) {
-        self.quorum = self.compare();
+        self.vote();
         let time_ms = self.without_offset(self.reached_ms());
         let target = match self.quorum {
             _ if !self.is_leader || !self.is_running => Target::Unknown,
@@ -321,6 +327,21 @@ impl Clock {
             Quorum::Unchecked => self.wall_ms,
             Quorum::Agreed(time_ms) | Quorum::Reached(time_ms) => time_ms,
         }
+    }
+
+    fn vote(&mut self) {
+        let now_ms = self.monotonic_ms();
+        let lead_ms = difference_ms(self.wall_ms, now_ms);
+        // The two clocks are rounded separately.
+        if self.confirmed.is_some_and(|(was, until)| was.abs_diff(lead_ms) <= 1 && now_ms <= until)
+        {
+            self.quorum = Quorum::Agreed(self.wall_ms);
+            return;
+        }
+        self.quorum = self.compare();
+        let ends = self.samples.values().map(|it| it.received_ms.saturating_add(SAMPLE_AGE_MS_MAX));
+        let until_ms = ends.filter(|end_ms| *end_ms >= now_ms).min().unwrap_or(u64::MAX);
+        self.confirmed = (self.agreed_ms() == Some(self.wall_ms)).then_some((lead_ms, until_ms));
     }
 
     fn compare(&self) -> Quorum {

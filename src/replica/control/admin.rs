@@ -35,6 +35,10 @@ struct Pending {
 }
 
 impl Admin {
+    pub(super) fn has_requests(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
     pub(super) fn submit(
         &mut self,
         request: RequestId,

@@ -21,15 +21,15 @@ mod split_guard;
 use std::sync::Arc;
 
 use raftkv_storage::health::{AdminAction, Health};
-use raftkv_storage::keyspace::{Keyspace, View};
+use raftkv_storage::keyspace::{FeatureLevel, Keyspace, View};
 use raftkv_storage::members::{ClusterStatus, Incarnation, MemberRequest, Roster};
-use raftkv_storage::types::NodeId;
+use raftkv_storage::types::{Entry, NodeId, Payload};
 
 use super::applier::Applier;
 use super::classify::Service;
 use super::context::Common;
 use super::outbox::RequestId;
-use super::peers::report::{HealthReport, Report};
+use super::peers::report::{HealthReport, Polled, Report};
 use super::writes::Writes;
 use crate::raft::{Envelope, Message, Raft, Refusal, Write};
 
@@ -61,6 +61,8 @@ pub(crate) struct Control {
     membership: Membership,
     /// The view that the last tick found due for hashing.
     digest_job: Option<View>,
+    /// The level for which the voters' limits were last compared; `None` if they may have changed.
+    limits_level: Option<FeatureLevel>,
 }
 
 impl Control {
@@ -79,6 +81,7 @@ impl Control {
             admin,
             membership,
             digest_job: None,
+            limits_level: None,
         }
     }
 
@@ -154,6 +157,31 @@ impl Control {
         if let Some(archiving) = &mut self.archiving {
             archiving.tick(raft, self.monitor.peers(), clock.monotonic_ms());
         }
+        self.limits_level = None;
+    }
+
+    pub(super) fn is_calm(&self, Common { raft, clock, .. }: &Common) -> bool {
+        raft.is_settled()
+            && clock.agreed_ms() == Some(clock.wall_ms())
+            && self.monitor.is_calm()
+            && !self.admin.has_requests()
+            && !self.membership.has_requests()
+            && self.split_guard.awaited().is_empty()
+    }
+
+    pub(super) fn handle_polled(
+        &mut self,
+        from: NodeId,
+        sent_us: u64,
+        polled: Polled,
+        common: &mut Common,
+    ) {
+        let Common { raft, clock, .. } = common;
+        self.monitor.handle_polled(from, sent_us / 1_000, polled, raft, clock);
+        self.limits_level = None;
+    }
+
+    pub(super) fn start_digest(&mut self) {
         if let Some(view) = self.monitor.take_digest_work() {
             self.digest_job = Some(view);
         }
@@ -192,6 +220,7 @@ impl Control {
         change: MemberRequest,
         common: &mut Common,
     ) {
+        self.limits_level = None;
         match self.split_guard.refusal(&change) {
             Some(refusal) => common.outbox.respond(id, Ok(vec![refusal])),
             None => self.membership.submit(id, change, &common.clock, &mut common.outbox),
@@ -223,15 +252,25 @@ impl Control {
     ) {
         if writes.can_propose() {
             let cx = &mut common.context(applier, self.monitor.peers());
-            self.admin.decide_requests(writes, cx);
+            if self.admin.has_requests() {
+                self.admin.decide_requests(writes, cx);
+            }
             self.membership.advance(writes, cx);
-            admin::replicate_maxmemory(writes, cx);
+            let level = cx.applier.proposal_level();
+            if self.limits_level.replace(level) != Some(level) {
+                admin::replicate_maxmemory(writes, cx);
+                if cx.limits.is_automatic() {
+                    cx.limits.agree_on(cx.entry_bytes_max());
+                }
+            }
             admin::follow_wall_clocks(writes, cx);
         }
     }
 
     /// Follows an iteration's changes to the log. Its snapshot, if any, must be in `keyspace`.
     pub(super) fn observe(&mut self, write: &Write, raft: &Raft, keyspace: &Keyspace) {
+        let changes_members = |entry: &Entry| matches!(entry.payload, Payload::Configuration(_));
+        self.limits_level.take_if(|_| write.entries.iter().any(changes_members));
         self.membership.observe(write, raft, keyspace);
     }
 

@@ -101,6 +101,14 @@ impl Peers {
         others.all(|id| self.get(*id).is_some_and(|peer| peer.report().is_none_or(confirms)))
     }
 
+    pub(super) fn are_healthy(&self, raft: &Raft) -> bool {
+        let voters = &raft.configuration().voters;
+        voters.iter().filter(|id| **id != raft.id()).all(|&id| {
+            self.health_of(id).is_some_and(|health| health.not_ready.is_none())
+                && voters.iter().all(|&to| to == id || self.reaches(id, to) == Some(true))
+        })
+    }
+
     pub(super) fn record(&mut self, id: NodeId, report: Option<Report>, polled_ms: u64) {
         self.known.insert(id, Peer { report, polled_ms, is_reachable: true });
     }

@@ -49,6 +49,7 @@ impl Peaks {
 pub(super) struct Learners {
     data_bytes: Peaks,
     entry_bytes: Peaks,
+    had_learners: bool,
 }
 
 impl Learners {
@@ -84,9 +85,10 @@ impl Learners {
         if raft.role() != Role::Leader {
             return;
         }
-        if raft.configuration().learners.is_empty() {
-            // The last learner may have been promoted.
-            return raft.set_learner_floors(|_| 0);
+        // The floor of the last learner is lifted after its promotion.
+        let has_learners = !raft.configuration().learners.is_empty();
+        if !std::mem::replace(&mut self.had_learners, has_learners) && !has_learners {
+            return;
         }
         let (smallest, last) = (peers.smallest_maxmemory(raft), raft.last().index);
         let required = peers.required_maxmemory(raft, keyspace.used_memory());

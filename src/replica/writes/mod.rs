@@ -174,10 +174,6 @@ impl Writes {
     pub(super) fn advance(&mut self, cx: &mut Context<'_>) {
         self.build_indexes(cx);
         self.expire_keys(cx);
-        if cx.limits.is_automatic() {
-            let entry_bytes_max = cx.entry_bytes_max();
-            cx.limits.agree_on(entry_bytes_max);
-        }
         self.retry_blocked(cx);
         self.retry_claims(cx);
         self.learners.advance(cx.raft, cx.applier, cx.peers);

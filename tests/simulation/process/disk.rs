@@ -1,7 +1,7 @@
 //! The disk thread of a simulated process: runs the queued jobs, and reports or fails.
 
 use raftkv::persist::{Job, Progress};
-use raftkv::replica::DiskState;
+use raftkv::replica::{DiskState, Input};
 use raftkv_storage::types::ClusterId;
 use raftkv_test_support::disk::Survival;
 
@@ -63,7 +63,7 @@ impl World {
                 process.is_full = false;
                 process.queue.written(&written);
                 if let Some(last) = written.persisted {
-                    process.replica.persisted(last);
+                    process.replica.handle(Input::Persisted(last));
                 }
                 if let Some((place, meta)) = written.installed {
                     if self.plan.stored_log.is_none() {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use raftkv::replica::{Checkpoint, Polled, Report};
+use raftkv::replica::{Checkpoint, Input, Polled, Report};
 use raftkv_storage::keyspace::View;
 use raftkv_storage::members::Incarnation;
 
@@ -42,7 +42,7 @@ impl World {
         (0..self.servers.len()).filter(|peer| *peer != at).for_each(|peer| self.poll(at, peer));
         let Some(process) = &mut self.servers[at].process else { return };
         if let Some(view) = process.reports.digest.take() {
-            process.replica.finish_digest(Checkpoint::of(view));
+            process.replica.handle(Input::Digest(Checkpoint::of(view)));
         }
         if let Some(index) = process.replica.diverged_at() {
             violation!("divergence", "{} is declared diverged at {index}", self.names[at]);
@@ -65,7 +65,11 @@ impl World {
         }
         let sent_us = server.clock.monotonic_us(self.now);
         if let Some(timed_out) = poll.sent_us.replace(sent_us) {
-            process.replica.handle_polled(self.names[peer], timed_out, Polled::Unreachable);
+            process.replica.handle(Input::Polled(
+                self.names[peer],
+                timed_out,
+                Box::new(Polled::Unreachable),
+            ));
         }
         let timeout = self.plan.election() * 5 / 2;
         poll.due = self.now + timeout;
@@ -84,7 +88,7 @@ impl World {
         let (caller, server) = (self.names[to], &mut self.servers[at]);
         if let Some(process) = server.process.as_mut().filter(|_| self.plan.reuses_ids) {
             let was_removed = process.replica.is_removed();
-            process.replica.learn_incarnation(caller, given);
+            process.replica.handle(Input::Incarnation(caller, given));
             server.node.incarnation = process.replica.incarnation();
             if process.replica.is_removed() && !was_removed {
                 self.learn_of_removal(at);
@@ -126,7 +130,7 @@ impl World {
         *poll = Poll { due: self.now + POLL_INTERVAL, sent_us: None, was_slow };
         let polled = report.map_or(Polled::Unreachable, Polled::Report);
         let was_removed = replica.is_removed();
-        replica.handle_polled(self.names[from], sent_us, polled);
+        replica.handle(Input::Polled(self.names[from], sent_us, Box::new(polled)));
         reports.is_clock_confirmed = !reports.polls.values().any(|poll| poll.was_slow)
             && (reports.is_clock_confirmed || replica.health().clock_quorum);
         if replica.is_removed() && !was_removed {

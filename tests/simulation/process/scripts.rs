@@ -1,7 +1,7 @@
 //! The simulated script thread, and the check that the log reproduces its speculative states.
 
 use raftkv::raft::Role;
-use raftkv::replica::{ScriptWork, ScriptsDone};
+use raftkv::replica::{Input, ScriptWork, ScriptsDone};
 use raftkv_storage::keyspace::command::{Args, decode};
 use raftkv_storage::types::{Entry, EntryId, Payload, Term};
 
@@ -47,7 +47,7 @@ impl World {
         }
         // The last entry may also serve blocked clients.
         let last_tip = tips.pop_if(|_| process.replica.has_blocked_clients());
-        process.replica.finish_scripts(done);
+        process.replica.handle(Input::ScriptsDone(done));
         let raft = process.replica.raft();
         if (raft.role(), raft.term()) != (Role::Leader, term) {
             self.coverage.deposed_jobs += 1;

@@ -79,6 +79,10 @@ impl Heap {
         }
     }
 
+    pub(super) fn is_defragmenting(&self) -> bool {
+        self.pass.is_some()
+    }
+
     pub(super) fn alarm(&self) -> Option<Alarm> {
         self.is_high.then(|| {
             let message = format!(

@@ -125,6 +125,10 @@ impl Membership {
         self.admissible = nodes;
     }
 
+    pub(super) fn has_requests(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
     pub(super) fn submit(
         &mut self,
         id: RequestId,

@@ -112,6 +112,16 @@ impl Monitor {
         Topology { raft, peers: &self.peers, disk: self.disk() }.should_yield()
     }
 
+    /// Returns whether this node is fit, and counts no ticks toward a change of leader.
+    pub(super) fn is_calm(&self) -> bool {
+        self.disk() == DiskState::Healthy
+            && !self.is_removed
+            && self.diverged_at().is_none()
+            && self.undialable_leader.is_none()
+            && !self.fitness.abstains()
+            && !self.priority.has_candidates()
+    }
+
     pub(super) fn tick(&mut self, raft: &mut Raft, applier: &Applier, clock: &Clock) {
         if raft.is_about_to_time_out() {
             // A held vote expires like a counted one. The candidate asks again.

@@ -110,6 +110,10 @@ impl Priority {
         self.candidates = preferred(raft, peers).filter_map(advance).collect();
     }
 
+    pub(super) fn has_candidates(&self) -> bool {
+        !self.candidates.is_empty()
+    }
+
     /// Returns the stable candidate of the highest priority, and counts a transfer attempt.
     pub(super) fn take_successor(&mut self, raft: &Raft) -> Option<NodeId> {
         let timeouts = STABLE_TIMEOUTS << self.attempts.min(BACKOFF_DOUBLINGS_MAX);

@@ -1,0 +1,134 @@
+//! Durability: coordinates the disk thread, snapshots, the archive and the compaction of the log.
+
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use super::fatal::Fatal;
+use crate::node::archive::Archiver;
+use crate::node::disk::{Disk, Done};
+use crate::node::shared::Shared;
+use crate::node::snapshots::{Snapshots, Space, Taken};
+use crate::raft::Envelope;
+use crate::replica::{Input, Replica};
+use crate::transport::Transport;
+
+#[derive(Debug)]
+pub(crate) struct Durability {
+    pub(super) disk: Disk,
+    pub(super) snapshots: Snapshots,
+    pub(super) archiver: Option<Archiver>,
+    shared: Arc<Shared>,
+    snapshot_since: Option<Instant>,
+}
+
+impl Durability {
+    pub(crate) fn new(
+        disk: Disk,
+        snapshots: Snapshots,
+        archiver: Option<Archiver>,
+        shared: Arc<Shared>,
+    ) -> Self {
+        Self { disk, snapshots, archiver, shared, snapshot_since: None }
+    }
+
+    /// Takes a result of the disk thread. Returns the messages that have waited for it.
+    pub(super) fn handle_done(
+        &mut self,
+        done: Done,
+        replica: &mut Replica,
+        transport: &Transport,
+    ) -> Result<Vec<Envelope>, Fatal> {
+        let written = match done {
+            Done::Written(written) => written,
+            Done::Failed(error) => return Err(error.into()),
+        };
+        let duration = self.disk.written(&written);
+        if written.has_writes() {
+            self.shared.group_commit.record_sync(duration);
+        }
+        if let Some(last) = written.persisted {
+            replica.handle(Input::Persisted(last));
+        }
+        if let Some((path, meta)) = written.installed {
+            tracing::info!(snapshot = %meta.last, "installed snapshot");
+            self.snapshots.note_installed(&path);
+            self.shared.metrics.snapshots_installed.add(1);
+            self.disk.set_snapshot(meta.last.index);
+            self.compact_log(replica);
+            transport.set_snapshot(path, meta);
+        }
+        Ok(written.promises)
+    }
+
+    pub(super) fn tick(&mut self, replica: &mut Replica) {
+        self.archiver.iter().for_each(|archiver| archiver.tick(replica));
+        self.schedule_snapshot(replica);
+        self.compact_log(replica);
+    }
+
+    /// Takes a snapshot if one is due.
+    fn schedule_snapshot(&mut self, replica: &Replica) {
+        let (raft, data_bytes) = (replica.raft(), replica.keyspace().used_memory());
+        self.snapshots.observe_data(data_bytes);
+        self.snapshots.set_feature_level(replica.keyspace().cluster().level);
+        self.snapshots.observe_space(Space {
+            free_bytes: self.disk.free_bytes(),
+            data_bytes,
+            log_bytes: raft.bytes_above_snapshot(),
+            stored_log_bytes: raft.stored_log_bytes(),
+        });
+        if self.snapshots.is_due(replica.bytes_since_snapshot(), raft.wants_snapshot()) {
+            let newest = raft.snapshot();
+            let (meta, view) = replica.snapshot();
+            // An offloaded entry may still be holding back the applied index.
+            if meta.last > newest {
+                self.snapshots.take(meta, view, raft.bytes_above_snapshot());
+                self.snapshot_since = Some(Instant::now());
+            } else {
+                self.snapshots.skip();
+            }
+        }
+    }
+
+    /// Drops the segments that neither Raft nor the archive needs. A full disk retains none for
+    /// followers.
+    fn compact_log(&mut self, replica: &mut Replica) {
+        let (active, silent) =
+            if self.disk.is_full() { (0, 0) } else { self.snapshots.retention_bytes() };
+        replica.handle(Input::LogRetention(active, silent));
+        let space_bytes = if self.disk.is_full() { 0 } else { self.snapshots.log_space_bytes() };
+        let archived = self.archiver.as_ref().map(|it| it.log_floor(replica, space_bytes));
+        let floor = replica.raft().log_floor();
+        self.disk.compact(archived.map_or(floor, |archived| archived.min(floor)));
+    }
+
+    pub(super) fn handle_taken(
+        &mut self,
+        taken: Taken,
+        replica: &mut Replica,
+        transport: &Transport,
+    ) {
+        match self.snapshot_since.take() {
+            Some(since) if taken.is_ok() => self.shared.metrics.record_snapshot(since.elapsed()),
+            _ => self.shared.metrics.snapshot_failures.add(1),
+        }
+        self.snapshots.note(&taken);
+        if let Ok((path, meta, _)) = taken {
+            // The retention depends on the size of this snapshot.
+            self.compact_log(replica);
+            replica.handle(Input::SnapshotTaken(meta.last));
+            self.disk.set_snapshot(meta.last.index);
+            self.compact_log(replica);
+            transport.set_snapshot(path, meta);
+        }
+    }
+
+    /// Returns false while a follower must first take a snapshot or apply its entries. Only
+    /// committed entries count, because it can get rid of those without hearing from the leader.
+    pub(super) fn accepts_entries(&self, replica: &Replica) -> bool {
+        let raft = replica.raft();
+        let is_backlogged = replica.is_log_memory_full() && replica.applied() < raft.committed();
+        !is_backlogged && !self.snapshots.is_overdue(raft.bytes_since_snapshot())
+    }
+}

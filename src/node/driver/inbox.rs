@@ -1,0 +1,172 @@
+//! The event loop's inbox: a set of ready bits with one waker for each source of events, so that
+//! a wake-up polls only the sources that have caused it.
+//!
+//! A source must keep its waker when the future that polled it is dropped, as channels do.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll, Wake, Waker};
+
+use tokio::time::{Instant, Sleep, sleep_until};
+
+/// The maximum of events taken from one source at once. It keeps an iteration short enough for
+/// heartbeats under any load.
+pub(super) const EVENTS_MAX: usize = 1024;
+const SOURCES: usize = Source::Timer as usize + 1;
+/// Set beside the ready bits while the loop waits for one.
+const SUSPENDED: u32 = 1 << SOURCES;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Source {
+    Stop,
+    Disk,
+    Snapshots,
+    Jobs,
+    Reports,
+    Inbound,
+    Forwarded,
+    Router,
+    Requests,
+    GroupCommit,
+    Timer,
+}
+
+impl Source {
+    fn bit(self) -> u32 {
+        1 << self as u32
+    }
+}
+
+struct Signal {
+    ready: AtomicU32,
+    task: Mutex<Waker>,
+}
+
+struct SourceWaker(Arc<Signal>, u32);
+
+impl Wake for SourceWaker {
+    fn wake(self: Arc<Self>) {
+        if self.0.ready.fetch_or(self.1, Ordering::AcqRel) == SUSPENDED {
+            self.0.task.lock().unwrap_or_else(PoisonError::into_inner).wake_by_ref();
+        }
+    }
+}
+
+pub(super) struct Inbox {
+    signal: Arc<Signal>,
+    wakers: [Waker; SOURCES],
+    /// The sources that are to be polled.
+    ready: u32,
+    timer: Pin<Box<Sleep>>,
+}
+
+impl Inbox {
+    pub(super) fn new(now: Instant) -> Self {
+        let signal = Arc::new(Signal { ready: 0.into(), task: Waker::noop().clone().into() });
+        let wakers =
+            std::array::from_fn(|at| Arc::new(SourceWaker(signal.clone(), 1 << at)).into());
+        Self { signal, wakers, ready: SUSPENDED - 1, timer: Box::pin(sleep_until(now)) }
+    }
+
+    pub(super) fn mark(&mut self, source: Source) {
+        self.ready |= source.bit();
+    }
+
+    pub(super) fn is_ready(&self, source: Source) -> bool {
+        self.ready & source.bit() != 0
+    }
+
+    /// Adds the sources that were woken since the last call.
+    pub(super) fn refresh(&mut self) {
+        self.ready |= self.signal.ready.swap(0, Ordering::AcqRel) & !SUSPENDED;
+    }
+
+    /// Clears a ready source, and returns the context in which to poll it until it is pending.
+    pub(super) fn take(&mut self, source: Source) -> Option<Context<'_>> {
+        self.is_ready(source).then(|| {
+            self.ready &= !source.bit();
+            Context::from_waker(&self.wakers[source as usize])
+        })
+    }
+
+    /// Passes the events of a ready source to `sink`. A source that has ended is not polled again
+    /// until it is [marked](Inbox::mark).
+    #[inline]
+    pub(super) fn drain<T>(
+        &mut self,
+        source: Source,
+        mut poll: impl FnMut(&mut Context<'_>) -> Poll<Option<T>>,
+        mut sink: impl FnMut(T),
+    ) {
+        let Some(cx) = &mut self.take(source) else { return };
+        for _ in 0..EVENTS_MAX {
+            let Poll::Ready(Some(event)) = poll(cx) else { return };
+            sink(event);
+        }
+        self.mark(source);
+    }
+
+    /// Waits for a ready source, at most until `deadline`. It may end early. Returns whether the
+    /// task was suspended.
+    pub(super) async fn wait(&mut self, deadline: Instant, now: Instant) -> bool {
+        if deadline <= now {
+            self.refresh();
+            return false;
+        }
+        // A reset costs a system call, so a timer that fires too early is left as it is.
+        let (has_fired, armed) = (self.take(Source::Timer).is_some(), self.timer.deadline());
+        if has_fired || armed <= now || deadline < armed {
+            self.timer.as_mut().reset(deadline);
+            let cx = &mut Context::from_waker(&self.wakers[Source::Timer as usize]);
+            if self.timer.as_mut().poll(cx).is_ready() {
+                self.mark(Source::Timer);
+            }
+        }
+        let mut was_suspended = false;
+        poll_fn(|cx| {
+            loop {
+                self.refresh();
+                if self.ready != 0 {
+                    return Poll::Ready(was_suspended);
+                }
+                self.signal
+                    .task
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .clone_from(cx.waker());
+                if self.signal.ready.fetch_or(SUSPENDED, Ordering::AcqRel) == 0 {
+                    was_suspended = true;
+                    return Poll::Pending;
+                }
+            }
+        })
+        .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn polls_only_woken_sources_and_returns_to_a_backlog() {
+        let (now, (sender, mut queue)) = (Instant::now(), tokio::sync::mpsc::unbounded_channel());
+        let mut inbox = Inbox { ready: Source::Disk.bit(), ..Inbox::new(now) };
+        inbox.drain(Source::Disk, |cx| queue.poll_recv(cx), drop);
+        tokio::spawn(async move { (0..=EVENTS_MAX).try_for_each(|event| sender.send(event)) });
+        let mut events = Vec::new();
+        tokio::task::unconstrained(async {
+            for (suspends, total) in [(true, EVENTS_MAX), (false, EVENTS_MAX + 1)] {
+                assert_eq!(inbox.wait(now + Duration::from_hours(1), now).await, suspends);
+                assert_eq!(inbox.ready, Source::Disk.bit());
+                inbox.drain(Source::Disk, |cx| queue.poll_recv(cx), |it| events.push(it));
+                assert_eq!(events.len(), total);
+            }
+        })
+        .await;
+    }
+}

@@ -1,0 +1,81 @@
+//! Jobs: the work that the replica hands to other threads, and its results.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use raftkv_storage::wal::Reader;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::fatal::Fatal;
+use super::scripts::ScriptThread;
+use super::workers::Workers;
+use crate::node::shared::Shared;
+use crate::raft::LogRead;
+use crate::replica::{Checkpoint, Effects, Input, Replica};
+
+#[derive(Debug)]
+pub(super) struct Jobs {
+    pub(super) workers: Workers,
+    pub(super) scripts: ScriptThread,
+    log: Reader,
+    /// Expensive entries, a digest, and one read of evicted entries per follower.
+    running: JoinSet<Input>,
+    /// Whether a job has started since the last poll, so that its end would wake nobody.
+    pub(super) needs_poll: bool,
+}
+
+impl Jobs {
+    pub(super) fn new(log: Reader, shared: &Arc<Shared>, replica: &mut Replica) -> Self {
+        let workers = Workers::new(Arc::clone(&shared.metrics));
+        let scripts = ScriptThread::new(Arc::clone(shared), replica);
+        Self { workers, scripts, log, running: JoinSet::new(), needs_poll: false }
+    }
+
+    /// Starts the jobs of an iteration.
+    pub(super) fn start(&mut self, effects: &mut Effects, now: Instant) -> Result<(), Fatal> {
+        if let Some(work) = effects.offloaded_entry.take() {
+            self.spawn(Box::new(move || Input::Applied(Box::new(work.run()))));
+        }
+        if let Some(view) = effects.digest_job.take() {
+            self.spawn(Box::new(move || Input::Digest(Checkpoint::of(view))));
+        }
+        while let Some(read) = effects.log_reads.pop() {
+            let log = self.log.clone();
+            self.spawn(Box::new(move || read_log(&log, read)));
+        }
+        if !effects.garbage.is_empty() {
+            self.workers.free(std::mem::take(&mut effects.garbage), now);
+        }
+        if let Some(job) = effects.script_job.take() {
+            self.needs_poll = true;
+            self.scripts.start_job(job).map_err(Fatal::ScriptThread)?;
+        }
+        Ok(())
+    }
+
+    fn spawn(&mut self, job: Box<dyn FnOnce() -> Input + Send>) {
+        self.needs_poll = true;
+        self.running.spawn_blocking(job);
+    }
+
+    /// Polls for the next result. A panic is as fatal on a worker as it is here.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Input>> {
+        self.needs_poll = false;
+        match self.running.poll_join_next(cx) {
+            Poll::Ready(Some(Ok(input))) => Poll::Ready(Some(input)),
+            Poll::Ready(Some(Err(error))) => std::panic::resume_unwind(error.into_panic()),
+            _ => pin!(self.scripts.next_done()).poll(cx).map(|done| done.map(Input::ScriptsDone)),
+        }
+    }
+}
+
+fn read_log(log: &Reader, read: LogRead) -> Input {
+    let entries = log.read(read.from, read.through).unwrap_or_else(|error| {
+        let peer = read.follower;
+        tracing::warn!(%error, %peer, "cannot read old log entries; using a snapshot");
+        Vec::new()
+    });
+    Input::LogRead(read, entries)
+}

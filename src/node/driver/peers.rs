@@ -1,0 +1,121 @@
+//! Peers: the messages and polls that this node exchanges, and its view of the members.
+
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use super::cluster::ClusterView;
+use super::fatal::Fatal;
+use super::members::Members;
+use super::named_peers::{self, NamedPeers};
+use super::recorder::Recorder;
+use super::removal::Removal;
+use crate::node::markers::incarnation;
+use crate::node::peers::contacts::Caller;
+use crate::node::peers::reports::ReportEvent;
+use crate::node::shared::Shared;
+use crate::raft::Envelope;
+use crate::replica::{Input, Replica};
+use crate::transport::Transport;
+
+#[derive(Debug)]
+pub(crate) struct Peers {
+    pub(super) transport: Transport,
+    pub(super) cluster: ClusterView,
+    pub(super) members: Members,
+    named: NamedPeers,
+    removal: Removal,
+    recorder: Option<Box<Recorder>>,
+    shared: Arc<Shared>,
+}
+
+impl Peers {
+    pub(crate) fn new(
+        transport: Transport,
+        cluster: ClusterView,
+        members: Members,
+        named: NamedPeers,
+        shared: Arc<Shared>,
+    ) -> Self {
+        let removal = Removal::default();
+        Self { transport, cluster, members, named, removal, recorder: None, shared }
+    }
+
+    /// Publishes any change of members or addresses, and returns whether there was one.
+    pub(super) fn sync(&mut self, replica: &mut Replica) -> bool {
+        self.members.sync(replica, &mut self.cluster, &mut self.transport, &self.shared)
+    }
+
+    pub(super) fn keep_house(&mut self, replica: &mut Replica, now: Instant) {
+        if let Some(output) = self.shared.host.recording.get() {
+            self.recorder.get_or_insert_with(|| Box::new(Recorder::new(output.clone())));
+        }
+        self.shared.founding.publish(replica.outlook(), replica.raft());
+        self.removal.tick(replica, &self.shared, now);
+        self.cluster.set_suspended(replica.split_guard().is_suspended());
+        self.named.tick(replica.split_guard(), self.cluster.identity(), &self.shared);
+        self.transport.set_log_bytes(replica.raft().total_log_bytes());
+        self.transport.set_has_replicating_quorum(replica.raft().has_replicating_quorum());
+    }
+
+    pub(super) fn handle_report(
+        &mut self,
+        event: ReportEvent,
+        is_stopping: bool,
+        replica: &mut Replica,
+    ) -> Result<(), Fatal> {
+        match event {
+            ReportEvent::Requested { caller, is_steady, reply } => {
+                // The caller's own report may be changing, so the pollers are woken.
+                self.shared.is_steady.send_if_modified(|_| !is_steady);
+                if let Some(caller) = &caller {
+                    self.note_caller(caller, replica)?;
+                }
+                let mut answer = self.members.answer_poll(caller.as_deref(), replica);
+                answer.report.can_lead &= !is_stopping;
+                let _ = reply.send(answer);
+            }
+            ReportEvent::Polled { peer, address, sent_us, result } => {
+                replica.observe_peer(peer, named_peers::sighting(peer, &result));
+                let polled = self.members.check_poll(peer, &address, result);
+                replica.handle(Input::Polled(peer, sent_us, Box::new(polled)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Only a node with an empty log changes its incarnation, so the sync delays no request.
+    fn note_caller(&mut self, caller: &Caller, replica: &mut Replica) -> Result<(), Fatal> {
+        let before = replica.incarnation();
+        self.members.note_caller(caller, replica);
+        match (caller.cluster, replica.incarnation()) {
+            (Some(cluster), now) if now != before => {
+                incarnation::store(&self.shared.data_dir, cluster, now).map_err(Fatal::Incarnation)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Sends messages whose writes are now durable. One addressed to this node is its own vote.
+    pub(super) fn send_after_sync(&mut self, messages: Vec<Envelope>, replica: &mut Replica) {
+        for envelope in messages {
+            if envelope.to == replica.raft().id() {
+                replica.handle(Input::Message(envelope));
+            } else {
+                self.send(envelope);
+            }
+        }
+    }
+
+    pub(super) fn send(&mut self, envelope: Envelope) {
+        self.record(|recorder| recorder.record_sent(&envelope));
+        self.transport.send(envelope);
+    }
+
+    /// Does nothing outside `raftkv dev`.
+    pub(super) fn record(&mut self, record: impl FnOnce(&mut Recorder)) {
+        if let Some(recorder) = self.recorder.as_deref_mut() {
+            record(recorder);
+        }
+    }
+}

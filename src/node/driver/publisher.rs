@@ -1,0 +1,85 @@
+//! Publishes the applied state to the frontends: users, the prefixes of search indexes, the feature
+//! level, changed keys and pub/sub messages.
+
+use std::sync::Arc;
+
+use raftkv_frontends::task;
+use raftkv_ops::persist::users_marker;
+use raftkv_storage::keyspace::acl::IndexPrefixes;
+use raftkv_storage::types::Index;
+
+use crate::node::shared::Shared;
+use crate::replica::{Effects, Replica};
+
+/// The state that the frontends have.
+#[derive(Debug)]
+pub(super) struct Publisher {
+    applied: Index,
+    /// The revision of the users.
+    revision: u64,
+    indexes: IndexPrefixes,
+}
+
+impl Publisher {
+    /// Locks the node if its snapshot or its log has users.
+    pub(super) fn new(replica: &mut Replica, shared: &Shared) -> Self {
+        replica.set_audience(shared.subscriptions.clone());
+        replica.record_feed(shared.limits.watch_history_bytes());
+        if replica.keyspace().cluster().users.revision() > 0 || replica.logged_users().is_some() {
+            shared.access.lock();
+        }
+        let mut publisher = Self { applied: 0, revision: 0, indexes: IndexPrefixes::default() };
+        publisher.publish_applied(replica, shared);
+        publisher
+    }
+
+    /// Connections on I/O threads act at once, so this must precede the replies of an iteration.
+    pub(super) fn publish(
+        &mut self,
+        effects: &mut Effects,
+        is_watching: bool,
+        replica: &mut Replica,
+        shared: &Shared,
+    ) {
+        if self.applied != replica.applied() {
+            self.publish_applied(replica, shared);
+        }
+        let Some(observer) = shared.observer.get() else { return };
+        if is_watching && !effects.changes.is_empty() {
+            observer.changed(&effects.changes);
+        }
+        if !effects.published.list.is_empty() || effects.published.has_gap {
+            observer.published(std::mem::take(&mut effects.published));
+        }
+    }
+
+    fn publish_applied(&mut self, replica: &mut Replica, shared: &Shared) {
+        self.publish_users(replica, shared);
+        if self.indexes.refresh(replica.keyspace().cluster()) {
+            shared.access.set_indexes(self.indexes.clone());
+        }
+        if let Some(term) = replica.raft().term_at(replica.applied()) {
+            shared.access.set_applied_term(term);
+        }
+        shared.set_feature_level(replica.keyspace().cluster().level);
+        let (recorder, applied) = replica.feed();
+        shared.watchers.publish(recorder, applied);
+        self.applied = applied;
+    }
+
+    fn publish_users(&mut self, replica: &Replica, shared: &Shared) {
+        let users = &replica.keyspace().cluster().users;
+        if users.revision() == self.revision {
+            return;
+        }
+        if std::mem::replace(&mut self.revision, users.revision()) == 0 {
+            let data_dir = shared.data_dir.clone();
+            task::spawn_blocking(move || users_marker::store(&data_dir));
+        }
+        shared.access.set_change_term(replica.raft().term());
+        shared.access.set_applied(Arc::clone(users));
+        if let Some(observer) = shared.observer.get() {
+            observer.users_changed();
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! The schedule of ticks and housekeeping.
+//!
+//! A node is *steady* once it and its peers have been healthy for a while. It then does its
+//! housekeeping a few times a second instead of at every tick, and polls its peers less often.
+//! Without requests, it also sleeps over the ticks in which nothing is due, and counts them later.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// The unit of Raft's timeouts.
+pub(crate) const TICK: Duration = Duration::from_millis(10);
+/// Long enough for the peers to poll the state in which this node has settled.
+const SETTLING_TIME: Duration = Duration::from_millis(500);
+/// The interval of a steady node's housekeeping, and its longest sleep.
+const HOUSEKEEPING_TICKS: u32 = 20;
+/// A node does not sleep for this long after work, whose follow-up may wait for a tick.
+const BUSY_TICKS: u32 = 3;
+
+#[derive(Debug)]
+pub(super) struct Ticker {
+    /// The time of the next tick.
+    next: Instant,
+    /// The number of ticks up to the one that must wake the loop.
+    planned: u32,
+    busy_ticks: u32,
+    housekeeping_at: Instant,
+    unsettled_at: Instant,
+    is_steady: bool,
+}
+
+impl Ticker {
+    pub(super) fn new(now: Instant) -> Self {
+        let (next, housekeeping_at, unsettled_at) = (now, now, now);
+        Self { next, planned: 1, busy_ticks: 0, housekeeping_at, unsettled_at, is_steady: false }
+    }
+
+    pub(super) fn is_steady(&self) -> bool {
+        self.is_steady
+    }
+
+    pub(super) fn unsettle(&mut self, now: Instant) {
+        (self.unsettled_at, self.is_steady) = (now, false);
+    }
+
+    pub(super) fn note_work(&mut self) {
+        self.busy_ticks = BUSY_TICKS;
+    }
+
+    /// Plans the next sleep, after an iteration.
+    pub(super) fn plan(&mut self, idle_ticks: impl FnOnce() -> u32) {
+        let sleeps = self.is_steady && self.busy_ticks == 0;
+        self.planned = if sleeps { idle_ticks().clamp(1, HOUSEKEEPING_TICKS) } else { 1 };
+    }
+
+    pub(super) fn wake_at(&self) -> Instant {
+        if self.planned == 1 { self.next } else { self.next + TICK * (self.planned - 1) }
+    }
+
+    /// Takes the elapsed ticks, but no more than were planned. A paused process has missed messages
+    /// as well as ticks, and replaying the ticks would start an election at once.
+    pub(super) fn take_ticks(&mut self, now: Instant) -> u32 {
+        let mut ticks = 0;
+        while self.next <= now && ticks < self.planned {
+            (self.next, ticks) = (self.next + TICK, ticks + 1);
+        }
+        if self.next <= now {
+            let phase_ns = (now - self.next).subsec_nanos() % TICK.subsec_nanos();
+            self.next = now + (TICK - Duration::new(0, phase_ns));
+        }
+        self.busy_ticks = self.busy_ticks.saturating_sub(ticks);
+        ticks
+    }
+
+    /// Returns whether the ticks that were just taken include housekeeping.
+    pub(super) fn take_housekeeping(&mut self, now: Instant) -> bool {
+        let is_due = !self.is_steady || self.next >= self.housekeeping_at;
+        if is_due {
+            self.housekeeping_at = self.next + TICK * HOUSEKEEPING_TICKS;
+            self.is_steady = now - self.unsettled_at >= SETTLING_TIME;
+        }
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn steady() -> (Ticker, Instant) {
+        let start = Instant::now();
+        let (mut ticker, now) = (Ticker::new(start), start + SETTLING_TIME);
+        assert_eq!(ticker.take_ticks(now), 1);
+        assert!(ticker.take_housekeeping(now) && ticker.is_steady());
+        ticker.plan(|| 5);
+        (ticker, now)
+    }
+
+    #[test]
+    fn counts_the_ticks_of_a_sleep_but_not_those_of_a_pause() {
+        let (mut ticker, now) = steady();
+        assert_eq!(ticker.wake_at(), now + TICK * 5);
+        assert_eq!(ticker.take_ticks(now + TICK * 7 / 2), 3);
+        assert!(!ticker.take_housekeeping(now + TICK * 7 / 2));
+        let resumed = now + TICK * 1_000;
+        assert_eq!([0, 0, 1].map(|later| ticker.take_ticks(resumed + TICK * later)), [5, 0, 1]);
+        assert!(ticker.take_housekeeping(resumed));
+    }
+
+    #[test]
+    fn work_or_a_fault_ends_the_sleep() {
+        for is_fault in [false, true] {
+            let (mut ticker, now) = steady();
+            if is_fault {
+                ticker.unsettle(now)
+            } else {
+                ticker.note_work()
+            }
+            ticker.plan(|| 5);
+            assert_eq!(ticker.wake_at(), now + TICK);
+            assert_eq!(ticker.take_housekeeping(now), is_fault);
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! Idle servers: tells the caller for how many ticks it may sleep.
+
+use super::progress::{Progress, ProgressState};
+use super::{Raft, RoleState};
+
+impl Raft {
+    /// Returns whether this server follows a leader, or leads only voters that all keep up.
+    pub(crate) fn is_settled(&self) -> bool {
+        let RoleState::Leader(leader) = &self.role else {
+            return self.leader().is_some() && !self.is_recovering() && self.fence.is_none();
+        };
+        let keeps_up = |peer: &Progress| {
+            peer.state() == ProgressState::Replicate
+                && peer.silent_ticks < self.options.election_ticks.start
+        };
+        leader.transfer.is_none()
+            && self.configuration().learners.is_empty()
+            && leader.peers.values().all(keeps_up)
+    }
+
+    /// Returns how many ticks a settled server may get together, when the last of them is due.
+    /// Those that have elapsed must still precede any message.
+    pub(crate) fn idle_ticks(&self) -> u32 {
+        let RoleState::Leader(leader) = &self.role else {
+            // Only half, so that a process that was paused meanwhile hears its leader in time.
+            let left = self.options.election_ticks.start.saturating_sub(self.election_elapsed);
+            return (left / 2).max(1);
+        };
+        let last = self.log.last().index;
+        let is_idle = !leader.reads.is_round_in_flight()
+            && leader.peers.values().all(|peer| peer.match_index == last);
+        let left = self.options.heartbeat_ticks.saturating_sub(leader.heartbeat_elapsed);
+        if is_idle { left.max(1) } else { 1 }
+    }
+}
