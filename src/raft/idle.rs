@@ -10,8 +10,7 @@ impl Raft {
             return self.leader().is_some() && !self.is_recovering() && self.fence.is_none();
         };
         let keeps_up = |peer: &Progress| {
-            peer.state() == ProgressState::Replicate
-                && peer.silent_ticks < self.options.election_ticks.start
+            peer.state() == ProgressState::Replicate && peer.is_recently_active(&self.options)
         };
         leader.transfer.is_none()
             && self.configuration().learners.is_empty()

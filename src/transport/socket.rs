@@ -5,12 +5,17 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::LazyLock;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use raftkv_frontends::tls::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
+
+/// Timers first fire on a common grid, so that one wake-up checks all live connections.
+static GRID_START: LazyLock<Instant> = LazyLock::new(Instant::now);
+const GRID: Duration = Duration::from_millis(500);
 
 /// A stream whose blocked reads and writes fail once nothing has arrived for `silence`.
 pub(super) struct Socket {
@@ -50,7 +55,10 @@ impl Socket {
                     format!("nothing received for {:?} (see --election-timeout-ms)", self.silence);
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, reason)));
             }
-            self.timer.as_mut().reset(self.heard + self.silence);
+            let deadline = self.heard + self.silence;
+            let phase_ns = (deadline - *GRID_START).subsec_nanos() % GRID.subsec_nanos();
+            let early = deadline - Duration::new(0, phase_ns);
+            self.timer.as_mut().reset(if early > Instant::now() { early } else { deadline });
         }
     }
 }

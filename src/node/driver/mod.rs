@@ -372,7 +372,7 @@ impl Driver {
         }
         self.jobs.scripts.supervise(&mut self.replica);
         self.durability.tick(&mut self.replica);
-        self.heap.tick(&mut self.replica, self.now);
+        self.heap.tick(&mut self.replica, self.ticker.is_busy(), self.now);
         if self.heap.is_defragmenting() {
             self.ticker.note_work();
         }

@@ -47,10 +47,13 @@ impl Ticker {
         self.busy_ticks = BUSY_TICKS;
     }
 
+    pub(super) fn is_busy(&self) -> bool {
+        !self.is_steady || self.busy_ticks > 0
+    }
+
     /// Plans the next sleep, after an iteration.
     pub(super) fn plan(&mut self, idle_ticks: impl FnOnce() -> u32) {
-        let sleeps = self.is_steady && self.busy_ticks == 0;
-        self.planned = if sleeps { idle_ticks().clamp(1, HOUSEKEEPING_TICKS) } else { 1 };
+        self.planned = if self.is_busy() { 1 } else { idle_ticks().clamp(1, HOUSEKEEPING_TICKS) };
     }
 
     pub(super) fn wake_at(&self) -> Instant {
@@ -68,7 +71,7 @@ impl Ticker {
             let phase_ns = (now - self.next).subsec_nanos() % TICK.subsec_nanos();
             self.next = now + (TICK - Duration::new(0, phase_ns));
         }
-        self.busy_ticks = self.busy_ticks.saturating_sub(ticks);
+        self.busy_ticks = self.busy_ticks.saturating_sub(ticks.min(1));
         ticks
     }
 

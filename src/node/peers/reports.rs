@@ -33,8 +33,9 @@ mod proto {
 
 /// The wait between two polls of one peer.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The same while all nodes are steady. A clock sample lasts twice as long.
-const STEADY_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The same while all nodes are steady. It is below half the life of a clock sample, and below the
+/// idle time after which the peer pings the connection.
+const STEADY_POLL_INTERVAL: Duration = Duration::from_millis(900);
 /// A poll may take this many election timeouts, with the time to connect.
 const POLL_TIMEOUTS: u32 = 5;
 /// Events that wait for the event loop; further polls wait for capacity.

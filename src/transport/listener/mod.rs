@@ -68,7 +68,8 @@ pub(crate) async fn serve_grpc(
         .initial_connection_window_size(16 << 20)
         // The sender makes one system call per frame, and the default is 16 KiB.
         .max_frame_size(256 << 10)
-        .http2_keepalive_interval(Some(timeouts.ping()))
+        // A peer pings its own streams, so these pings only keep other connections open.
+        .http2_keepalive_interval(Some(timeouts.ping() * 2))
         .http2_keepalive_timeout(Some(Timeouts::PING_REPLY))
         .max_concurrent_streams(Some(32))
         .layer(InterceptorLayer::new(admit))
