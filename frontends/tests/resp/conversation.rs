@@ -90,6 +90,15 @@ impl Client {
         self.read().await
     }
 
+    /// As [`Client::ask`], with arrays instead of inline requests.
+    pub(crate) async fn ask_arrays(&mut self, requests: &str) -> String {
+        self.0
+            .write_all(&requests.split('|').flat_map(crate::support::words).collect::<Vec<_>>())
+            .await
+            .unwrap();
+        self.read().await
+    }
+
     /// Reads until the server is idle. The end of the stream is shown as `EOF`.
     pub(crate) async fn read(&mut self) -> String {
         let mut replies = Vec::new();

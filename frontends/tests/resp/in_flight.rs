@@ -25,7 +25,7 @@ fn connect() -> (Client, Started) {
 
 /// Sends requests that must start at once, and lets others follow them.
 async fn start(client: &mut Client, started: &Started, requests: &str) -> SlotSender {
-    assert_eq!(client.ask(requests).await, "");
+    assert_eq!(client.ask_arrays(requests).await, "");
     let (_, sender) = started.try_recv().unwrap();
     sender.place(POSITION, Instant::now());
     sender
@@ -40,7 +40,7 @@ fn answer(sender: SlotSender, outcome: Result<&[i64], Error>) {
 async fn commands_gather_until_their_predecessor_has_a_position() {
     let (mut client, started) = connect();
     for request in ["INCR a", "INCR b", "GET c"] {
-        assert_eq!(client.ask(request).await, "");
+        assert_eq!(client.ask_arrays(request).await, "");
     }
     let (_, first) = started.try_recv().unwrap();
     assert!(started.try_recv().is_err());
@@ -58,7 +58,7 @@ async fn commands_gather_until_their_predecessor_has_a_position() {
 async fn other_requests_wait_for_the_batches_in_flight() {
     let (mut client, started) = connect();
     let first = start(&mut client, &started, "INCR a").await;
-    assert_eq!(client.ask("MULTI|INCR b|EXEC|INCR c").await, "");
+    assert_eq!(client.ask_arrays("MULTI|INCR b|EXEC|INCR c").await, "");
     assert!(started.try_recv().is_err());
     answer(first, Ok(&[5]));
     assert_eq!(client.read().await, ":5");
@@ -94,7 +94,7 @@ async fn batches_in_flight_are_bounded_and_a_refusal_stops_those_that_wait() {
     for _ in 0..32 {
         senders.push(start(&mut client, &started, "INCR a").await);
     }
-    assert_eq!(client.ask("INCR a").await, "");
+    assert_eq!(client.ask_arrays("INCR a").await, "");
     senders.into_iter().for_each(|sender| answer(sender, Err(BUSY)));
     assert_eq!(client.read().await.matches("-TRYAGAIN").count(), 33);
     assert!(started.try_recv().is_err());
