@@ -78,7 +78,7 @@ pub struct Lease {
     pub held: bool,
     /// Reads served under the lease.
     pub reads: u64,
-    /// Reads that finished after the lease expired, and fell back to ReadIndex.
+    /// Reads that were checked after the lease expired, and fell back to ReadIndex.
     pub reads_too_late: u64,
 }
 

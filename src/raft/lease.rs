@@ -19,7 +19,7 @@
 //! Safety needs clocks that run at similar rates, not synchronized ones: timestamps of different
 //! servers are never compared. A follower counts ticks, and late ticks only lengthen its grant. The
 //! leader reads its clock before the events of a turn, so that send times are never too late, and
-//! again after executing the reads, because the process may have been paused in between.
+//! again before answering the reads, because the process may have been paused in between.
 //!
 //! A lease ends early on a loss of leadership or on a leadership transfer, whose target is elected
 //! despite all grants. Once [`Message::TimeoutNow`](super::Message) is sent, there is no lease for
@@ -81,7 +81,7 @@ impl Options {
 
 impl Raft {
     /// Sets the current time, in microseconds since an origin that is fixed while this server runs.
-    /// Call it before a turn's events, and again before checking [`Raft::has_lease`] after its
+    /// Call it before a turn's events, and again before checking [`Raft::has_lease`] for its
     /// reads. The clock must be monotonic, and keep running while the machine is suspended. Without
     /// this call, the server never has a lease.
     pub fn set_now(&mut self, now_us: u64) {

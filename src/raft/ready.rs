@@ -8,7 +8,7 @@
 //! | `committed` | apply in order |
 //! | `reads` | serve after `committed`, which ensures applied ≥ read index |
 //! | `refused` | redirect these follower reads to the leader |
-//! | `leased` | execute like `reads`, but reply only if the lease still holds |
+//! | `leased` | serve like `reads`, but only if the lease still holds |
 
 use raftkv_storage::types::{Entry, HardState, SnapshotMeta};
 
@@ -37,8 +37,8 @@ pub struct Ready {
     ///
     /// [`Raft::read_anywhere`]: super::Raft::read_anywhere
     pub refused: Vec<ReadId>,
-    /// Lease reads. Execute them once `committed` has been applied, then update the time and reply
-    /// only if [`Raft::has_lease`] still holds. Otherwise submit them again.
+    /// Lease reads. Update the time, and serve them like `reads` only if [`Raft::has_lease`] still
+    /// holds. Otherwise submit them again.
     ///
     /// [`Raft::has_lease`]: super::Raft::has_lease
     pub leased: Vec<ReadId>,

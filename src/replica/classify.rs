@@ -37,7 +37,10 @@ pub(super) fn classify(
     cx: &Context<'_>,
 ) -> Class {
     // The predecessor's entry may have been replaced.
-    let is_outdated = matches!(batch.predecessor(), Some(Position::Write(term, _) | Position::Read(term, _)) if term != cx.raft.term());
+    let is_outdated = match batch.predecessor() {
+        Some(Position::Write(term, _) | Position::Read(term, _)) => term != cx.raft.term(),
+        _ => false,
+    };
     if service == Service::Unfit || is_outdated {
         Class::Refused(not_done(cx.raft.leader()))
     } else if service == Service::Suspended && !batch.is_empty() {

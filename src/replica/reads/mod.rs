@@ -140,7 +140,7 @@ impl Reads {
         if let Some(&(entry, last)) = self.fences.front()
             && next.is_some_and(|next| next.id == entry)
         {
-            if !self.serve_through(last, writes, cx) {
+            if !self.serve_through(last, true, writes, cx) {
                 return false;
             }
             self.fences.pop_front();
@@ -193,19 +193,25 @@ impl Reads {
             return;
         }
         while let Some(&(_, id)) = self.confirmed.front().filter(|(index, _)| *index <= applied) {
-            if !self.serve_through(id, writes, cx) {
+            if !self.serve_through(id, false, writes, cx) {
                 return;
             }
             self.confirmed.pop_front();
         }
         if !self.behind_writes.is_empty() {
-            self.serve_through(ReadId(0), writes, cx);
+            self.serve_through(ReadId(0), false, writes, cx);
         }
     }
 
     /// Serves the reads up to `last`, unless they wait for a write. Returns false if the budget
     /// ends first.
-    fn serve_through(&mut self, last: ReadId, writes: &mut Writes, cx: &mut Context<'_>) -> bool {
+    fn serve_through(
+        &mut self,
+        last: ReadId,
+        is_at_fence: bool,
+        writes: &mut Writes,
+        cx: &mut Context<'_>,
+    ) -> bool {
         let applied = cx.applied();
         loop {
             let queue = match (self.behind_writes.front(), self.pending.front()) {
@@ -218,6 +224,10 @@ impl Reads {
                 cx.outbox.request_iteration();
                 return false;
             };
+            // A client blocks at the end of an iteration, so it would miss the entries in between.
+            if is_at_fence && writes.blocked.call(queued.request).is_some() {
+                queued.after = applied + 1;
+            }
             if queued.after > applied {
                 let place = self.behind_writes.partition_point(|it| it.after <= queued.after);
                 self.behind_writes.insert(place, queued);

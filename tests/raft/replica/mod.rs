@@ -19,6 +19,7 @@ mod membership;
 mod memory;
 mod messages;
 mod noop_writes;
+mod order;
 mod own_limits;
 mod readiness;
 mod reports;

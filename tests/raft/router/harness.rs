@@ -6,7 +6,7 @@ use raftkv::limits::Limits;
 use raftkv::raft::{Options, Role};
 use raftkv::replica::{Outcome, Replica, RequestId, ScriptWork, Settings};
 use raftkv::router::{JobId, Output, Progress, Router};
-use raftkv_storage::keyspace::command::lookup;
+use raftkv_storage::keyspace::command::{Position, lookup};
 use raftkv_storage::keyspace::waits::Call;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
@@ -85,6 +85,20 @@ impl Routed {
         router.submit(id, batch(commands), replica);
         self.settle();
         id
+    }
+
+    /// Submits a batch behind another, and runs no turn. Also returns its position.
+    pub(super) fn follow(
+        &mut self,
+        at: NodeId,
+        predecessor: Option<Position>,
+        commands: &str,
+    ) -> (RequestId, Option<Position>) {
+        let (id, mut batch) = (self.next_id(), batch(commands));
+        batch.follow(predecessor);
+        let Node { router, replica, .. } = self.node(at);
+        router.submit(id, batch, replica);
+        (id, router.position(id))
     }
 
     /// Runs commands that must complete without a tick.

@@ -3,4 +3,5 @@
 mod blocking;
 mod harness;
 mod listening;
+mod order;
 mod retries;
