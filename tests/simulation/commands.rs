@@ -37,6 +37,8 @@ pub(crate) enum Commands {
     Keyed(IdempotencyKey, Box<Self>),
     /// A request of `raftkv import`: its description for the trace, and its bytes.
     Import(String, Vec<u8>),
+    /// A batch of a shared connection.
+    Built(Box<Batch>),
 }
 
 /// Splits a line into words.
@@ -62,6 +64,7 @@ impl Commands {
             Self::Watch(_) | Self::ChangeUsers(_) | Self::Import(..) => 1,
             Self::Joined(steps) => steps.iter().map(|(commands, ..)| commands.len()).sum(),
             Self::Parts(parts) => parts.len(),
+            Self::Built(batch) => batch.len(),
             Self::As(_, commands) | Self::Keyed(_, commands) => commands.len(),
         }
     }
@@ -78,6 +81,7 @@ impl Commands {
                 };
                 return Batch::join(steps.iter().map(step).collect());
             }
+            Self::Built(batch) => return Batch::clone(batch),
             Self::ChangeUsers(change) => return Batch::changing_users(change),
             Self::Parts(parts) => {
                 let mut batch = Batch::new();
@@ -142,6 +146,7 @@ impl fmt::Debug for Commands {
                 return formatter.debug_list().entries(steps.iter().map(|step| &step.0)).finish();
             }
             Self::ChangeUsers(change) => return change.fmt(formatter),
+            Self::Built(batch) => return batch.fmt(formatter),
             Self::Import(description, _) => return write!(formatter, "import {description}"),
             Self::Parts(parts) => {
                 return write!(

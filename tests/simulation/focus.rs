@@ -4,9 +4,11 @@
 
 use std::path::PathBuf;
 
+use raftkv::raft::Options;
 use raftkv_test_support::random::Random;
 
 use crate::applications::Applications;
+use crate::leases::Leases;
 use crate::plan::{Fault, MS, Plan, SECOND, Workload};
 use crate::workers::Work;
 
@@ -22,6 +24,8 @@ pub(crate) enum Focus {
     /// Pipelines serve blocked clients on a fork. Meanwhile those clients time out or leave, or the
     /// leader is deposed.
     BlockedClients,
+    /// Connections have several batches in flight, while leaders change and links break.
+    SharedConnections,
 }
 
 impl Focus {
@@ -32,6 +36,7 @@ impl Focus {
             23 => Some(Self::Expiry),
             44 => Some(Self::SnapshotFallback),
             49 => Some(Self::BlockedClients),
+            _ if matches!(seed % 100, 48 | 68 | 88 | 98) => Some(Self::SharedConnections),
             _ => None,
         }
     }
@@ -47,6 +52,10 @@ impl Focus {
             Self::SnapshotFallback => (
                 &[F::HungSync, F::SlowSyncs, F::FlipBit],
                 &[F::IsolateNode, F::TornPowerLoss, F::PowerLossInSnapshot, F::GarbageSector],
+            ),
+            Self::SharedConnections => (
+                &[F::HandOver, F::IsolateLeader, F::BreakStream],
+                &[F::Drop, F::DeafLeader, F::PauseLeader, F::Kill, F::FullDisk, F::ManySnapshots],
             ),
             Self::BlockedClients => (
                 &[F::HandOver],
@@ -112,6 +121,35 @@ impl Plan {
                 fault_gap: SECOND..4 * SECOND,
                 ..plan
             },
+            Focus::SharedConnections => plan.with_shared_connections(),
+        }
+    }
+
+    fn with_shared_connections(self) -> Self {
+        let (forwards, tick) = (self.seed % 100 > 80, 10 * MS);
+        Self {
+            applications: Some(Applications { forwards, scripts_per_mille: 0 }),
+            leases: if matches!(self.seed % 100, 68 | 98) { Leases::All } else { Leases::None },
+            clients: 1,
+            think: 100..200 * MS,
+            // Elections are short, and replication keeps up with the connections.
+            tick,
+            options: Options {
+                tick_us: tick,
+                election_ticks: 16..32,
+                heartbeat_ticks: 2,
+                append_bytes_max: 1 << 20,
+                inflight_messages_max: 256,
+                inflight_bytes_max: 8 << 20,
+                ..self.options
+            },
+            // Several batches fit into a round trip, and a write may commit before an earlier read
+            // is confirmed.
+            latency: 2 * MS..10 * MS,
+            sync: 100..2 * MS,
+            segment_bytes: 256 << 10,
+            fault_gap: 400 * MS..2 * SECOND,
+            ..self
         }
     }
 }

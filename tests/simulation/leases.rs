@@ -114,7 +114,7 @@ impl World {
         }
     }
 
-    /// Returns what a server's clock shows when the reads of its turn are done.
+    /// Returns what a server's clock shows when the reads of its turn are confirmed.
     pub(crate) fn time_after_reads(&mut self, at: usize) -> u64 {
         self.may_stand_still(at);
         let server = &self.servers[at];

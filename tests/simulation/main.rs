@@ -19,6 +19,7 @@ mod archive;
 mod check;
 mod clients;
 mod commands;
+mod connections;
 mod disk_loss;
 mod faults;
 mod focus;

@@ -389,6 +389,7 @@ impl World {
             self.send(at, envelope);
         }
         self.release(at, free);
+        self.place(at, &effects.positions);
         for (request, outcome) in ended {
             self.answer(at, request, outcome);
         }

@@ -22,6 +22,7 @@ use crate::check::Checks;
 use crate::check::members::Members;
 use crate::check::watchers::Watchers;
 use crate::clients::{Client, TTL_MAX};
+use crate::connections::Connections;
 use crate::faults::Effect;
 use crate::leases::Tally;
 use crate::membership::{PendingChange, Step};
@@ -52,6 +53,8 @@ pub(crate) enum Event {
     GiveUp(usize, u64),
     /// A client sends its next request.
     Think(usize),
+    /// The task of a shared connection runs.
+    Connection(usize),
     /// The next fault.
     Fault,
     /// The end of a fault.
@@ -152,6 +155,7 @@ pub(crate) struct World {
     pub(crate) names: Vec<NodeId>,
     pub(crate) servers: Vec<Server>,
     pub(crate) clients: Vec<Client>,
+    pub(crate) connections: Connections,
     pub(crate) history: History,
     pub(crate) checks: Checks,
     pub(crate) watchers: Watchers,
@@ -205,6 +209,7 @@ impl World {
             names,
             servers,
             clients: Client::all(&plan),
+            connections: Connections::new(&plan),
             history,
             trace: Trace::new(printed),
             chaos: true,
@@ -268,6 +273,7 @@ impl World {
             let delay = self.random.below_u64(500 * MS);
             self.at(delay, Event::Think(at));
         }
+        self.open_connections();
     }
 
     pub(crate) fn run_until(&mut self, end: u64) {
@@ -285,6 +291,7 @@ impl World {
             Event::Reply(client, id, reply) => self.client_hears(client, id, reply),
             Event::GiveUp(client, id) => self.client_gives_up(client, id),
             Event::Think(client) => self.client_thinks(client),
+            Event::Connection(index) => self.poll_connection(index),
             Event::Fault => self.next_fault(),
             Event::End(effect) => self.end_fault(effect),
             Event::Mend => self.mend(),

@@ -94,6 +94,8 @@ pub(crate) struct Coverage {
     pub(crate) log_reads: u64,
     pub(crate) replays: u64,
     pub(crate) archived_entries: u64,
+    /// The batches that followed another of their connection: directly, and through a router.
+    pub(crate) overlapping: [u64; 2],
 }
 
 impl Coverage {
@@ -108,6 +110,7 @@ impl Coverage {
         self.log_reads += other.log_reads;
         self.replays += other.replays;
         self.archived_entries += other.archived_entries;
+        self.overlapping = [0, 1].map(|at| self.overlapping[at] + other.overlapping[at]);
     }
 
     pub(crate) fn is_complete(&self) -> bool {
@@ -122,10 +125,12 @@ impl Coverage {
             log_reads,
             replays,
             archived_entries,
+            overlapping: [direct, routed],
         } = *self;
         ![retried_writes, retried_pops, compared_tips, deposed_jobs, messages, split_entries]
             .contains(&0)
             && log_reads.min(replays).min(serving_pipelines).min(archived_entries) > 0
+            && direct.min(routed) > 0
     }
 }
 
@@ -142,6 +147,7 @@ impl fmt::Display for Coverage {
             log_reads,
             replays,
             archived_entries,
+            overlapping: [direct, routed],
         } = self;
         write!(
             formatter,
@@ -150,7 +156,8 @@ impl fmt::Display for Coverage {
              leader, {serving_pipelines} pipelines served blocked clients, \
              {messages} messages delivered, {split_entries} watches resumed within an \
              entry, {log_reads} log reads, {replays} logs replayed from the disk, \
-             {archived_entries} entries archived"
+             {archived_entries} entries archived, {direct} direct and {routed} routed batches \
+             followed one in flight"
         )
     }
 }

@@ -98,12 +98,15 @@ impl World {
         let replica = &mut process.replica;
         let can_retry =
             !batch.has_writes() || replica.keyspace().cluster().level >= FeatureLevel::V3;
-        let protected_until = if can_retry { *ticks + DEADLINE / self.plan.tick } else { 0 };
+        // A successor may end at the deadline of its predecessor.
+        let is_protected = can_retry && batch.predecessor().is_none();
+        let protected_until = if is_protected { *ticks + DEADLINE / self.plan.tick } else { 0 };
         requests.insert(request, Routed { caller, protected_until });
         match call {
             Some(call) => router.block(request, call, 0, replica),
             None => router.submit(request, batch, replica),
         }
+        self.connections.place(caller, router.position(request));
     }
 
     /// Advances the router after a turn.

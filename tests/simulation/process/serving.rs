@@ -4,7 +4,7 @@ use raftkv::raft::Role;
 use raftkv::replica::{Outcome, RequestId};
 use raftkv::router::JobId;
 use raftkv_frontends::{Error, Unavailable};
-use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::keyspace::command::{Batch, Position};
 use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::types::Index;
 
@@ -144,6 +144,18 @@ impl World {
         }
     }
 
+    /// Tells shared connections which of their batches may be followed.
+    pub(super) fn place(&mut self, at: usize, positions: &[(RequestId, Position)]) {
+        let Some(process) = &self.servers[at].process else { return };
+        for (request, position) in positions {
+            if let Some(Caller::Client(client, id)) =
+                process.waiting.get(request).map(|it| it.caller)
+            {
+                self.connections.place((client, id), Some(*position));
+            }
+        }
+    }
+
     /// A request has ended. One that was answered because it was late ends unheard.
     pub(super) fn answer(&mut self, at: usize, request: RequestId, outcome: Outcome) {
         let Some(process) = &mut self.servers[at].process else { return };
@@ -190,7 +202,9 @@ impl World {
 
     /// Sends a client its reply; `None` is a broken connection.
     pub(crate) fn reply(&mut self, at: usize, client: usize, id: u64, reply: Option<Outcome>) {
-        if let Some(time) = self.network.route_client(self.now, at) {
+        if !self.connections.complete((client, id), reply.as_ref())
+            && let Some(time) = self.network.route_client(self.now, at)
+        {
             self.at(time, Event::Reply(client, id, reply));
         }
     }

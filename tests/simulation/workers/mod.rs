@@ -340,7 +340,7 @@ impl fmt::Display for Tally {
 }
 
 /// Reads from a view, as a client would.
-fn read(view: &View, commands: &Commands) -> Vec<Reply> {
+pub(crate) fn read(view: &View, commands: &Commands) -> Vec<Reply> {
     read_batch(view, commands.batch(&mut Encoder::plain()))
 }
 
@@ -357,6 +357,7 @@ impl World {
         let views: Vec<View> = processes.map(|process| process.replica.view()).collect();
         let Some((first, others)) = views.split_first() else { return };
         self.checks.queues.ends(&queues::left(first));
+        self.connections.check_end(first);
         transactions::check_end(&mut self.checks.transactions, first);
         for client in &self.clients {
             match &client.worker {
