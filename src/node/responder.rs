@@ -3,6 +3,7 @@
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
+use raftkv_frontends::Error;
 use raftkv_frontends::backend::SlotSender;
 use raftkv_storage::keyspace::command::Position;
 use tokio::sync::{mpsc, oneshot};
@@ -42,9 +43,11 @@ impl Responder {
             Self::Job(job, router) => return drop(router.send((*job, outcome))),
         };
         let (now, is_merged) = (Instant::now(), recipients.len() > 1);
-        if let (Ok(replies), true) = (&mut outcome, is_merged) {
-            assert_eq!(replies.len(), recipients.len(), "a merged batch runs whole");
-            replies.reverse();
+        match outcome.as_mut().ok().filter(|_| is_merged) {
+            Some(replies) if replies.len() == recipients.len() => replies.reverse(),
+            // The replies may come from a faulty peer.
+            Some(_) => outcome = Err(Error::Unknown),
+            None => {}
         }
         for (slot, thread) in recipients {
             let own = match &mut outcome {

@@ -110,8 +110,7 @@ impl Sender {
     }
 
     pub(super) fn abandon(&mut self, id: RequestId) {
-        let is_last = self.order.successors(id).is_empty();
-        if let Some(request) = self.requests.get_mut(&id).filter(|_| is_last) {
+        if let Some(request) = self.requests.get_mut(&id) {
             request.is_abandoned = true;
             self.cancel(id);
         }
@@ -322,10 +321,11 @@ impl Sender {
     /// Schedules the next attempt, or ends the request if there must be none.
     fn retry(&mut self, id: RequestId, backoff_ms: u64) {
         self.recall_successors(id);
-        let now_ms = self.now_ms;
+        let (now_ms, is_last) = (self.now_ms, self.order.successors(id).is_empty());
         let request = self.request(id);
         request.start_deadline(now_ms);
-        if let Some(outcome) = request.outcome_without_retry() {
+        // Its successors rely on it, even if its own client has left.
+        if let Some(outcome) = request.outcome_without_retry().filter(|_| is_last) {
             self.finish(id, outcome);
         } else if backoff_ms == 0 {
             self.queued.insert(id);

@@ -4,7 +4,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use raftkv_test_support::process::relay::Relay;
-use raftkv_test_support::process::{Cluster, FORWARD, Port};
+use raftkv_test_support::process::{Cluster, End, FORWARD, Port};
 use raftkv_test_support::random::Random;
 
 #[test]
@@ -13,8 +13,10 @@ fn forwarded_requests_keep_their_order_through_a_failover() {
     let (mut cluster, relay) = (Cluster::stopped(3, &[]), Relay::default());
     relay.link().delay = Duration::from_millis(5);
     let addresses: Vec<_> = cluster.nodes.iter().map(|node| node.addresses()).collect();
-    cluster.connect(&[FORWARD], |_, to, port| match addresses[to][port as usize] {
-        address if matches!(port, Port::Grpc) => relay.route(address),
+    cluster.connect(&[FORWARD], |from, to, port| match addresses[to][port as usize] {
+        address if matches!((from, port), (End::Node(from), Port::Grpc) if from != to) => {
+            relay.route(address)
+        }
         address => address,
     });
     cluster.start_all();

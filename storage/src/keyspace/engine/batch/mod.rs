@@ -572,12 +572,18 @@ impl Batch {
     /// Returns the leading reads, and the payload of the log entry if there is a write.
     #[must_use]
     pub fn into_parts(mut self, header: EntryHeader) -> (Reads, Option<Bytes>) {
-        let mut markers = Vec::with_capacity(self.prelude().size());
-        self.prelude().encode(&mut markers);
+        let mut markers = Vec::new();
+        if self.markers.is_some() {
+            markers.reserve_exact(self.prelude().size());
+            self.prelude().encode(&mut markers);
+        }
         markers.extend_from_slice(self.transaction_marker());
         if !markers.is_empty() {
             self.entry.reserve_exact(markers.len());
-            self.entry.splice(HEADER_BYTES..HEADER_BYTES, markers);
+            let (end, start) = (self.entry.len(), HEADER_BYTES + markers.len());
+            self.entry.extend_from_slice(&markers);
+            self.entry.copy_within(HEADER_BYTES..end, start);
+            self.entry[HEADER_BYTES..start].copy_from_slice(&markers);
         }
         let (is_heavy, may_walk) = (self.is_heavy, self.may_walk);
         let is_atomic = self.is_atomic || self.has_writes();

@@ -38,7 +38,7 @@ impl Batch {
         match position {
             Position::Write(..) => is_local,
             // A script runs at once, so it could see an older state than the read.
-            Position::Read(..) => is_local && !self.has_scripts(),
+            Position::Read(..) => is_local && !self.has_scripts && !self.uses_indexes,
             Position::RoutedWrite(_, reads) => {
                 is_routed && (self.has_writes() || reads > 0 && self.len <= LOGGED_READS_MAX)
             }
