@@ -78,12 +78,13 @@ impl Replica {
     }
 
     #[deprecated = "use `end_iteration`"]
-    pub fn end_turn(&mut self, ready: Ready, now_us: impl FnOnce() -> u64) -> Turn {
-        let effects = self.apply_and_serve(ready, now_us);
+    pub fn end_turn(&mut self, mut ready: Ready, now_us: impl FnOnce() -> u64) -> Turn {
+        let mut effects = crate::replica::Effects::default();
+        self.apply_and_serve(&mut ready, now_us, &mut effects);
         Turn {
-            messages: effects.messages,
-            write: effects.write,
-            promises: effects.messages_after_sync,
+            messages: ready.messages,
+            write: ready.write,
+            promises: ready.promises,
             begun: effects.blocked,
             outcomes: effects.outcomes,
             heavy: effects.offloaded_reads,

@@ -229,7 +229,7 @@ impl Raft {
         let RoleState::Leader(leader) = &mut self.role else { return };
         leader.peers.values_mut().for_each(super::Progress::tick);
         leader.heartbeat_elapsed += 1;
-        if leader.heartbeat_elapsed >= self.options.heartbeat_ticks {
+        if leader.heartbeat_elapsed >= leader.heartbeat_ticks(&self.options) {
             leader.heartbeat_elapsed = 0;
             leader.heartbeat_due = true;
             leader.preferred.request_broadcast();

@@ -17,6 +17,13 @@ impl Raft {
             && leader.peers.values().all(keeps_up)
     }
 
+    /// Halves a leader's heartbeats, while its cluster is healthy and has no requests.
+    pub(crate) fn set_quiet(&mut self, is_quiet: bool) {
+        if let RoleState::Leader(leader) = &mut self.role {
+            leader.is_quiet = is_quiet;
+        }
+    }
+
     /// Returns how many ticks a settled server may get together, when the last of them is due.
     /// Those that have elapsed must still precede any message.
     pub(crate) fn idle_ticks(&self) -> u32 {
@@ -28,7 +35,7 @@ impl Raft {
         let last = self.log.last().index;
         let is_idle = !leader.reads.is_round_in_flight()
             && leader.peers.values().all(|peer| peer.match_index == last);
-        let left = self.options.heartbeat_ticks.saturating_sub(leader.heartbeat_elapsed);
+        let left = leader.heartbeat_ticks(&self.options).saturating_sub(leader.heartbeat_elapsed);
         if is_idle { left.max(1) } else { 1 }
     }
 }

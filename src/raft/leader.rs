@@ -8,7 +8,7 @@ use super::lease::Lease;
 use super::preferred_quorum::PreferredQuorum;
 use super::read::Reads;
 use super::transfer::Transfer;
-use super::{Index, NodeId, Progress};
+use super::{Index, NodeId, Options, Progress};
 use crate::small_map::SmallMap;
 
 /// Volatile state on a leader. Reinitialized after each election.
@@ -21,6 +21,7 @@ pub(super) struct Leader {
     pub(super) eager: EagerFollowers,
     pub(super) heartbeat_elapsed: u32,
     pub(super) heartbeat_due: bool,
+    pub(super) is_quiet: bool,
     pub(super) reads: Reads,
     pub(super) read_requests: ReadIndexRequests,
     pub(super) lease: Lease,
@@ -37,11 +38,18 @@ impl Leader {
             eager: EagerFollowers::default(),
             heartbeat_elapsed: 0,
             heartbeat_due: false,
+            is_quiet: false,
             reads: Reads::default(),
             read_requests: ReadIndexRequests::default(),
             lease: Lease::default(),
             transfer: None,
         }
+    }
+
+    /// Returns the interval between heartbeats.
+    pub(super) fn heartbeat_ticks(&self, options: &Options) -> u32 {
+        let quiet = if self.is_quiet { options.election_ticks.start / 4 } else { 0 };
+        options.heartbeat_ticks.max(quiet)
     }
 
     /// Starts tracking new members and forgets removed ones. The log ends at `last`.

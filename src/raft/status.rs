@@ -67,6 +67,11 @@ pub struct PeerStatus {
 }
 
 impl Raft {
+    /// Returns a value that changes whenever [`Raft::configuration`] does.
+    pub(crate) fn configuration_stamp(&self) -> EntryId {
+        EntryId { index: self.configurations.last_index(), ..self.log.last() }
+    }
+
     /// Returns the server's role.
     #[must_use]
     pub fn role(&self) -> Role {

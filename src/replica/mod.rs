@@ -45,6 +45,7 @@ use raftkv_storage::keyspace::command::{self, Batch, Position};
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::defragment;
 use raftkv_storage::keyspace::feed::Recorder;
+use raftkv_storage::keyspace::pubsub::Messages;
 use raftkv_storage::keyspace::waits::{BlockedCall, Call};
 use raftkv_storage::keyspace::{Keyspace, View};
 use raftkv_storage::types::{Configuration, Entry, EntryId, Index, NodeId, Payload, SnapshotMeta};
@@ -345,8 +346,26 @@ impl Replica {
 
     /// Runs the second half of an iteration: applies committed entries, serves reads and starts
     /// background jobs.
-    pub fn end_iteration(&mut self, ready: Ready, now_us: impl FnOnce() -> u64) -> Effects {
-        let mut effects = self.apply_and_serve(ready, now_us);
+    pub fn end_iteration(&mut self, mut ready: Ready, now_us: impl FnOnce() -> u64) -> Effects {
+        let mut effects = Effects::default();
+        self.end_iteration_into(&mut ready, now_us, &mut effects);
+        Effects {
+            messages: ready.messages,
+            write: ready.write,
+            messages_after_sync: ready.promises,
+            ..effects
+        }
+    }
+
+    /// As [`Replica::end_iteration`], but overwrites the last iteration's effects, which are large
+    /// to move. Raft's messages and write stay in `ready`.
+    pub(crate) fn end_iteration_into(
+        &mut self,
+        ready: &mut Ready,
+        now_us: impl FnOnce() -> u64,
+        effects: &mut Effects,
+    ) {
+        self.apply_and_serve(ready, now_us, effects);
         effects.digest_job = self.control.take_digest_job();
         effects.rejected_entry = self.rejected_entry.take();
         let may_start_scripts = self.is_script_thread_idle;
@@ -354,24 +373,27 @@ impl Replica {
         if may_start_scripts {
             effects.script_job = writes.start_scripts(cx).map(Box::new);
         }
-        effects.published = cx.applier.take_messages();
+        let Messages { list, has_gap } = cx.applier.take_messages();
+        overwrite(&mut effects.published.list, list);
+        effects.published.has_gap = has_gap;
         effects.key_counts = cx.applier.take_key_counts();
-        effects.audit_events = cx.applier.take_audit_events();
-        effects.log_reads = cx.raft.take_log_reads();
-        effects.election_events = cx.raft.take_election_events();
+        overwrite(&mut effects.audit_events, cx.applier.take_audit_events());
+        overwrite(&mut effects.log_reads, cx.raft.take_log_reads());
+        overwrite(&mut effects.election_events, cx.raft.take_election_events());
+        effects.lost_peers.clear();
         effects.lost_peers.extend(std::iter::from_fn(|| cx.raft.take_lost_peer()));
-        effects
     }
 
-    /// Applies committed entries and serves reads. Returns only the effects that concern Raft and
+    /// Applies committed entries and serves reads. Sets only the effects that concern Raft and
     /// the requests.
     #[inline]
     pub(crate) fn apply_and_serve(
         &mut self,
-        ready: Ready,
+        ready: &mut Ready,
         now_us: impl FnOnce() -> u64,
-    ) -> Effects {
-        let offloaded_entry = self.apply_committed(ready.committed);
+        effects: &mut Effects,
+    ) {
+        effects.offloaded_entry = self.apply_committed(&mut ready.committed);
         let (cx, writes, reads) = &mut self.parts();
         // A new leader may just have applied entries of a predecessor whose clock was ahead.
         cx.clock.catch_up(cx.applier.keyspace(), cx.applier.applied(cx.raft));
@@ -385,19 +407,11 @@ impl Replica {
         let changes = cx.applier.take_changes();
         writes.update_blocked(&changes, cx);
         cx.applier.collect_garbage(cx.outbox);
-        Effects {
-            messages: ready.messages,
-            write: ready.write,
-            messages_after_sync: ready.promises,
-            changes,
-            blocked: writes.blocked.take_newly_blocked(),
-            positions: cx.outbox.take_positions(),
-            outcomes: cx.outbox.take_outcomes(),
-            offloaded_reads: cx.outbox.take_offloaded_reads(),
-            offloaded_entry,
-            garbage: cx.outbox.take_garbage(),
-            ..Effects::default()
-        }
+        overwrite(&mut effects.changes, changes);
+        overwrite(&mut effects.blocked, writes.blocked.take_newly_blocked());
+        overwrite(&mut effects.offloaded_reads, cx.outbox.take_offloaded_reads());
+        overwrite(&mut effects.garbage, cx.outbox.take_garbage());
+        cx.outbox.swap_results(&mut effects.positions, &mut effects.outcomes);
     }
 
     /// Updates the parts after a change of leader, and ends requests that relied on the old one.
@@ -424,9 +438,11 @@ impl Replica {
     }
 
     /// Applies committed entries until the budget is spent, or one has to be offloaded.
-    fn apply_committed(&mut self, committed: Vec<Entry>) -> Option<Box<Work>> {
-        self.applier.enqueue(committed);
-        loop {
+    fn apply_committed(&mut self, committed: &mut Vec<Entry>) -> Option<Box<Work>> {
+        if !committed.is_empty() {
+            self.applier.enqueue(std::mem::take(committed));
+        }
+        while self.applier.can_apply() {
             if self.reads.has_fences()
                 && let (cx, writes, reads) = &mut self.parts()
                 && !reads.pass_fence(writes, cx)
@@ -493,6 +509,16 @@ impl Replica {
         self.control.monitor.set_undialable_leader(leader);
     }
 
+    /// Returns whether a blocked client waits for time to pass.
+    pub(crate) fn needs_ticks(&self) -> bool {
+        self.writes.blocked.has_claims()
+    }
+
+    /// See [`Raft::set_quiet`].
+    pub(crate) fn set_quiet(&mut self, is_quiet: bool) {
+        self.common.raft.set_quiet(is_quiet);
+    }
+
     /// Takes a poll from a cluster that has changed its members, and lists this node.
     pub(crate) fn note_established(&mut self) {
         self.common.raft.note_established();
@@ -501,6 +527,16 @@ impl Replica {
     /// Passes the result of any poll to the split guard.
     pub(crate) fn observe_peer(&mut self, peer: NodeId, sighting: Option<Sighting>) {
         self.control.split_guard.observe(peer, sighting);
+    }
+}
+
+/// Assigns a list. Most are empty in most iterations.
+#[inline]
+fn overwrite<T>(target: &mut Vec<T>, list: Vec<T>) {
+    if list.capacity() == 0 && target.capacity() == 0 {
+        std::mem::forget(list);
+    } else {
+        *target = list;
     }
 }
 

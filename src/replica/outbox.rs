@@ -60,16 +60,20 @@ impl Outbox {
         self.outcomes.retain(|(request, outcome)| keep(*request, outcome));
     }
 
-    pub(super) fn take_outcomes(&mut self) -> Vec<(RequestId, Outcome)> {
-        std::mem::take(&mut self.outcomes)
+    /// Exchanges the positions and the outcomes for buffers to reuse.
+    pub(super) fn swap_results(
+        &mut self,
+        positions: &mut Vec<(RequestId, Position)>,
+        outcomes: &mut Vec<(RequestId, Outcome)>,
+    ) {
+        positions.clear();
+        outcomes.clear();
+        std::mem::swap(&mut self.positions, positions);
+        std::mem::swap(&mut self.outcomes, outcomes);
     }
 
     pub(super) fn place(&mut self, request: RequestId, position: Position) {
         self.positions.push((request, position));
-    }
-
-    pub(super) fn take_positions(&mut self) -> Vec<(RequestId, Position)> {
-        std::mem::take(&mut self.positions)
     }
 
     pub(super) fn offload(&mut self, reads: OffloadedReads) {

@@ -37,6 +37,9 @@ impl HeldReplies {
     }
 
     pub(super) fn release(&mut self, applied: Index, now_ms: u64, output: &mut VecDeque<Output>) {
+        if self.queue.is_empty() && self.early.is_empty() {
+            return;
+        }
         if let Some(late) = self.queue.front().filter(|held| held.deadline_ms <= now_ms) {
             self.overdue = late.index;
         }

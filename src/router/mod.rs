@@ -63,6 +63,8 @@ pub use message::{FollowerProgress, Frame, Progress, Tag, ToFollower, ToLeader};
 pub use output::{JobId, Output};
 
 const DEFAULT_TIMEOUT_MS: u64 = 10_000;
+/// A working link without requests is pinged once in so many heartbeat intervals.
+const IDLE_PING_HEARTBEATS: u32 = 5;
 
 /// Both sides of request forwarding on one node.
 #[derive(Debug)]
@@ -117,6 +119,10 @@ impl Router {
         self.leader_answered_ms.map_or(u64::MAX, |at_ms| self.now_ms() - at_ms)
     }
 
+    pub(crate) fn is_backing_off(&self) -> bool {
+        !self.sender.backing_off.is_empty()
+    }
+
     /// Advances time by one Raft tick.
     pub fn tick(&mut self, replica: &mut Replica) {
         self.ticks += 1;
@@ -149,7 +155,10 @@ impl Router {
         let needs_link = self.keeps_link || sender.has_requests() || undialable.is_some();
         if is_eager || wants_progress || needs_link {
             let ping = ToLeader::Ping { is_eager, wants_progress };
-            let interval_ticks = replica.raft().options().heartbeat_ticks;
+            let is_idle = !(is_eager || wants_progress || sender.has_requests())
+                && matches!(sender.upstream.route(), Route::Ready(..));
+            let interval_ticks = replica.raft().options().heartbeat_ticks
+                * if is_idle { IDLE_PING_HEARTBEATS } else { 1 };
             sender.upstream.ping_if_due(ping, interval_ticks, &mut sender.output);
         }
         if wants_progress && sender.upstream.leader() == Some(Target::Local) {

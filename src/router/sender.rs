@@ -37,7 +37,7 @@ pub(super) struct Sender {
     requests: BTreeMap<RequestId, Request>,
     queued: BTreeSet<RequestId>,
     /// The requests that wait for a retry, with the time of their next attempt.
-    backing_off: BTreeMap<RequestId, u64>,
+    pub(super) backing_off: BTreeMap<RequestId, u64>,
     pub(super) held: HeldReplies,
     slots: Slots,
     order: Order,

@@ -41,7 +41,7 @@ pub(super) struct Upstream {
     /// A former leader's link stays open for its remaining responses.
     links: SmallMap<NodeId, Link>,
     last_link: u64,
-    ticks_until_ping: u32,
+    ticks_since_ping: u32,
 }
 
 impl Upstream {
@@ -53,7 +53,7 @@ impl Upstream {
             is_broken: false,
             links: SmallMap::new(),
             last_link: session,
-            ticks_until_ping: 0,
+            ticks_since_ping: u32::MAX,
         }
     }
 
@@ -121,11 +121,11 @@ impl Upstream {
     }
 
     pub(super) fn tick(&mut self) {
-        self.ticks_until_ping = self.ticks_until_ping.saturating_sub(1);
+        self.ticks_since_ping = self.ticks_since_ping.saturating_add(1);
     }
 
     pub(super) fn ping_now(&mut self) {
-        self.ticks_until_ping = 0;
+        self.ticks_since_ping = u32::MAX;
     }
 
     /// Pings a remote leader once per interval, and opens a link if there is none.
@@ -136,10 +136,10 @@ impl Upstream {
         output: &mut VecDeque<Output>,
     ) {
         let Some(Target::Peer(leader)) = self.leader else { return };
-        if self.ticks_until_ping > 0 || self.route == Route::Unsupported(leader) {
+        if self.ticks_since_ping < interval_ticks || self.route == Route::Unsupported(leader) {
             return;
         }
-        self.ticks_until_ping = interval_ticks;
+        self.ticks_since_ping = 0;
         self.links.get_or_insert_with(leader, || {
             self.last_link = self.last_link.wrapping_add(1);
             Link::new(self.last_link)

@@ -26,7 +26,7 @@ pub(crate) struct Members {
     configuration: Configuration,
     roster: Arc<Roster>,
     leader: Option<NodeId>,
-    /// The end of the log at the last comparison. Only a change of the log changes the members.
+    /// The stamp of the configuration at the last comparison.
     last: EntryId,
     /// The first member that has called an empty node whose flags name no other.
     finder: Option<NodeId>,
@@ -64,7 +64,7 @@ impl Members {
         transport: &mut Transport,
         shared: &Shared,
     ) -> bool {
-        let last = replica.raft().last();
+        let last = replica.raft().configuration_stamp();
         let is_same_log = std::mem::replace(&mut self.last, last) == last;
         let is_current = Arc::ptr_eq(&self.roster, replica.roster())
             && (self.leader, self.own.cluster) == (replica.raft().leader(), view.identity())

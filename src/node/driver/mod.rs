@@ -55,7 +55,7 @@ use super::shared::Shared;
 use super::snapshots::Taken;
 use super::{backup, clock, console};
 use crate::raft;
-use crate::replica::{Input, LocalFacts, Replica};
+use crate::replica::{Effects, Input, LocalFacts, Replica};
 use crate::transport::{Inbound, forward};
 pub(super) use cluster::ClusterView;
 pub(super) use durability::Durability;
@@ -123,6 +123,8 @@ pub(super) struct Driver {
     monitor: Monitor,
     telemetry: Telemetry,
     ticker: Ticker,
+    /// Those of the last iteration, for reuse.
+    effects: Option<Box<Effects>>,
     shared: Arc<Shared>,
     /// The start of the current iteration, and the wall clock at that time.
     now: Instant,
@@ -148,6 +150,7 @@ impl Driver {
             pipeline: Pipeline::new(forwarding, Arc::clone(&shared), now),
             transfer: LeadershipTransfer::default(),
             ticker: Ticker::new(now),
+            effects: None,
             replica,
             durability,
             peers,
@@ -303,7 +306,8 @@ impl Driver {
         if !self.transfer.is_active() {
             let arrivals = std::iter::from_fn(|| requests.try_recv().ok()).take(EVENTS_MAX);
             let (pipeline, mut context) = self.pipeline();
-            for control in pipeline.submit(arrivals, &mut context) {
+            pipeline.submit(arrivals, &mut context);
+            while let Some(control) = self.pipeline.controls.pop_front() {
                 self.handle_control(control);
             }
         }
@@ -323,6 +327,10 @@ impl Driver {
         if self.ticker.is_steady() != was_steady {
             self.shared.is_steady.send_replace(!was_steady);
         }
+        if self.pipeline.needs_ticks() || self.replica.needs_ticks() {
+            self.ticker.note_work();
+        }
+        self.replica.set_quiet(self.ticker.is_quiet());
         self.ticker.plan(|| self.replica.raft().idle_ticks());
         Ok(())
     }
@@ -522,24 +530,27 @@ impl Driver {
             self.ticker.unsettle(self.now);
         }
         self.peers.record(|recorder| recorder.record_state(self.replica.raft()));
-        for envelope in std::mem::take(&mut ready.messages) {
-            self.peers.send(envelope);
+        if !ready.messages.is_empty() {
+            ready.messages.drain(..).for_each(|envelope| self.peers.send(envelope));
         }
-        let write = std::mem::take(&mut ready.write);
-        self.monitor.log_replaced_entries(&write, self.replica.raft());
-        self.telemetry.record_log(&write, self.replica.raft(), self.now);
-        // Dropping a snapshot that Raft declined deletes its file.
-        let received = received.filter(|_| write.snapshot.is_some());
-        self.durability.disk.set_committed(self.replica.raft().committed());
-        let sendable =
-            self.durability.disk.write(write, received, std::mem::take(&mut ready.promises));
-
-        let mut effects = self.replica.end_iteration(ready, clock::now_us);
+        self.monitor.log_replaced_entries(&ready.write, self.replica.raft());
+        self.telemetry.record_log(&ready.write, self.replica.raft(), self.now);
+        let disk = &mut self.durability.disk;
+        disk.set_committed(self.replica.raft().committed());
+        if !ready.write.is_empty() || !ready.promises.is_empty() {
+            // Dropping a snapshot that Raft declined deletes its file.
+            let received = received.filter(|_| ready.write.snapshot.is_some());
+            let write = std::mem::take(&mut ready.write);
+            // The messages that remain can be sent at once.
+            ready.promises = disk.write(write, received, std::mem::take(&mut ready.promises));
+        }
+        let mut effects = self.effects.take().unwrap_or_default();
+        self.replica.end_iteration_into(&mut ready, clock::now_us, &mut effects);
         self.telemetry.record(&mut effects, self.replica.raft(), self.now);
         self.monitor.handle(&effects);
         self.publisher.publish(&mut effects, is_watching, &mut self.replica, &self.shared);
-        if !sendable.is_empty() {
-            self.peers.send_after_sync(sendable, &mut self.replica);
+        if !ready.promises.is_empty() {
+            self.peers.send_after_sync(std::mem::take(&mut ready.promises), &mut self.replica);
         }
         self.peers.cluster.publish_if_changed(self.replica.raft(), &self.durability.disk);
         let is_listening = is_watching
@@ -547,6 +558,6 @@ impl Driver {
             || self.shared.watchers.count() > 0;
         let (pipeline, mut context) = self.pipeline();
         pipeline.complete(&mut effects, is_listening, &mut context);
-        self.jobs.start(&mut effects, self.now)
+        self.jobs.start(self.effects.insert(effects), self.now)
     }
 }

@@ -16,6 +16,8 @@ const SETTLING_TIME: Duration = Duration::from_millis(500);
 const HOUSEKEEPING_TICKS: u32 = 20;
 /// A node does not sleep for this long after work, whose follow-up may wait for a tick.
 const BUSY_TICKS: u32 = 3;
+/// A steady node is quiet after this long without work.
+const QUIET_TICKS: u32 = 30;
 
 #[derive(Debug)]
 pub(super) struct Ticker {
@@ -23,7 +25,8 @@ pub(super) struct Ticker {
     next: Instant,
     /// The number of ticks up to the one that must wake the loop.
     planned: u32,
-    busy_ticks: u32,
+    /// The ticks since the last work.
+    idle_ticks: u32,
     housekeeping_at: Instant,
     unsettled_at: Instant,
     is_steady: bool,
@@ -32,7 +35,14 @@ pub(super) struct Ticker {
 impl Ticker {
     pub(super) fn new(now: Instant) -> Self {
         let (next, housekeeping_at, unsettled_at) = (now, now, now);
-        Self { next, planned: 1, busy_ticks: 0, housekeeping_at, unsettled_at, is_steady: false }
+        Self {
+            next,
+            planned: 1,
+            idle_ticks: BUSY_TICKS,
+            housekeeping_at,
+            unsettled_at,
+            is_steady: false,
+        }
     }
 
     pub(super) fn is_steady(&self) -> bool {
@@ -44,11 +54,15 @@ impl Ticker {
     }
 
     pub(super) fn note_work(&mut self) {
-        self.busy_ticks = BUSY_TICKS;
+        self.idle_ticks = 0;
     }
 
     pub(super) fn is_busy(&self) -> bool {
-        !self.is_steady || self.busy_ticks > 0
+        !self.is_steady || self.idle_ticks < BUSY_TICKS
+    }
+
+    pub(super) fn is_quiet(&self) -> bool {
+        self.is_steady && self.idle_ticks >= QUIET_TICKS
     }
 
     /// Plans the next sleep, after an iteration.
@@ -71,7 +85,9 @@ impl Ticker {
             let phase_ns = (now - self.next).subsec_nanos() % TICK.subsec_nanos();
             self.next = now + (TICK - Duration::new(0, phase_ns));
         }
-        self.busy_ticks = self.busy_ticks.saturating_sub(ticks.min(1));
+        // Work that has ended a sleep comes after its ticks.
+        self.idle_ticks =
+            self.idle_ticks.saturating_add(if self.idle_ticks == 0 { ticks.min(1) } else { ticks });
         ticks
     }
 

@@ -20,6 +20,7 @@
 
 mod gate;
 
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
@@ -108,7 +109,7 @@ impl State {
         }
     }
 
-    fn release(&mut self, is_write: bool, batch: &mut Vec<(Request, BatchId)>, now: Instant) {
+    fn release(&mut self, is_write: bool, batch: &mut VecDeque<(Request, BatchId)>, now: Instant) {
         let gate = if is_write { &mut self.writes } else { &mut self.reads };
         let mut spacing = (gate.latency / OVERLAP).max(SPACING_MIN);
         if is_write {
@@ -227,7 +228,7 @@ impl GroupCommit {
     pub(super) fn take_due(
         &self,
         arrivals: impl Iterator<Item = Request>,
-        batch: &mut Vec<(Request, BatchId)>,
+        batch: &mut VecDeque<(Request, BatchId)>,
         now: Instant,
     ) {
         let state = &mut *self.lock();

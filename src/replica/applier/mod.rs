@@ -57,7 +57,7 @@ pub(crate) struct Applier {
     /// Committed entries that wait for the worker or for the next iteration.
     backlog: VecDeque<Entry>,
     /// A received snapshot, until Raft decides in this iteration whether to install it.
-    staged: Option<(SnapshotMeta, Keyspace)>,
+    staged: Option<Box<(SnapshotMeta, Keyspace)>>,
     /// Whether the replica's caller wants the changed keys.
     is_observed: bool,
     /// Changes and messages collected when the worker finished, for the next iteration.
@@ -276,7 +276,7 @@ impl Applier {
         outbox: &mut Outbox,
     ) {
         self.discard_staged(outbox);
-        self.staged = Some((meta, keyspace));
+        self.staged = Some(Box::new((meta, keyspace)));
     }
 
     /// Installs the staged snapshot if Raft has accepted it, and otherwise discards it.
@@ -290,7 +290,7 @@ impl Applier {
 
     /// Replaces the keyspace and all queued entries by the staged snapshot.
     fn install_staged(&mut self, meta: &SnapshotMeta, outbox: &mut Outbox) {
-        let (staged, keyspace) = self.staged.take().expect("an installed snapshot must be staged");
+        let (staged, keyspace) = *self.staged.take().expect("an installed snapshot must be staged");
         assert!(staged == *meta, "the installed snapshot must be the staged one");
         (self.offloaded, self.fork) = (None, None);
         self.backlog.clear();
@@ -304,8 +304,8 @@ impl Applier {
     }
 
     fn discard_staged(&mut self, outbox: &mut Outbox) {
-        if let Some((_, keyspace)) = self.staged.take() {
-            outbox.discard(Box::new(keyspace));
+        if let Some(staged) = self.staged.take() {
+            outbox.discard(staged);
         }
     }
 
@@ -322,8 +322,13 @@ impl Applier {
         self.keyspace.changes().note_all();
     }
 
+    #[inline]
     pub(super) fn take_changes(&mut self) -> Vec<Change> {
-        self.changes.append(&mut self.keyspace.changes().take());
+        let mut latest = self.keyspace.changes().take();
+        if self.changes.is_empty() {
+            return latest;
+        }
+        self.changes.append(&mut latest);
         std::mem::take(&mut self.changes)
     }
 

@@ -5,7 +5,7 @@ pub(super) mod report;
 use raftkv_ops::limits::Limits;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::members::Addresses;
-use raftkv_storage::types::NodeId;
+use raftkv_storage::types::{Index, NodeId};
 
 use crate::raft::Raft;
 use crate::small_map::SmallMap;
@@ -26,6 +26,8 @@ pub(crate) struct Peer {
     /// Our monotonic time when the answer was requested.
     polled_ms: u64,
     is_reachable: bool,
+    /// Our commit index when the answer arrived.
+    pub(crate) committed: Index,
 }
 
 impl Peer {
@@ -103,14 +105,23 @@ impl Peers {
 
     pub(super) fn are_healthy(&self, raft: &Raft) -> bool {
         let voters = &raft.configuration().voters;
-        voters.iter().filter(|id| **id != raft.id()).all(|&id| {
-            self.health_of(id).is_some_and(|health| health.not_ready.is_none())
-                && voters.iter().all(|&to| to == id || self.reaches(id, to) == Some(true))
-        })
+        let is_reachable =
+            |id: &NodeId| *id == raft.id() || self.get(*id).is_some_and(Peer::is_reachable);
+        raft.configuration().learners.iter().all(is_reachable)
+            && voters.iter().filter(|id| **id != raft.id()).all(|&id| {
+                self.health_of(id).is_some_and(|health| health.not_ready.is_none())
+                    && voters.iter().all(|&to| to == id || self.reaches(id, to) == Some(true))
+            })
     }
 
-    pub(super) fn record(&mut self, id: NodeId, report: Option<Report>, polled_ms: u64) {
-        self.known.insert(id, Peer { report, polled_ms, is_reachable: true });
+    pub(super) fn record(
+        &mut self,
+        id: NodeId,
+        report: Option<Report>,
+        polled_ms: u64,
+        committed: Index,
+    ) {
+        self.known.insert(id, Peer { report, polled_ms, committed, is_reachable: true });
     }
 
     pub(super) fn mark_unreachable(&mut self, id: NodeId) {

@@ -42,6 +42,10 @@ impl Listings {
         self.used_ms = Some(now_ms);
     }
 
+    pub(super) fn is_used(&self) -> bool {
+        self.used_ms.is_some()
+    }
+
     /// Runs one build step, and returns the reads that are to run now.
     pub(super) fn advance(&mut self, cx: &mut Context<'_>) -> Vec<(RequestId, Reads)> {
         let Some(used_ms) = self.used_ms else { return Vec::new() };

@@ -253,6 +253,9 @@ impl Reads {
 
     /// Offloads the listings whose ordered index is complete.
     pub(super) fn serve_listings(&mut self, cx: &mut Context<'_>) {
+        if !self.listings.is_used() {
+            return;
+        }
         for (request, mut reads) in self.listings.advance(cx) {
             reads.reauthorize(cx.applier.users());
             cx.offload_reads(request, reads);

@@ -213,6 +213,10 @@ impl BlockedClients {
         }
     }
 
+    pub(crate) fn has_claims(&self) -> bool {
+        !self.claims.is_empty()
+    }
+
     /// Begins an attempt for each client that may claim an idle stream entry by now.
     pub(super) fn begin_claims(
         &mut self,

@@ -292,7 +292,7 @@ impl Writes {
 
     /// Retries the blocked clients that may claim an idle stream entry.
     fn retry_claims(&mut self, cx: &mut Context<'_>) {
-        if self.can_retry(cx) {
+        if self.blocked.has_claims() && self.can_retry(cx) {
             let now_ms = cx.clock.now_ms();
             for (request, batch) in self.blocked.begin_claims(cx.applier.keyspace(), now_ms) {
                 self.append(request, batch, Vec::new(), cx);
@@ -438,7 +438,7 @@ impl Writes {
 
     /// Submits the writes that were held for a script job, if it has ended.
     pub(super) fn release_held(&mut self, cx: &mut Context<'_>) {
-        for (request, batch) in self.scripts.release_writes() {
+        while let Some((request, batch)) = self.scripts.release_write() {
             self.retry_blocked(cx);
             self.submit(request, batch, cx);
         }

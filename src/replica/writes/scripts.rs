@@ -169,7 +169,7 @@ pub(super) struct Scripts {
     /// Whether the next job waits for entries to be applied. Writes are then held too, or they
     /// could starve it.
     is_stalled: bool,
-    held_writes: Vec<(RequestId, Batch)>,
+    held_writes: VecDeque<(RequestId, Batch)>,
     /// The replies of scripts without effects, each with the last index that it saw.
     uncommitted_reads: VecDeque<(Index, RequestId, Vec<Reply>)>,
     control: Option<Arc<dyn ScriptControl>>,
@@ -193,12 +193,12 @@ impl Scripts {
     }
 
     pub(super) fn hold(&mut self, request: RequestId, batch: Batch) {
-        self.held_writes.push((request, batch));
+        self.held_writes.push_back((request, batch));
     }
 
-    /// Takes the held writes, if they may be proposed now.
-    pub(super) fn release_writes(&mut self) -> Vec<(RequestId, Batch)> {
-        if self.holds_writes() { Vec::new() } else { std::mem::take(&mut self.held_writes) }
+    /// Takes the oldest held write, if it may be proposed now.
+    pub(super) fn release_write(&mut self) -> Option<(RequestId, Batch)> {
+        if self.holds_writes() { None } else { self.held_writes.pop_front() }
     }
 
     pub(super) fn submit(

@@ -148,7 +148,7 @@ async fn check(
     let connection = Connection {
         identity,
         unread: PREFACE,
-        stream: Socket::new(stream, timeouts.silence()),
+        stream: Socket::new(stream, timeouts.silence() + timeouts.ping()),
         timeouts,
         bulk_bytes: BulkBytes::default(),
         sent: Frames::default(),

@@ -214,6 +214,10 @@ impl Forwarding {
 
 /// The router's output.
 impl Forwarding {
+    pub(super) fn is_backing_off(&self) -> bool {
+        self.router.is_backing_off()
+    }
+
     pub(super) fn has_output(&self) -> bool {
         self.router.has_output()
     }

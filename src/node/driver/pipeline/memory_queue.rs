@@ -145,7 +145,11 @@ impl MemoryQueue {
     }
 
     fn publish(&self) {
-        self.budget.set_has_waiters(self.lanes.iter().any(|lane| !lane.is_empty()));
+        self.budget.set_has_waiters(self.has_waiters());
+    }
+
+    pub(super) fn has_waiters(&self) -> bool {
+        self.lanes.iter().any(|lane| !lane.is_empty())
     }
 }
 

@@ -18,6 +18,7 @@ mod memory_queue;
 mod pending;
 mod replies;
 
+use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,8 +72,9 @@ pub(super) struct Pipeline {
     pending: PendingRequests,
     followers: FollowerProgress,
     /// A reused buffer for the batch that is due.
-    batch: Vec<(Request, BatchId)>,
-    controls: Vec<Control>,
+    batch: VecDeque<(Request, BatchId)>,
+    /// The requests that the driver handles itself.
+    pub(super) controls: VecDeque<Control>,
     /// Whether a job was submitted after the replica's last iteration.
     needs_iteration: bool,
 }
@@ -87,8 +89,8 @@ impl Pipeline {
             admission: Admission::new(now),
             pending: PendingRequests::default(),
             followers: FollowerProgress::new(),
-            batch: Vec::new(),
-            controls: Vec::new(),
+            batch: VecDeque::new(),
+            controls: VecDeque::new(),
             needs_iteration: false,
         }
     }
@@ -97,6 +99,13 @@ impl Pipeline {
     pub(super) fn wake_at(&self, now: Instant) -> Option<Instant> {
         let due_at = self.shared.group_commit.arm(now);
         if self.needs_iteration { Some(now) } else { due_at }
+    }
+
+    /// Returns whether requests wait for memory, the disk or a backoff, which wake nobody.
+    pub(super) fn needs_ticks(&self) -> bool {
+        self.memory.has_waiters()
+            || self.admission.has_postponed()
+            || self.forwarding.is_backing_off()
     }
 
     /// Waits for a job of the router to end on a worker thread. Cancel-safe.
@@ -127,13 +136,12 @@ impl Pipeline {
         self.forwarding.tick(context.replica, request_timeout);
     }
 
-    /// Submits postponed writes, then the batch that is due, if any. Returns the control requests
-    /// of that batch.
+    /// Submits postponed writes, then the batch that is due, if any.
     pub(super) fn submit(
         &mut self,
         arrivals: impl Iterator<Item = Request>,
         context: &mut Context<'_>,
-    ) -> Vec<Control> {
+    ) {
         if self.admission.has_postponed() || context.disk.is_full() {
             self.retry_postponed(context);
         }
@@ -143,17 +151,14 @@ impl Pipeline {
             }
         }
         self.drain_router(context);
-        let mut batch = std::mem::take(&mut self.batch);
-        self.shared.group_commit.take_due(arrivals, &mut batch, context.now);
-        for (request, batch_id) in batch.drain(..) {
+        self.shared.group_commit.take_due(arrivals, &mut self.batch, context.now);
+        while let Some((request, batch_id)) = self.batch.pop_front() {
             match self.memory.admit(request, context.replica.keyspace(), context.now) {
                 Some(request) => self.dispatch(request, batch_id, context),
                 None => self.replies.record(batch_id),
             }
         }
-        self.batch = batch;
         self.drain_router(context);
-        std::mem::take(&mut self.controls)
     }
 
     fn retry_postponed(&mut self, context: &mut Context<'_>) {
@@ -178,7 +183,7 @@ impl Pipeline {
         is_listening: bool,
         context: &mut Context<'_>,
     ) {
-        for request in effects.blocked.drain(..) {
+        for &request in &effects.blocked {
             if let Some(job) = self.pending.notify_blocked(request) {
                 self.forwarding.notify_blocked(job, request, context.replica);
             }
@@ -186,11 +191,15 @@ impl Pipeline {
         for (request, position) in &effects.positions {
             self.pending.place(*request, *position);
         }
-        for (request, outcome) in effects.outcomes.drain(..) {
-            self.pending.complete(request, outcome, &mut self.replies);
+        if !effects.outcomes.is_empty() {
+            for (request, outcome) in effects.outcomes.drain(..) {
+                self.pending.complete(request, outcome, &mut self.replies);
+            }
         }
-        for reads in effects.offloaded_reads.drain(..) {
-            self.pending.offload(reads, context.workers, &mut self.replies);
+        if !effects.offloaded_reads.is_empty() {
+            for reads in effects.offloaded_reads.drain(..) {
+                self.pending.offload(reads, context.workers, &mut self.replies);
+            }
         }
         self.followers.publish(context.replica.raft());
         self.needs_iteration = false;
@@ -259,7 +268,7 @@ impl Pipeline {
                 replica.replicate_to_all();
                 let _ = reply.send(self.followers.subscribe(replica.raft()));
             }
-            Request::Control(control) => self.controls.push(control),
+            Request::Control(control) => self.controls.push_back(control),
         }
     }
 

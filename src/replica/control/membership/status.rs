@@ -38,6 +38,12 @@ pub(crate) fn cluster_status(
             peer => (peer.and_then(Peer::report), peer.is_some_and(Peer::is_reachable)),
         };
         let mut member = member_status(id, raft, roster, report);
+        // Only the leader has a more recent figure than the last poll.
+        if let (Some(peer), Some(report), None, true) =
+            (peers.get(id), report, raft.peer(id), is_reachable)
+        {
+            member.lag = Some(peer.committed.saturating_sub(report.last.index));
+        }
         member.health = health(id, raft, report, is_reachable).to_owned();
         if let Some(health) = report.filter(|_| is_reachable).and_then(|it| it.health.as_ref()) {
             member.ready = Some(health.not_ready.is_none());

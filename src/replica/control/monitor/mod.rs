@@ -255,7 +255,7 @@ impl Monitor {
                 return;
             }
         };
-        self.peers.record(from, report, polled_ms);
+        self.peers.record(from, report, polled_ms, raft.committed());
         self.follow_members(raft, clock);
         self.compare_digests(raft);
         if let Some(vote) = self.held_votes.remove(&from) {

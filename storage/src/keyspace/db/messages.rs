@@ -76,10 +76,12 @@ impl MessageLog {
     }
 
     /// Appends the recorded messages to `output`.
+    #[inline]
     pub fn drain_into(&mut self, output: &mut Messages) {
-        let Messages { list, has_gap } = std::mem::take(&mut self.messages);
-        output.list.extend(list);
-        output.has_gap |= has_gap;
+        if !self.messages.list.is_empty() {
+            output.list.extend(std::mem::take(&mut self.messages.list));
+        }
+        output.has_gap |= std::mem::take(&mut self.messages.has_gap);
         self.bytes = 0;
     }
 
