@@ -64,6 +64,8 @@ impl Request {
                 Some(Position::RoutedWrite(id, _) | Position::RoutedRead(id)) => {
                     (Some(id), LOGGED_READS)
                 }
+                // The leader may not log it, and would then refuse the reads.
+                _ if batch.may_be_no_op() => (None, 0),
                 _ => (None, LOGGED_READS),
             },
             Command::Blocking(_) => (None, 0),

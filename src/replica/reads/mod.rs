@@ -18,7 +18,6 @@ mod listings;
 use std::collections::VecDeque;
 
 use raftkv_storage::keyspace::command::{self, Batch, EntryHeader, Position};
-use raftkv_storage::keyspace::memory::Reservation;
 use raftkv_storage::keyspace::{DryRun, Lookups, Reply};
 use raftkv_storage::types::{EntryId, Index, NodeId, Term};
 
@@ -107,12 +106,13 @@ impl Reads {
         cx: &mut Context<'_>,
     ) {
         let after = match batch.predecessor() {
-            Some(Position::Write(_, index) | Position::Read(_, index)) => index,
+            Some(Position::Write(_, index) | Position::Read(_, index)) if index > cx.applied() => {
+                index
+            }
             _ => 0,
         };
         let allows_follower = batch.allows_follower_read();
-        let is_small =
-            !batch.is_divisible() && batch.reservation().is_none_or(Reservation::is_empty);
+        let is_small = !batch.is_divisible() && !batch.holds_memory();
         let reads = batch.into_parts(header).0;
         let is_placed = is_small && !reads.is_heavy();
         if self.submit(request, PendingRead::ReadOnly(reads), after, allows_follower, cx)

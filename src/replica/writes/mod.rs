@@ -110,12 +110,12 @@ impl Writes {
             return false;
         }
         let served = self.blocked.attach(&mut batch, cx.entry_bytes_max());
-        let dedup_id = batch.dedup_id();
+        let (dedup_id, is_small) = (batch.dedup_id(), !batch.holds_memory());
         let is_appended = self.append(request, batch, served, cx);
         match (cx.leadership.as_mut().filter(|_| is_appended), dedup_id) {
             (Some(leadership), Some(id)) => leadership.note_logged(id),
-            (Some(_), None) => place_last(request, cx),
-            (None, _) => {}
+            (Some(_), None) if is_small => place_last(request, cx),
+            _ => {}
         }
         is_appended
     }
@@ -424,7 +424,7 @@ impl Writes {
         if self.append_stamped(request, effects, served, stamp, cx) {
             let is_small =
                 replies.iter().map(Reply::bytes).sum::<usize>() <= PLACED_REPLY_BYTES_MAX;
-            if is_small && replies.len() == queued.batch.len() {
+            if is_small && !queued.batch.holds_memory() && replies.len() == queued.batch.len() {
                 place_last(request, cx);
             }
             self.pending.set_replies_of_last(replies, served_replies);

@@ -68,8 +68,9 @@ impl Connection<'_> {
         }
         let earlier: usize = self.in_flight.iter().map(|(_, started)| started.commands).sum();
         let commands = self.open.as_ref().and_then(|open| open.pipeline.single_batch());
-        let fits = commands
-            .is_some_and(|it| earlier + it <= self.context.shared.options.max_batch_commands);
+        let fits = !self.has_large_replies
+            && commands
+                .is_some_and(|it| earlier + it <= self.context.shared.options.max_batch_commands);
         // Commands before a request that has to wait would only prolong that wait.
         if fits && matches!(self.stop, Stop::End) && self.in_flight.len() < BATCHES_MAX {
             let (last, _) = self.in_flight.back().expect("a batch is in flight");
@@ -96,7 +97,9 @@ impl Connection<'_> {
             let held =
                 self.dispatcher.accept(&mut part.pipeline, self.socket.input().0, started, ended);
             self.socket.hold_replies(held.or_else(|| self.last_reservation()));
-            if !self.dispatcher.send_ready(&mut part.pipeline, &mut self.socket) {
+            let is_sent = self.dispatcher.send_ready(&mut part.pipeline, &mut self.socket);
+            self.has_large_replies = self.socket.is_full();
+            if !is_sent {
                 Box::pin(self.execute(&mut part.pipeline)).await?;
             }
             self.socket.consume(std::mem::take(&mut part.bytes));

@@ -77,6 +77,9 @@ pub(super) struct Connection<'a> {
     /// The part that takes new requests, or that is kept for them.
     open: Option<Box<Part>>,
     stop: Stop,
+    /// Whether the last batch has filled the output buffer. The next then runs alone, to bound the
+    /// memory of replies.
+    has_large_replies: bool,
     /// Delays the start of the open part.
     timer: Option<Pin<Box<Sleep>>>,
     /// When the current pipeline was first refused, and the size of its largest read since then.
@@ -101,6 +104,7 @@ impl<'a> Connection<'a> {
             in_flight: VecDeque::with_capacity(1),
             open: None,
             stop: Stop::End,
+            has_large_replies: false,
             timer: None,
             refused: None,
         }

@@ -17,13 +17,13 @@ fn missing_keys<'a>(reader: Reader<'_>, spec: &Spec, args: &[&'a [u8]]) -> Vec<&
     spec.keys_reporting_misses(args).filter(|key| reader.get(key).is_none()).collect()
 }
 
-/// Returns whether one of the reads would cause a notification.
-pub(super) fn occurs_in(reader: Reader<'_>, mut reads: Commands<'_>) -> bool {
+/// Returns whether one of the reads would cause a notification, or could if its keys `may_change`.
+pub(super) fn occurs_in(reader: Reader<'_>, mut reads: Commands<'_>, may_change: bool) -> bool {
     let mut args = Args::default();
     while reader.cluster.notified_events.publishes(EventClasses::KEY_MISS)
         && let Ok(Some(spec)) = reads.next(&mut args)
     {
-        if !missing_keys(reader.select(reads.db()), spec, args.from(0)).is_empty() {
+        if may_change || !missing_keys(reader.select(reads.db()), spec, args.from(0)).is_empty() {
             return true;
         }
     }

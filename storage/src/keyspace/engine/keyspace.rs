@@ -208,7 +208,8 @@ impl Keyspace {
     /// If `keymiss` notifications are enabled and a leading read would cause one, moves the reads
     /// into the log entry. The batch then [has writes](Batch::has_writes).
     pub fn log_key_misses(&self, batch: &mut Batch) {
-        if key_miss::occurs_in(self.reader(), batch.parts().0) {
+        // An earlier write of its client may yet delete the keys.
+        if key_miss::occurs_in(self.reader(), batch.parts().0, batch.follows_write()) {
             batch.log_reads();
         }
     }

@@ -554,7 +554,8 @@ impl Batch {
     }
 
     /// Returns whether the batch is worth a dry run.
-    pub(super) fn may_be_no_op(&self) -> bool {
+    #[must_use]
+    pub fn may_be_no_op(&self) -> bool {
         self.may_be_no_op
     }
 

@@ -36,6 +36,8 @@ impl Batch {
         let is_local = !self.is_forwardable() && !self.is_atomic && self.steps().is_empty();
         let is_routed = self.is_forwardable() && self.is_plain();
         match position {
+            // Working memory is estimated from the keys as they are before that write.
+            Position::Write(..) | Position::Read(_, 1..) if self.memory.needs_estimate => false,
             Position::Write(..) => is_local,
             // A script runs at once, so it could see an older state than the read.
             Position::Read(..) => is_local && !self.has_scripts && !self.uses_indexes,
@@ -51,8 +53,17 @@ impl Batch {
     /// Returns whether the batch is no transaction, and has neither scripts nor long commands.
     #[must_use]
     pub fn is_plain(&self) -> bool {
-        !(self.is_atomic || self.is_heavy || self.may_walk || self.uses_indexes)
-            && !self.may_need_reservation()
+        !(self.is_atomic
+            || self.is_heavy
+            || self.may_walk
+            || self.uses_indexes
+            || self.may_need_reservation())
+    }
+
+    /// Returns whether working memory is reserved for the batch. No other should follow it then.
+    #[must_use]
+    pub fn holds_memory(&self) -> bool {
+        self.reservation.as_ref().is_some_and(|it| !it.is_empty())
     }
 
     /// Makes the batch run after its client's previous one, and before the one that follows it. It
@@ -71,6 +82,11 @@ impl Batch {
     #[must_use]
     pub fn predecessor(&self) -> Option<Position> {
         self.routing.predecessor.as_deref().copied()
+    }
+
+    /// Returns whether a write of its client may be unapplied on this replica.
+    pub(in crate::keyspace::engine) fn follows_write(&self) -> bool {
+        matches!(self.predecessor(), Some(Position::Write(..) | Position::Read(_, 1..)))
     }
 
     /// Sets the client ID, so that tracking can omit a client's own changes. It is not logged.
