@@ -65,6 +65,7 @@ fn unsafe_code_is_confined_to_listed_files() {
         "storage/src/platform/linux/process.rs",
         "storage/src/platform/macos.rs",
         "storage/src/platform/process.rs",
+        "tests/allocations/main.rs",
         "tests/lua/allocations.rs",
         "tests/system/disks/shutdown.rs",
     ];

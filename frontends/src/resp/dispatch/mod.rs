@@ -7,7 +7,7 @@
 //! | `dispatcher` | Owns the session, and decides where each command runs |
 //! | `gate` | Checks the login and its permissions |
 //! | `follower` | Selects the commands that a follower serves in redirect mode |
-//! | `request` | Checks a parsed request |
+//! | `request`, `reparse` | Check a parsed request, and parse it again |
 //! | `pipeline`, `transaction`, `blocking` | The three ways to run data commands |
 //! | `joiner`, `deferred`, `submitter` | Let all kinds of commands share a pipeline's syncs |
 //! | `subscription`, `relay` | SUBSCRIBE and its relatives; the messages of a direct request |
@@ -28,6 +28,7 @@ mod joiner;
 pub(super) mod pipeline;
 mod recorder;
 mod relay;
+mod reparse;
 pub(super) mod request;
 pub(super) mod sink;
 mod submitter;

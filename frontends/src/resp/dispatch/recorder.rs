@@ -7,7 +7,7 @@ use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::keyspace::waits::Call;
 
 use super::context::Context;
-use super::request::reparse;
+use super::reparse::reparse;
 use crate::metrics::commands::{CallStatus, Timing};
 use crate::metrics::slowlog::{WORDS_MAX, Words};
 

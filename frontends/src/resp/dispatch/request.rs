@@ -5,7 +5,6 @@ use raftkv_storage::keyspace::command::{Flags, Spec};
 
 use super::subscription::Verb;
 use crate::metrics::slowlog::Words;
-use crate::resp::codec::{inline, scanner};
 use crate::resp::commands::classify::Command;
 use crate::resp::errors;
 use crate::resp::options::Options;
@@ -48,39 +47,6 @@ impl<'a> Call<'a> {
 pub(super) fn first_slot(spec: &Spec, args: &[&[u8]]) -> Option<u16> {
     let first = spec.keys(args).next()?;
     args.get(first).map(|key| errors::slot(key))
-}
-
-/// Parses the request at the start of `input` again, which is cheaper than keeping the arguments of
-/// all requests. Passes up to `words_max` words, and the number of all.
-#[cold]
-pub(super) fn reparse<T>(
-    input: &[u8],
-    words_max: usize,
-    take: impl FnOnce(&[&[u8]], usize) -> T,
-) -> T {
-    if input.starts_with(b"*") {
-        let (words, count) = leading_words(input, words_max).unwrap_or_default();
-        return take(&words, count);
-    }
-    let line = input.split(|byte| *byte == b'\n').next().unwrap_or_default();
-    let split = inline::split(line).unwrap_or_default();
-    take(&split.iter().map(Vec::as_slice).collect::<Vec<_>>(), split.len())
-}
-
-fn leading_words(mut input: &[u8], words_max: usize) -> Option<(Vec<&[u8]>, usize)> {
-    let count = take_length(&mut input)?;
-    let mut words = Vec::new();
-    for _ in 0..count.min(words_max) {
-        let length = take_length(&mut input)?;
-        words.push(input.split_off(..length + 2)?.get(..length)?);
-    }
-    Some((words, count))
-}
-
-/// Takes a line such as `$3`, and returns its number.
-fn take_length(input: &mut &[u8]) -> Option<usize> {
-    let end = input.iter().position(|byte| *byte == b'\r')?;
-    usize::try_from(scanner::integer(input.split_off(..end + 2)?.get(1..end)?)?).ok()
 }
 
 /// Rejects a call that is too large, or not allowed in a transaction, in subscribed or MONITOR

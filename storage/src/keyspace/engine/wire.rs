@@ -125,7 +125,8 @@ impl Batch {
                 batch.push(spec, args.from(0));
             }
         }
-        if !written.is_empty() && !batch.has_writes() {
+        // The sender has logged these reads; see `Batch::follow`.
+        if !batch.has_writes() && Commands::new(written).skip().ok()?.is_some() {
             batch.log_reads();
         }
         if let Some(key) = Commands::new(written).prelude().ok()?.idempotency_key {

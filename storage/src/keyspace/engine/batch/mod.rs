@@ -368,18 +368,6 @@ impl Batch {
             || self.memory.known_demand > UNRESERVED_BYTES_MAX
     }
 
-    /// Sets the reservation that the batch's working memory is charged to. Its reads are then
-    /// subject to that node's limit. It is not logged.
-    pub fn set_reservation(&mut self, reservation: Reservation) {
-        self.reservation = Some(reservation);
-    }
-
-    /// Returns the reservation that the batch's working memory is charged to.
-    #[must_use]
-    pub fn reservation(&self) -> Option<&Reservation> {
-        self.reservation.as_ref()
-    }
-
     pub(super) fn memory_limit(&self) -> Option<usize> {
         self.reservation.as_ref().map(Reservation::limit)
     }

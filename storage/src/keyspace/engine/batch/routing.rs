@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::Batch;
 use crate::keyspace::db::dedup::DedupId;
 use crate::keyspace::engine::reply_limits::ReplyLimits;
+use crate::keyspace::engine::working_memory::Reservation;
 use crate::keyspace::users::caller::Caller;
 use crate::types::{Index, Term};
 
@@ -58,6 +59,18 @@ impl Batch {
             || self.may_walk
             || self.uses_indexes
             || self.may_need_reservation())
+    }
+
+    /// Sets the reservation that the batch's working memory is charged to. Its reads are then
+    /// subject to that node's limit. It is not logged.
+    pub fn set_reservation(&mut self, reservation: Reservation) {
+        self.reservation = Some(reservation);
+    }
+
+    /// Returns the reservation that the batch's working memory is charged to.
+    #[must_use]
+    pub fn reservation(&self) -> Option<&Reservation> {
+        self.reservation.as_ref()
     }
 
     /// Returns whether working memory is reserved for the batch. No other should follow it then.
