@@ -288,8 +288,8 @@ fn http_pipeline_does_not_accumulate_the_replies_of_session_commands() {
     commands.resize(1 + COUNT, vec!["ACL", "LIST"]);
     let (body, before) =
         (serde_json::to_vec(&commands).unwrap(), admin.info("used_memory_rss_peak"));
-    // Building all these replies takes seconds even on an idle machine.
-    let mut client = Http::connect_within(node.http, TIMEOUT).unwrap();
+    // Building these replies takes up to 20 s of CPU time, which other tests compete for.
+    let mut client = Http::connect_within(node.http, 5 * TIMEOUT).unwrap();
     assert_eq!(client.call("POST", "/command", &[], &body).unwrap().0, 200);
     let growth = (admin.info("used_memory_rss_peak") - before) as usize;
     assert!(growth < COUNT * REPLY_BYTES / 2, "the peak grew by {growth} bytes");
