@@ -87,7 +87,7 @@ impl Replica {
         self.applier.set_audience(audience);
     }
 
-    /// Starts recording the change feed; see [`Keyspace::record_feed`].
+    /// Starts recording the change feed; see `Keyspace::record_feed`.
     pub fn record_feed(&mut self, capacity: usize) {
         self.applier.keyspace_mut().record_feed(capacity);
     }
