@@ -25,7 +25,7 @@ impl Raft {
     }
 
     /// Returns how many ticks a settled server may get together, when the last of them is due.
-    /// Those that have elapsed must still precede any message.
+    /// Elapsed ticks must still precede any message.
     pub(crate) fn idle_ticks(&self) -> u32 {
         let RoleState::Leader(leader) = &self.role else {
             // Only half, so that a process that was paused meanwhile hears its leader in time.

@@ -123,7 +123,7 @@ pub(super) struct Driver {
     monitor: Monitor,
     telemetry: Telemetry,
     ticker: Ticker,
-    /// Those of the last iteration, for reuse.
+    /// The effects of the last iteration, for reuse.
     effects: Option<Box<Effects>>,
     shared: Arc<Shared>,
     /// The start of the current iteration, and the wall clock at that time.
