@@ -22,7 +22,7 @@ pub(in crate::http) fn describe(api: &mut Value) {
     add_schemas(&mut api["components"]["schemas"]);
     let [single, pipeline, transaction, subscribe, psubscribe, by_url] = PATHS;
     let (command, result) = (schema("UpstashCommand"), schema("UpstashEntry"));
-    let list = |items: &Value| json!({"type": "array", "minItems": 1, "items": items});
+    let list = |items: &Value| json!({"type": "array", "items": items});
     for (path, name, summary, body, reply) in [
         (single, "command", "Run a command", command.clone(), result.clone()),
         (pipeline, "pipeline", "Run independent commands", list(&command), list(&result)),
