@@ -18,9 +18,16 @@ use crate::common::report::{median, rounded};
 const SHARDS: u16 = 3;
 const NODES: usize = 3;
 const VALUE_BYTES: usize = 64;
-/// The command, the length of a pipeline, and the number of requests.
-const LOADS: [(&str, &str, u32); 4] =
-    [("SET", "16", 48_000), ("SET", "1", 10_000), ("GET", "16", 48_000), ("GET", "1", 10_000)];
+/// The command, the number of clients, the length of a pipeline, and the number of requests. With
+/// one client, the size of batches does not vary.
+const LOADS: [(&str, &str, &str, u32); 6] = [
+    ("SET", "50", "16", 48_000),
+    ("SET", "50", "1", 10_000),
+    ("SET", "1", "1", 1_000),
+    ("GET", "50", "16", 48_000),
+    ("GET", "50", "1", 10_000),
+    ("GET", "1", "1", 2_000),
+];
 
 pub(crate) fn compare(options: &Options) -> Fallible<()> {
     options.keys.iter().try_for_each(|keys| data(*keys))?;
@@ -120,9 +127,9 @@ fn instructions(options: &Options) -> Fallible<()> {
     let value = "x".repeat(VALUE_BYTES);
     println!("\n### A leader's instructions per request\n");
     println!("| Load | System | Median | Range | ÷ next row |\n|---|---|---:|---:|---:|");
-    for (command, pipeline, requests) in LOADS {
+    for (command, clients, pipeline, requests) in LOADS {
         let requests = if options.smoke { requests / 50 } else { requests };
-        let mut arguments = vec!["-P", pipeline, command, &key];
+        let mut arguments = vec!["-c", clients, "-P", pipeline, command, &key];
         arguments.extend((command == "SET").then_some(value.as_str()));
         let mut counts = vec![Vec::new(); systems.len()];
         for _ in 0..options.rounds {
@@ -137,7 +144,7 @@ fn instructions(options: &Options) -> Fallible<()> {
                 [f64::min, f64::max].map(|pick| runs.iter().copied().fold(middle, pick));
             let ratio = counts.get(at + 1).map(|next| middle / median(next.clone()));
             let ratio = ratio.map(|ratio| format!("{ratio:.3}")).unwrap_or_default();
-            let load = format!("{command}, pipeline of {pipeline}");
+            let load = format!("{command} -c {clients} -P {pipeline}");
             println!("| {load} | {name} | {middle:.0} | {least:.0} to {most:.0} | {ratio} |");
         }
     }

@@ -3,9 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU16, Ordering};
 
-use parking_lot::Mutex;
 use raftkv_storage::health::NotReady;
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
 use raftkv_storage::types::NodeId;
@@ -42,16 +41,24 @@ pub struct Shards {
     pub own: Shard,
     /// For the own group, [`Store::cluster`](crate::backend::Store::cluster) is more recent.
     pub groups: watch::Sender<Groups>,
-    is_serving: AtomicBool,
-    refusal: Mutex<Option<Refusal>>,
+    first_slot: u16,
+    /// The number of the shard's slots, or zero while there is a refusal.
+    served_slots: AtomicU16,
+    refusal: watch::Sender<Option<Refusal>>,
 }
 
 impl Shards {
     /// Creates the map of a node that does not serve yet.
     #[must_use]
     pub fn new(own: Shard) -> Self {
-        let refusal = Some(Refusal::Waiting("the node is loading its shard".into())).into();
-        Self { own, groups: watch::Sender::default(), is_serving: false.into(), refusal }
+        let refusal = Refusal::Waiting("the node is loading its shard".into());
+        Self {
+            own,
+            groups: watch::Sender::default(),
+            first_slot: *own.slots().start(),
+            served_slots: 0.into(),
+            refusal: watch::Sender::new(Some(refusal)),
+        }
     }
 
     #[must_use]
@@ -59,7 +66,12 @@ impl Shards {
         self.groups.borrow().get(&index).cloned()
     }
 
+    /// Returns whether the node owns a slot and has no refusal.
     #[inline(always)]
+    pub(crate) fn serves(&self, slot: u16) -> bool {
+        slot.wrapping_sub(self.first_slot) < self.served_slots.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn owns(&self, slot: u16) -> bool {
         self.own.owner(slot) == self.own
     }
@@ -85,12 +97,17 @@ impl Shards {
     #[inline]
     #[must_use]
     pub fn is_serving(&self) -> bool {
-        self.is_serving.load(Ordering::Relaxed)
+        self.served_slots.load(Ordering::Relaxed) > 0
     }
 
     #[must_use]
     pub fn refusal(&self) -> Option<Refusal> {
-        self.refusal.lock().clone()
+        self.refusal.borrow().clone()
+    }
+
+    #[must_use]
+    pub fn watch_refusal(&self) -> watch::Receiver<Option<Refusal>> {
+        self.refusal.subscribe()
     }
 
     /// Returns why the node cannot serve or redirect every slot.
@@ -111,8 +128,24 @@ impl Shards {
     }
 
     pub fn set_refusal(&self, refusal: Option<Refusal>) {
-        let mut stored = self.refusal.lock();
-        self.is_serving.store(refusal.is_none(), Ordering::Relaxed);
-        *stored = refusal;
+        let served = if refusal.is_none() { self.own.slots().len() as u16 } else { 0 };
+        self.refusal.send_modify(|stored| {
+            self.served_slots.store(served, Ordering::Relaxed);
+            *stored = refusal;
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_serves_exactly_its_slots_unless_it_refuses() {
+        for shards in Shard::new(0, 7).unwrap().all().map(Shards::new) {
+            assert!(!(0..16_384).any(|slot| shards.serves(slot)));
+            shards.set_refusal(None);
+            assert!((0..16_384).all(|slot| shards.serves(slot) == shards.owns(slot)));
+        }
     }
 }

@@ -74,8 +74,8 @@ async fn unlock(handle: &Handle, leader_timeout: Duration) {
 /// Commits the seeds that are due. The node must have caught up.
 async fn replicate_seeds(handle: &Handle, has_flags: bool) {
     let access = handle.access();
-    while handle.shard_links().is_some_and(|links| links.must_inherit_users()) {
-        sleep(RETRY_INTERVAL).await;
+    if let Some(links) = handle.shard_links() {
+        links.wait_until(|| !links.must_inherit_users()).await;
     }
     if has_flags && access.pending_seeds().is_empty() {
         tracing::info!(

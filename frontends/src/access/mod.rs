@@ -278,6 +278,15 @@ impl Access {
         self.history.settle(&seeds);
     }
 
+    /// Completes at the first change of the users, the seeds or the lock after this call.
+    #[doc(hidden)]
+    pub fn next_change(&self) -> impl Future<Output = ()> + use<> {
+        let mut state = self.state.subscribe();
+        async move {
+            let _ = state.changed().await;
+        }
+    }
+
     fn update(&self, change: impl FnOnce(&mut State)) {
         self.state.send_modify(|state| {
             change(state);

@@ -13,7 +13,7 @@ use raftkv_ops::archive::{Archive, Series, create_object};
 use raftkv_ops::config::BackupSchedule;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::node::offload::offload;
 
@@ -104,9 +104,10 @@ async fn newest_age(series: Series) -> Option<Duration> {
 async fn take(backend: &Backend, series: Series, retain: usize) -> anyhow::Result<String> {
     let (admin, deadline) = (&backend.admin, Instant::now() + START_TIMEOUT);
     // A restore takes the newest backup of a shard, so only its owner may write one.
-    while backend.services.shards.as_ref().is_some_and(|shards| !shards.is_serving()) {
-        ensure!(Instant::now() < deadline, "this node does not serve its shard");
-        sleep(START_POLL_INTERVAL).await;
+    if let Some(shards) = &backend.services.shards {
+        let mut refusal = shards.watch_refusal();
+        let is_serving = timeout_at(deadline, refusal.wait_for(Option::is_none)).await.is_ok();
+        ensure!(is_serving, "this node does not serve its shard");
     }
     let mut chunks = loop {
         match admin.backup(false).await.unwrap_or_else(|error| Err(error.to_string())) {

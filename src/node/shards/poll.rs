@@ -19,10 +19,10 @@ use crate::startup::shards::Answer;
 use crate::transport::identity::Identity;
 
 /// The longest that a node with a leader holds a poll.
-const HOLD: Duration = Duration::from_secs(1);
+const HOLD: Duration = Duration::from_secs(2);
 /// The same without a leader, and the pause after all nodes of a shard were tried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-const TIMEOUT: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The best result of polling a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

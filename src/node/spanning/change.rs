@@ -9,7 +9,7 @@ use raftkv_storage::keyspace::acl::{Caller, Change};
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::{Reply, reply_codec};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::{Code, Status};
 
 use super::copy;
@@ -25,10 +25,8 @@ pub(in crate::node) async fn change_users(
     change: &Change,
     caller: Caller,
 ) -> Result<Reply, Error> {
-    let deadline = Instant::now() + SHARD_TIMEOUT;
-    while links.shards.is_serving() && links.check_seeded().is_err() && Instant::now() < deadline {
-        sleep(RETRY_INTERVAL).await;
-    }
+    let is_decided = || !links.shards.is_serving() || links.check_seeded().is_ok();
+    let _ = timeout(SHARD_TIMEOUT, links.wait_until(is_decided)).await;
     let reply = match links.check_serving().and_then(|()| links.check_seeded()) {
         Err(status) => Reply::error(format!("CLUSTERDOWN {}", status.message())),
         Ok(()) if links.decides_users() => commit(links, change, caller).await?,

@@ -80,6 +80,23 @@ impl Links {
             }
     }
 
+    /// Waits for a condition on this node's users, shard record and refusal.
+    pub(in crate::node) async fn wait_until(&self, condition: impl Fn() -> bool) {
+        let mut refusal = self.shards.watch_refusal();
+        let mut record = self.shared.shard_record.subscribe();
+        loop {
+            let users = self.shared.access.next_change();
+            if condition() {
+                return;
+            }
+            tokio::select! {
+                () = users => {}
+                _ = refusal.changed() => {}
+                _ = record.changed() => {}
+            }
+        }
+    }
+
     pub(super) fn other_shards(&self) -> impl Iterator<Item = u16> + use<> {
         let own = self.shards.own;
         (0..own.count()).filter(move |index| *index != own.index())

@@ -7,7 +7,7 @@ use std::io;
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Flags, Spec};
-use raftkv_storage::keyspace::slots::{CROSS_SLOT, KeySlots};
+use raftkv_storage::keyspace::slots::{CROSS_SLOT, KeySlots, slot_of};
 use raftkv_storage::outcome::Error;
 
 use super::Dispatcher;
@@ -25,14 +25,19 @@ use crate::shards::{Refusal, Shards};
 /// Returns whether a data command outside a transaction passes [`Dispatcher::check_slots`].
 #[inline(always)]
 pub(super) fn passes(services: &Services, spec: &Spec, args: &[&[u8]]) -> bool {
-    !services.has_strict_slots || passes_strictly(services.shards.as_deref(), spec, args)
+    !services.has_strict_slots
+        || match (services.shards.as_deref(), spec.routing_key(args)) {
+            (Some(shards), Some(key)) => shards.serves(slot_of(key)),
+            (None, Some(_)) => true,
+            (shards, None) => passes_strictly(shards, spec, args),
+        }
 }
 
-#[inline(always)]
+#[inline(never)]
 fn passes_strictly(shards: Option<&Shards>, spec: &Spec, args: &[&[u8]]) -> bool {
     let is_served = match (spec.slots(args), shards) {
         (KeySlots::Several, _) => false,
-        (KeySlots::One(slot), Some(shards)) => shards.owns(slot) && shards.is_serving(),
+        (KeySlots::One(slot), Some(shards)) => shards.serves(slot),
         (KeySlots::None, Some(shards)) => shards.is_serving(),
         (_, None) => true,
     };

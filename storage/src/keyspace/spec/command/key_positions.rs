@@ -15,8 +15,19 @@ impl Spec {
         spec.keys_in_range(args.len()).chain(more)
     }
 
-    /// Returns the slots of a call's keys and shard channels. The caller has checked the arity.
+    /// Returns the only key of a call that needs no [`Spec::check_in_cluster`].
+    #[doc(hidden)]
     #[inline(always)]
+    #[must_use]
+    pub fn routing_key<'a>(&self, args: &[&'a [u8]]) -> Option<&'a [u8]> {
+        if self.has_one_key() && self.frontend.cluster_rule.is_none() {
+            args.first().copied()
+        } else {
+            None
+        }
+    }
+
+    /// Returns the slots of a call's keys and shard channels. The caller has checked the arity.
     #[must_use]
     pub fn slots(&self, args: &[&[u8]]) -> KeySlots {
         match args.first() {
