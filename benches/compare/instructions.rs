@@ -59,17 +59,25 @@ pub(crate) fn callgrind(dir: &Path) -> [String; 4] {
 
 /// Returns a server's instructions per request under each load.
 fn count(port: u16, pid: u32, dir: &Path) -> Fallible<Vec<f64>> {
-    LOADS.iter().map(|load| count_load(port, pid, dir, load.1, load.2)).collect()
+    LOADS.iter().map(|load| Ok(count_load(port, pid, dir, load.1, load.2)?.instructions)).collect()
 }
 
-/// Returns a server's instructions per request in one run of `redis-benchmark`.
+/// A server's work per request.
+#[derive(Clone, Copy)]
+pub(crate) struct Work {
+    pub(crate) instructions: f64,
+    /// The calls of `writev`, with which a node sends a batch to a peer.
+    pub(crate) peer_writes: f64,
+}
+
+/// Counts a server's work in one run of `redis-benchmark`.
 pub(crate) fn count_load(
     port: u16,
     pid: u32,
     dir: &Path,
     requests: u32,
     arguments: &[&str],
-) -> Fallible<f64> {
+) -> Fallible<Work> {
     // Otherwise callgrind would put every request into the slow log.
     Resp::connect(port)?.call(&["CONFIG", "SET", "slowlog-log-slower-than", "60000000"])?;
     let mut dumps = (1..u32::MAX).map(|number| dir.join(format!("profile.{number}")));
@@ -81,7 +89,17 @@ pub(crate) fn count_load(
     control("--dump")?;
     let profile = fs::read_to_string(dump)?;
     let total = profile.lines().find_map(|line| line.strip_prefix("totals: "));
-    Ok(total.ok_or("the profile has no total")?.parse::<f64>()? / f64::from(requests))
+    let total: f64 = total.ok_or("the profile has no total")?.parse()?;
+    let counts = [total, count_calls(&profile, "writev").unwrap_or(0.0)];
+    let [instructions, peer_writes] = counts.map(|count| count / f64::from(requests));
+    Ok(Work { instructions, peer_writes })
+}
+
+fn count_calls(profile: &str, function: &str) -> Option<f64> {
+    // A profile names a function once, and then refers to it as `(NUMBER)`.
+    let (_, number) = profile.split_once(&format!(" {function}\n"))?.0.rsplit_once("fn=")?;
+    let calls = |site: &str| site.split_once("calls=")?.1.split_once(' ')?.0.parse::<f64>().ok();
+    profile.split(&format!("cfn={number}")).skip(1).map(calls).sum()
 }
 
 fn run(command: &mut Command) -> Fallible<()> {

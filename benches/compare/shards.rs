@@ -10,7 +10,7 @@ use raftkv_test_support::process::relay::{Relay, intercept};
 use raftkv_test_support::process::sharded::Sharded;
 use raftkv_test_support::process::{Cluster, Node, ONE_LEADER, Port, wait_until};
 
-use super::instructions::{callgrind, count_load};
+use super::instructions::{Work, callgrind, count_load};
 use super::options::Options;
 use crate::common::Fallible;
 use crate::common::report::{median, rounded};
@@ -18,16 +18,9 @@ use crate::common::report::{median, rounded};
 const SHARDS: u16 = 3;
 const NODES: usize = 3;
 const VALUE_BYTES: usize = 64;
-/// The command, the number of clients, the length of a pipeline, and the number of requests. With
-/// one client, the size of batches does not vary.
-const LOADS: [(&str, &str, &str, u32); 6] = [
-    ("SET", "50", "16", 48_000),
-    ("SET", "50", "1", 10_000),
-    ("SET", "1", "1", 1_000),
-    ("GET", "50", "16", 48_000),
-    ("GET", "50", "1", 10_000),
-    ("GET", "1", "1", 2_000),
-];
+/// The command, the length of a pipeline, and the number of requests.
+const LOADS: [(&str, &str, u32); 4] =
+    [("SET", "16", 48_000), ("SET", "1", 10_000), ("GET", "16", 48_000), ("GET", "1", 10_000)];
 
 pub(crate) fn compare(options: &Options) -> Fallible<()> {
     options.keys.iter().try_for_each(|keys| data(*keys))?;
@@ -126,10 +119,11 @@ fn instructions(options: &Options) -> Fallible<()> {
     let key = keys.find(|key| systems[0].1.owner(key) == 0).ok_or("no key is in shard 0")?;
     let value = "x".repeat(VALUE_BYTES);
     println!("\n### A leader's instructions per request\n");
-    println!("| Load | System | Median | Range | ÷ next row |\n|---|---|---:|---:|---:|");
-    for (command, clients, pipeline, requests) in LOADS {
+    println!("| Load | System | Median | Range | With equal batches | ÷ next row |");
+    println!("|---|---|---:|---:|---:|---:|");
+    for (command, pipeline, requests) in LOADS {
         let requests = if options.smoke { requests / 50 } else { requests };
-        let mut arguments = vec!["-c", clients, "-P", pipeline, command, &key];
+        let mut arguments = vec!["-P", pipeline, command, &key];
         arguments.extend((command == "SET").then_some(value.as_str()));
         let mut counts = vec![Vec::new(); systems.len()];
         for _ in 0..options.rounds {
@@ -138,15 +132,38 @@ fn instructions(options: &Options) -> Fallible<()> {
                 counts.push(count_load(leader.resp, leader.pid(), dir, requests, &arguments)?);
             }
         }
+        let adjusted = with_equal_batches(&counts);
         for (at, ((name, _), runs)) in systems.iter().zip(&counts).enumerate() {
+            let runs = Vec::from_iter(runs.iter().map(|run| run.instructions));
             let middle = median(runs.clone());
             let [least, most] =
                 [f64::min, f64::max].map(|pick| runs.iter().copied().fold(middle, pick));
-            let ratio = counts.get(at + 1).map(|next| middle / median(next.clone()));
+            let ratio = adjusted.get(at + 1).map(|next| adjusted[at] / next);
             let ratio = ratio.map(|ratio| format!("{ratio:.3}")).unwrap_or_default();
-            let load = format!("{command} -c {clients} -P {pipeline}");
-            println!("| {load} | {name} | {middle:.0} | {least:.0} to {most:.0} | {ratio} |");
+            let load = format!("{command}, pipeline of {pipeline}");
+            let (range, own) = (format!("{least:.0} to {most:.0}"), adjusted[at]);
+            println!("| {load} | {name} | {middle:.0} | {range} | {own:.0} | {ratio} |");
         }
     }
     Ok(())
+}
+
+/// Returns each system's mean instructions at the mean number of batches, which depends on timing.
+/// The cost of a batch is the least-squares slope among the rounds of one system.
+fn with_equal_batches(systems: &[Vec<Work>]) -> Vec<f64> {
+    let mean = |runs: &[Work]| Work {
+        instructions: runs.iter().map(|run| run.instructions).sum::<f64>() / runs.len() as f64,
+        peer_writes: runs.iter().map(|run| run.peer_writes).sum::<f64>() / runs.len() as f64,
+    };
+    let means = Vec::from_iter(systems.iter().map(|runs| mean(runs)));
+    let (mut covariance, mut variance) = (0.0, f64::MIN_POSITIVE);
+    for (runs, centre) in systems.iter().zip(&means) {
+        for run in runs {
+            let writes = run.peer_writes - centre.peer_writes;
+            covariance += writes * (run.instructions - centre.instructions);
+            variance += writes * writes;
+        }
+    }
+    let (slope, common) = (covariance / variance, mean(&means).peer_writes);
+    means.iter().map(|it| it.instructions - slope * (it.peer_writes - common)).collect()
 }
