@@ -25,8 +25,11 @@
 //! is added as a *learner*, which receives the log but is not counted, and is promoted later. A
 //! change of learners alone alters no quorum, so it takes one entry.
 //!
-//! *Removing the leader* (thesis §4.2.2). A leader never appends a configuration without itself; it
-//! transfers leadership first. That includes an outgoing voter that is elected under `C_old,new`.
+//! *Removing the leader* (thesis §4.2.2). A leader never appends a configuration in which it has no
+//! vote. An outgoing voter that leads under `C_old,new` transfers leadership to a new voter.
+//!
+//! *Demotion.* [`Raft::replace_voters`] lists the outgoing voters as learners too, so they remain
+//! members under `C_new`.
 //!
 //! *Disruptive servers* (thesis §4.2.3). A removed server never receives `C_new`, so it campaigns.
 //! Its pre-votes fail, because its log is behind, and so it raises no term (`election.rs`).
@@ -43,6 +46,8 @@
 //!
 //! A server that has lost its disk has also lost its configuration. It cannot tell which servers
 //! form a quorum, so it has the leader confirm its term (`disk_loss.rs`).
+
+use std::collections::BTreeSet;
 
 use super::{Configuration, EntryId, NodeId, NotLeader, Payload, Raft, RoleState};
 
@@ -121,6 +126,25 @@ impl Raft {
             new.outgoing.clone_from(&old.voters);
         }
         Ok(self.append_configuration(new))
+    }
+
+    /// Begins a change after which exactly these members vote, and all others are learners. That
+    /// may include the leader. The caller's duty is that of [`Raft::change_members`].
+    ///
+    /// # Errors
+    /// Nothing was appended.
+    pub fn replace_voters(&mut self, voters: BTreeSet<NodeId>) -> Result<EntryId, ChangeError> {
+        self.may_change_members()?;
+        let (old, members) = (self.configuration(), self.configuration().members());
+        if let Some(stranger) = voters.difference(&members).next() {
+            return Err(ChangeError::NotMember(*stranger));
+        }
+        if voters.is_empty() {
+            return Err(ChangeError::RemovesLeader);
+        }
+        let (cluster, learners) = (old.cluster, &members - &voters);
+        let outgoing = old.voters.clone();
+        Ok(self.append_configuration(Configuration { cluster, voters, outgoing, learners }))
     }
 
     /// Checks that a membership change can begin now.

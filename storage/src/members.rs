@@ -1,6 +1,6 @@
 //! Cluster members: the replicated roster of their addresses, and the types of membership requests.
 //!
-//! Raft's [`Configuration`](crate::types::Configuration) decides which nodes vote. The [`Roster`]
+//! Raft's [`Configuration`] decides which nodes vote. The [`Roster`]
 //! holds the rest, and only follows the configuration: no quorum depends on it.
 //!
 //! ```text
@@ -8,7 +8,8 @@
 //!             | [fenced]
 //! returns   = count u16 | (node | incarnation u32)*                            feature level 6
 //! fenced    = (cluster | node | length u16 | gRPC address)+                    feature level 7
-//! member    = node | awaits_promotion u8 | addresses | founding addresses      ids ascend
+//! member    = node | flags u8 | addresses | founding addresses | [site]        ids ascend
+//! flags     = 1: awaits promotion; from feature level 7, 2: has a site, 4: has voted there
 //! addresses = (length u16 | UTF-8){3}                                          gRPC, HTTP, RESP
 //! ```
 
@@ -18,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::encoding::{Fields, put_cluster, put_node};
 use crate::health::Problem;
-use crate::types::{ClusterId, Index, NodeId, Term};
+use crate::types::{ClusterId, Configuration, Index, NodeId, Term};
 
 /// A cluster with this many members, learners included, accepts no further ones.
 pub const MEMBERS_MAX: usize = 64;
@@ -27,6 +28,19 @@ const REMOVED_MAX: usize = 4096;
 
 /// Tells apart the members that have had one node id: the number of its earlier removals.
 pub type Incarnation = u32;
+
+/// The name of a region or data centre, from `--site`. It has the syntax of a node id.
+pub type Site = NodeId;
+
+/// Parses the name of a site.
+///
+/// # Errors
+///
+/// The rule that the name breaks.
+#[doc(hidden)]
+pub fn parse_site(name: &str) -> Result<Site, &'static str> {
+    name.parse().map_err(|_| "a site's name has 1 to 32 characters out of A-Z a-z 0-9 _ . -")
+}
 
 /// The addresses that a node advertises. An empty one is unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
@@ -82,6 +96,10 @@ pub struct MemberRecord {
     pub founding: Addresses,
     /// Whether it is a learner that is to be promoted once it has caught up.
     pub awaits_promotion: bool,
+    /// The last site that it has reported.
+    pub site: Option<Site>,
+    /// Whether it has been a voter in that site. A switch back to the site prefers such members.
+    pub has_voted: bool,
 }
 
 /// The addresses of the members, and the ids of removed nodes.
@@ -112,6 +130,19 @@ impl Roster {
     #[must_use]
     pub fn is_removed(&self, id: NodeId) -> bool {
         self.removed.contains(&id)
+    }
+
+    /// Returns a member's site.
+    #[must_use]
+    pub fn site(&self, id: NodeId) -> Option<Site> {
+        self.members.get(&id)?.site
+    }
+
+    /// Returns whether a member is in a site that has no voter.
+    #[must_use]
+    pub fn is_standby(&self, id: NodeId, configuration: &Configuration) -> bool {
+        let mut voters = configuration.voters.iter().chain(&configuration.outgoing);
+        self.site(id).is_some_and(|site| voters.all(|voter| self.site(*voter) != Some(site)))
     }
 
     /// Replaces a member's record by a tombstone.
@@ -158,10 +189,14 @@ impl Roster {
         out.extend(length(self.members.len()));
         for (id, member) in &self.members {
             put_node(&mut out, Some(*id));
-            out.push(member.awaits_promotion.into());
+            let flags = [member.has_voted, member.site.is_some(), member.awaits_promotion];
+            out.push(flags.into_iter().fold(0, |bits, flag| bits << 1 | u8::from(flag)));
             for address in member.addresses.all().into_iter().chain(member.founding.all()) {
                 out.extend(length(address.len()));
                 out.extend(address.as_bytes());
+            }
+            if member.site.is_some() {
+                put_node(&mut out, member.site);
             }
         }
         out.extend(length(self.removed.len()));
@@ -187,9 +222,12 @@ impl Roster {
         let fields = &mut Fields(bytes);
         let mut roster = Self { is_reconfigured: fields.u8()? == 1, ..Self::default() };
         for _ in 0..fields.u16()? {
-            let (id, awaits_promotion) = (fields.node()??, fields.u8()? == 1);
+            let (id, flags) = (fields.node()??, fields.u8()?);
+            let [awaits_promotion, has_site, has_voted] = [1, 2, 4].map(|bit| flags & bit != 0);
             let (addresses, founding) = (Addresses::decode(fields)?, Addresses::decode(fields)?);
-            roster.members.insert(id, MemberRecord { addresses, founding, awaits_promotion });
+            let site = if has_site { fields.node()? } else { None };
+            let member = MemberRecord { addresses, founding, awaits_promotion, site, has_voted };
+            roster.members.insert(id, member);
         }
         for _ in 0..fields.u16()? {
             roster.remove(fields.node()??);
@@ -204,7 +242,7 @@ impl Roster {
     }
 }
 
-/// A request to the leader about one member. Repeating it is harmless.
+/// A request to the leader about the members. Repeating it is harmless.
 ///
 /// The reply is 1 once the change is committed, 0 if there was nothing to do, or an error that
 /// gives the reason for a refusal and the next step.
@@ -226,6 +264,10 @@ pub enum MemberRequest {
     Promote(NodeId),
     /// Transfer leadership to this voter, or else to the most up-to-date one.
     TransferLeader(Option<NodeId>),
+    /// Move the voters to this site, and make all others learners.
+    SwitchSite(Site),
+    /// Reply as [`MemberRequest::SwitchSite`] would, but change nothing.
+    CheckSite(Site),
 }
 
 /// The members of a cluster, as one node sees them.
@@ -278,6 +320,12 @@ pub struct MemberStatus {
     pub voter: bool,
     /// Whether it is a learner that becomes a voter once it has caught up.
     pub awaits_promotion: bool,
+    /// Its `--site`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
+    /// Whether its site has no voter.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub standby: bool,
     /// `healthy`, `catching_up`, `degraded` (not ready, or unfit to lead) or `unreachable`.
     pub health: String,
     /// Whether it is ready. Unknown if it is unreachable, or runs an older release.
@@ -306,6 +354,9 @@ mod tests {
         let addresses = Addresses { grpc: "a:1".into(), ..Addresses::default() };
         let member = MemberRecord { addresses, awaits_promotion: true, ..MemberRecord::default() };
         roster.members.insert("A".parse().unwrap(), member);
+        let site = parse_site("eu-west").ok();
+        let member = MemberRecord { site, has_voted: true, ..MemberRecord::default() };
+        roster.members.insert("C".parse().unwrap(), member);
         roster.remove("B".parse().unwrap());
         let bytes = roster.encode();
         assert_eq!(Roster::decode(&bytes), Some(roster));

@@ -182,7 +182,8 @@ pub struct Configuration {
     pub voters: BTreeSet<NodeId>,
     /// During a change, the servers that voted before it; otherwise empty.
     pub outgoing: BTreeSet<NodeId>,
-    /// Servers that receive the log, but neither vote nor count toward a quorum.
+    /// Servers that receive the log, but neither vote nor count toward a quorum. One that is also
+    /// `outgoing` votes until the change ends.
     pub learners: BTreeSet<NodeId>,
 }
 

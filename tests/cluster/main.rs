@@ -57,6 +57,7 @@ mod sentinel;
 mod shards;
 mod shared_connection;
 mod shell;
+mod sites;
 mod stale_dns;
 mod stored_log;
 mod tls;

@@ -27,7 +27,7 @@ use super::{body, response, schema, upstash, watch};
         kv::put, kv::get, kv::delete, kv::list, watch::watch, txn::transaction, command::command,
         status::status, status::livez, status::readyz, metrics::metrics, index, document,
         members::status, members::join, members::remove, members::promote,
-        members::transfer_leader, admin::upgrade, admin::reset_clock,
+        members::transfer_leader, members::switch_site, admin::upgrade, admin::reset_clock,
         backup::backup, backup::export, shard_map::list,
     ),
     components(schemas(schema::Error, schema::Change)),
@@ -179,6 +179,7 @@ pub(super) async fn index() -> Result<Response, Failure> {
         "POST /command",
         "GET /openapi.json",
         "GET /shards",
+        "POST /cluster/switch-site",
     ];
     let index = Index { name: "raftkv", version: env!("CARGO_PKG_VERSION"), routes };
     Ok(response::json(StatusCode::OK, body::text(&index)?))

@@ -56,6 +56,7 @@ const ROUTES: &[Route] = &[
     ("/cluster/remove", Needs::Admin, || post(members::remove)),
     ("/cluster/promote", Needs::Admin, || post(members::promote)),
     ("/cluster/transfer-leader", Needs::Admin, || post(members::transfer_leader)),
+    ("/cluster/switch-site", Needs::Admin, || post(members::switch_site)),
     ("/ui/api/session", Needs::Login, || get(handlers::console::session)),
     ("/ui/api/node", Needs::Command("info", &[]), || get(handlers::console::node)),
     ("/ui/api/verdict", Needs::Command("info", &[]), || post(handlers::console::verdict)),

@@ -184,6 +184,8 @@ fn encode_change(request: MemberRequest) -> Option<Change> {
         MemberRequest::TransferLeader(to) => {
             Change::TransferLeader(to.map(|id| id.to_string()).unwrap_or_default())
         }
+        MemberRequest::SwitchSite(site) => Change::SwitchSite(site.to_string()),
+        MemberRequest::CheckSite(site) => Change::CheckSite(site.to_string()),
         _ => return None,
     })
 }
@@ -199,5 +201,7 @@ fn decode_change(change: Change) -> Option<MemberRequest> {
         Change::Promote(id) => MemberRequest::Promote(id.parse().ok()?),
         Change::TransferLeader(id) if id.is_empty() => MemberRequest::TransferLeader(None),
         Change::TransferLeader(id) => MemberRequest::TransferLeader(Some(id.parse().ok()?)),
+        Change::SwitchSite(site) => MemberRequest::SwitchSite(site.parse().ok()?),
+        Change::CheckSite(site) => MemberRequest::CheckSite(site.parse().ok()?),
     })
 }

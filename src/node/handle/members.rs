@@ -21,7 +21,8 @@ pub(super) async fn retry<F: Future<Output = Result<Reply, Error>>>(
     let (start, mut is_in_doubt) = (Instant::now(), false);
     loop {
         let result = timeout_at(start + DEADLINE, attempt()).await.unwrap_or(Err(Error::Unknown));
-        is_in_doubt |= result == Err(Error::Unknown);
+        is_in_doubt |=
+            result == Err(Error::Unknown) && !matches!(request, MemberRequest::CheckSite(_));
         let may_retry = match &result {
             Ok(reply) => matches!(reply, Reply::Error(text) if text.starts_with(b"TRYAGAIN")),
             // Repeating it would move the leadership a second time.

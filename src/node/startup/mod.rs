@@ -226,8 +226,8 @@ fn configure_transport(transport: &Transport, replica: &Replica, shared: &Shared
 
 fn settings(config: &Config) -> Settings {
     let (priority, maxmemory) = (config.priority, config.limits.maxmemory());
-    let replace_after_ms = config.membership().replace_after_ms;
-    Settings { priority, maxmemory, replace_after_ms, ..Settings::default() }
+    let (replace_after_ms, site) = (config.membership().replace_after_ms, config.membership().site);
+    Settings { priority, maxmemory, replace_after_ms, site, ..Settings::default() }
 }
 
 /// Returns the members to assume while the log is empty.

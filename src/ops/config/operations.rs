@@ -7,6 +7,7 @@ use clap::builder::{FalseyValueParser, RangedU64ValueParser};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
 use raftkv_storage::keyspace::slots::Shard;
+use raftkv_storage::members::{Site, parse_site};
 
 use super::addresses::{parse_advertised_host, parse_endpoint, with_https};
 use super::archive::ArchiveArgs;
@@ -49,6 +50,9 @@ pub struct OperationsArgs {
     #[arg(long, env = unless_empty("RAFTKV_REPLACE_DEAD_AFTER"), value_name = "TIME")]
     #[arg(value_parser = time_in(1_000..=YEAR_MS, 1_000))]
     replace_dead_after: Option<u64>,
+    /// Name of this node's region or data centre. Learners in a site without voters are a standby
+    #[arg(long, env = unless_empty("RAFTKV_SITE"), value_name = "NAME", value_parser = parse_site)]
+    site: Option<Site>,
     /// IP address or host name at which peers and clients reach this node, for containers and NAT
     /// [default: --host]
     #[arg(long, env = unless_empty("RAFTKV_ADVERTISE_HOST"), value_name = "HOST")]
@@ -113,6 +117,7 @@ impl OperationsArgs {
             join: self.join.iter().map(url).collect(),
             stays_learner: self.learner,
             replace_after_ms: self.replace_dead_after.unwrap_or(0),
+            site: self.site,
             auto_join: self.auto_join,
             advertise_host: self.advertise_host.clone(),
             own_grpc,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use raftkv_frontends::{Member, Routing};
 use raftkv_storage::keyspace::cache::CacheScope;
+use raftkv_storage::members::Site;
 use raftkv_storage::types::NodeId;
 
 use super::archive::ArchiveConfig;
@@ -72,6 +73,8 @@ pub struct MembershipConfig {
     pub stays_learner: bool,
     /// `--replace-dead-after`; zero if this learner is no spare.
     pub replace_after_ms: u64,
+    /// `--site`.
+    pub site: Option<Site>,
     /// Whether founding needs all founders, and a removed node waits to be added again.
     pub auto_join: bool,
     /// `--advertise-host`, without brackets for IPv6.

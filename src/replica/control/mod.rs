@@ -122,6 +122,7 @@ impl Control {
     pub(super) fn set_split_guard(&mut self, mut split_guard: SplitGuard, raft: &Raft) {
         // A peer's poll can arrive before the first tick.
         split_guard.tick(raft, self.roster(), 0);
+        self.membership.named.clone_from(&split_guard.named);
         self.split_guard = split_guard;
     }
 

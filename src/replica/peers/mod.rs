@@ -5,7 +5,7 @@ pub(super) mod report;
 use raftkv_ops::limits::Limits;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::cache::CacheScope;
-use raftkv_storage::members::Addresses;
+use raftkv_storage::members::{Addresses, Site};
 use raftkv_storage::types::{Index, NodeId};
 
 use crate::raft::Raft;
@@ -84,6 +84,11 @@ impl Peers {
             return self.own_addresses.as_ref();
         }
         Some(&self.get(id).filter(|peer| peer.is_reachable)?.report()?.addresses)
+    }
+
+    /// Returns the site that this node or a reachable peer reports.
+    pub(crate) fn site_of(&self, id: NodeId, raft: &Raft) -> Option<Site> {
+        if id == raft.id() { self.own?.site } else { self.current_report(id)?.settings.site }
     }
 
     /// Forgets the nodes that are not members.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use raftkv_storage::health::{Health, Problem};
 use raftkv_storage::keyspace::{FeatureLevel, View};
-use raftkv_storage::members::Addresses;
+use raftkv_storage::members::{Addresses, Site};
 use raftkv_storage::types::{EntryId, Index, NodeId};
 
 use crate::raft::{ProgressState, Raft};
@@ -21,6 +21,8 @@ pub struct Settings {
     pub maxmemory: u64,
     /// As a learner, the node replaces a voter that has been dead for this long; zero for never.
     pub replace_after_ms: u64,
+    /// Its `--site`.
+    pub site: Option<Site>,
 }
 
 impl Default for Settings {
@@ -30,6 +32,7 @@ impl Default for Settings {
             priority: 0,
             maxmemory: 0,
             replace_after_ms: 0,
+            site: None,
         }
     }
 }

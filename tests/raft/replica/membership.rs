@@ -41,7 +41,7 @@ pub(super) fn ask(cluster: &mut Cluster, change: MemberRequest) -> Result<i64, S
 }
 
 #[track_caller]
-fn assert_refused(cluster: &mut Cluster, change: MemberRequest, reason: &str) {
+pub(super) fn assert_refused(cluster: &mut Cluster, change: MemberRequest, reason: &str) {
     let leader = cluster.elect();
     let last = cluster.replica(leader).raft().last();
     let error = ask(cluster, change).unwrap_err();
@@ -71,7 +71,7 @@ pub(super) fn add(cluster: &mut Cluster, name: &str, stays_learner: bool) {
 }
 
 /// Returns the leader's members: voters in upper case, learners in lower case.
-fn members(cluster: &mut Cluster) -> String {
+pub(super) fn members(cluster: &mut Cluster) -> String {
     let leader = cluster.elect();
     let status = cluster.replica(leader).cluster_status();
     assert!(!status.change_in_progress);

@@ -26,5 +26,6 @@ mod readiness;
 mod reports;
 mod requests;
 mod scripts;
+mod sites;
 mod steps;
 mod users;

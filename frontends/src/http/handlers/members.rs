@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::extract::{Extension, Request, State};
 use axum::http::Uri;
 use axum::response::Response;
-use raftkv_storage::members::{Addresses, ClusterStatus, MemberRequest};
+use raftkv_storage::members::{Addresses, ClusterStatus, MemberRequest, parse_site};
 use raftkv_storage::outcome::Error;
 use raftkv_storage::types::NodeId;
 use serde::de::DeserializeOwned;
@@ -188,6 +188,47 @@ pub(crate) async fn transfer_leader(
     ok(&Transferred { changed, leader: leader.as_ref().map(NodeId::as_str) })
 }
 
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Switch {
+    #[schema(value_type = schema::NodeId)]
+    site: String,
+    /// Whether only to check that the site can take over.
+    dry_run: Option<bool>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Switched {
+    /// False if the site had all voters already.
+    changed: bool,
+    site: String,
+}
+
+/// Move the voters to another site
+#[utoipa::path(
+    post, path = "/cluster/switch-site", tag = "cluster", operation_id = "switch_site",
+    request_body = Switch,
+    responses(
+        (status = 200, description = "The site has all voters, or could have", body = Switched),
+        (status = 409, description = "`refused`: `message` has the reason"),
+        (status = 504, description = "`unknown_outcome`"),
+        (status = 507, description = "`no_space`"),
+    )
+)]
+pub(crate) async fn switch_site(
+    State(app): State<Arc<App>>,
+    Extension(requester): Extension<Requester>,
+    request: Request,
+) -> Result<Response, Failure> {
+    let Switch { site, dry_run } = read(&app, request).await?;
+    let name = parse_site(&site).map_err(|rule| invalid(format!("site: {rule}")))?;
+    let request = match dry_run {
+        Some(true) => MemberRequest::CheckSite(name),
+        _ => MemberRequest::SwitchSite(name),
+    };
+    ok(&Switched { changed: change(&app, &requester, request).await?, site })
+}
+
 async fn change_named(
     app: &App,
     requester: &Requester,
@@ -206,6 +247,8 @@ async fn change(app: &App, requester: &Requester, request: MemberRequest) -> Res
         MemberRequest::Remove(id) => format!("remove {id}"),
         MemberRequest::Promote(id) => format!("promote {id}"),
         MemberRequest::TransferLeader(Some(id)) => format!("transfer-leader {id}"),
+        MemberRequest::SwitchSite(site) => format!("switch-site {site}"),
+        MemberRequest::CheckSite(site) => format!("switch-site --dry-run {site}"),
         _ => "transfer-leader".to_owned(),
     });
     let reply = app.backend.admin.change_members(request).await.map_err(Failure::Store)?;

@@ -4,6 +4,7 @@ mod plan;
 mod scope;
 mod set_members;
 mod status;
+mod switch_site;
 
 use std::time::Duration;
 
@@ -23,8 +24,8 @@ use scope::Scope;
 pub struct ClusterArgs {
     #[command(flatten)]
     target: Target,
-    /// The shard to act on, counted from 0 [default: that of the named nodes; all shards for status
-    /// and upgrade]
+    /// The shard to act on, counted from 0 [default: that of the named nodes; all shards for
+    /// status, upgrade and sites]
     #[arg(long, global = true, value_name = "N")]
     shard: Option<u16>,
     #[command(subcommand)]
@@ -52,6 +53,9 @@ enum Action {
         #[arg(value_parser = time_in(0..=86_400_000, 1_000))]
         timeout: u64,
     },
+    /// Move the voters to a standby site, without losing a write. The old site becomes the standby.
+    /// Repeating it is harmless
+    SwitchSite(switch_site::SwitchSite),
     #[command(flatten)]
     Change(Change),
 }
@@ -97,6 +101,9 @@ pub fn run(args: &ClusterArgs) -> anyhow::Result<()> {
                     args.target.json,
                     progress.during("changing the members", changing).await,
                 )
+            }
+            Action::SwitchSite(switch) => {
+                output::finish(args.target.json, switch.run(&args.target, args.shard).await)
             }
             Action::Change(change) => {
                 output::finish(args.target.json, change.run(&args.target, args.shard).await)

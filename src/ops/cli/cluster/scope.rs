@@ -30,6 +30,14 @@ impl Scope {
         })
     }
 
+    /// Returns a node of each group. Fails if a group is unreachable.
+    pub(super) async fn groups(self) -> anyhow::Result<Vec<Endpoint>> {
+        match self {
+            Self::Group(node) => Ok(vec![*node]),
+            Self::All(deployment) => Ok(deployment.endpoints().await?),
+        }
+    }
+
     /// Returns the node for a command that acts on one group.
     pub(super) fn single(self) -> anyhow::Result<Endpoint> {
         match self {

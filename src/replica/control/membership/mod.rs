@@ -10,14 +10,16 @@
 mod catch_up;
 mod plan;
 mod rosters;
+mod sites;
 mod spares;
 mod status;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftkv_storage::keyspace::admin::roster_entry;
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
-use raftkv_storage::members::{Addresses, MemberRequest, Roster};
+use raftkv_storage::members::{Addresses, MemberRecord, MemberRequest, Roster, Site};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{Configuration, NodeId, Term};
 
@@ -73,6 +75,8 @@ pub(super) struct Membership {
     is_due: bool,
     /// Whether the caller checks incarnations, without which no removed id may join again.
     allows_returns: bool,
+    /// The other nodes in `--grpc-peers`.
+    pub(super) named: BTreeSet<NodeId>,
 }
 
 impl Membership {
@@ -90,6 +94,7 @@ impl Membership {
             admissible,
             is_due: true,
             allows_returns: false,
+            named: BTreeSet::new(),
         }
     }
 
@@ -188,7 +193,7 @@ impl Membership {
         }
     }
 
-    /// Logs a roster if the configuration or the advertised addresses differ from the last one.
+    /// Logs a roster if the configuration, the addresses or the sites differ from the last one.
     fn update_roster(&mut self, writes: &Writes, cx: &mut Context<'_>) {
         let configuration = cx.raft.configuration();
         let Configuration { voters, outgoing, learners, .. } = configuration;
@@ -206,7 +211,9 @@ impl Membership {
         for id in members {
             roster.readmit(id);
             let record = roster.members.entry(id).or_default();
-            record.awaits_promotion &= !configuration.is_voter(id);
+            record.awaits_promotion &=
+                !configuration.is_voter(id) && !self.planner(0, cx).stays_standby(id);
+            (record.site, record.has_voted) = current_site(id, record, cx);
             if let Some(addresses) = cx.peers.addresses_of(id, cx.raft) {
                 record.addresses = addresses.or(&record.addresses);
             }
@@ -223,6 +230,7 @@ impl Membership {
         let Some(record) = roster.members.get(&id) else { return false };
         !record.awaits_promotion
             && !roster.is_removed(id)
+            && current_site(id, record, cx) == (record.site, record.has_voted)
             && cx.peers.addresses_of(id, cx.raft).is_none_or(|new| *new == record.addresses)
             && (roster.is_reconfigured || record.founding == record.addresses)
     }
@@ -236,11 +244,15 @@ impl Membership {
         }
     }
 
-    fn change_members(&mut self, changes: &[Change], writes: &Writes, cx: &mut Context<'_>) {
-        // A log that holds a change must also hold this flag, for peers that lose their disk.
+    /// A log that holds a change must also hold this flag, for peers that lose their disk.
+    fn mark_reconfigured(&mut self, writes: &Writes, cx: &mut Context<'_>) {
         let mut roster = Roster::clone(self.roster());
         roster.is_reconfigured = true;
         self.append_roster(roster, writes, cx);
+    }
+
+    fn change_members(&mut self, changes: &[Change], writes: &Writes, cx: &mut Context<'_>) {
+        self.mark_reconfigured(writes, cx);
         cx.raft.change_members(changes).expect("an idle leader accepts a planned change");
     }
 
@@ -252,6 +264,7 @@ impl Membership {
             peers: cx.peers,
             catch_up,
             since_ms,
+            named: &self.named,
             allows_returns: self.allows_returns && cx.applier.proposal_level() >= FeatureLevel::V6,
             data_bytes: cx.applier.keyspace().used_memory(),
         }
@@ -299,9 +312,12 @@ impl Membership {
         writes: &Writes,
         cx: &mut Context<'_>,
     ) -> Option<Reply> {
-        if !matches!(pending.request, MemberRequest::TransferLeader(_))
-            && let Err(refusal) = cx.applier.proposal_level().require(FeatureLevel::V3)
-        {
+        let level = match pending.request {
+            MemberRequest::TransferLeader(_) => FeatureLevel::V1,
+            MemberRequest::SwitchSite(_) | MemberRequest::CheckSite(_) => FeatureLevel::V7,
+            _ => FeatureLevel::V3,
+        };
+        if let Err(refusal) = cx.applier.proposal_level().require(level) {
             return Some(refusal);
         }
         if !self.is_idle(cx.raft) {
@@ -324,6 +340,14 @@ impl Membership {
                 }
                 pending.stage = Stage::Appended(cx.raft.term());
             }
+            Ok(Step::Switch(_)) if matches!(pending.request, MemberRequest::CheckSite(_)) => {
+                return Some(Reply::Integer(1));
+            }
+            Ok(Step::Switch(voters)) => {
+                self.mark_reconfigured(writes, cx);
+                cx.raft.replace_voters(voters).expect("an idle leader accepts a planned switch");
+                pending.stage = Stage::Appended(cx.raft.term());
+            }
             Ok(Step::Transfer(targets)) => {
                 cx.raft.transfer_leadership_among(|id| targets.contains(&id));
                 pending.stage = Stage::Transferring;
@@ -331,6 +355,15 @@ impl Membership {
         }
         None
     }
+}
+
+/// Returns a member's site, and whether it has voted there. A member that restarts without `--site`
+/// keeps its site, so that a standby stays one.
+fn current_site(id: NodeId, record: &MemberRecord, cx: &Context<'_>) -> (Option<Site>, bool) {
+    let is_logged = cx.applier.proposal_level() >= FeatureLevel::V7;
+    let site = cx.peers.site_of(id, cx.raft).filter(|_| is_logged).or(record.site);
+    let votes = site.is_some() && cx.raft.configuration().is_voter(id);
+    (site, votes || record.has_voted && site == record.site)
 }
 
 /// Returns the result of a request that began a leadership transfer, once a leader is known.

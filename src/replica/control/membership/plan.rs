@@ -18,6 +18,8 @@ pub(super) enum Step {
     Nothing,
     /// Change the configuration, then log a roster. Either is optional.
     Append(Option<Change>, Option<Roster>),
+    /// Make exactly these members the voters.
+    Switch(BTreeSet<NodeId>),
     /// Transfer leadership to one of these voters.
     Transfer(BTreeSet<NodeId>),
 }
@@ -42,6 +44,8 @@ pub(super) struct Planner<'a> {
     /// Whether a removed id may join again.
     pub(super) allows_returns: bool,
     pub(super) data_bytes: u64,
+    /// The other nodes in the leader's `--grpc-peers`.
+    pub(super) named: &'a BTreeSet<NodeId>,
 }
 
 impl Planner<'_> {
@@ -53,6 +57,7 @@ impl Planner<'_> {
             MemberRequest::Remove(id) => self.remove(id),
             MemberRequest::Promote(id) => self.promote(id),
             MemberRequest::TransferLeader(to) => self.transfer(to),
+            MemberRequest::SwitchSite(site) | MemberRequest::CheckSite(site) => self.switch(site),
             _ => Err(Permanent("unsupported membership request".to_owned())),
         }
     }
@@ -64,7 +69,8 @@ impl Planner<'_> {
         let is_new = !roster.members.contains_key(&id);
         let record = roster.members.entry(id).or_default();
         record.addresses = at.or(&record.addresses);
-        record.awaits_promotion = !stays_learner && !self.raft.configuration().is_voter(id);
+        record.awaits_promotion =
+            !stays_learner && !self.raft.configuration().is_voter(id) && !self.stays_standby(id);
         if roster == *self.roster {
             return Ok(Step::Nothing);
         }
@@ -132,7 +138,7 @@ impl Planner<'_> {
             return Ok(Step::Nothing);
         }
         self.check_memory(id)?;
-        if !self.is_live(id) || !self.catch_up.is_caught_up(id, self.raft) {
+        if !self.can_vote(id) {
             return Err(not_ready("promote", id));
         }
         self.check_quorum(&voters, &format!("promote node {id}"))?;
@@ -178,7 +184,7 @@ impl Planner<'_> {
     }
 
     /// Refuses a voter that would lower the memory limit below the size of the data.
-    fn check_memory(&self, id: NodeId) -> Result<(), Obstacle> {
+    pub(super) fn check_memory(&self, id: NodeId) -> Result<(), Obstacle> {
         let report = self.peers.get(id).and_then(Peer::report);
         let maxmemory = report.map_or(0, |report| report.settings.maxmemory);
         let required = self.peers.required_maxmemory(self.raft, self.data_bytes);
@@ -194,7 +200,11 @@ impl Planner<'_> {
     }
 
     /// Refuses a change unless majorities of the current and of the new voters are live.
-    fn check_quorum(&self, new: &BTreeSet<NodeId>, action: &str) -> Result<(), Obstacle> {
+    pub(super) fn check_quorum(
+        &self,
+        new: &BTreeSet<NodeId>,
+        action: &str,
+    ) -> Result<(), Obstacle> {
         let down: BTreeSet<NodeId> = new.iter().copied().filter(|id| !self.is_live(*id)).collect();
         if down.len() * 2 >= new.len() {
             return Err(Temporary(format!(
@@ -215,9 +225,15 @@ impl Planner<'_> {
         Ok(())
     }
 
-    fn has_answered(&self, id: NodeId) -> bool {
+    pub(super) fn has_answered(&self, id: NodeId) -> bool {
         let is_reachable = self.peers.get(id).is_some_and(Peer::is_reachable);
         id == self.raft.id() || is_reachable && self.peers.has_answered_since(id, self.since_ms)
+    }
+
+    /// Returns whether a member is a live voter, or a live learner that has caught up.
+    pub(super) fn can_vote(&self, id: NodeId) -> bool {
+        let is_voter = self.raft.configuration().is_voter(id);
+        self.is_live(id) && (is_voter || self.catch_up.is_caught_up(id, self.raft))
     }
 
     /// Returns whether a member is running, receives the log entry by entry, and is able to vote.
@@ -238,6 +254,6 @@ fn not_ready(action: &str, id: NodeId) -> Obstacle {
     ))
 }
 
-fn names(ids: &BTreeSet<NodeId>) -> String {
+pub(super) fn names(ids: &BTreeSet<NodeId>) -> String {
     ids.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ")
 }

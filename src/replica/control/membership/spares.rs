@@ -34,7 +34,7 @@ impl DeadVoters {
         };
         let is_ready = |id: &NodeId| matches!(planner.promote(*id), Ok(Step::Append(..)));
         let learners = planner.raft.configuration().learners.iter().copied();
-        let spare = learners.filter(is_due).find(is_ready)?;
+        let spare = learners.filter(|id| is_due(id) && !planner.is_standby(*id)).find(is_ready)?;
         // The voters have a live quorum with the spare, and so also without the dead one.
         let is_voter = planner.raft.configuration().voters.contains(&dead);
         is_voter.then_some([Change::Promote(spare), Change::Remove(dead)])

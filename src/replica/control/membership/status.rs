@@ -69,6 +69,8 @@ fn member_status(
     let role = if member.voter { "follower" } else { "learner" };
     member.role = if raft.leader() == Some(id) { "leader" } else { role }.to_owned();
     member.awaits_promotion = record.awaits_promotion && !member.voter;
+    member.site = record.site.or(report.and_then(|it| it.settings.site)).map(|it| it.to_string());
+    member.standby = roster.is_standby(id, raft.configuration());
     member.lag = matched.map(|index| raft.committed().saturating_sub(index));
     member.version = report.map(|report| report.version.clone()).filter(|text| !text.is_empty());
     member.addresses = match report {

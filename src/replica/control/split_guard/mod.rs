@@ -45,7 +45,7 @@ const SUPERSEDED: &str = "a restored or recovered cluster has replaced this one,
 #[derive(Debug, Default)]
 pub(crate) struct SplitGuard {
     /// The other nodes in `--grpc-peers`.
-    named: BTreeSet<NodeId>,
+    pub(super) named: BTreeSet<NodeId>,
     has_join_flag: bool,
     state: Restoration,
     /// The named peers that a restored cluster neither has nor has removed.

@@ -1,0 +1,21 @@
+//! A standby site, with real processes.
+
+mod disaster;
+mod observe;
+mod runbooks;
+mod shards;
+mod switch;
+
+use raftkv_test_support::process::Cluster;
+
+/// Starts the voters A, B and C in the site `east`, and the learners D, E and F in `west`.
+fn two_sites(extra: &[&str]) -> Cluster {
+    let mut cluster = Cluster::stopped(3, extra);
+    cluster.nodes.iter_mut().for_each(|node| node.add_flag("--site=east"));
+    cluster.start_all();
+    cluster.settle();
+    for via in 0..3 {
+        cluster.join(via, &["--site=west", "--learner"]);
+    }
+    cluster
+}

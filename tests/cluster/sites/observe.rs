@@ -1,0 +1,1 @@
+//! The standby's lag, and its visibility to clients.
