@@ -11,6 +11,7 @@ use raftkv_storage::types::NodeId;
 use tokio::sync::watch;
 
 use crate::cluster::{Cluster, Member};
+use crate::sites::Sites;
 
 /// The Raft group that owns a shard, as one of its nodes has described it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +22,7 @@ pub struct Group {
     pub cluster: Cluster,
     /// The members' gRPC addresses.
     pub grpc: BTreeMap<NodeId, String>,
+    pub sites: Sites,
 }
 
 /// The owners by shard number. A shard is missing until this node has learnt of its owner.
@@ -77,12 +79,15 @@ impl Shards {
     }
 
     /// Returns the node to which clients of a shard are redirected: its leader, or else a live
-    /// member, or else its last leader.
+    /// member, or else its last leader. It is never a standby.
     pub(crate) fn contact(&self, index: u16) -> Option<Member> {
         let group = self.group(index)?;
         let Cluster { members, leader, last_leader, .. } = &group.cluster;
         let rank = |it: &&Member| (Some(it.id) != *leader, !it.live, Some(it.id) != *last_leader);
-        members.iter().filter(|member| member.resp_port != 0).min_by_key(rank).cloned()
+        let is_offered = |it: &&Member| {
+            it.resp_port != 0 && (Some(it.id) == *leader || !group.sites.standby.contains(&it.id))
+        };
+        members.iter().filter(is_offered).min_by_key(rank).cloned()
     }
 
     /// Returns the other shard that has a node, if any.

@@ -54,6 +54,7 @@ pub(super) fn start(
     let stored = map.own_report().and_then(|own| own.record);
     let state = Arc::new(State {
         config: flags.clone(),
+        site: config.membership().site,
         shards,
         shared: Arc::clone(shared),
         stored: stored.filter(|record| record.owner == cluster.borrow().cluster),

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use raftkv_frontends::Cluster;
 use raftkv_frontends::shards::Group;
+use raftkv_storage::members::Site;
 use raftkv_storage::types::NodeId;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::{Request, Response, Status};
 
@@ -32,26 +34,163 @@ enum Reached {
     Owner,
 }
 
-/// Follows a shard through one of its nodes at a time. The own group is asked only about the shards
-/// that this node cannot reach.
+/// A shard's nodes are polled in two separate rounds, so that a silent site delays no other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Distance {
+    Near,
+    Far,
+}
+
+impl Distance {
+    /// A standby's site is near to itself, and the voters' sites are near to all others. Without
+    /// sites, every node is near.
+    fn of(id: NodeId, group: Option<&Group>, own: Option<Site>) -> Self {
+        let Some(Group { cluster, sites, .. }) = group else { return Self::Near };
+        let is_near = match cluster.member(id) {
+            // The flags may list the nodes of a lost site.
+            None => own.is_none(),
+            Some(_) if sites.standby.iter().any(|it| sites.of(*it) == own) => sites.of(id) == own,
+            Some(_) => !sites.standby.contains(&id),
+        };
+        if is_near { Self::Near } else { Self::Far }
+    }
+}
+
+/// The results of polling the nodes at one distance.
+#[derive(Clone, Copy, Default)]
+struct Progress {
+    /// Whether the last poll has shown the owner's leader.
+    has_leader: bool,
+    /// The best result of the last complete round.
+    reached: Option<Reached>,
+}
+
+/// Follows a shard through one near node at a time, and through a far one while that shows no
+/// leader. The own group is asked only about the shards that this node cannot reach.
 pub(super) async fn run(state: Arc<State>, index: u16) {
-    let is_own = index == state.config.shard.index();
-    let mut groups = state.shards.groups.subscribe();
-    loop {
-        while is_own && state.leaderless().is_empty() {
-            let _ = groups.changed().await;
+    let (near, far) = (&watch::Sender::new(Progress::default()), &watch::Sender::default());
+    let poller = |distance| Poller { state: &state, index, distance, near, far };
+    let fall_back = async {
+        let mut near = near.subscribe();
+        loop {
+            let _ = near.wait_for(|it| !it.has_leader).await;
+            tokio::select! {
+                biased;
+                _ = near.wait_for(|it| it.has_leader) => {}
+                () = Box::pin(poller(Distance::Far).run()) => {}
+            }
+            far.send_replace(Progress::default());
         }
-        let mut best = Reached::Nobody;
-        for (id, address) in nodes(&state, index) {
-            best = best.max(follow(&state, index, id, &address).await);
+    };
+    tokio::join!(Box::pin(poller(Distance::Near).run()), fall_back);
+}
+
+/// Polls a shard's nodes at one distance.
+#[derive(Clone, Copy)]
+struct Poller<'a> {
+    state: &'a State,
+    index: u16,
+    distance: Distance,
+    near: &'a watch::Sender<Progress>,
+    far: &'a watch::Sender<Progress>,
+}
+
+impl Poller<'_> {
+    async fn run(self) {
+        let Self { state, index, .. } = self;
+        let is_own = index == state.config.shard.index();
+        let mut groups = state.shards.groups.subscribe();
+        loop {
+            while is_own && state.leaderless().is_empty() {
+                let _ = groups.changed().await;
+            }
+            let mut best = Reached::Nobody;
+            for (id, address) in nodes(state, index).iter().filter(|it| self.covers(it.0)) {
+                best = best.max(self.follow(*id, address).await);
+            }
+            self.progress().send_modify(|it| {
+                it.has_leader &= best == Reached::Owner;
+                it.reached = Some(best);
+            });
+            if !is_own && self.distance == Distance::Near {
+                self.note_outage(best);
+            }
+            sleep(RETRY_INTERVAL).await;
         }
-        if !is_own && best < Reached::Owner {
-            state.set_down(index);
+    }
+
+    fn progress(&self) -> &watch::Sender<Progress> {
+        if self.distance == Distance::Near { self.near } else { self.far }
+    }
+
+    fn covers(&self, id: NodeId) -> bool {
+        let group = self.state.shards.group(self.index);
+        Distance::of(id, group.as_deref(), self.state.site) == self.distance
+    }
+
+    /// Records it if a round of the near nodes has failed, and the far ones do no better.
+    fn note_outage(&self, near: Reached) {
+        let (Self { state, index, .. }, far) = (*self, *self.far.borrow());
+        if near == Reached::Owner || far.has_leader || far.reached == Some(Reached::Owner) {
+            return;
         }
-        if !is_own && best == Reached::Nobody && !has_named_successor(&state, index) {
+        state.set_down(index);
+        let is_silent = near == Reached::Nobody && far.reached == Some(Reached::Nobody);
+        if is_silent && !has_named_successor(state, index) {
             state.answers.send_modify(|answers| drop(answers.insert(index, None)));
         }
-        sleep(RETRY_INTERVAL).await;
+    }
+
+    /// Polls one node until it fails, or has no news and does not follow the leader in the map. A
+    /// follower is preferred: it has time to spare, and reports a hung leader's successor at once.
+    async fn follow(&self, id: NodeId, address: &str) -> Reached {
+        let Self { state, index, .. } = *self;
+        let Some(at) = endpoint(address) else { return Reached::Nobody };
+        let mut client = ShardMapClient::new(state.shared.connector(id, at, TIMEOUT).new_channel());
+        let mut records = state.shared.shard_record.subscribe();
+        let is_own = index == state.config.shard.index();
+        let leader = |group: Arc<Group>| Some((group.record, group.cluster.leader?));
+        let (mut seen, mut reached, mut led) = (None, Reached::Nobody, None);
+        while self.covers(id) && !state.shared.host.network.is_cut(id) {
+            let wanted = state.leaderless().into_iter().map(u32::from).collect();
+            let poll = Poll { caller: Some(state.report().encode()), seen, wanted };
+            let map = tokio::select! {
+                        result = timeout(TIMEOUT, client.poll_map(poll)) => match result {
+                            Ok(Ok(response)) => response.into_inner(),
+                            failure => {
+                                tracing::debug!(shard = index, peer = %id, ?failure, "a poll has failed");
+            self.progress().send_modify(|it| it.has_leader = false);
+                                break;
+                            }
+                        },
+                        // Reports count only once this node knows its deployment.
+                        _ = records.changed() => {
+                            seen = None;
+                            continue;
+                        }
+                    };
+            match map.own_report() {
+                Some(report) if seen.replace(map.checksum()) != seen => {
+                    let Cluster { node, leader, members, .. } = &report.cluster;
+                    // A node that has lost its leader must not hide the one that a far node sees.
+                    if leader.is_some()
+                        || self.distance == Distance::Far
+                        || !self.far.borrow().has_leader
+                    {
+                        reached = receive(state, index, &report, &map);
+                    }
+                    let has_leader = !is_own && leader.is_some() && reached == Reached::Owner;
+                    self.progress().send_modify(|it| it.has_leader = has_leader);
+                    let has_follower =
+                        members.iter().any(|it| it.live && it.id != *node && self.covers(it.id));
+                    let stays = !(is_own || *leader == Some(*node) && has_follower);
+                    led = report.record.zip(*leader).filter(|_| stays && reached == Reached::Owner);
+                }
+                None if led.is_some() && led == state.shards.group(index).and_then(leader) => {}
+                _ => break,
+            }
+        }
+        reached
     }
 }
 
@@ -64,7 +203,8 @@ fn has_named_successor(state: &State, index: u16) -> bool {
 }
 
 /// Returns a shard's addresses: those in the flags, then its other members. The first one depends
-/// on this node's id, which spreads the polls.
+/// on this node's id, which spreads the polls. With sites, the own one comes first, and nodes that
+/// are not members come last.
 fn nodes(state: &State, index: u16) -> Vec<(NodeId, String)> {
     let own = state.cluster.borrow().node;
     let listed = &state.config.peers[usize::from(index)];
@@ -73,48 +213,12 @@ fn nodes(state: &State, index: u16) -> Vec<(NodeId, String)> {
     let members = state.shards.group(index).map(|group| group.grpc.clone()).unwrap_or_default();
     nodes.extend(members.into_iter().filter(|(id, address)| listed.get(id) != Some(address)));
     nodes.retain(|(id, _)| *id != own);
-    nodes
-}
-
-/// Polls one node until it fails, or has no news and does not follow the leader in the map.
-/// A follower is preferred: it has time to spare, and reports a hung leader's successor at once.
-async fn follow(state: &State, index: u16, id: NodeId, address: &str) -> Reached {
-    let Some(at) = endpoint(address) else { return Reached::Nobody };
-    let mut client = ShardMapClient::new(state.shared.connector(id, at, TIMEOUT).new_channel());
-    let mut records = state.shared.shard_record.subscribe();
-    let is_own = index == state.config.shard.index();
-    let leader = |group: Arc<Group>| Some((group.record, group.cluster.leader?));
-    let (mut seen, mut reached, mut led) = (None, Reached::Nobody, None);
-    while !state.shared.host.network.is_cut(id) {
-        let wanted = state.leaderless().into_iter().map(u32::from).collect();
-        let poll = Poll { caller: Some(state.report().encode()), seen, wanted };
-        let map = tokio::select! {
-            result = timeout(TIMEOUT, client.poll_map(poll)) => match result {
-                Ok(Ok(response)) => response.into_inner(),
-                failure => {
-                    tracing::debug!(shard = index, peer = %id, ?failure, "a poll has failed");
-                    break;
-                }
-            },
-            // Reports count only once this node knows its deployment.
-            _ = records.changed() => {
-                seen = None;
-                continue;
-            }
-        };
-        match map.own_report() {
-            Some(report) if seen.replace(map.checksum()) != seen => {
-                reached = receive(state, index, &report, &map);
-                let Cluster { node, leader, members, .. } = &report.cluster;
-                let has_follower = members.iter().any(|it| it.live && it.id != *node);
-                let stays = !(is_own || *leader == Some(*node) && has_follower);
-                led = report.record.zip(*leader).filter(|_| stays && reached == Reached::Owner);
-            }
-            None if led.is_some() && led == state.shards.group(index).and_then(leader) => {}
-            _ => break,
-        }
+    if let Some(group) = state.shards.group(index).filter(|_| state.site.is_some()) {
+        nodes.sort_by_key(|it| {
+            (group.sites.of(it.0) != state.site, group.cluster.member(it.0).is_none())
+        });
     }
-    reached
+    nodes
 }
 
 fn receive(state: &State, index: u16, report: &Report, map: &Map) -> Reached {
@@ -164,6 +268,7 @@ impl ShardMap for Service {
         }
         poll.wanted.truncate(state.config.peers.len());
         let (mut cluster, mut groups) = (state.cluster.clone(), state.shards.groups.subscribe());
+        let mut sites = state.shared.sites.subscribe();
         let began = Instant::now();
         loop {
             let has_leader = cluster.borrow_and_update().leader.is_some();
@@ -174,6 +279,7 @@ impl ShardMap for Service {
             tokio::select! {
                 Ok(()) = cluster.changed() => {}
                 Ok(()) = groups.changed() => {}
+                Ok(()) = sites.changed() => {}
                 () = sleep_until(began + if has_leader { HOLD } else { RETRY_INTERVAL }) => {
                     return Ok(Response::new(Map::default()));
                 }

@@ -5,11 +5,12 @@ use std::path::Path;
 
 use prost::Message;
 use raftkv_frontends::shards::Group;
+use raftkv_frontends::sites::Sites;
 use raftkv_frontends::{Cluster, Member, Role};
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::Marker;
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
-use raftkv_storage::members::MEMBERS_MAX;
+use raftkv_storage::members::{MEMBERS_MAX, Site};
 use raftkv_storage::types::{ClusterId, NodeId};
 
 use crate::node::peers::advertise::{from_member, to_member};
@@ -27,20 +28,21 @@ pub(super) struct Report {
     pub(super) record: Option<ShardRecord>,
     pub(super) cluster: Cluster,
     pub(super) grpc: BTreeMap<NodeId, String>,
+    pub(super) sites: Sites,
 }
 
 impl Report {
     pub(super) fn of(group: &Group) -> Self {
-        let Group { record, cluster, grpc } = group.clone();
-        Self { shard: record.shard, record: Some(record), cluster, grpc }
+        let Group { record, cluster, grpc, sites } = group.clone();
+        Self { shard: record.shard, record: Some(record), cluster, grpc, sites }
     }
 
     /// Returns `None` unless the group has claimed its shard.
     pub(super) fn into_group(self) -> Option<Group> {
-        let Self { shard, record, cluster, grpc } = self;
+        let Self { shard, record, cluster, grpc, sites } = self;
         let record = record?;
         let is_owner = record.shard == shard && record.owner? == cluster.cluster?;
-        is_owner.then_some(Group { record, cluster, grpc })
+        is_owner.then_some(Group { record, cluster, grpc, sites })
     }
 
     pub(super) fn party(&self) -> Party {
@@ -49,12 +51,13 @@ impl Report {
     }
 
     pub(super) fn encode(&self) -> proto::Report {
-        let Self { shard, record, cluster, grpc } = self;
+        let Self { shard, record, cluster, grpc, sites } = self;
         let name = |id: Option<NodeId>| id.map(|id| id.to_string()).unwrap_or_default();
         let member = |member: &Member| {
             let at = from_member(member, grpc.get(&member.id).cloned().unwrap_or_default());
             let (id, live) = (member.id.to_string(), member.live);
-            proto::Member { id, grpc: at.grpc, http: at.http, resp: at.resp, live }
+            let (site, standby) = (name(sites.of(member.id)), sites.standby.contains(&member.id));
+            proto::Member { id, grpc: at.grpc, http: at.http, resp: at.resp, live, site, standby }
         };
         proto::Report {
             node: cluster.node.to_string(),
@@ -71,11 +74,14 @@ impl Report {
 
     pub(super) fn decode(wire: &proto::Report) -> Option<Self> {
         let (mut members, mut grpc) = (BTreeMap::new(), BTreeMap::new());
+        let mut sites = Sites::default();
         for member in wire.members.iter().take(MEMBERS_MAX) {
             let id = member.id.parse().ok()?;
             let addresses = checked_addresses(&member.grpc, &member.http, &member.resp);
             members.insert(id, Member { live: member.live, ..to_member(id, &addresses) });
             grpc.extend((!addresses.grpc.is_empty()).then_some((id, addresses.grpc)));
+            sites.labels.extend(member.site.parse().ok().map(|site: Site| (id, site)));
+            sites.standby.extend(member.standby.then_some(id));
         }
         let cluster = Cluster {
             node: wire.node.parse().ok()?,
@@ -88,7 +94,7 @@ impl Report {
             members: members.into_values().collect(),
         };
         let shard = Shard::new(wire.shard.try_into().ok()?, wire.shards.try_into().ok()?)?;
-        Some(Self { shard, record: ShardRecord::decode(&wire.record), cluster, grpc })
+        Some(Self { shard, record: ShardRecord::decode(&wire.record), cluster, grpc, sites })
     }
 }
 

@@ -8,6 +8,7 @@ use raftkv_frontends::Cluster;
 use raftkv_frontends::shards::{Group, Shards};
 use raftkv_ops::config::ShardConfig;
 use raftkv_storage::keyspace::slots::ShardRecord;
+use raftkv_storage::members::Site;
 use tokio::sync::watch;
 
 use super::report::Report;
@@ -28,6 +29,7 @@ pub(super) enum Source {
 #[derive(Debug)]
 pub(super) struct State {
     pub(super) config: ShardConfig,
+    pub(super) site: Option<Site>,
     pub(super) shards: Arc<Shards>,
     pub(super) shared: Arc<Shared>,
     pub(super) cluster: watch::Receiver<Arc<Cluster>>,
@@ -48,7 +50,8 @@ impl State {
         let contacts = self.shared.contacts.borrow();
         let peers = contacts.routes.iter().map(|(id, route)| (*id, route.current.clone()));
         let own = contacts.caller.iter().map(|own| (own.id, own.addresses.grpc.clone()));
-        Report { shard: self.config.shard, record, cluster, grpc: peers.chain(own).collect() }
+        let (grpc, sites) = (peers.chain(own).collect(), self.shared.sites.borrow().clone());
+        Report { shard: self.config.shard, record, cluster, grpc, sites }
     }
 
     /// Returns the other shards for which the map has no leader.
@@ -71,6 +74,7 @@ impl State {
                 return false;
             }
             if let Some(known) = known.filter(|known| known.record == record) {
+                complete_sites(&mut group, known);
                 complete(&mut group.cluster, &known.cluster);
             }
             self.shared.tls.iter().for_each(|tls| tls.members.add(group.grpc.keys().copied()));
@@ -121,6 +125,28 @@ fn complete(new: &mut Cluster, known: &Cluster) {
     for member in new.members.iter_mut().filter(|member| member.resp_port == 0) {
         if let Some(known) = known.member(member.id) {
             *member = raftkv_frontends::Member { live: member.live, ..known.clone() };
+        }
+    }
+}
+
+/// Keeps the sites and their members. A standby that restarts during a disaster applies no log, and
+/// so cannot report them, but the promotion needs them.
+fn complete_sites(new: &mut Group, known: &Group) {
+    for member in &known.cluster.members {
+        let id = member.id;
+        let Some(site) = known.sites.of(id) else { continue };
+        if let Err(at) = new.cluster.members.binary_search_by_key(&id, |it| it.id) {
+            if new.cluster.leader.is_some() {
+                continue;
+            }
+            new.cluster.members.insert(at, member.clone());
+        }
+        if let Some(address) = known.grpc.get(&id) {
+            new.grpc.entry(id).or_insert_with(|| address.clone());
+        }
+        if new.sites.of(id).is_none() {
+            new.sites.labels.insert(id, site);
+            new.sites.standby.extend(known.sites.standby.get(&id));
         }
     }
 }

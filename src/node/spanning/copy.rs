@@ -89,7 +89,7 @@ impl Copier {
         let (began, attempt) = (Instant::now(), poll.failures);
         poll.failures += 1;
         let mut connection = match poll.connection.take() {
-            Some(open) if links.members(0).contains(&open.0) => open,
+            Some(open) if links.active_members(0).contains(&open.0) => open,
             _ => links.connect(0, attempt).await?,
         };
         Box::pin(copy(links, &mut connection)).await?;

@@ -126,13 +126,20 @@ impl Links {
         members
     }
 
-    /// Connects to a shard: to its leader in attempt zero, and then to each member in turn.
+    /// As [`Links::members`], without a standby, which no request may wait for.
+    pub(super) fn active_members(&self, shard: u16) -> Vec<Recipient> {
+        let (mut members, known) = (self.members(shard), self.shards.group(shard));
+        members.retain(|it| known.iter().all(|known| !known.sites.standby.contains(&it.node)));
+        members
+    }
+
+    /// Connects to a shard: to its leader in attempt zero, and then to each active member in turn.
     pub(super) async fn connect(
         &self,
         shard: u16,
         attempt: usize,
     ) -> Result<(Recipient, Client), Status> {
-        let mut members = self.members(shard);
+        let mut members = self.active_members(shard);
         let position = attempt.checked_rem(members.len());
         let to = members.swap_remove(position.ok_or_else(|| refused("its group is not known"))?);
         let at = endpoint(&to.address).ok_or_else(|| refused("its address is malformed"))?;

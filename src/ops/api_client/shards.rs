@@ -77,7 +77,10 @@ impl Deployment {
         let via = Endpoint { shard: Some(shard), ..self.via.clone() };
         let group = self.group(shard);
         let mut members = Vec::from_iter(&group.members);
-        members.sort_by_key(|it| (group.leader.as_ref() != Some(&it.id), !it.live));
+        // The site of the given node is known to be reachable.
+        members.sort_by_key(|it| {
+            (group.leader.as_ref() != Some(&it.id), it.site != self.map.site, !it.live)
+        });
         let nodes = Vec::from_iter(members.iter().filter_map(|it| via.redirect(&it.http)));
         if shard == self.own && nodes.iter().any(|node| node.uri == via.uri) {
             return Ok(via);

@@ -16,6 +16,7 @@ use crate::cluster::{Cluster, Member};
 use crate::http::app::App;
 use crate::http::error::Failure;
 use crate::http::params;
+use crate::sites::Sites;
 
 /// The shards of a deployment. An unsharded cluster has one.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
@@ -27,6 +28,9 @@ pub struct ShardMap {
     pub shard: u16,
     /// The ID that the shards share. Null without shards, and until they have been founded.
     pub deployment: Option<String>,
+    /// The site of the node that answers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
     /// All shards, in order.
     pub shards: Vec<ShardGroup>,
 }
@@ -59,16 +63,25 @@ pub struct ShardMember {
     pub resp: String,
     /// Whether it has responded recently.
     pub live: bool,
+    /// Its `--site`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
+    /// Whether its site has no voter of this shard.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub standby: bool,
 }
 
 impl ShardGroup {
     /// `host` replaces wildcard addresses.
-    fn new(shard: Option<Shard>, cluster: Option<&Cluster>, host: &str) -> Self {
+    fn new(shard: Option<Shard>, view: Option<(&Cluster, &Sites)>, host: &str) -> Self {
+        let (cluster, sites) = view.unzip();
         let describe = |mut member: Member| {
             member.replace_wildcard(host);
             let resp = if member.resp_port == 0 { String::new() } else { resp_address(&member) };
             let id = member.id.to_string();
-            ShardMember { id, http: member.http_url, resp, live: member.live }
+            let site = sites.and_then(|it| it.of(member.id)).map(|site| site.to_string());
+            let standby = sites.is_some_and(|it| it.standby.contains(&member.id));
+            ShardMember { id, http: member.http_url, resp, live: member.live, site, standby }
         };
         Self {
             shard: shard.map_or(0, Shard::index),
@@ -98,21 +111,30 @@ pub(super) fn shard_map(app: &App, headers: &HeaderMap) -> ShardMap {
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()?.parse().ok());
     let host = host.as_ref().map_or("localhost", Authority::host);
     let local: &Cluster = &app.backend.cluster();
+    let sites = &app.backend.services.sites.borrow().clone();
+    let own_site = |sites: &Sites| sites.of(local.node).map(|site| site.to_string());
     let Some(map) = &app.backend.services.shards else {
-        let shards = vec![ShardGroup::new(None, Some(local), host)];
-        return ShardMap { count: 1, shard: 0, deployment: None, shards };
+        let shards = vec![ShardGroup::new(None, Some((local, sites)), host)];
+        return ShardMap { count: 1, shard: 0, deployment: None, site: own_site(sites), shards };
     };
     let (own, groups) = (map.own, map.groups.borrow().clone());
     let describe = |shard: Shard| {
-        let polled = groups.get(&shard.index()).map(|group| &group.cluster);
+        let polled = groups.get(&shard.index()).map(|group| (&group.cluster, &group.sites));
         // A group that has been replaced lists the shard's new owner instead of itself.
-        let is_local = shard == own && polled.is_none_or(|it| it.cluster == local.cluster);
-        ShardGroup::new(Some(shard), if is_local { Some(local) } else { polled }, host)
+        let is_local = shard == own && polled.is_none_or(|it| it.0.cluster == local.cluster);
+        // A standby that has restarted without a leader has its members only in the map.
+        let is_stored = local.leader.is_none() && polled.is_some_and(|it| !it.1.standby.is_empty());
+        ShardGroup::new(
+            Some(shard),
+            if is_local && !is_stored { Some((local, sites)) } else { polled },
+            host,
+        )
     };
     let known = groups.get(&own.index()).or(groups.values().next());
     let deployment = known.map(|group| group.record.deployment.to_string());
     let shards = own.all().map(describe).collect();
-    ShardMap { count: own.count(), shard: own.index(), deployment, shards }
+    let site = own_site(sites).or_else(|| own_site(&known?.sites));
+    ShardMap { count: own.count(), shard: own.index(), deployment, site, shards }
 }
 
 /// Returns a hash tag that puts a key into a shard, for the keys of the playground.
