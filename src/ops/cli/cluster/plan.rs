@@ -3,8 +3,10 @@
 //! Invariant: no step leaves the cluster tolerating fewer failures than both its healthy voters did
 //! before, and the list would. So nodes are added first, and voters leave only once the new nodes
 //! vote. A list that only adds nodes waits for nothing, because they may not exist yet.
+//!
+//! A list whose members are in one site changes only that site, whether it votes or is a standby.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raftkv_storage::members::MemberStatus;
 
@@ -13,6 +15,8 @@ pub(super) enum Step {
     Done,
     /// Add this node as a learner, or correct its address.
     Add(String),
+    /// The same, for a node that stays a learner.
+    AddStandby(String),
     Remove(String),
     /// Plan again later, for this reason.
     Wait(String),
@@ -22,6 +26,51 @@ pub(super) enum Step {
 
 /// `wanted` has each node's gRPC address. `answering` is the node that takes the requests.
 pub(super) fn next_step(
+    members: &[MemberStatus],
+    wanted: &BTreeMap<String, String>,
+    answering: &str,
+) -> Step {
+    let is_wanted = |it: &MemberStatus| wanted.contains_key(&it.id);
+    let listed = members.iter().filter(|it| is_wanted(it));
+    let mut sites = BTreeSet::from_iter(listed.filter_map(|it| it.site.as_ref())).into_iter();
+    let (Some(site), None) = (sites.next(), sites.next()) else {
+        return voters_step(members, wanted, answering);
+    };
+    let is_own = |it: &MemberStatus| is_wanted(it) || it.site.as_ref() == Some(site);
+    let (mut scope, others): (Vec<_>, Vec<_>) = members.iter().cloned().partition(is_own);
+    if !scope.iter().any(|it| it.voter) {
+        return standby_step(&scope, wanted, answering);
+    }
+    if others.iter().all(|it| it.site.is_none()) {
+        return voters_step(members, wanted, answering);
+    }
+    // Other sites' voters stay, and count for the quorum. A learner that has not reported its site
+    // may be another site's too.
+    let mut wanted = wanted.clone();
+    for voter in others.into_iter().filter(|it| it.voter) {
+        if voter.site.is_some() {
+            wanted.insert(voter.id.clone(), voter.addresses.grpc.clone());
+        }
+        scope.push(voter);
+    }
+    voters_step(&scope, &wanted, answering)
+}
+
+/// A standby is in no quorum, so no step waits. Removals come first, as they free addresses.
+fn standby_step(site: &[MemberStatus], wanted: &BTreeMap<String, String>, answering: &str) -> Step {
+    let surplus = site.iter().filter(|it| !wanted.contains_key(&it.id));
+    if let Some(member) = surplus.min_by_key(|it| it.id == answering) {
+        return Step::Remove(member.id.clone());
+    }
+    let is_settled = |id: &str, address: &str| {
+        let has_started = |it: &MemberStatus| it.site.is_some() || !is_unreachable(it);
+        site.iter().any(|it| it.id == id && (has_started(it) || it.addresses.grpc == address))
+    };
+    let missing = wanted.iter().find(|(id, at)| !is_settled(id, at));
+    missing.map_or(Step::Done, |(id, _)| Step::AddStandby(id.clone()))
+}
+
+fn voters_step(
     members: &[MemberStatus],
     wanted: &BTreeMap<String, String>,
     answering: &str,
@@ -177,6 +226,34 @@ mod tests {
         for number in 0..count.pow(5) {
             let states = [0, 1, 2, 3, 4].map(|at| STATES[number / count.pow(at) % count]);
             (1..=5).for_each(|listed| check(states, listed));
+        }
+    }
+
+    #[test]
+    fn list_of_one_site_changes_only_that_site() {
+        let remove = |id: &str| Step::Remove(id.into());
+        for (states, sites, list, expected) in [
+            ("VVRR", "eeww", "AB", Step::Done),
+            ("VVRR", "eeww", "CD", Step::Done),
+            ("VVRR", "--ww", "CD", Step::Done),
+            ("VVVV", "eeww", "CD", Step::Done),
+            ("VVRLl", "eeww-", "AB", Step::Done),
+            ("VVRRl", "eeww-", "CD", Step::Done),
+            ("VVRRr", "eeww-", "CDE", Step::Done),
+            ("VVRR", "eeww", "ABE", Step::Add("E".into())),
+            ("VVRR", "eeww", "CDE", Step::AddStandby("E".into())),
+            ("VVRR", "eeww", "A", remove("B")),
+            ("VVRR", "eeww", "C", remove("D")),
+            ("VVVV", "eeww", "C", remove("D")),
+            ("VVl", "ee-", "AB", remove("C")),
+            ("VVV", "ewn", "AB", remove("C")),
+        ] {
+            let mut members = members(states.as_bytes());
+            for (member, site) in members.iter_mut().zip(sites.chars()) {
+                member.site = (site != '-').then(|| site.into());
+            }
+            let wanted = list.chars().map(|id| (id.into(), id.into())).collect();
+            assert_eq!(next_step(&members, &wanted, "A"), expected, "{states} {sites} {list}");
         }
     }
 

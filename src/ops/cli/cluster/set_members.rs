@@ -37,10 +37,11 @@ impl Wanted {
         Ok(Self(nodes.iter().map(|(id, at)| (id.to_string(), address(at))).collect()))
     }
 
-    /// Returns the addresses of a voter that stays, if possible a healthy one.
+    /// Returns the addresses of a member that stays, if possible a healthy voter.
     fn kept(&self, status: &ClusterStatus) -> Addresses {
-        let kept = status.members.iter().filter(|it| it.voter && self.0.contains_key(&it.id));
-        kept.min_by_key(|it| !is_healthy(it)).map(|it| it.addresses.clone()).unwrap_or_default()
+        let kept = status.members.iter().filter(|it| self.0.contains_key(&it.id));
+        let best = kept.min_by_key(|it| (!it.voter, !is_healthy(it)));
+        best.map(|it| it.addresses.clone()).unwrap_or_default()
     }
 }
 
@@ -77,11 +78,13 @@ struct Changes {
     removed: BTreeSet<String>,
     added: BTreeSet<String>,
     is_removing: bool,
+    adds_standby: bool,
 }
 
 impl Changes {
     fn new(endpoint: Endpoint) -> Self {
-        Self { endpoint, removed: BTreeSet::new(), added: BTreeSet::new(), is_removing: false }
+        let (removed, added) = (BTreeSet::new(), BTreeSet::new());
+        Self { endpoint, removed, added, is_removing: false, adds_standby: false }
     }
 
     /// Follows the plan until it ends, or has to wait.
@@ -110,7 +113,10 @@ impl Changes {
                     let reason = "another membership change is in progress";
                     return Err(self.stop("change_in_progress", reason));
                 }
-                Step::Add(id) => self.add(id, &wanted.0[id], &wanted.kept(&status)).await?,
+                Step::Add(id) | Step::AddStandby(id) => {
+                    self.adds_standby = matches!(step, Step::AddStandby(_));
+                    self.add(id, &wanted.0[id], &wanted.kept(&status)).await?;
+                }
                 Step::Remove(id) => {
                     if id == own
                         && let Some(other) = self.endpoint.redirect(&wanted.kept(&status).http)
@@ -126,7 +132,8 @@ impl Changes {
 
     async fn add(&mut self, id: &str, address: &str, like: &Addresses) -> anyhow::Result<()> {
         let Addresses { grpc, http, resp } = guess_addresses(address, like);
-        let body = json!({"id": id, "grpc": grpc, "http": http, "resp": resp});
+        let learner = self.adds_standby;
+        let body = json!({"id": id, "grpc": grpc, "http": http, "resp": resp, "learner": learner});
         self.added.insert(id.to_owned());
         let addition = remote::change(&self.endpoint, "/cluster/join", &body, "changed").await;
         addition.map(drop).with_context(|| format!("cannot add node {id}"))
@@ -151,8 +158,8 @@ impl Changes {
 
     /// Returns `None` if nothing was changed.
     fn describe(&self) -> Option<String> {
-        let parts =
-            [("removed", &self.removed, ""), ("added", &self.added, ", to vote once caught up")];
+        let role = if self.adds_standby { " to the standby" } else { ", to vote once caught up" };
+        let parts = [("removed", &self.removed, ""), ("added", &self.added, role)];
         let parts = parts.iter().filter(|(_, ids, _)| !ids.is_empty()).map(|(verb, ids, end)| {
             format!("{verb} {}{end}", Vec::from_iter(ids.iter().map(String::as_str)).join(", "))
         });
