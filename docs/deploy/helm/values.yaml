@@ -12,6 +12,28 @@ shards: 1
 # from the release's name. It cannot be changed later, because node IDs contain it.
 fullnameOverride: ""
 
+# One release for each site, with the same password, CA and `shards`; see docs/kubernetes.md. No value
+# changes when the sites exchange their roles.
+site:
+  # Such as `east`. It can be added to a running release.
+  name: ""
+  # Installs this release as a standby of the site in `join`. Its objects and node IDs are named
+  # NAME-SITE, so neither this nor `name` can be changed later.
+  standby: false
+  # Both sites reach each pod at POD.DOMAIN, on ports 7001, 8001 and 9001, even while it is not ready.
+  # Here and in `join`, {shard} stands for the shard's number.
+  domain: ""
+  # Pods of the other site, such as ["https://raftkv-0.east.example.com:8001"], or with shards
+  # ["https://raftkv-s{shard}-0.east.example.com:8001"]. With this, empty pods never found or restore
+  # a cluster.
+  join: []
+  # A Service for each pod, if the sites cannot reach each other's pods directly.
+  podServices:
+    enabled: false
+    type: LoadBalancer
+    # {host} stands for POD.DOMAIN, and {pod} for the pod's name.
+    annotations: {}
+
 image:
   # Build it from docs/deploy/Dockerfile.
   repository: raftkv
@@ -33,6 +55,8 @@ tls:
   days: 3650
   # Raise this to replace the generated certificates and restart the pods. The CA stays.
   generation: 1
+  # A Secret with the ca.pem and ca.key that sign them, such as a copy of another site's NAME-ca.
+  caSecret: ""
   # A Secret with ca.pem, and with POD.pem and POD.key for each pod, as `raftkv certs` writes them.
   # Restart the pods after you change it.
   existingSecret: ""

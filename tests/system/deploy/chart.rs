@@ -11,6 +11,9 @@ use serde_json::{Value, json};
 
 use super::documents::{checkout, installed, items, output, parse_yaml, text, try_output, yaml};
 
+const STANDBY: &str = "--set site.name=west,site.standby=true,site.domain=west.test \
+    --set site.join[0]=https://raftkv-0.east.test:8001,auth.existingSecret=a,tls.existingSecret=b";
+
 pub(super) fn check() {
     output(Command::new(checkout(".ci/generate-manifests")).arg("--check"));
     helm("lint --strict").unwrap();
@@ -26,6 +29,9 @@ pub(super) fn check() {
     prometheus_rule_has_the_alert_rules();
     each_shard_has_its_own_objects();
     hook_refuses_another_number_of_shards();
+    only_a_standby_has_its_site_in_its_ids();
+    bad_site_values_are_named();
+    each_standby_shard_joins_its_own_nodes_and_is_reachable();
 }
 
 fn helm(words: &str) -> Result<String, String> {
@@ -175,4 +181,56 @@ fn hook_refuses_another_number_of_shards() {
         shell.env("LIVE_SHARDS", shards).env("UNSHARDED_MEMBERS", members).args(["-c", check]);
         assert_eq!(try_output(&mut shell).is_ok(), passes, "{shards} {members}");
     }
+}
+
+fn only_a_standby_has_its_site_in_its_ids() {
+    let name = |words: &str| render("StatefulSet", words)["metadata"]["name"].clone();
+    assert_eq!(name("raftkv --set site=null"), "raftkv");
+    assert_eq!(name("raftkv --set site.name=east,site.domain=east.test"), "raftkv");
+    assert_eq!(name(&format!("raftkv {STANDBY}")), "raftkv-west");
+    let long = format!("raftkv {STANDBY},fullnameOverride={}", "x".repeat(30));
+    let [west, north] = ["west", "north"].map(|site| name(&format!("{long},site.name={site}")));
+    assert!(west != north && format!("{}-8", text(&west)).parse::<NodeId>().is_ok(), "{west}");
+}
+
+fn bad_site_values_are_named() {
+    for (values, error) in [
+        ("site.name=", "need site.name"),
+        ("site.name=a/b", "/site/name"),
+        ("site.domain=", "raftkv-west-peers.default.svc"),
+        ("site.domain=west.test:9001", "/site/domain"),
+        ("site.domain=s{shard}.test", "shards is 1"),
+        ("site.join=null", "needs site.join"),
+        ("site.join[0]=http://east.test:8001", "is not https://"),
+        ("site.join[0]=https://east.test:9001", "HTTP port"),
+        ("site.standby=false", "site.standby=true"),
+        ("shards=2", "lacks {shard}"),
+        ("archive.url=s3://a/b,archive.restore=true", "choose one"),
+        ("auth.existingSecret=", "other site's password"),
+        ("tls.existingSecret=", "other site's CA"),
+        ("tls.existingSecret=,tls.certManager.enabled=true", "issuerRef"),
+        ("tls.existingSecret=,tls.caSecret=ca", "found no Secret ca"),
+        ("tls.caSecret=ca", "choose one"),
+    ] {
+        let failure = helm(&format!("template raftkv {STANDBY} --set {values}")).unwrap_err();
+        assert_says(failure.split_once('\n').unwrap().1, error);
+    }
+}
+
+fn each_standby_shard_joins_its_own_nodes_and_is_reachable() {
+    let values = "shards=2,replicas=1,site.domain=w{shard}.test,site.join[0]=https://e{shard}:8001,\
+        tls.existingSecret=,tls.certManager.enabled=true,tls.certManager.issuerRef.name=ca,\
+        site.podServices.enabled=true --set-literal site.podServices.annotations.dns={host}";
+    let objects = parse_yaml(&helm(&format!("template raftkv {STANDBY} --set {values}")).unwrap());
+    let find = |kind: &str, name: &str| {
+        objects.iter().find(|it| it["kind"] == kind && it["metadata"]["name"] == name).expect(kind)
+    };
+    let (pod, host) = ("raftkv-west-s1-0", "raftkv-west-s1-0.w1.test");
+    let lists = &find("ConfigMap", "raftkv-west-s1-members")["data"];
+    assert_eq!(lists["members"], format!("{pod}={host}:9001"));
+    assert_eq!(lists["join"], format!("https://{host}:8001,https://e1:8001"));
+    assert!(items(&find("Certificate", pod)["spec"]["dnsNames"]).contains(&json!(host)));
+    let service = find("Service", pod);
+    assert_eq!(service["metadata"]["annotations"]["dns"], host);
+    assert_eq!(service["spec"]["publishNotReadyAddresses"], true);
 }

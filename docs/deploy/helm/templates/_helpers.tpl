@@ -3,13 +3,24 @@ The name of the StatefulSet and of the client Service. A pod's name is its node 
 32 characters. A name that is too long, or invalid for a Service, is altered and gets a hash.
 */}}
 {{- define "raftkv.name" -}}
+{{- $name := include "raftkv.baseName" . }}
+{{- if (.Values.site).standby }}
+{{- $name = print $name "-" .Values.site.name }}
+{{- end }}
+{{- include "raftkv.validName" $name }}
+{{- end }}
+
+{{/* The name without a standby's site. */}}
+{{- define "raftkv.baseName" -}}
 {{- $name := ternary .Release.Name (print .Release.Name "-raftkv") (contains "raftkv" .Release.Name) }}
-{{- if .Values.fullnameOverride }}
-{{- .Values.fullnameOverride }}
-{{- else if regexMatch "^[a-z][-a-z0-9]{0,29}$" $name }}
-{{- $name }}
+{{- default $name .Values.fullnameOverride | include "raftkv.validName" }}
+{{- end }}
+
+{{- define "raftkv.validName" -}}
+{{- if regexMatch "^[a-z][-a-z0-9]{0,29}$" . }}
+{{- . }}
 {{- else }}
-{{- regexReplaceAll "^[^a-z]+" $name "" | replace "." "-" | trunc 21 | trimAll "-" }}-{{ sha256sum $name | trunc 8 }}
+{{- regexReplaceAll "^[^a-z]+" . "" | replace "." "-" | trunc 21 | trimAll "-" }}-{{ sha256sum . | trunc 8 }}
 {{- end }}
 {{- end }}
 
@@ -51,11 +62,24 @@ neither restarts a pod nor races with the update of a Secret.
 {{- if or .shard (not .Values.tls.existingSecret) }}.{{ .Release.Namespace }}.svc{{ end }}
 {{- end }}
 
+{{/* The domain of the addresses that the pods advertise. */}}
+{{- define "raftkv.advertisedDomain" -}}
+{{ (.Values.site).domain | default (include "raftkv.peersDomain" .) | replace "{shard}" (toString .shard) }}
+{{- end }}
+
+{{/* The value of --join. The site's own pods admit a new one while the other site is down. */}}
+{{- define "raftkv.join" -}}
+{{- range until (int .Values.replicas) }}
+{{- if . }},{{ end }}https://{{ include "raftkv.group" $ }}-{{ . }}.{{ include "raftkv.advertisedDomain" $ }}:8001
+{{- end }}
+{{- range .Values.site.join }},{{ replace "{shard}" (toString $.shard) . }}{{ end }}
+{{- end }}
+
 {{/* The ID and gRPC address of each replica. */}}
 {{- define "raftkv.members" -}}
 {{- range until (int .Values.replicas) }}
 {{- $pod := printf "%s-%d" (include "raftkv.group" $) . }}
-{{- if . }},{{ end }}{{ $pod }}={{ $pod }}.{{ include "raftkv.peersDomain" $ }}:9001
+{{- if . }},{{ end }}{{ $pod }}={{ $pod }}.{{ include "raftkv.advertisedDomain" $ }}:9001
 {{- end }}
 {{- end }}
 
@@ -68,6 +92,9 @@ neither restarts a pod nor races with the update of a Secret.
 {{- range list (printf "%s.%s-peers" (last .) $group) $name }}
 {{- $host := print . "." $root.Release.Namespace }}
 {{- $hosts = concat $hosts (list (print $host ".svc") (print $host ".svc." $root.Values.clusterDomain) $host .) }}
+{{- end }}
+{{- with ($root.Values.site).domain }}
+{{- $hosts = append $hosts (print (last $) "." (replace "{shard}" (regexFind "[0-9]+$" $group) .)) | uniq }}
 {{- end }}
 {{- concat $hosts (list "localhost") $root.Values.tls.extraHosts | toJson }}
 {{- end }}
@@ -127,7 +154,7 @@ resources:
 
 {{/* A hash of the values that generated certificates depend on. */}}
 {{- define "raftkv.certificateSettings" -}}
-{{ list .Values.tls.generation .Values.tls.days .Values.tls.extraHosts .Values.clusterDomain | toJson | print (include "raftkv.shards" .) | sha256sum | trunc 16 }}
+{{ list .Values.tls.generation .Values.tls.days .Values.tls.extraHosts .Values.clusterDomain | toJson | print (include "raftkv.shards" .) (default "" (.Values.site).domain) | sha256sum | trunc 16 }}
 {{- end }}
 
 {{/* Not a second spread constraint, which would have no effect on machines without a zone. */}}

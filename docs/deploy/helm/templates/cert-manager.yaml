@@ -5,6 +5,9 @@
 {{- $name := include "raftkv.name" . }}
 {{- $issuer := .Values.tls.certManager.issuerRef }}
 {{- if not $issuer }}
+{{- if and (.Values.site).join (not (lookup "v1" "Secret" .Release.Namespace (print $name "-issuer"))) }}
+{{- fail "site.join needs the other site's CA, but cert-manager would generate one; set tls.certManager.issuerRef" }}
+{{- end }}
 {{- $issuer = dict "kind" "Issuer" "name" (print $name "-issuer") }}
 ---
 apiVersion: cert-manager.io/v1

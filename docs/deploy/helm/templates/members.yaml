@@ -9,6 +9,9 @@ metadata:
   labels: {{- include "raftkv.labels" . | nindent 4 }}
 data:
   members: {{ include "raftkv.members" . }}
+  {{- if (.Values.site).name }}
+  join: {{ include "raftkv.join" . | quote }}
+  {{- end }}
 
 {{- /*
 The Job changes the members before the StatefulSet changes, while the pods that leave still count for

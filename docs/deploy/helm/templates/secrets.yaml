@@ -32,6 +32,9 @@ data: {{- toYaml .data | nindent 2 }}
 
 {{- if not .Values.auth.existingSecret }}
 {{- $name := include "raftkv.passwordSecret" . }}
+{{- if and (.Values.site).join (not (lookup "v1" "Secret" .Release.Namespace $name)) }}
+{{- fail "site.join needs the other site's password, but the chart would generate one; copy that site's Secret, and set auth.existingSecret" }}
+{{- end }}
 {{- $password := lookup "v1" "Secret" .Release.Namespace $name | dig "data" "password" (randAlphaNum 43 | b64enc) }}
 {{- include "raftkv.secret" (dict "root" . "name" $name "data" (dict "password" $password)) }}
 {{- end }}
@@ -41,16 +44,22 @@ data: {{- toYaml .data | nindent 2 }}
 {{- $data := (lookup "v1" "Secret" .Release.Namespace (print $name "-tls")).data | default dict }}
 
 {{- /* The CA's key has a Secret of its own, which no pod mounts. */}}
-{{- $stored := (lookup "v1" "Secret" .Release.Namespace (print $name "-ca")).data }}
+{{- $stored := (lookup "v1" "Secret" .Release.Namespace (default (print $name "-ca") .Values.tls.caSecret)).data }}
 {{- $ca := dict }}
-{{- if $stored }}
+{{- if and .Values.tls.caSecret (not (and $stored (get $stored "ca.pem") (get $stored "ca.key"))) }}
+{{- fail (printf "tls.caSecret: found no Secret %s with ca.pem and ca.key. 'helm template' cannot read Secrets, and needs tls.existingSecret or tls.certManager" .Values.tls.caSecret) }}
+{{- else if $stored }}
 {{- $ca = buildCustomCert (get $stored "ca.pem") (get $stored "ca.key") }}
 {{- else if $data }}
 {{- fail (printf "the Secret %s-tls exists, but %s-ca with its CA does not. Set tls.existingSecret=%s-tls to keep it, or delete it and then all pods to change the CA" $name $name $name) }}
+{{- else if (.Values.site).join }}
+{{- fail "site.join needs the other site's CA, but the chart would generate one; set tls.caSecret, tls.existingSecret or tls.certManager" }}
 {{- else }}
 {{- $ca = genCAWithKey (print $name " CA") 7300 (genPrivateKey "ecdsa") }}
 {{- end }}
+{{- if not .Values.tls.caSecret }}
 {{- include "raftkv.secret" (dict "root" . "name" (print $name "-ca") "data" (dict "ca.pem" (b64enc $ca.Cert) "ca.key" (b64enc $ca.Key))) }}
+{{- end }}
 
 {{- $settings := include "raftkv.certificateSettings" . | b64enc }}
 {{- if or (ne (get $data "settings") $settings) (ne (get $data "ca.pem") (b64enc $ca.Cert)) }}
@@ -63,4 +72,6 @@ data: {{- toYaml .data | nindent 2 }}
 {{- end }}
 {{- end }}
 {{- include "raftkv.secret" (dict "root" . "name" (print $name "-tls") "data" $data) }}
+{{- else if .Values.tls.caSecret }}
+{{- fail "tls.caSecret is set together with tls.existingSecret or tls.certManager.enabled; choose one" }}
 {{- end }}

@@ -80,13 +80,25 @@ spec:
             - name: RAFTKV_HOST
               value: 0.0.0.0
             - name: RAFTKV_ADVERTISE_HOST
-              value: $(RAFTKV_NODE_ID).{{ include "raftkv.peersDomain" . }}
+              value: $(RAFTKV_NODE_ID).{{ include "raftkv.advertisedDomain" . }}
             - name: RAFTKV_GRPC_PEERS
               valueFrom:
                 configMapKeyRef: {name: {{ $name }}-members, key: members}
             # An empty pod joins the others, or founds the cluster if all are empty.
             - name: RAFTKV_AUTO_JOIN
               value: "true"
+            {{- with (.Values.site).name }}
+            - name: RAFTKV_SITE
+              value: {{ quote . }}
+            # From these nodes an empty pod learns the other site's IDs, which it then accepts as peers.
+            - name: RAFTKV_JOIN
+              valueFrom:
+                configMapKeyRef: {name: {{ $name }}-members, key: join}
+            {{- end }}
+            {{- if (.Values.site).standby }}
+            - name: RAFTKV_LEARNER
+              value: "true"
+            {{- end }}
             - name: RAFTKV_ROUTING
               value: {{ if .shard }}redirect{{ else }}forward{{ end }}
             {{- if .shard }}

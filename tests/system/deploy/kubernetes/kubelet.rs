@@ -95,7 +95,11 @@ fn records(service: &Value, pods: &[Value], round: usize) -> Records {
     for (pod, address) in endpoints {
         records.entry(domain.clone()).or_default().push(address);
         if pod["spec"]["subdomain"] == *name {
-            records.insert(format!("{}.{domain}", text(&pod["spec"]["hostname"])), vec![address]);
+            // The second domain stands for multi-cluster DNS, with a namespace as each cluster.
+            for domain in [&domain, &format!("{}.example.com", text(namespace))] {
+                records
+                    .insert(format!("{}.{domain}", text(&pod["spec"]["hostname"])), vec![address]);
+            }
         }
     }
     records

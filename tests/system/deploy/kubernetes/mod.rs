@@ -13,5 +13,6 @@ mod pod;
 pub(super) mod release;
 pub(super) mod runbooks;
 pub(super) mod shards;
+pub(super) mod sites;
 mod volumes;
 mod workstation;
