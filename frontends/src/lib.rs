@@ -57,6 +57,9 @@ pub mod script_syntax;
 // Public only for the node.
 #[doc(hidden)]
 pub mod shards;
+// Public only for the node.
+#[doc(hidden)]
+pub mod sites;
 mod status;
 pub mod subscriptions;
 // Public only for the node.

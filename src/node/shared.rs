@@ -14,6 +14,7 @@ use raftkv_frontends::resp::check_command_name;
 use raftkv_frontends::resp::sentinel::PeerTable;
 use raftkv_frontends::script_monitor::{DEFAULT_TIME_LIMIT_MS, ScriptMonitor};
 use raftkv_frontends::shards::Shards;
+use raftkv_frontends::sites::Sites;
 use raftkv_frontends::subscriptions::Directory;
 use raftkv_frontends::watchers::Watchers;
 use raftkv_frontends::{Observer, Routing, SessionCalls};
@@ -25,7 +26,7 @@ use raftkv_storage::health::Alarm;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::memory::WorkingMemory;
 use raftkv_storage::keyspace::slots::ShardRecord;
-use raftkv_storage::types::NodeId;
+use raftkv_storage::types::{ClusterId, NodeId};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::transport::Endpoint;
@@ -52,6 +53,10 @@ pub(super) enum StopRequest {
     Removed { drains: bool },
     /// The node restarts in this cluster, which was restored from the same data.
     Adopt(Origin),
+    /// The node restarts to promote its site.
+    Promote,
+    /// The node restarts in the cluster that has fenced its own, and whose member `via` has called.
+    Rejoin { successor: ClusterId, via: NodeId },
 }
 
 pub(super) struct Shared {
@@ -83,6 +88,7 @@ pub(super) struct Shared {
     pub(super) relayed: watch::Sender<RelayQueue>,
     pub(super) founding: founding::Gate,
     pub(super) sentinels: PeerTable,
+    pub(super) sites: watch::Sender<Sites>,
     pub(super) saves: Saves,
     pub(super) backup_streams: backup::Streams,
     pub(super) backup_schedule: backup::Schedule,
@@ -131,6 +137,7 @@ impl Shared {
             relayed: watch::Sender::new(RelayQueue::new(limits.waiting_bytes())),
             founding: founding::Gate::default(),
             sentinels: PeerTable::default(),
+            sites: watch::Sender::default(),
             saves: Saves::new(),
             backup_streams: backup::Streams::new(),
             backup_schedule: backup::Schedule::default(),
@@ -152,6 +159,7 @@ impl Shared {
         services.has_sentinel = self.has_sentinel;
         services.has_strict_slots = self.has_strict_slots;
         services.shards.clone_from(&self.shards);
+        services.sites = self.sites.clone();
         services.io_threads = self.io_threads.len();
         services
     }

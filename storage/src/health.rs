@@ -73,6 +73,9 @@ pub struct Health {
     /// The peers that have answered since this node started.
     #[serde(skip)]
     pub peers: BTreeMap<NodeId, PeerHealth>,
+    /// The lag of the standby members, by site and id.
+    #[serde(skip)]
+    pub standby_lag_ms: BTreeMap<(NodeId, NodeId), u64>,
 }
 
 /// Whether a node can serve, and how close its cluster is to an outage.
@@ -200,6 +203,7 @@ impl Alarm {
         "shard_conflict",
         "shard_unreachable",
         "split_cluster",
+        "standby_lag",
         "superseded",
         "version_too_old",
     ];

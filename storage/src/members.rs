@@ -4,8 +4,10 @@
 //! holds the rest, and only follows the configuration: no quorum depends on it.
 //!
 //! ```text
-//! roster    = is_reconfigured u8 | count u16 | member* | count u16 | removed node* | [returns]
+//! roster    = kind u8 | [former] | count u16 | member* | count u16 | removed node* | [returns]
 //!             | [fenced]
+//! kind      = 1: is reconfigured; from feature level 7, 2: has a predecessor
+//! former    = term u64 | index u64 | time u64 | count u16 | member*            the predecessor
 //! returns   = count u16 | (node | incarnation u32)*                            feature level 6
 //! fenced    = (cluster | node | length u16 | gRPC address)+                    feature level 7
 //! member    = node | flags u8 | addresses | founding addresses | [site]        ids ascend
@@ -14,12 +16,13 @@
 //! ```
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use crate::encoding::{Fields, put_cluster, put_node};
 use crate::health::Problem;
-use crate::types::{ClusterId, Configuration, Index, NodeId, Term};
+use crate::types::{ClusterId, Configuration, EntryId, Index, NodeId, Term};
 
 /// A cluster with this many members, learners included, accepts no further ones.
 pub const MEMBERS_MAX: usize = 64;
@@ -102,6 +105,26 @@ pub struct MemberRecord {
     pub has_voted: bool,
 }
 
+/// The cluster that a promoted standby site has replaced.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Predecessor {
+    /// The last of its entries that the site had.
+    pub last: EntryId,
+    /// The log time at that entry, in Unix milliseconds.
+    pub time_ms: u64,
+    /// Its members, and those of its own predecessors.
+    pub members: BTreeMap<NodeId, MemberRecord>,
+}
+
+impl Predecessor {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new(last: EntryId, time_ms: u64, members: BTreeMap<NodeId, MemberRecord>) -> Self {
+        Self { last, time_ms, members }
+    }
+}
+
 /// The addresses of the members, and the ids of removed nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -113,6 +136,8 @@ pub struct Roster {
     /// The members of the clusters that this one has replaced, with their gRPC addresses. They are
     /// told to stop serving.
     pub fenced: Vec<(ClusterId, NodeId, String)>,
+    /// Present if `raftkv cluster promote-site` has created this cluster.
+    pub predecessor: Option<Predecessor>,
     /// Oldest first.
     removed: VecDeque<NodeId>,
     /// The incarnation that each id had when it last joined, unless that is zero.
@@ -130,6 +155,12 @@ impl Roster {
     #[must_use]
     pub fn is_removed(&self, id: NodeId) -> bool {
         self.removed.contains(&id)
+    }
+
+    /// Returns a node's record in the predecessor, unless this cluster has ever removed the node.
+    #[must_use]
+    pub fn former(&self, id: NodeId) -> Option<&MemberRecord> {
+        self.predecessor.as_ref()?.members.get(&id).filter(|_| self.incarnation(id) == 0)
     }
 
     /// Returns a member's site.
@@ -182,23 +213,13 @@ impl Roster {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let length = |length: usize| {
-            u16::try_from(length).expect("roster lists and addresses are bounded").to_le_bytes()
-        };
-        let mut out = vec![self.is_reconfigured.into()];
-        out.extend(length(self.members.len()));
-        for (id, member) in &self.members {
-            put_node(&mut out, Some(*id));
-            let flags = [member.has_voted, member.site.is_some(), member.awaits_promotion];
-            out.push(flags.into_iter().fold(0, |bits, flag| bits << 1 | u8::from(flag)));
-            for address in member.addresses.all().into_iter().chain(member.founding.all()) {
-                out.extend(length(address.len()));
-                out.extend(address.as_bytes());
-            }
-            if member.site.is_some() {
-                put_node(&mut out, member.site);
-            }
+        let mut out =
+            vec![u8::from(self.is_reconfigured) | u8::from(self.predecessor.is_some()) << 1];
+        if let Some(Predecessor { last, time_ms, members }) = &self.predecessor {
+            out.extend([last.term, last.index, *time_ms].into_iter().flat_map(u64::to_le_bytes));
+            encode_members(&mut out, members);
         }
+        encode_members(&mut out, &self.members);
         out.extend(length(self.removed.len()));
         self.removed.iter().for_each(|id| put_node(&mut out, Some(*id)));
         if !self.returns.is_empty() || !self.fenced.is_empty() {
@@ -220,15 +241,14 @@ impl Roster {
     /// Returns `None` unless [`Roster::encode`] produces exactly these bytes.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let fields = &mut Fields(bytes);
-        let mut roster = Self { is_reconfigured: fields.u8()? == 1, ..Self::default() };
-        for _ in 0..fields.u16()? {
-            let (id, flags) = (fields.node()??, fields.u8()?);
-            let [awaits_promotion, has_site, has_voted] = [1, 2, 4].map(|bit| flags & bit != 0);
-            let (addresses, founding) = (Addresses::decode(fields)?, Addresses::decode(fields)?);
-            let site = if has_site { fields.node()? } else { None };
-            let member = MemberRecord { addresses, founding, awaits_promotion, site, has_voted };
-            roster.members.insert(id, member);
+        let kind = fields.u8()?;
+        let mut roster = Self { is_reconfigured: kind & 1 != 0, ..Self::default() };
+        if kind & 2 != 0 {
+            let last = EntryId { term: fields.u64()?, index: fields.u64()? };
+            roster.predecessor =
+                Some(Predecessor::new(last, fields.u64()?, decode_members(fields)?));
         }
+        roster.members = decode_members(fields)?;
         for _ in 0..fields.u16()? {
             roster.remove(fields.node()??);
         }
@@ -240,6 +260,39 @@ impl Roster {
         }
         (roster.encode() == bytes).then_some(roster)
     }
+}
+
+fn length(length: usize) -> [u8; 2] {
+    u16::try_from(length).expect("roster lists and addresses are bounded").to_le_bytes()
+}
+
+fn encode_members(out: &mut Vec<u8>, members: &BTreeMap<NodeId, MemberRecord>) {
+    out.extend(length(members.len()));
+    for (id, member) in members {
+        put_node(out, Some(*id));
+        let flags = [member.has_voted, member.site.is_some(), member.awaits_promotion];
+        out.push(flags.into_iter().fold(0, |bits, flag| bits << 1 | u8::from(flag)));
+        for address in member.addresses.all().into_iter().chain(member.founding.all()) {
+            out.extend(length(address.len()));
+            out.extend(address.as_bytes());
+        }
+        if member.site.is_some() {
+            put_node(out, member.site);
+        }
+    }
+}
+
+fn decode_members(fields: &mut Fields<'_>) -> Option<BTreeMap<NodeId, MemberRecord>> {
+    let mut members = BTreeMap::new();
+    for _ in 0..fields.u16()? {
+        let (id, flags) = (fields.node()??, fields.u8()?);
+        let [awaits_promotion, has_site, has_voted] = [1, 2, 4].map(|bit| flags & bit != 0);
+        let (addresses, founding) = (Addresses::decode(fields)?, Addresses::decode(fields)?);
+        let site = if has_site { fields.node()? } else { None };
+        let member = MemberRecord { addresses, founding, awaits_promotion, site, has_voted };
+        members.insert(id, member);
+    }
+    Some(members)
 }
 
 /// A request to the leader about the members. Repeating it is harmless.
@@ -337,11 +390,42 @@ pub struct MemberStatus {
     pub alarms: Vec<Problem>,
     /// The number of committed entries that it lacks, if known.
     pub lag: Option<u64>,
+    /// For a standby member, how long ago it was last known to have every committed entry on disk.
+    /// Absent while that is unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<f64>)]
+    pub lag_seconds: Option<Seconds>,
     /// Its raftkv version, if known.
     pub version: Option<String>,
     /// Its addresses.
     #[serde(flatten)]
     pub addresses: Addresses,
+}
+
+/// A duration that JSON and text show in seconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(from = "f64", into = "f64")]
+pub struct Seconds {
+    /// The duration in milliseconds.
+    pub ms: u64,
+}
+
+impl From<f64> for Seconds {
+    fn from(seconds: f64) -> Self {
+        Self { ms: (seconds * 1e3).round() as u64 }
+    }
+}
+
+impl From<Seconds> for f64 {
+    fn from(seconds: Seconds) -> Self {
+        seconds.ms as Self / 1e3
+    }
+}
+
+impl fmt::Display for Seconds {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}.{:03}", self.ms / 1_000, self.ms % 1_000)
+    }
 }
 
 #[cfg(test)]
@@ -358,6 +442,8 @@ mod tests {
         let member = MemberRecord { site, has_voted: true, ..MemberRecord::default() };
         roster.members.insert("C".parse().unwrap(), member);
         roster.remove("B".parse().unwrap());
+        let last = EntryId { term: 1, index: 2 };
+        roster.predecessor = Some(Predecessor::new(last, 3, roster.members.clone()));
         let bytes = roster.encode();
         assert_eq!(Roster::decode(&bytes), Some(roster));
         assert!((0..bytes.len()).all(|end| Roster::decode(&bytes[..end]).is_none()));

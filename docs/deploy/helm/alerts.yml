@@ -211,6 +211,15 @@ groups:
           summary: "The log archive is {{ $value | humanizeDuration }} behind on {{ $labels.instance }}"
           description: Later writes would be lost with the disks. The leader's alarms in /status have the cause.
 
+      - alert: RaftkvStandbyLagging
+        expr: max without (member) (raftkv_standby_lag_seconds) > 10
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A node of standby site {{ $labels.site }} lags by {{ $value | humanizeDuration }}, seen from {{ $labels.instance }}"
+          description: Later writes may be lost with the main site. Run raftkv cluster status, and check the link between the sites.
+
       - alert: RaftkvCertificateExpiring
         expr: raftkv_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 5m
@@ -222,7 +231,7 @@ groups:
 
       # Every alarm that has no rule of its own.
       - alert: RaftkvAlarm
-        expr: raftkv_alarm{alarm!~"diverged|out_of_memory|backup_failed|archive_lagging|certificate_expiry|clock_skew|no_leader"} == 1
+        expr: raftkv_alarm{alarm!~"diverged|out_of_memory|backup_failed|archive_lagging|standby_lag|certificate_expiry|clock_skew|no_leader"} == 1
         for: 5m
         labels:
           severity: warning

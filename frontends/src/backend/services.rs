@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::keyspace::memory::WorkingMemory;
+use tokio::sync::watch;
 
 use crate::access::{Access, AclLog};
 use crate::command_request::CommandRequest;
@@ -13,6 +14,7 @@ use crate::console::Tunnel;
 use crate::metrics::Metrics;
 use crate::script_monitor::ScriptMonitor;
 use crate::shards::Shards;
+use crate::sites::Sites;
 use crate::subscriptions::Directory;
 use crate::watchers::Watchers;
 
@@ -42,6 +44,8 @@ pub struct Services {
     pub has_strict_slots: bool,
     #[doc(hidden)]
     pub shards: Option<Arc<Shards>>,
+    #[doc(hidden)]
+    pub sites: watch::Sender<Sites>,
 }
 
 impl Services {
@@ -60,6 +64,7 @@ impl Services {
             io_threads: 0,
             has_strict_slots: false,
             shards: None,
+            sites: watch::Sender::default(),
         }
     }
 

@@ -1,7 +1,7 @@
 //! The Prometheus text format (version 0.0.4) of a node's metrics, for `GET /metrics`.
 //!
-//! Every label value is a constant, a command of the table or a current member, so the number of
-//! series is bounded.
+//! Every label value is a constant, a command of the table, a current member or its site, so the
+//! number of series is bounded.
 
 use std::fmt;
 use std::sync::Arc;
@@ -174,6 +174,15 @@ impl Scrape {
                 "How many more voters may fail without an outage.",
                 readiness.failures_tolerated.into(),
             )?;
+        }
+        if !health.standby_lag_ms.is_empty() {
+            let help =
+                "How long ago a standby member was last known to have every committed entry.";
+            let mut lags = out.describe("standby_lag_seconds", help, MetricType::Gauge)?;
+            for ((site, id), lag_ms) in &health.standby_lag_ms {
+                let labels = [("member", id.as_str()), ("site", site.as_str())];
+                lags.encode_family(&labels)?.encode_gauge(&(*lag_ms as f64 / 1e3))?;
+            }
         }
         let is_raised = |code| health.alarms.iter().any(|alarm| alarm.code == code);
         let alarms = Alarm::CODES.iter().map(|code| (*code, u64::from(is_raised(*code))));

@@ -6,6 +6,8 @@
 
 mod merge;
 
+use std::collections::BTreeSet;
+
 use raftkv_storage::health::Problem;
 use raftkv_storage::members::{ClusterStatus, MemberStatus};
 use serde::Serialize;
@@ -84,12 +86,17 @@ fn without_quorum(cluster: &ClusterStatus, views: &[ClusterStatus]) -> Finding {
     let silent = voters(cluster, |it| !answers(it, views));
     let empty = voters(cluster, |it| has(it, "recovering"));
     let cause = format!("There is no quorum: node {node} cannot reach {}.", list(&down));
+    let promotion = if cluster.members.iter().any(|it| it.standby && answers(it, views)) {
+        " Only if the main site is lost, see 'raftkv cluster promote-site --help'."
+    } else {
+        ""
+    };
     let mut title = NOT_SERVING.to_owned();
     let advice = if silent.len() >= majority {
         title = format!("Not serving on node {node}.");
         format!(
             "{cause} If node {node} is only cut off, the others may still be serving. Check its \
-             network, and whether they run."
+             network, and whether they run.{promotion}"
         )
     } else if count - silent.len() < majority {
         format!("{cause} Start or reconnect {}.", list(&silent))
@@ -98,7 +105,7 @@ fn without_quorum(cluster: &ClusterStatus, views: &[ClusterStatus]) -> Finding {
     } else if silent.is_empty() && empty.len() < count && count - empty.len() < majority {
         format!(
             "There is no quorum: the data of {} is lost. If it cannot be brought back, see 'raftkv \
-             recover --help'.",
+             recover --help'.{promotion}",
             list(&empty)
         )
     } else {
@@ -155,7 +162,22 @@ fn serving(cluster: &ClusterStatus, troubles: &[String]) -> Finding {
     } else {
         ("good", "No action is needed.")
     };
-    (tone, "Serving.".to_owned(), advice.to_owned())
+    (tone, "Serving.".to_owned(), advice.to_owned() + &standby_lag(cluster))
+}
+
+/// Returns a sentence for each standby site. A promotion uses the site's most current member.
+fn standby_lag(cluster: &ClusterStatus) -> String {
+    let standby = cluster.members.iter().filter(|member| member.standby);
+    let sites: BTreeSet<_> = standby.clone().filter_map(|member| member.site.as_ref()).collect();
+    let describe = |site| {
+        let members = standby.clone().filter(|member| member.site.as_ref() == Some(site));
+        match members.filter_map(|member| member.lag_seconds).min().map(|lag| lag.ms / 1_000) {
+            None => format!(" The lag of standby site {site} is unknown."),
+            Some(0) => format!(" Standby site {site} lags by less than 1 s."),
+            Some(seconds) => format!(" Standby site {site} lags by {seconds} s."),
+        }
+    };
+    sites.into_iter().map(describe).collect()
 }
 
 fn troubles(cluster: &ClusterStatus, views: &[ClusterStatus]) -> Vec<String> {

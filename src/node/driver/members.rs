@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftkv_frontends::Member;
+use raftkv_frontends::sites::Sites;
 use raftkv_storage::members::{Addresses, ClusterStatus, Incarnation, Roster};
 use raftkv_storage::types::{ClusterId, Configuration, EntryId, NodeId};
 
@@ -83,8 +84,11 @@ impl Members {
             let contacts = Contacts { caller, routes, incarnations, fenced };
             transport.set_peers(contacts.endpoints());
             shared.contacts.send_replace(contacts);
-            shared.sentinels.set_learners(self.configuration.learners.clone());
-            shared.subscriptions.set_learners(self.configuration.learners.clone());
+            let Configuration { learners, outgoing, .. } = &self.configuration;
+            shared.sentinels.set_learners(learners.clone());
+            shared.subscriptions.set_learners(learners - outgoing);
+            let sites = self.sites();
+            shared.sites.send_if_modified(|known| std::mem::replace(known, sites) != *known);
             view.set_members(replica.raft(), self.for_clients());
         }
         !is_current
@@ -106,6 +110,15 @@ impl Members {
         peers.extend(self.leader);
         peers.remove(&self.own.id);
         self.book.set_peers(&peers, &self.roster);
+    }
+
+    fn sites(&self) -> Sites {
+        let Self { roster, configuration, .. } = self;
+        let ids = roster.members.keys().copied();
+        Sites {
+            labels: ids.clone().filter_map(|id| Some((id, roster.site(id)?))).collect(),
+            standby: ids.filter(|id| roster.is_standby(*id, configuration)).collect(),
+        }
     }
 
     /// Returns the members by id, with this node, and with a leader whose address is known.

@@ -327,6 +327,11 @@ fn encode(answer: NodeReport) -> proto::Report {
             .map(|ids| proto::Nodes { ids: ids.iter().map(ToString::to_string).collect() }),
         standing: standing.map(encode_standing),
         archived_index: report.archived,
+        lags: report
+            .lags_ms
+            .iter()
+            .map(|&(id, ms)| proto::Lag { node: id.to_string(), ms })
+            .collect(),
         cache_flags: report.cache_flags,
     }
 }
@@ -457,6 +462,7 @@ fn decode(wire: &proto::Report) -> Option<NodeReport> {
             .map(|nodes| nodes.ids.iter().filter_map(|id| id.parse().ok()).collect()),
         health: wire.health.as_ref().map(|health| Box::new(decode_health(health))),
         archived: wire.archived_index,
+        lags_ms: wire.lags.iter().filter_map(|it| Some((it.node.parse().ok()?, it.ms))).collect(),
         cache_flags: wire.cache_flags,
     };
     let (node, cluster) = decode_identity(&wire.node, &wire.cluster)?;

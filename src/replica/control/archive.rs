@@ -4,20 +4,16 @@
 //! no agreement. The archived index spreads through node reports, and every node keeps its log from
 //! there, so that any successor can continue the archive without a gap.
 
-use std::collections::VecDeque;
-
 use raftkv_storage::health::{Alarm, Health};
 use raftkv_storage::types::{EntryId, Index, NodeId};
 
+use super::backlog::Backlog;
 use crate::raft::Raft;
 use crate::replica::peers::Peers;
 
 /// Up to this lag, the log is kept even if the disk is short of space.
 const GRACE_MS: u64 = 10_000;
 const LAG_ALARM_MS: u64 = 30_000;
-/// The resolution of the lag: this many milliseconds, or this fraction of it.
-const RESOLUTION_MS: u64 = 100;
-const RESOLUTION_DIVISOR: u64 = 32;
 
 /// The role of a node in uploading the archive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -94,40 +90,22 @@ impl ArchiveEnd {
 /// The progress of the archive, on a node that has one configured.
 #[derive(Debug, Default)]
 pub(crate) struct Archiving {
-    archived: Index,
-    /// Runs of committed entries above `archived`: the last index of each, and the monotonic time
-    /// at which its first was committed.
-    waiting: VecDeque<(Index, u64)>,
+    backlog: Backlog,
 }
 
 impl Archiving {
     pub(super) fn archived(&self) -> Index {
-        self.archived
+        self.backlog.reached()
     }
 
     /// Records that a restore can reach this index.
     pub(crate) fn advance(&mut self, index: Index) {
-        self.archived = self.archived.max(index);
-        while self.waiting.pop_front_if(|(last, _)| *last <= self.archived).is_some() {}
+        self.backlog.advance(index);
     }
 
     pub(super) fn tick(&mut self, raft: &Raft, peers: &Peers, now_ms: u64) {
-        self.note_committed(raft.committed(), now_ms);
+        self.backlog.note_committed(raft.committed(), now_ms);
         self.advance(peers.reports().filter_map(|report| report.archived).max().unwrap_or(0));
-    }
-
-    fn note_committed(&mut self, committed: Index, now_ms: u64) {
-        let resolution_ms = RESOLUTION_MS.max(self.lag_ms(now_ms) / RESOLUTION_DIVISOR);
-        match self.waiting.back_mut() {
-            Some((last, _)) if *last >= committed => {}
-            Some((last, since_ms)) if now_ms < *since_ms + resolution_ms => *last = committed,
-            _ if committed > self.archived => self.waiting.push_back((committed, now_ms)),
-            _ => {}
-        }
-    }
-
-    fn lag_ms(&self, now_ms: u64) -> u64 {
-        self.waiting.front().map_or(0, |(_, since_ms)| now_ms.saturating_sub(*since_ms))
     }
 
     /// `clocks_ms` are the monotonic time and the log time.
@@ -137,20 +115,20 @@ impl Archiving {
             duty: duty(raft, peers),
             through: raft.term_at(index).map(|term| EntryId { term, index }).unwrap_or_default(),
             last_index: raft.last().index,
-            archived: self.archived,
-            lag_ms: self.lag_ms(clocks_ms.0),
+            archived: self.archived(),
+            lag_ms: self.backlog.lag_ms(clocks_ms.0),
             now_ms: clocks_ms.1,
         }
     }
 
     pub(super) fn check(&self, now_ms: u64, health: &mut Health) {
-        let lag_ms = self.lag_ms(now_ms);
+        let lag_ms = self.backlog.lag_ms(now_ms);
         if lag_ms >= LAG_ALARM_MS {
             let message = format!(
                 "the archive is {} s behind: the writes after index {} cannot be restored from it \
                  yet; see the leader's alarms, and check the store and its bandwidth",
                 lag_ms / 1_000,
-                self.archived
+                self.archived()
             );
             health.alarms.push(Alarm::new("archive_lagging", None, message));
         }
@@ -173,20 +151,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lag_is_the_age_of_the_oldest_unarchived_entry() {
-        let mut archiving = Archiving::default();
-        for second in 1..=5 {
-            archiving.note_committed(second * 10, second * 1_000);
-        }
-        for (archived, lag_ms) in [(0, 5_000), (9, 5_000), (10, 4_000), (45, 1_000), (50, 0)] {
-            archiving.advance(archived);
-            assert_eq!(archiving.lag_ms(6_000), lag_ms, "at index {archived}");
-        }
-        archiving.note_committed(50, 7_000);
-        assert_eq!(archiving.lag_ms(100_000), 0, "an idle cluster has no lag");
-    }
-
-    #[test]
     fn log_continues_from_the_last_chunk_or_else_from_a_later_base() {
         for (log, base, log_base, expected) in [
             (None, None, 0, None),
@@ -200,13 +164,6 @@ mod tests {
             let end = ArchiveEnd::new(log, base);
             assert_eq!(end.continuation(log_base), expected, "{end:?} above {log_base}");
         }
-    }
-
-    #[test]
-    fn long_outage_takes_little_memory() {
-        let mut archiving = Archiving::default();
-        (1..=1_000_000).for_each(|second| archiving.note_committed(second, second * 1_000));
-        assert!(archiving.waiting.len() < 500, "{} samples", archiving.waiting.len());
     }
 
     #[test]

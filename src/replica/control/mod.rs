@@ -9,21 +9,25 @@
 //! | `founding` | whether a node without data founds a cluster, or joins one |
 //! | `split_guard` | the peers that a restored cluster needs before it serves |
 //! | `archive` | the uploader's duty, the archive's lag, and the log that is kept for it |
+//! | `standby` | the lag of a standby site |
+//! | `backlog` | the age of the entries that the archive or a standby lacks |
 
 mod admin;
 mod archive;
+mod backlog;
 mod founding;
 mod incarnation;
 mod membership;
 mod monitor;
 mod split_guard;
+mod standby;
 
 use std::sync::Arc;
 
 use raftkv_storage::health::{AdminAction, Health};
 use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, View};
-use raftkv_storage::members::{ClusterStatus, Incarnation, MemberRequest, Roster};
+use raftkv_storage::members::{ClusterStatus, Incarnation, MemberRequest, Roster, Seconds};
 use raftkv_storage::types::{Entry, NodeId, Payload};
 
 use super::applier::Applier;
@@ -40,6 +44,7 @@ use founding::FoundingGuard;
 use incarnation::OwnIncarnation;
 use membership::Membership;
 use monitor::Monitor;
+use standby::StandbyLag;
 
 pub(super) use admin::note_offloaded;
 pub use archive::{ArchiveDuty, ArchiveEnd, ArchiveTask};
@@ -60,6 +65,7 @@ pub(crate) struct Control {
     pub(super) incarnation: OwnIncarnation,
     admin: Admin,
     membership: Membership,
+    standby: StandbyLag,
     /// The view that the last tick found due for hashing.
     digest_job: Option<View>,
     /// The level for which the voters' limits were last compared; `None` if they may have changed.
@@ -81,6 +87,7 @@ impl Control {
             incarnation,
             admin,
             membership,
+            standby: StandbyLag::default(),
             digest_job: None,
             limits_level: None,
         }
@@ -151,6 +158,7 @@ impl Control {
         }
         self.membership.tick(raft, self.monitor.peers());
         let roster = self.membership.roster();
+        self.standby.tick(raft, roster, self.monitor.peers(), clock.monotonic_ms());
         let admissible = self.split_guard.tick(raft, roster, clock.monotonic_ms());
         self.membership.admit(admissible);
         self.monitor.set_suspended(self.split_guard.is_suspended());
@@ -179,6 +187,9 @@ impl Control {
         common: &mut Common,
     ) {
         let Common { raft, clock, .. } = common;
+        if let Polled::Report(report) = &polled {
+            self.standby.handle_report(&report.lags_ms, sent_us / 1_000);
+        }
         self.monitor.handle_polled(from, sent_us / 1_000, polled, raft, clock);
         self.limits_level = None;
     }
@@ -227,6 +238,7 @@ impl Control {
         common: &mut Common,
     ) {
         self.limits_level = None;
+        let change = split_guard::sites::correct_join(change, &common.raft, self.roster());
         match self.split_guard.refusal(&change) {
             Some(refusal) => common.outbox.respond(id, Ok(vec![refusal])),
             None => self.membership.submit(id, change, &common.clock, &mut common.outbox),
@@ -287,7 +299,7 @@ impl Control {
         let health = HealthReport::new(health, raft).map(Box::new);
         let archived = self.archiving.as_ref().map(Archiving::archived);
         let report = self.monitor.report(raft, applier, self.roster(), clock, *limits);
-        Report { health, archived, ..report }
+        Report { health, archived, lags_ms: self.standby.report(clock.monotonic_ms()), ..report }
     }
 
     /// Returns the health of this replica, and its view of the others.
@@ -309,6 +321,7 @@ impl Control {
         let mut health = self.monitor.health(raft, keyspace, self.roster(), clock, *limits);
         writes.check(raft, keyspace, self.monitor.peers(), &mut health);
         self.split_guard.check(raft, &mut health);
+        self.standby.check(raft, self.roster(), clock.monotonic_ms(), &mut health);
         if let Some(archiving) = &self.archiving {
             archiving.check(clock.monotonic_ms(), &mut health);
         }
@@ -320,6 +333,10 @@ impl Control {
         let (raft, level) = (&common.raft, applier.keyspace().cluster().level);
         let mut status =
             membership::cluster_status(raft, self.roster(), self.monitor.peers(), own, level);
+        let lag_ms = |id| self.standby.lag_ms(id, common.clock.monotonic_ms());
+        for member in status.members.iter_mut().filter(|member| member.standby) {
+            member.lag_seconds = member.id.parse().ok().and_then(lag_ms).map(|ms| Seconds { ms });
+        }
         let users = common.leadership.as_ref().map(|leadership| leadership.users(raft, applier));
         let removals = self.roster().incarnations().into_iter();
         status.removals = removals.map(|(id, count)| (id.to_string(), count)).collect();

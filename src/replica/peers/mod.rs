@@ -143,6 +143,11 @@ impl Peers {
         self.get(id).is_some_and(|peer| peer.polled_ms > since_ms)
     }
 
+    /// Returns the monotonic time at which the last poll that a peer has answered began.
+    pub(super) fn answered_ms(&self, id: NodeId) -> Option<u64> {
+        self.get(id).map(|peer| peer.polled_ms)
+    }
+
     pub(super) fn has_reports(&self) -> bool {
         self.reports().next().is_some()
     }

@@ -94,6 +94,8 @@ pub struct Report {
     pub(crate) health: Option<Box<HealthReport>>,
     /// The highest index that it knows to be in the log archive; `None` if it has no archive.
     pub(crate) archived: Option<Index>,
+    /// How long ago each member with a site was last known to hold every committed entry.
+    pub(crate) lags_ms: Vec<(NodeId, u64)>,
     /// The fingerprint of its cache flags.
     pub(crate) cache_flags: u64,
 }

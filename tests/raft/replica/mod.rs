@@ -27,5 +27,6 @@ mod reports;
 mod requests;
 mod scripts;
 mod sites;
+mod standby_lag;
 mod steps;
 mod users;

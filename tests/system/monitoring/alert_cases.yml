@@ -287,6 +287,18 @@ tests:
         exp_samples:
           - {labels: '{alertname="RaftkvArchiveLagging", instance="bad"}', value: 1}
 
+  - name: RaftkvStandbyLagging
+    interval: 1m
+    input_series:
+      - {series: 'raftkv_standby_lag_seconds{instance="bad", member="D"}', values: '0+60x20'}
+      - {series: 'raftkv_standby_lag_seconds{instance="bad", member="E"}', values: '0+60x20'}
+      - {series: 'raftkv_standby_lag_seconds{instance="good", member="D"}', values: '1x20'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{alertname="RaftkvStandbyLagging", instance="bad"}', value: 1}
+
   - name: RaftkvBackupOld
     interval: 1m
     input_series:

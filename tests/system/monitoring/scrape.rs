@@ -92,7 +92,9 @@ fn every_named_metric_exists(prometheus: &Prometheus) {
     let scraped = files::metric_names(&names);
     files::assert_documented(&scraped);
     for text in [files::PAGE, files::ALERTS, files::DASHBOARD] {
-        let named = files::metric_names(text);
+        let mut named = files::metric_names(text);
+        // It needs a standby site, which the cluster tests have.
+        named.remove("raftkv_standby_lag_seconds");
         let missing: Vec<_> = named.difference(&scraped).collect();
         assert!(missing.is_empty(), "no node exports {missing:?}");
     }

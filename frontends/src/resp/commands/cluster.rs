@@ -33,7 +33,12 @@ const BUS_OFFSET: u32 = 10_000;
 
 /// Returns the cluster with the addresses at which `client` can reach its members.
 pub(super) fn seen_by(shared: &Shared, client: &Client) -> Cluster {
-    with_addresses_for(client, Cluster::clone(&shared.backend.cluster()))
+    with_addresses_for(client, offered(shared, &shared.backend.cluster()))
+}
+
+/// Returns this node's cluster without the standby members of other sites.
+pub(super) fn offered(shared: &Shared, cluster: &Cluster) -> Cluster {
+    shared.backend.services.sites.borrow().offered(cluster)
 }
 
 fn with_addresses_for(client: &Client, mut cluster: Cluster) -> Cluster {
@@ -57,8 +62,10 @@ fn groups(shared: &Shared, client: &Client, own: &Cluster) -> Vec<Result<GroupVi
     let Some(shards) = &shared.backend.services.shards else {
         return vec![Ok(GroupView { cluster: own.clone(), slots: own_slots(shared) })];
     };
+    let site = shared.backend.services.sites.borrow().of(own.node);
     let other = |shard: Shard| {
-        let cluster = with_addresses_for(client, shards.group(shard.index())?.cluster.clone());
+        let group = shards.group(shard.index())?;
+        let cluster = with_addresses_for(client, group.sites.offered_in(site, &group.cluster));
         Some(Cluster { node: own.node, ..cluster })
     };
     let view = |shard: Shard| {

@@ -13,6 +13,7 @@ use crate::backend::{Backend, Routing};
 use crate::cluster::Cluster;
 use crate::resp::options;
 use crate::resp::shared::Shared;
+use crate::sites::Sites;
 
 /// Settings of the Sentinel server.
 #[derive(Clone, Debug)]
@@ -143,6 +144,7 @@ impl Monitor {
         View {
             cluster: self.cluster.clone(),
             details: self.peer_table.0.subscribe(),
+            sites: self.shared.backend.services.sites.subscribe(),
             routing: self.shared.backend.store.routing(),
             local_host,
         }
@@ -153,22 +155,23 @@ impl Monitor {
 pub(super) struct View {
     cluster: watch::Receiver<Arc<Cluster>>,
     details: watch::Receiver<Details>,
+    sites: watch::Receiver<Sites>,
     routing: Routing,
     local_host: String,
 }
 
 impl View {
+    fn offered(&self) -> Cluster {
+        let cluster = Arc::clone(&self.cluster.borrow());
+        self.sites.borrow().offered(&cluster)
+    }
+
     pub(super) fn topology(&self) -> Topology {
-        Topology::new(
-            &self.cluster.borrow(),
-            &self.details.borrow(),
-            self.routing,
-            &self.local_host,
-        )
+        Topology::new(&self.offered(), &self.details.borrow(), self.routing, &self.local_host)
     }
 
     fn knows_live_peers(&self) -> bool {
-        let cluster = Arc::clone(&self.cluster.borrow());
+        let cluster = self.offered();
         let mut peers = cluster.members.iter().filter(|it| it.live && it.id != cluster.node);
         peers.all(|peer| self.details.borrow().ports.contains_key(&peer.id))
     }
@@ -178,6 +181,7 @@ impl View {
         tokio::select! {
             Ok(()) = self.cluster.changed() => {}
             Ok(()) = self.details.changed() => {}
+            Ok(()) = self.sites.changed() => {}
             else => std::future::pending().await,
         }
     }

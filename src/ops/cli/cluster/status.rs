@@ -172,10 +172,24 @@ pub(super) async fn fetch(endpoint: &Endpoint) -> anyhow::Result<ClusterStatus> 
 fn render(status: &ClusterStatus) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
-    table.set_header([
-        "ID", "ROLE", "HEALTH", "LAG", "VERSION", "GRPC", "HTTP", "RESP", "READY", "ALARMS",
-    ]);
-    table.add_rows(status.members.iter().map(row));
+    let has_sites = status.members.iter().any(|member| member.site.is_some());
+    let columns = if has_sites { 12 } else { 10 };
+    let header = [
+        "ID",
+        "ROLE",
+        "HEALTH",
+        "LAG",
+        "VERSION",
+        "GRPC",
+        "HTTP",
+        "RESP",
+        "READY",
+        "ALARMS",
+        "SITE",
+        "LAG_SECONDS",
+    ];
+    table.set_header(header.into_iter().take(columns));
+    table.add_rows(status.members.iter().map(|member| row(member).into_iter().take(columns)));
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
     }
@@ -219,7 +233,7 @@ fn render_problems(member: &MemberStatus) -> String {
     lines.collect()
 }
 
-fn row(member: &MemberStatus) -> [String; 10] {
+fn row(member: &MemberStatus) -> [String; 12] {
     let lag = member.lag.map_or_else(|| UNKNOWN.to_owned(), |entries| entries.to_string());
     let version = member.version.as_deref().unwrap_or(UNKNOWN);
     let ready = member.ready.map_or(UNKNOWN, |ready| if ready { "yes" } else { "no" });
@@ -228,6 +242,11 @@ fn row(member: &MemberStatus) -> [String; 10] {
     alarms.sort_unstable();
     alarms.dedup();
     let MemberStatus { id, role, health, addresses: at, .. } = member;
-    [id, role, health, &lag, version, &at.grpc, &at.http, &at.resp, ready, &alarms.join(",")]
+    let role = if member.standby && role == "learner" { "standby" } else { role };
+    let site = member.site.as_deref().unwrap_or_default();
+    let absent = if member.standby { UNKNOWN } else { "" };
+    let seconds = member.lag_seconds.map_or_else(|| absent.to_owned(), |lag| lag.to_string());
+    let alarms = alarms.join(",");
+    [id, role, health, &lag, version, &at.grpc, &at.http, &at.resp, ready, &alarms, site, &seconds]
         .map(|cell: &str| if cell.is_empty() { "-".to_owned() } else { printable(cell) })
 }

@@ -178,6 +178,7 @@ impl Monitor {
             reachable: Some(self.reachable().collect()),
             health: None,
             archived: None,
+            lags_ms: Vec::new(),
             cache_flags: self.peers.cache_flags.fingerprint(),
             required_maxmemory: self
                 .peers

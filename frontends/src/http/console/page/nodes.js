@@ -9,7 +9,7 @@ import { ApiError } from "./errors.js";
  * @typedef {{code: string, message: string}} Problem
  * @typedef {{id: string, role: string, voter: boolean, health: string, lag: number | null,
  *   ready: boolean | null, not_ready: Problem | null, alarms: Problem[], version: string | null,
- *   resp: string, http: string}} Member
+ *   resp: string, http: string, site?: string, standby?: boolean, lag_seconds?: number}} Member
  * @typedef {{index: number, term: number, command: string, key?: string, more: boolean,
  *   bytes: number}} Entry
  * @typedef {{time_us: number, level: string, fields: Record<string, string>}} LogLine

@@ -344,6 +344,7 @@ fn error_stats(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
 /// ROLE: a primary lists its replicas, and a replica names its primary.
 pub(super) async fn role(shared: &Shared) -> Reply {
     let NodeStatus { cluster, status, .. } = shared.backend.status().await;
+    let cluster = cluster::offered(shared, &cluster);
     let offset = |index: Index| Reply::Integer(i64::try_from(index).unwrap_or(i64::MAX));
     let name = Reply::bulk(role_name(shared, &cluster));
     if is_primary(shared, &cluster) {
@@ -389,6 +390,7 @@ fn live_replicas<'a>(
 
 fn replication(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
     let (cluster, status) = (&sources.node.cluster, &sources.node.status);
+    let cluster = &cluster::offered(sources.shared, cluster);
     write!(text, "role:{}\r\n", role_name(sources.shared, cluster))?;
     let offset = status.applied_index;
     if is_primary(sources.shared, cluster) {

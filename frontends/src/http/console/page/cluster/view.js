@@ -14,7 +14,7 @@ import { verdict } from "./verdict.js";
 /** @import { Gauge } from "./resources.js" */
 /** @import { Verdict } from "./verdict.js" */
 
-const HEADINGS = ["Node", "Role", "Health", "Ready", "Lag", "Term", "Applied", "Keys", "Memory"];
+const HEADINGS = ["Role", "Health", "Ready", "Lag", "Term", "Applied", "Keys", "Memory"];
 const UNKNOWN = "unknown";
 const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 
@@ -37,7 +37,8 @@ export function clusterView(nodes, ended) {
     patch(headline, verdictLine(current));
     patch(resources, ...gauges(nodes).map(gaugeCard));
     const rows = nodes.all().map((node) => memberRow(node, judged));
-    patch(members, table([...HEADINGS, "Redis", "HTTP", "Version"], rows));
+    const site = judged.some((member) => member.site) ? ["Site"] : [];
+    patch(members, table(["Node", ...site, ...HEADINGS, "Redis", "HTTP", "Version"], rows));
     patch(alarms, ...nodes.troubles().map((text) => html("p", { class: `notice ${tone}` }, text)));
     alarmsCard.hidden = !alarms.hasChildNodes();
     patch(cache, cacheTable(nodes));
@@ -157,12 +158,15 @@ function memberRow(node, members) {
   const ready = reason ? `no: ${reason}` : member?.ready ? "yes" : UNKNOWN;
   const data = state && knowsData(state) ? state : null;
   const limit = state?.maxmemory ? ` of ${formatSize(state.maxmemory)}` : "";
+  const isStandby = role === "learner" && member?.standby;
+  const seconds = member?.lag_seconds?.toFixed(1).concat(" s");
   return [
     html("b", {}, node.id),
-    html("span", { class: `badge ${role}` }, role),
+    ...(members.some((it) => it.site) ? [member?.site ?? "none"] : []),
+    html("span", { class: `badge ${role}` }, isStandby ? "standby" : role),
     html("span", { class: tone }, health),
     html("span", { class: member?.ready ? "good" : reason ? "warn" : "muted" }, ready),
-    member?.lag?.toLocaleString() ?? UNKNOWN,
+    (member?.standby ? seconds : member?.lag?.toLocaleString()) ?? UNKNOWN,
     state?.cluster.term ?? UNKNOWN,
     state?.applied_index.toLocaleString() ?? UNKNOWN,
     data?.keys.toLocaleString() ?? UNKNOWN,
