@@ -4,7 +4,7 @@ use std::io::{BufWriter, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use raftkv_ops::archive::Location;
-use raftkv_ops::cli::backup;
+use raftkv_ops::cli::{backup, writes};
 use raftkv_ops::config::{StoreArgs, store};
 use raftkv_storage::{Error, snapshot, wal};
 
@@ -23,6 +23,8 @@ enum Target {
         /// Log directory (DATA_DIR/wal), or one segment file
         path: PathBuf,
     },
+    /// List the writes at the end of a node's log, such as those that a promoted site lacks
+    Writes(writes::WritesArgs),
     /// Verify a snapshot and print its metadata, key count and keyspace digest
     Snapshot {
         /// Snapshot file
@@ -46,6 +48,7 @@ pub fn run(args: &InspectArgs) -> anyhow::Result<()> {
     let mut out = BufWriter::new(std::io::stdout().lock());
     let result = match &args.target {
         Target::Wal { path } => wal::inspect(path, &mut out),
+        Target::Writes(args) => writes::print(args, &mut out),
         Target::Snapshot { path } => inspect_snapshot(path, &mut out),
         Target::Backup { file, json, store } => {
             return backup::inspect::run(file, store, *json);

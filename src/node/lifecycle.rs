@@ -23,7 +23,9 @@ use super::peers::{advertise, recency, reports, subscriptions};
 use super::request::Control;
 use super::servers::{Servers, listen};
 use super::shared::{Shared, StopRequest};
-use super::startup::{self, Joiner, Links, Loaded, Survey, directory, empty, restoration};
+use super::startup::{
+    self, Joiner, Links, Loaded, Survey, directory, empty, promotion, restoration,
+};
 use super::{markers, sampler, shards, spanning, tls_transition, users};
 use crate::startup::REMOVED_ADVICE;
 use crate::transport::Timeouts;
@@ -172,6 +174,8 @@ async fn finish(
     let (waits_if_removed, dir) = (config.membership().auto_join, config.data_dir);
     match request {
         Some(StopRequest::Adopt(origin)) => bail!(restoration::adopt(dir, origin).await?),
+        Some(StopRequest::Promote) => bail!(promotion::request(&dir)?),
+        Some(StopRequest::Rejoin { .. }) => bail!(restoration::Restart),
         _ if let Some(state) = replayed => {
             bail!(restoration::restore(dir, config.node, *state).await?)
         }
@@ -298,6 +302,14 @@ async fn wait_and_drain(
     if let Some(StopRequest::Adopt(origin)) = request {
         let (cluster, peer) = (origin.cluster, origin.voter);
         tracing::info!(%cluster, %peer, "a peer has restored the same data; restarting in its cluster");
+        return Ok((request, None));
+    }
+    if let Some(StopRequest::Rejoin { successor, via }) = request {
+        let old = handle.cluster().borrow().clone();
+        promotion::request_rejoin(&config.data_dir, &old, successor, via)?;
+    }
+    if let Some(StopRequest::Promote | StopRequest::Rejoin { .. }) = request {
+        tracing::warn!("restarting in the cluster of the promoted site");
         return Ok((request, None));
     }
     tracing::info!("stopping");

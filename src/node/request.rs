@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raftkv_frontends::backend::NodeStatus;
+use raftkv_frontends::backend::{NodeStatus, SiteState};
 use raftkv_frontends::console::NodeState;
 use raftkv_frontends::{AdminAction, Error, Followers, Unavailable};
 use raftkv_storage::keyspace::acl::Users;
@@ -73,6 +73,8 @@ pub(super) enum Control {
     LoggedUsers { reply: oneshot::Sender<Option<Users>> },
     /// Return this node's view of the members.
     ClusterStatus { reply: oneshot::Sender<ClusterStatus> },
+    /// Return the facts for the promotion of a site.
+    SiteState { reply: oneshot::Sender<SiteState> },
     /// Return the state that the console shows.
     Inspect { reply: oneshot::Sender<NodeState> },
     /// Advertise this gRPC address, which was discovered after start-up.

@@ -3,10 +3,13 @@
 //! The node cannot know how much of its log was committed. Dropping an entry could lose an
 //! acknowledged write, while keeping one only decides an unknown outcome. So all are applied.
 
+use std::sync::Arc;
+
 use raftkv_ops::persist::new_cluster::{self, NewCluster};
 use raftkv_ops::persist::state::State;
 use raftkv_storage::data_dir::Survivor;
 use raftkv_storage::keyspace::View;
+use raftkv_storage::members::{MEMBERS_MAX, Predecessor, Roster};
 use raftkv_storage::types::{Configuration, EntryId, Term};
 use raftkv_storage::{Error, wal};
 
@@ -32,6 +35,10 @@ pub struct ForcedRecovery {
     pub view: View,
     /// Whether the new cluster stops the old one.
     pub(crate) fences: bool,
+    /// Whether the other nodes of the survivor's site stay members, and are to vote.
+    pub(crate) promotes_site: bool,
+    /// The log time at the last entry.
+    time_ms: u64,
 }
 
 impl ForcedRecovery {
@@ -66,6 +73,8 @@ impl ForcedRecovery {
             configuration,
             view: keyspace.view(),
             fences: false,
+            promotes_site: false,
+            time_ms: keyspace.time_ms(),
         })
     }
 
@@ -73,14 +82,36 @@ impl ForcedRecovery {
     pub fn commit(self, new: NewCluster) -> Result<EntryId, Error> {
         let dir = self.survivor.snapshot_dir();
         let old = EntryId { term: self.current_term, ..self.last };
-        let meta = new.first_snapshot(self.survivor.node, old, &dir)?;
-        let state = new_cluster::inherit(
+        let mut meta = new.first_snapshot(self.survivor.node, old, &dir)?;
+        let mut state = new_cluster::inherit(
             self.view.cluster().clone(),
             self.fences.then_some(&self.configuration),
         );
+        if self.promotes_site {
+            self.keep_site(&mut meta.configuration, Arc::make_mut(&mut state.roster));
+        }
         let view = self.view.with_cluster(state);
         self.survivor
             .reseed(&meta, |mut output| view.write_to(&mut output).map_err(Error::reading(&dir)))?;
         Ok(meta.last)
+    }
+
+    /// Adds the survivor's site to the new cluster, and records the old one.
+    fn keep_site(&self, configuration: &mut Configuration, roster: &mut Roster) {
+        let (old, node) = (&self.view.cluster().roster, self.survivor.node);
+        let (ids, mut former) = (self.configuration.members(), old.members.clone());
+        former.retain(|id, _| ids.contains(id));
+        roster.members.clone_from(&former);
+        roster.members.retain(|_, record| record.site == old.site(node));
+        for (id, record) in roster.members.iter_mut().filter(|(id, _)| **id != node) {
+            record.awaits_promotion = true;
+            configuration.learners.insert(*id);
+        }
+        for (id, record) in old.predecessor.iter().flat_map(|it| &it.members) {
+            if former.len() < MEMBERS_MAX && !old.is_removed(*id) {
+                former.entry(*id).or_insert_with(|| record.clone());
+            }
+        }
+        roster.predecessor = Some(Predecessor::new(self.last, self.time_ms, former));
     }
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use raftkv_storage::health::Health;
 use raftkv_storage::keyspace::acl::Users;
 use raftkv_storage::keyspace::waits::BlockedCall;
-use raftkv_storage::keyspace::{FeatureLevel, Keyspace, View};
+use raftkv_storage::keyspace::{FeatureLevel, Keyspace, View, command};
 use raftkv_storage::members::{ClusterStatus, Incarnation, Roster};
-use raftkv_storage::types::{Index, NodeId};
+use raftkv_storage::types::{Index, NodeId, Payload};
 
 use super::Replica;
 use super::context::Common;
@@ -55,6 +55,16 @@ impl Replica {
     #[must_use]
     pub fn logged_users(&self) -> Option<Users> {
         self.applier.logged_users(&self.common.raft)
+    }
+
+    /// Returns the log time after all entries of the log, applied or not.
+    pub(crate) fn logged_time_ms(&self) -> u64 {
+        let offset_ms = self.keyspace().cluster().clock_offset_ms;
+        let times = self.applier.unapplied(self.raft()).filter_map(|entry| {
+            let Payload::Command(payload) = &entry.payload else { return None };
+            Some(command::decode(payload).ok()?.0.time_ms.saturating_add_signed(offset_ms))
+        });
+        times.fold(self.keyspace().time_ms(), u64::max)
     }
 
     /// Returns the lease read counters.

@@ -15,6 +15,9 @@ use crate::replica::{LISTENING_MS, Outlook};
 
 /// How long `--repair` waits for a member, if the flags name none.
 const REPAIR_TIMEOUT_MS: u64 = 3_000;
+/// How long an empty founder with `--site` listens. Its site may have become the standby, and a
+/// poll from another region takes several round trips.
+const SITE_LISTENING_MS: u64 = 6 * LISTENING_MS;
 /// The operator's next step for a removed node.
 pub(crate) const REMOVED_ADVICE: &str = "to add it again, start it with an empty --data-dir";
 
@@ -28,6 +31,8 @@ pub(crate) struct Facts {
     pub(crate) callers: Vec<(ClusterId, Incarnation)>,
     /// Whether a fenced cluster lists this node. It is never joined.
     pub(crate) has_fenced_caller: bool,
+    /// A caller that has fenced another cluster.
+    pub(crate) successor: Option<ClusterId>,
     /// The `--join` nodes, if all have answered that they are empty. A silent one may hold data.
     pub(crate) seeds: Option<Seeds>,
     /// The `--grpc-peers`, once Raft runs.
@@ -41,6 +46,7 @@ pub(crate) struct Flags {
     pub(crate) is_listed: bool,
     pub(crate) join: bool,
     pub(crate) auto_join: bool,
+    pub(crate) site: bool,
     pub(crate) repair: bool,
     pub(crate) archive_restore: bool,
     pub(crate) shard: Option<Shard>,
@@ -162,14 +168,24 @@ pub(crate) fn decide(node: NodeId, facts: &Facts) -> Decision {
         false => seeds.ids.contains(&node) || flags.is_listed,
     });
     let is_founder = |it: &Seeds| !flags.peers.is_empty() || it.ids.first() == Some(&node);
+    let listening_ms = match flags.peers.len() {
+        _ if flags.site => SITE_LISTENING_MS,
+        0 | 1 => LISTENING_MS,
+        // The replica listens while it probes the peers.
+        _ => 0,
+    };
     match (caller, seeds) {
+        // The seeds of a promoted site may be lost for good.
+        _ if let Some(cluster) = facts.successor.filter(|_| flags.site) => {
+            Join(Via::Caller(cluster))
+        }
         (_, None) if flags.join => Join(Via::Seeds),
         // Row 10.
         (Some(cluster), _) => Join(Via::Caller(cluster)),
         // Row 11.
         (_, Some(it)) if !(it.agree && facts.may_found() && is_founder(it)) => Join(Via::Seeds),
-        // Row 12. With more peers, the replica listens while it probes them.
-        _ if directory.is_new && flags.peers.len() < 2 && facts.listened_ms < LISTENING_MS => {
+        // Row 12.
+        _ if directory.is_new && facts.listened_ms < listening_ms => {
             Decision::Wait(Wait::Listening)
         }
         // Row 13.

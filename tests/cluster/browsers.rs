@@ -88,7 +88,8 @@ fn every_route_refuses_a_foreign_page() {
                 status(node.http, &format!("{method} {path}"), &format!("{BROWSER}|{page}"));
             let is_harmless_link = [LINK, PLAINTEXT_LINK].contains(&page)
                 && method == "GET"
-                && (described.contains(&path) || path == "/cluster/status");
+                && (described.contains(&path)
+                    || ["/cluster/status", "/cluster/site"].contains(&path));
             let expected: &[u16] = if is_harmless_link { &[200] } else { &[403, 415, 421] };
             assert!(expected.contains(&status), "{method} {path} with {page}: {status}");
         }

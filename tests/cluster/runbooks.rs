@@ -26,18 +26,18 @@ fn runbooks(page: &str) -> VecDeque<(String, String)> {
 }
 
 /// The operator's shell, whose background jobs are the nodes.
-struct Shell {
-    bash: Bash,
-    remaining: VecDeque<(String, String)>,
+pub(crate) struct Shell {
+    pub(crate) bash: Bash,
+    pub(crate) remaining: VecDeque<(String, String)>,
     http_port: u16,
     _permit: Permit,
 }
 
 impl Shell {
-    fn start() -> Self {
+    pub(crate) fn start(page: &str) -> Self {
         let permit = Permit::shared();
         let [grpc_port, http_port, resp_port] = [free_port(), free_port(), free_port()];
-        let page = PAGE.replace(":9001", &format!(":{grpc_port}"));
+        let page = page.replace(":9001", &format!(":{grpc_port}"));
         let page = page.replace(":8001", &format!(":{http_port}"));
         let bash = Bash::start(&[
             ("RAFTKV_GRPC_PORT", grpc_port.to_string()),
@@ -48,7 +48,7 @@ impl Shell {
     }
 
     /// Runs the next section, which must have this title. Every command must succeed.
-    fn run(&mut self, title: &str) -> &Self {
+    pub(crate) fn run(&mut self, title: &str) -> &Self {
         let (next, commands) = self.remaining.pop_front().unwrap();
         assert_eq!(next, title);
         self.bash.run(&commands);
@@ -62,7 +62,7 @@ impl Shell {
 
     /// Waits until exactly these members run and are healthy, and returns the cluster id. Each is
     /// given as its id, the last digit of its host, and `*` for a learner.
-    fn assert_members(&self, expected: &str) -> String {
+    pub(crate) fn assert_members(&self, expected: &str) -> String {
         let describe = |member: &MemberStatus| {
             let host = member.addresses.grpc.strip_prefix("127.0.0.")?.split(':').next()?;
             let role = if member.voter { "" } else { "*" };
@@ -81,14 +81,14 @@ impl Shell {
     }
 
     /// Sends a request for the test key to each host until one serves it.
-    fn request(&self, method: &str, body: &str) -> Json {
+    pub(crate) fn request(&self, method: &str, body: &str) -> Json {
         let send = |at| http(at, method, "/kv/key", body.as_bytes()).ok();
         let served = || self.addresses().filter_map(send).find(|(status, _)| *status == 200);
         serde_json::from_slice(&wait_for("the test key", served).1).unwrap()
     }
 
     /// Writes the test key, and returns its version.
-    fn put(&self, value: &str) -> u64 {
+    pub(crate) fn put(&self, value: &str) -> u64 {
         self.request("PUT", &json!({"value": value}).to_string())["version"].as_u64().unwrap()
     }
 }
@@ -96,7 +96,7 @@ impl Shell {
 #[needs("curl")]
 #[test]
 fn runbooks_work_as_written() {
-    let mut shell = Shell::start();
+    let mut shell = Shell::start(PAGE);
     let original = shell.run("Start a cluster").assert_members("A1 B2 C3");
     shell.put("before the backup");
     for (title, members) in [

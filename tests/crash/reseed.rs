@@ -10,7 +10,7 @@ use raftkv::persist::forced_recovery::ForcedRecovery;
 use raftkv::persist::new_cluster::NewCluster;
 use raftkv::persist::write_snapshot;
 use raftkv_storage::Error;
-use raftkv_storage::data_dir::Survivor;
+use raftkv_storage::data_dir::{DataDir, Survivor};
 use raftkv_storage::keyspace::command::{Batch, EntryHeader, lookup};
 use raftkv_storage::types::{
     ClusterId, Configuration, Entry, EntryId, HardState, Payload, SnapshotMeta,
@@ -182,5 +182,35 @@ fn every_truncation_and_changed_byte_of_a_backup_is_refused() {
         assert!(!disk.place(DATA).is_present().unwrap());
         let backup = Backup::open(Path::new("backup"), Cursor::new(damaged));
         assert!(backup.and_then(Backup::verify).is_err());
+    }
+}
+
+#[test]
+fn interrupted_move_aside_can_be_repeated_and_keeps_the_old_log() {
+    let move_aside = |disk: &SimDisk| {
+        let mut dir = DataDir::open(disk.place(DATA), node())?;
+        if dir.cluster() == Some(CLUSTER) {
+            dir.move_aside(NEW.id)?;
+        }
+        Ok::<_, Error>(())
+    };
+    let disk = survivor(0);
+    let before = disk.calls();
+    move_aside(&disk).unwrap();
+    // `Survival::Random` tears a rename between directories, which a journal keeps atomic.
+    let survivals = |call| [Survival::LoseAll, Survival::KeepAll].map(|it| (call, it));
+    for (call, survival) in (1..=disk.calls() - before + 1).flat_map(survivals) {
+        let disk = &survivor(call);
+        disk.stop_at(call);
+        let _ = move_aside(disk);
+        disk.stop_never();
+        disk.crash(survival);
+        move_aside(disk).unwrap();
+        let new = recover(disk).unwrap();
+        assert_eq!(new.data_dir.cluster(), Some(NEW.id));
+        assert!(new.recovered.is_recovering && new.recovered.snapshot.is_none());
+        let aside = disk.place(DATA).join(format!("superseded-{CLUSTER}"));
+        let old = ForcedRecovery::prepare(Survivor::open(aside, false).unwrap()).unwrap();
+        assert_eq!((old.last.index, old.view.len()), (42, 2));
     }
 }

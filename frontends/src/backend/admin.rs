@@ -9,6 +9,7 @@ use raftkv_storage::members::{ClusterStatus, MemberRequest};
 use raftkv_storage::types::NodeId;
 use tokio::sync::mpsc;
 
+use super::site_state::SiteState;
 use super::store::Pending;
 use crate::console::NodeState;
 use crate::status::NodeStatus;
@@ -76,6 +77,19 @@ pub trait Admin: Send + Sync + 'static {
     /// reply means that nothing was done because another change is in progress.
     fn change_members(&self, _request: MemberRequest) -> Pending<'_, Reply> {
         Box::pin(async { Ok(Reply::error("ERR this store has fixed members")) })
+    }
+
+    /// Returns this node's facts for the promotion of a site.
+    #[doc(hidden)]
+    fn site_state(&self) -> Pending<'_, SiteState> {
+        Box::pin(async { Ok(SiteState::default()) })
+    }
+
+    /// Agrees that the candidate's site replaces a cluster. The candidate itself replies 1, and
+    /// restarts to do so.
+    #[doc(hidden)]
+    fn promote_site(&self, _cluster: String, _candidate: NodeId) -> Pending<'_, Reply> {
+        Box::pin(async { Ok(Reply::error("ERR this store has no sites")) })
     }
 
     /// Changes the users of all shards. The reply is an error unless each has the change.

@@ -11,6 +11,7 @@
 
 mod admin;
 mod services;
+mod site_state;
 mod slot;
 mod store;
 
@@ -18,6 +19,8 @@ use std::sync::Arc;
 
 pub use admin::{Admin, Download};
 pub use services::{DispatcherSlot, Services, SessionCalls};
+#[doc(hidden)]
+pub use site_state::{LogEnd, SiteState};
 pub use slot::{Slot, SlotSender};
 pub use store::{Observer, Pending, Routing, Store};
 

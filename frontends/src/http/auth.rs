@@ -41,6 +41,8 @@ pub(super) enum Needs {
     Admin,
     /// Such an administrator who may read every key. The node token replaces the quorum.
     AllData,
+    /// An administrator according to this node, for the request that replaces a lost quorum.
+    LocalAdmin,
 }
 
 impl Needs {
@@ -49,7 +51,7 @@ impl Needs {
             Self::Nothing | Self::Key | Self::Login | Self::Listing => Ok(()),
             Self::Data | Self::RoutedData => Ok(()),
             Self::Command(name, args) => authorize_command(user, name, args),
-            Self::Admin => user.authorize_admin(),
+            Self::Admin | Self::LocalAdmin => user.authorize_admin(),
             Self::AllData if user.readable().contains(&&b"*"[..]) => user.authorize_admin(),
             Self::AllData => user.authorize_admin().and(Err(Denial::Key(0, b"*".to_vec()))),
         }

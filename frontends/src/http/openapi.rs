@@ -28,7 +28,7 @@ use super::{body, response, schema, upstash, watch};
         status::status, status::livez, status::readyz, metrics::metrics, index, document,
         members::status, members::join, members::remove, members::promote,
         members::transfer_leader, members::switch_site, admin::upgrade, admin::reset_clock,
-        backup::backup, backup::export, shard_map::list,
+        backup::backup, backup::export, shard_map::list, members::site, members::promote_site,
     ),
     components(schemas(schema::Error, schema::Change)),
     security(("basic" = []), ("bearer" = []), ()),
@@ -180,6 +180,8 @@ pub(super) async fn index() -> Result<Response, Failure> {
         "GET /openapi.json",
         "GET /shards",
         "POST /cluster/switch-site",
+        "GET /cluster/site",
+        "POST /cluster/promote-site",
     ];
     let index = Index { name: "raftkv", version: env!("CARGO_PKG_VERSION"), routes };
     Ok(response::json(StatusCode::OK, body::text(&index)?))

@@ -57,6 +57,8 @@ const ROUTES: &[Route] = &[
     ("/cluster/promote", Needs::Admin, || post(members::promote)),
     ("/cluster/transfer-leader", Needs::Admin, || post(members::transfer_leader)),
     ("/cluster/switch-site", Needs::Admin, || post(members::switch_site)),
+    ("/cluster/site", Needs::Command("cluster", &[b"nodes"]), || get(members::site)),
+    ("/cluster/promote-site", Needs::LocalAdmin, || post(members::promote_site)),
     ("/ui/api/session", Needs::Login, || get(handlers::console::session)),
     ("/ui/api/node", Needs::Command("info", &[]), || get(handlers::console::node)),
     ("/ui/api/verdict", Needs::Command("info", &[]), || post(handlers::console::verdict)),

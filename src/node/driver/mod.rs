@@ -23,6 +23,7 @@ mod monitor;
 mod named_peers;
 mod peers;
 mod pipeline;
+mod promotion;
 mod publisher;
 mod recorder;
 mod removal;
@@ -459,6 +460,9 @@ impl Driver {
             Control::ClusterStatus { reply } => {
                 drop(reply.send(self.peers.members.status(&self.replica)))
             }
+            Control::SiteState { reply } => {
+                drop(reply.send(promotion::state(&self.replica, &self.peers.members)))
+            }
             Control::Advertise(address) => self.peers.members.set_own_grpc(address),
             Control::Hint(hint) => self.peers.members.add_hint(hint.0, hint.1),
             Control::Status { digest, reply } => self.handle_status(digest, reply),
@@ -559,6 +563,7 @@ impl Driver {
         let is_listening = is_watching
             || self.shared.subscriptions.is_listening()
             || self.shared.watchers.count() > 0;
+        self.transfer.hold_refusals(&mut effects.outcomes, self.replica.raft(), self.now);
         let (pipeline, mut context) = self.pipeline();
         pipeline.complete(&mut effects, is_listening, &mut context);
         self.jobs.start(self.effects.insert(effects), self.now)

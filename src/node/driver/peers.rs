@@ -8,12 +8,13 @@ use super::cluster::ClusterView;
 use super::fatal::Fatal;
 use super::members::Members;
 use super::named_peers::{self, NamedPeers};
+use super::promotion;
 use super::recorder::Recorder;
 use super::removal::Removal;
 use crate::node::markers;
 use crate::node::peers::contacts::Caller;
 use crate::node::peers::reports::ReportEvent;
-use crate::node::shared::Shared;
+use crate::node::shared::{Shared, StopRequest};
 use crate::raft::Envelope;
 use crate::replica::{Input, Replica};
 use crate::transport::Transport;
@@ -93,6 +94,9 @@ impl Peers {
     /// Only a node with an empty log changes its incarnation, so the sync delays no request.
     fn note_caller(&mut self, caller: &Caller, replica: &mut Replica) -> Result<(), Fatal> {
         replica.observe_caller(caller.id, caller.cluster, &caller.fenced);
+        if let Some(successor) = promotion::successor(caller, self.cluster.identity(), replica) {
+            self.shared.request_stop(StopRequest::Rejoin { successor, via: caller.id });
+        }
         let before = replica.incarnation();
         self.members.note_caller(caller, replica);
         match (caller.cluster, replica.incarnation()) {

@@ -4,6 +4,7 @@ mod admin;
 mod blocking;
 mod inspect;
 mod members;
+mod promotion;
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -11,7 +12,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use raftkv_frontends::access::Access;
-use raftkv_frontends::backend::{Admin, Backend, Download, NodeStatus, SessionCalls, Slot, Store};
+use raftkv_frontends::backend::{
+    Admin, Backend, Download, NodeStatus, SessionCalls, SiteState, Slot, Store,
+};
 use raftkv_frontends::console::NodeState;
 use raftkv_frontends::task;
 use raftkv_frontends::{
@@ -56,6 +59,7 @@ pub(super) struct Handle {
     reads: Arc<Semaphore>,
     shared: Arc<Shared>,
     inspector: Arc<Inspector>,
+    consent: Arc<promotion::Consent>,
     /// Whether operator requests are passed to the leader.
     forwards: bool,
 }
@@ -75,6 +79,7 @@ impl Handle {
             reads: Arc::new(Semaphore::new(shared.limits.waiting_bytes())),
             shared,
             inspector: Arc::default(),
+            consent: Arc::default(),
             forwards: true,
         };
         (handle, receiver)
@@ -374,6 +379,26 @@ impl Admin for Handle {
                     self.query(|reply| Request::Control(Control::ClusterStatus { reply })).await
                 }
             }
+        })
+    }
+
+    fn site_state(&self) -> Pending<'_, SiteState> {
+        Box::pin(async {
+            let state = self.query(|reply| Request::Control(Control::SiteState { reply })).await?;
+            Ok(SiteState { candidate: self.consent.candidate().map(|id| id.to_string()), ..state })
+        })
+    }
+
+    fn promote_site(&self, cluster: String, candidate: NodeId) -> Pending<'_, Reply> {
+        Box::pin(async move {
+            if let Err(reason) = self.consent.give(&self.site_state().await?, &cluster, candidate) {
+                return Ok(Reply::error(format!("ERR {reason}")));
+            }
+            let is_chosen = candidate == self.cluster.borrow().node;
+            if is_chosen {
+                self.shared.request_stop(StopRequest::Promote);
+            }
+            Ok(Reply::Integer(is_chosen.into()))
         })
     }
 

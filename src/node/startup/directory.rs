@@ -11,6 +11,7 @@ use raftkv_storage::types::ClusterId;
 use raftkv_storage::wal::WalOptions;
 use tokio::sync::mpsc;
 
+use super::promotion;
 use super::survey::{Polls, Survey};
 use crate::node::peers::reports::ReportEvent;
 use crate::node::servers::grpc::GrpcServer;
@@ -49,7 +50,8 @@ fn lock(config: &Config, survey: &mut Survey) -> anyhow::Result<DataDir> {
         data_dir::discard_interrupted_restore(&path.into())?;
     }
     let open = if config.repair { DataDir::open_for_repair } else { DataDir::open };
-    let dir = open(path, config.node).map_err(|error| advise(error, config))?;
+    let mut dir = open(path, config.node).map_err(|error| advise(error, config))?;
+    promotion::rejoin(path, &mut dir, survey)?;
     let (cluster, is_intact) = (dir.cluster(), dir.has_identity() && dir.check_vote().is_ok());
     let is_new = is_intact && cluster.is_none() && dir.hard_state().term == 0;
     let is_removed = markers::is_removed(path, cluster)?;
@@ -70,6 +72,21 @@ fn lock(config: &Config, survey: &mut Survey) -> anyhow::Result<DataDir> {
 pub(super) fn enter_cluster(data_dir: &mut DataDir, cluster: ClusterId) -> anyhow::Result<()> {
     data_dir.record_vote(data_dir.hard_state(), true)?;
     Ok(data_dir.record_identity(Some(cluster))?)
+}
+
+/// Deletes the data of a removed node that `cluster` has added again.
+pub(super) async fn start_over(
+    config: &Config,
+    data_dir: DataDir,
+    cluster: ClusterId,
+) -> anyhow::Result<()> {
+    tracing::warn!(%cluster, "this node's id was added again; deleting its old data, and joining");
+    let (path, node) = (config.data_dir.clone(), config.node);
+    let rejoin = move || {
+        data_dir.discard()?;
+        enter_cluster(&mut DataDir::open(path, node)?, cluster)
+    };
+    task::spawn_blocking(rejoin).await?
 }
 
 /// Reads the snapshot and the log on a worker thread.

@@ -52,6 +52,8 @@ pub(crate) struct Joiner {
     grpc_port: u16,
     /// The gRPC address of a wildcard host is empty until a join is accepted.
     addresses: Addresses,
+    /// Whether a site was promoted, so that another cluster at the endpoints is no mistake.
+    pub(super) may_name_old_site: bool,
     has_logged_other_cluster: bool,
     /// When [`Joiner::join_if_absent`] may log a problem again.
     log_at: Instant,
@@ -99,6 +101,7 @@ impl Joiner {
             shard: config.shards().map(|shards| shards.shard),
             grpc_port: config.grpc_port,
             addresses: advertise::own(config),
+            may_name_old_site: false,
             has_logged_other_cluster: false,
             log_at: Instant::now(),
         }
@@ -256,7 +259,8 @@ impl Joiner {
         let (ours, others): (Vec<_>, Vec<_>) =
             self.views().await.into_iter().partition(|(_, view)| cluster_of(view) == Some(cluster));
         self.trust_members(ours.iter());
-        if ours.iter().all(|(_, view)| view.reported_by == self.node.as_str())
+        if !self.may_name_old_site
+            && ours.iter().all(|(_, view)| view.reported_by == self.node.as_str())
             && let Some((endpoint, view)) = others.iter().find(|(_, view)| is_leaders(view))
             && let Some(theirs) = cluster_of(view)
         {

@@ -3,6 +3,7 @@
 pub(super) mod directory;
 pub(super) mod empty;
 mod join;
+pub(super) mod promotion;
 pub(super) mod restoration;
 mod survey;
 
@@ -11,7 +12,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use anyhow::{Context, bail};
-use raftkv_frontends::{Cluster, task};
+use raftkv_frontends::Cluster;
 use raftkv_ops::config::{Config, ReadMode};
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::members::{Addresses, Incarnation};
@@ -73,14 +74,12 @@ pub(super) async fn load(
     if survey.facts.directory.removed.is_some() {
         let decision = supervisor.joining(survey.wait(config, &[], gate, polls)).await?;
         let Decision::Join(Via::Caller(cluster)) = decision else { unreachable!("rows 1 to 3") };
-        tracing::warn!(%cluster, "this node's id was added again; deleting its old data, and joining");
-        let (path, node) = (config.data_dir.clone(), config.node);
-        let rejoin = move || {
-            data_dir.discard()?;
-            directory::enter_cluster(&mut DataDir::open(path, node)?, cluster)
-        };
-        task::spawn_blocking(rejoin).await??;
+        directory::start_over(config, data_dir, cluster).await?;
         bail!(restoration::Restart);
+    }
+    if promotion::take_request(&config.data_dir)? {
+        drop(data_dir);
+        bail!(promotion::promote(config.data_dir.clone()).await);
     }
     if let Some(archive) = config.archive().filter(|_| data_dir.cluster().is_none()) {
         survey.check_archive(archive);
@@ -93,6 +92,8 @@ pub(super) async fn load(
     survey.facts.directory.cluster = cluster;
     survey.facts.directory.has_lost_log = opened.recovered.is_recovering;
     let mut joiner = Joiner::new(config, shared.tls.clone())?;
+    let is_promoted = survey.has_rejoined || opened.keyspace.cluster().roster.predecessor.is_some();
+    joiner.iter_mut().for_each(|joiner| joiner.may_name_old_site = is_promoted);
     let seeds = joiner.as_ref().map(|it| it.endpoints().to_vec()).unwrap_or_default();
     let deciding = async {
         tokio::select! {
@@ -158,7 +159,8 @@ fn assemble(
         Snapshots::new(snapshot_dir.clone(), config.snapshot_log_bytes, limits, last, taken_sender)
             .with_saves(shared.saves.clone());
     let newest = opened.snapshot.zip(replayed.snapshot().cloned());
-    let (flags, bootstrap) = (&survey.facts.flags, bootstrap(config, is_joining));
+    let (flags, bootstrap) =
+        (&survey.facts.flags, bootstrap(config, is_joining || survey.has_rejoined));
     let mut replica =
         Replica::new(config.node, options, bootstrap, opened.recovered, opened.keyspace, seed())
             .with_stored_log(replayed)
@@ -219,6 +221,8 @@ fn configure_transport(transport: &Transport, replica: &Replica, shared: &Shared
     transport.set_network(Arc::clone(&shared.host.network));
     if let Some(tls) = &shared.tls {
         tls.members.add(replica.raft().configuration().members());
+        tls.members
+            .add(replica.roster().predecessor.iter().flat_map(|it| it.members.keys().copied()));
         tls.members.set_roster(Arc::clone(replica.roster()));
         transport.set_tls(Arc::clone(tls));
     }
@@ -244,7 +248,8 @@ fn check_members(
     survey: &mut Survey,
 ) -> anyhow::Result<()> {
     let (known, facts) = (replica.raft().configuration(), &mut survey.facts);
-    let is_founder = known.is_voter(config.node) && !replica.roster().is_reconfigured;
+    let is_founder =
+        known.is_voter(config.node) && !replica.roster().is_reconfigured && !survey.has_rejoined;
     facts.directory.founders = is_founder.then(|| known.members());
     facts.directory.data = Data::of(replica.keyspace());
     let misses_voters = config.peers.len() > 1 || known.voters.len() > config.peers.len() + 1;

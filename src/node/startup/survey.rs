@@ -32,7 +32,9 @@ pub(super) type Polls = mpsc::Receiver<ReportEvent>;
 pub(crate) struct Survey {
     pub(super) facts: Facts,
     pub(super) archive: watch::Sender<Archive>,
-    tls: Option<Arc<NodeTls>>,
+    /// Whether the node has moved into its cluster from a fenced one, which its flags describe.
+    pub(super) has_rejoined: bool,
+    pub(super) tls: Option<Arc<NodeTls>>,
     /// The HTTP address of the last member that has called.
     caller_url: Option<String>,
     tasks: JoinSet<()>,
@@ -45,12 +47,13 @@ impl Survey {
             is_listed: config.membership().own_grpc.is_some(),
             join: !config.membership().join.is_empty(),
             auto_join: config.membership().auto_join,
+            site: config.membership().site.is_some(),
             repair: config.repair,
             archive_restore: config.archive().is_some_and(|archive| archive.restores),
             shard: config.shards().map(|shards| shards.shard),
         };
         let (facts, archive) = (Facts { flags, ..Facts::default() }, watch::Sender::default());
-        Self { facts, archive, tls, caller_url: None, tasks: JoinSet::new() }
+        Self { facts, archive, has_rejoined: false, tls, caller_url: None, tasks: JoinSet::new() }
     }
 
     /// Returns the decision for the present facts. A refusal is an error.
@@ -137,6 +140,9 @@ impl Survey {
                 self.tls.iter().for_each(|tls| tls.members.add([caller.id]));
                 self.caller_url = Some(to_member(caller.id, &caller.addresses).http_url);
                 self.facts.callers.push(call);
+                if !caller.fenced.is_empty() {
+                    self.facts.successor = Some(cluster);
+                }
             }
         }
         self.tls.iter().for_each(|tls| tls.members.set_discovering(false));

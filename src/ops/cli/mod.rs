@@ -18,6 +18,7 @@ pub mod restore;
 mod stored;
 mod target;
 mod usage;
+pub mod writes;
 
 pub use crate::output;
 use crate::runtime;

@@ -31,14 +31,18 @@ pub enum Marker {
     Users,
     /// The last known group of each shard.
     Shards,
+    /// The node is restarting to promote its site.
+    Promote,
+    /// The cluster that has fenced this node's, and has made the node a member.
+    Successor,
 }
 
 impl Marker {
     /// The markers that are deleted before the data. Without `Tls`, a node that rejoins would
     /// accept plaintext for a time.
-    pub(super) const OF_DATA: [Self; 8] = {
+    pub(super) const OF_DATA: [Self; 9] = {
         use Marker::*;
-        [Diverged, Incarnation, Restored, Seeds, Shards, Superseded, Token, Users]
+        [Diverged, Incarnation, Restored, Seeds, Shards, Successor, Superseded, Token, Users]
     };
 
     /// Returns the name of the file.

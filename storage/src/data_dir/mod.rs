@@ -8,6 +8,7 @@
 //!     wal/             the write-ahead log
 //!     snapshots/       the snapshots
 //!     *.damaged-1      data quarantined by a repair
+//!     superseded-ID/   the data directory that the node had in a fenced cluster
 //!     RESTORING        present during a restore
 //!     IDENTITY.new     present while a forced recovery replaces the other files
 //! ```
@@ -253,6 +254,48 @@ impl DataDir {
         self.vote_file().remove()?;
         // Until here it has kept the node from starting on a part of its data.
         Marker::Removed.write(&self.place, None)
+    }
+
+    /// Moves the data into a subdirectory, which is returned, and leaves a recovering member of
+    /// `successor` without a log. IDENTITY changes last; until then the call must be repeated.
+    #[doc(hidden)]
+    pub fn move_aside(&mut self, successor: ClusterId) -> Result<Place, Error> {
+        let Some(identity @ Identity { cluster: Some(old), .. }) = self.identity else {
+            return Err(Error::refused(&self.place, "belongs to no cluster"));
+        };
+        let aside = self.place.join(format!("superseded-{old}"));
+        aside.create_dir()?;
+        if !aside.join("IDENTITY").is_present()? {
+            Marker::Superseded.write(&aside, Some(""))?;
+            Marker::Diverged.write(&aside, Marker::Diverged.read(&self.place)?.as_deref())?;
+            VoteFile::create(aside.join("VOTE"), self.hard_state(), self.is_recovering(), 0)?;
+            identity.store(&aside.join("IDENTITY"))?;
+        }
+        for name in ["wal", "snapshots"] {
+            if self.place.join(name).is_present()? {
+                self.place.join(name).rename(&aside.join(name))?;
+            }
+        }
+        aside.sync_dir()?;
+        self.place.sync_dir()?;
+        for marker in [Marker::Diverged, Marker::Incarnation, Marker::Superseded] {
+            marker.write(&self.place, None)?;
+        }
+        self.create_vote(HardState::default(), true, self.lease_grant_us())?;
+        self.write(Identity { cluster: Some(successor), ..identity })?;
+        Ok(aside)
+    }
+
+    /// Returns the node that owns a directory, which may be in use.
+    #[doc(hidden)]
+    pub fn owner(place: &Place) -> Result<NodeId, Error> {
+        if !place.join("IDENTITY").is_present()? {
+            return Err(Error::refused(
+                place,
+                "not a raftkv data directory: it has no IDENTITY file",
+            ));
+        }
+        Ok(Identity::load(&place.join("IDENTITY"))?.node)
     }
 
     fn create_vote(

@@ -103,7 +103,8 @@ fn assert_routes_are_closed(node: &Node) {
                 "{line}: {nobody}"
             );
             let is_admin = ["/backup", "/export", "/import"].contains(&&*path)
-                || path.starts_with("/cluster/") && path != "/cluster/status";
+                || path.starts_with("/cluster/")
+                    && !["/cluster/status", "/cluster/site"].contains(&&*path);
             assert_eq!(app == 403, is_admin, "{line}");
         }
     }

@@ -25,8 +25,8 @@ const DIAGNOSTIC: &str = "acl|cat acl|genpass acl|whoami asking client|caching c
     sunsubscribe time unsubscribe unwatch wait waitaof";
 
 /// The routes that may succeed without a quorum.
-const DIAGNOSTIC_ROUTES: &str =
-    "/ /openapi.json /status /metrics /livez /cluster/status /shards /ui/api/session /ui/api/node";
+const DIAGNOSTIC_ROUTES: &str = "/ /openapi.json /status /metrics /livez /cluster/status \
+    /cluster/site /shards /ui/api/session /ui/api/node";
 
 fn is_diagnostic(spec: &Spec) -> bool {
     let mut names = DIAGNOSTIC.split(' ');

@@ -15,6 +15,7 @@ use utoipa::ToSchema;
 
 use super::admin::{check_query, integer_result, ok, refuse_browsers};
 use crate::address::{is_wildcard, parse_host_port, parse_strict_url};
+use crate::backend::SiteState;
 use crate::http::app::App;
 use crate::http::auth::Requester;
 use crate::http::error::Failure;
@@ -227,6 +228,48 @@ pub(crate) async fn switch_site(
         _ => MemberRequest::SwitchSite(name),
     };
     ok(&Switched { changed: change(&app, &requester, request).await?, site })
+}
+
+/// Show whether this node's site can be promoted
+#[utoipa::path(
+    get, path = "/cluster/site", tag = "cluster", operation_id = "get_site_state",
+    responses((status = 200, description = "This node's own state", body = SiteState))
+)]
+pub(crate) async fn site(State(app): State<Arc<App>>, uri: Uri) -> Result<Response, Failure> {
+    check_query(&app, &uri)?;
+    ok(&app.backend.admin.site_state().await.map_err(Failure::Store)?)
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Promotion {
+    /// The ID of the cluster that has lost its voters.
+    cluster: String,
+    /// The node with the longest log. Send the request to the other standby nodes first.
+    #[schema(value_type = schema::NodeId)]
+    id: String,
+}
+
+/// Promote a standby site after a disaster
+#[utoipa::path(
+    post, path = "/cluster/promote-site", tag = "cluster", operation_id = "promote_site",
+    request_body = Promotion,
+    responses(
+        (status = 200, description = "This node agrees. The named one restarts in a new cluster",
+         body = MemberChanged),
+        (status = 409, description = "`refused`: `message` has the reason"),
+    )
+)]
+pub(crate) async fn promote_site(
+    State(app): State<Arc<App>>,
+    Extension(requester): Extension<Requester>,
+    request: Request,
+) -> Result<Response, Failure> {
+    let Promotion { cluster, id } = read(&app, request).await?;
+    let candidate = node_id(&id)?;
+    requester.login.audit(&format!("promote-site {candidate}"));
+    let reply = app.backend.admin.promote_site(cluster, candidate).await.map_err(Failure::Store)?;
+    ok(&MemberChanged { changed: integer_result(reply)? != 0, id })
 }
 
 async fn change_named(

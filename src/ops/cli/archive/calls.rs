@@ -4,21 +4,21 @@ use std::fmt;
 
 use raftkv_storage::keyspace::command::{Args, Flags, Spec, by_id, decode, lookup};
 
-/// Longer arguments and argument lists are cut when they are shown.
+/// Longer arguments and argument lists are cut when they are shown, except by `{:#}`.
 const ARG_BYTES_MAX: usize = 128;
 const ARGS_MAX: usize = 16;
 
 /// One logged write. It may have failed, or have changed nothing.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Call<'a> {
-    pub(super) db: u8,
-    pub(super) spec: &'static Spec,
+pub(crate) struct Call<'a> {
+    pub(crate) db: u8,
+    pub(crate) spec: &'static Spec,
     args: &'a [&'a [u8]],
 }
 
 /// Passes each write of an entry to `visit`. Transactions, pipelines and the effects of scripts are
 /// plain sequences of commands in the log. Returns false if the entry cannot be decoded.
-pub(super) fn for_each(payload: &[u8], visit: &mut impl FnMut(Call<'_>)) -> bool {
+pub(crate) fn for_each(payload: &[u8], visit: &mut impl FnMut(Call<'_>)) -> bool {
     let Ok((_, mut commands)) = decode(payload) else { return false };
     let mut args = Args::default();
     loop {
@@ -74,8 +74,10 @@ impl Call<'_> {
 impl fmt::Display for Call<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.spec.name.to_ascii_uppercase())?;
-        for arg in self.args.iter().take(ARGS_MAX) {
-            let (shown, rest) = arg.split_at(arg.len().min(ARG_BYTES_MAX));
+        let [args_max, bytes_max] =
+            if f.alternate() { [usize::MAX; 2] } else { [ARGS_MAX, ARG_BYTES_MAX] };
+        for arg in self.args.iter().take(args_max) {
+            let (shown, rest) = arg.split_at(arg.len().min(bytes_max));
             let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"'\\".contains(byte);
             let quote = if !shown.is_empty() && shown.iter().all(is_plain) { "" } else { "\"" };
             write!(f, " {quote}{}{quote}", shown.escape_ascii())?;
@@ -84,7 +86,7 @@ impl fmt::Display for Call<'_> {
             }
         }
         match self.args.len() {
-            count if count > ARGS_MAX => write!(f, " ...({count} arguments)"),
+            count if count > args_max => write!(f, " ...({count} arguments)"),
             _ => Ok(()),
         }
     }

@@ -1,7 +1,7 @@
 //! `raftkv archive`: tools for a log archive. Only `base` writes, and needs a running cluster.
 
 mod base;
-mod calls;
+pub(super) mod calls;
 mod find;
 mod status;
 mod verify;

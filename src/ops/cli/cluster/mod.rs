@@ -1,5 +1,6 @@
 //! `raftkv cluster`: administrative commands, sent to any node over HTTP.
 
+mod disaster;
 mod plan;
 mod scope;
 mod set_members;
@@ -43,7 +44,8 @@ enum Action {
         check: bool,
     },
     /// Add a list's missing nodes as learners and, once they vote, remove the members that it does
-    /// not name, except read replicas. Repeating it is harmless
+    /// not name, except read replicas. A list of one site's nodes changes only that site.
+    /// Repeating it is harmless
     SetMembers {
         /// All wanted members, as in --grpc-peers
         #[arg(value_name = "ID=HOST:PORT,…", value_parser = set_members::Wanted::parse)]
@@ -56,6 +58,11 @@ enum Action {
     /// Move the voters to a standby site, without losing a write. The old site becomes the standby.
     /// Repeating it is harmless
     SwitchSite(switch_site::SwitchSite),
+    /// After the loss of the voters, make a standby site a new cluster, from its longest log.
+    /// Writes that had not reached it are lost, and the old site is fenced
+    PromoteSite(disaster::SiteArgs),
+    /// After promote-site, make a fenced site the standby. Its nodes move their data aside
+    RejoinSite(disaster::SiteArgs),
     #[command(flatten)]
     Change(Change),
 }
@@ -105,6 +112,8 @@ pub fn run(args: &ClusterArgs) -> anyhow::Result<()> {
             Action::SwitchSite(switch) => {
                 output::finish(args.target.json, switch.run(&args.target, args.shard).await)
             }
+            Action::PromoteSite(site) => Box::pin(site.promote(&args.target, args.shard)).await,
+            Action::RejoinSite(site) => Box::pin(site.rejoin(&args.target, args.shard)).await,
             Action::Change(change) => {
                 output::finish(args.target.json, change.run(&args.target, args.shard).await)
             }

@@ -18,6 +18,7 @@
 //! A restored cluster may *fence* the old one, if the operator has said so. Polls carry the fenced
 //! ids in both directions. A node that finds its own there stops for good, and passes it on.
 
+pub(super) mod sites;
 pub(crate) mod standing;
 
 use std::cmp::Reverse;
@@ -40,6 +41,11 @@ const FOREIGN_CALL_MS: u64 = 5_000;
 const SUPERSEDED: &str = "a restored or recovered cluster has replaced this one, which no longer \
     serves; move this node's data directory aside, because it may have writes that the new \
     cluster lacks, and start the node empty with the new cluster's flags";
+
+const SITE_SUPERSEDED: &str = "a promoted site or a restored cluster has replaced this cluster, \
+    which no longer serves, and may have writes that the new one lacks; run 'raftkv cluster \
+    rejoin-site' on a promoted site, or move this node's data directory aside and join the new \
+    cluster";
 
 /// The guard of one node. The default names no peers, and never refuses.
 #[derive(Debug, Default)]
@@ -69,11 +75,25 @@ pub(crate) struct SplitGuard {
     fenced: BTreeSet<ClusterId>,
     /// The last unnamed node that has called from another cluster that may serve, and when.
     foreign_call: Option<(NodeId, u64)>,
+    /// Whether the first tick is still to come.
+    is_starting: bool,
+    has_site: bool,
+    /// The members of other sites whose first poll has not ended.
+    unpolled_standby: BTreeSet<NodeId>,
+    /// The nodes of a promoted site that do not vote yet, while it lacks a majority.
+    missing_voters: Vec<NodeId>,
 }
 
 impl SplitGuard {
     pub(crate) fn new(named: BTreeSet<NodeId>, has_join_flag: bool, state: Restoration) -> Self {
-        Self { unpolled: named.clone(), named, has_join_flag, state, ..Self::default() }
+        Self {
+            unpolled: named.clone(),
+            named,
+            has_join_flag,
+            state,
+            is_starting: true,
+            ..Self::default()
+        }
     }
 
     /// Returns the state to store.
@@ -93,7 +113,12 @@ impl SplitGuard {
 
     /// Returns whether clients must be refused.
     pub(crate) fn is_suspended(&self) -> bool {
-        self.has_rival || self.is_probing || self.is_waiting() || self.state.is_superseded
+        self.has_rival
+            || self.is_probing
+            || !self.unpolled_standby.is_empty()
+            || !self.missing_voters.is_empty()
+            || self.is_waiting()
+            || self.state.is_superseded
     }
 
     fn is_waiting(&self) -> bool {
@@ -103,7 +128,10 @@ impl SplitGuard {
     pub(crate) fn standing(&self, raft: &Raft) -> Standing {
         // A single voter is about to lead.
         let has_quorum = raft.leader().is_some() || raft.configuration().voters.len() == 1;
-        let is_serving = has_quorum && !self.is_waiting() && !self.state.is_superseded;
+        let is_serving = has_quorum
+            && self.missing_voters.is_empty()
+            && !self.is_waiting()
+            && !self.state.is_superseded;
         let awaited = if self.adopted.is_some() { BTreeSet::new() } else { self.awaited.clone() };
         Standing {
             is_serving,
@@ -157,6 +185,7 @@ impl SplitGuard {
     /// Takes the result of a poll; `None` if the peer did not answer.
     pub(crate) fn observe(&mut self, peer: NodeId, sighting: Option<Sighting>) {
         self.unpolled.remove(&peer);
+        self.unpolled_standby.remove(&peer);
         sighting.iter().flat_map(|it| &it.standing).for_each(|it| self.obey(&it.fenced));
         match sighting.filter(|_| self.named.contains(&peer)) {
             Some(sighting) => self.sightings.insert(peer, sighting),
@@ -174,9 +203,19 @@ impl SplitGuard {
         (self.cluster, self.now_ms) = (raft.configuration().cluster, now_ms);
         self.fenced.extend(roster.fenced.iter().map(|(cluster, ..)| *cluster));
         self.foreign_call.take_if(|(_, at_ms)| now_ms.saturating_sub(*at_ms) > FOREIGN_CALL_MS);
+        if std::mem::take(&mut self.is_starting) {
+            self.unpolled_standby = raft.configuration().members();
+        }
+        self.unpolled_standby.retain(|id| sites::may_have_taken_over(*id, raft, roster));
+        self.missing_voters = sites::missing_voters(raft, roster);
+        self.has_site = roster.site(raft.id()).is_some();
         if self.state.is_superseded {
             self.fenced.extend(self.cluster);
             self.awaited.clear();
+            return Vec::new();
+        }
+        // The flags of a promoted site may name the lost one.
+        if roster.predecessor.is_some() {
             return Vec::new();
         }
         if raft.last().index == 0 && !self.has_join_flag {
@@ -304,9 +343,10 @@ impl SplitGuard {
     pub(super) fn check(&self, raft: &Raft, health: &mut Health) {
         health.suspended = self.is_suspended();
         if self.state.is_superseded {
+            let message = if self.has_site { SITE_SUPERSEDED } else { SUPERSEDED };
             // The advice of the other alarms is to bring this cluster back.
-            health.alarms = vec![Alarm::new("superseded", None, SUPERSEDED.to_owned())];
-            let reason = NotReady::new("superseded", SUPERSEDED.to_owned());
+            health.alarms = vec![Alarm::new("superseded", None, message.to_owned())];
+            let reason = NotReady::new("superseded", message.to_owned());
             health.readiness = Some(Readiness::new(Some(reason), false, 0));
             return;
         }
@@ -317,7 +357,14 @@ impl SplitGuard {
             );
             health.alarms.push(Alarm::new("split_cluster", Some(id), message));
         }
-        if self.is_waiting() {
+        if !self.missing_voters.is_empty() {
+            let message = format!(
+                "this promoted site does not serve until a majority of its nodes has copied the \
+                 data (missing: {}); start them, or if they are gone for good, use 'raftkv recover'",
+                Vec::from_iter(self.missing_voters.iter().map(NodeId::as_str)).join(", ")
+            );
+            health.alarms.push(Alarm::new("awaiting_peers", None, message));
+        } else if self.is_waiting() {
             health.alarms.push(Alarm::new("awaiting_peers", None, self.describe_wait(raft)));
         }
         let Some(ours) = raft.committed_configuration().cluster else { return };

@@ -19,9 +19,13 @@ fn ids(names: &str) -> BTreeSet<NodeId> {
 
 /// Returns node A of a restored cluster with these voters.
 fn raft(voters: &str) -> Raft {
+    raft_with(voters, BTreeSet::new())
+}
+
+fn raft_with(voters: &str, learners: BTreeSet<NodeId>) -> Raft {
     let last = EntryId { term: RESTORE_TERM_GAP + 1, index: 1 << 40 };
     let bootstrap = Configuration::bootstrap(ids(voters));
-    let configuration = Configuration { cluster: Some(OURS), ..bootstrap.clone() };
+    let configuration = Configuration { cluster: Some(OURS), learners, ..bootstrap.clone() };
     let recovered = Recovered {
         hard_state: HardState { term: last.term, vote: None },
         snapshot: Some(SnapshotMeta { last, configuration }),
@@ -116,5 +120,23 @@ fn node_with_a_fast_clock_adopts_the_other_restore() {
             guard.tick(&raft, &Roster::without_founders(), now_ms);
         }
         assert_eq!(guard.adopted(), is_adopted.then_some(theirs));
+    }
+}
+
+#[test]
+fn starting_voter_serves_only_after_polling_the_standby() {
+    let (raft, mut roster) = (raft_with("A", ids("D")), Roster::without_founders());
+    for (node, site) in [("A", "east"), ("D", "west")] {
+        let record = roster.members.entry(id(node)).or_default();
+        (record.site, record.addresses.grpc) = (Some(id(site)), format!("{node}:9001"));
+    }
+    let promoted = foreign("D", Some(Standing { fenced: [OURS].into(), ..Standing::default() }));
+    for answer in [None, promoted] {
+        let mut guard = SplitGuard::new(BTreeSet::new(), false, Restoration::default());
+        guard.tick(&raft, &roster, 0);
+        assert!(guard.is_suspended());
+        guard.observe(id("D"), answer.clone());
+        guard.tick(&raft, &roster, 0);
+        assert_eq!(guard.is_suspended(), answer.is_some());
     }
 }

@@ -1,0 +1,63 @@
+//! The event loop's part in the promotion of a standby site.
+
+use std::collections::BTreeSet;
+
+use raftkv_frontends::backend::{LogEnd, SiteState};
+use raftkv_storage::members::MemberStatus;
+use raftkv_storage::types::{ClusterId, EntryId, NodeId};
+
+use super::members::Members;
+use crate::node::peers::contacts::Caller;
+use crate::replica::Replica;
+
+/// Returns the caller's cluster, if it has fenced `ours` and lists this node as a member. A node
+/// without a site stays fenced, until the operator moves its data.
+pub(super) fn successor(
+    caller: &Caller,
+    ours: Option<ClusterId>,
+    replica: &Replica,
+) -> Option<ClusterId> {
+    let is_invited =
+        caller.fenced.contains(&ours?) && caller.is_reconfigured && !caller.is_superseded();
+    let site = || replica.roster().site(replica.raft().id()).or(replica.report().settings.site);
+    caller.cluster.filter(|_| is_invited && site().is_some())
+}
+
+pub(super) fn state(replica: &Replica, members: &Members) -> SiteState {
+    let (raft, roster, view) = (replica.raft(), replica.roster(), members.status(replica));
+    let end = |EntryId { term, index }, time_ms| LogEnd { term, index, time_ms };
+    let can_vote = |id: &&NodeId| {
+        let row = view.members.iter().find(|row| row.id == id.as_str());
+        row.is_some_and(|row| ["healthy", "degraded"].contains(&row.health.as_str()))
+    };
+    let has_majority = |ids: &BTreeSet<NodeId>| {
+        ids.is_empty() || ids.iter().filter(can_vote).count() * 2 > ids.len()
+    };
+    let configuration = raft.configuration();
+    let can_elect = raft.last().index > 0
+        && has_majority(&configuration.voters)
+        && has_majority(&configuration.outgoing);
+    let unfit = match () {
+        () if raft.last().index == 0 => Some("its log is empty"),
+        () if replica.diverged_at().is_some() => Some("it has diverged"),
+        () if roster.site(raft.id()).is_none() => Some("its log does not record its site"),
+        () => None,
+    };
+    let former = roster.predecessor.iter().flat_map(|it| it.members.keys()).filter_map(|id| {
+        let (record, mut row) = (roster.former(*id)?, MemberStatus::default());
+        (row.id, row.addresses) = (id.to_string(), record.addresses.clone());
+        row.site = record.site.map(|site| site.to_string());
+        Some(row)
+    });
+    SiteState {
+        log: end(raft.last(), replica.logged_time_ms()),
+        unfit: unfit.map(str::to_owned),
+        fenced: replica.split_guard().state().is_superseded,
+        serving: raft.leader().is_some() && !replica.split_guard().is_suspended(),
+        reaches_voters: raft.leader().is_some() || can_elect,
+        candidate: None,
+        promoted_from: roster.predecessor.as_ref().map(|it| end(it.last, it.time_ms)),
+        former: former.collect(),
+        view,
+    }
+}
