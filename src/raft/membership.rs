@@ -29,7 +29,9 @@
 //! vote. An outgoing voter that leads under `C_old,new` transfers leadership to a new voter.
 //!
 //! *Demotion.* [`Raft::replace_voters`] lists the outgoing voters as learners too, so they remain
-//! members under `C_new`.
+//! members under `C_new`. They receive `C_new` only once it is committed. If they alone held it
+//! after a crash, no leader could be elected: they would not campaign, and would refuse their votes
+//! to the new voters, whose shorter logs still require them.
 //!
 //! *Disruptive servers* (thesis §4.2.3). A removed server never receives `C_new`, so it campaigns.
 //! Its pre-votes fail, because its log is behind, and so it raises no term (`election.rs`).
@@ -174,6 +176,13 @@ impl Raft {
 
     fn is_configuration_committed(&self) -> bool {
         self.configurations.last_index() <= self.commit_index
+    }
+
+    /// Returns whether a server loses its vote by a configuration that may not be committed.
+    pub(super) fn is_demotion_uncommitted(&self, id: NodeId) -> bool {
+        !self.is_configuration_committed()
+            && !self.configuration().is_voter(id)
+            && self.configurations.at(self.configurations.last_index() - 1).is_voter(id)
     }
 
     /// On the leader, appends `C_new` once `C_old,new` is committed.

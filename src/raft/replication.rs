@@ -85,6 +85,9 @@ impl Raft {
     /// Sends one AppendEntries, or the snapshot if the next entry is compacted. Returns whether
     /// there may be more.
     fn send_append(&mut self, to: NodeId) -> bool {
+        if self.is_demotion_uncommitted(to) {
+            return false;
+        }
         let RoleState::Leader(leader) = &mut self.role else { return false };
         let Some(progress) = leader.peers.get_mut(&to) else { return false };
         if !progress.wants_append(self.log.last().index, &self.options) {

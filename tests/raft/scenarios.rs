@@ -91,6 +91,11 @@ pub(crate) enum Command {
         #[arg(key, optional)]
         remove: String,
     },
+    /// Makes exactly these members the voters, and all others learners.
+    ReplaceVoters {
+        node: String,
+        voters: Vec<String>,
+    },
     /// Tells a server that its configuration may be outdated.
     Reconfigured(String),
     /// Reads of one turn.
@@ -422,6 +427,7 @@ impl Script {
             Command::Change { node, add, promote, remove } => {
                 self.change(id(node), [add, promote, remove]);
             }
+            Command::ReplaceVoters { node, voters } => self.replace_voters(id(node), voters),
             Command::Reconfigured(node) => {
                 cluster.event(id(node), |raft| raft.set_reconfigured(true));
             }
@@ -449,6 +455,13 @@ impl Script {
             }
         }
         if let Some(Err(error)) = self.cluster.event(leader, |raft| raft.change_members(&changes)) {
+            self.cluster.trace.push(format!("{leader} refuses: {error}"));
+        }
+    }
+
+    fn replace_voters(&mut self, leader: NodeId, names: &[String]) {
+        let voters = names.iter().map(|name| id(name)).collect();
+        if let Some(Err(error)) = self.cluster.event(leader, |raft| raft.replace_voters(voters)) {
             self.cluster.trace.push(format!("{leader} refuses: {error}"));
         }
     }
