@@ -82,6 +82,14 @@ fn standby_is_no_spare_even_if_it_restarts_without_its_site() {
 }
 
 #[test]
+fn unlabelled_voter_does_not_count_as_a_second_site() {
+    let mut cluster = two_sites(1, "");
+    add(&mut cluster, "B", "", false);
+    add(&mut cluster, "C", "west", false);
+    assert_eq!(members(&mut cluster), "ABc");
+}
+
+#[test]
 fn only_an_operator_gives_a_second_site_a_vote() {
     let mut cluster = two_sites(1, "");
     add(&mut cluster, "B", "west", false);
@@ -91,4 +99,17 @@ fn only_an_operator_gives_a_second_site_a_vote() {
     assert_eq!(ask(&mut cluster, Promote(node("A"))), Ok(1));
     add(&mut cluster, "C", "north", false);
     assert_eq!(members(&mut cluster), "ABC");
+}
+
+#[test]
+fn learner_flag_does_not_cancel_a_requested_vote() {
+    let mut cluster = two_sites(1, "");
+    start_empty(&mut cluster, "B");
+    label(&mut cluster, "B", "east", 0);
+    cluster.cut_off.insert(node("B"));
+    assert_eq!(ask(&mut cluster, join("B", "B", false)), Ok(1));
+    assert_eq!(ask(&mut cluster, join("B", "B", true)), Ok(0));
+    cluster.cut_off.clear();
+    cluster.tick(200);
+    assert_eq!(members(&mut cluster), "AB");
 }

@@ -69,8 +69,11 @@ impl Planner<'_> {
         let is_new = !roster.members.contains_key(&id);
         let record = roster.members.entry(id).or_default();
         record.addresses = at.or(&record.addresses);
-        record.awaits_promotion =
-            !stays_learner && !self.raft.configuration().is_voter(id) && !self.stays_standby(id);
+        // A former standby keeps `--learner` in its flags, which must not undo `set-members`.
+        let is_invited = record.awaits_promotion && self.roster.site(self.raft.id()).is_some();
+        record.awaits_promotion = (!stays_learner || is_invited)
+            && !self.raft.configuration().is_voter(id)
+            && !self.stays_standby(id);
         if roster == *self.roster {
             return Ok(Step::Nothing);
         }

@@ -33,7 +33,7 @@ impl Planner<'_> {
     /// the voters span sites already, or if the leader's flags name it and no switch demoted it.
     pub(super) fn stays_standby(&self, id: NodeId) -> bool {
         self.is_standby(id)
-            && self.voter_sites().len() == 1
+            && self.voter_sites().iter().flatten().count() <= 1
             && (!self.named.contains(&id) || self.has_voted(id))
     }
 
