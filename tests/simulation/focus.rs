@@ -32,6 +32,8 @@ pub(crate) enum Focus {
     MinorityReads,
     /// A cache overflows beside the other workloads, whose keys must stay.
     Eviction,
+    /// A switch of sites is interrupted at every step (`membership/sites.rs`).
+    SiteSwitch,
 }
 
 impl Focus {
@@ -46,6 +48,7 @@ impl Focus {
             _ if seed % 200 == 128 => Some(Self::HiddenCosts),
             _ if seed % 200 == 138 => Some(Self::MinorityReads),
             _ if matches!(seed % 200, 118 | 178) => Some(Self::Eviction),
+            _ if seed % 100 == 47 => Some(Self::SiteSwitch),
             _ => None,
         }
     }
@@ -70,6 +73,18 @@ impl Focus {
             Self::Eviction => (
                 &[F::HandOver, F::ManySnapshots, F::Kill],
                 &[F::IsolateLeader, F::LeaderPowerLoss, F::SlowSyncs, F::Drop],
+            ),
+            Self::SiteSwitch => (
+                &[],
+                &[
+                    F::Drop,
+                    F::Reorder,
+                    F::Duplicate,
+                    F::Kill,
+                    F::HandOver,
+                    F::PauseLeader,
+                    F::Priorities,
+                ],
             ),
             // With a slow clock, check-quorum deposes a leader late.
             Self::MinorityReads => (&[F::Partition, F::LeaderClockStops], &[]),
@@ -144,6 +159,7 @@ impl Plan {
                 ..plan
             },
             Focus::Eviction => plan.with_eviction(random.coin()),
+            Focus::SiteSwitch => plan.with_sites(&mut random),
             Focus::MinorityReads => plan.with_minority_reads(),
             Focus::SharedConnections => plan.with_shared_connections(),
         }
@@ -156,6 +172,26 @@ impl Plan {
             value_bytes: self.value_bytes.min(100),
             think: 100..50 * MS,
             ..self.with_shared_connections()
+        }
+    }
+
+    fn with_sites(self, random: &mut Random) -> Self {
+        let plan = self.with_shared_connections();
+        Self {
+            nodes: random.pick(&[1, 3, 3, 3]),
+            changes_members: true,
+            applications: Some(Applications { forwards: random.coin(), scripts_per_mille: 0 }),
+            leases: random.pick(&[Leases::None, Leases::All]),
+            clients: 3,
+            think: 100..300 * MS,
+            // A follower that is behind a snapshot is sent the snapshot.
+            options: Options { trailing_bytes: 0, catch_up_bytes: 0, ..plan.options },
+            segment_bytes: 32 << 10,
+            snapshot_bytes: random.pick(&[3_000, 20_000]),
+            value_bytes: 8,
+            // Most switches meet only the fault that is aimed at them.
+            fault_gap: 2 * SECOND..10 * SECOND,
+            ..plan
         }
     }
 

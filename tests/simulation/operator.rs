@@ -35,6 +35,10 @@ pub(crate) fn settings(plan: &Plan, at: usize) -> Settings {
     if plan.workers.contains(&Work::Cacher) {
         settings.maxmemory = cache::MAXMEMORY;
     }
+    if plan.has_sites() {
+        // Every node offers to be a spare, which a standby must never become.
+        (settings.site, settings.replace_after_ms) = (Some(plan.site(at)), plan.election() / MS);
+    }
     settings
 }
 

@@ -505,6 +505,9 @@ impl World {
 
     fn send(&mut self, at: usize, envelope: Envelope) {
         let to = self.position(envelope.to);
+        if self.intercept_switch(at, to, &envelope.message) {
+            return;
+        }
         if let Message::InstallSnapshot { .. } = envelope.message {
             return self.send_snapshot(at, to, envelope.term);
         }

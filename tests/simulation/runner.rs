@@ -39,6 +39,7 @@ usage: cargo test --test simulation -- [OPTIONS]
   --applications        skip the seeds without forwarding, scripts, databases and pub/sub
   --membership          skip the seeds without membership changes
   --focused             skip the seeds that do not aim at a rare situation
+  --sites               skip the seeds without switches of sites
   --no-shrink           report a failure without minimising it
   --seed N              run one seed and print its trace
   --quiet               with --seed, omit the trace
@@ -64,6 +65,7 @@ struct Arguments {
     only_applications: bool,
     only_membership: bool,
     only_focused: bool,
+    only_sites: bool,
     quiet: bool,
     /// Whether to run the corruption sweep.
     corruption: bool,
@@ -109,6 +111,7 @@ fn arguments() -> Result<Option<Arguments>, String> {
             "--applications" => arguments.only_applications = true,
             "--membership" => arguments.only_membership = true,
             "--focused" => arguments.only_focused = true,
+            "--sites" => (arguments.only_focused, arguments.only_sites) = (true, true),
             "--quiet" => arguments.quiet = true,
             "--no-shrink" => arguments.no_shrink = true,
             "--list-faults" => {
@@ -302,6 +305,7 @@ fn play_in_parallel(
         (!arguments.only_applications || plan.applications.is_some())
             && (!arguments.only_membership || plan.changes_members)
             && (!arguments.only_focused || plan.focus.is_some())
+            && (!arguments.only_sites || plan.has_sites())
     };
     let plans = (arguments.first..).map(|seed| plan_of(seed, arguments)).filter(is_selected);
     let mut plans = plans.take(usize::try_from(arguments.seeds).unwrap_or(usize::MAX));

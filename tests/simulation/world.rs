@@ -25,7 +25,7 @@ use crate::clients::{Client, TTL_MAX};
 use crate::connections::Connections;
 use crate::faults::Effect;
 use crate::leases::Tally;
-use crate::membership::{PendingChange, Step};
+use crate::membership::{PendingChange, Step, Switch};
 use crate::network::Network;
 use crate::partial_failure::PartialFailure;
 use crate::plan::{Fault, MS, Plan, SECOND};
@@ -167,6 +167,7 @@ pub(crate) struct World {
     pub(crate) faults: BTreeMap<Fault, u64>,
     pub(crate) fault_random: Random,
     pub(crate) member_random: Random,
+    pub(crate) switch: Switch,
     /// How long entries take that are applied away from the loop.
     pub(crate) work_random: Random,
     /// What has become of reads on leases.
@@ -217,6 +218,7 @@ impl World {
             faults: BTreeMap::new(),
             fault_random: Random::for_part(plan.seed, "faults"),
             member_random: Random::for_part(plan.seed, "members"),
+            switch: Switch::default(),
             watchers: Watchers::new(plan.seed),
             work_random: Random::for_part(plan.seed, "work"),
             leases: Tally::default(),
@@ -243,11 +245,13 @@ impl World {
             self.skew_clocks();
             self.at(SECOND / 2, Event::Fault);
         }
-        if self.plan.changes_members {
+        if self.plan.has_sites() {
+            self.must_switch_sites();
+        } else if self.plan.changes_members {
             self.at(SECOND / 2, Event::Membership(Step::Operate));
         }
         self.at(self.plan.chaos, Event::Mend);
-        self.run_until(self.plan.chaos);
+        self.run_until(self.plan.chaos.max(self.now));
         self.must_recover();
         self.network.mend();
         if self.plan.changes_members {
@@ -279,11 +283,18 @@ impl World {
     }
 
     pub(crate) fn run_until(&mut self, end: u64) {
-        while let Some((time, event)) = self.queue.pop_until(end) {
-            self.now = time;
-            self.handle(event);
-        }
-        self.now = end;
+        while self.run_one(end) {}
+    }
+
+    /// Handles the next event. If none is due by `end`, advances to that time and returns false.
+    pub(crate) fn run_one(&mut self, end: u64) -> bool {
+        let Some((time, event)) = self.queue.pop_until(end) else {
+            self.now = end;
+            return false;
+        };
+        self.now = time;
+        self.handle(event);
+        true
     }
 
     fn handle(&mut self, event: Event) {

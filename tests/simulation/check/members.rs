@@ -134,7 +134,7 @@ impl Members {
             (true, false) => new.outgoing == old.voters,
             (false, false) => false,
         };
-        if !is_legal || new.learners.iter().any(|id| new.is_voter(*id)) {
+        if !is_legal || !new.learners.is_disjoint(&new.voters) {
             violation!("joint consensus", "{node} goes from {old:?} to {new:?}");
         }
         // A deposed leader may have missed a node's whole membership. Its entry cannot commit.

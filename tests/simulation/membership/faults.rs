@@ -37,7 +37,8 @@ impl World {
             pending.all(|change| change.request != MemberRequest::Remove(**id))
         };
         self.checks.members.in_use(&self.checks.logs).all(|configuration| {
-            let learners = configuration.learners.iter().filter(is_damaged).count();
+            let learners = configuration.learners.difference(&configuration.outgoing);
+            let learners = learners.filter(is_damaged).count();
             voter_sets(configuration).all(|voters| {
                 let unsound = voters.iter().filter(|id| !is_sound(id)).count();
                 voters.iter().filter(is_sound).filter(stays).count() > unsound + learners

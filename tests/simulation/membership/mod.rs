@@ -6,6 +6,7 @@ mod faults;
 mod nodes;
 mod requests;
 mod returns;
+mod sites;
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -22,6 +23,7 @@ use crate::world::{Event, World};
 
 pub(crate) use nodes::Node;
 pub(crate) use requests::PendingChange;
+pub(crate) use sites::Switch;
 
 /// The remainders modulo 20 of the seeds of membership runs; 10 and 12 are also application runs.
 /// A change here or in [`FIRST_SEED`] invalidates the recorded seeds of planted bugs.

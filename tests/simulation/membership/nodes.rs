@@ -231,7 +231,7 @@ impl World {
                 let known = &process.replica.raft().configuration().members();
                 let can_learn = (known & &configuration.members()).into_iter().any(is_running);
                 (can_learn && !node.misses_removal).then_some("does not learn of its removal")?
-            } else if !node.stays_learner && !configuration.is_voter(id) {
+            } else if !node.stays_learner && !configuration.is_voter(id) && !self.plan.has_sites() {
                 "is not promoted"
             } else {
                 (roster.members.get(&id)?.addresses != node.addresses)

@@ -81,6 +81,9 @@ impl World {
     /// Finds the pending request for each difference between two configurations.
     fn check_requested(&mut self, at: usize, old: &Configuration, new: &Configuration) {
         let name = self.names[at];
+        if self.plan.has_sites() && new.voters != old.voters {
+            return self.check_switch_requested(at, old, new);
+        }
         let is_spare = |id: &NodeId| self.servers[self.position(*id)].settings.replace_after_ms > 0;
         if old.voters.len() == new.voters.len() && new.voters.difference(&old.voters).any(is_spare)
         {
@@ -114,6 +117,17 @@ impl World {
         }
     }
 
+    /// Checks that a standby gains votes only by a requested switch, which keeps all members.
+    fn check_switch_requested(&mut self, at: usize, old: &Configuration, new: &Configuration) {
+        let site = self.plan.site(self.position(*new.voters.first().unwrap()));
+        let is_switch = self.is_site(&new.voters, site) && new.learners == old.voters;
+        let mut pending = self.servers[at].process.as_mut().unwrap().changes.values_mut();
+        match pending.find(|change| change.request == MemberRequest::SwitchSite(site)) {
+            Some(change) if is_switch => change.is_appended = true,
+            _ => violation!("standby", "{} appends {new:?} without a request", self.names[at]),
+        }
+    }
+
     /// Checks the outcome of a request, and acts on it as its sender would.
     pub(crate) fn finish_change(&mut self, at: usize, change: PendingChange, outcome: &Outcome) {
         let (name, PendingChange { request, action, is_appended, .. }) = (self.names[at], change);
@@ -132,6 +146,9 @@ impl World {
                 }
                 if let Some(joiner) = joiner {
                     self.servers[joiner].node.must_join = false;
+                }
+                if let MemberRequest::SwitchSite(site) = request {
+                    self.switch.confirmed = Some(site);
                 }
                 if *changed == 1 || action == Fault::JoinAgain {
                     self.count_fault(action);
@@ -160,6 +177,9 @@ impl World {
             MemberRequest::Remove(id) => !is_member(configuration, id) && roster.is_removed(id),
             MemberRequest::Promote(id) => {
                 configuration.voters.contains(&id) && configuration.outgoing.is_empty()
+            }
+            MemberRequest::SwitchSite(site) => {
+                self.is_site(&configuration.voters, site) && configuration.outgoing.is_empty()
             }
             MemberRequest::TransferLeader(None) => leader.is_some_and(|id| id != raft.id()),
             MemberRequest::TransferLeader(target) => leader == target,
