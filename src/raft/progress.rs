@@ -289,7 +289,7 @@ impl Progress {
     /// Handles a heartbeat response from a follower whose log ends at `last`. Probes again if an
     /// AppendEntries or snapshot has gone unacknowledged for too long, because only the leader
     /// retransmits.
-    pub(super) fn answered_heartbeat(&mut self, last: Index, options: &Options) {
+    pub(super) fn answered_heartbeat(&mut self, last: Index, is_voter: bool, options: &Options) {
         self.received_index = last;
         match &mut self.state {
             State::Probe { sent } => {
@@ -301,7 +301,9 @@ impl Progress {
             State::Replicate { inflight, inflight_bytes, stalled_ticks } => {
                 // If the follower lacks entries that were sent, they are probably lost. If it has
                 // them all, its disk is slow or the acknowledgement is lost, so wait longer.
-                let missing = last < self.next_index - 1;
+                // A learner may be so far away that this response predates the entries. No commit
+                // waits for it, and a probe would keep it from counting as caught up.
+                let missing = is_voter && last < self.next_index - 1;
                 let timeout_ticks = options.heartbeat_ticks * 2;
                 let disk_ticks = options.election_ticks.start + disk_ticks(*inflight_bytes);
                 let timeout_ticks =
@@ -394,12 +396,29 @@ mod tests {
             progress.sent_append(6, bytes);
             (0..).position(|_| {
                 progress.tick();
-                progress.answered_heartbeat(6, &options);
+                progress.answered_heartbeat(6, true, &options);
                 progress.wants_append(6, &options)
             })
         };
         let small = ticks_until_resent(100).unwrap();
         assert_eq!(ticks_until_resent(100 * DISK_BYTES_PER_TICK), Some(small + 100));
+    }
+
+    #[test]
+    fn distant_learner_is_not_probed_while_its_entries_are_on_the_way() {
+        let options = Options::default();
+        let ticks_until_probed = |is_voter| {
+            let mut progress = Progress::new(5);
+            progress.acknowledged(5);
+            progress.sent_append(6, 100);
+            (1..100).find(|_| {
+                progress.tick();
+                progress.answered_heartbeat(5, is_voter, &options);
+                progress.state() == ProgressState::Probe
+            })
+        };
+        assert_eq!(ticks_until_probed(true), Some(2 * options.heartbeat_ticks));
+        assert_eq!(ticks_until_probed(false), Some(options.election_ticks.start));
     }
 
     #[test]

@@ -139,7 +139,8 @@ impl Raft {
         }
         progress.silent_ticks = 0;
         progress.round = progress.round.max(round);
-        progress.answered_heartbeat(last, &self.options);
+        let is_voter = self.configurations.in_force().is_voter(from);
+        progress.answered_heartbeat(last, is_voter, &self.options);
         self.handle_lease_grant(from, round, pledge_us);
         self.confirm_reads();
     }

@@ -87,6 +87,9 @@ impl Receiver {
             ToLeader::Ping { is_eager, wants_progress } => {
                 self.owes_status = true;
                 self.progress = wants_progress.then(Progress::default);
+                // An eager standby would add messages to each of the main site's writes.
+                let configuration = replica.raft().configuration();
+                let is_eager = is_eager && !replica.roster().is_standby(self.peer, configuration);
                 replica.set_eager(self.peer, is_eager);
                 if wants_progress {
                     replica.replicate_to_all();

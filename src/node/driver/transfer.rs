@@ -2,14 +2,18 @@
 //!
 //! Client requests stay queued during a transfer. They are redirected to the new leader if it
 //! succeeds, and executed here if it fails.
+//!
+//! In a switch of sites, Raft begins the transfer at any moment, even during a script job. The
+//! refusals of requests that were already submitted are then held too.
 
 use std::time::Duration;
 
+use raftkv_frontends::Error;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::raft::{Raft, Role};
-use crate::replica::Replica;
+use crate::replica::{Outcome, Replica, RequestId};
 
 /// Independent of the election timeout, so that shutdown is never delayed for long.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -18,6 +22,8 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct LeadershipTransfer {
     attempt: Option<Attempt>,
     is_stopping: bool,
+    /// The requests that were not executed, and wait for a leader to be redirected to.
+    refused: Vec<RequestId>,
 }
 
 #[derive(Debug)]
@@ -74,6 +80,32 @@ impl LeadershipTransfer {
         if raft.is_transferring() && self.attempt.is_none() && !self.is_stopping {
             tracing::info!("transferring leadership");
             self.attempt = Some(Attempt { _done: None, since: now, has_started: true });
+        }
+    }
+
+    /// Holds back refusals during the transfer of a membership change, and adds them at its end.
+    pub(super) fn hold_refusals(
+        &mut self,
+        outcomes: &mut Vec<(RequestId, Outcome)>,
+        raft: &Raft,
+        now: Instant,
+    ) {
+        self.follow(raft, now);
+        if let Some(attempt) = &mut self.attempt
+            && raft.is_changing_members()
+            && !self.is_stopping
+        {
+            // Each step takes a round trip between sites, so the election gets the whole timeout.
+            if raft.is_transferring() {
+                attempt.since = now;
+            }
+            let refused = outcomes.extract_if(.., |(_, it)| matches!(it, Err(Error::NoLeader)));
+            self.refused.extend(refused.map(|(request, _)| request));
+        }
+        if !self.refused.is_empty() && (!self.is_active() || self.has_ended(raft)) {
+            let leader = raft.leader().filter(|leader| *leader != raft.id());
+            let error = leader.map_or(Error::NoLeader, |leader| Error::NotLeader { leader });
+            outcomes.extend(self.refused.drain(..).map(|request| (request, Err(error.clone()))));
         }
     }
 
