@@ -22,6 +22,7 @@ mod compare {
     pub(crate) mod options;
     pub(crate) mod plot;
     pub(crate) mod shards;
+    pub(crate) mod sites;
     pub(crate) mod sweep;
     pub(crate) mod variants;
     pub(crate) mod workloads;
@@ -33,7 +34,8 @@ use crate::common::Fallible;
 use crate::common::machine::describe;
 use crate::compare::options::{Options, Part};
 use crate::compare::{
-    cache, commands, documents, etcd, fan_out, headline, instructions, shards, sweep, variants,
+    cache, commands, documents, etcd, fan_out, headline, instructions, shards, sites, sweep,
+    variants,
 };
 
 fn main() -> Fallible<()> {
@@ -56,6 +58,7 @@ fn main() -> Fallible<()> {
         Part::Archive => variants::archive(options),
         Part::Cache => cache::compare(options),
         Part::Shards => shards::compare(options),
+        Part::Sites => sites::compare(options),
         Part::Sweep => sweep::compare(options),
     })
 }

@@ -114,6 +114,21 @@ impl Peer {
         Ok(peer)
     }
 
+    /// Adopts a running cluster without TLS.
+    pub(crate) fn of_cluster(name: &str, cluster: Cluster) -> Fallible<Self> {
+        let leader = cluster.leader();
+        Ok(Self {
+            system: System::Raftkv,
+            name: name.to_owned(),
+            access: Access::default(),
+            leader,
+            entry: leader,
+            addresses: cluster.nodes.iter().map(|node| node.address(Port::Resp)).collect(),
+            servers: Servers::Raftkv(cluster),
+            injector: Injector::new(Delays::NONE)?,
+        })
+    }
+
     pub(crate) fn start_all(systems: &[System], setup: Setup<'_>) -> Fallible<Vec<Self>> {
         systems.iter().map(|system| Self::start(*system, setup)).collect()
     }

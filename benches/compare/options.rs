@@ -106,6 +106,8 @@ pub(crate) enum Part {
     Cache,
     /// Three shards against one group: data, idle traffic and instructions; needs valgrind
     Shards,
+    /// A standby site 80 ms away: write latency against none, its lag, and the pause of a switch
+    Sites,
     /// SET, GET and both, with the systems and parameters below
     Sweep,
 }

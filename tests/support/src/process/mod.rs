@@ -17,6 +17,7 @@ mod scratch;
 pub mod seaweed;
 pub mod sharded;
 pub mod shim;
+pub mod sites;
 
 use std::borrow::BorrowMut;
 use std::collections::BTreeSet;

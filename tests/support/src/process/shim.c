@@ -1,4 +1,4 @@
-/* LD_PRELOAD library that skews a node's wall clock, slows its syncs and sets its source address.
+/* LD_PRELOAD library that skews a node's wall clock, slows its syncs and routes its connections.
  *
  * The settings come from a memory-mapped file, so reading them needs no system call. The monotonic
  * clock is left alone, because the kernel guarantees that it never jumps. */
@@ -64,7 +64,8 @@ int msync(void *start, size_t length, int flags) {
   return real(start, length, flags);
 }
 
-/* Connects from the address in NEMESIS_SOURCE, by which a proxy on loopback identifies the node. */
+/* Connects from the address in NEMESIS_SOURCE, by which a proxy on loopback identifies the node.
+ * A connection to the host in NEMESIS_REMOTE goes to the relay on 127.0.0.2 instead. */
 int connect(int file, const struct sockaddr *to, socklen_t length) {
   static int (*real)(int, const struct sockaddr *, socklen_t);
   if (!real) real = dlsym(RTLD_NEXT, "connect");
@@ -72,6 +73,14 @@ int connect(int file, const struct sockaddr *to, socklen_t length) {
   if (source && to->sa_family == AF_INET) {
     struct sockaddr_in from = {.sin_family = AF_INET, .sin_addr.s_addr = inet_addr(source)};
     if (bind(file, (struct sockaddr *)&from, sizeof from) < 0) return -1;
+  }
+  const char *remote = getenv("NEMESIS_REMOTE");
+  if (remote && to->sa_family == AF_INET) {
+    struct sockaddr_in relay = *(const struct sockaddr_in *)to;
+    if (relay.sin_addr.s_addr == inet_addr(remote)) {
+      relay.sin_addr.s_addr = inet_addr("127.0.0.2");
+      return real(file, (struct sockaddr *)&relay, sizeof relay);
+    }
   }
   return real(file, to, length);
 }
