@@ -97,7 +97,8 @@ pub(crate) fn decide(facts: &Facts) -> Result<Option<ShardRecord>, Refusal> {
             // Row 3.
             Some(rival) if rival.claimed_ms >= own.claimed_ms => {
                 return Err(Conflict(format!(
-                    "another group has replaced this one as {shard}; stop these nodes"
+                    "another group has replaced this one as {shard}; stop these nodes, or after a \
+                     promotion run 'raftkv cluster rejoin-site'"
                 )));
             }
             Some(_) => {}
