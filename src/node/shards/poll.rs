@@ -155,20 +155,20 @@ impl Poller<'_> {
             let wanted = state.leaderless().into_iter().map(u32::from).collect();
             let poll = Poll { caller: Some(state.report().encode()), seen, wanted };
             let map = tokio::select! {
-                        result = timeout(TIMEOUT, client.poll_map(poll)) => match result {
-                            Ok(Ok(response)) => response.into_inner(),
-                            failure => {
-                                tracing::debug!(shard = index, peer = %id, ?failure, "a poll has failed");
-            self.progress().send_modify(|it| it.has_leader = false);
-                                break;
-                            }
-                        },
-                        // Reports count only once this node knows its deployment.
-                        _ = records.changed() => {
-                            seen = None;
-                            continue;
-                        }
-                    };
+                result = timeout(TIMEOUT, client.poll_map(poll)) => match result {
+                    Ok(Ok(response)) => response.into_inner(),
+                    failure => {
+                        tracing::debug!(shard = index, peer = %id, ?failure, "a poll has failed");
+                        self.progress().send_modify(|it| it.has_leader = false);
+                        break;
+                    }
+                },
+                // Reports count only once this node knows its deployment.
+                _ = records.changed() => {
+                    seen = None;
+                    continue;
+                }
+            };
             match map.own_report() {
                 Some(report) if seen.replace(map.checksum()) != seen => {
                     let Cluster { node, leader, members, .. } = &report.cluster;
