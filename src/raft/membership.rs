@@ -31,7 +31,9 @@
 //! *Demotion.* [`Raft::replace_voters`] lists the outgoing voters as learners too, so they remain
 //! members under `C_new`. They receive `C_new` only once it is committed. If they alone held it
 //! after a crash, no leader could be elected: they would not campaign, and would refuse their votes
-//! to the new voters, whose shorter logs still require them.
+//! to the new voters, whose shorter logs still require them. For a similar reason, learners receive
+//! nothing from a new leader until it has committed an entry. With a later term than all surviving
+//! voters, they would refuse their votes to one that holds an uncommitted `C_old,new`.
 //!
 //! *Disruptive servers* (thesis §4.2.3). A removed server never receives `C_new`, so it campaigns.
 //! Its pre-votes fail, because its log is behind, and so it raises no term (`election.rs`).
@@ -178,10 +180,17 @@ impl Raft {
         self.configurations.last_index() <= self.commit_index
     }
 
-    /// Returns whether a server loses its vote by a configuration that may not be committed.
-    pub(super) fn is_demotion_uncommitted(&self, id: NodeId) -> bool {
+    /// Returns whether a leader must commit more before it sends entries to a server.
+    pub(super) fn withholds_entries_from(&self, id: NodeId) -> bool {
+        let configuration = self.configuration();
+        configuration.learners.contains(&id)
+            && !configuration.is_voter(id)
+            && (!self.knows_commit() || self.is_demotion_uncommitted(id))
+    }
+
+    /// Returns whether a learner has lost its vote by a configuration that may not be committed.
+    fn is_demotion_uncommitted(&self, id: NodeId) -> bool {
         !self.is_configuration_committed()
-            && !self.configuration().is_voter(id)
             && self.configurations.at(self.configurations.last_index() - 1).is_voter(id)
     }
 

@@ -85,7 +85,7 @@ impl Raft {
     /// Sends one AppendEntries, or the snapshot if the next entry is compacted. Returns whether
     /// there may be more.
     fn send_append(&mut self, to: NodeId) -> bool {
-        if self.is_demotion_uncommitted(to) {
+        if self.withholds_entries_from(to) {
             return false;
         }
         let RoleState::Leader(leader) = &mut self.role else { return false };
