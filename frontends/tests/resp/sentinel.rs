@@ -151,6 +151,16 @@ async fn failover_is_published() {
 }
 
 #[tokio::test]
+async fn replica_that_is_no_longer_listed_is_published_as_down() {
+    let sentinel = Sentinel::start(|_| ()).await;
+    let mut client = sentinel.send("SUBSCRIBE +sdown").await;
+    read_until(&mut client, ":1").await;
+    sentinel.kv.change(|cluster| cluster.members.truncate(1));
+    let event = read_until(&mut client, "7001").await;
+    assert!(event.ends_with("::1 7002 @ main 127.0.0.1 7001"), "{event}");
+}
+
+#[tokio::test]
 async fn port_refuses_connections_while_the_node_has_no_master() {
     let sentinel = Sentinel::start(|options| {
         (options.refuses_without_master, options.leader_timeout) = (true, Duration::ZERO);

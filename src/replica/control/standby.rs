@@ -12,7 +12,7 @@ use raftkv_storage::types::{Index, NodeId};
 
 use super::backlog::Backlog;
 use crate::raft::{Raft, Role};
-use crate::replica::peers::Peers;
+use crate::replica::peers::{Peer, Peers};
 
 const LAG_ALARM_MS: u64 = 10_000;
 
@@ -27,13 +27,24 @@ struct Tracked {
     since_ms: u64,
     /// When the member was last current. That may precede the start of this node's clock.
     current_ms: Option<i64>,
+    /// Whether it has lost its disk or is joining, so that no earlier evidence holds.
+    is_recovering: bool,
     /// On the leader: the commit index when the measurement began, and the backlog since.
     measurement: Option<(Index, Backlog)>,
 }
 
 impl Tracked {
     fn note_lag(&mut self, lag_ms: u64, at_ms: u64) {
-        self.current_ms = self.current_ms.max(at_ms.checked_signed_diff(lag_ms));
+        if !self.is_recovering {
+            self.current_ms = self.current_ms.max(at_ms.checked_signed_diff(lag_ms));
+        }
+    }
+
+    fn set_recovering(&mut self, is_recovering: bool) {
+        self.is_recovering = is_recovering;
+        if let Some(current_ms) = self.current_ms.take_if(|_| is_recovering) {
+            self.since_ms = current_ms.try_into().unwrap_or(0);
+        }
     }
 
     fn known_lag_ms(&self, now_ms: u64) -> Option<u64> {
@@ -81,6 +92,10 @@ impl StandbyLag {
         for id in roster.members.keys().copied().filter(is_tracked) {
             let new = || Tracked { since_ms: now_ms, ..Tracked::default() };
             let member = self.members.entry(id).or_insert_with(new);
+            member.set_recovering(match peers.get(id).and_then(Peer::report) {
+                Some(report) => report.is_recovering,
+                None => id == raft.id() && raft.is_recovering(),
+            });
             if measures {
                 member.measure(id, raft, peers, now_ms);
             } else {

@@ -48,6 +48,6 @@ fn standby_is_shown_to_operators_and_only_to_its_own_clients() {
     let (east, west) = (&cluster.nodes[0], &cluster.nodes[1]);
     west.wait_until_joined();
     assert_standby(east, west, [east_sentinel, west_sentinel], "west");
-    east.cli(&["cluster", "switch-site", "west"]).unwrap();
+    east.admin("switch-site", "west");
     assert_standby(west, east, [west_sentinel, east_sentinel], "east");
 }

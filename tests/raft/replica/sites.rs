@@ -113,3 +113,14 @@ fn learner_flag_does_not_cancel_a_requested_vote() {
     cluster.tick(200);
     assert_eq!(members(&mut cluster), "AB");
 }
+
+#[test]
+fn joiner_gets_its_vote_once_the_voters_have_its_site() {
+    let mut cluster = founded(1);
+    add(&mut cluster, "B", "east", false);
+    add(&mut cluster, "C", "west", false);
+    assert_eq!(members(&mut cluster), "Abc");
+    label(&mut cluster, "A", "east", 0);
+    cluster.tick(200);
+    assert_eq!(members(&mut cluster), "ABc");
+}

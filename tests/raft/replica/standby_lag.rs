@@ -106,3 +106,18 @@ fn switch_keeps_the_lag_of_each_old_voter() {
     assert_lag(&cluster, "A D", "C", 3_000..5_000);
     assert_eq!(lag_ms(&cluster, "D", "E"), None);
 }
+
+#[test]
+fn standby_that_has_lost_its_disk_shows_no_small_lag() {
+    let mut cluster = two_sites(3, "D");
+    cluster.run(node("A"), "SET k v").unwrap();
+    start_empty(&mut cluster, "D");
+    // It is too small for the data, so it stays empty.
+    let mut settings = raftkv::replica::Settings::default();
+    settings.maxmemory = 1;
+    cluster.configure(node("D"), |replica| replica.with_settings(settings));
+    cluster.tick(100);
+    assert_eq!(["A", "B"].map(|at| lag_ms(&cluster, at, "D")), [None; 2]);
+    cluster.tick(950);
+    assert_eq!(alarmed(&cluster), "ABC");
+}

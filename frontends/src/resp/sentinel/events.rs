@@ -44,6 +44,13 @@ pub(super) fn between(name: &str, old: &Topology, new: &Topology) -> Vec<Event> 
     for peer in &new.sentinels {
         compare("+sentinel", &old.sentinels, peer, format!("sentinel {}", node_id(peer.node)));
     }
+    // Sentinel has no event for a replica that was removed, or became another site's standby.
+    for replica in old.replicas.iter().filter(|replica| !replica.is_down) {
+        let address = replica.address();
+        if new.replicas.iter().chain([master]).all(|listed| listed.address() != address) {
+            emit("+sdown", &format!("slave {address} {} @ {name} {at}", endpoint(replica)));
+        }
+    }
     events
 }
 

@@ -46,7 +46,9 @@ async fn send(groups: &[Endpoint], site: Site, dry_run: bool) -> anyhow::Result<
     for node in groups {
         let answer = remote::change(node, "/cluster/switch-site", &body, "changed").await;
         let answer = answer.map_err(|error| match node.shard() {
-            Some(shard) if dry_run => error.context(format!("{shard} cannot switch, so none did")),
+            Some(shard) if dry_run => {
+                error.context(format!("{shard} cannot switch, so this run changed no shard"))
+            }
             Some(shard) => error.context(format!("the switch stopped at {shard}; repeat it")),
             None => error,
         })?;

@@ -212,7 +212,7 @@ impl Membership {
             roster.readmit(id);
             let record = roster.members.entry(id).or_default();
             record.awaits_promotion &=
-                !configuration.is_voter(id) && !self.planner(0, cx).stays_standby(id);
+                !configuration.is_voter(id) && !self.planner(0, cx).denies_vote(id);
             (record.site, record.has_voted) = current_site(id, record, cx);
             if let Some(addresses) = cx.peers.addresses_of(id, cx.raft) {
                 record.addresses = addresses.or(&record.addresses);
@@ -275,7 +275,9 @@ impl Membership {
     fn promote_learners(&mut self, writes: &Writes, cx: &mut Context<'_>) {
         let planner = self.planner(cx.clock.monotonic_ms().saturating_sub(REPORT_AGE_MS_MAX), cx);
         let waiting = self.roster().members.iter().filter(|(_, member)| member.awaits_promotion);
-        let is_ready = |id: &NodeId| matches!(planner.promote(*id), Ok(Step::Append(..)));
+        let is_ready = |id: &NodeId| {
+            !planner.stays_standby(*id) && matches!(planner.promote(*id), Ok(Step::Append(..)))
+        };
         let changes: Vec<_> =
             waiting.map(|(id, _)| *id).filter(is_ready).map(Change::Promote).collect();
         if !changes.is_empty() {

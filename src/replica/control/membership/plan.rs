@@ -73,7 +73,7 @@ impl Planner<'_> {
         let is_invited = record.awaits_promotion && self.roster.site(self.raft.id()).is_some();
         record.awaits_promotion = (!stays_learner || is_invited)
             && !self.raft.configuration().is_voter(id)
-            && !self.stays_standby(id);
+            && !self.denies_vote(id);
         if roster == *self.roster {
             return Ok(Step::Nothing);
         }

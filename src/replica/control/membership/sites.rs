@@ -37,6 +37,12 @@ impl Planner<'_> {
             && (!self.named.contains(&id) || self.has_voted(id))
     }
 
+    /// Returns whether such a node's request for a vote is dropped. While no voter has a site, the
+    /// voters may yet turn out to be in the node's.
+    pub(super) fn denies_vote(&self, id: NodeId) -> bool {
+        self.stays_standby(id) && self.voter_sites() != [None].into()
+    }
+
     fn has_voted(&self, id: NodeId) -> bool {
         self.roster.members.get(&id).is_some_and(|record| record.has_voted)
     }

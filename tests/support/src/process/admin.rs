@@ -68,7 +68,11 @@ impl Node {
         let what = format!("{action} {id} through {}", self.id);
         wait_for(&what, || match self.cli(&["cluster", action, id]) {
             Ok(_) => Some(()),
-            Err(error) if error.contains("not caught up") || error.contains("quorum") => {
+            Err(error)
+                if ["not caught up", "quorum", "it is behind"]
+                    .iter()
+                    .any(|it| error.contains(it)) =>
+            {
                 eprintln!("retrying {what}: {error}");
                 None
             }
