@@ -47,6 +47,7 @@ impl Members {
                 incarnation: None,
                 recipient_incarnation: 0,
                 fenced: BTreeSet::new(),
+                invitation: None,
             },
             configuration: Configuration::bootstrap([]),
             roster: Arc::default(),
@@ -72,6 +73,7 @@ impl Members {
             && (self.leader, self.own.cluster) == (replica.raft().leader(), view.identity())
             && self.own.incarnation == replica.claimed_incarnation()
             && self.own.fenced.len() == replica.split_guard().fenced().len()
+            && self.own.invitation == replica.split_guard().invitation()
             && (is_same_log || self.configuration == *replica.raft().configuration());
         if std::mem::take(&mut self.is_outdated) || !is_current {
             replica.handle(Input::Advertise(self.own.addresses.clone()));
@@ -80,7 +82,9 @@ impl Members {
         }
         if self.book.take_changed() {
             let (caller, routes) = (Some(self.own.clone()), self.book.routes());
-            let (incarnations, fenced) = (self.roster.incarnations(), self.roster.fenced.clone());
+            let (incarnations, mut fenced) =
+                (self.roster.incarnations(), self.roster.fenced.clone());
+            fenced.retain(|(cluster, ..)| self.own.fenced.contains(cluster));
             let contacts = Contacts { caller, routes, incarnations, fenced };
             transport.set_peers(contacts.endpoints());
             shared.contacts.send_replace(contacts);
@@ -103,6 +107,7 @@ impl Members {
         (self.roster, self.leader) = (Arc::clone(replica.roster()), replica.raft().leader());
         (self.own.cluster, self.own.is_reconfigured) = (cluster, self.roster.is_reconfigured);
         self.own.incarnation = replica.claimed_incarnation();
+        self.own.invitation = replica.split_guard().invitation();
         self.own.fenced.clone_from(replica.split_guard().fenced());
         let mut peers = configuration.members();
         peers.extend(self.finder.filter(|_| configuration.cluster.is_none()));
@@ -243,6 +248,7 @@ impl Members {
     fn log_second_cluster(&mut self, caller: &Caller) {
         if caller.is_reconfigured
             && !self.own.is_reconfigured
+            && self.configuration.cluster.is_some()
             && !std::mem::replace(&mut self.has_logged_second_cluster, true)
         {
             tracing::error!(

@@ -10,22 +10,36 @@ use super::members::Members;
 use crate::node::peers::contacts::Caller;
 use crate::replica::Replica;
 
-/// Returns the caller's cluster, if it has fenced `ours` and lists this node as a member. A node
-/// without a site stays fenced, until the operator moves its data.
+/// Returns the caller's cluster, if it lists this node and replaces `ours`, or if `ours` is a
+/// promotion that has given up. A node without a site waits for the operator to move its data.
 pub(super) fn successor(
     caller: &Caller,
     ours: Option<ClusterId>,
     replica: &Replica,
 ) -> Option<ClusterId> {
-    let is_invited =
-        caller.fenced.contains(&ours?) && caller.is_reconfigured && !caller.is_superseded();
+    let ours = ours.filter(|ours| caller.cluster != Some(*ours))?;
+    let (guard, own) = (replica.split_guard(), replica.raft().last());
+    let is_invited = match caller.invitation {
+        _ if !caller.is_reconfigured || caller.is_superseded() => false,
+        // The old cluster may have carried on after the promotion was interrupted.
+        Some((old, last)) => {
+            old == ours
+                && ((own.term, own.index) <= (last.term, last.index)
+                    || replica.diverged_at().is_some())
+                && !guard.state().is_superseded
+                && guard.has_polled_voters()
+                && !reaches_voters(replica)
+        }
+        None if guard.invitation().is_some() && guard.state().is_superseded => true,
+        None => caller.fenced.contains(&ours),
+    };
     let site = || replica.roster().site(replica.raft().id()).or(replica.report().settings.site);
     caller.cluster.filter(|_| is_invited && site().is_some())
 }
 
-pub(super) fn state(replica: &Replica, members: &Members) -> SiteState {
-    let (raft, roster, view) = (replica.raft(), replica.roster(), members.status(replica));
-    let end = |EntryId { term, index }, time_ms| LogEnd { term, index, time_ms };
+/// Returns whether this node hears a leader, or enough voters to elect one.
+fn reaches_voters(replica: &Replica) -> bool {
+    let (raft, view) = (replica.raft(), replica.cluster_status());
     let can_vote = |id: &&NodeId| {
         let row = view.members.iter().find(|row| row.id == id.as_str());
         row.is_some_and(|row| ["healthy", "degraded"].contains(&row.health.as_str()))
@@ -37,6 +51,12 @@ pub(super) fn state(replica: &Replica, members: &Members) -> SiteState {
     let can_elect = raft.last().index > 0
         && has_majority(&configuration.voters)
         && has_majority(&configuration.outgoing);
+    raft.leader().is_some() || can_elect
+}
+
+pub(super) fn state(replica: &Replica, members: &Members) -> SiteState {
+    let (raft, roster, view) = (replica.raft(), replica.roster(), members.status(replica));
+    let end = |EntryId { term, index }, time_ms| LogEnd { term, index, time_ms };
     let unfit = match () {
         () if raft.last().index == 0 => Some("its log is empty"),
         () if replica.diverged_at().is_some() => Some("it has diverged"),
@@ -54,7 +74,7 @@ pub(super) fn state(replica: &Replica, members: &Members) -> SiteState {
         unfit: unfit.map(str::to_owned),
         fenced: replica.split_guard().state().is_superseded,
         serving: raft.leader().is_some() && !replica.split_guard().is_suspended(),
-        reaches_voters: raft.leader().is_some() || can_elect,
+        reaches_voters: reaches_voters(replica),
         candidate: None,
         promoted_from: roster.predecessor.as_ref().map(|it| end(it.last, it.time_ms)),
         former: former.collect(),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftkv_frontends::task;
 use raftkv_ops::vital::vital;
 use raftkv_storage::members::{Addresses, Incarnation};
-use raftkv_storage::types::{ClusterId, NodeId};
+use raftkv_storage::types::{ClusterId, EntryId, NodeId};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tonic::transport::Endpoint;
@@ -26,6 +26,8 @@ pub(crate) struct Caller {
     pub(crate) recipient_incarnation: Incarnation,
     /// The clusters that must not serve.
     pub(crate) fenced: BTreeSet<ClusterId>,
+    /// See [`SplitGuard::invitation`](crate::replica::SplitGuard::invitation).
+    pub(crate) invitation: Option<(ClusterId, EntryId)>,
 }
 
 impl Caller {

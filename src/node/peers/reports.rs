@@ -488,6 +488,11 @@ fn encode_caller(caller: Caller, recipient: NodeId) -> proto::ReportRequest {
         incarnation_open: caller.incarnation.is_none(),
         recipient_incarnation: caller.recipient_incarnation,
         steady: false,
+        invitation: caller.invitation.map(|(cluster, last)| proto::Invitation {
+            cluster: cluster.to_string(),
+            last_term: last.term,
+            last_index: last.index,
+        }),
         fenced: caller.fenced.iter().map(ToString::to_string).collect(),
     }
 }
@@ -503,6 +508,10 @@ fn decode_caller(wire: &proto::ReportRequest) -> Option<Box<Caller>> {
         incarnation: (!wire.incarnation_open).then_some(wire.incarnation),
         fenced: wire.fenced.iter().filter_map(|id| parse_cluster_id(id)).collect(),
         recipient_incarnation: wire.recipient_incarnation,
+        invitation: wire.invitation.as_ref().and_then(|it| {
+            let last = EntryId { term: it.last_term, index: it.last_index };
+            Some((parse_cluster_id(&it.cluster)?, last))
+        }),
     }))
 }
 

@@ -133,7 +133,8 @@ impl Survey {
                 && !self.facts.callers.contains(&call)
                 && self.facts.callers.len() < CALLERS_MAX
             {
-                if caller.is_superseded() {
+                // An empty node cannot tell whether a promotion was abandoned.
+                if caller.is_superseded() || caller.invitation.is_some() {
                     self.facts.has_fenced_caller = true;
                     continue;
                 }

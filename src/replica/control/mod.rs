@@ -299,7 +299,14 @@ impl Control {
         let health = HealthReport::new(health, raft).map(Box::new);
         let archived = self.archiving.as_ref().map(Archiving::archived);
         let report = self.monitor.report(raft, applier, self.roster(), clock, *limits);
-        Report { health, archived, lags_ms: self.standby.report(clock.monotonic_ms()), ..report }
+        let can_lead = report.can_lead && !self.split_guard.is_polling_standby();
+        Report {
+            can_lead,
+            health,
+            archived,
+            lags_ms: self.standby.report(clock.monotonic_ms()),
+            ..report
+        }
     }
 
     /// Returns the health of this replica, and its view of the others.

@@ -17,11 +17,13 @@ mod identity;
 mod marker;
 mod reseed;
 
+use std::io::{ErrorKind, Read};
+
 use self::identity::{FORMAT, FORMAT_MAX, Identity};
 pub use self::marker::Marker;
 pub use self::reseed::{Survivor, check_unused, create_from_snapshot, discard_interrupted_restore};
 use crate::error::Error;
-use crate::fs::{Check, Guard, Place};
+use crate::fs::{Check, FileReader, Guard, Kind, Place};
 use crate::snapshot;
 use crate::types::{ClusterId, HardState, NodeId};
 use crate::vote::{FIRST_SEGMENT, UNKNOWN_LEASE_GRANT, VoteFile};
@@ -263,8 +265,14 @@ impl DataDir {
         let Some(identity @ Identity { cluster: Some(old), .. }) = self.identity else {
             return Err(Error::refused(&self.place, "belongs to no cluster"));
         };
-        let aside = self.place.join(format!("superseded-{old}"));
+        let (mut name, mark) = (format!("superseded-{old}"), format!("{successor}\n"));
+        // A node leaves a cluster twice if the first promotion is abandoned.
+        while Marker::Successor.read(self.place.join(&name))?.is_some_and(|it| it != mark) {
+            name += "-again";
+        }
+        let aside = self.place.join(name);
         aside.create_dir()?;
+        Marker::Successor.write(&aside, Some(&mark))?;
         if !aside.join("IDENTITY").is_present()? {
             Marker::Superseded.write(&aside, Some(""))?;
             Marker::Diverged.write(&aside, Marker::Diverged.read(&self.place)?.as_deref())?;
@@ -272,12 +280,8 @@ impl DataDir {
             identity.store(&aside.join("IDENTITY"))?;
         }
         for name in ["wal", "snapshots"] {
-            if self.place.join(name).is_present()? {
-                self.place.join(name).rename(&aside.join(name))?;
-            }
+            move_files(&self.place.join(name), &aside.join(name))?;
         }
-        aside.sync_dir()?;
-        self.place.sync_dir()?;
         for marker in [Marker::Diverged, Marker::Incarnation, Marker::Superseded] {
             marker.write(&self.place, None)?;
         }
@@ -349,4 +353,39 @@ impl DataDir {
         self.identity = Some(identity);
         Ok(())
     }
+}
+
+/// Moves a directory's files. The directory stays, because it may be a mount point or a link.
+fn move_files(from: &Place, to: &Place) -> Result<(), Error> {
+    if !from.is_present()? {
+        return Ok(());
+    }
+    to.create_dir()?;
+    for (name, file) in from.list()? {
+        if file.kind()? == Kind::Directory {
+            continue;
+        }
+        match file.rename(&to.join(&name)) {
+            Err(Error::Io { source, .. }) if source.kind() == ErrorKind::CrossesDevices => {
+                copy(&file, &to.join(&name))?;
+                file.purge()?;
+            }
+            result => result?,
+        }
+    }
+    to.sync_dir()?;
+    from.sync_dir()
+}
+
+/// Copies a file durably, over any partial copy.
+fn copy(from: &Place, to: &Place) -> Result<(), Error> {
+    to.purge()?;
+    let (mut input, output) = (FileReader::new(from.open()?), to.create()?);
+    let (mut buffer, mut offset) = (vec![0; 1 << 20], 0);
+    while let bytes @ 1.. = input.read(&mut buffer).map_err(Error::io("read", from))? {
+        output.write_all_at(&buffer[..bytes], offset).map_err(Error::io("write", to))?;
+        offset += bytes as u64;
+    }
+    output.sync_all().map_err(Error::io("sync", to))?;
+    to.dir().sync_dir()
 }

@@ -122,3 +122,31 @@ fn promoted_node_serves_only_with_a_majority_of_its_site() {
     assert_eq!(north.read("key"), "kept");
     east.wait_for_alarm("superseded", true);
 }
+
+#[test]
+fn abandoned_promotion_gives_way_to_the_cluster_that_serves() {
+    let mut cluster = two_sites(&[]);
+    let abandon = |cluster: &mut Cluster| {
+        cluster.assert_converged();
+        cluster.nodes[..5].iter_mut().for_each(Node::kill);
+        let node = &mut cluster.nodes[5];
+        wait_until("consent", || propose(node, "F").contains(r#""changed":true"#));
+        node.wait_for_alarm("awaiting_peers", true);
+        node.kill();
+    };
+    // First the main site returns, and then the rest of the standby is promoted.
+    for first in [0, 3] {
+        abandon(&mut cluster);
+        cluster.nodes[first..5].iter_mut().for_each(Node::start);
+        if first == 3 {
+            confirmed(&cluster.nodes[3], "promote-site", "west");
+        }
+        cluster.put("key", &first.to_string());
+        let serving = wait_for("D", || cluster.nodes[3].cluster_status()).cluster;
+        let late = &mut cluster.nodes[5];
+        late.start();
+        wait_until("F to rejoin", || late.cluster_status().is_some_and(|it| it.cluster == serving));
+        late.wait_until_joined();
+        assert_eq!(late.read("key"), first.to_string());
+    }
+}

@@ -27,7 +27,7 @@ use std::collections::BTreeSet;
 use raftkv_storage::health::{Alarm, Health, NotReady, Readiness};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::members::{Addresses, MemberRequest, Roster};
-use raftkv_storage::types::{ClusterId, NodeId, RESTORE_TERM_GAP};
+use raftkv_storage::types::{ClusterId, EntryId, NodeId, RESTORE_TERM_GAP};
 
 use crate::raft::{Envelope, Message, Raft, Ready};
 use crate::small_map::SmallMap;
@@ -82,6 +82,11 @@ pub(crate) struct SplitGuard {
     unpolled_standby: BTreeSet<NodeId>,
     /// The nodes of a promoted site that do not vote yet, while it lacks a majority.
     missing_voters: Vec<NodeId>,
+    invitation: Option<(ClusterId, EntryId)>,
+    /// Whether a peer has served another cluster since the last tick.
+    is_overtaken: bool,
+    /// The other voters whose first poll has not ended.
+    unpolled_voters: BTreeSet<NodeId>,
 }
 
 impl SplitGuard {
@@ -111,11 +116,26 @@ impl SplitGuard {
         self.adopted
     }
 
+    /// Returns the cluster that a tentative promotion is to replace, and the end of its log.
+    pub(crate) fn invitation(&self) -> Option<(ClusterId, EntryId)> {
+        self.invitation
+    }
+
+    /// Returns whether this node has tried to reach each voter since it started.
+    pub(crate) fn has_polled_voters(&self) -> bool {
+        self.unpolled_voters.is_empty()
+    }
+
+    /// Returns whether this voter has yet to learn whether the standby has taken over.
+    pub(super) fn is_polling_standby(&self) -> bool {
+        !self.unpolled_standby.is_empty()
+    }
+
     /// Returns whether clients must be refused.
     pub(crate) fn is_suspended(&self) -> bool {
         self.has_rival
             || self.is_probing
-            || !self.unpolled_standby.is_empty()
+            || self.is_polling_standby()
             || !self.missing_voters.is_empty()
             || self.is_waiting()
             || self.state.is_superseded
@@ -127,7 +147,9 @@ impl SplitGuard {
 
     pub(crate) fn standing(&self, raft: &Raft) -> Standing {
         // A single voter is about to lead.
-        let has_quorum = raft.leader().is_some() || raft.configuration().voters.len() == 1;
+        let voters = &raft.configuration().voters;
+        let has_quorum = raft.leader().is_some()
+            || voters.len() == 1 && (!self.has_site || voters.contains(&raft.id()));
         let is_serving = has_quorum
             && self.missing_voters.is_empty()
             && !self.is_waiting()
@@ -186,6 +208,13 @@ impl SplitGuard {
     pub(crate) fn observe(&mut self, peer: NodeId, sighting: Option<Sighting>) {
         self.unpolled.remove(&peer);
         self.unpolled_standby.remove(&peer);
+        self.unpolled_voters.remove(&peer);
+        // A node without a log lists only itself.
+        self.is_overtaken |= sighting.as_ref().is_some_and(|it| {
+            it.cluster != self.cluster
+                && it.members.len() > 1
+                && it.standing.as_ref().is_some_and(|it| it.is_serving)
+        });
         sighting.iter().flat_map(|it| &it.standing).for_each(|it| self.obey(&it.fenced));
         match sighting.filter(|_| self.named.contains(&peer)) {
             Some(sighting) => self.sightings.insert(peer, sighting),
@@ -201,14 +230,11 @@ impl SplitGuard {
         now_ms: u64,
     ) -> Vec<(NodeId, Addresses)> {
         (self.cluster, self.now_ms) = (raft.configuration().cluster, now_ms);
-        self.fenced.extend(roster.fenced.iter().map(|(cluster, ..)| *cluster));
-        self.foreign_call.take_if(|(_, at_ms)| now_ms.saturating_sub(*at_ms) > FOREIGN_CALL_MS);
-        if std::mem::take(&mut self.is_starting) {
-            self.unpolled_standby = raft.configuration().members();
+        self.follow_sites(raft, roster);
+        if self.invitation.is_none() {
+            self.fenced.extend(roster.fenced.iter().map(|(cluster, ..)| *cluster));
         }
-        self.unpolled_standby.retain(|id| sites::may_have_taken_over(*id, raft, roster));
-        self.missing_voters = sites::missing_voters(raft, roster);
-        self.has_site = roster.site(raft.id()).is_some();
+        self.foreign_call.take_if(|(_, at_ms)| now_ms.saturating_sub(*at_ms) > FOREIGN_CALL_MS);
         if self.state.is_superseded {
             self.fenced.extend(self.cluster);
             self.awaited.clear();
@@ -241,6 +267,21 @@ impl SplitGuard {
         }
         self.adopt(raft, now_ms);
         self.admissible(raft, ours)
+    }
+
+    fn follow_sites(&mut self, raft: &Raft, roster: &Roster) {
+        if std::mem::take(&mut self.is_starting) {
+            self.unpolled_standby = raft.configuration().members();
+            self.unpolled_voters = raft.configuration().members();
+        }
+        self.unpolled_standby.retain(|id| sites::may_have_taken_over(*id, raft, roster));
+        self.unpolled_voters.retain(|id| *id != raft.id() && raft.configuration().is_voter(*id));
+        self.missing_voters = sites::missing_voters(&raft.committed_configuration().voters, roster);
+        self.has_site = roster.site(raft.id()).is_some();
+        self.invitation = sites::invitation(raft, roster);
+        self.state.is_superseded |= std::mem::take(&mut self.is_overtaken)
+            && self.invitation.is_some()
+            && sites::is_in_every_quorum(raft);
     }
 
     /// Returns the awaited peers that belong to another cluster.
@@ -350,7 +391,10 @@ impl SplitGuard {
             health.readiness = Some(Readiness::new(Some(reason), false, 0));
             return;
         }
-        if let Some((id, _)) = self.foreign_call.filter(|_| raft.last().term >= RESTORE_TERM_GAP) {
+        if let Some((id, _)) = self
+            .foreign_call
+            .filter(|_| raft.last().term >= RESTORE_TERM_GAP && self.invitation.is_none())
+        {
             let message = format!(
                 "node {id} of another cluster lists this node as a member, so the cluster from \
                  before the restore or recovery may be serving too; stop one of the two"

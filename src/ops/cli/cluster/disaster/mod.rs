@@ -132,6 +132,10 @@ async fn state_of(node: &Endpoint) -> Result<SiteState, Error> {
     serde_json::from_str(&answer.to_string()).map_err(|error| node.no_answer(error.into()))
 }
 
+fn is_restarting(error: &Error) -> bool {
+    matches!(error.code(), "loading" | "stopping")
+}
+
 fn in_shard<T>(group: &Endpoint, result: anyhow::Result<T>) -> anyhow::Result<T> {
     match group.shard() {
         Some(shard) => result.context(shard),

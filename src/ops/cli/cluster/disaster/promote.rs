@@ -12,8 +12,8 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Outcome, POLL_INTERVAL, SiteArgs, add_log, describe, in_shard, is_in, list, state_of,
-    unfinished,
+    Outcome, POLL_INTERVAL, SiteArgs, add_log, describe, in_shard, is_in, is_restarting, list,
+    state_of, unfinished,
 };
 use crate::api_client::{Endpoint, Error, printable};
 use crate::cli::cluster::scope::Scope;
@@ -31,6 +31,7 @@ pub(super) async fn run(
     shard: Option<u16>,
 ) -> anyhow::Result<Vec<Outcome>> {
     let site = args.site;
+    insist(async || loaded_state(endpoint).await).await.context("cannot ask --endpoint")?;
     let groups = insist(async || Scope::find(endpoint, shard, &[]).await?.groups().await).await?;
     let plan = async |group| in_shard(group, insist(async || Plan::make(group, site).await).await);
     let plans = try_join_all(groups.iter().map(plan)).await;
@@ -74,29 +75,29 @@ struct Node {
 }
 
 impl Node {
-    /// Waits for a node that is loading: it may have the longest log, or be promoting it.
     async fn ask(group: &Endpoint, member: &MemberStatus) -> anyhow::Result<Self> {
         let endpoint = group.redirect(&member.addresses.http).context("no HTTP address")?;
-        let state = loop {
-            match state_of(&endpoint).await {
-                Err(error) if is_restarting(&error) => {
-                    let reason = endpoint.get("/readyz").await.err().map(|it| it.to_string());
-                    ensure!(!reason.is_some_and(|it| it.contains("is empty")), "it is empty");
-                    sleep(POLL_INTERVAL).await;
-                }
-                Err(Error::Connect { node, cause } | Error::NoAnswer { node, cause }) => {
-                    return Err(cause.context(node));
-                }
-                state => break state?,
-            }
-        };
+        let state = loaded_state(&endpoint).await?;
         ensure!(state.view.reported_by == member.id, "another node answers at {endpoint}");
         Ok(Self { id: member.id.clone(), endpoint, state })
     }
 }
 
-fn is_restarting(error: &Error) -> bool {
-    matches!(error.code(), "loading" | "stopping")
+/// Waits for a node that is loading: it may have the longest log, or be promoting it.
+async fn loaded_state(endpoint: &Endpoint) -> anyhow::Result<SiteState> {
+    loop {
+        match state_of(endpoint).await {
+            Err(error) if is_restarting(&error) => {
+                let reason = endpoint.get("/readyz").await.err().map(|it| it.to_string());
+                ensure!(!reason.is_some_and(|it| it.contains("is empty")), "{endpoint} is empty");
+                sleep(POLL_INTERVAL).await;
+            }
+            Err(Error::Connect { node, cause } | Error::NoAnswer { node, cause }) => {
+                return Err(cause.context(node));
+            }
+            state => return Ok(state?),
+        }
+    }
 }
 
 /// Returns whether a node follows a leader whose voters are all in the site.
@@ -128,6 +129,9 @@ struct Plan {
 
 impl Plan {
     async fn make(group: &Endpoint, site: Site) -> anyhow::Result<Self> {
+        let own = loaded_state(group).await?;
+        let knows_members = own.log.index > 0 || own.view.leader.is_some();
+        ensure!(knows_members, "{group} is empty; give another --endpoint");
         let view = status_json::decode_cluster(&group.get("/cluster/status").await?.to_string());
         let view = view.ok_or_else(|| group.no_answer(anyhow!("the JSON lists no members")))?;
         let mut plan = Self::survey(group, site, &view).await;
@@ -146,8 +150,7 @@ impl Plan {
     }
 
     async fn survey(group: &Endpoint, site: Site, view: &ClusterStatus) -> Self {
-        let is_asked =
-            |it: &&MemberStatus| is_in(site, it) || it.standby && it.health != "unreachable";
+        let is_asked = |it: &&MemberStatus| is_in(site, it) || it.standby;
         let ask = async |member| (member, Node::ask(group, member).await);
         let (mut nodes, mut witnesses, mut missing) = (Vec::new(), Vec::new(), Vec::new());
         for (member, answer) in join_all(view.members.iter().filter(is_asked).map(ask)).await {
@@ -191,6 +194,16 @@ impl Plan {
             ));
         }
         let Node { id, state, .. } = &self.nodes[0];
+        if let Some(other) =
+            self.nodes.iter().find(|it| it.state.view.cluster != state.view.cluster)
+        {
+            return Err(format!(
+                "nodes {id} and {} are in different clusters, as after an interrupted promotion; \
+                 start the node that it chose, or use 'raftkv recover --fence-old-cluster' on a \
+                 copy of the longest log, which may be in DATA_DIR/superseded-*",
+                other.id
+            ));
+        }
         state.unfit.as_ref().map_or(Ok(()), |reason| {
             Err(format!("no node has a usable log (node {id}: {reason}); see 'raftkv recover'"))
         })
@@ -204,7 +217,7 @@ impl Plan {
         let best = &self.nodes[0];
         let body = json!({ "cluster": best.state.view.cluster, "id": best.id });
         let mut others = Vec::from_iter(self.nodes[1..].iter().chain(&self.witnesses));
-        others.retain(|node| node.state.view.cluster.is_some());
+        others.retain(|node| node.state.view.cluster == best.state.view.cluster);
         others.sort_by_key(|node| &node.id);
         for node in others.into_iter().chain([best]) {
             match node.endpoint.post("/cluster/promote-site", &body).await {
@@ -269,6 +282,7 @@ impl Plan {
             ));
             nodes.push(add_log(json!({ "id": id, "unfit": state.unfit }), state.log));
         }
+        lines.extend(best.state.view.cluster.iter().map(|id| format!("old cluster: {id}")));
         lines.push(format!("longest log: node {}", best.id));
         warnings.iter_mut().for_each(|it| *it += "; it may have later writes");
         let ahead = self.witnesses.iter().filter(|it| it.state.log > best.state.log);

@@ -4,13 +4,15 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use raftkv_frontends::backend::SiteState;
 use raftkv_storage::members::{Addresses, MemberStatus, Site};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::{Outcome, POLL_INTERVAL, SiteArgs, in_shard, is_in, list, state_of, unfinished};
+use super::{
+    Outcome, POLL_INTERVAL, SiteArgs, in_shard, is_in, is_restarting, list, state_of, unfinished,
+};
 use crate::api_client::Endpoint;
 use crate::cli::cluster::scope::Scope;
 use crate::cli::remote;
@@ -92,12 +94,21 @@ async fn wait(group: &Endpoint, nodes: &[&MemberStatus]) -> anyhow::Result<Vec<S
         late.retain(|it| {
             nodes.iter().any(|node| node.id == it.id) && !(is_current && it.health == "healthy")
         });
-        if late.iter().any(|member| member.health == "catching_up") {
+        if join_all(late.iter().map(|member| is_busy(group, member))).await.contains(&true) {
             progress_at = Instant::now();
         }
         if late.is_empty() && is_current || progress_at.elapsed() > STALL_TIMEOUT {
             return Ok(late.into_iter().map(|member| member.id).collect());
         }
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns whether a node copies the new data, or still loads its old data.
+async fn is_busy(group: &Endpoint, member: &MemberStatus) -> bool {
+    match group.redirect(&member.addresses.http) {
+        _ if member.health == "catching_up" => true,
+        Some(node) => state_of(&node).await.is_err_and(|error| is_restarting(&error)),
+        None => false,
     }
 }
