@@ -110,7 +110,9 @@ fn run(
                 Ok(None) => None,
                 Ok(Some(StopRequest::Shutdown)) => Some(NodeError::ShutDown),
                 Ok(Some(StopRequest::Removed { .. })) => Some(NodeError::Removed),
-                Ok(Some(StopRequest::Adopt(_) | StopRequest::Promote | StopRequest::Rejoin { .. })) => Some(NodeError::Restart),
+                Ok(Some(
+                    StopRequest::Adopt(_) | StopRequest::Promote | StopRequest::Rejoin { .. },
+                )) => Some(NodeError::Restart),
                 Err(error) => Some(NodeError::new(error)),
             },
         }

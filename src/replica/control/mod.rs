@@ -327,8 +327,8 @@ impl Control {
         let Common { raft, clock, limits, .. } = common;
         let mut health = self.monitor.health(raft, keyspace, self.roster(), clock, *limits);
         writes.check(raft, keyspace, self.monitor.peers(), &mut health);
-        self.split_guard.check(raft, &mut health);
         self.standby.check(raft, self.roster(), clock.monotonic_ms(), &mut health);
+        self.split_guard.check(raft, &mut health);
         if let Some(archiving) = &self.archiving {
             archiving.check(clock.monotonic_ms(), &mut health);
         }

@@ -242,6 +242,8 @@ impl SplitGuard {
         }
         // The flags of a promoted site may name the lost one.
         if roster.predecessor.is_some() {
+            // A member that calls from the old cluster is about to leave it.
+            self.foreign_call.take_if(|(id, _)| roster.members.contains_key(id));
             return Vec::new();
         }
         if raft.last().index == 0 && !self.has_join_flag {

@@ -18,7 +18,6 @@ use super::{
 use crate::api_client::{Endpoint, Error, printable};
 use crate::cli::cluster::scope::Scope;
 use crate::cli::output::CodedError;
-use crate::status_json;
 
 /// How long an obstacle must last. Nodes take a moment to notice a loss, or to restart.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -132,8 +131,9 @@ impl Plan {
         let own = loaded_state(group).await?;
         let knows_members = own.log.index > 0 || own.view.leader.is_some();
         ensure!(knows_members, "{group} is empty; give another --endpoint");
-        let view = status_json::decode_cluster(&group.get("/cluster/status").await?.to_string());
-        let view = view.ok_or_else(|| group.no_answer(anyhow!("the JSON lists no members")))?;
+        let view =
+            serde_json::from_str::<ClusterStatus>(&group.get("/cluster/status").await?.to_string());
+        let view = view.map_err(|_| group.no_answer(anyhow!("the JSON lists no members")))?;
         let mut plan = Self::survey(group, site, &view).await;
         // The longest log may list other members.
         let ids = |view: &ClusterStatus| {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use futures_util::future::{join_all, try_join_all};
 use raftkv_frontends::backend::SiteState;
-use raftkv_storage::members::{Addresses, MemberStatus, Site};
+use raftkv_storage::members::{Addresses, ClusterStatus, MemberStatus, Site};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -16,7 +16,6 @@ use super::{
 use crate::api_client::Endpoint;
 use crate::cli::cluster::scope::Scope;
 use crate::cli::remote;
-use crate::status_json;
 
 /// How long the command waits for nodes that neither are healthy nor catch up.
 const STALL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -87,7 +86,8 @@ async fn wait(group: &Endpoint, nodes: &[&MemberStatus]) -> anyhow::Result<Vec<S
     let mut progress_at = Instant::now();
     loop {
         let view = group.get("/cluster/status").await.map_err(|it| unfinished(&it.to_string()))?;
-        let view = status_json::decode_cluster(&view.to_string()).context("malformed status")?;
+        let view =
+            serde_json::from_str::<ClusterStatus>(&view.to_string()).context("malformed status")?;
         let is_current =
             view.leader.as_ref() == Some(&view.reported_by) && !view.change_in_progress;
         let mut late = view.members;
