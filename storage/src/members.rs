@@ -6,7 +6,7 @@
 //! ```text
 //! roster    = kind u8 | [former] | count u16 | member* | count u16 | removed node* | [returns]
 //!             | [fenced]
-//! kind      = 1: is reconfigured; from feature level 7, 2: has a predecessor
+//! kind      = 1: is reconfigured; from feature level 7, 2: has a predecessor, 4: is tentative
 //! former    = term u64 | index u64 | time u64 | count u16 | member*            the predecessor
 //! returns   = count u16 | (node | incarnation u32)*                            feature level 6
 //! fenced    = (cluster | node | length u16 | gRPC address)+                    feature level 7
@@ -115,13 +115,15 @@ pub struct Predecessor {
     pub time_ms: u64,
     /// Its members, and those of its own predecessors.
     pub members: BTreeMap<NodeId, MemberRecord>,
+    /// Whether a leader has yet to confirm the promotion. Until then the site does not serve.
+    pub is_tentative: bool,
 }
 
 impl Predecessor {
     #[doc(hidden)]
     #[must_use]
     pub fn new(last: EntryId, time_ms: u64, members: BTreeMap<NodeId, MemberRecord>) -> Self {
-        Self { last, time_ms, members }
+        Self { last, time_ms, members, is_tentative: true }
     }
 }
 
@@ -213,9 +215,9 @@ impl Roster {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut out =
-            vec![u8::from(self.is_reconfigured) | u8::from(self.predecessor.is_some()) << 1];
-        if let Some(Predecessor { last, time_ms, members }) = &self.predecessor {
+        let mut out = vec![self.is_reconfigured.into()];
+        if let Some(Predecessor { last, time_ms, members, is_tentative }) = &self.predecessor {
+            out[0] |= 2 | u8::from(*is_tentative) << 2;
             out.extend([last.term, last.index, *time_ms].into_iter().flat_map(u64::to_le_bytes));
             encode_members(&mut out, members);
         }
@@ -245,8 +247,9 @@ impl Roster {
         let mut roster = Self { is_reconfigured: kind & 1 != 0, ..Self::default() };
         if kind & 2 != 0 {
             let last = EntryId { term: fields.u64()?, index: fields.u64()? };
-            roster.predecessor =
-                Some(Predecessor::new(last, fields.u64()?, decode_members(fields)?));
+            let (time_ms, members, is_tentative) =
+                (fields.u64()?, decode_members(fields)?, kind & 4 != 0);
+            roster.predecessor = Some(Predecessor { last, time_ms, members, is_tentative });
         }
         roster.members = decode_members(fields)?;
         for _ in 0..fields.u16()? {

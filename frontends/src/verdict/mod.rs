@@ -72,10 +72,11 @@ fn list(ids: &[&str]) -> String {
 }
 
 fn superseded(cluster: &ClusterStatus) -> Option<Finding> {
-    let id = &cluster.members.iter().find(|member| has(member, "superseded"))?.id;
+    let MemberStatus { id, site, .. } = cluster.members.iter().find(|it| has(it, "superseded"))?;
+    let rejoin = if site.is_some() { " or run 'raftkv cluster rejoin-site' there" } else { "" };
     let advice = format!(
         "Node {id} belongs to a cluster that a newer one has replaced. Send clients to the new \
-         cluster, and stop the old nodes."
+         cluster, and stop the old nodes{rejoin}."
     );
     Some(("error", "Superseded.".to_owned(), advice))
 }

@@ -11,7 +11,7 @@ use crate::node::peers::address_book::Route;
 use crate::node::peers::contacts::{Caller, Contacts};
 use crate::node::peers::reports::PollResult;
 use crate::node::shared::{Shared, StopRequest};
-use crate::replica::{Replica, Sighting, SplitGuard};
+use crate::replica::{Replica, Sighting};
 
 #[derive(Debug)]
 pub(crate) struct NamedPeers {
@@ -28,7 +28,7 @@ impl NamedPeers {
     pub(super) fn tick(&self, replica: &Replica, cluster: Option<ClusterId>, shared: &Shared) {
         let guard = replica.split_guard();
         if !shared.awaited.borrow().routes.keys().eq(guard.awaited()) {
-            shared.awaited.send_replace(self.contacts(guard, shared));
+            shared.awaited.send_replace(self.contacts(replica, shared));
         }
         let marks = Marks { cluster, diverged_at: replica.diverged_at(), guard: guard.state() };
         self.marks.send_if_modified(|stored| std::mem::replace(stored, marks) != marks);
@@ -37,9 +37,11 @@ impl NamedPeers {
         }
     }
 
-    fn contacts(&self, guard: &SplitGuard, shared: &Shared) -> Contacts {
+    fn contacts(&self, replica: &Replica, shared: &Shared) -> Contacts {
         let route = |at: &String| Route { current: at.clone(), probe: at.clone() };
-        let awaited = self.addresses.iter().filter(|(id, _)| guard.awaited().contains(id));
+        let former = |id: &NodeId| Some(&replica.roster().former(*id)?.addresses.grpc);
+        let address = |id| Some((id, former(id).or(self.addresses.get(id))?));
+        let awaited = replica.split_guard().awaited().iter().filter_map(address);
         // A poll from a reconfigured cluster would tell the recipient that it is a member.
         let caller = shared.contacts.borrow().caller.clone();
         let caller = caller.map(|own| Caller { is_reconfigured: false, ..own });

@@ -161,6 +161,7 @@ impl Control {
         self.standby.tick(raft, roster, self.monitor.peers(), clock.monotonic_ms());
         let admissible = self.split_guard.tick(raft, roster, clock.monotonic_ms());
         self.membership.admit(admissible);
+        self.membership.confirms_promotion = self.split_guard.may_confirm_promotion(raft);
         self.monitor.set_suspended(self.split_guard.is_suspended());
         self.monitor.set_disk_hangs(disk_hangs);
         self.monitor.tick(raft, applier, clock);
@@ -203,7 +204,7 @@ impl Control {
     pub(super) fn archive_task(&self, Common { raft, clock, .. }: &Common) -> Option<ArchiveTask> {
         let clocks_ms = (clock.monotonic_ms(), clock.now_ms());
         let mut task = self.archiving.as_ref()?.task(raft, self.monitor.peers(), clocks_ms);
-        if self.split_guard.state().is_superseded {
+        if self.split_guard.state().is_superseded || self.split_guard.invitation().is_some() {
             task.duty = ArchiveDuty::Standby;
         }
         Some(task)

@@ -72,6 +72,11 @@ fn site_is_promoted_from_its_longest_log_and_the_old_one_rejoins() {
     assert!(cluster.nodes[..3].iter().all(|node| !node.wait_until_joined().voter));
     cluster.assert_converged();
 
+    for site in ["east", "west"] {
+        cluster.nodes[3].admin("switch-site", site);
+    }
+    cluster.assert_converged();
+
     cluster.nodes[3..].iter_mut().for_each(Node::kill);
     confirmed(&cluster.nodes[1], "promote-site", "east");
     assert_eq!(cluster.nodes[1].read("new"), "write");
@@ -149,4 +154,22 @@ fn abandoned_promotion_gives_way_to_the_cluster_that_serves() {
         late.wait_until_joined();
         assert_eq!(late.read("key"), first.to_string());
     }
+}
+
+#[test]
+fn tentative_promotion_polls_the_old_site_and_gives_way() {
+    let mut cluster = two_sites(&[]);
+    cluster.assert_converged();
+    cluster.nodes[..5].iter_mut().for_each(Node::kill);
+    wait_until("consent", || propose(&cluster.nodes[5], "F").contains(r#""changed":true"#));
+    cluster.nodes[5].wait_for_alarm("awaiting_peers", true);
+    // No other node of the standby runs, so only the old site shows that it serves.
+    cluster.nodes[..3].iter_mut().for_each(Node::start);
+    cluster.put("key", "later");
+    let (serving, node) = (wait_for("A", || cluster.nodes[0].cluster_status()), &cluster.nodes[5]);
+    wait_until("F to rejoin", || {
+        node.cluster_status().is_some_and(|it| it.cluster == serving.cluster)
+    });
+    assert!(!node.wait_until_joined().voter);
+    assert_eq!(node.read("key"), "later");
 }

@@ -77,6 +77,8 @@ pub(super) struct Membership {
     allows_returns: bool,
     /// The other nodes in `--grpc-peers`.
     pub(super) named: BTreeSet<NodeId>,
+    /// Whether a leader ends the tentative phase of a promoted site.
+    pub(super) confirms_promotion: bool,
 }
 
 impl Membership {
@@ -95,6 +97,7 @@ impl Membership {
             is_due: true,
             allows_returns: false,
             named: BTreeSet::new(),
+            confirms_promotion: false,
         }
     }
 
@@ -157,6 +160,11 @@ impl Membership {
         let has_roster = !self.roster().members.is_empty() || cx.peers.advertises();
         if (has_roster || !self.pending.is_empty()) && self.is_idle(cx.raft) {
             self.update_roster(writes, cx);
+        }
+        if self.confirms_promotion && self.is_idle(cx.raft) {
+            let mut roster = Roster::clone(self.roster());
+            roster.predecessor.iter_mut().for_each(|it| it.is_tentative = false);
+            self.append_roster(roster, writes, cx);
         }
         // Finish requests before starting others, which would make the leader busy again.
         self.pending.sort_by_key(|pending| matches!(pending.stage, Stage::Waiting));

@@ -18,6 +18,7 @@
 //! A restored cluster may *fence* the old one, if the operator has said so. Polls carry the fenced
 //! ids in both directions. A node that finds its own there stops for good, and passes it on.
 
+mod promotion;
 pub(super) mod sites;
 pub(crate) mod standing;
 
@@ -31,6 +32,7 @@ use raftkv_storage::types::{ClusterId, EntryId, NodeId, RESTORE_TERM_GAP};
 
 use crate::raft::{Envelope, Message, Raft, Ready};
 use crate::small_map::SmallMap;
+use promotion::Promotion;
 use standing::{Origin, Restoration, Sighting, Standing};
 
 /// How long a cluster must be the best before it is adopted, so that nodes which start together
@@ -54,7 +56,8 @@ pub(crate) struct SplitGuard {
     pub(super) named: BTreeSet<NodeId>,
     has_join_flag: bool,
     state: Restoration,
-    /// The named peers that a restored cluster neither has nor has removed.
+    /// The named peers that a restored cluster neither has nor has removed, or the nodes that a
+    /// tentative promotion would fence.
     awaited: BTreeSet<NodeId>,
     /// The named peers that answered their last poll.
     sightings: SmallMap<NodeId, Sighting>,
@@ -80,11 +83,7 @@ pub(crate) struct SplitGuard {
     has_site: bool,
     /// The members of other sites whose first poll has not ended.
     unpolled_standby: BTreeSet<NodeId>,
-    /// The nodes of a promoted site that do not vote yet, while it lacks a majority.
-    missing_voters: Vec<NodeId>,
-    invitation: Option<(ClusterId, EntryId)>,
-    /// Whether a peer has served another cluster since the last tick.
-    is_overtaken: bool,
+    promotion: Option<Promotion>,
     /// The other voters whose first poll has not ended.
     unpolled_voters: BTreeSet<NodeId>,
 }
@@ -118,7 +117,11 @@ impl SplitGuard {
 
     /// Returns the cluster that a tentative promotion is to replace, and the end of its log.
     pub(crate) fn invitation(&self) -> Option<(ClusterId, EntryId)> {
-        self.invitation
+        self.promotion.as_ref().map(|promotion| promotion.old)
+    }
+
+    pub(super) fn may_confirm_promotion(&self, raft: &Raft) -> bool {
+        !self.state.is_superseded && self.promotion.iter().any(|it| it.may_confirm(raft))
     }
 
     /// Returns whether this node has tried to reach each voter since it started.
@@ -136,7 +139,7 @@ impl SplitGuard {
         self.has_rival
             || self.is_probing
             || self.is_polling_standby()
-            || !self.missing_voters.is_empty()
+            || self.promotion.is_some()
             || self.is_waiting()
             || self.state.is_superseded
     }
@@ -151,10 +154,11 @@ impl SplitGuard {
         let has_quorum = raft.leader().is_some()
             || voters.len() == 1 && (!self.has_site || voters.contains(&raft.id()));
         let is_serving = has_quorum
-            && self.missing_voters.is_empty()
+            && self.promotion.is_none()
             && !self.is_waiting()
             && !self.state.is_superseded;
-        let awaited = if self.adopted.is_some() { BTreeSet::new() } else { self.awaited.clone() };
+        let admits = self.adopted.is_none() && self.promotion.is_none();
+        let awaited = if admits { self.awaited.clone() } else { BTreeSet::new() };
         Standing {
             is_serving,
             awaited,
@@ -209,12 +213,9 @@ impl SplitGuard {
         self.unpolled.remove(&peer);
         self.unpolled_standby.remove(&peer);
         self.unpolled_voters.remove(&peer);
-        // A node without a log lists only itself.
-        self.is_overtaken |= sighting.as_ref().is_some_and(|it| {
-            it.cluster != self.cluster
-                && it.members.len() > 1
-                && it.standing.as_ref().is_some_and(|it| it.is_serving)
-        });
+        if let Some(promotion) = &mut self.promotion {
+            promotion.observe(peer, sighting.as_ref(), self.cluster);
+        }
         sighting.iter().flat_map(|it| &it.standing).for_each(|it| self.obey(&it.fenced));
         match sighting.filter(|_| self.named.contains(&peer)) {
             Some(sighting) => self.sightings.insert(peer, sighting),
@@ -231,7 +232,7 @@ impl SplitGuard {
     ) -> Vec<(NodeId, Addresses)> {
         (self.cluster, self.now_ms) = (raft.configuration().cluster, now_ms);
         self.follow_sites(raft, roster);
-        if self.invitation.is_none() {
+        if self.promotion.is_none() {
             self.fenced.extend(roster.fenced.iter().map(|(cluster, ..)| *cluster));
         }
         self.foreign_call.take_if(|(_, at_ms)| now_ms.saturating_sub(*at_ms) > FOREIGN_CALL_MS);
@@ -242,6 +243,7 @@ impl SplitGuard {
         }
         // The flags of a promoted site may name the lost one.
         if roster.predecessor.is_some() {
+            self.awaited = self.promotion.as_ref().map(|it| it.others.clone()).unwrap_or_default();
             // A member that calls from the old cluster is about to leave it.
             self.foreign_call.take_if(|(id, _)| roster.members.contains_key(id));
             return Vec::new();
@@ -278,12 +280,10 @@ impl SplitGuard {
         }
         self.unpolled_standby.retain(|id| sites::may_have_taken_over(*id, raft, roster));
         self.unpolled_voters.retain(|id| *id != raft.id() && raft.configuration().is_voter(*id));
-        self.missing_voters = sites::missing_voters(&raft.committed_configuration().voters, roster);
         self.has_site = roster.site(raft.id()).is_some();
-        self.invitation = sites::invitation(raft, roster);
-        self.state.is_superseded |= std::mem::take(&mut self.is_overtaken)
-            && self.invitation.is_some()
-            && sites::is_in_every_quorum(raft);
+        self.promotion =
+            Promotion::of(raft, roster).map(|new| self.promotion.take().unwrap_or(new));
+        self.state.is_superseded |= self.promotion.iter().any(|it| it.must_give_up(raft));
     }
 
     /// Returns the awaited peers that belong to another cluster.
@@ -395,7 +395,7 @@ impl SplitGuard {
         }
         if let Some((id, _)) = self
             .foreign_call
-            .filter(|_| raft.last().term >= RESTORE_TERM_GAP && self.invitation.is_none())
+            .filter(|_| raft.last().term >= RESTORE_TERM_GAP && self.promotion.is_none())
         {
             let message = format!(
                 "node {id} of another cluster lists this node as a member, so the cluster from \
@@ -403,17 +403,13 @@ impl SplitGuard {
             );
             health.alarms.push(Alarm::new("split_cluster", Some(id), message));
         }
-        if !self.missing_voters.is_empty() {
-            let message = format!(
-                "this promoted site does not serve until a majority of its nodes has copied the \
-                 data (missing: {}); start them, or if they are gone for good, use 'raftkv recover'",
-                Vec::from_iter(self.missing_voters.iter().map(NodeId::as_str)).join(", ")
-            );
-            health.alarms.push(Alarm::new("awaiting_peers", None, message));
+        if let Some(promotion) = &self.promotion {
+            health.alarms.push(Alarm::new("awaiting_peers", None, promotion.describe_wait(raft)));
         } else if self.is_waiting() {
             health.alarms.push(Alarm::new("awaiting_peers", None, self.describe_wait(raft)));
         }
-        let Some(ours) = raft.committed_configuration().cluster else { return };
+        let ours = raft.committed_configuration().cluster;
+        let Some(ours) = ours.filter(|_| self.promotion.is_none()) else { return };
         let own_hash = self.state.origin.map(|origin| origin.payload_hash);
         let will_merge = |peer: &Sighting| {
             peer.origin().is_some_and(|theirs| Some(theirs.payload_hash) == own_hash)

@@ -1,5 +1,6 @@
 //! The guard's rules for cases that need five nodes or an older release.
 
+use raftkv_storage::members::Predecessor;
 use raftkv_storage::types::{Configuration, EntryId, HardState, SnapshotMeta};
 
 use super::*;
@@ -138,5 +139,33 @@ fn starting_voter_serves_only_after_polling_the_standby() {
         guard.observe(id("D"), answer.clone());
         guard.tick(&raft, &roster, 0);
         assert_eq!(guard.is_suspended(), answer.is_some());
+    }
+}
+
+#[test]
+fn promotion_is_confirmed_by_a_majority_unless_the_old_cluster_serves() {
+    let serving = || foreign("X A", Some(Standing { is_serving: true, ..Standing::default() }));
+    for (voters, old, answer, confirms) in [
+        ("A", 2, None, false),
+        ("A B", 2, None, true),
+        ("A B C", 2, serving(), false),
+        ("A B C", 3, serving(), true),
+    ] {
+        let (raft, mut roster) = (raft(voters), Roster::without_founders());
+        for (node, site) in [("A", "west"), ("B", "west"), ("C", "west"), ("X", "east")] {
+            roster.members.entry(id(node)).or_default().site = Some(id(site));
+            roster.fenced.push((ClusterId(old), id(node), String::new()));
+        }
+        roster.predecessor = Some(Predecessor::new(EntryId::default(), 0, roster.members.clone()));
+        let mut guard = SplitGuard::default();
+        guard.tick(&raft, &roster, 0);
+        assert!(*guard.awaited() == ids("X") && !guard.may_confirm_promotion(&raft));
+        guard.observe(id("X"), answer);
+        guard.tick(&raft, &roster, 0);
+        assert_eq!(guard.may_confirm_promotion(&raft), confirms, "{voters} {old}");
+        assert!(guard.is_suspended() && guard.fenced().is_empty());
+        roster.predecessor.as_mut().unwrap().is_tentative = false;
+        guard.tick(&raft, &roster, 0);
+        assert!(!guard.is_suspended() && guard.fenced().contains(&ClusterId(old)));
     }
 }
