@@ -137,6 +137,10 @@ impl World {
 
     /// Switches to the other site. Returns whether the victim was struck in the phase.
     fn switch_once(&mut self, phase: Phase, victim: Victim) -> bool {
+        // A wiped server could not join again while the switch is held in a phase.
+        self.run_while(self.now + 60 * SECOND, "a server never restarts", |world| {
+            world.servers.iter().any(|server| server.process.is_none())
+        });
         let (old, new) = (self.switch.new.clone(), self.switch.old.clone());
         let (leader, target) = (old.start, new.start + self.member_random.below(new.len()));
         self.switch =
