@@ -189,7 +189,8 @@ impl Readiness {
     fn obstacle(&self, inputs: Inputs<'_>, roster: &Roster, quorum: &Quorum) -> Option<Reason> {
         let raft = inputs.raft;
         if inputs.is_suspended {
-            return Some(Reason::AwaitingPeers);
+            let has_site = roster.site(raft.id()).is_some();
+            return Some(if has_site { Reason::AwaitingSites } else { Reason::AwaitingPeers });
         }
         let Some(leader) = raft.leader() else {
             let no_leader = || Reason::NoLeader(outages::explain_no_leader(inputs, quorum));

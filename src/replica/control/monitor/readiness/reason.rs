@@ -43,6 +43,11 @@ pub(super) enum Reason {
          directories, and see the alarms in /status"
     )]
     AwaitingPeers,
+    #[error(
+        "this node is checking that no other site or cluster has taken over; if this lasts, see \
+         the alarms in /status"
+    )]
+    AwaitingSites,
     #[error("{0}")]
     FoundingHeld(String),
     #[error("{0}")]
@@ -102,7 +107,7 @@ impl Reason {
             Self::DiskFull => "disk_full",
             Self::DiskOverloaded => "disk_overloaded",
             Self::Recovering => "recovering",
-            Self::AwaitingPeers => "awaiting_peers",
+            Self::AwaitingPeers | Self::AwaitingSites => "awaiting_peers",
             Self::FoundingHeld(_) => "founding_held",
             Self::NoLeader(_) | Self::LeaderAddressUnknown(_) => "no_leader",
             Self::NoQuorum(_) => "no_quorum",
