@@ -6,6 +6,7 @@ pub(super) mod digest;
 pub(super) mod encoding;
 pub(super) mod event_classes;
 pub(super) mod float;
+pub(super) mod geohash;
 pub mod glob;
 pub(super) mod hash;
 pub(super) mod hash_slot;

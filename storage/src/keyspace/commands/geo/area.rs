@@ -4,8 +4,8 @@
 //! covers the area. The precision is estimated as in Redis, because it decides the order of results
 //! and, near the poles, which members are found.
 
-use super::cell::{Cell, DEGREE, EARTH_RADIUS, Edges, Point, STEP_MAX};
 use super::polygon::Polygon;
+use crate::keyspace::primitives::geohash::{Cell, DEGREE, EARTH_RADIUS, Edges, Point, STEP_MAX};
 
 /// Half the length of the equator in the Mercator projection, in meters.
 const MERCATOR_MAX: f64 = 20_037_726.37;

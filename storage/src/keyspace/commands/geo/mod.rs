@@ -1,9 +1,9 @@
 //! Geospatial commands: all specs, GEOADD, GEODIST, GEOHASH and GEOPOS.
 //!
-//! A geospatial index is a sorted set whose scores are geohashes ([`cell`]).
+//! A geospatial index is a sorted set whose scores are
+//! [geohashes](crate::keyspace::primitives::geohash).
 
 mod area;
-mod cell;
 mod format;
 mod polygon;
 mod search;
@@ -12,6 +12,7 @@ use super::zsets::add::{Conditions, Request as Addition};
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::PART;
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::geohash::{Point, point, unit};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::{Args, at, from, upper};
 use crate::keyspace::spec::command::{ANY, Spec};
@@ -21,8 +22,7 @@ use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::keys::{Begin, Find, KeySpec};
 use crate::keyspace::spec::work::WHOLE;
 use crate::keyspace::values::zset::Zset;
-use cell::Point;
-use format::{coordinates, distance_text, point, unit};
+use format::{coordinates, distance_text};
 use search::{
     georadius, georadius_ro, georadiusbymember, georadiusbymember_ro, geosearch, geosearchstore,
 };

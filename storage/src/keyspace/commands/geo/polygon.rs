@@ -1,7 +1,6 @@
 //! The BYPOLYGON search area of Valkey 9.0. Edges are straight lines in longitude and latitude.
 
-use super::cell::{DEGREE, Edges, Point};
-use super::format::point;
+use crate::keyspace::primitives::geohash::{DEGREE, Edges, Point, point};
 use crate::keyspace::primitives::number::parse_i64;
 use crate::keyspace::primitives::reply::Reply;
 

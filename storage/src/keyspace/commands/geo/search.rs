@@ -3,8 +3,7 @@
 use bytes::Bytes;
 
 use super::area::{Area, Shape};
-use super::cell::Point;
-use super::format::{coordinates, distance_text, point, unit};
+use super::format::{coordinates, distance_text};
 use super::polygon::Polygon;
 use crate::keyspace::commands::events;
 use crate::keyspace::commands::zsets::combine::in_order;
@@ -14,6 +13,7 @@ use crate::keyspace::db::scratch::{PART, SORTED};
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::float::double;
+use crate::keyspace::primitives::geohash::{Point, point, unit};
 use crate::keyspace::primitives::number::integer;
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::{Args, at, from, upper};

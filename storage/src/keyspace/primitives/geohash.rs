@@ -14,28 +14,31 @@
 
 use std::ops::Range;
 
+use super::float::double;
+use super::reply::{NOT_A_FLOAT, Reply};
+
 /// The precision of stored positions.
-pub(super) const STEP_MAX: u32 = 26;
-const LONGITUDE_MAX: f64 = 180.0;
-const LATITUDE_MAX: f64 = 85.051_128_78;
+pub(crate) const STEP_MAX: u32 = 26;
+pub(crate) const LONGITUDE_MAX: f64 = 180.0;
+pub(crate) const LATITUDE_MAX: f64 = 85.051_128_78;
 /// The latitude limit of standard geohashes.
 const POLE: f64 = 90.0;
 /// The mean radius of the earth in meters.
-pub(super) const EARTH_RADIUS: f64 = 6_372_797.560_856;
+pub(crate) const EARTH_RADIUS: f64 = 6_372_797.560_856;
 /// One degree, in radians.
-pub(super) const DEGREE: f64 = std::f64::consts::PI / 180.0;
+pub(crate) const DEGREE: f64 = std::f64::consts::PI / 180.0;
 const TWO_TO_63: f64 = 9_223_372_036_854_775_808.0;
 
 /// A point, in degrees.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Point {
-    pub(super) longitude: f64,
-    pub(super) latitude: f64,
+pub(crate) struct Point {
+    pub(crate) longitude: f64,
+    pub(crate) latitude: f64,
 }
 
 /// A cell of the grid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Cell {
+pub(crate) struct Cell {
     column: u32,
     row: u32,
     step: u32,
@@ -43,16 +46,16 @@ pub(super) struct Cell {
 
 /// The edges of a cell, in degrees.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Edges {
-    pub(super) west: f64,
-    pub(super) south: f64,
-    pub(super) east: f64,
-    pub(super) north: f64,
+pub(crate) struct Edges {
+    pub(crate) west: f64,
+    pub(crate) south: f64,
+    pub(crate) east: f64,
+    pub(crate) north: f64,
 }
 
 impl Point {
     /// Decodes a score into the center of its cell.
-    pub(super) fn of_score(score: f64) -> Self {
+    pub(crate) fn of_score(score: f64) -> Self {
         let bits = bits_of(score);
         let cell = Cell { column: every_other(bits >> 1), row: every_other(bits), step: STEP_MAX };
         let Edges { west, south, east, north } = cell.edges();
@@ -63,18 +66,18 @@ impl Point {
     }
 
     /// Returns whether the coordinates are within the map's limits.
-    pub(super) fn is_valid(self) -> bool {
+    pub(crate) fn is_valid(self) -> bool {
         let is_within = |degrees: f64, max: f64| (-max..=max).contains(&degrees);
         is_within(self.longitude, LONGITUDE_MAX) && is_within(self.latitude, LATITUDE_MAX)
     }
 
     /// Encodes the point as a score.
-    pub(super) fn score(self) -> f64 {
+    pub(crate) fn score(self) -> f64 {
         Cell::at(self, STEP_MAX).bits() as f64
     }
 
     /// Returns the distance in meters by the haversine formula.
-    pub(super) fn distance(self, other: Self) -> f64 {
+    pub(crate) fn distance(self, other: Self) -> f64 {
         let half = |from: f64, to: f64| libm::sin((to * DEGREE - from * DEGREE) / 2.0);
         let across = half(self.longitude, other.longitude);
         if across == 0.0 {
@@ -88,13 +91,13 @@ impl Point {
     }
 
     /// Returns the north-south distance between the points.
-    pub(super) fn distance_along(self, other: Self) -> f64 {
+    pub(crate) fn distance_along(self, other: Self) -> f64 {
         EARTH_RADIUS * (other.latitude * DEGREE - self.latitude * DEGREE).abs()
     }
 
     /// Returns the standard geohash: five bits per character, for latitudes up to ±90°. Only two
     /// bits remain for the last character, which Redis sets to zero.
-    pub(super) fn geohash(self) -> Vec<u8> {
+    pub(crate) fn geohash(self) -> Vec<u8> {
         const LETTERS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         let column = index(self.longitude, LONGITUDE_MAX, STEP_MAX);
         let bits =
@@ -106,13 +109,13 @@ impl Point {
 
 impl Cell {
     /// Returns the cell that contains a point.
-    pub(super) fn at(point: Point, step: u32) -> Self {
+    pub(crate) fn at(point: Point, step: u32) -> Self {
         let column = index(point.longitude, LONGITUDE_MAX, step);
         Self { column, row: index(point.latitude, LATITUDE_MAX, step), step }
     }
 
     /// Returns the cell at this offset to the east and north, wrapping around the map.
-    pub(super) fn neighbor(self, east: i32, north: i32) -> Self {
+    pub(crate) fn neighbor(self, east: i32, north: i32) -> Self {
         let mask = (1 << self.step) - 1;
         let moved = |place: u32, by: i32| match by {
             0 => place,
@@ -122,7 +125,7 @@ impl Cell {
     }
 
     /// Returns the edges.
-    pub(super) fn edges(self) -> Edges {
+    pub(crate) fn edges(self) -> Edges {
         let edge = |place: u32, max: f64| {
             let part = f64::from(place) / (1u64 << self.step) as f64;
             -max + part * (max + max)
@@ -137,7 +140,7 @@ impl Cell {
     }
 
     /// Returns the range of scores in the cell.
-    pub(super) fn scores(self) -> Range<f64> {
+    pub(crate) fn scores(self) -> Range<f64> {
         let below = 2 * (STEP_MAX - self.step);
         let score = |bits: u64| (bits << below) as f64;
         score(self.bits())..score(self.bits() + 1)
@@ -147,6 +150,26 @@ impl Cell {
     fn bits(self) -> u64 {
         spread(self.column) << 1 | spread(self.row)
     }
+}
+
+/// Parses a longitude and a latitude.
+pub(crate) fn point(longitude: &[u8], latitude: &[u8]) -> Result<Point, Reply> {
+    let degrees = |text| double::parse(text).ok_or(NOT_A_FLOAT);
+    let point = Point { longitude: degrees(longitude)?, latitude: degrees(latitude)? };
+    if !point.is_valid() {
+        let Point { longitude, latitude } = point;
+        let text = format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}");
+        return Err(Reply::error(text));
+    }
+    Ok(point)
+}
+
+/// Returns the length of a unit in meters.
+pub(crate) fn unit(name: &[u8]) -> Result<f64, Reply> {
+    const UNITS: [(&str, f64); 4] = [("m", 1.0), ("km", 1000.0), ("ft", 0.3048), ("mi", 1609.34)];
+    let found = UNITS.iter().find(|(unit, _)| name.eq_ignore_ascii_case(unit.as_bytes()));
+    let unknown = || Reply::error("ERR unsupported unit provided. please use M, KM, FT, MI");
+    found.map(|(_, meters)| *meters).ok_or_else(unknown)
 }
 
 /// Returns the column or row of a coordinate. The maximum coordinate lies one past the last cell.
