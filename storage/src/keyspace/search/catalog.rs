@@ -1,7 +1,7 @@
 //! The catalog: the replicated definitions of all indexes, and the progress of their builds.
 //!
 //! ```text
-//! catalog = (database u8 | built_until u64 | list of aliases | list of arguments)*
+//! catalog = (analyser u4, database u4 | built_until u64 | list of aliases | list of arguments)*
 //! list    = count u64 | (length u32 | bytes)*
 //! ```
 
@@ -10,6 +10,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::definition::Definition;
+use super::stem::Analyser;
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::encoding::{
     corrupt, read_array, read_bytes, read_u64, write_bytes,
@@ -73,7 +74,7 @@ impl Catalog {
     pub(crate) fn encode(&self) -> io::Result<Vec<u8>> {
         let mut output = Vec::new();
         for (db, listing) in self.iter() {
-            output.push(db.get());
+            output.push((listing.definition.analyser as u8) << 4 | db.get());
             output.extend(listing.built_until.to_le_bytes());
             write_list(listing.aliases.iter(), &mut output)?;
             write_list(listing.definition.words.iter(), &mut output)?;
@@ -85,11 +86,14 @@ impl Catalog {
         let (mut catalog, encoded) = (Self::default(), *input);
         let malformed = || corrupt("malformed search index");
         while !input.is_empty() {
-            let db = DbIndex::new(read_array::<1>(input)?[0]).ok_or_else(malformed)?;
+            let [packed] = read_array(input)?;
+            let db = DbIndex::new(packed & 0xf).ok_or_else(malformed)?;
+            let analyser = Analyser::from_number(packed >> 4).ok_or_else(malformed)?;
             let built_until = read_u64(input)?.min(COMPLETE);
             let (aliases, words) = (read_list(input)?.into_iter().collect(), read_list(input)?);
             let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-            let definition = Definition::parse(&words).map_err(|_| malformed())?.into();
+            let definition = Definition::parse(&words).map_err(|_| malformed())?;
+            let definition = Definition { analyser, ..definition }.into();
             catalog.put(db, Listing { definition, built_until, aliases });
         }
         if catalog.encode()? == encoded { Ok(catalog) } else { Err(malformed()) }

@@ -1,6 +1,7 @@
 //! The definition of an index: the parsed arguments of FT.CREATE.
 
-use super::field::{Field, KeyType};
+use super::field::{Field, FieldType, KeyType, Options};
+use super::stem::Analyser;
 use super::terms::{self, StopWords};
 use super::words::{Words, bad_arguments, check_limit, shown, unknown_argument, unsupported};
 use crate::keyspace::primitives::reply::Reply;
@@ -11,8 +12,8 @@ const FIELDS_MAX: usize = 1024;
 const BYTES_MAX: usize = 256 << 10;
 
 /// The options of Redis that are refused.
-const UNSUPPORTED: &str = "FILTER LANGUAGE LANGUAGE_FIELD SCORE_FIELD PAYLOAD_FIELD TEMPORARY \
-                           NOOFFSETS NOFIELDS SKIPINITIALSCAN INDEXALL";
+const UNSUPPORTED: &str = "FILTER LANGUAGE_FIELD SCORE_FIELD PAYLOAD_FIELD TEMPORARY NOOFFSETS \
+                           NOFIELDS SKIPINITIALSCAN INDEXALL";
 
 #[derive(Clone, Debug)]
 pub(crate) struct Definition {
@@ -20,6 +21,10 @@ pub(crate) struct Definition {
     pub(crate) words: Vec<Vec<u8>>,
     /// The bytes that count toward the memory limit.
     pub(crate) footprint: usize,
+    /// The latest one after parsing. The feature level at the index's creation decides.
+    pub(crate) analyser: Analyser,
+    /// The first part that needs feature level 7.
+    pub(crate) level_7_part: Option<&'static str>,
     pub(crate) key_type: KeyType,
     /// At least one.
     pub(crate) prefixes: Vec<Vec<u8>>,
@@ -38,6 +43,8 @@ impl Definition {
         let mut definition = Self {
             words: args.iter().map(|arg| arg.to_vec()).collect(),
             footprint: 64 * args.len() + 2 * bytes,
+            analyser: Analyser::English,
+            level_7_part: None,
             key_type: KeyType::Hash,
             prefixes: Vec::new(),
             score: 1.0,
@@ -66,6 +73,9 @@ impl Definition {
                 let name = shown(&field.name);
                 return Err(Reply::error(format!("Duplicate field in schema - {name}")));
             }
+            if matches!(field.field_type, FieldType::Geo) {
+                definition.level_7_part.get_or_insert("the field type GEO");
+            }
             definition.fields.push(field);
             check_limit("the number of fields", definition.fields.len(), FIELDS_MAX)?;
         }
@@ -87,6 +97,10 @@ impl Definition {
                     return Err(bad_arguments("SCORE", "Expected a number between 0 and 1"));
                 }
             }
+            "LANGUAGE" => {
+                words.language()?;
+                self.level_7_part = Some("the FT.CREATE option LANGUAGE");
+            }
             "STOPWORDS" => {
                 let list = words.list("STOPWORDS")?.iter();
                 self.stop_words =
@@ -106,7 +120,7 @@ impl Definition {
         let words: Vec<&[u8]> = self.words.iter().map(Vec::as_slice).chain(args.to_vec()).collect();
         // The arguments must start a field, not continue the last one.
         Field::parse(&mut Words(args), self.key_type)?;
-        Self::parse(&words)
+        Ok(Self { analyser: self.analyser, ..Self::parse(&words)? })
     }
 
     pub(crate) fn name(&self) -> &[u8] {
@@ -118,6 +132,17 @@ impl Definition {
         self.fields.iter().position(|field| field.name == name)
     }
 
+    /// Returns the positions of the indexed TEXT fields.
+    pub(crate) fn text_fields(&self) -> impl Iterator<Item = usize> {
+        (0..self.fields.len()).filter(|at| self.fields[*at].is_searched_text())
+    }
+
+    pub(crate) fn stems(&self, field: &Field) -> bool {
+        self.analyser == Analyser::English
+            && field.is_searched_text()
+            && !field.has(Options::NOSTEM)
+    }
+
     pub(crate) fn covers(&self, key: &[u8]) -> bool {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix))
     }
@@ -125,7 +150,7 @@ impl Definition {
 
 impl PartialEq for Definition {
     fn eq(&self, other: &Self) -> bool {
-        self.words == other.words
+        self.words == other.words && self.analyser == other.analyser
     }
 }
 

@@ -4,10 +4,13 @@ use std::borrow::Cow;
 
 use super::vector::{ELEMENTS, METRICS, Space};
 use super::words::{Words, bad_arguments, check_limit, shown, unsupported};
+use crate::keyspace::primitives::geohash::Point;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::values::json::path::Path;
 
 const DIMENSIONS_MAX: usize = 32_768;
+/// The largest weight of a field or of a part of a query. It keeps scores finite.
+pub(crate) const WEIGHT_MAX: f64 = 1e9;
 
 /// The type of the keys that an index covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +37,11 @@ impl Location {
         Ok(Self { identifier: identifier.to_vec(), path })
     }
 
+    /// Returns whether it leads to at most one node.
+    pub(crate) fn is_definite(&self) -> bool {
+        self.path.as_ref().is_none_or(Path::is_definite)
+    }
+
     /// Returns whether finding the values may visit the whole document: by a descent or a filter.
     pub(super) fn is_costly(&self) -> bool {
         self.identifier.contains(&b'?') || self.identifier.windows(2).any(|pair| pair == b"..")
@@ -45,6 +53,7 @@ pub(crate) enum FieldType {
     Tag { separator: Option<u8> },
     Text { weight: f64 },
     Numeric,
+    Geo,
     Vector(Space, VectorOptions),
 }
 
@@ -62,6 +71,7 @@ impl FieldType {
             Self::Tag { .. } => "TAG",
             Self::Text { .. } => "TEXT",
             Self::Numeric => "NUMERIC",
+            Self::Geo => "GEO",
             Self::Vector(..) => "VECTOR",
         }
     }
@@ -103,9 +113,8 @@ impl Field {
             Some("TEXT") => FieldType::Text { weight: 1.0 },
             Some("NUMERIC") => FieldType::Numeric,
             Some("VECTOR") => parse_vector(words)?,
-            Some(other @ ("GEO" | "GEOSHAPE")) => {
-                return Err(unsupported(&format!("the field type {other}")));
-            }
+            Some("GEO") => FieldType::Geo,
+            Some("GEOSHAPE") => return Err(unsupported("the field type GEOSHAPE")),
             Some(_) => {
                 return Err(Reply::error(format!(
                     "Invalid field type for field `{}`",
@@ -142,7 +151,7 @@ impl Field {
             }
             FieldType::Tag { .. } => Options::all() - Options::NOSTEM,
             FieldType::Text { .. } => Options::all() - Options::CASESENSITIVE,
-            FieldType::Numeric => {
+            FieldType::Numeric | FieldType::Geo => {
                 Options::SORTABLE | Options::UNF | Options::NOINDEX | Options::INDEXMISSING
             }
             FieldType::Vector(..) => Options::INDEXMISSING,
@@ -163,6 +172,19 @@ impl Field {
     pub(crate) fn is_searched_text(&self) -> bool {
         matches!(self.field_type, FieldType::Text { .. }) && self.is_indexed()
     }
+
+    pub(crate) fn ignores_case_in_order(&self) -> bool {
+        self.has(Options::SORTABLE)
+            && !self.options.intersects(Options::UNF | Options::CASESENSITIVE)
+    }
+
+    /// Returns the factor of its words in a score.
+    pub(crate) fn weight(&self) -> f64 {
+        match self.field_type {
+            FieldType::Text { weight } => weight.clamp(0.0, WEIGHT_MAX),
+            _ => 0.0,
+        }
+    }
 }
 
 /// The values of one field. Only JSON can have more than one.
@@ -172,6 +194,7 @@ pub(crate) enum Values<'a> {
     Missing,
     Strings(Vec<Cow<'a, [u8]>>),
     Numbers(Vec<f64>),
+    Points(Vec<Point>),
     /// Concatenated.
     Vectors(Vec<f32>),
 }
@@ -182,6 +205,7 @@ impl Values<'_> {
             Self::Missing => 0,
             Self::Strings(strings) => strings.iter().map(|text| 1 + text.len()).sum(),
             Self::Numbers(numbers) => size_of_val(&numbers[..]),
+            Self::Points(points) => size_of_val(&points[..]),
             Self::Vectors(elements) => size_of_val(&elements[..]),
         }
     }

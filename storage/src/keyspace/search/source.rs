@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use super::definition::Definition;
 use super::field::{Field, FieldType, KeyType, Location, Values};
+use super::geo;
 use super::vector::{Probe, Space};
 use crate::keyspace::primitives::float::double;
 use crate::keyspace::primitives::reply::Reply;
@@ -98,6 +99,7 @@ impl<'a> Source<'a> {
                 strings.iter().map(|text| PER_TERM + text.len() / bytes_per_element).sum()
             }
             Some(Values::Numbers(numbers)) => PER_TERM * numbers.len(),
+            Some(Values::Points(points)) => PER_TERM * points.len(),
             Some(Values::Vectors(elements)) => PER_TERM + elements.len() / 16,
             Some(Values::Missing) | None => 1,
         };
@@ -120,6 +122,7 @@ fn hash_values<'a>(bytes: &'a [u8], field_type: &FieldType) -> Option<Values<'a>
         // Object mappers store an absent value as an empty string.
         _ if bytes.is_empty() => Values::Missing,
         FieldType::Numeric => Values::Numbers(vec![double::parse(bytes)?]),
+        FieldType::Geo => Values::Points(vec![geo::point(bytes)?]),
         FieldType::Vector(space, _) => Values::Vectors(space.decode(bytes)?),
     })
 }
@@ -143,7 +146,7 @@ fn json_values<'a>(mut nodes: Vec<&'a Json>, field_type: &FieldType) -> Option<V
     })
 }
 
-/// Returns the tags, texts or numbers among some [`elements`].
+/// Returns the tags, texts, points or numbers among some [`elements`].
 pub(super) fn scalar_values<'a>(
     elements: impl Iterator<Item = &'a Json>,
     field_type: &FieldType,
@@ -154,12 +157,16 @@ pub(super) fn scalar_values<'a>(
             let texts = elements.filter_map(Json::as_str);
             Values::Strings(texts.map(|text| text.as_bytes().into()).collect())
         }
+        FieldType::Geo => {
+            let points = elements.map(|node| geo::point(node.as_str()?.as_bytes()));
+            Values::Points(points.collect::<Option<_>>()?)
+        }
         _ => Values::Numbers(elements.map(Json::as_f64).collect::<Option<_>>()?),
     })
 }
 
 /// Returns the nodes, with each array replaced by its elements, and without nulls.
-pub(super) fn elements<'a, 's>(
+pub(crate) fn elements<'a, 's>(
     nodes: &'s [&'a Json],
 ) -> impl Iterator<Item = &'a Json> + use<'a, 's> {
     let flat = nodes.iter().copied().flat_map(|node| {

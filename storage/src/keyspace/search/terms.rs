@@ -7,6 +7,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use super::field::{Field, FieldType, Options, Values};
+use super::geo;
 
 /// Redis' default list, sorted.
 const STOP_WORDS: [&str; 33] = [
@@ -26,6 +27,12 @@ pub(crate) enum StopWords {
 
 impl StopWords {
     pub(crate) const NONE: &Self = &Self::Custom(BTreeSet::new());
+
+    /// Returns the stop words that an index may hold.
+    pub(crate) fn indexed(&self) -> &'static Self {
+        const DEFAULT: &StopWords = &StopWords::Default;
+        if matches!(self, Self::Default) { DEFAULT } else { Self::NONE }
+    }
 
     pub(crate) fn contains(&self, word: &[u8]) -> bool {
         match self {
@@ -67,6 +74,7 @@ pub(crate) fn changes<'a>(
             Values::Numbers(numbers) => {
                 numbers.iter().for_each(|it| add(number(*it).to_be_bytes().to_vec().into()));
             }
+            Values::Points(points) => points.into_iter().for_each(|it| add(geo::term(it).into())),
             Values::Strings(strings) => strings.into_iter().for_each(|string| match string {
                 Cow::Borrowed(text) => split(field, text, stop, &mut add),
                 Cow::Owned(text) => split(field, &text, stop, |it| add(it.into_owned().into())),
@@ -76,6 +84,12 @@ pub(crate) fn changes<'a>(
     }
     merge(&mut counts);
     counts
+}
+
+/// Returns the number of words among the terms of a text, without stop words.
+pub(crate) fn length(counts: &Counts<'_>, stop_words: &StopWords) -> isize {
+    let words = counts.iter().filter(|(term, _)| !term.is_empty() && !stop_words.contains(term));
+    words.map(|(_, count)| count).sum()
 }
 
 fn merge(counts: &mut Counts<'_>) {
@@ -200,4 +214,19 @@ fn lower_case(letter: char) -> char {
         ..'\u{590}' | '\u{1e00}'..'\u{2000}' => letter.to_lowercase().next().unwrap_or(letter),
         _ => letter,
     }
+}
+
+/// Converts the letters that [`fold`] knows to upper case.
+pub(super) fn upper_case(text: &[u8]) -> Vec<u8> {
+    let convert = |letter: char| {
+        let mut capitals = letter.to_uppercase();
+        let capital = capitals.next().filter(|_| capitals.len() == 0);
+        capital.filter(|it| lower_case(*it) == lower_case(letter)).unwrap_or(letter)
+    };
+    let mut output = Vec::with_capacity(text.len());
+    for chunk in text.utf8_chunks() {
+        output.extend(String::from_iter(chunk.valid().chars().map(convert)).bytes());
+        output.extend(chunk.invalid());
+    }
+    output
 }

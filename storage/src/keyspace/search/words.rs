@@ -41,6 +41,14 @@ impl<'s, 'a> Words<'s, 'a> {
         double::parse(text).ok_or_else(error)
     }
 
+    /// Takes the value of LANGUAGE.
+    pub(crate) fn language(&mut self) -> Result<(), Reply> {
+        match self.value("LANGUAGE")? {
+            name if name.eq_ignore_ascii_case(b"english") => Ok(()),
+            name => Err(unsupported(&format!("the LANGUAGE {}", shown(name)))),
+        }
+    }
+
     /// Takes a count, and that many arguments.
     pub(crate) fn list(&mut self, option: &str) -> Result<&'s [&'a [u8]], Reply> {
         let count = self.count(option)?;

@@ -1,6 +1,11 @@
-//! FT.INFO and FT._LIST.
+//! FT.INFO, FT.TAGVALS and FT._LIST.
 
-use super::find::{ELEMENTS_PER_TEST, Finder};
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::documents::Finder;
+use super::estimate::{ELEMENTS_PER_TEST, HIT_BYTES, Needs};
 use super::manage::unknown_index;
 use super::reply::named;
 use crate::keyspace::db::reader::Reader;
@@ -10,8 +15,10 @@ use crate::keyspace::search::catalog::COMPLETE;
 use crate::keyspace::search::field::{Field, FieldType, KeyType};
 use crate::keyspace::search::index::Index;
 use crate::keyspace::search::query::Node;
+use crate::keyspace::search::stem::Analyser;
 use crate::keyspace::search::terms::StopWords;
 use crate::keyspace::search::vector::{ELEMENTS, METRICS};
+use crate::keyspace::search::words::shown;
 use crate::keyspace::spec::args::{Args, at};
 
 pub(super) fn list(reader: &Reader<'_>, _: &Args<'_>) -> Result<Reply, Reply> {
@@ -40,21 +47,53 @@ pub(super) fn info(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply>
     Ok(Reply::by_protocol(describe(index, documents, false), describe(index, documents, true)))
 }
 
+pub(super) fn tag_values(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    let index = reader.index(args.at(0)).ok_or_else(unknown_index)?;
+    let error = |problem| Reply::error(format!("{problem}: {}", shown(args.at(1))));
+    let number = index.definition.field(args.at(1)).ok_or_else(|| error("No such field"))?;
+    let field = &index.definition.fields[number];
+    if !matches!(field.field_type, FieldType::Tag { .. }) {
+        return Err(error("Not a tag field"));
+    }
+    let (finder, mut tags, mut bytes) = (Finder::new(reader, index), BTreeSet::new(), 0);
+    let mut add = |tag: &[u8]| {
+        if !tags.contains(tag) {
+            bytes += 2 * HIT_BYTES + tag.len();
+            tags.insert(Bytes::copy_from_slice(tag));
+        }
+        reader.check_memory(bytes)
+    };
+    index.terms(number, &finder.stale()).try_for_each(&mut add)?;
+    for (key, source) in finder.unindexed(&Node::All).take_while(|_| field.is_indexed()) {
+        finder.matcher(key, source).terms(number).iter().try_for_each(|(tag, _)| add(tag))?;
+    }
+    finder.steps.check().map(|()| Reply::Set(tags.into_iter().map(Reply::Bulk).collect()))
+}
+
+/// Estimates FT.TAGVALS, as if each posting had its own tag.
+pub(super) fn tag_needs(reader: &Reader<'_>, args: &[&[u8]]) -> Option<Needs> {
+    let index = reader.index(at(args, 0))?;
+    let postings = index.postings(index.definition.field(at(args, 1))?);
+    let scanned = work(reader, args)?;
+    let memory = 2 * HIT_BYTES * (postings + scanned) + index.posting_bytes();
+    Some(Needs { work: postings * ELEMENTS_PER_TEST + scanned, memory })
+}
+
 fn describe(index: &Index, documents: usize, is_resp3: bool) -> Reply {
     let definition = &index.definition;
     let key_type = if definition.key_type == KeyType::Json { "JSON" } else { "HASH" };
     let attributes = definition.fields.iter().map(|field| attribute(field, is_resp3));
+    let settings = [
+        ("key_type", Reply::Simple(key_type)),
+        ("prefixes", strings(&definition.prefixes)),
+        ("default_score", Reply::Double(definition.score)),
+    ];
+    let is_english = definition.analyser == Analyser::English;
+    let language = is_english.then_some(("default_language", Reply::Simple("english")));
     let mut pairs = vec![
         ("index_name", Reply::bulk(definition.name())),
         ("index_options", strings(&definition.hints)),
-        (
-            "index_definition",
-            named([
-                ("key_type", Reply::Simple(key_type)),
-                ("prefixes", strings(&definition.prefixes)),
-                ("default_score", Reply::Double(definition.score)),
-            ]),
-        ),
+        ("index_definition", named(settings.into_iter().chain(language))),
         ("attributes", Reply::Array(attributes.collect())),
     ];
     pairs.extend(statistics(index, documents));
@@ -119,7 +158,7 @@ fn attribute(field: &Field, is_resp3: bool) -> Reply {
             pairs.push(("SEPARATOR", Reply::bulk(separator.as_slice())))
         }
         FieldType::Text { weight } => pairs.push(("WEIGHT", Reply::Double(*weight))),
-        FieldType::Numeric => {}
+        FieldType::Numeric | FieldType::Geo => {}
         FieldType::Vector(space, options) => {
             pairs.extend([
                 ("algorithm", Reply::Simple(if options.is_hnsw { "HNSW" } else { "FLAT" })),

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::find::{ELEMENTS_PER_TEST, Finder};
+use super::documents::Finder;
+use super::estimate::ELEMENTS_PER_TEST;
 use crate::keyspace::commands::internal::import::check_whole_databases;
 use crate::keyspace::db::audit::Audited;
 use crate::keyspace::db::indexes;
+use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::db_index::DbIndex;
@@ -16,6 +18,7 @@ use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::catalog::{Catalog, Listing};
 use crate::keyspace::search::definition::{Definition, NAME_BYTES_MAX};
 use crate::keyspace::search::query::Node;
+use crate::keyspace::search::stem::Analyser;
 use crate::keyspace::search::words::{Words, check_limit, unknown_argument, unsupported};
 use crate::keyspace::spec::args::{Args, at, from};
 use crate::keyspace::spec::permission::Prefixes;
@@ -41,12 +44,32 @@ pub(super) fn validate_create(args: &[&[u8]]) -> Result<(), Reply> {
     Definition::parse(args).map(drop)
 }
 
+pub(super) fn create_level(args: &[&[u8]]) -> FeatureLevel {
+    let is_new = Definition::parse(args).is_ok_and(|it| it.level_7_part.is_some());
+    if is_new { FeatureLevel::V7 } else { FeatureLevel::V6 }
+}
+
+/// The fields of any index also parse as those of an index on hashes.
+pub(super) fn alter_level(args: &[&[u8]]) -> FeatureLevel {
+    create_level(&[&[at(args, 0), b"SCHEMA"], from(args, 3)].concat())
+}
+
+/// Refuses a definition as the releases below level 7 did, which may have logged it.
+fn check_level(writer: &Writer<'_>, definition: Definition) -> Result<Definition, Reply> {
+    match definition.level_7_part {
+        _ if writer.database.cluster().level >= FeatureLevel::V7 => Ok(definition),
+        Some(part) => Err(unsupported(part)),
+        None => Ok(Definition { analyser: Analyser::Plain, ..definition }),
+    }
+}
+
 pub(super) fn new_prefixes(_: &Catalog, _: DbIndex, args: &[&[u8]]) -> Option<Prefixes> {
     Some(Prefixes::read(&Definition::parse(args).ok()?.prefixes))
 }
 
 pub(super) fn create(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    let definition = Definition::parse(args.from(0))?;
+    writer.database.cluster().level.require(FeatureLevel::V6)?;
+    let definition = check_level(writer, Definition::parse(args.from(0))?)?;
     if listing(writer, definition.name()).is_some() {
         return Err(Reply::error("Index already exists"));
     }
@@ -64,7 +87,8 @@ pub(super) fn alter(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, R
     if !(words.accept("SCHEMA") && words.accept("ADD")) {
         return Err(Reply::error("ALTER must be followed by SCHEMA ADD"));
     }
-    define(writer, old.definition.with_fields(words.0)?, old.aliases)
+    let definition = check_level(writer, old.definition.with_fields(words.0)?)?;
+    define(writer, definition, old.aliases)
 }
 
 fn define(

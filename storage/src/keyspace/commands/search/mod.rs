@@ -1,8 +1,12 @@
 //! Search commands: FT.CREATE, FT.SEARCH and the other commands on indexes.
 
+mod aggregate;
+mod documents;
+mod estimate;
 mod find;
 mod info;
 pub(crate) mod manage;
+mod options;
 mod rank;
 mod reply;
 mod request;
@@ -20,17 +24,21 @@ use crate::keyspace::spec::family::Family;
 use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::permission::Prefixes;
 use crate::keyspace::spec::work::WHOLE;
-use find::Finder;
+use documents::Finder;
+use estimate::{Needs, PARSED_BYTES_MAX};
 use request::Request;
 
 pub(super) const SPECS: &[Spec] = &Family::new("search", &[]).of([
     write(Spec::write(480, "ft.create", -2, manage::create))
         .with(&[F::DENYOOM])
         .validated_by(manage::validate_create)
+        .gated_before_log(manage::create_level)
         .work(WHOLE)
         .counted_by(|reader, _| Some(manage::first_step_work(reader)))
         .accesses_prefixes(manage::new_prefixes),
-    read(Spec::read(481, "ft.search", -3, search)).counted_by(work).demand(Demand::AtMost(memory)),
+    read(Spec::read(481, "ft.search", -3, search))
+        .counted_by(|reader, args| Some(needs(reader, args, estimate_search).work))
+        .demand(Demand::AtMost(|reader, args| Some(needs(reader, args, estimate_search).memory))),
     read(Spec::read(482, "ft.info", 2, info::info)).counted_by(info::work),
     write(Spec::write(483, "ft.dropindex", -2, manage::drop_index))
         .with(&[F::CAT_DANGEROUS])
@@ -44,6 +52,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("search", &[]).of([
         .since("2.0.0")
         .gated(|_| FeatureLevel::V6),
     write(Spec::write(485, "ft.alter", -5, manage::alter))
+        .gated_before_log(manage::alter_level)
         .with(&[F::DENYOOM])
         .work(WHOLE)
         .counted_by(|reader, _| Some(manage::first_step_work(reader))),
@@ -54,6 +63,17 @@ pub(super) const SPECS: &[Spec] = &Family::new("search", &[]).of([
         .with(&[F::DENYOOM])
         .accesses_prefixes(manage::moved_alias_prefixes),
     write(Spec::write(488, "ft.aliasdel", 2, manage::delete_alias)),
+    read(Spec::read(489, "ft.aggregate", -3, aggregate::aggregate))
+        .since("1.1.0")
+        .gated(|_| FeatureLevel::V7)
+        .counted_by(|reader, args| Some(needs(reader, args, aggregate::estimate).work))
+        .demand(Demand::AtMost(|it, args| Some(needs(it, args, aggregate::estimate).memory))),
+    read(Spec::read(490, "ft.tagvals", 3, info::tag_values))
+        .gated(|_| FeatureLevel::V7)
+        .counted_by(|reader, args| {
+            Some(info::tag_needs(reader, args).map_or(usize::MAX, |it| it.work))
+        })
+        .demand(Demand::AtMost(|reader, args| Some(info::tag_needs(reader, args)?.memory))),
     Spec::write(manage::BUILD, "ft.build", 2, manage::build)
         .with(&[F::INTERNAL])
         .gated(|_| FeatureLevel::V6)
@@ -88,37 +108,37 @@ fn prefixes(catalog: &Catalog, db: DbIndex, name: &[u8]) -> Option<Prefixes> {
     Some(Prefixes::read(&catalog.find(db, name)?.definition.prefixes))
 }
 
-fn parse<'a>(reader: &Reader<'a>, args: &[&[u8]]) -> Result<(Finder<'a>, Request), Reply> {
+fn finder<'a>(reader: &Reader<'a>, name: &[u8]) -> Result<Finder<'a>, Reply> {
     // Redis has used both spellings, and client libraries look for either.
-    let missing =
-        || Reply::error(format!("No such index {}: no such index or alias", shown(at(args, 0))));
-    let index = reader.index(at(args, 0)).ok_or_else(missing)?;
-    Ok((Finder::new(reader, index), Request::parse(&index.definition, args)?))
+    let missing = || Reply::error(format!("No such index {}: no such index or alias", shown(name)));
+    Ok(Finder::new(reader, reader.index(name).ok_or_else(missing)?))
 }
 
 fn search(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    let (finder, request) = parse(reader, args.from(0))?;
+    let finder = finder(reader, args.at(0))?;
+    let request = Request::parse(&finder.index.definition, args.from(0))?;
+    if request.query.needs_level_7 {
+        reader.cluster.level.require(FeatureLevel::V7)?;
+    }
     reply::results(&finder, &request, finder.find(&request)?)
 }
 
-/// Estimates the elements that FT.SEARCH visits.
-fn work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
-    if is_slow_to_parse(args) {
-        return Some(usize::MAX);
+fn estimate_search(finder: &Finder<'_>, args: &[&[u8]]) -> Option<Needs> {
+    Some(finder.estimate(&Request::parse(&finder.index.definition, args).ok()?))
+}
+
+/// Estimates a call with a query. This runs on the event loop, so it assumes the worst for a
+/// request that is slow to parse.
+fn needs(
+    reader: &Reader<'_>,
+    args: &[&[u8]],
+    estimate: fn(&Finder<'_>, &[&[u8]]) -> Option<Needs>,
+) -> Needs {
+    if at(args, 1).len() > PARSED_BYTES_MAX || args.len() > 256 {
+        return Needs { work: usize::MAX, memory: reader.store.used_memory() as usize };
     }
     // An earlier command of the same entry may create the index.
-    let unknown = reader.store.len().saturating_mul(find::ELEMENTS_PER_TEST);
-    Some(parse(reader, args).map_or(unknown, |(finder, request)| finder.estimate(&request).work))
-}
-
-fn memory(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
-    if is_slow_to_parse(args) {
-        return usize::try_from(reader.store.used_memory()).ok();
-    }
-    parse(reader, args).ok().map(|(finder, request)| finder.estimate(&request).memory)
-}
-
-/// Estimates run on the event loop, so they assume the worst for a long request.
-fn is_slow_to_parse(args: &[&[u8]]) -> bool {
-    at(args, 1).len() > 16 << 10 || args.len() > 256
+    let work = reader.store.len().saturating_mul(estimate::ELEMENTS_PER_TEST);
+    let known = reader.index(at(args, 0)).and_then(|it| estimate(&Finder::new(reader, it), args));
+    known.unwrap_or(Needs { work, memory: 0 })
 }

@@ -1,13 +1,16 @@
-//! The reply of FT.SEARCH: the values of each result, in the shapes of RESP2 and RESP3.
+//! The replies of FT.SEARCH and FT.AGGREGATE: the values of each result, in the shapes of RESP2 and RESP3.
 
 use bytes::Bytes;
 
-use super::find::{Finder, Found};
+use super::documents::Finder;
+use super::find::Found;
 use super::request::{Content, KEY, Order, Property, Request, Returned};
 use crate::keyspace::db::scratch::PART;
 use crate::keyspace::primitives::number;
 use crate::keyspace::primitives::reply::{Reply, significant_text};
+use crate::keyspace::search::expression::value::DIGITS;
 use crate::keyspace::search::field::{Location, Options};
+use crate::keyspace::search::query::Query;
 use crate::keyspace::search::source::{self, Source};
 use crate::keyspace::values::json::text::to_text;
 use crate::keyspace::values::json::value::Json;
@@ -20,55 +23,96 @@ const VALUE_BYTES: usize = 4 * PART;
 pub(super) fn results(
     finder: &Finder<'_>,
     request: &Request,
-    found: Found<'_>,
+    (found, scores): (Found<'_>, Vec<f64>),
 ) -> Result<Reply, Reply> {
-    let (mut flat, mut maps) = (vec![number::reply(found.total)], Vec::new());
-    let mut row = Row { finder, request, values: Vec::new(), bytes: 0 };
-    for key in found.keys {
-        row.charge(RESULT_BYTES + key.len())?;
-        let id = Reply::bulk(key);
-        let mut map = vec![(Reply::Simple("id"), id.clone())];
-        flat.push(id);
-        if !matches!(request.content, Content::Nothing) {
-            row.fill(key, finder.load(key).expect("a result is an unexpired document"))?;
-            let values = std::mem::take(&mut row.values);
-            flat.push(Reply::Map(values.clone()));
-            map.push((Reply::Simple("extra_attributes"), Reply::Map(values)));
+    let mut results = Results::new(finder, &request.query, request.dialect, 0);
+    for (at, key) in found.keys.into_iter().enumerate() {
+        let has_content = !matches!(request.content, Content::Nothing);
+        if has_content {
+            results.fill(
+                request,
+                key,
+                finder.load(key).expect("a result is an unexpired document"),
+            )?;
         }
-        map.push((Reply::Simple("values"), Reply::Array(Vec::new())));
-        maps.push(Reply::Map(map));
+        let score = request.has_scores.then(|| scores[at]);
+        results.end_result(Some(key), score, has_content)?;
     }
-    let resp3 = named([
-        ("attributes", Reply::Array(Vec::new())),
-        ("format", Reply::Simple("STRING")),
-        ("results", Reply::Array(maps)),
-        ("total_results", number::reply(found.total)),
-        ("warning", Reply::Array(Vec::new())),
-    ]);
-    Ok(Reply::by_protocol(Reply::Array(flat), resp3))
+    Ok(results.finish(found.total))
+}
+
+/// Returns the value of [`Returned::Key`].
+pub(super) fn key_value<'a>(key: &'a [u8], source: Source<'a>) -> &'a [u8] {
+    let field = if let Source::Hash(hash) = source { hash.get(KEY) } else { None };
+    field.map_or(key, |field| field.value())
 }
 
 pub(super) fn named(pairs: impl IntoIterator<Item = (&'static str, Reply)>) -> Reply {
     Reply::Map(pairs.into_iter().map(|(name, value)| (Reply::Simple(name), value)).collect())
 }
 
-/// The values of the current result, and the working memory of all results so far.
-struct Row<'r, 'a> {
+/// Builds a reply in both shapes, within the reader's working memory.
+pub(super) struct Results<'r, 'a> {
     finder: &'r Finder<'a>,
-    request: &'r Request,
+    query: &'r Query,
+    dialect: usize,
+    flat: Vec<Reply>,
+    maps: Vec<Reply>,
+    /// The values of the current result.
     values: Vec<(Reply, Reply)>,
     bytes: usize,
 }
 
-impl Row<'_, '_> {
-    fn fill(&mut self, key: &[u8], source: Source<'_>) -> Result<(), Reply> {
-        let Request { query, order, content, .. } = self.request;
+impl<'r, 'a> Results<'r, 'a> {
+    /// The command already holds `bytes` of working memory.
+    pub(super) fn new(
+        finder: &'r Finder<'a>,
+        query: &'r Query,
+        dialect: usize,
+        bytes: usize,
+    ) -> Self {
+        let (flat, maps, values) = (vec![Reply::Null], Vec::new(), Vec::new());
+        Self { finder, query, dialect, flat, maps, values, bytes }
+    }
+
+    /// Completes a result, with the values that were added since the last one.
+    pub(super) fn end_result(
+        &mut self,
+        key: Option<&[u8]>,
+        score: Option<f64>,
+        has_content: bool,
+    ) -> Result<(), Reply> {
+        self.charge(RESULT_BYTES + key.map_or(0, <[u8]>::len))?;
+        let content = has_content.then(|| Reply::Map(std::mem::take(&mut self.values)));
+        let parts = [
+            ("id", key.map(Reply::bulk)),
+            ("score", score.map(Reply::Double)),
+            ("extra_attributes", content),
+        ];
+        let parts = parts.into_iter().filter_map(|(name, part)| Some((name, part?)));
+        let parts = parts.inspect(|(_, part)| self.flat.push(part.clone()));
+        self.maps.push(named(parts.chain([("values", Reply::Array(Vec::new()))])));
+        Ok(())
+    }
+
+    pub(super) fn finish(mut self, total: usize) -> Reply {
+        self.flat[0] = number::reply(total);
+        let resp3 = named([
+            ("attributes", Reply::Array(Vec::new())),
+            ("format", Reply::Simple("STRING")),
+            ("results", Reply::Array(self.maps)),
+            ("total_results", number::reply(total)),
+            ("warning", Reply::Array(Vec::new())),
+        ]);
+        Reply::by_protocol(Reply::Array(self.flat), resp3)
+    }
+
+    fn fill(&mut self, request: &Request, key: &[u8], source: Source<'_>) -> Result<(), Reply> {
+        let Request { query, order, content, .. } = request;
         if let Content::Selected(selected) = content {
-            return selected.iter().try_for_each(|(name, returned)| match returned {
-                Returned::Stored(location) => self.add_stored(name, source, location),
-                Returned::Key => self.add_key(name, key, source),
-                Returned::Distance(at) => self.add_distance(name, source, *at),
-            });
+            return selected
+                .iter()
+                .try_for_each(|(name, it)| self.add_returned(name, it, key, source));
         }
         for (at, (name, _)) in query.distances.iter().enumerate() {
             self.add_distance(name, source, at)?;
@@ -80,9 +124,31 @@ impl Row<'_, '_> {
             self.values.pop_if(|(_, value)| *value == Reply::Null && field.has(Options::SORTABLE));
             sorted_by = Some(&field.name[..]).filter(|_| !self.values.is_empty());
         }
-        let is_taken = |name: &[u8]| {
+        self.add_whole(source, |name| {
             sorted_by == Some(name) || query.distances.iter().any(|(other, _)| other == name)
-        };
+        })
+    }
+
+    pub(super) fn add_returned(
+        &mut self,
+        name: &[u8],
+        returned: &Returned,
+        key: &[u8],
+        source: Source<'_>,
+    ) -> Result<(), Reply> {
+        match returned {
+            Returned::Stored(location) => self.add_stored(name, source, location),
+            Returned::Key => self.add(name, Bytes::copy_from_slice(key_value(key, source))),
+            Returned::Distance(at) => self.add_distance(name, source, *at),
+        }
+    }
+
+    /// Adds a JSON document, or the fields of a hash whose names are not taken.
+    pub(super) fn add_whole(
+        &mut self,
+        source: Source<'_>,
+        is_taken: impl Fn(&[u8]) -> bool,
+    ) -> Result<(), Reply> {
         match source {
             Source::Json(root) => self.add_json(b"$", &[root]),
             Source::Hash(hash) => {
@@ -93,14 +159,8 @@ impl Row<'_, '_> {
         }
     }
 
-    fn add_key(&mut self, name: &[u8], key: &[u8], source: Source<'_>) -> Result<(), Reply> {
-        let field = if let Source::Hash(hash) = source { hash.get(KEY) } else { None };
-        self.add(name, Bytes::copy_from_slice(field.map_or(key, |field| field.value())))
-    }
-
     fn add_distance(&mut self, name: &[u8], source: Source<'_>, at: usize) -> Result<(), Reply> {
-        const DIGITS: i32 = 12;
-        match self.finder.distance(source, &self.request.query.distances[at].1) {
+        match self.finder.distance(source, &self.query.distances[at].1) {
             Some(distance) => self.add(name, significant_text(distance.into(), DIGITS).into()),
             None => Ok(()),
         }
@@ -120,7 +180,7 @@ impl Row<'_, '_> {
     fn add_json(&mut self, name: &[u8], nodes: &[&Json]) -> Result<(), Reply> {
         let text = match nodes {
             [] => return Ok(()),
-            _ if self.request.dialect >= 3 => {
+            _ if self.dialect >= 3 => {
                 let bytes: usize = nodes.iter().map(|node| node.footprint()).sum();
                 self.finder.reader.check_memory(self.bytes + bytes)?;
                 to_text(&Json::Array(nodes.iter().copied().cloned().collect()))
@@ -137,7 +197,12 @@ impl Row<'_, '_> {
         self.add_reply(name, Reply::Bulk(value), bytes)
     }
 
-    fn add_reply(&mut self, name: &[u8], value: Reply, bytes: usize) -> Result<(), Reply> {
+    pub(super) fn add_reply(
+        &mut self,
+        name: &[u8],
+        value: Reply,
+        bytes: usize,
+    ) -> Result<(), Reply> {
         self.charge(VALUE_BYTES + name.len() + bytes)?;
         self.values.push((Reply::bulk(name), value));
         Ok(())

@@ -1,17 +1,14 @@
 //! The parsed arguments of FT.SEARCH.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use super::options::{QueryOptions, field};
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::definition::Definition;
 use crate::keyspace::search::field::{KeyType, Location};
-use crate::keyspace::search::query::parser::{self, Context};
-use crate::keyspace::search::query::{Node, Query, numeric_filter};
-use crate::keyspace::search::terms::StopWords;
-use crate::keyspace::search::words::{
-    Words, bad_arguments, check_limit, shown, unknown_argument, unsupported,
-};
+use crate::keyspace::search::query::{Node, Query, geo_filter, numeric_filter};
+use crate::keyspace::search::stem::Analyser;
+use crate::keyspace::search::words::{Words, check_limit, shown};
 use crate::keyspace::spec::args::{at, from};
 
 /// The name of the key in RETURN.
@@ -21,10 +18,6 @@ const RESULTS_MAX: usize = 1_000_000;
 /// The most fields of RETURN, and the most uses of FILTER.
 const LIST_MAX: usize = 1024;
 
-/// The options of Redis that are refused.
-const UNSUPPORTED: &str = "WITHSCORES SCORER EXPLAINSCORE WITHPAYLOADS PAYLOAD WITHSORTKEYS \
-                           GEOFILTER SUMMARIZE HIGHLIGHT SLOP INORDER LANGUAGE EXPANDER FORMAT";
-
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) query: Query,
@@ -33,6 +26,10 @@ pub(super) struct Request {
     pub(super) page: Range<usize>,
     pub(super) content: Content,
     pub(super) dialect: usize,
+    /// Whether the results are ordered by score.
+    pub(super) is_ranked: bool,
+    /// Whether the reply has the scores.
+    pub(super) has_scores: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -65,40 +62,65 @@ pub(super) enum Returned {
     Distance(usize),
 }
 
+impl Returned {
+    /// Returns `None` for a name that no JSON document can have.
+    pub(super) fn parse(
+        definition: &Definition,
+        query: &Query,
+        identifier: &[u8],
+    ) -> Result<Option<Self>, Reply> {
+        Ok(Some(match property(definition, query, identifier) {
+            Some(Property::Distance(at)) => Self::Distance(at),
+            Some(Property::Field(at)) => Self::Stored(definition.fields[at].location.clone()),
+            None if identifier == KEY => Self::Key,
+            None if definition.key_type == KeyType::Json && !identifier.starts_with(b"$") => {
+                return Ok(None);
+            }
+            None => Self::Stored(Location::parse(identifier, definition.key_type)?),
+        }))
+    }
+}
+
 /// The options, before their names are looked up in the query.
 struct Options<'s, 'a> {
-    context: Context<'a>,
+    shared: QueryOptions<'s, 'a>,
     filters: Vec<Node>,
     sort: Option<(&'a [u8], bool)>,
     page: Range<usize>,
     returned: Option<&'s [&'a [u8]]>,
     has_content: bool,
+    has_scores: bool,
 }
 
 impl Request {
     /// Parses `index query option...`.
     pub(super) fn parse(definition: &Definition, args: &[&[u8]]) -> Result<Self, Reply> {
-        let fields = &definition.fields;
-        let context = Context {
-            definition,
-            parameters: BTreeMap::new(),
-            dialect: 1,
-            stop_words: &definition.stop_words,
-            text_fields: (0..fields.len()).filter(|at| fields[*at].is_searched_text()).collect(),
+        let mut options = Options {
+            shared: QueryOptions::new(),
+            filters: Vec::new(),
+            sort: None,
+            page: 0..10,
+            returned: None,
+            has_content: true,
+            has_scores: false,
         };
-        let (filters, page) = (Vec::new(), 0..10);
-        let mut options =
-            Options { context, filters, sort: None, page, returned: None, has_content: true };
         let mut words = Words(from(args, 2));
         while let Some(option) = words.keyword() {
-            options.parse(&option, &mut words)?;
+            options.parse(definition, &option, &mut words)?;
         }
-        let Options { context, mut filters, sort, page, returned, has_content } = options;
-        let mut query = parser::parse(at(args, 1), &context)?;
+        let Options { shared, mut filters, sort, page, returned, has_content, has_scores } =
+            options;
+        let mut query = shared.query(definition, at(args, 1))?;
+        query.needs_level_7 |= has_scores;
         if !filters.is_empty() {
             query.conditions += filters.len();
             filters.push(query.filter);
             query.filter = Node::And(filters);
+        }
+        let ranks = definition.analyser != Analyser::Plain || has_scores || shared.scorer.is_some();
+        let is_ranked = ranks && sort.is_none() && query.nearest.is_none() && !page.is_empty();
+        if is_ranked || has_scores {
+            shared.check_scorer()?;
         }
         let order = sort.map(|(name, is_descending)| {
             let unknown = || format!("Property `{}` not loaded nor in schema", shown(name));
@@ -111,20 +133,26 @@ impl Request {
             Some(names) => Content::Selected(selection(definition, &query, Words(names))?),
             None => Content::Whole,
         };
-        Ok(Self { query, order: order.transpose()?, page, content, dialect: context.dialect })
+        let (order, dialect) = (order.transpose()?, shared.dialect);
+        Ok(Self { query, order, page, content, dialect, is_ranked, has_scores })
+    }
+
+    pub(super) fn needs_scores(&self) -> bool {
+        self.is_ranked || self.has_scores
     }
 }
 
 impl<'s, 'a> Options<'s, 'a> {
-    fn parse(&mut self, option: &str, words: &mut Words<'s, 'a>) -> Result<(), Reply> {
+    fn parse(
+        &mut self,
+        definition: &Definition,
+        option: &str,
+        words: &mut Words<'s, 'a>,
+    ) -> Result<(), Reply> {
         match option {
             "NOCONTENT" => self.has_content = false,
             "RETURN" => self.returned = Some(words.list(option)?),
-            "NOSTOPWORDS" => self.context.stop_words = StopWords::NONE,
-            // There is no stemming, and the count is always exact.
-            "VERBATIM" | "WITHCOUNT" | "WITHOUTCOUNT" => {}
-            // A search never returns a part of its result.
-            "TIMEOUT" => drop(words.count(option)?),
+            "WITHSCORES" => self.has_scores = true,
             "SORTBY" => {
                 let name = words.value(option)?;
                 self.sort = Some((name, !words.accept("ASC") && words.accept("DESC")));
@@ -134,63 +162,27 @@ impl<'s, 'a> Options<'s, 'a> {
                 self.page = offset..offset.saturating_add(count);
                 check_limit("the sum of LIMIT's offset and count", self.page.end, RESULTS_MAX)?;
             }
-            "DIALECT" => match words.count(option)? {
-                dialect @ 1..=4 => self.context.dialect = dialect,
-                _ => return Err(bad_arguments(option, "Expected a number from 1 to 4")),
-            },
-            "PARAMS" => self.add_parameters(words.list(option)?)?,
             "INKEYS" => {
                 let keys = words.list(option)?.iter().map(|key| key.to_vec());
                 self.filters.push(Node::Keys(keys.collect()));
             }
-            "INFIELDS" => {
-                let fields = words.list(option)?.iter().map(|name| self.field(name, "TEXT"));
-                self.context.text_fields =
-                    Vec::from_iter(fields.collect::<Result<BTreeSet<_>, _>>()?);
-            }
             "FILTER" => {
-                let field = self.field(words.value(option)?, "NUMERIC")?;
-                self.filters.push(numeric_filter(
-                    field,
-                    words.value(option)?,
-                    words.value(option)?,
-                )?);
+                let field = field(definition, words.value(option)?, "NUMERIC")?;
+                let (low, high) = (words.value(option)?, words.value(option)?);
+                self.filters.push(numeric_filter(field, low, high)?);
             }
-            _ if UNSUPPORTED.split(' ').any(|name| name == option) => {
-                return Err(unsupported(&format!("the FT.SEARCH option {option}")));
+            "GEOFILTER" => {
+                let field = field(definition, words.value(option)?, "GEO")?;
+                let mut value = || words.value(option);
+                self.filters.push(geo_filter(field, [value()?, value()?, value()?, value()?])?);
             }
-            _ => return Err(unknown_argument(option)),
+            _ => self.shared.parse("FT.SEARCH", option, words)?,
         }
         check_limit("the number of filters", self.filters.len(), LIST_MAX)
     }
-
-    fn add_parameters(&mut self, list: &[&'a [u8]]) -> Result<(), Reply> {
-        let (pairs, []) = list.as_chunks() else {
-            return Err(bad_arguments(
-                "PARAMS",
-                "Parameters must be specified in PARAM VALUE pairs",
-            ));
-        };
-        for [name, value] in pairs {
-            if self.context.parameters.insert(name, value).is_some() {
-                return Err(Reply::error(format!("Duplicate parameter `{}`", shown(name))));
-            }
-        }
-        Ok(())
-    }
-
-    fn field(&self, name: &[u8], type_name: &str) -> Result<usize, Reply> {
-        let definition = self.context.definition;
-        let fits = |at: &usize| {
-            let field = &definition.fields[*at];
-            field.field_type.name() == type_name && field.is_indexed()
-        };
-        let unknown = || Reply::error(format!("Unknown {type_name} field `{}`", shown(name)));
-        definition.field(name).filter(fits).ok_or_else(unknown)
-    }
 }
 
-fn property(definition: &Definition, query: &Query, name: &[u8]) -> Option<Property> {
+pub(super) fn property(definition: &Definition, query: &Query, name: &[u8]) -> Option<Property> {
     let name = name.strip_prefix(b"@").unwrap_or(name);
     let distance = query.distances.iter().position(|(other, _)| other == name);
     distance.map(Property::Distance).or_else(|| definition.field(name).map(Property::Field))
@@ -205,16 +197,10 @@ fn selection(
     let mut selected: Vec<(Vec<u8>, Returned)> = Vec::new();
     while let Some(identifier) = words.next() {
         let name = if words.accept("AS") { words.value("RETURN")? } else { identifier };
-        let returned = match property(definition, query, identifier) {
-            _ if selected.iter().any(|(other, _)| other == name) => continue,
-            Some(Property::Distance(at)) => Returned::Distance(at),
-            Some(Property::Field(at)) => Returned::Stored(definition.fields[at].location.clone()),
-            None if identifier == KEY => Returned::Key,
-            None if definition.key_type == KeyType::Json && !identifier.starts_with(b"$") => {
-                continue;
-            }
-            None => Returned::Stored(Location::parse(identifier, definition.key_type)?),
-        };
+        if selected.iter().any(|(other, _)| other == name) {
+            continue;
+        }
+        let Some(returned) = Returned::parse(definition, query, identifier)? else { continue };
         selected.push((name.to_vec(), returned));
         check_limit("the number of returned fields", selected.len(), LIST_MAX)?;
     }

@@ -5,22 +5,29 @@
 //! field's type is left out as a whole, and counted as a failure.
 
 pub(crate) mod documents;
+mod lengths;
 mod postings;
 pub(crate) mod select;
+mod stems;
 mod vectors;
+mod words;
 
 use std::sync::Arc;
 
 use super::change::Change;
 use super::definition::Definition;
 use super::field::{Field, FieldType, Options, Values};
+use super::query::Pattern;
 use super::source::Source;
+use super::stem::Analyser;
 use super::terms::{self, StopWords};
 use super::vector::Probe;
 use crate::keyspace::values::cow_map::CowMap;
 use crate::keyspace::values::json::path::difference::Tally;
 use documents::{Documents, Id};
+use lengths::Lengths;
 use postings::Postings;
+use stems::Stems;
 use vectors::Vectors;
 
 /// A tally of fewer steps is computed again for each edit.
@@ -44,6 +51,10 @@ struct Column {
     terms: Postings,
     /// With INDEXMISSING: the documents without a value, under the empty term.
     missing: Postings,
+    /// Present in an indexed TEXT field.
+    lengths: Option<Lengths>,
+    /// Present in a field with stemming.
+    stems: Option<Stems>,
     vectors: Option<Vectors>,
     /// A local cache for edited JSON documents.
     tallies: CowMap<Id, Tally>,
@@ -51,8 +62,8 @@ struct Column {
 
 impl Index {
     pub(crate) fn new(definition: Arc<Definition>, built_until: u64) -> Self {
-        let (columns, documents) =
-            (definition.fields.iter().map(Column::new).collect(), Documents::default());
+        let columns = definition.fields.iter().map(|it| Column::new(it, &definition)).collect();
+        let documents = Documents::default();
         Self { definition, built_until, documents, columns, failures: 0, largest_document: 0 }
     }
 
@@ -63,7 +74,15 @@ impl Index {
     }
 
     pub(crate) fn posting_bytes(&self) -> usize {
-        self.columns.iter().map(|it| it.terms.footprint() + it.missing.footprint()).sum()
+        // An index from before lengths were kept must count as much as it did then.
+        let counted =
+            if self.definition.analyser == Analyser::Plain { 0 } else { size_of::<u32>() };
+        let of_column = |column: &Column| {
+            let lengths = column.lengths.as_ref().map_or(0, |_| counted * self.documents.len());
+            let stems = column.stems.as_ref().map_or(0, Stems::footprint);
+            column.terms.footprint() + column.missing.footprint() + lengths + stems
+        };
+        self.columns.iter().map(of_column).sum()
     }
 
     pub(crate) fn vector_bytes(&self) -> usize {
@@ -109,6 +128,32 @@ impl Index {
         }
     }
 
+    /// Returns the positions of the indexed TEXT fields, with their lengths.
+    pub(crate) fn lengths(&self) -> impl Iterator<Item = (usize, &Lengths)> {
+        self.columns.iter().enumerate().filter_map(|(at, it)| Some((at, it.lengths.as_ref()?)))
+    }
+
+    /// Returns the number of postings of a field.
+    pub(crate) fn postings(&self, field: usize) -> usize {
+        self.columns[field].terms.len()
+    }
+
+    /// Returns the distinct terms of a field in order, apart from those that only some sorted
+    /// documents have.
+    pub(crate) fn terms<'a>(
+        &'a self,
+        field: usize,
+        ignored: &[Id],
+    ) -> impl Iterator<Item = &'a [u8]> {
+        let (postings, mut rank) = (&self.columns[field].terms, 0);
+        std::iter::from_fn(move || {
+            let is_counted = |(_, id): &(_, Id)| ignored.binary_search(id).is_err();
+            let (term, _) = postings.iter_from(rank).find(is_counted)?;
+            rank = postings.span(&Pattern::Exact(term.to_vec())).end;
+            Some(term)
+        })
+    }
+
     /// Returns the sorted postings of a numeric field, as [`terms::number`] maps them.
     pub(crate) fn numbers(
         &self,
@@ -137,7 +182,7 @@ impl Index {
 }
 
 impl Column {
-    fn new(field: &Field) -> Self {
+    fn new(field: &Field, definition: &Definition) -> Self {
         let vectors = match &field.field_type {
             FieldType::Vector(space, _) => Some(Vectors::new(space.dimensions)),
             _ => None,
@@ -145,6 +190,8 @@ impl Column {
         Self {
             terms: Postings::default(),
             missing: Postings::default(),
+            lengths: field.is_searched_text().then(Lengths::default),
+            stems: definition.stems(field).then(Stems::default),
             vectors,
             tallies: CowMap::default(),
         }
@@ -167,8 +214,17 @@ impl Column {
             (Some(vectors), [Values::Vectors(_), _]) => vectors.set(id, &[]),
             _ => {}
         }
-        for (term, change) in terms::changes(field, values, stop_words) {
-            self.terms.change(&term, id, change);
+        let changes = terms::changes(field, values, stop_words);
+        if let Some(lengths) = &mut self.lengths {
+            lengths.change(id, terms::length(&changes, stop_words));
+        }
+        for (term, change) in changes {
+            if let Some(neighbours) = self.terms.change(&term, id, change)
+                && let Some(stems) = &mut self.stems
+                && !neighbours.into_iter().any(|rank| self.terms.has_at(&term, rank))
+            {
+                stems.toggle(&term, stop_words);
+            }
         }
     }
 }

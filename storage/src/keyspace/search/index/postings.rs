@@ -7,7 +7,8 @@
 //! The padding lets the tree compare most entries by their first eight bytes. The tree also knows
 //! ranks, so the size of a term's list, or of a range of terms, takes logarithmic time.
 //!
-//! The occurrences tell whether a document still has a term after one of its values is removed.
+//! The occurrences are the term frequency for scores. They also tell whether a document still has a
+//! term after one of its values is removed.
 
 use std::ops::Range;
 
@@ -46,15 +47,35 @@ impl Postings {
         self.search(term, id).is_ok()
     }
 
-    /// Changes how often a document has a term. The posting exists while that is positive.
-    pub(super) fn change(&mut self, term: &[u8], id: Id, change: isize) {
+    /// Returns how often a document has a term.
+    pub(super) fn occurrences(&self, term: &[u8], id: Id) -> usize {
+        self.search(term, id).map_or(0, |rank| self.occurrences_at(rank))
+    }
+
+    fn occurrences_at(&self, rank: usize) -> usize {
+        self.entries.get(rank).map_or(0, |entry| self.read(entry.as_bytes()).1)
+    }
+
+    /// Returns the document and the occurrences of an entry.
+    #[inline]
+    fn read(&self, entry: &[u8]) -> (Id, usize) {
+        let (head, id) = documents::split(entry);
+        match usize::from(head[head.len() - 1] >> 4) {
+            INLINE_MAX => {
+                (id, *self.frequent.get(&(id, split(entry).0.into())).unwrap_or(&INLINE_MAX))
+            }
+            inline => (id, inline),
+        }
+    }
+
+    /// Changes how often a document has a term. The posting exists while that is positive. Returns
+    /// the ranks of its neighbours if it was added or removed.
+    pub(super) fn change(&mut self, term: &[u8], id: Id, change: isize) -> Option<[usize; 2]> {
         let rank = self.search(term, id);
-        let entry = rank.ok().and_then(|rank| self.entries.get(rank));
-        let packed = entry.and_then(|it| documents::split(it.as_bytes()).0.last().copied());
-        let old = match usize::from(packed.unwrap_or(0) >> 4) {
-            INLINE_MAX => self.frequent.remove(&(id, term.into())).unwrap_or(INLINE_MAX),
-            inline => inline,
-        };
+        let old = rank.map_or(0, |rank| self.occurrences_at(rank));
+        if old > INLINE_MAX {
+            self.frequent.remove(&(id, term.into()));
+        }
         let new = old.checked_add_signed(change).expect("only indexed occurrences are removed");
         if new > INLINE_MAX {
             self.frequent.insert((id, term.into()), new);
@@ -67,6 +88,15 @@ impl Postings {
             Ok(rank) => self.entries.replace(rank, &entry()),
             Err(rank) => self.entries.insert(rank, &entry()),
         }
+        match rank {
+            Ok(rank) => (new == 0).then_some([rank.wrapping_sub(1), rank]),
+            Err(rank) => Some([rank.wrapping_sub(1), rank + 1]),
+        }
+    }
+
+    /// Returns whether there is a posting of a term at a rank.
+    pub(super) fn has_at(&self, term: &[u8], rank: usize) -> bool {
+        self.entries.get(rank).is_some_and(|entry| split(entry.as_bytes()).0 == term)
     }
 
     /// Returns all postings in the order of their terms.
@@ -77,26 +107,46 @@ impl Postings {
         entries.map(|entry| split(entry.as_bytes()))
     }
 
+    pub(super) fn iter_from(&self, rank: usize) -> impl Iterator<Item = (&[u8], Id)> {
+        self.entries.iter_from(rank).map(|entry| split(entry.as_bytes()))
+    }
+
     /// Returns the ranks of the postings that may match a pattern.
     pub(super) fn span(&self, pattern: &Pattern) -> Range<usize> {
+        if let Pattern::Exact(term) = pattern {
+            let [start, end] = [0, Id::MAX].map(|id| self.search(term, id).unwrap_or_else(|it| it));
+            return start..end;
+        }
         let start = self.entries.partition_point(|entry| pattern.locate(split(entry).0).is_lt());
         let end = self.entries.partition_point(|entry| pattern.locate(split(entry).0).is_le());
         start..end
     }
 
-    /// Returns the documents with a matching term, sorted.
-    pub(super) fn find(&self, pattern: &Pattern, steps: &Steps) -> Vec<Id> {
-        let span = self.span(pattern);
-        let (mut ids, mut last) = (Vec::new(), None);
-        for entry in self.entries.iter_from(span.start).take(span.len()) {
-            let (term, id) = split(entry.as_bytes());
+    /// Visits the matching postings of a pattern's span, with their occurrences.
+    pub(super) fn visit(
+        &self,
+        pattern: &Pattern,
+        span: Range<usize>,
+        steps: &Steps,
+        mut each: impl FnMut(Id, usize),
+    ) {
+        let (is_exact, mut last) = (matches!(pattern, Pattern::Exact(_)), None);
+        let mut matches = |term| {
             let known = last.filter(|(known, _)| *known == term);
-            let (_, is_match) =
-                *last.insert(known.unwrap_or_else(|| (term, pattern.matches(term, steps))));
-            if is_match {
-                ids.push(id);
+            last.insert(known.unwrap_or_else(|| (term, pattern.matches(term, steps)))).1
+        };
+        for entry in self.entries.iter_from(span.start).take(span.len()) {
+            if is_exact || matches(split(entry.as_bytes()).0) {
+                let (id, occurrences) = self.read(entry.as_bytes());
+                each(id, occurrences);
             }
         }
+    }
+
+    /// Returns the documents with a matching term, sorted.
+    pub(super) fn find(&self, pattern: &Pattern, steps: &Steps) -> Vec<Id> {
+        let mut ids = Vec::new();
+        self.visit(pattern, self.span(pattern), steps, |id, _| ids.push(id));
         ids.sort_unstable();
         ids.dedup();
         ids

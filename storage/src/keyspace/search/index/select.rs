@@ -11,7 +11,7 @@ use crate::keyspace::search::query::{Node, Pattern};
 use crate::keyspace::search::source::Source;
 
 /// Testing one document costs about as much as reading this many postings.
-const POSTINGS_PER_TEST: usize = 32;
+pub(crate) const POSTINGS_PER_TEST: usize = 32;
 
 /// An index, and access to the documents for the conditions that postings cannot decide.
 pub(crate) struct Selector<'a, 's> {
@@ -37,7 +37,8 @@ impl Selector<'_, '_> {
         let candidates = || among.map_or_else(|| index.documents.ids(), <[Id]>::to_vec);
         match node {
             _ if among.is_some_and(<[Id]>::is_empty) || self.steps.is_exhausted() => Vec::new(),
-            Node::All => candidates(),
+            Node::All | Node::Optional(_) => candidates(),
+            Node::Weighted(_, part) => self.select(part, among),
             Node::And(parts) => self.intersect(parts, among),
             Node::Or(parts) => self.unite(parts, among),
             Node::Not(part) => keep(candidates(), &self.select(part, among), false),
@@ -52,6 +53,15 @@ impl Selector<'_, '_> {
                     (Some(ids), _) => self.test(node, ids.to_vec()),
                 }
             }
+            Node::Word(word) => match among {
+                Some(ids) if word.is_glob() && is_few(ids.len(), index.word_size(word).1) => {
+                    self.test(node, ids.to_vec())
+                }
+                _ => {
+                    let found = index.frequencies(word, among, self.steps);
+                    restrict(found.into_iter().map(|(id, _)| id).collect(), among)
+                }
+            },
             Node::Phrase { words, .. } => self.test(node, self.intersect(words, among)),
             Node::Missing(field) => {
                 let missing = &index.columns[*field].missing;
@@ -114,13 +124,16 @@ impl Selector<'_, '_> {
 impl Index {
     /// Estimates [`Selector::select`] on a number of candidates.
     pub(crate) fn estimate(&self, node: &Node, among: usize) -> Estimate {
-        let list = |postings: usize, is_exact: bool| {
+        let lists = |(lists, postings): (usize, usize), is_exact: bool| {
             let tests = if !is_exact && is_few(among, postings) { among } else { 0 };
-            let steps = POSTINGS_PER_TEST + postings.min(among * POSTINGS_PER_TEST);
+            let steps =
+                lists.max(1) * POSTINGS_PER_TEST + postings.min(lists * among * POSTINGS_PER_TEST);
             Estimate { matches: postings.min(among), steps, tests }
         };
         match node {
-            Node::All => Estimate { matches: among, steps: among, tests: 0 },
+            Node::All | Node::Optional(_) => Estimate { matches: among, steps: among, tests: 0 },
+            Node::Weighted(_, part) => self.estimate(part, among),
+            Node::Word(word) => lists(self.word_size(word), !word.is_glob()),
             Node::And(parts) => self.estimate_intersection(parts, among),
             Node::Or(parts) => parts.iter().fold(Estimate::default(), |sum, part| {
                 let part = self.estimate(part, among);
@@ -129,13 +142,16 @@ impl Index {
             Node::Not(part) => self.estimate(part, among).then(self.estimate(&Node::All, among)),
             Node::Term(field, pattern) => {
                 let postings = self.columns[*field].terms.span(pattern).len();
-                list(postings, matches!(pattern, Pattern::Exact(_)))
+                let found = lists((1, postings), matches!(pattern, Pattern::Exact(_)));
+                // A distance takes as long as several postings.
+                let factor = if matches!(pattern, Pattern::Points(..)) { 8 } else { 1 };
+                Estimate { steps: found.steps * factor, ..found }
             }
             Node::Phrase { words, .. } => {
                 let found = self.estimate_intersection(words, among);
                 Estimate { tests: found.tests + found.matches, ..found }
             }
-            Node::Missing(field) => list(self.columns[*field].missing.len(), true),
+            Node::Missing(field) => lists((1, self.columns[*field].missing.len()), true),
             Node::Within(ball) => {
                 let steps = self.estimate_distances(ball.field, ball.probe.dimensions(), among);
                 Estimate { matches: among, steps, tests: 0 }
@@ -179,21 +195,23 @@ impl Index {
             Node::Term(field, pattern) => self.columns[*field].terms.span(pattern).len(),
             Node::Missing(field) => self.columns[*field].missing.len(),
             Node::Keys(keys) => keys.len(),
-            Node::All | Node::Not(_) | Node::Within(_) => usize::MAX,
+            Node::Word(word) => self.word_size(word).1,
+            Node::Weighted(_, part) => self.size(part),
+            Node::All | Node::Optional(_) | Node::Not(_) | Node::Within(_) => usize::MAX,
         }
     }
 }
 
 impl Estimate {
     /// Adds the work of a later stage, and takes its matches.
-    fn then(self, next: Self) -> Self {
+    pub(crate) fn then(self, next: Self) -> Self {
         let (steps, tests) = (self.steps + next.steps, self.tests + next.tests);
         Self { matches: next.matches, steps, tests }
     }
 }
 
 /// Returns whether testing each candidate is cheaper than reading the postings.
-fn is_few(candidates: usize, postings: usize) -> bool {
+pub(super) fn is_few(candidates: usize, postings: usize) -> bool {
     candidates * POSTINGS_PER_TEST < postings
 }
 
@@ -205,15 +223,22 @@ fn restrict(ids: Vec<Id>, among: Option<&[Id]>) -> Vec<Id> {
 }
 
 /// Keeps the sorted IDs that are in another sorted list, or those that are not.
-fn keep(mut ids: Vec<Id>, mut others: &[Id], is_wanted: bool) -> Vec<Id> {
-    ids.retain(|id| {
+fn keep(mut ids: Vec<Id>, others: &[Id], is_wanted: bool) -> Vec<Id> {
+    let mut find = locator(others);
+    ids.retain(|id| find(*id).is_some() == is_wanted);
+    ids
+}
+
+/// Returns a function that finds the positions of ascending IDs in a sorted list.
+pub(crate) fn locator(ids: &[Id]) -> impl FnMut(Id) -> Option<usize> {
+    let mut start = 0;
+    move |id| {
         // A galloping search costs the logarithm of the distance.
-        let mut end = 1;
-        while others.get(end).is_some_and(|other| other < id) {
+        let (rest, mut end) = (&ids[start..], 1);
+        while rest.get(end).is_some_and(|other| *other < id) {
             end *= 2;
         }
-        others = &others[others[..end.min(others.len())].partition_point(|other| other < id)..];
-        (others.first() == Some(id)) == is_wanted
-    });
-    ids
+        start += rest[..end.min(rest.len())].partition_point(|other| *other < id);
+        (ids.get(start) == Some(&id)).then_some(start)
+    }
 }

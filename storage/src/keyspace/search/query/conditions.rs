@@ -1,12 +1,15 @@
-//! Parses the conditions on one field: tags, numeric ranges and patterns of words.
+//! Parses the conditions on one field: tags, numeric ranges, circles and patterns of words.
+
+use std::rc::Rc;
 
 use super::input::Input;
 use super::{Node, Pattern, token};
 use crate::keyspace::primitives::float::double;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::field::{Field, Options};
+use crate::keyspace::search::geo::Circle;
 use crate::keyspace::search::terms;
-use crate::keyspace::search::words::{check_limit, shown, unsupported};
+use crate::keyspace::search::words::{check_limit, shown};
 
 /// The longest part of a pattern from its first wildcard on.
 const GLOB_BYTES_MAX: usize = 512;
@@ -176,10 +179,7 @@ pub(super) fn range(input: &mut Input<'_>, field: usize) -> Result<Node, Reply> 
     let low = Bound::read(input)?;
     input.accept(",");
     let high = if input.peek() == Some(b']') { low } else { Bound::read(input)? };
-    if !input.accept("]") {
-        let is_geo = Bound::read(input).is_ok() && input.peek() != Some(b']');
-        return Err(if is_geo { unsupported("a GEO query") } else { input.syntax_error() });
-    }
+    input.expect("]")?;
     Ok(between(field, low, high))
 }
 
@@ -199,4 +199,19 @@ pub(super) fn comparison(input: &mut Input<'_>, field: usize) -> Result<Node, Re
 /// Returns the condition of FT.SEARCH's option `FILTER field low high`.
 pub(crate) fn numeric_filter(field: usize, low: &[u8], high: &[u8]) -> Result<Node, Reply> {
     Ok(between(field, Bound::parse(low)?, Bound::parse(high)?))
+}
+
+/// Parses `longitude latitude radius unit ]`.
+pub(super) fn circle(input: &mut Input<'_>, field: usize) -> Result<Node, Reply> {
+    let mut value = || input.value().inspect(|_| _ = input.accept(","));
+    let values = [value()?, value()?, value()?, value()?];
+    input.expect("]")?;
+    geo_filter(field, values.each_ref().map(|value| &**value))
+}
+
+/// Returns the condition of FT.SEARCH's option `GEOFILTER field longitude latitude radius unit`.
+pub(crate) fn geo_filter(field: usize, values: [&[u8]; 4]) -> Result<Node, Reply> {
+    let circle = Rc::new(Circle::parse(values)?);
+    let part = |range| Node::Term(field, Pattern::Points(range, Rc::clone(&circle)));
+    Ok(Node::Or(circle.ranges().into_iter().map(part).collect()))
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::Node;
 use super::steps::Steps;
+use super::{Node, Pattern, Word};
 use crate::keyspace::search::definition::Definition;
 use crate::keyspace::search::field::Values;
 use crate::keyspace::search::source::Source;
@@ -28,26 +28,57 @@ impl<'a> Matcher<'a> {
         Self { definition, key, source, steps, terms: BTreeMap::new() }
     }
 
+    /// Returns the terms of a field, sorted.
+    pub(crate) fn terms(&mut self, number: usize) -> &Counts<'a> {
+        let (Definition { fields, stop_words, .. }, steps) = (self.definition, self.steps);
+        self.terms.entry(number).or_insert_with(|| {
+            let values = self.source.values(&fields[number]).filter(|it| steps.scan(it.bytes()));
+            let values = [Values::Missing, values.unwrap_or_default()];
+            terms::changes(&fields[number], values, stop_words)
+        })
+    }
+
+    /// Returns the occurrences of each matching term of a field.
+    fn occurrences(&mut self, field: usize, pattern: &Pattern) -> impl Iterator<Item = isize> {
+        let (steps, terms) = (self.steps, self.terms(field));
+        let rest = &terms[terms.partition_point(|(term, _)| pattern.locate(term).is_lt())..];
+        let span = rest.iter().take_while(|(term, _)| pattern.locate(term).is_eq());
+        span.filter(move |(term, _)| pattern.matches(term, steps)).map(|(_, count)| *count)
+    }
+
+    /// Returns the weighted occurrences of a word, if it has any.
+    pub(crate) fn frequency(&mut self, word: &Word) -> Option<f64> {
+        let mut sum = None;
+        for (field, pattern) in &word.terms {
+            let weight = self.definition.fields[*field].weight();
+            for count in self.occurrences(*field, pattern) {
+                *sum.get_or_insert(0.0) += weight * count as f64;
+            }
+        }
+        sum
+    }
+
+    /// Returns the number of words in a TEXT field, without stop words.
+    pub(crate) fn length(&mut self, field: usize) -> usize {
+        let stop_words = &self.definition.stop_words;
+        // The index keeps 32 bits.
+        terms::length(self.terms(field), stop_words) as u32 as usize
+    }
+
     pub(crate) fn matches(&mut self, node: &Node) -> bool {
         let (Definition { fields, stop_words, .. }, source) = (self.definition, self.source);
         let steps = self.steps;
         let read = |field| source.values(field).filter(|values| steps.scan(values.bytes()));
         match node {
             _ if steps.is_exhausted() => false,
-            Node::All => true,
+            Node::All | Node::Optional(_) => true,
+            Node::Weighted(_, part) => self.matches(part),
             Node::And(parts) => parts.iter().all(|part| self.matches(part)),
             Node::Or(parts) => parts.iter().any(|part| self.matches(part)),
             Node::Not(part) => !self.matches(part),
-            Node::Term(number, pattern) => {
-                let field = &fields[*number];
-                let terms = self.terms.entry(*number).or_insert_with(|| {
-                    let values = read(field).unwrap_or(Values::Missing);
-                    terms::changes(field, [Values::Missing, values], stop_words)
-                });
-                let rest =
-                    &terms[terms.partition_point(|(term, _)| pattern.locate(term).is_lt())..];
-                let mut span = rest.iter().take_while(|(term, _)| pattern.locate(term).is_eq());
-                span.any(|(term, _)| pattern.matches(term, steps))
+            Node::Term(field, pattern) => self.occurrences(*field, pattern).next().is_some(),
+            Node::Word(word) => {
+                word.terms.iter().any(|(field, it)| self.occurrences(*field, it).next().is_some())
             }
             Node::Phrase { field, phrase, .. } => {
                 let Some(Values::Strings(texts)) = read(&fields[*field]) else {

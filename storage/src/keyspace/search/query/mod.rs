@@ -1,7 +1,7 @@
 //! A parsed query, whose fields are positions in the schema of one index.
 
 mod conditions;
-mod input;
+pub(crate) mod input;
 pub(crate) mod matcher;
 pub(crate) mod parser;
 mod phrase;
@@ -9,16 +9,20 @@ mod similarity;
 pub(crate) mod steps;
 mod token;
 
+use std::cell::OnceCell;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::rc::Rc;
 
+use super::geo::Circle;
+use super::stem;
+use super::terms::StopWords;
 use super::vector::Probe;
 use phrase::Phrase;
 use steps::Steps;
 
-pub(crate) use conditions::numeric_filter;
+pub(crate) use conditions::{geo_filter, numeric_filter};
 
 #[derive(Debug)]
 pub(crate) struct Query {
@@ -29,6 +33,7 @@ pub(crate) struct Query {
     pub(crate) nearest: Option<usize>,
     /// The distances that can be returned and sorted by, with their names.
     pub(crate) distances: Vec<(Vec<u8>, Rc<Ball>)>,
+    pub(crate) needs_level_7: bool,
 }
 
 /// A condition on a document.
@@ -40,8 +45,13 @@ pub(crate) enum Node {
     /// Without parts it matches nothing.
     Or(Vec<Node>),
     Not(Box<Node>),
-    /// The field has a matching term.
+    /// Matches everything. Its part only adds to the score.
+    Optional(Box<Node>),
+    /// Multiplies the score of its part.
+    Weighted(f64, Box<Node>),
+    /// The field has a matching term. It adds nothing to the score.
     Term(usize, Pattern),
+    Word(Word),
     /// A value of the field has the phrase. Each distinct word is an exact [`Node::Term`].
     Phrase {
         field: usize,
@@ -58,10 +68,31 @@ impl Node {
     fn scans(&self) -> usize {
         match self {
             Self::And(parts) | Self::Or(parts) => parts.iter().map(Self::scans).sum(),
-            Self::Not(part) => part.scans(),
-            Self::Term(_, Pattern::Glob { .. } | Pattern::Numbers(_)) | Self::Phrase { .. } => 1,
+            Self::Not(part) | Self::Optional(part) | Self::Weighted(_, part) => part.scans(),
+            Self::Word(word) if word.is_glob() => word.terms.len(),
+            Self::Term(_, Pattern::Exact(_)) => 0,
+            Self::Term(..) | Self::Phrase { .. } => 1,
             _ => 0,
         }
+    }
+}
+
+/// A word or a wildcard pattern in some TEXT fields. It is one term of a score.
+#[derive(Debug)]
+pub(crate) struct Word {
+    /// Each field, in order, with the terms that match in it.
+    pub(crate) terms: Vec<(usize, Pattern)>,
+    /// The fields, terms and ranks of its posting lists, cached by the index that is searched.
+    pub(super) lists: OnceCell<Vec<(usize, Pattern, Range<usize>)>>,
+}
+
+impl Word {
+    fn node(terms: impl Iterator<Item = (usize, Pattern)>) -> Node {
+        Node::Word(Self { terms: terms.collect(), lists: OnceCell::new() })
+    }
+
+    pub(crate) fn is_glob(&self) -> bool {
+        matches!(self.terms.first(), Some((_, Pattern::Glob { .. })))
     }
 }
 
@@ -90,6 +121,13 @@ pub(crate) enum Pattern {
     },
     /// Numbers, as [`terms::number`](super::terms::number) maps them.
     Numbers(RangeInclusive<u64>),
+    /// The points in a circle, within a range of geohashes.
+    Points(RangeInclusive<u64>, Rc<Circle>),
+    /// The words with a stem.
+    Stem {
+        stem: Vec<u8>,
+        stop_words: &'static StopWords,
+    },
 }
 
 impl Pattern {
@@ -98,8 +136,11 @@ impl Pattern {
         match self {
             Self::Exact(wanted) => term.cmp(wanted),
             Self::Glob { prefix, .. } => term[..term.len().min(prefix.len())].cmp(prefix),
-            Self::Numbers(range) if term < &range.start().to_be_bytes()[..] => Ordering::Less,
-            Self::Numbers(range) => term.cmp(&range.end().to_be_bytes()).max(Ordering::Equal),
+            Self::Stem { stem, .. } => term.first().cmp(&stem.first()),
+            Self::Numbers(range) | Self::Points(range, _) => {
+                let number = term.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
+                number.cmp(&number.clamp(*range.start(), *range.end()))
+            }
         }
     }
 
@@ -108,6 +149,12 @@ impl Pattern {
             && match self {
                 Self::Glob { prefix, rest } if rest != b"*" => {
                     steps.match_glob(rest, &term[prefix.len()..])
+                }
+                Self::Points(_, circle) => circle.contains(term),
+                Self::Stem { stem, stop_words } => {
+                    const STEPS_PER_STEM: usize = 32;
+                    steps.spend(STEPS_PER_STEM).is_ok()
+                        && stem::stem(term, stop_words).is_some_and(|other| *other == **stem)
                 }
                 _ => true,
             }

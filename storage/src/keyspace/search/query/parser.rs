@@ -2,21 +2,22 @@
 //!
 //! ```text
 //! query        = expression ["=>" "[" "KNN" ... "]"]
-//! operand      = "(" expression ")" | "*" | condition | phrase | word | prefixed
+//! operand      = ("(" expression ")" | "*" | condition | phrase | word | prefixed) [attributes]
 //!
 //! From dialect 2 on:
 //! expression   = operand+ ("|" operand+)*
-//! prefixed     = ("-" | "@" fields ":") operand (number | pattern | parameter)*
+//! prefixed     = ("-" | "~" | "@" fields ":") operand (number | pattern | parameter)*
 //!
 //! In dialect 1, where a run of plain words is one operand:
 //! expression   = union+
 //! union        = operand ("|" operand)*
-//! prefixed     = "@" fields ":" union | "-" union+      up to the next "-" or phrase
+//! prefixed     = "@" fields ":" union | ("-" | "~") union+      up to the next of those, or phrase
 //! ```
 //!
 //! An operand that has only stop words is left out, which the parser expresses as `None`. A
 //! condition on a named field is never left out: that would widen a filter.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -25,24 +26,29 @@ use super::input::Input;
 use super::phrase::Phrase;
 use super::similarity::{self, Clause};
 use super::token::Token;
-use super::{Ball, Node, Pattern, Query};
+use super::{Ball, Node, Pattern, Query, Word};
+use crate::keyspace::primitives::float::double;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::definition::Definition;
-use crate::keyspace::search::field::Options;
+use crate::keyspace::search::field::{FieldType, Options, WEIGHT_MAX};
+use crate::keyspace::search::stem;
 use crate::keyspace::search::terms::{self, StopWords};
-use crate::keyspace::search::words::{check_limit, shown, unsupported};
+use crate::keyspace::search::words::{bad_arguments, check_limit, shown, unsupported};
 
 const QUERY_BYTES_MAX: usize = 4 << 20;
 const DEPTH_MAX: usize = 256;
 /// A word counts once for each field that it is searched in, and for each KiB of its length.
 const CONDITIONS_MAX: usize = 65_536;
+/// A circle is searched as several ranges of geohashes.
+const CONDITIONS_PER_CIRCLE: usize = 8;
 
 /// The options of FT.SEARCH that affect the meaning of a query.
 #[derive(Debug)]
 pub(crate) struct Context<'a> {
     pub(crate) definition: &'a Definition,
-    pub(crate) parameters: BTreeMap<&'a [u8], &'a [u8]>,
+    pub(crate) parameters: &'a BTreeMap<&'a [u8], &'a [u8]>,
     pub(crate) dialect: usize,
+    pub(crate) is_verbatim: bool,
     pub(crate) stop_words: &'a StopWords,
     /// The fields in which words may be searched, sorted.
     pub(crate) text_fields: Vec<usize>,
@@ -52,11 +58,19 @@ type Parsed = Result<Option<Node>, Reply>;
 
 pub(crate) fn parse(text: &[u8], context: &Context<'_>) -> Result<Query, Reply> {
     check_limit("the length of the query in bytes", text.len(), QUERY_BYTES_MAX)?;
-    let input = Input::new(text, &context.parameters);
+    let input = Input::new(text, context.parameters);
     let (stop_words, distances) = (context.stop_words, Vec::new());
     let scope = context.text_fields[..].into();
-    let mut parser =
-        Parser { input, context, scope, stop_words, depth: 0, conditions: 0, distances };
+    let mut parser = Parser {
+        input,
+        context,
+        scope,
+        stop_words,
+        depth: 0,
+        conditions: 0,
+        distances,
+        needs_level_7: false,
+    };
     let is_empty = parser.input.peek().is_none();
     let filter = if is_empty { None } else { parser.expression()? };
     let mut nearest = None;
@@ -69,8 +83,9 @@ pub(crate) fn parse(text: &[u8], context: &Context<'_>) -> Result<Query, Reply> 
     if parser.input.peek().is_some() {
         return Err(parser.input.syntax_error());
     }
-    let Parser { conditions, distances, .. } = parser;
-    Ok(Query { filter: filter.unwrap_or(Node::Or(Vec::new())), conditions, nearest, distances })
+    let Parser { conditions, distances, needs_level_7, .. } = parser;
+    let filter = filter.unwrap_or(Node::Or(Vec::new()));
+    Ok(Query { filter, conditions, nearest, distances, needs_level_7 })
 }
 
 struct Parser<'a> {
@@ -82,6 +97,7 @@ struct Parser<'a> {
     depth: usize,
     conditions: usize,
     distances: Vec<(Vec<u8>, Rc<Ball>)>,
+    needs_level_7: bool,
 }
 
 /// Operators.
@@ -126,10 +142,10 @@ impl Parser<'_> {
         }
     }
 
-    /// Parses the operands that a `-` covers. From dialect 2 on, a field covers the same.
+    /// Parses the operands that a `-` or `~` covers. From dialect 2 on, a field covers the same.
     fn covered(&mut self) -> Parsed {
         if self.is_legacy() {
-            self.intersection(|next| !matches!(next, Token::Negation | Token::Phrase))
+            self.intersection(|next| !matches!(next, Token::Prefix | Token::Phrase))
         } else {
             self.intersection(|it| matches!(it, Token::Number | Token::Pattern | Token::Parameter))
         }
@@ -139,9 +155,10 @@ impl Parser<'_> {
         self.depth += 1;
         check_limit("the nesting of the query", self.depth, DEPTH_MAX)?;
         self.count(1)?;
-        let node = if self.peek() == Token::Negation {
-            self.input.take(1);
-            self.covered()?.map(|node| Node::Not(Box::new(node)))
+        let node = if self.peek() == Token::Prefix {
+            let is_optional = self.input.take(1) == b"~";
+            self.needs_level_7 |= is_optional;
+            self.covered()?.map(Box::new).map(if is_optional { Node::Optional } else { Node::Not })
         } else if self.input.accept("(") {
             let node = self.expression()?;
             self.input.expect(")")?;
@@ -151,12 +168,29 @@ impl Parser<'_> {
         } else {
             self.leaf()?
         };
-        if self.input.accept_all(&["=>", "{"]) {
-            return Err(unsupported("a query attribute such as $weight or $slop"));
-        }
+        let node = self.weighted(node)?;
         self.skip_punctuation();
         self.depth -= 1;
         Ok(node)
+    }
+
+    /// Parses the attributes of an operand, if they follow.
+    fn weighted(&mut self, node: Option<Node>) -> Parsed {
+        let mut weight = None;
+        self.input.attributes(|name, value| {
+            if name != "WEIGHT" {
+                return Err(unsupported(&format!("the query attribute ${}", name.to_lowercase())));
+            }
+            let number = double::parse(value).filter(|it| (0.0..=WEIGHT_MAX).contains(it));
+            let reason = || format!("`{}` is not a number from 0 to {WEIGHT_MAX}", shown(value));
+            weight = Some(number.ok_or_else(|| bad_arguments("$weight", &reason()))?);
+            Ok(())
+        })?;
+        self.needs_level_7 |= weight.is_some();
+        Ok(node.map(|node| match weight {
+            Some(weight) if !matches!(node, Node::All) => Node::Weighted(weight, Box::new(node)),
+            _ => node,
+        }))
     }
 
     /// Skips the punctuation that has no meaning in a query, and so only separates words.
@@ -201,6 +235,7 @@ impl Parser<'_> {
         let allowed = if self.is_legacy() { &self.scope[..] } else { &self.context.text_fields };
         fields.retain(|field| allowed.binary_search(field).is_ok());
         fields.sort_unstable();
+        fields.dedup();
         let outer = std::mem::replace(&mut self.scope, fields.into());
         if self.is_legacy() {
             // The union restores the scope at its end, so a long one needs no recursion.
@@ -239,6 +274,10 @@ impl Parser<'_> {
         } else if self.input.accept_all(&["[", "VECTOR_RANGE"]) {
             let clause = similarity::range(&mut self.input, definition, field)?;
             self.add_distance(clause).map(Node::Within)
+        } else if matches!(definition.fields[field].field_type, FieldType::Geo) {
+            self.input.expect("[")?;
+            self.count(CONDITIONS_PER_CIRCLE)?;
+            conditions::circle(&mut self.input, field)
         } else {
             self.require_type(field, "NUMERIC")?;
             self.input.expect("[")?;
@@ -329,7 +368,6 @@ impl Parser<'_> {
             return self.in_any_field(&builder.finish(false)?);
         }
         match self.input.rest {
-            [b'~', ..] => Err(unsupported("the optional operator ~")),
             [b'%', ..] => Err(unsupported("fuzzy matching with %")),
             [b'"' | b'\'', ..] => self.phrase(),
             [b'*', ..] if first != Token::Pattern => {
@@ -364,8 +402,25 @@ impl Parser<'_> {
         self.input.accept_adjacent("'");
         match builder.finish(false)? {
             Pattern::Exact(word) if self.stop_words.contains(&word) => Ok(None),
+            Pattern::Exact(word) if !self.context.is_verbatim => self.with_stem(word),
             pattern => self.in_any_field(&pattern),
         }
+    }
+
+    /// Returns the condition of a word that also matches its other forms, in fields with stemming.
+    fn with_stem(&mut self, word: Vec<u8>) -> Parsed {
+        let definition = self.context.definition;
+        let stem = stem::stem(&word, &definition.stop_words).map(Cow::into_owned);
+        let mut node = self.in_any_field(&Pattern::Exact(word))?;
+        if let (Some(Node::Word(word)), Some(stem)) = (&mut node, stem) {
+            let stop_words = definition.stop_words.indexed();
+            for (field, pattern) in &mut word.terms {
+                if definition.stems(&definition.fields[*field]) {
+                    *pattern = Pattern::Stem { stem: stem.clone(), stop_words };
+                }
+            }
+        }
+        Ok(node)
     }
 
     fn phrase(&mut self) -> Parsed {
@@ -382,23 +437,28 @@ impl Parser<'_> {
         self.count((words.len() + text.len() / 1024) * self.scope.len())?;
         let (phrase, distinct) =
             (Rc::new(Phrase::new(&words, stop_words)), BTreeSet::from_iter(&words));
+        let exact = |field, word: &[u8]| (field, Pattern::Exact(word.to_vec()));
+        let in_scope = |word: &[u8]| Word::node(self.scope.iter().map(|it| exact(*it, word)));
+        if words.len() <= 1 {
+            return Ok(words.first().map(|word| in_scope(word)));
+        }
         let in_field = |&field: &usize| {
-            let exact = distinct.iter().map(|it| Node::Term(field, Pattern::Exact(it.to_vec())));
-            match words.len() {
-                1 => Node::And(exact.collect()),
-                _ => Node::Phrase { field, phrase: Rc::clone(&phrase), words: exact.collect() },
-            }
+            let words = distinct.iter().map(|it| Node::Term(field, exact(field, it).1)).collect();
+            Node::Phrase { field, phrase: Rc::clone(&phrase), words }
         };
-        Ok((!words.is_empty()).then(|| Node::Or(self.scope.iter().map(in_field).collect())))
+        // The optional words give the phrase its score.
+        let scored = distinct.iter().filter(|word| !stop_words.contains(word));
+        let scored = Node::Optional(Box::new(Node::Or(scored.map(|it| in_scope(it)).collect())));
+        Ok(Some(Node::And(vec![Node::Or(self.scope.iter().map(in_field).collect()), scored])))
     }
 
     fn in_any_field(&mut self, pattern: &Pattern) -> Parsed {
         let bytes = match pattern {
             Pattern::Exact(text) | Pattern::Glob { prefix: text, .. } => text.len(),
-            Pattern::Numbers(_) => 0,
+            _ => 0,
         };
         self.count((1 + bytes / 1024) * self.scope.len())?;
-        Ok(Some(Node::Or(self.scope.iter().map(|it| Node::Term(*it, pattern.clone())).collect())))
+        Ok(Some(Word::node(self.scope.iter().map(|it| (*it, pattern.clone())))))
     }
 }
 

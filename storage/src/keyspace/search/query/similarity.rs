@@ -32,10 +32,10 @@ pub(super) fn nearest(
     let ball = ball(input, definition, field, f32::INFINITY)?;
     let mut alias = Some([b"__", &name[..], b"_score"].concat());
     while !input.accept("]") {
-        let attribute = input.token(b"]")?;
+        let attribute = shown(&input.token(b"]")?).to_ascii_uppercase();
         set_attribute(&attribute, &input.value()?, &mut alias)?;
     }
-    attributes(input, &mut alias)?;
+    input.attributes(|name, value| set_attribute(name, value, &mut alias))?;
     Ok((count, (ball, alias)))
 }
 
@@ -51,7 +51,7 @@ pub(super) fn range(
     let radius = radius.ok_or_else(|| words::bad_arguments("VECTOR_RANGE", &reason()))?;
     let (ball, mut alias) = (ball(input, definition, field, radius as f32)?, None);
     input.expect("]")?;
-    attributes(input, &mut alias)?;
+    input.attributes(|name, value| set_attribute(name, value, &mut alias))?;
     Ok((ball, alias))
 }
 
@@ -79,23 +79,8 @@ fn ball(
     Ok(Ball { field, probe: Probe::new(vector, space.metric), radius })
 }
 
-/// Parses `=>{ $name: value; ... }`, if it follows.
-fn attributes(input: &mut Input<'_>, alias: &mut Option<Vec<u8>>) -> Result<(), Reply> {
-    if !input.accept_all(&["=>", "{"]) {
-        return Ok(());
-    }
-    while !input.accept("}") {
-        input.expect("$")?;
-        let attribute = input.token(b":")?;
-        input.expect(":")?;
-        set_attribute(&attribute, &input.value()?, alias)?;
-        input.accept(";");
-    }
-    Ok(())
-}
-
-fn set_attribute(name: &[u8], value: &[u8], alias: &mut Option<Vec<u8>>) -> Result<(), Reply> {
-    match shown(name).to_ascii_uppercase().as_str() {
+fn set_attribute(name: &str, value: &[u8], alias: &mut Option<Vec<u8>>) -> Result<(), Reply> {
+    match name {
         "AS" | "YIELD_DISTANCE_AS" => *alias = Some(value.to_vec()),
         name if HINTS.contains(&name) => {}
         name => return Err(unsupported(&format!("the vector query attribute {name}"))),

@@ -30,6 +30,12 @@ impl Steps {
         self.check()
     }
 
+    /// Counts work that is about to be done.
+    pub(crate) fn spend(&self, steps: usize) -> Result<(), Reply> {
+        self.spent.update(|spent| spent.saturating_add(steps));
+        self.check()
+    }
+
     pub(crate) fn check(&self) -> Result<(), Reply> {
         check_limit("the work of the query in steps", self.spent.get(), STEPS_MAX)
     }

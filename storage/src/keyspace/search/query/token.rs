@@ -1,4 +1,4 @@
-//! The kinds of tokens that can start an operand. They decide how far `-` and `@field:` reach.
+//! The kinds of tokens that can start an operand. They decide the reach of `-`, `~` and `@f:`.
 
 use crate::keyspace::search::terms;
 
@@ -10,7 +10,8 @@ pub(super) enum Token {
     /// A word with wildcards.
     Pattern,
     Phrase,
-    Negation,
+    /// `-` or `~`.
+    Prefix,
     /// The end of a group or of the filter.
     End,
     Other,
@@ -25,7 +26,7 @@ impl Token {
             ([b'*', rest @ ..], _) if word_length(rest) > 0 => Self::Pattern,
             ([b'$', ..], _) => Self::Parameter,
             ([b'"' | b'\'', ..], _) => Self::Phrase,
-            ([b'-', ..], 0) => Self::Negation,
+            ([b'-' | b'~', ..], 0) => Self::Prefix,
             (_, length) if length == 0 || text.starts_with(b"ismissing(") => Self::Other,
             (_, length) if text.get(length) == Some(&b'*') => Self::Pattern,
             (_, length) if length == number_length(text) => Self::Number,

@@ -1,0 +1,67 @@
+//! FT.AGGREGATE: a pipeline of steps over the matches of a query.
+//!
+//! [`syntax`] splits the arguments, [`plan`] resolves their names, and [`pipeline`] runs the steps.
+//! The rows start in the order of their keys, so every node adds and sorts them alike.
+
+mod pipeline;
+mod plan;
+mod reducer;
+mod row;
+mod syntax;
+
+use super::documents::Finder;
+use super::estimate::{BYTES_PER_ELEMENT, HIT_BYTES, Needs, PARSED_BYTES_MAX};
+use crate::keyspace::db::reader::Reader;
+use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::spec::args::Args;
+use plan::{Plan, Stage};
+use syntax::Syntax;
+
+/// Returns all rows. The frontend pages them if the call has a cursor.
+pub(super) fn aggregate(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    let finder = super::finder(reader, args.at(0))?;
+    let plan = Plan::new(&finder.index.definition, &Syntax::parse(args.from(0))?)?;
+    pipeline::run(&finder, &plan)
+}
+
+/// Returns the COUNT and MAXIDLE of a valid call with WITHCURSOR.
+pub(super) fn cursor_options(args: &[&[u8]]) -> Option<(Option<usize>, Option<usize>)> {
+    Syntax::parse(args).ok()?.cursor
+}
+
+pub(super) fn estimate(finder: &Finder<'_>, args: &[&[u8]]) -> Option<Needs> {
+    let syntax = Syntax::parse(args).ok()?;
+    let unbounded = Needs { work: usize::MAX, memory: finder.bytes(usize::MAX) };
+    if syntax.expression_bytes() > PARSED_BYTES_MAX {
+        return Some(unbounded);
+    }
+    let plan = Plan::new(&finder.index.definition, &syntax).ok()?;
+    let (found, rows) = finder.estimate_query(&plan.query, plan.has_scores);
+    // Each operation may read a whole document, and each stage may hold all rows.
+    let (mut operations, mut added, mut held, mut returned) = (1, 0, 0, rows);
+    for stage in &plan.stages {
+        match stage {
+            Stage::Apply(expression) | Stage::Filter(expression) => {
+                let Some(bytes) = expression.added_bytes() else { return Some(unbounded) };
+                (operations, added) = (operations + expression.len(), added + bytes);
+            }
+            // A list makes a group of each element.
+            Stage::Group(..) if plan.has_lists_to_group() => return Some(unbounded),
+            Stage::Group(keys, reducers) => {
+                operations += 2 * (keys.len() + reducers.len());
+                held += returned * (1 + keys.len() + reducers.len());
+            }
+            Stage::Sort(keys, count) => {
+                (operations, returned) = (operations + 2 * keys.len(), returned.min(*count));
+                held += returned * 2 * (1 + keys.len());
+            }
+            Stage::Limit(range) => returned = returned.min(range.len()),
+        }
+    }
+    let reply =
+        finder.estimate_reply(returned, Some(plan.columns.len() + usize::from(plan.loads_all)));
+    let each = finder.reading(rows) + rows * added / BYTES_PER_ELEMENT;
+    let memory = (rows + 2 * held) * HIT_BYTES + finder.bytes(held) + (held + returned) * added;
+    let work = each.saturating_mul(operations).saturating_add(found.work + reply.work);
+    Some(Needs { work, memory: memory + found.memory + reply.memory })
+}

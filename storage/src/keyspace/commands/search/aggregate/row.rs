@@ -1,0 +1,211 @@
+//! The rows of an aggregation, their properties, and the limits on the work that they cause.
+//!
+//! A row holds only computed values. It reads the others from its document when they are needed.
+
+use std::cell::{Cell, OnceCell};
+use std::cmp::Reverse;
+use std::rc::Rc;
+
+use crate::keyspace::commands::search::documents::Finder;
+use crate::keyspace::commands::search::estimate::HIT_BYTES;
+use crate::keyspace::commands::search::reply::key_value;
+use crate::keyspace::commands::search::request::Returned;
+use crate::keyspace::primitives::float::double;
+use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::search::expression::Scope;
+use crate::keyspace::search::expression::value::Value;
+use crate::keyspace::search::field::{Field, FieldType, Location};
+use crate::keyspace::search::query::Query;
+use crate::keyspace::search::source::{self, Source};
+use crate::keyspace::search::terms;
+use crate::keyspace::values::json::text::to_text;
+use crate::keyspace::values::json::value::Json;
+
+/// The bytes of values that take one step, and the steps of a look-up in a document.
+const BYTES_PER_STEP: usize = 4;
+const LOOKUP_STEPS: usize = 16;
+
+#[derive(Clone)]
+pub(super) struct Property {
+    pub(super) origin: Origin,
+    /// Whether its numbers are computed, and so are returned with fewer digits.
+    pub(super) is_rounded: bool,
+    pub(super) ignores_case: bool,
+}
+
+#[derive(Clone)]
+pub(super) enum Origin {
+    /// With its position in the schema, if it has one.
+    Document(Rc<Returned>, Option<usize>),
+    Slot(usize),
+}
+
+pub(super) struct SortKey {
+    pub(super) property: Property,
+    pub(super) is_descending: bool,
+}
+
+/// The place of a row by one [`SortKey`].
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Place<'a> {
+    Ascending(Value<'a>),
+    Descending(Reverse<Value<'a>>),
+    Last,
+}
+
+pub(super) struct Row<'a> {
+    /// Empty after GROUPBY.
+    pub(super) key: &'a [u8],
+    source: OnceCell<Source<'a>>,
+    pub(super) slots: Vec<Value<'a>>,
+}
+
+impl<'a> Row<'a> {
+    pub(super) fn new(key: &'a [u8], slots: Vec<Value<'a>>) -> Self {
+        Self { key, source: OnceCell::new(), slots }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        HIT_BYTES + self.slots.iter().map(Value::bytes).sum::<usize>()
+    }
+}
+
+/// The state of one running aggregation.
+pub(super) struct Context<'a> {
+    pub(super) finder: &'a Finder<'a>,
+    pub(super) query: &'a Query,
+    /// The working memory of the matches, and of the rows that the stages hold.
+    pub(super) held: Cell<usize>,
+}
+
+impl<'a> Context<'a> {
+    /// Counts the work on some bytes of values, and working memory that is needed only briefly.
+    pub(super) fn charge(&self, bytes: usize, transient: usize) -> Result<(), Reply> {
+        self.finder.steps.spend(bytes / BYTES_PER_STEP)?;
+        self.finder.reader.check_memory(self.held.get() + transient)
+    }
+
+    /// Counts working memory that a stage keeps.
+    pub(super) fn hold(&self, bytes: usize) -> Result<(), Reply> {
+        self.held.update(|held| held + bytes);
+        self.charge(bytes, 0)
+    }
+
+    pub(super) fn release(&self, bytes: usize) {
+        self.held.update(|held| held - bytes);
+    }
+
+    pub(super) fn source(&self, row: &Row<'a>) -> Source<'a> {
+        *row.source.get_or_init(|| self.finder.load(row.key).expect("a match is unexpired"))
+    }
+
+    pub(super) fn get(&self, row: &Row<'a>, property: &Property) -> Result<Value<'a>, Reply> {
+        let value = match &property.origin {
+            Origin::Slot(slot) => row.slots[*slot].clone(),
+            Origin::Document(returned, field) => self.read(row, returned, *field)?,
+        };
+        self.charge(value.bytes(), value.bytes()).map(|()| value)
+    }
+
+    fn read(
+        &self,
+        row: &Row<'a>,
+        returned: &Returned,
+        field: Option<usize>,
+    ) -> Result<Value<'a>, Reply> {
+        self.spend_on(row, returned)?;
+        let source = self.source(row);
+        Ok(match returned {
+            Returned::Key => Value::Text(key_value(row.key, source).into()),
+            Returned::Distance(at) => {
+                self.finder.distance(source, &self.query.distances[*at].1).map(f64::from).into()
+            }
+            Returned::Stored(location) => {
+                stored(source, location, field.map(|at| &self.finder.index.definition.fields[at]))?
+            }
+        })
+    }
+
+    /// Counts the steps of finding a value in a row's document.
+    pub(super) fn spend_on(&self, row: &Row<'a>, returned: &Returned) -> Result<(), Reply> {
+        let further = match (returned, self.source(row)) {
+            (Returned::Stored(location), Source::Json(root)) if !location.is_definite() => {
+                root.weight()
+            }
+            (Returned::Distance(_), Source::Json(root)) => root.weight(),
+            (Returned::Distance(at), _) => self.query.distances[*at].1.probe.dimensions() / 4,
+            _ => 0,
+        };
+        self.finder.steps.spend(LOOKUP_STEPS + further)
+    }
+
+    /// Returns the place of a row in an order, and its working memory.
+    pub(super) fn places(
+        &self,
+        row: &Row<'a>,
+        keys: &[SortKey],
+    ) -> Result<(Vec<Place<'a>>, usize), Reply> {
+        let (mut places, mut bytes) = (Vec::with_capacity(keys.len()), 0);
+        for SortKey { property, is_descending } in keys {
+            let value = match self.get(row, property)? {
+                Value::Text(text) if property.ignores_case => {
+                    terms::fold(&text).into_owned().into()
+                }
+                value => value,
+            };
+            bytes += value.bytes();
+            self.charge(0, bytes)?;
+            places.push(match value {
+                Value::Null => Place::Last,
+                _ if *is_descending => Place::Descending(Reverse(value)),
+                _ => Place::Ascending(value),
+            });
+        }
+        Ok((places, bytes))
+    }
+}
+
+impl<'a> Scope<'a, Property> for (&Context<'a>, &Row<'a>) {
+    fn get(&self, property: &'a Property) -> Result<Value<'a>, Reply> {
+        self.0.get(self.1, property)
+    }
+
+    fn charge(&self, bytes: usize, held: usize) -> Result<(), Reply> {
+        self.0.charge(bytes, held)
+    }
+}
+
+/// Returns the first value at a location. In a field of the schema, an array has several.
+fn stored<'a>(
+    source: Source<'a>,
+    location: &Location,
+    field: Option<&Field>,
+) -> Result<Value<'a>, Reply> {
+    let root = match source {
+        Source::Json(root) => root,
+        Source::Hash(hash) => {
+            let text = hash.get(&location.identifier).map(|found| found.value());
+            return Ok(match field.map(|field| &field.field_type) {
+                Some(FieldType::Numeric) => text.and_then(double::parse).into(),
+                _ => text.map(|text| Value::Text(text.into())).into(),
+            });
+        }
+    };
+    let nodes = source::select(root, location)?;
+    let first = match field.map(|field| &field.field_type) {
+        None | Some(FieldType::Vector(..)) => nodes.first().copied(),
+        Some(_) => source::elements(&nodes).next(),
+    };
+    let is_tag = field.is_some_and(|field| matches!(field.field_type, FieldType::Tag { .. }));
+    Ok(match first {
+        None | Some(Json::Null) => Value::Null,
+        Some(Json::Bool(value)) => (*value).into(),
+        // A double would merge long IDs.
+        Some(node @ Json::Int(_)) if is_tag => to_text(node).into(),
+        Some(node) => match (node.as_f64(), node.as_str()) {
+            (Some(number), _) => number.into(),
+            (_, Some(text)) => Value::Text(text.as_bytes().into()),
+            _ => to_text(node).into(),
+        },
+    })
+}

@@ -1,0 +1,122 @@
+//! The arguments of FT.AGGREGATE, split into steps and options without regard to an index.
+
+use std::ops::Range;
+
+use crate::keyspace::commands::search::options::QueryOptions;
+use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::search::words::{Words, bad_arguments, check_limit};
+use crate::keyspace::spec::args::{at, from};
+
+const STEPS_MAX: usize = 256;
+pub(super) const PROPERTIES_MAX: usize = 1024;
+
+pub(super) struct Syntax<'s, 'a> {
+    pub(super) query: &'a [u8],
+    pub(super) options: QueryOptions<'s, 'a>,
+    pub(super) steps: Vec<Step<'s, 'a>>,
+    pub(super) has_scores: bool,
+    /// COUNT and MAXIDLE.
+    pub(super) cursor: Option<(Option<usize>, Option<usize>)>,
+}
+
+pub(super) enum Step<'s, 'a> {
+    /// `None` for `*`.
+    Load(Option<&'s [&'a [u8]]>),
+    /// An expression and a name.
+    Apply(&'a [u8], &'a [u8]),
+    Filter(&'a [u8]),
+    Group(&'s [&'a [u8]], Vec<Reduce<'s, 'a>>),
+    /// With MAX.
+    Sort(&'s [&'a [u8]], Option<usize>),
+    Limit(Range<usize>),
+}
+
+pub(super) struct Reduce<'s, 'a> {
+    pub(super) function: &'a [u8],
+    pub(super) args: &'s [&'a [u8]],
+    pub(super) name: Option<&'a [u8]>,
+}
+
+impl<'s, 'a> Syntax<'s, 'a> {
+    /// Parses `index query (step | option)...`.
+    pub(super) fn parse(args: &'s [&'a [u8]]) -> Result<Self, Reply> {
+        let (options, steps) = (QueryOptions::new(), Vec::new());
+        let mut syntax =
+            Self { query: at(args, 1), options, steps, has_scores: false, cursor: None };
+        let mut words = Words(from(args, 2));
+        while let Some(keyword) = words.keyword() {
+            if let Some(step) = Step::parse(&keyword, &mut words)? {
+                syntax.steps.push(step);
+                check_limit("the number of aggregation steps", syntax.steps.len(), STEPS_MAX)?;
+            } else {
+                syntax.parse_option(&keyword, &mut words)?;
+            }
+        }
+        Ok(syntax)
+    }
+
+    fn parse_option(&mut self, option: &str, words: &mut Words<'s, 'a>) -> Result<(), Reply> {
+        match (option, &mut self.cursor) {
+            ("ADDSCORES", _) => self.has_scores = true,
+            ("WITHCURSOR", cursor) => _ = cursor.get_or_insert_default(),
+            ("COUNT", Some((count, _))) => *count = Some(words.count(option)?),
+            ("MAXIDLE", Some((_, idle_ms))) => *idle_ms = Some(words.count(option)?),
+            _ => self.options.parse("FT.AGGREGATE", option, words)?,
+        }
+        Ok(())
+    }
+
+    pub(super) fn expression_bytes(&self) -> usize {
+        let bytes = self.steps.iter().map(|step| match step {
+            Step::Apply(text, _) | Step::Filter(text) => text.len(),
+            _ => 0,
+        });
+        bytes.sum()
+    }
+}
+
+impl<'s, 'a> Step<'s, 'a> {
+    /// Returns `None` if the keyword starts no step.
+    fn parse(keyword: &str, words: &mut Words<'s, 'a>) -> Result<Option<Self>, Reply> {
+        let name = |words: &mut Words<'s, 'a>| words.accept("AS").then(|| words.value("AS"));
+        Ok(Some(match keyword {
+            "LOAD" if words.accept("*") => Self::Load(None),
+            "LOAD" => Self::Load(Some(list(keyword, words, 3)?)),
+            "APPLY" => {
+                let expression = words.value(keyword)?;
+                Self::Apply(expression, name(words).unwrap_or(Ok(expression))?)
+            }
+            "FILTER" => Self::Filter(words.value(keyword)?),
+            "GROUPBY" => {
+                let (keys, mut reducers) = (list(keyword, words, 1)?, Vec::new());
+                while words.accept("REDUCE") {
+                    let (function, args) = (words.value("REDUCE")?, words.list("REDUCE")?);
+                    reducers.push(Reduce { function, args, name: name(words).transpose()? });
+                    check_limit("the number of properties", reducers.len(), PROPERTIES_MAX)?;
+                }
+                Self::Group(keys, reducers)
+            }
+            "SORTBY" => {
+                let keys = list(keyword, words, 2)?;
+                Self::Sort(keys, words.accept("MAX").then(|| words.count("MAX")).transpose()?)
+            }
+            "LIMIT" => {
+                let (offset, count) = (words.count(keyword)?, words.count(keyword)?);
+                Self::Limit(offset..offset.saturating_add(count))
+            }
+            "REDUCE" => return Err(bad_arguments(keyword, "It must follow GROUPBY")),
+            _ => return Ok(None),
+        }))
+    }
+}
+
+/// Takes a list of properties, each of which has up to `width` arguments.
+fn list<'s, 'a>(
+    keyword: &str,
+    words: &mut Words<'s, 'a>,
+    width: usize,
+) -> Result<&'s [&'a [u8]], Reply> {
+    let list = words.list(keyword)?;
+    check_limit("the number of properties", list.len().div_ceil(width), PROPERTIES_MAX)?;
+    Ok(list)
+}

@@ -1,0 +1,83 @@
+//! Reads the posting lists of a query's word: one for each field and for each form of the word.
+
+use std::ops::Range;
+
+use super::Index;
+use super::documents::Id;
+use super::select::is_few;
+use crate::keyspace::search::query::steps::Steps;
+use crate::keyspace::search::query::{Pattern, Word};
+use crate::keyspace::search::stem;
+
+impl Index {
+    /// Returns the word's non-empty lists, in the order of their fields and terms.
+    fn lists<'w>(&self, word: &'w Word) -> &'w [(usize, Pattern, Range<usize>)] {
+        word.lists.get_or_init(|| {
+            let mut lists = Vec::new();
+            for (field, pattern) in &word.terms {
+                let column = &self.columns[*field];
+                let mut add = |pattern| {
+                    let span = column.terms.span(&pattern);
+                    lists.extend((!span.is_empty()).then_some((*field, pattern, span)));
+                };
+                let Pattern::Stem { stem, stop_words } = pattern else {
+                    add(pattern.clone());
+                    continue;
+                };
+                let mut forms = Vec::from_iter(column.stems.iter().flat_map(|it| it.words(stem)));
+                if stem::stem(stem, stop_words).is_some_and(|again| *again == **stem) {
+                    forms.push(stem);
+                }
+                forms.sort_unstable();
+                forms.into_iter().for_each(|form| add(Pattern::Exact(form.to_vec())));
+            }
+            lists
+        })
+    }
+
+    /// Returns the number of the word's lists, and of their postings.
+    pub(crate) fn word_size(&self, word: &Word) -> (usize, usize) {
+        let lists = self.lists(word);
+        (lists.len(), lists.iter().map(|(_, _, span)| span.len()).sum())
+    }
+
+    /// Returns the documents that have a word, sorted, with their weighted occurrences. With some
+    /// sorted candidates, it may leave out other documents.
+    pub(crate) fn frequencies(
+        &self,
+        word: &Word,
+        among: Option<&[Id]>,
+        steps: &Steps,
+    ) -> Vec<(Id, f64)> {
+        let (mut found, lists) = (Vec::new(), self.lists(word));
+        for (field, pattern, span) in lists {
+            let (postings, weight) =
+                (&self.columns[*field].terms, self.definition.fields[*field].weight());
+            let mut add = |id, count: usize| found.push((id, weight * count as f64));
+            match (pattern, among.filter(|ids| is_few(ids.len(), span.len()))) {
+                (Pattern::Exact(term), Some(ids)) => {
+                    let counts = ids.iter().map(|id| (*id, postings.occurrences(term, *id)));
+                    counts.filter(|(_, count)| *count > 0).for_each(|(id, count)| add(id, count));
+                }
+                _ => postings.visit(pattern, span.clone(), steps, add),
+            }
+        }
+        if self.single_list(word).is_none() {
+            // The stable sort keeps the order of the additions, and so their rounding.
+            found.sort_by_key(|(id, _)| *id);
+            found.dedup_by(|(id, frequency), (kept, sum)| {
+                *sum += if id == kept { *frequency } else { 0.0 };
+                id == kept
+            });
+        }
+        found
+    }
+
+    /// Returns the number of documents with a word, if that needs no reading of postings.
+    pub(crate) fn single_list(&self, word: &Word) -> Option<usize> {
+        match self.lists(word) {
+            [(_, Pattern::Exact(_), span)] => Some(span.len()),
+            _ => None,
+        }
+    }
+}

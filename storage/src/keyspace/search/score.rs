@@ -1,0 +1,255 @@
+//! Okapi BM25 scores.
+//!
+//! A score is computed from integer counts, and its terms are added in the order of the query. So
+//! the posting lists and the [`Matcher`] give the same bits, on every platform.
+
+use super::definition::Definition;
+use super::field::WEIGHT_MAX;
+use super::index::Index;
+use super::index::documents::Id;
+use super::index::select::{Estimate, POSTINGS_PER_TEST, Selector, locator};
+use super::query::matcher::Matcher;
+use super::query::{Node, Word};
+
+/// How slowly further occurrences of a word lose their effect.
+const K1: f64 = 1.2;
+/// How much the length of a document counts. Redis Stack's scores fit this value.
+const B: f64 = 0.5;
+
+/// Scores the matches of one query. Call [`Scorer::count`] for each document that the index does
+/// not reflect, then [`Scorer::score_indexed`] once, and then [`Scorer::score`].
+pub(crate) struct Scorer<'q> {
+    index: &'q Index,
+    parts: Vec<Part<'q>>,
+    terms: Vec<Term<'q>>,
+    documents: usize,
+    /// The words in each indexed TEXT field.
+    totals: Vec<usize>,
+    mean_length: f64,
+}
+
+enum Part<'q> {
+    /// A position in `terms`.
+    Term(usize),
+    /// Counts only for the documents that match a condition.
+    If(&'q Node, Vec<Part<'q>>),
+}
+
+struct Term<'q> {
+    word: &'q Word,
+    weight: f64,
+    /// The documents with the word.
+    documents: usize,
+}
+
+/// The sum so far for one document, and the part of the denominator that its length decides.
+#[derive(Clone, Copy)]
+struct Sum {
+    score: f64,
+    norm: f64,
+}
+
+impl<'q> Scorer<'q> {
+    pub(crate) fn new(index: &'q Index, filter: &'q Node) -> Self {
+        let (mut parts, mut terms) = (Vec::new(), Vec::new());
+        collect(filter, 1.0, true, &mut parts, &mut terms);
+        let totals = index.lengths().map(|(_, lengths)| lengths.total()).collect();
+        Self { index, parts, terms, documents: index.documents.len(), totals, mean_length: 0.0 }
+    }
+
+    /// Returns whether the query has no word that counts, so that all scores are zero.
+    pub(crate) fn is_constant(&self) -> bool {
+        self.terms.is_empty()
+    }
+
+    /// Estimates [`Scorer::score_indexed`] on a number of matches.
+    pub(crate) fn estimate(&self, matches: usize) -> Estimate {
+        let steps = if self.is_constant() { 0 } else { matches * (2 + self.totals.len()) };
+        self.estimate_parts(&self.parts, Estimate { matches, steps, tests: 0 })
+    }
+
+    fn estimate_parts(&self, parts: &[Part<'_>], before: Estimate) -> Estimate {
+        parts.iter().fold(before, |sum, part| match part {
+            Part::Term(number) => {
+                let word = self.terms[*number].word;
+                let read = match self.index.single_list(word) {
+                    Some(postings) => postings.min(sum.matches * POSTINGS_PER_TEST),
+                    None => 2 * self.index.word_size(word).1,
+                };
+                Estimate { steps: sum.steps + POSTINGS_PER_TEST + read, ..sum }
+            }
+            Part::If(node, parts) => {
+                let inner = sum.then(self.index.estimate(node, sum.matches));
+                Estimate { matches: sum.matches, ..self.estimate_parts(parts, inner) }
+            }
+        })
+    }
+
+    /// Adds a document that the index does not reflect to the statistics.
+    pub(crate) fn count(&mut self, document: &mut Matcher<'_>) {
+        self.documents += 1;
+        for (total, (field, _)) in self.totals.iter_mut().zip(self.index.lengths()) {
+            *total += document.length(field);
+        }
+        for term in &mut self.terms {
+            term.documents += usize::from(document.frequency(term.word).is_some());
+        }
+    }
+
+    /// Completes the statistics, and scores some matches in the index. The `stale` documents have
+    /// expired in whole or in part. Both lists are sorted.
+    pub(crate) fn score_indexed(
+        &mut self,
+        selector: &Selector<'_, '_>,
+        matches: &[Id],
+        stale: &[Id],
+    ) -> impl Iterator<Item = f64> + use<> {
+        let fields = &self.index.definition.fields;
+        self.documents -= stale.len();
+        let (mut sums, mut total) = (vec![Sum { score: 0.0, norm: 0.0 }; matches.len()], 0.0);
+        for (words, (field, lengths)) in self.totals.iter().zip(self.index.lengths()) {
+            let weight = fields[field].weight();
+            total += weight * (words - lengths.of(stale).sum::<usize>()) as f64;
+            for (sum, length) in sums.iter_mut().zip(lengths.of(matches)) {
+                sum.norm += weight * length as f64;
+            }
+        }
+        self.mean_length = total / self.documents as f64;
+        sums.iter_mut().for_each(|sum| sum.norm = self.norm(sum.norm));
+        let parts = std::mem::take(&mut self.parts);
+        self.add_indexed(&parts, selector, [matches, stale], &mut sums);
+        self.parts = parts;
+        let factor = self.index.definition.score;
+        sums.into_iter().map(move |sum| factor * sum.score + 0.0)
+    }
+
+    fn add_indexed(
+        &mut self,
+        parts: &[Part<'_>],
+        selector: &Selector<'_, '_>,
+        [ids, stale]: [&[Id]; 2],
+        sums: &mut [Sum],
+    ) {
+        for part in parts {
+            let mut locate = locator(ids);
+            match part {
+                _ if selector.steps.is_exhausted() => return,
+                Part::Term(number) => {
+                    let found = self.read(*number, selector, [ids, stale]);
+                    let factor = self.factor(*number);
+                    for (id, frequency) in found {
+                        if let Some(at) = locate(id) {
+                            sums[at].add(factor, frequency);
+                        }
+                    }
+                }
+                Part::If(node, parts) => {
+                    let ids = selector.select(node, Some(ids));
+                    let places = Vec::from_iter(ids.iter().filter_map(|id| locate(*id)));
+                    let mut inner = Vec::from_iter(places.iter().map(|at| sums[*at]));
+                    self.add_indexed(parts, selector, [&ids, stale], &mut inner);
+                    places.into_iter().zip(inner).for_each(|(at, sum)| sums[at] = sum);
+                }
+            }
+        }
+    }
+
+    /// Counts a term's documents in the index. Returns its frequencies, at least in `ids`.
+    fn read(
+        &mut self,
+        number: usize,
+        selector: &Selector<'_, '_>,
+        [ids, stale]: [&[Id]; 2],
+    ) -> Vec<(Id, f64)> {
+        let term = &mut self.terms[number];
+        let read = |among| self.index.frequencies(term.word, among, selector.steps);
+        let mut locate = locator(stale);
+        let mut count_stale =
+            |found: &[(Id, f64)]| found.iter().filter(|(id, _)| locate(*id).is_some()).count();
+        let (found, documents) = match self.index.single_list(term.word) {
+            Some(documents) => (read(Some(ids)), documents - count_stale(&read(Some(stale)))),
+            None => {
+                let found = read(None);
+                let stale = if stale.is_empty() { 0 } else { count_stale(&found) };
+                let documents = found.len() - stale;
+                (found, documents)
+            }
+        };
+        term.documents += documents;
+        found
+    }
+
+    /// Scores a match that the index does not reflect.
+    pub(crate) fn score(&self, document: &mut Matcher<'_>) -> f64 {
+        let Definition { fields, score, .. } = &*self.index.definition;
+        let length = self.index.lengths().fold(0.0, |length, (field, _)| {
+            length + fields[field].weight() * document.length(field) as f64
+        });
+        let mut sum = Sum { score: 0.0, norm: self.norm(length) };
+        self.add(&self.parts, document, &mut sum);
+        score * sum.score + 0.0
+    }
+
+    fn add(&self, parts: &[Part<'_>], document: &mut Matcher<'_>, sum: &mut Sum) {
+        for part in parts {
+            match part {
+                Part::Term(number) => {
+                    if let Some(frequency) = document.frequency(self.terms[*number].word) {
+                        sum.add(self.factor(*number), frequency);
+                    }
+                }
+                Part::If(node, parts) if document.matches(node) => self.add(parts, document, sum),
+                Part::If(..) => {}
+            }
+        }
+    }
+
+    /// If no document has a word that counts, each has the mean length.
+    fn norm(&self, length: f64) -> f64 {
+        K1 * (1.0 - B + B * if self.mean_length > 0.0 { length / self.mean_length } else { 1.0 })
+    }
+
+    /// Returns a term's weight times its inverse document frequency.
+    fn factor(&self, number: usize) -> f64 {
+        let (all, term) = (self.documents as f64, &self.terms[number]);
+        let with_word = term.documents as f64;
+        term.weight * libm::log(1.0 + (all - with_word + 0.5) / (with_word + 0.5))
+    }
+}
+
+impl Sum {
+    fn add(&mut self, factor: f64, frequency: f64) {
+        self.score += factor * frequency * (K1 + 1.0) / (frequency + self.norm);
+    }
+}
+
+/// Appends the parts of a node. `is_match` tells that it matches every document that gets them.
+fn collect<'q>(
+    node: &'q Node,
+    weight: f64,
+    is_match: bool,
+    parts: &mut Vec<Part<'q>>,
+    terms: &mut Vec<Term<'q>>,
+) {
+    match node {
+        Node::Word(word) => {
+            parts.push(Part::Term(terms.len()));
+            terms.push(Term { word, weight, documents: 0 });
+        }
+        Node::Weighted(factor, node) => {
+            collect(node, (weight * factor).min(WEIGHT_MAX), is_match, parts, terms);
+        }
+        Node::Optional(node) => collect(node, weight, false, parts, terms),
+        Node::Or(nodes) => nodes.iter().for_each(|it| collect(it, weight, false, parts, terms)),
+        Node::And(nodes) => {
+            let mut inner = Vec::new();
+            nodes.iter().for_each(|it| collect(it, weight, true, &mut inner, terms));
+            if is_match || inner.is_empty() {
+                parts.extend(inner);
+            } else {
+                parts.push(Part::If(node, inner));
+            }
+        }
+        _ => {}
+    }
+}
