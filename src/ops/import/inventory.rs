@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftkv_storage::keyspace::DbIndex;
 use raftkv_storage::keyspace::rdb_file::Record;
+use serde_json::Value;
 
 use super::cluster::{Cluster, Limits};
 use crate::aof::IndexChange;
@@ -54,6 +55,22 @@ impl<'a> Definition<'a> {
 /// Names an index for people.
 pub(super) fn describe_index(db: u64, name: &[u8]) -> String {
     format!("search index {:?} in database {db}", String::from_utf8_lossy(name))
+}
+
+/// Runs FT.CREATE. An exported index without a LANGUAGE has no stemming, and must not gain it.
+fn create_index(
+    cluster: &mut Cluster,
+    db: u64,
+    args: &[&[u8]],
+) -> anyhow::Result<Result<Value, String>> {
+    if args.get(1).is_some_and(|word| *word != b"LANGUAGE") {
+        let plain = [&[args[0], b"LANGUAGE", b"none"], &args[1..]].concat();
+        // A cluster below feature level 7 refuses the option, and does not need it.
+        if let reply @ Ok(_) = cluster.command(db, "FT.CREATE", &plain)? {
+            return Ok(reply);
+        }
+    }
+    cluster.command(db, "FT.CREATE", args)
 }
 
 fn unnamed_indexes(limits: Limits) -> String {
@@ -154,7 +171,11 @@ impl Inventory {
             });
             let creation = (index.clone(), "FT.CREATE", args.clone());
             for (name, command, args) in std::iter::once(creation).chain(aliases) {
-                print_note(match cluster.command(db, command, &args)? {
+                let reply = match command {
+                    "FT.CREATE" => create_index(cluster, db, &args)?,
+                    _ => cluster.command(db, command, &args)?,
+                };
+                print_note(match reply {
                     Ok(_) => format!("created: {name}"),
                     Err(error) if error.contains("already exists") => format!("kept: {name}"),
                     Err(error) => format!("warning: cannot create the {name}: {error}"),

@@ -49,6 +49,21 @@ fn indexes_return_from_a_backup_and_an_export_and_are_verified() {
 }
 
 #[test]
+fn imported_indexes_keep_their_stemming_or_lack_of_it() {
+    let (cluster, _) = start_cluster(1, &[]);
+    let (node, file) = (&cluster.nodes[0], cluster.dir().join("export"));
+    let plain = "FT.CREATE plain LANGUAGE none SCHEMA s TEXT";
+    run(node, &[plain, "FT.CREATE english SCHEMA s TEXT", "HSET a s running"]);
+    node.cli(&["export", file.to_str().unwrap()]).unwrap();
+    run(node, &["FLUSHALL"]);
+    import(node, &file, &[]).unwrap();
+    for (search, count) in [("FT.SEARCH plain run", 0), ("FT.SEARCH english run", 1)] {
+        assert_eq!(items(run(node, &[search]))[0], Value::Integer(count), "{search}");
+    }
+    import(node, &file, &["--verify"]).unwrap();
+}
+
+#[test]
 fn indexes_of_a_running_source_are_named_until_the_cluster_has_them() {
     let ((old, _), (new, _)) = (start_cluster(1, &[]), start_cluster(1, &[]));
     let (source, node) = (&old.nodes[0], &new.nodes[0]);

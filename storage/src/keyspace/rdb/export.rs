@@ -208,7 +208,11 @@ impl<'a> File<'a> {
         for (db, listing) in cluster.indexes.iter().filter(|_| is_wanted) {
             let aliases = u8::try_from(listing.aliases.len()).map_err(io::Error::other)?;
             let mut value = vec![db.get(), aliases];
-            let mut words = listing.aliases.iter().chain(&listing.definition.words);
+            let mut words = listing
+                .aliases
+                .iter()
+                .map(Vec::as_slice)
+                .chain(listing.definition.exported_words());
             words.try_for_each(|word| write_bytes(word, &mut value))?;
             self.buffer.push(AUX);
             self.string(b"raftkv-search-index")?;

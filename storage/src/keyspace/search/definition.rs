@@ -21,7 +21,7 @@ pub(crate) struct Definition {
     pub(crate) words: Vec<Vec<u8>>,
     /// The bytes that count toward the memory limit.
     pub(crate) footprint: usize,
-    /// The latest one after parsing. The feature level at the index's creation decides.
+    /// The arguments alone do not decide it: below feature level 7 the default differs.
     pub(crate) analyser: Analyser,
     /// The first part that needs feature level 7.
     pub(crate) level_7_part: Option<&'static str>,
@@ -98,7 +98,10 @@ impl Definition {
                 }
             }
             "LANGUAGE" => {
-                words.language()?;
+                self.analyser = match words.accept("NONE") {
+                    true => Analyser::Plain,
+                    false => words.language().map(|()| Analyser::English)?,
+                };
                 self.level_7_part = Some("the FT.CREATE option LANGUAGE");
             }
             "STOPWORDS" => {
@@ -121,6 +124,16 @@ impl Definition {
         // The arguments must start a field, not continue the last one.
         Field::parse(&mut Words(args), self.key_type)?;
         Ok(Self { analyser: self.analyser, ..Self::parse(&words)? })
+    }
+
+    /// Returns the arguments for an export. LANGUAGE follows the name only if the index has stemming,
+    /// so that the others look like those of earlier releases.
+    pub(crate) fn exported_words(&self) -> impl Iterator<Item = &[u8]> {
+        let has_language = self.words[1].eq_ignore_ascii_case(b"LANGUAGE");
+        let language =
+            (self.analyser == Analyser::English).then_some([&b"LANGUAGE"[..], b"english"]);
+        let rest = self.words[if has_language { 3 } else { 1 }..].iter().map(Vec::as_slice);
+        std::iter::once(self.name()).chain(language.into_iter().flatten()).chain(rest)
     }
 
     pub(crate) fn name(&self) -> &[u8] {

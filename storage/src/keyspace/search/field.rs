@@ -37,11 +37,6 @@ impl Location {
         Ok(Self { identifier: identifier.to_vec(), path })
     }
 
-    /// Returns whether it leads to at most one node.
-    pub(crate) fn is_definite(&self) -> bool {
-        self.path.as_ref().is_none_or(Path::is_definite)
-    }
-
     /// Returns whether finding the values may visit the whole document: by a descent or a filter.
     pub(super) fn is_costly(&self) -> bool {
         self.identifier.contains(&b'?') || self.identifier.windows(2).any(|pair| pair == b"..")

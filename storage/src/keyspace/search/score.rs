@@ -62,6 +62,27 @@ impl<'q> Scorer<'q> {
         self.terms.is_empty()
     }
 
+    /// Returns the conditions that it evaluates again, once for each alternative around them.
+    pub(crate) fn repeated_conditions(&self) -> usize {
+        fn count(parts: &[Part<'_>]) -> usize {
+            let of_part = |part: &Part<'_>| match part {
+                Part::Term(_) => 0,
+                Part::If(node, parts) => node.count() + count(parts),
+            };
+            parts.iter().map(of_part).sum()
+        }
+        count(&self.parts)
+    }
+
+    /// Returns its working memory for each match.
+    pub(crate) fn bytes_per_match(&self) -> usize {
+        fn depth(parts: &[Part<'_>]) -> usize {
+            let of_part = |part: &Part<'_>| if let Part::If(_, it) = part { depth(it) } else { 0 };
+            1 + parts.iter().map(of_part).max().unwrap_or(0)
+        }
+        32 * (1 + depth(&self.parts))
+    }
+
     /// Estimates [`Scorer::score_indexed`] on a number of matches.
     pub(crate) fn estimate(&self, matches: usize) -> Estimate {
         let steps = if self.is_constant() { 0 } else { matches * (2 + self.totals.len()) };

@@ -3,11 +3,10 @@
 use std::borrow::Cow;
 
 use super::definition::Definition;
-use super::field::{Field, FieldType, KeyType, Location, Values};
+use super::field::{Field, FieldType, KeyType, Values};
 use super::geo;
 use super::vector::{Probe, Space};
 use crate::keyspace::primitives::float::double;
-use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::values::collection::Collection;
 use crate::keyspace::values::hash::LiveHash;
 use crate::keyspace::values::json::limits::Budget;
@@ -44,7 +43,9 @@ impl<'a> Source<'a> {
                 Some(found) => hash_values(found.value(), &field.field_type),
                 None => Some(Values::Missing),
             },
-            Self::Json(root) => json_values(select(root, &field.location).ok()?, &field.field_type),
+            Self::Json(root) => {
+                json_values(field.location.path.as_ref()?.select(root).ok()?, &field.field_type)
+            }
         }
     }
 
@@ -109,11 +110,6 @@ impl<'a> Source<'a> {
         };
         2 * PER_TERM + definition.fields.iter().map(|it| of_field(it) + walk(it)).sum::<usize>()
     }
-}
-
-/// Returns the nodes at a location. It fails if the path exceeds the step limit.
-pub(crate) fn select<'a>(root: &'a Json, location: &Location) -> Result<Vec<&'a Json>, Reply> {
-    Ok(location.path.as_ref().map_or(Ok(Vec::new()), |path| path.select(root))?)
 }
 
 fn hash_values<'a>(bytes: &'a [u8], field_type: &FieldType) -> Option<Values<'a>> {

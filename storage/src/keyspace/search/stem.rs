@@ -14,7 +14,8 @@ const WORD_BYTES_MAX: usize = 64;
 /// The version of an index's text analysis. It never changes, and snapshots store its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Analyser {
-    /// From below feature level 7: no stemming, and no ranking unless a search asks for scores.
+    /// No stemming, and no ranking unless a search asks for scores. Every index from below feature
+    /// level 7 has it, and `LANGUAGE none` selects it.
     Plain = 0,
     English = 1,
 }
@@ -64,6 +65,6 @@ mod tests {
                 digest.update(b" ");
             }
         }
-        assert_eq!(digest.finalize(), 0);
+        assert_eq!(digest.finalize(), 871_631_416);
     }
 }

@@ -83,8 +83,9 @@ pub(crate) fn unsupported(feature: &str) -> Reply {
 
 /// Refuses a quantity above its limit.
 pub(crate) fn check_limit(what: &str, value: usize, limit: usize) -> Result<(), Reply> {
-    if value > limit {
-        return Err(Reply::error(format!("ERR {what} exceeds the limit of {limit}")));
-    }
-    Ok(())
+    if value > limit { Err(limit_error(what, limit)) } else { Ok(()) }
+}
+
+pub(crate) fn limit_error(what: &str, limit: usize) -> Reply {
+    Reply::error(format!("ERR {what} exceeds the limit of {limit}"))
 }

@@ -9,7 +9,9 @@ use crate::keyspace::db::indexes::unbuilt;
 use crate::keyspace::db::item::Item;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::tables::Table;
+use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::catalog::COMPLETE;
+use crate::keyspace::search::field::Location;
 use crate::keyspace::search::index::Index;
 use crate::keyspace::search::index::documents::Id;
 use crate::keyspace::search::index::select::{Selector, locator};
@@ -20,6 +22,8 @@ use crate::keyspace::search::score::Scorer;
 use crate::keyspace::search::source::Source;
 use crate::keyspace::search::terms;
 use crate::keyspace::values::deadlines::Deadlines;
+use crate::keyspace::values::json::limits::Budget;
+use crate::keyspace::values::json::value::Json;
 
 /// An index at the state of a reader.
 pub(super) struct Finder<'a> {
@@ -42,6 +46,15 @@ impl<'a> Finder<'a> {
     pub(super) fn load(&self, key: &[u8]) -> Option<Source<'a>> {
         let value = self.reader.get(key)?.value();
         Source::of(&self.index.definition, key, value, self.reader.expiry_time)
+    }
+
+    /// Returns the nodes at a location of a document. It fails beyond a step limit.
+    pub(super) fn nodes<'j>(&self, root: &'j Json, at: &Location) -> Result<Vec<&'j Json>, Reply> {
+        let Some(path) = &at.path else { return Ok(Vec::new()) };
+        let mut budget = Budget::default();
+        let allowed = budget.steps_left();
+        let nodes = path.select_within(root, &mut budget)?;
+        self.steps.spend(allowed - budget.steps_left()).map(|()| nodes)
     }
 
     /// Returns whether the index reflects every document as it is now.

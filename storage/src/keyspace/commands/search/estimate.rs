@@ -4,10 +4,12 @@ use super::documents::Finder;
 use super::request::{Content, Request};
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::catalog::COMPLETE;
+use crate::keyspace::search::index::documents::Id;
 use crate::keyspace::search::index::select::Estimate;
 use crate::keyspace::search::query::Query;
 use crate::keyspace::search::query::steps::STEPS_MAX;
 use crate::keyspace::search::score::Scorer;
+use crate::keyspace::search::words::limit_error;
 
 /// Looking up a small document and testing it costs about as much as this many elements.
 pub(super) const ELEMENTS_PER_TEST: usize = 8;
@@ -19,10 +21,10 @@ pub(super) const BYTES_PER_ELEMENT: usize = 64;
 const ESTIMATED_CONDITIONS_MAX: usize = 128;
 /// So would parsing a longer text.
 pub(super) const PARSED_BYTES_MAX: usize = 16 << 10;
+/// Scoring evaluates an alternative's conditions again.
+const REPEATED_CONDITIONS_MAX: usize = 262_144;
 /// The working memory of one result, before it becomes a reply.
 pub(super) const HIT_BYTES: usize = 64;
-/// The working memory of one match, and of one while it is scored.
-const MATCH_BYTES: [usize; 2] = [16, 64];
 
 /// The elements that a search visits, and its working memory in bytes. Both are local estimates.
 pub(super) struct Needs {
@@ -39,16 +41,24 @@ impl Finder<'_> {
         }
     }
 
-    /// Estimates finding the matches of the filter, and scoring them.
-    fn estimate_filter(&self, query: &Query, needs_scores: bool) -> Estimate {
-        let mut sum = self.index.estimate(&query.filter, self.index.documents.len());
+    /// Estimates finding the matches of the filter, and scoring them. Also returns the working
+    /// memory of a match. Returns `None` if scoring evaluates too many conditions again.
+    fn estimate_filter(
+        &self,
+        query: &Query,
+        needs_scores: bool,
+        repeated_max: usize,
+    ) -> Option<(Estimate, usize)> {
+        let sum = self.index.estimate(&query.filter, self.index.documents.len());
+        let sum = Estimate { tests: sum.tests + self.scanned(), ..sum };
         let scorer = needs_scores.then(|| Scorer::new(self.index, &query.filter));
-        if let Some(scorer) = scorer.filter(|scorer| !scorer.is_constant()) {
-            sum = sum.then(scorer.estimate(sum.matches));
+        let Some(scorer) = scorer.filter(|it| !it.is_constant()) else { return Some((sum, 0)) };
+        (scorer.repeated_conditions() <= repeated_max).then(|| {
+            let sum = sum.then(scorer.estimate(sum.matches));
             // The statistics look up the expired keys, and read the scanned ones again.
-            sum.tests += self.scanned() + self.table.deadlines.count_due(self.reader.expiry_time);
-        }
-        Estimate { tests: sum.tests + self.scanned(), ..sum }
+            let further = self.scanned() + self.table.deadlines.count_due(self.reader.expiry_time);
+            (Estimate { tests: sum.tests + further, ..sum }, scorer.bytes_per_match())
+        })
     }
 
     /// Starts a search that holds up to `count` results, unless it must exceed a limit.
@@ -58,10 +68,14 @@ impl Finder<'_> {
         needs_scores: bool,
         count: usize,
     ) -> Result<(), Reply> {
-        let filter = self.estimate_filter(query, needs_scores);
+        let what = "the number of conditions, counted for each alternative around them,";
+        let (filter, match_bytes) = self
+            .estimate_filter(query, needs_scores, REPEATED_CONDITIONS_MAX)
+            .ok_or_else(|| limit_error(what, REPEATED_CONDITIONS_MAX))?;
         self.steps.begin(&query.filter, filter.steps + filter.tests * query.conditions * 4)?;
         let held = query.nearest.unwrap_or(count).min(filter.matches + self.scanned());
-        self.reader.check_memory(held * HIT_BYTES)
+        let scored = filter.matches.min(query.nearest.unwrap_or(usize::MAX));
+        self.reader.check_memory(held * HIT_BYTES + scored * match_bytes)
     }
 
     /// Returns the most bytes that some documents take in a reply.
@@ -81,9 +95,10 @@ impl Finder<'_> {
     /// Estimates the evaluation of a query. Also returns the most results that it has.
     pub(super) fn estimate_query(&self, query: &Query, needs_scores: bool) -> (Needs, usize) {
         let worst = Estimate { matches: self.index.documents.len(), steps: STEPS_MAX, tests: 0 };
-        let is_short = query.conditions <= ESTIMATED_CONDITIONS_MAX;
-        let Estimate { matches, mut steps, tests } =
-            if is_short { self.estimate_filter(query, needs_scores) } else { worst };
+        let known = (query.conditions <= ESTIMATED_CONDITIONS_MAX)
+            .then(|| self.estimate_filter(query, needs_scores, ESTIMATED_CONDITIONS_MAX));
+        let (Estimate { matches, mut steps, tests }, match_bytes) =
+            known.flatten().unwrap_or((worst, 2 * HIT_BYTES));
         let mut results = matches + self.scanned();
         if let Some(count) = query.nearest {
             let ball = &query.distances[0].1;
@@ -92,7 +107,7 @@ impl Finder<'_> {
         }
         let lookups = if self.has_expired { ELEMENTS_PER_TEST } else { 1 };
         let work = steps / STEPS_PER_ELEMENT + matches * lookups + self.reading(tests);
-        let memory = matches.max(results) * MATCH_BYTES[usize::from(needs_scores)];
+        let memory = matches.max(results) * (4 * size_of::<Id>() + match_bytes);
         (Needs { work, memory }, results)
     }
 

@@ -1,4 +1,4 @@
-//! The replies of FT.SEARCH and FT.AGGREGATE: the values of each result, in the shapes of RESP2 and RESP3.
+//! The replies of FT.SEARCH and FT.AGGREGATE, in the shapes of RESP2 and RESP3.
 
 use bytes::Bytes;
 
@@ -11,7 +11,7 @@ use crate::keyspace::primitives::reply::{Reply, significant_text};
 use crate::keyspace::search::expression::value::DIGITS;
 use crate::keyspace::search::field::{Location, Options};
 use crate::keyspace::search::query::Query;
-use crate::keyspace::search::source::{self, Source};
+use crate::keyspace::search::source::Source;
 use crate::keyspace::values::json::text::to_text;
 use crate::keyspace::values::json::value::Json;
 use crate::keyspace::values::sequence::Sharer;
@@ -168,7 +168,7 @@ impl<'r, 'a> Results<'r, 'a> {
 
     fn add_stored(&mut self, name: &[u8], source: Source<'_>, at: &Location) -> Result<(), Reply> {
         match source {
-            Source::Json(root) => self.add_json(name, &source::select(root, at)?),
+            Source::Json(root) => self.add_json(name, &self.finder.nodes(root, at)?),
             Source::Hash(hash) => match hash.get(&at.identifier) {
                 Some(field) => self.add(name, field.share_value(&mut Sharer::default())),
                 None => Ok(()),

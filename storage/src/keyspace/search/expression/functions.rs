@@ -10,11 +10,16 @@ use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::words::unsupported;
 use crate::keyspace::search::{geo, terms};
 
+/// In seconds.
+const DAY: f64 = 86_400.0;
+
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Function {
     Exists,
     Case,
     Numeric(fn(f64) -> f64),
+    /// A function of a Unix time in seconds.
+    Calendar(fn(Date) -> i64),
     /// A function of one text.
     Textual(fn(&[u8]) -> Value<'static>),
     StartsWith,
@@ -28,12 +33,13 @@ pub(super) enum Function {
 impl Function {
     /// Returns the function with a name in lower case, and its numbers of arguments.
     pub(super) fn find(name: &str) -> Result<(Self, RangeInclusive<usize>), Reply> {
-        let numeric = |function| (Self::Numeric(function), 1..=1);
-        let textual = |function| (Self::Textual(function), 1..=1);
+        let numeric = |function: fn(f64) -> f64| (Self::Numeric(function), 1..=1);
+        let calendar = |function: fn(Date) -> i64| (Self::Calendar(function), 1..=1);
+        let textual = |function: fn(&[u8]) -> Value<'static>| (Self::Textual(function), 1..=1);
         Ok(match name {
             "exists" => (Self::Exists, 1..=1),
             "case" => (Self::Case, 3..=3),
-            "abs" => numeric(f64::abs as fn(f64) -> f64),
+            "abs" => numeric(f64::abs),
             "ceil" => numeric(f64::ceil),
             "floor" => numeric(f64::floor),
             "sqrt" => numeric(f64::sqrt),
@@ -42,8 +48,14 @@ impl Function {
             "log2" => numeric(libm::log2),
             "minute" => numeric(|seconds| (seconds / 60.0).floor() * 60.0),
             "hour" => numeric(|seconds| (seconds / 3600.0).floor() * 3600.0),
-            "day" => numeric(|seconds| (seconds / 86_400.0).floor() * 86_400.0),
-            "lower" => textual(lower as fn(&[u8]) -> Value<'static>),
+            "day" => numeric(|seconds| (seconds / DAY).floor() * DAY),
+            "month" => calendar(|date| (date.days - date.day_of_month) * DAY as i64),
+            "year" => calendar(|date| date.year),
+            "monthofyear" => calendar(|date| date.month),
+            "dayofyear" => calendar(|date| date.day_of_year),
+            "dayofmonth" => calendar(|date| date.day_of_month + 1),
+            "dayofweek" => calendar(|date| (date.days + 4).rem_euclid(7)),
+            "lower" => textual(|text| terms::fold(text).into_owned().into()),
             "upper" => textual(|text| terms::upper_case(text).into()),
             "strlen" => textual(|text| (text.len() as f64).into()),
             "startswith" => (Self::StartsWith, 2..=2),
@@ -78,6 +90,7 @@ impl Function {
             Self::Exists => (args[0] != Value::Null).into(),
             Self::Case => args[if args[0].is_true() { 1 } else { 2 }].clone(),
             Self::Numeric(function) => function(args[0].number()?).into(),
+            Self::Calendar(function) => (function(Date::of(args[0].number()?)?) as f64).into(),
             Self::Textual(function) => function(&text(0)?),
             Self::StartsWith => text(0)?.starts_with(&text(1)?).into(),
             Self::Contains => (memmem::find_iter(&text(0)?, &text(1)?).count() as f64).into(),
@@ -93,8 +106,36 @@ impl Function {
     }
 }
 
-fn lower(text: &[u8]) -> Value<'static> {
-    terms::fold(text).into_owned().into()
+/// A day of the Gregorian calendar in UTC. All parts but the year count from zero.
+pub(super) struct Date {
+    /// Since 1970.
+    days: i64,
+    year: i64,
+    month: i64,
+    day_of_year: i64,
+    day_of_month: i64,
+}
+
+impl Date {
+    fn of(seconds: f64) -> Option<Self> {
+        let days =
+            Some(seconds).filter(|it| it.abs() < 1e15).map(|it| (it / DAY).floor() as i64)?;
+        let leap_years =
+            |last: i64| last.div_euclid(4) - last.div_euclid(100) + last.div_euclid(400);
+        let start = |year: i64| 365 * (year - 1970) + leap_years(year - 1) - leap_years(1969);
+        // 400 years have 146,097 days.
+        let guess = 1970 + (days * 400).div_euclid(146_097);
+        let year = (guess - 1..=guess + 1).rfind(|year| start(*year) <= days)?;
+        let (day_of_year, february) = (days - start(year), start(year + 1) - start(year) - 337);
+        let (mut month, mut day_of_month) = (0, day_of_year);
+        for length in [31, february, 31, 30, 31, 30, 31, 31, 30, 31, 30] {
+            if day_of_month < length {
+                break;
+            }
+            (month, day_of_month) = (month + 1, day_of_month - length);
+        }
+        Some(Self { days, year, month, day_of_year, day_of_month })
+    }
 }
 
 /// A negative offset counts from the end. A count of -1 takes the rest, and -2 one byte less.

@@ -64,6 +64,17 @@ pub(crate) enum Node {
 }
 
 impl Node {
+    /// Returns the number of conditions, including itself.
+    pub(super) fn count(&self) -> usize {
+        1 + match self {
+            Self::And(parts) | Self::Or(parts) | Self::Phrase { words: parts, .. } => {
+                parts.iter().map(Self::count).sum()
+            }
+            Self::Not(part) | Self::Optional(part) | Self::Weighted(_, part) => part.count(),
+            _ => 0,
+        }
+    }
+
     /// Returns the number of conditions that a look-up of one term cannot decide.
     fn scans(&self) -> usize {
         match self {

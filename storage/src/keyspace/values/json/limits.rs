@@ -48,7 +48,7 @@ impl Budget {
         Self { steps, ..Self::default() }
     }
 
-    pub(super) fn steps_left(&self) -> usize {
+    pub(crate) fn steps_left(&self) -> usize {
         self.steps
     }
 

@@ -178,7 +178,7 @@ fn add_row<'a>(
                 results.add_reply(name, value.reply(*is_rounded), 2 * value.bytes())?;
             }
             Origin::Document(returned, _) => {
-                cx.spend_on(row, returned)?;
+                cx.spend_on(returned)?;
                 results.add_returned(name, returned, row.key, cx.source(row))?;
             }
         }

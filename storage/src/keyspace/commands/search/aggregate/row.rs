@@ -113,27 +113,26 @@ impl<'a> Context<'a> {
         returned: &Returned,
         field: Option<usize>,
     ) -> Result<Value<'a>, Reply> {
-        self.spend_on(row, returned)?;
+        self.spend_on(returned)?;
         let source = self.source(row);
         Ok(match returned {
             Returned::Key => Value::Text(key_value(row.key, source).into()),
             Returned::Distance(at) => {
                 self.finder.distance(source, &self.query.distances[*at].1).map(f64::from).into()
             }
-            Returned::Stored(location) => {
-                stored(source, location, field.map(|at| &self.finder.index.definition.fields[at]))?
-            }
+            Returned::Stored(location) => stored(
+                self.finder,
+                source,
+                location,
+                field.map(|at| &self.finder.index.definition.fields[at]),
+            )?,
         })
     }
 
-    /// Counts the steps of finding a value in a row's document.
-    pub(super) fn spend_on(&self, row: &Row<'a>, returned: &Returned) -> Result<(), Reply> {
-        let further = match (returned, self.source(row)) {
-            (Returned::Stored(location), Source::Json(root)) if !location.is_definite() => {
-                root.weight()
-            }
-            (Returned::Distance(_), Source::Json(root)) => root.weight(),
-            (Returned::Distance(at), _) => self.query.distances[*at].1.probe.dimensions() / 4,
+    /// Counts the steps of finding a value in a document, apart from those of a JSON path.
+    pub(super) fn spend_on(&self, returned: &Returned) -> Result<(), Reply> {
+        let further = match returned {
+            Returned::Distance(at) => self.query.distances[*at].1.probe.dimensions() / 2,
             _ => 0,
         };
         self.finder.steps.spend(LOOKUP_STEPS + further)
@@ -177,6 +176,7 @@ impl<'a> Scope<'a, Property> for (&Context<'a>, &Row<'a>) {
 
 /// Returns the first value at a location. In a field of the schema, an array has several.
 fn stored<'a>(
+    finder: &Finder<'_>,
     source: Source<'a>,
     location: &Location,
     field: Option<&Field>,
@@ -191,7 +191,7 @@ fn stored<'a>(
             });
         }
     };
-    let nodes = source::select(root, location)?;
+    let nodes = finder.nodes(root, location)?;
     let first = match field.map(|field| &field.field_type) {
         None | Some(FieldType::Vector(..)) => nodes.first().copied(),
         Some(_) => source::elements(&nodes).next(),
