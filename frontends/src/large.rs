@@ -8,6 +8,9 @@ use std::vec;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Pieces;
 use tokio::runtime::Handle;
+use tokio::task::JoinError;
+
+use crate::task;
 
 /// A declared length is reserved once the missing bytes are at most this multiple of those
 /// received.
@@ -68,6 +71,14 @@ pub(crate) fn free(large: impl Send + 'static) {
     if let Ok(runtime) = Handle::try_current() {
         runtime.spawn_blocking(move || drop(large));
     }
+}
+
+/// Runs work in place, or on a worker thread if it is large.
+pub(crate) async fn offload_if<T: Send + 'static>(
+    is_large: bool,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
+    if is_large { task::spawn_blocking(work).await } else { Ok(work()) }
 }
 
 /// Returns how many bytes to reserve for a value of declared length: all that are `missing`, or

@@ -178,6 +178,8 @@ impl<'a, 'h> Calls<'a, 'h> {
         let bytes_max = self.host.value_bytes_max();
         Err(if !spec.accepts(args.len()) {
             Reply::error("ERR Wrong number of args calling Redis command from script")
+        } else if spec.uses_cursor(args) {
+            Reply::error("ERR cursors are not allowed in scripts; use LIMIT")
         } else if has(Flags::NOSCRIPT) {
             Reply::error("ERR This Redis command is not allowed from script")
         } else if self.is_read_only && (has(Flags::WRITE) || has(Flags::PUBSUB) && spec.is_write())

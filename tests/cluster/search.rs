@@ -1,6 +1,6 @@
-//! Search on real nodes: builds that the leader drives, failover, and users behind a follower.
+//! Search on real nodes: builds that the leader drives, failover, users and cursors.
 
-use raftkv_test_support::process::client::Value;
+use raftkv_test_support::process::client::{Resp, Value};
 use raftkv_test_support::process::{Cluster, FORWARD, ONE_LEADER, wait_until};
 
 const FILL: &str = "for i = 1, 2000 do redis.call('HSET', 'doc' .. i, 't', i % 1000) end";
@@ -71,4 +71,57 @@ fn user_behind_a_follower_reaches_only_indexes_within_its_keys() {
     assert!(admin.say("ACL DRYRUN app FT.SEARCH all *").contains("access the '*' key"));
     assert_eq!(client.say("FT.DROPINDEX own DD"), "OK");
     assert_eq!(client.run("HLEN doc1"), Value::Integer(0));
+}
+
+/// Returns the number of rows of a page, and its cursor's ID.
+fn page(reply: &Value) -> (usize, i64) {
+    let Value::Array(parts) = reply else { panic!("not a page: {reply:?}") };
+    let [Value::Array(items), Value::Integer(id)] = &parts[..] else { panic!("{parts:?}") };
+    (items.len() - 1, *id)
+}
+
+#[test]
+fn cursor_belongs_to_its_user_and_its_node() {
+    const USER: &str = "ACL SETUSER app on >p resetkeys ~doc* +@search";
+    const OPEN: &str = "FT.AGGREGATE i * LOAD 1 __key WITHCURSOR COUNT 500";
+    let mut cluster = Cluster::ready(3, &[FORWARD]);
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let log_in = |mut client: Resp| {
+        assert_eq!(client.say("AUTH app p"), "OK");
+        client
+    };
+    let mut admin = cluster.nodes[follower].resp();
+    assert_eq!(admin.call(&["EVAL", FILL, "0"]), Ok(Value::Null));
+    for line in ["FT.CREATE i PREFIX 1 doc SCHEMA t TAG", USER] {
+        assert_eq!(admin.say(line), "OK");
+    }
+    for call in ["'FT.AGGREGATE','i','*','WITHCURSOR'", "'FT.CURSOR','READ','i',1"] {
+        let reply = admin.say(&format!("EVAL return(redis.call({call})) 0"));
+        assert!(reply.contains("cursors are not allowed in scripts"), "{reply}");
+    }
+    let [read, lost, orphaned] = [follower, leader, follower].map(|node| {
+        let (_, id) = page(&log_in(cluster.nodes[node].resp()).run(OPEN));
+        format!("FT.CURSOR READ i {id}")
+    });
+    let mut client = log_in(cluster.nodes[follower].resp());
+    assert_eq!(page(&client.run(&read)).0, 500);
+    assert!(admin.say(&read).contains("Cursor not found"));
+
+    // A change through another node takes effect at once.
+    for rules in ["-ft.aggregate", "-ft.cursor", "resetkeys ~doc1*"] {
+        assert_eq!(cluster.nodes[leader].resp().say(&format!("{USER} {rules}")), "OK");
+        assert!(client.say(&read).contains("NOPERM"), "{rules}");
+    }
+    assert_eq!(admin.say(&format!("{USER} ~other")), "OK");
+    assert_eq!(page(&client.run(&read)).0, 500);
+
+    cluster.nodes[leader].kill();
+    cluster.nodes[follower].wait_for_write();
+    assert_eq!(page(&client.run(&read)), (500, 0));
+    assert!(client.say(&lost).contains("Cursor not found"));
+
+    assert_eq!(admin.run("ACL DELUSER app"), Value::Integer(1));
+    assert_eq!(admin.say(USER), "OK");
+    assert!(log_in(cluster.nodes[follower].resp()).say(&orphaned).contains("Cursor not found"));
+    assert_eq!(admin.info("search_number_of_cursors"), 1);
 }

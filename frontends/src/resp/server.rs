@@ -106,6 +106,8 @@ impl Server {
             task::spawn_in(&mut tasks, async move {
                 shared.client_limits.close_idle_clients(&shared.clients).await
             });
+            let shared = Arc::clone(&self.shared);
+            task::spawn_in(&mut tasks, async move { shared.cursors.close_idle_cursors().await });
             tasks
         });
     }

@@ -6,6 +6,7 @@ pub(super) mod transaction;
 
 use std::time::Instant;
 
+use raftkv_storage::keyspace::acl::NO_AUTH;
 use raftkv_storage::keyspace::command::{self as table, Spec};
 use raftkv_storage::keyspace::rdb_file::ExportOptions;
 use raftkv_storage::keyspace::{DbIndex, Reply};
@@ -16,6 +17,7 @@ use transaction::Transaction;
 use super::codec::encode::Protocol;
 use super::errors;
 use super::shared::Shared;
+use super::shared::cursors::Owner;
 use super::shared::registry::Client;
 use crate::login::{self, Login, LoginError};
 
@@ -110,6 +112,12 @@ impl Session {
         shared.enforce_users(client);
         let mut info = client.info();
         (info.caller, info.leader_term) = (self.login.caller().cloned(), self.login.leader_term);
+    }
+
+    /// Returns the owner of the cursors that the session has on an index.
+    pub(super) fn cursor_owner(&self, index: &[u8]) -> Result<Owner, Reply> {
+        let caller = self.login.caller().cloned().ok_or(NO_AUTH)?;
+        Ok(Owner { caller, db: self.db, index: index.to_vec() })
     }
 
     /// Returns whether the connection is a RESP2 subscriber, which may send only a few commands.

@@ -271,3 +271,22 @@ async fn a_reply_beyond_the_budget_never_makes_a_write_fail() {
         ["LLEN","l"] => 200 {"result":0}"#;
     node.converse(&[], script).await;
 }
+
+#[tokio::test]
+async fn cursor_outlasts_its_request_but_takes_no_idempotency_key() {
+    let node = Node::start(Options::default()).await;
+    node.run(r#"[["FT.CREATE","i","SCHEMA","t","TAG"],["HSET","a","t",1],["HSET","b","t",1]]"#)
+        .await;
+    let open = r#"["FT.AGGREGATE","i","*","LOAD",1,"t","WITHCURSOR","COUNT",1]"#;
+    let first = node.outcomes(&[], &format!("[{open}]")).await;
+    let (page, read) = (&first[0][0], json!(["FT.CURSOR", "READ", "i", first[0][1]]));
+    assert_eq!(page["results"], json!([{"extra_attributes": {"t": "1"}, "values": []}]));
+    let script = format!(
+        r#"[["INCR","n"],{open}] => 400 FT.AGGREGATE uses a cursor, so it cannot have
+           [["INCR","n"],{read}] => 400 FT.CURSOR READ uses a cursor, so it cannot have"#
+    );
+    node.converse(KEY, &script).await;
+    assert_eq!(node.outcomes(&[], &format!("[{read}]")).await, json!([[page, 0]]));
+    node.http.kv.fail_after(0, Error::Unavailable(Unavailable::Busy));
+    assert_eq!(node.run(open).await.0, 503);
+}

@@ -6,6 +6,7 @@ mod bulk;
 mod cluster;
 mod command;
 mod conversation;
+mod cursors;
 mod databases;
 mod diagnosis;
 mod differences;

@@ -120,7 +120,8 @@ fn numbers_in_the_log_never_change() {
             "459=json.arrtrim 460=json.objkeys 461=json.objlen 462=json.resp 463=json.debug",
             "478=http.json-put 479=http.json-get",
             "480=ft.create 481=ft.search 482=ft.info 483=ft.dropindex 484=ft._list 485=ft.alter",
-            "486=ft.aliasadd 487=ft.aliasupdate 488=ft.aliasdel 499=ft.build",
+            "486=ft.aliasadd 487=ft.aliasupdate 488=ft.aliasdel 489=ft.aggregate 490=ft.tagvals",
+            "499=ft.build",
         ]
         .join(" ")
     );

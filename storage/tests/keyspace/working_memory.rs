@@ -36,7 +36,9 @@ const SMALL_WRITES: &str = "append bitfield bitop blmove blpop brpop brpoplpush 
 /// Calls with a large reply. `@` stands for many names.
 const LARGE_READS: &[&str] = &[
     "DUMP l",
+    "FT.AGGREGATE i * LOAD *",
     "FT.SEARCH i *",
+    "FT.TAGVALS tags n",
     "GEOHASH g @",
     "GEOPOS g @",
     "GEORADIUS_RO g 0 0 1000 km WITHCOORD WITHDIST WITHHASH",
@@ -112,6 +114,7 @@ fn filled() -> Db {
         writes.split(';').for_each(|line| drop(db.run(line)));
     }
     db.run("FT.CREATE i PREFIX 1 h SCHEMA m1 TAG");
+    db.run("FT.CREATE tags ON JSON PREFIX 1 j SCHEMA $.*[0] AS n TAG");
     db.run("XGROUP CREATE x group 0");
     db.run("XREADGROUP GROUP group consumer STREAMS x >");
     db

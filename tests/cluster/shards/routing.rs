@@ -64,6 +64,7 @@ const STRICT_COMMANDS: &str = r##"
     JSON.MSET b $ 1 f $ 1 => CROSSSLOT
     JSON.MGET b f $ => CROSSSLOT
     FT.SEARCH index * => FT.* commands are not allowed
+    FT.CURSOR READ index 1 => FT.* commands are not allowed
     FT._LIST => FT.* commands are not allowed
     cluster setslot 1 stable => CLUSTER SETSLOT is not supported
     EVAL "return redis.call('incr', 'f')" 1 b => do not hash to the same slot

@@ -12,6 +12,7 @@ mod client_filter;
 pub(super) mod cluster;
 pub(super) mod command;
 mod config;
+mod cursor;
 mod failover;
 pub(super) mod hello;
 pub(super) mod help;
@@ -96,6 +97,7 @@ pub(super) async fn run(
             let acl = Acl { shared, client, login: &session.login };
             Box::pin(config::run(acl, subcommand, &args[1..])).await
         }
+        "ft.cursor" => return Box::pin(cursor::run(shared, session, subcommand, &args[1..])).await,
         "info" => info::run(shared, client, args).await,
         "monitor" => return monitor::start(session, shared, client),
         "memory" if subcommand == "stats" => Box::pin(info::memory::stats(shared, client)).await,

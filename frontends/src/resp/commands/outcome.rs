@@ -9,6 +9,9 @@ use tokio::sync::mpsc;
 pub(crate) enum Outcome {
     /// A reply, unless CLIENT REPLY suppresses it.
     Reply(Reply),
+    /// As `Reply`, but it may be large: it is encoded in steps, and holds working memory. The
+    /// command must not be [independent](super::classify::is_independent).
+    Large(Reply),
     /// A reply that is sent regardless of CLIENT REPLY.
     Always(Reply),
     /// No reply at all.
@@ -33,7 +36,9 @@ impl Outcome {
     /// which breaks the framing.
     pub(crate) fn into_element(self) -> Reply {
         match self {
-            Self::Reply(reply) | Self::Always(reply) | Self::Close(reply) => reply,
+            Self::Reply(reply) | Self::Large(reply) | Self::Always(reply) | Self::Close(reply) => {
+                reply
+            }
             Self::NoReply | Self::Disconnect | Self::File { .. } => Reply::Null,
         }
     }

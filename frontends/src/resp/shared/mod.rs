@@ -18,6 +18,7 @@ pub(super) mod barrier;
 pub(super) mod blocked_keys;
 pub(super) mod buffer_usage;
 mod client_limits;
+pub(super) mod cursors;
 pub(super) mod in_flight;
 pub(super) mod linger;
 pub(super) mod mailbox;
@@ -41,6 +42,7 @@ use raftkv_storage::outcome::Error;
 
 use buffer_usage::BufferUsage;
 use client_limits::ClientLimits;
+use cursors::Cursors;
 use linger::LingerLimits;
 use monitors::Monitors;
 use notifier::Notifier;
@@ -83,6 +85,7 @@ pub(super) struct Shared {
     pub(super) parameters: Parameters,
     pub(super) client_limits: ClientLimits,
     pub(super) pause: PauseGate,
+    pub(super) cursors: Cursors,
     /// Present if the node has a Sentinel port.
     pub(super) rediscovery: Option<Rediscovery>,
     /// The port that INFO reports.
@@ -130,6 +133,7 @@ impl Shared {
             subscription_changes: Arc::default(),
             client_limits: ClientLimits::new(&options),
             pause: PauseGate::default(),
+            cursors: Cursors::new(&options),
             options,
             stats: Stats::default(),
             metrics,

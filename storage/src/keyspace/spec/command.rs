@@ -129,6 +129,8 @@ struct FrontendRules {
     no_multi: bool,
     no_async_loading: bool,
     cluster_rule: Option<Validator>,
+    opens_cursor: Option<FindCursorOptions>,
+    continues_cursor: bool,
 }
 
 /// The state that a session command concerns, beyond its reply.
@@ -172,6 +174,9 @@ type Secrets = fn(&[&[u8]], usize) -> bool;
 
 /// Describes a call for the audit trail, if it belongs there.
 type AuditRecord = fn(&[&[u8]], DbIndex) -> Option<Audited>;
+
+/// Returns the COUNT and the MAXIDLE of a call, if it asks for a cursor.
+type FindCursorOptions = fn(&[&[u8]]) -> Option<(Option<usize>, Option<usize>)>;
 
 /// Selects every call.
 pub(crate) const ANY: Condition = |_| true;
@@ -424,6 +429,20 @@ impl Spec {
     #[must_use]
     pub fn is_refused_in_multi(&self) -> bool {
         self.frontend.no_multi
+    }
+
+    /// Returns the rows per page and the idle timeout in milliseconds, as far as they are given, if
+    /// a call asks for a cursor. The handler returns all rows, and the frontend pages them.
+    #[must_use]
+    pub fn cursor_options(&self, args: &[&[u8]]) -> Option<(Option<usize>, Option<usize>)> {
+        self.frontend.opens_cursor?(args)
+    }
+
+    /// Returns whether a call opens, reads or deletes a cursor. A cursor is not replicated, so a
+    /// transaction, a script or an idempotency key cannot cover the call.
+    #[must_use]
+    pub fn uses_cursor(&self, args: &[&[u8]]) -> bool {
+        self.leaf(args).frontend.continues_cursor || self.cursor_options(args).is_some()
     }
 
     /// Returns Redis' `no_async_loading` flag, which only COMMAND INFO uses.

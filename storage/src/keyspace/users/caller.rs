@@ -69,6 +69,12 @@ impl Caller {
         &self.account.user
     }
 
+    /// Returns whether both are one user, which was not deleted and created again in between.
+    #[must_use]
+    pub fn is_same_user(&self, other: &Self) -> bool {
+        self.name() == other.name() && self.account.incarnation == other.account.incarnation
+    }
+
     /// Returns whether the login outlives a change of the password.
     #[must_use]
     pub fn is_confirmed(&self) -> bool {

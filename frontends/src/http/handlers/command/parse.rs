@@ -187,8 +187,14 @@ impl Parser {
         let blocks =
             is_valid && self.transaction.is_none() && spec.block_timeout_ms(args).is_some();
         self.parsed.may_wait |= blocks || spec.waits();
-        if (blocks || resolved.changes_server()) && self.parsed.unrepeatable.is_none() {
-            let cause = if blocks { "may block" } else { "changes the server" };
+        let causes = [
+            (blocks, "may block"),
+            (resolved.changes_server(), "changes the server"),
+            (is_valid && spec.uses_cursor(args), "uses a cursor"),
+        ];
+        if let Some((_, cause)) = causes.iter().find(|(applies, _)| *applies)
+            && self.parsed.unrepeatable.is_none()
+        {
             let reason = format!("{cause}, so it cannot have an Idempotency-Key");
             self.parsed.unrepeatable = Some(explain(self, &reason));
         }

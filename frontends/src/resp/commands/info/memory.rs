@@ -88,9 +88,12 @@ pub(super) fn write_section(sources: &super::Sources<'_>, text: &mut String) -> 
              mem_not_counted_for_evict:{OVERHEAD_BYTES}\r\n"
         )?;
     }
+    let (cursors, cursor_bytes) = shared.cursors.usage();
     write!(
         text,
-        "used_memory_peak_perc:{:.2}%\r\n\
+        "search_used_memory_cursors:{cursor_bytes}\r\n\
+         search_number_of_cursors:{cursors}\r\n\
+         used_memory_peak_perc:{:.2}%\r\n\
          used_memory_startup:{OVERHEAD_BYTES}\r\n\
          used_memory_scripts_eval:{}\r\n\
          used_memory_functions:{}\r\n\

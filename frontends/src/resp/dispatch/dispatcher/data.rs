@@ -20,6 +20,7 @@ use crate::resp::dispatch::pipeline::{Batched, Pipeline, Started};
 use crate::resp::dispatch::request::{self, Call};
 use crate::resp::dispatch::sink::Sink;
 use crate::resp::dispatch::{follower, joiner};
+use crate::resp::shared::cursors::Paging;
 
 impl Dispatcher<'_> {
     /// Adds a data command to the batch, if it passes all checks without a wait. Otherwise returns
@@ -89,6 +90,10 @@ impl Dispatcher<'_> {
         }
         if let Some(timeout_ms) = spec.block_timeout_ms(args) {
             return self.blocking_command(sink, pipeline, call, timeout_ms, flags).await;
+        }
+        if let Some(options) = spec.cursor_options(args) {
+            let paging = Paging::default().with(options);
+            return Box::pin(self.open_cursor(sink, pipeline, call, paging, flags.is_silent)).await;
         }
         let (spec, bytes) = (spec.in_effect(args), call.size());
         let is_alone = runs_alone(spec, args);

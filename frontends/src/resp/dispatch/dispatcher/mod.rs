@@ -5,6 +5,7 @@
 //! its reply directly, depends on earlier commands, or changes how replies are encoded. Where it
 //! can, the dispatcher [defers](super::deferred) such a command instead.
 
+mod cursors;
 mod data;
 mod slots;
 
@@ -256,6 +257,9 @@ impl<'a> Dispatcher<'a> {
                 Box::pin(self.stop_if_not_serving(sink, pipeline, call, error)).await?;
             }
         }
+        if checked.is_ok() && self.session.transaction.queues(spec) && spec.uses_cursor(args) {
+            checked = Err(Reply::error("ERR cursors are not allowed in a transaction; use LIMIT"));
+        }
         if let Err(error) =
             checked.and_then(|()| request::check(self.context.shared, &self.session, call))
         {
@@ -359,6 +363,10 @@ impl<'a> Dispatcher<'a> {
         }
         let (reply, is_silent, flow) = match outcome {
             Outcome::Reply(reply) => (reply, is_silent, Flow::Continue),
+            Outcome::Large(reply) => {
+                self.finish_local(pipeline, call, CallStatus::of(&reply), started.elapsed());
+                return Box::pin(self.send_page(sink, reply, is_silent)).await;
+            }
             Outcome::Always(reply) => (reply, false, Flow::Continue),
             Outcome::NoReply => (Reply::Ok, true, Flow::Continue),
             Outcome::Close(reply) => (reply, is_silent, Flow::Close),

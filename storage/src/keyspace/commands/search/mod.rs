@@ -1,6 +1,7 @@
 //! Search commands: FT.CREATE, FT.SEARCH and the other commands on indexes.
 
 mod aggregate;
+mod cursor;
 mod documents;
 mod estimate;
 mod find;
@@ -65,6 +66,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("search", &[]).of([
     write(Spec::write(488, "ft.aliasdel", 2, manage::delete_alias)),
     read(Spec::read(489, "ft.aggregate", -3, aggregate::aggregate))
         .since("1.1.0")
+        .opens_cursor(aggregate::cursor_options)
         .gated(|_| FeatureLevel::V7)
         .counted_by(|reader, args| Some(needs(reader, args, aggregate::estimate).work))
         .demand(Demand::AtMost(|it, args| Some(needs(it, args, aggregate::estimate).memory))),
@@ -74,6 +76,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("search", &[]).of([
             Some(info::tag_needs(reader, args).map_or(usize::MAX, |it| it.work))
         })
         .demand(Demand::AtMost(|reader, args| Some(info::tag_needs(reader, args)?.memory))),
+    Spec::session("ft.cursor", -2).in_cluster(refuse).since("1.1.0").contains(cursor::SUBCOMMANDS),
     Spec::write(manage::BUILD, "ft.build", 2, manage::build)
         .with(&[F::INTERNAL])
         .gated(|_| FeatureLevel::V6)

@@ -2,8 +2,9 @@
 //! defaults.
 
 use super::{
-    AccessRules, BlocksOn, Condition, CostHints, ExactKeys, FindPrefixes, FrontendRules, Gate,
-    Handler, KeyFlags, MemoryUse, PatternOption, Secrets, SessionEffect, Spec, Validator,
+    AccessRules, BlocksOn, Condition, CostHints, ExactKeys, FindCursorOptions, FindPrefixes,
+    FrontendRules, Gate, Handler, KeyFlags, MemoryUse, PatternOption, Secrets, SessionEffect, Spec,
+    Validator,
 };
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
@@ -26,6 +27,8 @@ const FRONTEND_RULES: FrontendRules = FrontendRules {
     no_multi: false,
     no_async_loading: false,
     cluster_rule: None,
+    opens_cursor: None,
+    continues_cursor: false,
 };
 
 impl Spec {
@@ -494,6 +497,19 @@ impl Spec {
     pub(crate) const fn no_multi(mut self) -> Self {
         self.frontend.no_multi = true;
         self
+    }
+
+    /// Selects the calls that ask for a cursor; see [`Spec::cursor_options`]. The first argument is
+    /// the index. A frontend looks for the option only in a command that runs alone.
+    pub(crate) const fn opens_cursor(mut self, options: FindCursorOptions) -> Self {
+        self.frontend.opens_cursor = Some(options);
+        self.alone()
+    }
+
+    /// Declares that a session command works on open cursors; see [`Spec::uses_cursor`].
+    pub(crate) const fn continues_cursor(mut self) -> Self {
+        self.frontend.continues_cursor = true;
+        self.with(&[Flags::READONLY, Flags::NOSCRIPT]).no_multi().reveals_data()
     }
 
     /// Sets Redis' `no_async_loading` flag.
