@@ -38,6 +38,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("search", &[]).of([
         .counted_by(|reader, _| Some(manage::first_step_work(reader)))
         .accesses_prefixes(manage::new_prefixes),
     read(Spec::read(481, "ft.search", -3, search))
+        .gated(request::required_level)
         .counted_by(|reader, args| Some(needs(reader, args, estimate_search).work))
         .demand(Demand::AtMost(|reader, args| Some(needs(reader, args, estimate_search).memory))),
     read(Spec::read(482, "ft.info", 2, info::info)).counted_by(info::work),
@@ -119,15 +120,14 @@ fn finder<'a>(reader: &Reader<'a>, name: &[u8]) -> Result<Finder<'a>, Reply> {
 
 fn search(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let finder = finder(reader, args.at(0))?;
-    let request = Request::parse(&finder.index.definition, args.from(0))?;
-    if request.query.needs_level_7 {
-        reader.cluster.level.require(FeatureLevel::V7)?;
-    }
+    let request = Request::parse(&finder.index.definition, reader.cluster.level, args.from(0))?;
     reply::results(&finder, &request, finder.find(&request)?)
 }
 
 fn estimate_search(finder: &Finder<'_>, args: &[&[u8]]) -> Option<Needs> {
-    Some(finder.estimate(&Request::parse(&finder.index.definition, args).ok()?))
+    Some(finder.estimate(
+        &Request::parse(&finder.index.definition, finder.reader.cluster.level, args).ok()?,
+    ))
 }
 
 /// Estimates a call with a query. This runs on the event loop, so it assumes the worst for a

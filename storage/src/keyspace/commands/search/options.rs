@@ -11,7 +11,7 @@ use crate::keyspace::search::words::{Words, bad_arguments, shown, unknown_argume
 
 /// The options of Redis that are refused.
 const UNSUPPORTED: &str = "EXPLAINSCORE WITHPAYLOADS PAYLOAD WITHSORTKEYS SUMMARIZE HIGHLIGHT SLOP \
-                           INORDER EXPANDER FORMAT BM25STD_TANH_FACTOR WITHSCHEMA";
+                           INORDER EXPANDER FORMAT";
 /// The scorers of Redis that are refused, if a score is needed. redis-py names TFIDF in every
 /// FT.AGGREGATE.
 const OTHER_SCORERS: &str = "TFIDF TFIDF.DOCNORM BM25STD.NORM BM25STD.TANH DISMAX DOCSCORE HAMMING";
@@ -22,19 +22,19 @@ pub(super) struct QueryOptions<'s, 'a> {
     pub(super) dialect: usize,
     /// In upper case.
     pub(super) scorer: Option<String>,
-    has_language: bool,
+    pub(super) has_level_7: bool,
     has_stop_words: bool,
     is_verbatim: bool,
     in_fields: Option<&'s [&'a [u8]]>,
 }
 
 impl<'s, 'a> QueryOptions<'s, 'a> {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(has_level_7: bool) -> Self {
         Self {
             parameters: BTreeMap::new(),
             dialect: 1,
             scorer: None,
-            has_language: false,
+            has_level_7,
             has_stop_words: true,
             is_verbatim: false,
             in_fields: None,
@@ -61,7 +61,7 @@ impl<'s, 'a> QueryOptions<'s, 'a> {
             },
             "PARAMS" => self.add_parameters(words.list(option)?)?,
             "INFIELDS" => self.in_fields = Some(words.list(option)?),
-            "LANGUAGE" => self.has_language = words.language().map(|()| true)?,
+            "LANGUAGE" => words.language()?,
             "SCORER" => {
                 let name = shown(words.value(option)?).to_ascii_uppercase();
                 if !OTHER_SCORERS.split(' ').chain(["BM25STD", "BM25"]).any(|it| it == name) {
@@ -113,12 +113,11 @@ impl<'s, 'a> QueryOptions<'s, 'a> {
             parameters: &self.parameters,
             dialect: self.dialect,
             is_verbatim: self.is_verbatim,
+            has_level_7: self.has_level_7,
             stop_words: if self.has_stop_words { &definition.stop_words } else { StopWords::NONE },
             text_fields,
         };
-        let mut query = parser::parse(text, &context)?;
-        query.needs_level_7 |= self.has_language || self.scorer.is_some();
-        Ok(query)
+        parser::parse(text, &context)
     }
 }
 

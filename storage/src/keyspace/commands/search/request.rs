@@ -3,12 +3,13 @@
 use std::ops::Range;
 
 use super::options::{QueryOptions, field};
+use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::definition::Definition;
 use crate::keyspace::search::field::{KeyType, Location};
 use crate::keyspace::search::query::{Node, Query, geo_filter, numeric_filter};
 use crate::keyspace::search::stem::Analyser;
-use crate::keyspace::search::words::{Words, check_limit, shown};
+use crate::keyspace::search::words::{Words, check_limit, shown, unsupported};
 use crate::keyspace::spec::args::{at, from};
 
 /// The name of the key in RETURN.
@@ -17,6 +18,7 @@ pub(super) const KEY: &[u8] = b"__key";
 const RESULTS_MAX: usize = 1_000_000;
 /// The most fields of RETURN, and the most uses of FILTER.
 const LIST_MAX: usize = 1024;
+const LEVEL_7_OPTIONS: [&str; 4] = ["WITHSCORES", "SCORER", "LANGUAGE", "GEOFILTER"];
 
 #[derive(Debug)]
 pub(super) struct Request {
@@ -94,9 +96,13 @@ struct Options<'s, 'a> {
 
 impl Request {
     /// Parses `index query option...`.
-    pub(super) fn parse(definition: &Definition, args: &[&[u8]]) -> Result<Self, Reply> {
+    pub(super) fn parse(
+        definition: &Definition,
+        level: FeatureLevel,
+        args: &[&[u8]],
+    ) -> Result<Self, Reply> {
         let mut options = Options {
-            shared: QueryOptions::new(),
+            shared: QueryOptions::new(level >= FeatureLevel::V7),
             filters: Vec::new(),
             sort: None,
             page: 0..10,
@@ -111,7 +117,6 @@ impl Request {
         let Options { shared, mut filters, sort, page, returned, has_content, has_scores } =
             options;
         let mut query = shared.query(definition, at(args, 1))?;
-        query.needs_level_7 |= has_scores;
         if !filters.is_empty() {
             query.conditions += filters.len();
             filters.push(query.filter);
@@ -150,6 +155,10 @@ impl<'s, 'a> Options<'s, 'a> {
         words: &mut Words<'s, 'a>,
     ) -> Result<(), Reply> {
         match option {
+            // Older releases log such a call, and record this error as its reply.
+            _ if !self.shared.has_level_7 && LEVEL_7_OPTIONS.contains(&option) => {
+                return Err(unsupported(&format!("the FT.SEARCH option {option}")));
+            }
             "NOCONTENT" => self.has_content = false,
             "RETURN" => self.returned = Some(words.list(option)?),
             "WITHSCORES" => self.has_scores = true,
@@ -180,6 +189,25 @@ impl<'s, 'a> Options<'s, 'a> {
         }
         check_limit("the number of filters", self.filters.len(), LIST_MAX)
     }
+}
+
+/// Returns the feature level that the options of a call need.
+pub(super) fn required_level(args: &[&[u8]]) -> FeatureLevel {
+    let mut words = Words(from(args, 2));
+    while let Some(word) = words.next() {
+        let is_among =
+            |names: &[&str]| names.iter().any(|it| word.eq_ignore_ascii_case(it.as_bytes()));
+        if is_among(&LEVEL_7_OPTIONS) {
+            return FeatureLevel::V7;
+        }
+        // A user's names may be spelled like options.
+        if is_among(&["RETURN", "PARAMS", "INKEYS", "INFIELDS"]) {
+            _ = words.list("");
+        } else if is_among(&["SORTBY", "FILTER"]) {
+            words.next();
+        }
+    }
+    FeatureLevel::V6
 }
 
 pub(super) fn property(definition: &Definition, query: &Query, name: &[u8]) -> Option<Property> {

@@ -9,7 +9,7 @@ use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::field::{Field, Options};
 use crate::keyspace::search::geo::Circle;
 use crate::keyspace::search::terms;
-use crate::keyspace::search::words::{check_limit, shown};
+use crate::keyspace::search::words::{check_limit, shown, unsupported};
 
 /// The longest part of a pattern from its first wildcard on.
 const GLOB_BYTES_MAX: usize = 512;
@@ -175,11 +175,18 @@ fn between(field: usize, low: Bound, high: Bound) -> Node {
 }
 
 /// Parses `low [high] ]`.
-pub(super) fn range(input: &mut Input<'_>, field: usize) -> Result<Node, Reply> {
+pub(super) fn range(input: &mut Input<'_>, field: usize, has_level_7: bool) -> Result<Node, Reply> {
     let low = Bound::read(input)?;
     input.accept(",");
     let high = if input.peek() == Some(b']') { low } else { Bound::read(input)? };
-    input.expect("]")?;
+    if !input.accept("]") {
+        let is_geo = Bound::read(input).is_ok() && input.peek() != Some(b']');
+        return Err(match is_geo {
+            true if has_level_7 => input.error("Expected a GEO field", input.rest),
+            true => unsupported("a GEO query"),
+            false => input.syntax_error(),
+        });
+    }
     Ok(between(field, low, high))
 }
 

@@ -33,7 +33,6 @@ pub(crate) struct Query {
     pub(crate) nearest: Option<usize>,
     /// The distances that can be returned and sorted by, with their names.
     pub(crate) distances: Vec<(Vec<u8>, Rc<Ball>)>,
-    pub(crate) needs_level_7: bool,
 }
 
 /// A condition on a document.

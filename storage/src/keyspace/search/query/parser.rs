@@ -49,6 +49,8 @@ pub(crate) struct Context<'a> {
     pub(crate) parameters: &'a BTreeMap<&'a [u8], &'a [u8]>,
     pub(crate) dialect: usize,
     pub(crate) is_verbatim: bool,
+    /// Below that feature level, a logged query must fail with the error of the older releases.
+    pub(crate) has_level_7: bool,
     pub(crate) stop_words: &'a StopWords,
     /// The fields in which words may be searched, sorted.
     pub(crate) text_fields: Vec<usize>,
@@ -61,16 +63,8 @@ pub(crate) fn parse(text: &[u8], context: &Context<'_>) -> Result<Query, Reply> 
     let input = Input::new(text, context.parameters);
     let (stop_words, distances) = (context.stop_words, Vec::new());
     let scope = context.text_fields[..].into();
-    let mut parser = Parser {
-        input,
-        context,
-        scope,
-        stop_words,
-        depth: 0,
-        conditions: 0,
-        distances,
-        needs_level_7: false,
-    };
+    let mut parser =
+        Parser { input, context, scope, stop_words, depth: 0, conditions: 0, distances };
     let is_empty = parser.input.peek().is_none();
     let filter = if is_empty { None } else { parser.expression()? };
     let mut nearest = None;
@@ -83,9 +77,9 @@ pub(crate) fn parse(text: &[u8], context: &Context<'_>) -> Result<Query, Reply> 
     if parser.input.peek().is_some() {
         return Err(parser.input.syntax_error());
     }
-    let Parser { conditions, distances, needs_level_7, .. } = parser;
+    let Parser { conditions, distances, .. } = parser;
     let filter = filter.unwrap_or(Node::Or(Vec::new()));
-    Ok(Query { filter, conditions, nearest, distances, needs_level_7 })
+    Ok(Query { filter, conditions, nearest, distances })
 }
 
 struct Parser<'a> {
@@ -97,7 +91,6 @@ struct Parser<'a> {
     depth: usize,
     conditions: usize,
     distances: Vec<(Vec<u8>, Rc<Ball>)>,
-    needs_level_7: bool,
 }
 
 /// Operators.
@@ -157,7 +150,9 @@ impl Parser<'_> {
         self.count(1)?;
         let node = if self.peek() == Token::Prefix {
             let is_optional = self.input.take(1) == b"~";
-            self.needs_level_7 |= is_optional;
+            if is_optional && !self.context.has_level_7 {
+                return Err(unsupported("the optional operator ~"));
+            }
             self.covered()?.map(Box::new).map(if is_optional { Node::Optional } else { Node::Not })
         } else if self.input.accept("(") {
             let node = self.expression()?;
@@ -176,6 +171,9 @@ impl Parser<'_> {
 
     /// Parses the attributes of an operand, if they follow.
     fn weighted(&mut self, node: Option<Node>) -> Parsed {
+        if !self.context.has_level_7 && self.input.accept_all(&["=>", "{"]) {
+            return Err(unsupported("a query attribute such as $weight or $slop"));
+        }
         let mut weight = None;
         self.input.attributes(|name, value| {
             if name != "WEIGHT" {
@@ -186,7 +184,6 @@ impl Parser<'_> {
             weight = Some(number.ok_or_else(|| bad_arguments("$weight", &reason()))?);
             Ok(())
         })?;
-        self.needs_level_7 |= weight.is_some();
         Ok(node.map(|node| match weight {
             Some(weight) if !matches!(node, Node::All) => Node::Weighted(weight, Box::new(node)),
             _ => node,
@@ -281,7 +278,7 @@ impl Parser<'_> {
         } else {
             self.require_type(field, "NUMERIC")?;
             self.input.expect("[")?;
-            conditions::range(&mut self.input, field)
+            conditions::range(&mut self.input, field, self.context.has_level_7)
         }
     }
 

@@ -40,7 +40,7 @@ pub(super) struct Reduce<'s, 'a> {
 impl<'s, 'a> Syntax<'s, 'a> {
     /// Parses `index query (step | option)...`.
     pub(super) fn parse(args: &'s [&'a [u8]]) -> Result<Self, Reply> {
-        let (options, steps) = (QueryOptions::new(), Vec::new());
+        let (options, steps) = (QueryOptions::new(true), Vec::new());
         let mut syntax =
             Self { query: at(args, 1), options, steps, has_scores: false, cursor: None };
         let mut words = Words(from(args, 2));
