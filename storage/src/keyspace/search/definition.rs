@@ -126,8 +126,8 @@ impl Definition {
         Ok(Self { analyser: self.analyser, ..Self::parse(&words)? })
     }
 
-    /// Returns the arguments for an export. LANGUAGE follows the name only if the index has stemming,
-    /// so that the others look like those of earlier releases.
+    /// Returns the arguments for an export. LANGUAGE follows the name only if the index has
+    /// stemming, so that the others look like those of earlier releases.
     pub(crate) fn exported_words(&self) -> impl Iterator<Item = &[u8]> {
         let has_language = self.words[1].eq_ignore_ascii_case(b"LANGUAGE");
         let language =
