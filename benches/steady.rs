@@ -11,6 +11,7 @@ mod steady {
     pub(crate) mod archive;
     pub(crate) mod backup;
     pub(crate) mod memory;
+    pub(crate) mod ranking;
     pub(crate) mod scale;
     pub(crate) mod search;
     pub(crate) mod servers;
@@ -22,7 +23,7 @@ use clap::{Parser, ValueEnum, value_parser};
 use crate::common::Fallible;
 use crate::common::machine::describe;
 use crate::common::report::publish;
-use crate::steady::{archive, backup, memory, scale, search, soak};
+use crate::steady::{archive, backup, memory, ranking, scale, search, soak};
 
 /// Measures raftkv with much data.
 #[derive(Parser)]
@@ -46,6 +47,9 @@ struct Options {
     /// Duration of the soak test in minutes
     #[arg(long, default_value_t = 60.0)]
     minutes: f64,
+    /// Index sizes in `ranking`
+    #[arg(long, value_delimiter = ',', default_value = "100000,1000000")]
+    documents: Vec<usize>,
     /// Passed by cargo
     #[arg(long, hide = true)]
     bench: bool,
@@ -61,6 +65,8 @@ enum Part {
     Memory,
     /// Tag queries at two index sizes, and vector search against NumPy
     Search,
+    /// Ranked text search at each index size, against SQLite's FTS5
+    Ranking,
     /// Backup and restore, compared with Redis' SAVE and load
     Backup,
     /// Replay of the log archive against the rate of its writes, and the writes that it lacks
@@ -73,7 +79,7 @@ fn parse_gigabytes(text: &str) -> Result<f64, &'static str> {
 }
 
 fn main() -> Fallible<()> {
-    let Options { parts, gigabytes, nodes, rounds, minutes, publish: publishes, .. } =
+    let Options { parts, gigabytes, nodes, rounds, minutes, documents, publish: publishes, .. } =
         Options::parse();
     let sizes = |default: &'static [f64]| if gigabytes.is_empty() { default } else { &gigabytes };
     println!("{}", describe()?);
@@ -87,6 +93,7 @@ fn main() -> Fallible<()> {
         Part::Archive => archive::measure_replay(sizes(&[0.1, 1.0])).and(archive::measure_loss()),
         Part::Memory => memory::measure_memory(),
         Part::Search => search::measure_search(),
+        Part::Ranking => ranking::measure_ranking(&documents),
         Part::Backup => sizes(&[1.0]).iter().try_for_each(|it| backup::measure_backup(*it, rounds)),
     })
 }

@@ -19,11 +19,11 @@ use crate::common::report::{ROOT, median, rounded};
 
 const ONE_NODE: Setup<'static> = Setup { nodes: 1, flags: &["--maxmemory=0"], ..THREE_NODES };
 const PIPELINE: usize = 500;
-const ROUNDS: usize = 5;
+pub(super) const ROUNDS: usize = 5;
 
 const DOCUMENTS: [usize; 2] = [100_000, 1_000_000];
 /// The number of results of every query.
-const RESULTS: usize = 10;
+pub(super) const RESULTS: usize = 10;
 const TAG_QUERIES: usize = 1_000;
 
 const VECTORS: usize = 100_000;
@@ -150,7 +150,11 @@ fn run_queries(peer: &Peer, queries: impl Iterator<Item = Words>) -> Fallible<An
 }
 
 /// Starts a node with one index, and writes `count` documents.
-fn start_with(schema: &str, count: usize, write: impl Fn(usize) -> Words) -> Fallible<Peer> {
+pub(super) fn start_with(
+    schema: &str,
+    count: usize,
+    write: impl Fn(usize) -> Words,
+) -> Fallible<Peer> {
     let peer = Peer::start(System::Raftkv, ONE_NODE)?;
     let (mut client, started) = (peer.nodes()[0].resp(), Instant::now());
     let check = |reply| match reply {
@@ -172,10 +176,10 @@ fn start_with(schema: &str, count: usize, write: impl Fn(usize) -> Words) -> Fal
     Ok(peer)
 }
 
-fn search(query: String, options: &str) -> Words {
+pub(super) fn search(query: String, options: &str) -> Words {
     [words("FT.SEARCH index"), vec![query.into_bytes()], words(options)].concat()
 }
 
-fn words(line: &str) -> Words {
+pub(super) fn words(line: &str) -> Words {
     line.split_whitespace().map(Vec::from).collect()
 }
