@@ -86,6 +86,10 @@ impl Language {
         let mut command = Command::new(interpreter);
         // Keeps `__pycache__` out of the source tree.
         command.arg(script).env("PYTHONDONTWRITEBYTECODE", "1");
+        if program.starts_with("mem0") {
+            // See requirements-mem0.txt.
+            command.env("PYTHONPATH", dir.join("mem0"));
+        }
         command
     }
 }

@@ -38,7 +38,7 @@ pub(super) struct Application {
 
 pub(super) const ROUTINGS: &[&str] = &["forward", "redirect"];
 
-pub(super) const ALL: [Application; 17] = [
+pub(super) const ALL: [Application; 19] = [
     by_url("bullmq", JavaScript, "bullmq.mjs"),
     by_url("celery", Python, "celery_jobs.py"),
     by_url("rq", Python, "rq_jobs.py"),
@@ -52,6 +52,8 @@ pub(super) const ALL: [Application; 17] = [
     store("langgraph", PythonSearch, "langgraph_agent.py"),
     store("langchain-redis", PythonSearch, "langchain_stores.py"),
     store("redisvl", PythonSearch, "redisvl_index.py"),
+    store("redisvl-ranking", PythonSearch, "redisvl_ranking.py"),
+    store("mem0", PythonSearch, "mem0_memory.py"),
     store("redis-om-python", PythonSearch, "redis_om_models.py"),
     store("redis-om-node", JavaScript, "redis_om.mjs"),
     by_sentinel("redis-py-sentinel", Python, "sentinel.py"),
@@ -116,8 +118,9 @@ pub(super) fn run(
         command.env("UPSTASH_REDIS_REST_URL", format!("http://127.0.0.1:{http}/upstash"));
         command.env("UPSTASH_REDIS_REST_TOKEN", "unused");
         command.env("SENTINEL_PORTS", sentinel_ports.join(","));
-        // LangChain's libraries would otherwise follow the caller's settings, and upload traces.
+        // LangChain and mem0 would otherwise follow the caller's settings, and upload usage data.
         command.env("LANGSMITH_TRACING_V2", "false");
+        command.env("MEM0_TELEMETRY", "false").env("MEM0_DIR", cluster.dir().join("mem0"));
         Program::start(application.name, command, cluster.dir())
     };
     let mut programs: Vec<Program<Journal>> = applications.iter().map(start).collect();

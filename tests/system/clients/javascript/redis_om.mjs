@@ -15,6 +15,7 @@ const FIELDS = {
   skills: { type: "string[]" },
   joined: { type: "date" },
   note: { type: "text" },
+  home: { type: "point" },
 };
 
 const client = createClient({ url: process.env.REDIS_URL });
@@ -32,6 +33,8 @@ async function save(repository, number) {
     skills: ["C++", `skill ${number}`],
     joined: new Date(number * 1000),
     note: resultOf(number),
+    // 111.2 m from the next job's.
+    home: { longitude: number / 500, latitude: 60 },
   });
   // A search sees every acknowledged write.
   assert.equal(await repository.search().where("skills").contains("C++").count(), number + 1);
@@ -45,15 +48,23 @@ async function save(repository, number) {
 
 async function find(repository, entity) {
   const where = (field) => repository.search().where(field);
+  const within = (meters) =>
+    where("home").inRadius((circle) => circle.origin(entity.home).radius(meters).meters);
   for (const search of [
     where("email").equals(entity.email),
     where("skills").containsOneOf(`skill ${entity.number}`, "none"),
     where("joined").on(entity.joined).and("active").is.true(),
-    where("note").matches(`${entity.number} result`),
+    where("note").matches(`${entity.number} results`),
     where("note").matchesExactly(entity.note).or("number").is.lessThan(0),
+    within(110),
   ]) {
     assert.deepEqual(await search.return.all(), [entity], search.query);
   }
+  const neighbours = await within(113).and("number").is.lessThan(entity.number).return.all();
+  assert.deepEqual(
+    neighbours.map((it) => it.number),
+    entity.number > 0 ? [entity.number - 1] : [],
+  );
   await repository.save({ ...entity, active: false });
   assert.equal(await where("active").is.not.true().count(), entity.number + 1);
   return (await repository.fetch(entity[EntityId])).note;

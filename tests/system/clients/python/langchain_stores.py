@@ -43,6 +43,10 @@ def main():
         found = store.similarity_search(query, filter=others)
         assert [document.page_content for document in found] == ["unrelated words"], found
         assert [message.content for message in history.messages] == said
+        # Every message has the first word's stem, and only one has the number.
+        matches = history.search_messages(f"questions {number}", limit=3)
+        assert len(matches) == min(3, len(said)), matches
+        assert matches[0]["content"] == said[number], matches
         return nearest.page_content
 
     workload.run(submit, collect)

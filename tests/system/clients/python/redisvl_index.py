@@ -4,8 +4,8 @@ import os
 
 import numpy as np
 from redisvl.index import SearchIndex
-from redisvl.query import CountQuery, VectorQuery, VectorRangeQuery
-from redisvl.query.filter import Num, Tag, Text
+from redisvl.query import CountQuery, FilterQuery, VectorQuery, VectorRangeQuery
+from redisvl.query.filter import Geo, GeoRadius, Num, Tag, Text
 
 import embedding
 import workload
@@ -17,6 +17,7 @@ SCHEMA = {
         {"name": "text", "type": "text"},
         {"name": "parity", "type": "tag"},
         {"name": "number", "type": "numeric"},
+        {"name": "place", "type": "geo"},
         {"name": "embedding", "type": "vector", "attrs": VECTOR},
     ],
 }
@@ -30,10 +31,15 @@ def main():
     assert reader.schema.to_dict() == writer.schema.to_dict()
     vectors = []
 
+    def numbers(condition):
+        query = FilterQuery(condition, ["number"], num_results=len(vectors), sort_by="number")
+        return [int(result["number"]) for result in reader.query(query)]
+
     def submit(number):
         text = workload.result_of(number)
         vectors.append(np.array(embedding.embed(text), dtype=np.float32))
-        fields = {"text": text, "parity": number % 2, "number": number}
+        place = ",".join(map(str, workload.location_of(number)))
+        fields = {"text": text, "parity": number % 2, "number": number, "place": place}
         writer.load([{**fields, "embedding": vectors[number].tobytes()}], id_field="number")
         # A search sees every acknowledged write.
         assert reader.query(CountQuery(Num("number") >= 0)) == number + 1
@@ -51,6 +57,12 @@ def main():
         words = Text("text") % "resu*"
         query = VectorRangeQuery(vector, "embedding", ["text"], words, distance_threshold=0.01)
         assert [result["id"] for result in reader.query(query)] == [f"vector:{number}"]
+
+        for radius, unit, reach in (110, "m", 0), (0.113, "km", 1), (0.14, "mi", 2):
+            circle = GeoRadius(*workload.location_of(number), radius, unit)
+            inside = [other for other in range(len(vectors)) if abs(other - number) <= reach]
+            assert numbers(Geo("place") == circle) == inside
+            assert reader.query(CountQuery(Geo("place") != circle)) == len(vectors) - len(inside)
         return nearest[0]["text"]
 
     workload.run(submit, collect)

@@ -26,6 +26,11 @@ def result_of(number):
     return f"result {number}"
 
 
+def location_of(number):
+    """Returns a longitude and a latitude, 111.2 m from those of the next job."""
+    return number / 500, 60
+
+
 def execute(number):
     """The job that workers run."""
     time.sleep(JOB_SECONDS)
