@@ -11,6 +11,7 @@ mod clock_offset;
 mod common;
 mod defragment;
 mod differential;
+mod drop_documents;
 mod dry_run;
 mod dump;
 mod edit_cost;

@@ -126,6 +126,12 @@ impl ChangeRecorder {
         self.changes.note(Some(db), item.key());
     }
 
+    /// Records keys of one type that a command has removed from `table`.
+    pub(super) fn remove_all(&mut self, db: DbIndex, keys: &[&[u8]], table: &Table) {
+        self.feed.remove_all(db, keys, table);
+        keys.iter().for_each(|key| self.changes.note(Some(db), key));
+    }
+
     /// Records a key that active expiry has removed.
     pub(super) fn expire_key(&mut self, cluster: &ClusterState, db: DbIndex, item: &Item) {
         self.feed.note(db, EventKind::Expire, item.key(), item.value().type_name());

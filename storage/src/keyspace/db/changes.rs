@@ -109,7 +109,7 @@ impl Changes {
         if let Some(followed) = &mut self.followed {
             followed.push_back((db, Bytes::copy_from_slice(key)));
         }
-        if self.is_enabled {
+        if self.is_enabled && self.bytes <= BYTES_MAX {
             self.add(Some(Bytes::copy_from_slice(key)), self.origin);
         }
     }

@@ -218,6 +218,14 @@ impl Database {
         Some(item)
     }
 
+    /// As [`Database::remove`] for each of some sorted, distinct keys, which must all exist and
+    /// have the same type. It copies the paths to the keys, so it pays only for many.
+    pub(crate) fn remove_all(&mut self, db: DbIndex, keys: &[&[u8]]) {
+        let old = self.tables.remove_all(db, keys);
+        self.recorder.remove_all(db, keys, &old);
+        self.discard(old);
+    }
+
     /// Evicts a key, if it is a cache key that no entry after `version_max` has written.
     pub(crate) fn evict(&mut self, id: KeyId, version_max: Index) {
         let item = self.tables.cache_item(id).filter(|item| item.version() <= version_max);

@@ -35,6 +35,10 @@ fn stored<'a>(index: &Index, key: &[u8], value: Value<'a>) -> Option<Source<'a>>
     Source::of(&index.definition, key, value, 0)
 }
 
+fn empty(index: &mut Index) {
+    *index = Index::new(Arc::clone(&index.definition), index.built_until);
+}
+
 /// Estimates the size of a whole document in a reply, where a hash field takes four parts.
 fn reply_bytes(item: &Item) -> usize {
     item.footprint() + item.value().as_kind::<Hash>().map_or(0, |hash| hash.len() * 4 * PART)
@@ -104,6 +108,27 @@ impl Indexes {
         if !self.is_empty() {
             self.update(item.key(), Some(item.value()), None);
         }
+    }
+
+    /// Follows the removal of many keys. An index that loses all its documents is replaced whole.
+    pub(super) fn forget_all(&mut self, items: &[&Item]) {
+        self.edit_each(0..self.iter().count(), |index| {
+            let built = items.iter().filter(|item| item.position < index.built_until);
+            let lost =
+                built.filter_map(|it| Some((it.key(), stored(index, it.key(), it.value())?)));
+            let lost = Vec::from_iter(lost);
+            (!lost.is_empty()).then_some(|index: &mut Index| {
+                if lost.len() == index.documents.len() + index.failures {
+                    return empty(index);
+                }
+                lost.into_iter().for_each(|(key, source)| index.update(key, Some(source), None));
+            })
+        });
+    }
+
+    /// Follows the removal of all keys.
+    pub(super) fn forget_everything(&mut self) {
+        self.edit_each(0..self.iter().count(), |_| Some(empty));
     }
 
     fn update(&mut self, key: &[u8], old: Option<Value<'_>>, new: Option<&Item>) {

@@ -52,6 +52,10 @@ impl OrderedKeys {
         }
     }
 
+    pub(super) fn remove_sorted(&mut self, keys: &[&[u8]]) {
+        self.keys.remove_sorted(keys, |entry, key| entry.cmp(key));
+    }
+
     /// Returns the keys that have a prefix and follow `after`, in order.
     pub(crate) fn range<'a>(
         &'a self,

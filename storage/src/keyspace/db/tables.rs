@@ -63,6 +63,30 @@ impl Table {
         Some(item)
     }
 
+    /// Returns a table without some sorted, distinct keys, which must all exist.
+    fn without(&self, keys: &[&[u8]]) -> Self {
+        if keys.len() == self.store.len() {
+            let mut indexes = self.indexes.clone();
+            indexes.forget_everything();
+            return Self { indexes, ..Self::default() };
+        }
+        let (store, removed) = self.store.without(keys);
+        let mut table = Self { store, ..self.clone() };
+        let remove_deadlines = |index: &mut Deadlines, deadline: fn(&Item) -> Option<u64>| {
+            if index.len() > 0 {
+                let pairs = removed.iter().filter_map(|item| Some((deadline(item)?, item.key())));
+                index.remove_all(pairs.collect());
+            }
+        };
+        remove_deadlines(&mut table.deadlines, Item::deadline);
+        remove_deadlines(&mut table.field_deadlines, Item::field_deadline);
+        table.indexes.forget_all(&removed);
+        if let Some(index) = &mut table.ordered {
+            index.remove_sorted(keys);
+        }
+        table
+    }
+
     /// Removes the key with the earliest deadline.
     pub(super) fn remove_earliest(&mut self) -> Option<Item> {
         let item = self.store.remove(&self.deadlines.pop_first()?.1)?;
@@ -176,6 +200,15 @@ impl Tables {
         let table = std::mem::take(self.get_mut(db));
         self.index_cache();
         table
+    }
+
+    /// Removes sorted, distinct keys, which must all exist. Returns the old contents of their
+    /// database.
+    pub(super) fn remove_all(&mut self, db: DbIndex, keys: &[&[u8]]) -> Table {
+        let rest = self.get(db).without(keys);
+        let old = std::mem::replace(self.get_mut(db), rest);
+        self.index_cache();
+        old
     }
 
     /// Takes the contents of all databases.

@@ -58,6 +58,13 @@ impl Deadlines {
         Some((deadline, key))
     }
 
+    /// Removes many pairs.
+    pub(crate) fn remove_all(&mut self, mut pairs: Vec<(u64, &[u8])>) {
+        pairs.sort_unstable();
+        self.ordered.remove_sorted(&pairs, |entry, pair| split(entry).cmp(pair));
+        self.first = self.ordered.get(0).map(|entry| split(entry.as_bytes()).0);
+    }
+
     #[inline]
     pub(crate) fn change(&mut self, key: &[u8], old: Option<u64>, new: Option<u64>) {
         if old != new {

@@ -30,6 +30,8 @@ const INDEXES_MAX: usize = 1024;
 const ALIASES_MAX: usize = 64;
 /// The work of the step that a new definition takes at once. It completes a small index.
 const FIRST_STEP: usize = 4096;
+/// `DD` deletes fewer documents one by one, in place.
+const BULK_KEYS_MIN: usize = 64;
 
 /// Client libraries compare the whole text.
 pub(super) fn unknown_index() -> Reply {
@@ -133,20 +135,27 @@ fn deletes_documents(args: &[&[u8]]) -> Result<bool, Reply> {
 
 pub(super) fn drop_index(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let definition = listing(writer, args.at(0)).ok_or_else(unknown_index)?.definition;
-    let mut keys = Vec::new();
+    let mut found = Vec::new();
     if deletes_documents(args.from(0))? {
         check_whole_databases(writer, std::iter::once(writer.db))?;
         let reader = writer.reader();
         let finder = Finder::new(&reader, reader.index(args.at(0)).ok_or_else(unknown_index)?);
-        finder.visit(&Node::All, |key| keys.extend(reader.get(key).cloned()));
+        finder.visit(&Node::All, |key| found.push(key));
         // The order of an index is local, and that of notifications must not be.
-        keys.sort_unstable_by(|one, other| one.key().cmp(other.key()));
+        found.sort_unstable();
     }
-    writer.database.change().ok_or(Reply::Null)?.drop_index(writer.db, definition.name());
-    for item in keys {
-        writer.remove(item.key());
-        writer.notify(EventClasses::GENERIC, "del", item.key());
+    // The keys must outlive the index, so they are copied into one buffer.
+    let (bytes, lengths) = (found.concat(), Vec::from_iter(found.into_iter().map(<[u8]>::len)));
+    let mut rest = &bytes[..];
+    let keys = Vec::from_iter(lengths.into_iter().filter_map(|length| rest.split_off(..length)));
+    let database = writer.database.change().ok_or(Reply::Null)?;
+    database.drop_index(writer.db, definition.name());
+    if keys.len() < BULK_KEYS_MIN {
+        keys.iter().for_each(|key| drop(database.remove(writer.db, key)));
+    } else {
+        database.remove_all(writer.db, &keys);
     }
+    keys.iter().for_each(|key| writer.notify(EventClasses::GENERIC, "del", key));
     Ok(Reply::Ok)
 }
 

@@ -143,6 +143,17 @@ impl Recorder {
         self.note(db, kind, item.key(), item.value().type_name());
     }
 
+    /// As [`Recorder::remove`] for keys of one type in `table`. It looks them up only if some may
+    /// have expired.
+    pub(crate) fn remove_all(&mut self, db: DbIndex, keys: &[&[u8]], table: &Table) {
+        let mut items = keys.iter().filter_map(|key| table.store.get(key));
+        if table.deadlines.is_due(self.now) {
+            items.for_each(|item| self.remove(db, item));
+        } else if let Some(type_name) = items.next().map(|item| item.value().type_name()) {
+            keys.iter().for_each(|key| self.note(db, EventKind::Delete, key, type_name));
+        }
+    }
+
     /// Records the expiry of a key that is about to be overwritten, if its deadline has passed.
     pub(crate) fn expire_overwritten(&mut self, db: DbIndex, key: &[u8], table: &Table) {
         if table.deadlines.is_due(self.now)

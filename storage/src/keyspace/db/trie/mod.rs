@@ -16,6 +16,7 @@
 mod cache;
 pub(crate) mod prefetch;
 mod relocate;
+mod subtract;
 
 use std::cmp::Ordering;
 use std::fmt;

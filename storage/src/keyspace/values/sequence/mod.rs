@@ -184,6 +184,30 @@ impl Sequence {
         removed
     }
 
+    /// Removes the entries of a sorted sequence that equal one of some sorted targets. `compare`
+    /// orders an entry relative to a target.
+    pub(crate) fn remove_sorted<T>(
+        &mut self,
+        targets: &[T],
+        compare: impl Fn(&[u8], &T) -> Ordering,
+    ) {
+        /// A search and a removal cost about as much as a pass over this many entries.
+        const ENTRIES_PER_SEARCH: usize = 16;
+        if targets.len() <= self.len / ENTRIES_PER_SEARCH {
+            for target in targets {
+                if let Ok(index) = self.search(|entry| compare(entry, target)) {
+                    self.remove(index);
+                }
+            }
+            return;
+        }
+        let mut targets = targets.iter().peekable();
+        self.remove_if(0..self.len, |entry| {
+            while targets.next_if(|target| compare(entry, target).is_gt()).is_some() {}
+            targets.next_if(|target| compare(entry, target).is_eq()).is_some()
+        });
+    }
+
     /// Removes root levels that have only one child.
     fn lower(&mut self) {
         if self.len == 0 {
