@@ -11,6 +11,7 @@ use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::types::{EntryId, Index, Term};
 
 use super::applier::Applier;
+use super::build_window::BuildWindow;
 use crate::raft::Raft;
 
 /// The state of a leader in one term.
@@ -23,8 +24,9 @@ pub(super) struct Leadership {
     inherited_users: Option<Users>,
     /// The latest default `maxmemory` in the log, applied or not.
     pub(super) logged_maxmemory: Option<u64>,
-    /// The entry in flight that advances log time past the next key expiry, or builds an index.
+    /// The entry in flight that advances log time past the next key expiry.
     pub(super) time_entry: Option<EntryId>,
+    pub(super) build_window: BuildWindow,
     pub(super) reservations: Reservations,
     pub(super) evictor: Evictor,
     /// Whether this node's cache flags have an entry of this term.
@@ -42,6 +44,7 @@ impl Leadership {
             inherited_users: applier.logged_users(raft),
             logged_maxmemory: None,
             time_entry: None,
+            build_window: BuildWindow::default(),
             reservations: Reservations::default(),
             evictor: Evictor::default(),
             has_logged_cache_flags: false,

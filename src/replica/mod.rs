@@ -25,6 +25,7 @@
 //! replica, as a `Context`.
 
 mod applier;
+mod build_window;
 mod classify;
 mod clock;
 mod context;

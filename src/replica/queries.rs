@@ -202,9 +202,11 @@ impl Replica {
         admits(&envelope.message, sender, self.roster().incarnation(envelope.from))
     }
 
-    /// Returns whether no election, fault or operator's request needs checks at every tick.
+    /// Returns whether no election, fault or operator's request needs checks at every tick, and no
+    /// index build needs frequent reports of the followers.
     pub(crate) fn is_calm(&self) -> bool {
         self.control.is_calm(&self.common)
+            && !(self.common.leadership.is_some() && self.keyspace().is_building_index())
     }
 
     /// Returns whether all other voters report that they are ready, and reach each other.

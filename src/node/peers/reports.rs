@@ -333,6 +333,7 @@ fn encode(answer: NodeReport) -> proto::Report {
             .map(|&(id, ms)| proto::Lag { node: id.to_string(), ms })
             .collect(),
         cache_flags: report.cache_flags,
+        apply_lag_ms: report.apply_lag_ms,
     }
 }
 
@@ -464,6 +465,7 @@ fn decode(wire: &proto::Report) -> Option<NodeReport> {
         archived: wire.archived_index,
         lags_ms: wire.lags.iter().filter_map(|it| Some((it.node.parse().ok()?, it.ms))).collect(),
         cache_flags: wire.cache_flags,
+        apply_lag_ms: wire.apply_lag_ms,
     };
     let (node, cluster) = decode_identity(&wire.node, &wire.cluster)?;
     let hint = |wire: &proto::Hint| {

@@ -35,6 +35,11 @@ impl Budget {
         self.entry_cost += cost;
     }
 
+    /// Leaves all further entries to the next iteration.
+    pub(super) fn exhaust_entries(&mut self, limits: &Limits) {
+        self.entry_cost = limits.entries_on_loop().saturating_add(1);
+    }
+
     /// Charges reads, which may be an attempt of `call`. Returns false if they must be offloaded.
     pub(super) fn charge_reads(
         &mut self,

@@ -34,6 +34,7 @@ use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Lookups};
 use raftkv_storage::types::{Entry, EntryId, Index, Payload, SnapshotMeta, Term};
 
+use super::build_window::step_elements;
 use super::outbox::Outbox;
 use crate::raft::{Raft, Write};
 
@@ -112,6 +113,15 @@ impl Applier {
 
     pub(super) fn backlog_len(&self) -> usize {
         self.backlog.len()
+    }
+
+    /// Returns the time between the timestamps of the first and the last queued entry.
+    pub(super) fn backlog_ms(&self) -> u64 {
+        let mut times = self.backlog.iter().filter_map(|entry| match &entry.payload {
+            Payload::Command(payload) => Some(decode(payload).ok()?.0.time_ms),
+            Payload::Noop | Payload::Configuration(_) => None,
+        });
+        times.next().zip(times.next_back()).map_or(0, |(first, last)| last.saturating_sub(first))
     }
 
     /// Returns the entries of the log that are neither applied nor offloaded.
@@ -206,6 +216,9 @@ impl Applier {
         let cost_max = Some(limits.entries_on_loop());
         let applied = entry::apply(&mut self.keyspace, entry, write, clock_ms, cost_max)?;
         self.budget.charge_entry(entry, applied.cost);
+        if applied.cost >= step_elements(limits) && self.keyspace.is_building_index() {
+            self.budget.exhaust_entries(limits);
+        }
         Some(applied)
     }
 

@@ -180,6 +180,12 @@ impl Peers {
         self.known.values().filter_map(|peer| peer.report.as_ref())
     }
 
+    /// Returns the longest [`Report::apply_lag_ms`] of a reachable peer.
+    pub(super) fn longest_apply_lag_ms(&self) -> u64 {
+        let reports = self.iter().filter_map(|(id, _)| self.current_report(id));
+        reports.map(|report| report.apply_lag_ms).max().unwrap_or(0)
+    }
+
     /// Returns the highest feature level that this node and all known peers support.
     pub(crate) fn common_level(&self) -> FeatureLevel {
         let own = self.own.map_or(FeatureLevel::V1, |own| own.supported_level);

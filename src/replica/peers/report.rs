@@ -98,6 +98,8 @@ pub struct Report {
     pub(crate) lags_ms: Vec<(NodeId, u64)>,
     /// The fingerprint of its cache flags.
     pub(crate) cache_flags: u64,
+    /// The log time that its committed but unapplied entries span.
+    pub(crate) apply_lag_ms: u64,
 }
 
 /// The part of a node's [`Health`] that the other members need.

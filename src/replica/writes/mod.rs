@@ -23,6 +23,7 @@ use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
 use raftkv_storage::types::{EntryId, Index};
 
 use super::applier::{Applied, Applier, PendingWrite, audited_user};
+use super::build_window::step_elements;
 use super::context::{Common, Context};
 use super::outbox::{Outbox, RequestId, not_done};
 use super::peers::Peers;
@@ -223,16 +224,22 @@ impl Writes {
         }
     }
 
-    /// Proposes the next step in the build of a search index, once the last one is applied. Like
-    /// any entry, it also advances log time.
+    /// Proposes the next steps in the build of a search index.
     fn build_indexes(&self, cx: &mut Context<'_>) {
         let Some(leadership) = cx.leadership.as_mut().filter(|_| self.can_propose()) else {
             return;
         };
-        if leadership.time_entry.is_none() && cx.applier.keyspace().is_building_index() {
-            let step = Batch::building_index(cx.limits.entries_on_loop() / 4 * 3);
+        let window = &mut leadership.build_window;
+        if !cx.applier.keyspace().is_building_index() {
+            return window.reset();
+        }
+        let (applied, now_ms) = (cx.applier.applied(cx.raft), cx.clock.monotonic_ms());
+        window.update(applied, cx.raft.committed(), cx.peers.longest_apply_lag_ms());
+        while window.is_open(applied, now_ms) {
+            let step = Batch::building_index(step_elements(cx.limits));
             let payload = step.into_parts(cx.clock.stamp(*cx.limits)).1;
-            leadership.time_entry = payload.and_then(|it| self.propose(it, cx.raft).ok());
+            let Some(Ok(entry)) = payload.map(|it| self.propose(it, cx.raft)) else { break };
+            window.note_proposal(entry.index, now_ms);
         }
     }
 
@@ -255,13 +262,19 @@ impl Writes {
         if self.blocked.has_ready() && !applier.is_offloaded() {
             return Some(0);
         }
-        if leadership.time_entry.is_some() || common.raft.is_transferring() {
+        if common.raft.is_transferring() {
             return None;
         }
-        let keyspace = applier.keyspace();
+        let (keyspace, window) = (applier.keyspace(), &leadership.build_window);
         if keyspace.is_building_index()
-            || keyspace.cache_bytes() > 0 && leadership.evictor.is_due(keyspace)
+            && window.is_open(applier.applied(&common.raft), common.clock.monotonic_ms())
         {
+            return Some(0);
+        }
+        if leadership.time_entry.is_some() {
+            return None;
+        }
+        if keyspace.cache_bytes() > 0 && leadership.evictor.is_due(keyspace) {
             return Some(0);
         }
         let wait_ms = applier.keyspace().next_deadline()?.saturating_sub(common.clock.now_ms());

@@ -13,6 +13,7 @@ mod entry_costs;
 mod fitness;
 mod founding;
 mod incarnations;
+mod index_builds;
 mod key_counts;
 mod listings;
 mod long_entries;
