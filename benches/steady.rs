@@ -10,6 +10,7 @@ mod common;
 mod steady {
     pub(crate) mod archive;
     pub(crate) mod backup;
+    pub(crate) mod large_index;
     pub(crate) mod memory;
     pub(crate) mod ranking;
     pub(crate) mod scale;
@@ -23,7 +24,7 @@ use clap::{Parser, ValueEnum, value_parser};
 use crate::common::Fallible;
 use crate::common::machine::describe;
 use crate::common::report::publish;
-use crate::steady::{archive, backup, memory, ranking, scale, search, soak};
+use crate::steady::{archive, backup, large_index, memory, ranking, scale, search, soak};
 
 /// Measures raftkv with much data.
 #[derive(Parser)]
@@ -47,8 +48,8 @@ struct Options {
     /// Duration of the soak test in minutes
     #[arg(long, default_value_t = 60.0)]
     minutes: f64,
-    /// Index sizes in `ranking`
-    #[arg(long, value_delimiter = ',', default_value = "100000,1000000")]
+    /// Index sizes [default: 100000,1000000 in `ranking`, and 1000000 in `large-index`]
+    #[arg(long, value_delimiter = ',')]
     documents: Vec<usize>,
     /// Passed by cargo
     #[arg(long, hide = true)]
@@ -67,6 +68,8 @@ enum Part {
     Search,
     /// Ranked text search at each index size, against SQLite's FTS5
     Ranking,
+    /// Building a search index with and without slow commits, and dropping it with its documents
+    LargeIndex,
     /// Backup and restore, compared with Redis' SAVE and load
     Backup,
     /// Replay of the log archive against the rate of its writes, and the writes that it lacks
@@ -82,6 +85,8 @@ fn main() -> Fallible<()> {
     let Options { parts, gigabytes, nodes, rounds, minutes, documents, publish: publishes, .. } =
         Options::parse();
     let sizes = |default: &'static [f64]| if gigabytes.is_empty() { default } else { &gigabytes };
+    let counts =
+        |default: &'static [usize]| if documents.is_empty() { default } else { &documents };
     println!("{}", describe()?);
     parts.iter().try_for_each(|part| match part {
         Part::Scale => {
@@ -93,7 +98,10 @@ fn main() -> Fallible<()> {
         Part::Archive => archive::measure_replay(sizes(&[0.1, 1.0])).and(archive::measure_loss()),
         Part::Memory => memory::measure_memory(),
         Part::Search => search::measure_search(),
-        Part::Ranking => ranking::measure_ranking(&documents),
+        Part::Ranking => ranking::measure_ranking(counts(&[100_000, 1_000_000])),
+        Part::LargeIndex => {
+            counts(&[1_000_000]).iter().copied().try_for_each(large_index::measure_large_index)
+        }
         Part::Backup => sizes(&[1.0]).iter().try_for_each(|it| backup::measure_backup(*it, rounds)),
     })
 }
