@@ -67,6 +67,14 @@ def main():
 
     workload.run(submit, collect)
 
+    # An update reads its keys through a cursor, which would not survive a kill.
+    even, odd = (list(range(parity, len(vectors), 2)) for parity in (0, 1))
+    updated = writer.update_by_filter(Tag("parity") == "1", {"text": "updated"}, batch_size=4)
+    assert updated.processed == len(odd) > 4, updated
+    assert numbers(Text("text") % "update") == odd
+    assert writer.drop_by_filter(Text("text") % "update", batch_size=4).processed == len(odd)
+    assert numbers(Num("number") >= 0) == even
+
     writer.delete(drop=True)
     assert not reader.exists()
     assert not reader.fetch("0")
