@@ -72,7 +72,7 @@ def main():
         assert remaining["id"] == memory_id, remaining
         return best["memory"]
 
-    workload.run(submit, collect)
+    workload.run(submit, collect, workload.LONG_PAUSE_SECONDS)
 
 
 if __name__ == "__main__":

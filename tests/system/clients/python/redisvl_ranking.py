@@ -121,7 +121,7 @@ def main():
         [only] = index.query(TextQuery(str(number), "body", return_fields=["result"]))
         return only["result"]
 
-    workload.run(submit, collect)
+    workload.run(submit, collect, workload.LONG_PAUSE_SECONDS)
 
 
 if __name__ == "__main__":

@@ -12,6 +12,8 @@ import time
 # Jobs that are acknowledged and not yet collected, at every moment of the run.
 WINDOW = 5
 PAUSE_SECONDS = 0.01
+# For jobs with much computation, which would slow the applications that run beside them.
+LONG_PAUSE_SECONDS = 0.1
 # Longer than the pause between submissions, so that jobs wait in the queue.
 JOB_SECONDS = 0.03
 TIMEOUT_SECONDS = 50
@@ -62,7 +64,7 @@ def worker(module, *arguments):
             process.terminate()
 
 
-def run(submit, collect):
+def run(submit, collect, pause_seconds=PAUSE_SECONDS):
     """Runs jobs until standard input closes. `collect(submit(number))` returns a job's result."""
     pending = collections.deque()
 
@@ -74,7 +76,7 @@ def run(submit, collect):
         record("completed", number)
 
     for number in itertools.count():
-        if select.select([sys.stdin], [], [], PAUSE_SECONDS)[0]:
+        if select.select([sys.stdin], [], [], pause_seconds)[0]:
             break
         pending.append((number, submit(number)))
         record("acknowledged", number)
