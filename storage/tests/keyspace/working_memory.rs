@@ -120,7 +120,7 @@ fn filled() -> Db {
     db
 }
 
-fn read_within(db: &Db, mut batch: Batch, limit: usize) -> Vec<Reply> {
+pub(crate) fn read_within(db: &Db, mut batch: Batch, limit: usize) -> Vec<Reply> {
     batch.set_reservation(Reservation::new(&Arc::new(WorkingMemory::new(limit))));
     db.keyspace.read(&batch.into_parts(EntryHeader::new(db.now, 0)).0, db.now)
 }

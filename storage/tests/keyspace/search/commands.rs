@@ -134,7 +134,7 @@ fn info_describes_the_index() {
     assert!(info(db, "attributes").contains("SEPARATOR: \";\", flags: [CASESENSITIVE SORTABLE]}"));
     assert_eq!(
         info(db, "index_definition"),
-        r#"{key_type: HASH, prefixes: ["a" "b"], default_score: 0.5}"#
+        r#"{key_type: HASH, prefixes: ["a" "b"], default_score: 0.5, default_language: english}"#
     );
     let fields = ["num_docs", "indexing", "percent_indexed", "stopwords_list"];
     assert_eq!(fields.map(|name| info(db, name)), ["1", "0", "1", r#"["foo"]"#]);
@@ -154,7 +154,7 @@ fn invalid_and_unsupported_arguments_are_refused_by_name() {
         ("FT.CREATE j SCHEMA a", "Field `a` does not have a type"),
         ("FT.CREATE j SCHEMA a TAG a TEXT", "Duplicate field in schema - a"),
         ("FT.CREATE j SCHEMA a BLOB", "Invalid field type for field `a`"),
-        ("FT.CREATE j SCHEMA a GEO", "ERR the field type GEO is not supported…"),
+        ("FT.CREATE j SCHEMA a GEOSHAPE", "ERR the field type GEOSHAPE is not supported…"),
         ("FT.CREATE j SCHEMA a TEXT PHONETIC dm:en", "ERR PHONETIC is not supported…"),
         ("FT.CREATE j TEMPORARY 5 SCHEMA a TAG", "ERR the FT.CREATE option TEMPORARY is not…"),
         ("FT.CREATE j PREFIX 9 a SCHEMA a TAG", "Bad arguments for PREFIX…"),

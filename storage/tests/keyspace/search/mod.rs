@@ -1,11 +1,16 @@
 //! Search: the commands, the query language, and a comparison with a brute-force scan.
 
+mod aggregation;
 mod commands;
 mod edits;
+mod expressions;
+mod geo;
+mod levels;
 mod lifecycle;
 mod model;
 mod permissions;
 mod queries;
+mod scores;
 mod vectors;
 
 use raftkv_storage::keyspace::Reply;
@@ -37,12 +42,29 @@ fn resp2(db: &mut Db, line: &str) -> String {
     show(call(db, line).in_protocol(false))
 }
 
-/// Searches the index `i`. The options are a line, and `$v` is a FLOAT32 vector.
-fn search(db: &mut Db, query: &str, options: &str, vector: &[f32]) -> Reply {
-    let mut args = split("FT.SEARCH i");
+/// Queries the index `i`. The options are a line, and `$v` is a FLOAT32 vector.
+fn request(db: &mut Db, command: &str, query: &str, options: &str, vector: &[f32]) -> Reply {
+    let mut args = split(&format!("{command} i"));
     args.push(query.into());
     args.extend(split(options).into_iter().chain(split("PARAMS 2 v")).chain([blob(vector)]));
-    db.call(&slices(&args)).in_protocol(false).clone()
+    db.call(&slices(&args))
+}
+
+/// Returns the RESP2 reply of FT.SEARCH.
+fn search(db: &mut Db, query: &str, options: &str, vector: &[f32]) -> Reply {
+    request(db, "FT.SEARCH", query, options, vector).into_protocol(false)
+}
+
+/// Empties the indexes, so that searches scan until a build.
+fn unbuild(db: &mut Db) {
+    run_all(db, "SWAPDB 0 1\nSWAPDB 0 1");
+}
+
+/// Returns the same documents with a complete index, and with one whose build has not begun.
+fn built_and_unbuilt(lines: &str) -> [Db; 2] {
+    let [built, mut unbuilt] = [lines; 2].map(prepared);
+    unbuild(&mut unbuilt);
+    [built, unbuilt]
 }
 
 fn blob(vector: &[f32]) -> Vec<u8> {
@@ -64,9 +86,8 @@ fn keys_of(reply: Reply) -> String {
 
 /// Checks lines of `query -> keys`. An expectation that ends with `…` is a prefix.
 fn check(db: &mut Db, options: &str, table: &str) {
-    for line in table.lines().map(str::trim).filter(|line| !line.is_empty()) {
-        let (query, expected) = line.rsplit_once(" ->").unwrap();
-        assert_like(&found(db, query, options), expected.trim(), query);
+    for (query, expected) in cases(table) {
+        assert_like(&found(db, query, options), expected, query);
     }
 }
 
@@ -75,6 +96,26 @@ fn assert_like(actual: &str, expected: &str, context: &str) {
         Some(start) => assert!(actual.starts_with(start), "{context}: {actual}"),
         None => assert_eq!(actual, expected, "{context}"),
     }
+}
+
+/// Checks that a reply is an error with this text in it.
+fn assert_refused(reply: &Reply, part: &str, context: &str) {
+    let text = show(reply);
+    let is_refused = matches!(reply, Reply::Error(_)) && text.contains(part);
+    assert!(is_refused, "{context:.100}: expected an error with `{part}`, got {text:.300}");
+}
+
+/// Checks lines of `command -> part of its error`.
+fn check_refusals(db: &mut Db, start: &str, table: &str) {
+    for (line, part) in cases(table) {
+        assert_refused(&call(db, &format!("{start} {line}")), part, line);
+    }
+}
+
+/// Splits lines of `input -> expectation`.
+fn cases(table: &str) -> impl Iterator<Item = (&str, &str)> {
+    let lines = table.lines().map(str::trim).filter(|line| !line.is_empty());
+    lines.map(|line| line.rsplit_once(" ->").unwrap()).map(|(left, right)| (left, right.trim()))
 }
 
 /// Returns a field of FT.INFO for the index `i`.

@@ -51,6 +51,10 @@ fn search_needs_all_prefixes_on_every_path() {
         for request in [
             batch("FT.SEARCH i * LIMIT 0 0"),
             batch("FT.INFO i"),
+            batch("FT.AGGREGATE i * GROUPBY 0 REDUCE COUNT 0"),
+            batch("FT.TAGVALS i t"),
+            batch("EVAL s 0 FT.AGGREGATE i *"),
+            transaction("PUBLISH c m; FT.TAGVALS i t"),
             batch("EVAL s 0 FT.SEARCH i *"),
             transaction("PUBLISH c m; FT.SEARCH i *"),
         ] {

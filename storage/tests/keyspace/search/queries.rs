@@ -1,24 +1,17 @@
 //! The query language, on an index and by a scan.
 
-use super::{assert_like, check, found, prepared, run_all};
+use super::{assert_like, built_and_unbuilt, check, found, prepared, unbuild};
 use crate::keyspace_support::Db;
 
-/// Returns the same documents with a complete index, and with one whose build has not begun.
 fn both() -> [Db; 2] {
-    [false, true].map(|is_unbuilt| {
-        let mut db = prepared(
-            r#"FT.CREATE i SCHEMA t TAG c TAG CASESENSITIVE INDEXEMPTY n NUMERIC INDEXMISSING
-            FT.ALTER i SCHEMA ADD title TEXT body TEXT hidden TAG NOINDEX note TEXT NOINDEX
-            HSET a t "red, New York" c Up n 1 title "Hello, World" body "the lord of the rings"
-            HSET b t blue,a-b:c c up n 2.5 title "world peace" body "hello ÉCOLE"
-            HSET c t RED,blue c "" n -0 title users\.al\-1\.notes body a
-            HSET d t reddish title "ring_bearer" hidden a note hello"#,
-        );
-        if is_unbuilt {
-            run_all(&mut db, "SWAPDB 0 1\nSWAPDB 0 1");
-        }
-        db
-    })
+    built_and_unbuilt(
+        r#"FT.CREATE i SCHEMA t TAG c TAG CASESENSITIVE INDEXEMPTY n NUMERIC INDEXMISSING
+        FT.ALTER i SCHEMA ADD title TEXT body TEXT hidden TAG NOINDEX note TEXT NOINDEX
+        HSET a t "red, New York" c Up n 1 title "Hello, World" body "the lord of the rings"
+        HSET b t blue,a-b:c c up n 2.5 title "world peace" body "hello ÉCOLE"
+        HSET c t RED,blue c "" n -0 title users\.al\-1\.notes body a
+        HSET d t reddish title "ring_bearer" hidden a note hello"#,
+    )
 }
 
 fn check_both(options: &str, table: &str) {
@@ -80,7 +73,7 @@ fn text_matches_words_phrases_and_affixes() {
            "lord rings" -> a
            "lord in the rings" ->
            école -> b
-           ring* -> a d
+           ring* -> d a
            *bearer -> d
            @body:(*or*) -> a
            "w'p?a*'" -> b
@@ -191,7 +184,7 @@ fn long_phrase_is_found_and_many_scans_of_a_long_text_are_refused() {
             let reply = found(db, &format!("{}q", condition.repeat(21_000)), "");
             assert_like(&reply, "ERR the work of the query in steps exceeds…", condition);
         }
-        run_all(db, "SWAPDB 0 1\nSWAPDB 0 1");
+        unbuild(db);
     }
 }
 
@@ -232,9 +225,8 @@ fn invalid_and_unsupported_queries_are_refused() {
            $none -> No such parameter `none`
            ismissing(@t) -> 'ismissing' requires field 't'…
            %helo% -> ERR fuzzy matching with % is not supported…
-           hello ~world -> ERR the optional operator ~ is not supported…
-           @n:[1 2 3 km] -> ERR a GEO query is not supported…
-           (hello)=>{$weight: 2} -> ERR a query attribute such as $weight…"#,
+           ~ -> Syntax error…
+           @n:[1 2 3 km] -> Expected a GEO field…"#,
     );
 }
 
@@ -247,6 +239,7 @@ fn large_queries_work_up_to_their_limits() {
             (nested(250), "a b"),
             (nested(100_000), "ERR the nesting of the query exceeds the limit of 256"),
             ("-".repeat(100_000), "ERR the nesting…"),
+            ("~".repeat(100_000), "ERR the nesting…"),
             (tags(20_000), "b c"),
             (tags(70_000), "ERR the number of conditions in the query exceeds…"),
             (format!("*{}", "a".repeat(600)), "ERR the length of a wildcard pattern…"),

@@ -3,6 +3,7 @@
 pub mod comparison;
 pub mod interpreter;
 pub mod mirror;
+pub mod ranking;
 pub mod rdb;
 pub mod redis;
 
