@@ -374,7 +374,7 @@ impl World {
         for client in &self.clients {
             match &client.worker {
                 Some(Worker::Importer(importer)) => importer.check_end(first),
-                Some(Worker::Searcher(it)) => views.iter().for_each(|view| it.check_end(view)),
+                Some(Worker::Searcher(searcher)) => searcher.check_end(&views),
                 Some(Worker::Cacher(_)) => cache::check_end(first),
                 _ => {}
             }

@@ -1,7 +1,14 @@
-//! Search workload: changes indexed hashes, and compares each search with a scan of all of them in
-//! the same transaction.
+//! Search workload: changes indexed hashes, and compares each search, its scores and an
+//! aggregation with a scan of all of them in the same transaction.
+//!
+//! A rolling upgrade goes from level 1 to the latest, so the index always stems and ranks.
+
+use std::collections::BTreeMap;
 
 use raftkv_storage::keyspace::{Reply, View};
+use raftkv_test_support::keyspace::ranking::{
+    Ranking, bm25, have_one_stem, is_ranking_of, ranking, rows, text,
+};
 use raftkv_test_support::random::Random;
 
 use super::{Heard, read};
@@ -9,7 +16,9 @@ use crate::check::violation;
 use crate::commands::{Command, Commands, words};
 
 /// No other workload uses databases 8 and 9.
-const CREATE: &str = "FT.CREATE found PREFIX 1 doc SCHEMA t TAG n NUMERIC";
+const CREATE: &str = "FT.CREATE found PREFIX 1 doc SCHEMA t TAG n NUMERIC s TEXT WEIGHT 0.3";
+const WEIGHT: f64 = 0.3;
+const WORDS: [&str; 5] = ["run", "running", "connect", "connected", "tea"];
 /// The names have one length, so their order is that of their numbers.
 const KEYS: std::ops::Range<u64> = 10..26;
 
@@ -19,6 +28,16 @@ struct Query {
     tag: u64,
     is_negated: bool,
     least: u64,
+    /// The optional word that ranks them.
+    word: &'static str,
+}
+
+/// A hash, as the scan reads it.
+struct Document {
+    key: String,
+    tag: Option<u64>,
+    number: u64,
+    words: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -44,7 +63,8 @@ impl Searcher {
             lines.push(self.change());
         }
         let (tag, least) = (self.random.below_u64(3), self.random.below_u64(6));
-        self.query = Query { tag, is_negated: self.random.coin(), least };
+        let word = self.random.pick(&WORDS);
+        self.query = Query { tag, is_negated: self.random.coin(), least, word };
         let changes = lines.iter().flat_map(|line| line.split("; ")).map(words);
         let commands = changes.chain(self.query.commands()).collect();
         Commands::Transaction { seen: Vec::new(), commands }
@@ -55,14 +75,18 @@ impl Searcher {
         let ttl = self.random.within(&(20..200));
         match self.random.below(40) {
             0..3 => format!("PEXPIRE {one} {ttl}"),
-            3..6 => format!("HPEXPIRE {one} {ttl} FIELDS 1 t"),
+            3..6 => format!("HPEXPIRE {one} {ttl} FIELDS 2 t s"),
             6..9 => format!("RENAME {one} {other}"),
             9..11 => format!("COPY {one} {other} REPLACE"),
             11..13 => format!("MOVE {one} 8"),
             13..16 => "SWAPDB 8 9".to_owned(),
             16 => format!("FLUSHDB; {CREATE}"),
             17 => format!("FT.DROPINDEX found; {CREATE}"),
-            _ => format!("HSET {one} t {} n {}", self.random.below(3), self.random.below(10)),
+            _ => {
+                let (tag, number) = (self.random.below(3), self.random.below(10));
+                let words = (0..=self.random.below(4)).map(|_| self.random.pick(&WORDS));
+                format!("HSET {one} t {tag} n {number} s {}", Vec::from_iter(words).join(","))
+            }
         }
     }
 
@@ -73,43 +97,96 @@ impl Searcher {
         self.searches += 1;
     }
 
-    /// Searches the final state of a node.
-    pub(super) fn check_end(&self, view: &View) {
-        if self.is_created {
-            let commands = std::iter::once(words("SELECT 9")).chain(self.query.commands());
-            self.query.check(&read(view, &Commands::Pipeline(commands.collect())));
+    /// Searches the final state of each node. Their replies must be equal to the last bit.
+    pub(super) fn check_end(&self, views: &[View]) {
+        let (query, mut first) = (self.query, None);
+        for view in views.iter().filter(|_| self.is_created) {
+            let commands = std::iter::once(words("SELECT 9")).chain(query.commands());
+            let replies = read(view, &Commands::Pipeline(commands.collect()));
+            query.check(&replies);
+            if *first.get_or_insert_with(|| replies.clone()) != replies {
+                violation!("search", "{query:?} gives {first:?} on one node, but also {replies:?}");
+            }
         }
     }
 }
 
 impl Query {
-    /// Returns the search, and then the scan.
+    /// Returns the search, the aggregation, and then the scan.
     fn commands(self) -> impl Iterator<Item = Command> {
-        let Self { tag, is_negated, least } = self;
-        let mut search = words("FT.SEARCH found QUERY NOCONTENT LIMIT 0 100 DIALECT 2");
+        let Self { tag, is_negated, least, word } = self;
         let sign = if is_negated { "-" } else { "" };
-        search[2] = format!("{sign}@t:{{{tag}}} @n:[{least} inf]").into();
-        std::iter::once(search).chain(KEYS.map(|key| words(&format!("HMGET doc{key} t n"))))
+        let reads = [
+            "FT.SEARCH found QUERY NOCONTENT WITHSCORES LIMIT 0 100",
+            "FT.AGGREGATE found QUERY GROUPBY 1 @t REDUCE COUNT 0 AS count REDUCE SUM 1 @n AS sum",
+        ];
+        let reads = reads.map(|line| {
+            let mut command = words(&format!("{line} DIALECT 2"));
+            command[2] = format!("{sign}@t:{{{tag}}} @n:[{least} inf] ~{word}").into();
+            command
+        });
+        reads.into_iter().chain(KEYS.map(|key| words(&format!("HMGET doc{key} t n s"))))
+    }
+
+    fn matches(self, document: &Document) -> bool {
+        (document.tag == Some(self.tag)) != self.is_negated && document.number >= self.least
     }
 
     /// Checks replies that end with those of [`Query::commands`].
     fn check(self, replies: &[Reply]) {
-        let number = |reply: &Reply| match reply {
-            Reply::Bulk(text) => String::from_utf8_lossy(text).parse::<u64>().ok(),
-            _ => None,
-        };
-        let is_match = |(_, reply): &(u64, &Reply)| {
-            let Reply::Array(fields) = reply else { panic!("replies: {reply:?} to HMGET") };
-            (number(&fields[0]) == Some(self.tag)) != self.is_negated
-                && number(&fields[1]).is_some_and(|number| number >= self.least)
-        };
         let (before, scan) = replies.split_at(replies.len() - KEYS.count());
-        let keys = KEYS.zip(scan).filter(is_match).map(|(key, _)| Reply::bulk(format!("doc{key}")));
-        let mut expected: Vec<Reply> = keys.collect();
-        expected.insert(0, Reply::Integer(expected.len() as i64));
-        let found = before.last().map(|reply| reply.in_protocol(false));
-        if found != Some(&Reply::Array(expected.clone())) {
-            violation!("search", "{self:?} finds {found:?}, but a scan finds {expected:?}");
+        let documents = Vec::from_iter(KEYS.zip(scan).filter_map(Document::read));
+        let [.., searched, aggregated] = before else { panic!("replies: {replies:?}") };
+        self.check_scores(&documents, &ranking(searched));
+        self.check_groups(&documents, aggregated);
+    }
+
+    fn check_scores(self, documents: &[Document], found: &Ranking) {
+        let measure = |Document { words, .. }: &Document| {
+            let occurrences =
+                words.iter().filter(|it| have_one_stem(it, self.word)).map(|_| WEIGHT);
+            (WEIGHT * words.len() as f64, occurrences.collect())
+        };
+        let scores = documents.iter().zip(bm25(&Vec::from_iter(documents.iter().map(measure))));
+        let scores = scores.filter(|(it, _)| self.matches(it));
+        let expected = scores.map(|(it, score)| (it.key.clone(), score.unwrap_or(0.0))).collect();
+        if !is_ranking_of(found, &expected) {
+            violation!("search", "{self:?} scores {found:?}, but a scan gives {expected:?}");
         }
     }
+
+    fn check_groups(self, documents: &[Document], reply: &Reply) {
+        let mut groups = BTreeMap::<_, (u64, u64)>::new();
+        for document in documents.iter().filter(|it| self.matches(it)) {
+            let (count, sum) = groups.entry((document.tag.is_none(), document.tag)).or_default();
+            (*count, *sum) = (*count + 1, *sum + document.number);
+        }
+        let expected =
+            groups.into_iter().map(|((_, tag), (count, sum))| [tag, Some(count), Some(sum)]);
+        let expected = Vec::from_iter(expected);
+        let found =
+            rows(reply).into_iter().map(|row| ["t", "count", "sum"].map(|it| number(row.get(it)?)));
+        let found = Vec::from_iter(found);
+        if found != expected {
+            violation!("search", "{self:?} has the groups {found:?}, but a scan {expected:?}");
+        }
+    }
+}
+
+impl Document {
+    /// Returns `None` if the key does not exist.
+    fn read((key, reply): (u64, &Reply)) -> Option<Self> {
+        let Reply::Array(fields) = reply else { panic!("replies: {reply:?} to HMGET") };
+        let words = match &fields[2] {
+            Reply::Null => Vec::new(),
+            words => text(words).split(',').map(String::from).collect(),
+        };
+        // The number never expires before its key.
+        let (tag, number) = (number(&fields[0]), number(&fields[1])?);
+        Some(Self { key: format!("doc{key}"), tag, number, words })
+    }
+}
+
+fn number(reply: &Reply) -> Option<u64> {
+    text(reply).parse().ok()
 }
