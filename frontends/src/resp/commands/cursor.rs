@@ -22,8 +22,7 @@ pub(super) async fn run(
         Ok::<_, Reply>(match (subcommand, args) {
             ("read", [index, id, rest @ ..]) => {
                 let (owner, id) = (session.cursor_owner(index)?, natural(id)?);
-                let page =
-                    cursors.read(&owner, id, options(rest)?, session.protocol, &shared.access);
+                let page = cursors.read(&owner, id, options(rest)?, session.protocol);
                 Outcome::Large(page.await?)
             }
             ("del", [index, id]) => {

@@ -38,7 +38,7 @@ impl Location {
     }
 
     /// Returns whether finding the values may visit the whole document: by a descent or a filter.
-    pub(super) fn is_costly(&self) -> bool {
+    pub(crate) fn is_costly(&self) -> bool {
         self.identifier.contains(&b'?') || self.identifier.windows(2).any(|pair| pair == b"..")
     }
 }

@@ -7,7 +7,7 @@ use super::definition::Definition;
 use super::field::WEIGHT_MAX;
 use super::index::Index;
 use super::index::documents::Id;
-use super::index::select::{Estimate, POSTINGS_PER_TEST, Selector, locator};
+use super::index::select::{Estimate, Selector, locator};
 use super::query::matcher::Matcher;
 use super::query::{Node, Word};
 
@@ -26,6 +26,8 @@ pub(crate) struct Scorer<'q> {
     /// The words in each indexed TEXT field.
     totals: Vec<usize>,
     mean_length: f64,
+    /// Without it the scores only give the order, and no word's documents are counted.
+    uses_idf: bool,
 }
 
 enum Part<'q> {
@@ -43,18 +45,22 @@ struct Term<'q> {
 }
 
 /// The sum so far for one document, and the part of the denominator that its length decides.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 struct Sum {
     score: f64,
     norm: f64,
+    /// The weighted occurrences of the current term.
+    frequency: f64,
 }
 
 impl<'q> Scorer<'q> {
-    pub(crate) fn new(index: &'q Index, filter: &'q Node) -> Self {
+    /// If the scores are not `is_returned`, they may all lack the same factor.
+    pub(crate) fn new(index: &'q Index, filter: &'q Node, is_returned: bool) -> Self {
         let (mut parts, mut terms) = (Vec::new(), Vec::new());
         collect(filter, 1.0, true, &mut parts, &mut terms);
         let totals = index.lengths().map(|(_, lengths)| lengths.total()).collect();
-        Self { index, parts, terms, documents: index.documents.len(), totals, mean_length: 0.0 }
+        let (documents, uses_idf) = (index.documents.len(), is_returned || terms.len() > 1);
+        Self { index, parts, terms, documents, totals, mean_length: 0.0, uses_idf }
     }
 
     /// Returns whether the query has no word that counts, so that all scores are zero.
@@ -80,7 +86,7 @@ impl<'q> Scorer<'q> {
             let of_part = |part: &Part<'_>| if let Part::If(_, it) = part { depth(it) } else { 0 };
             1 + parts.iter().map(of_part).max().unwrap_or(0)
         }
-        32 * (1 + depth(&self.parts))
+        40 * (1 + depth(&self.parts))
     }
 
     /// Estimates [`Scorer::score_indexed`] on a number of matches.
@@ -93,17 +99,22 @@ impl<'q> Scorer<'q> {
         parts.iter().fold(before, |sum, part| match part {
             Part::Term(number) => {
                 let word = self.terms[*number].word;
-                let read = match self.index.single_list(word) {
-                    Some(postings) => postings.min(sum.matches * POSTINGS_PER_TEST),
-                    None => 2 * self.index.word_size(word).1,
+                let read = match self.reads_all(word) {
+                    true => Estimate { steps: self.index.word_size(word).1, ..Estimate::default() },
+                    false => self.index.estimate_word(word, sum.matches),
                 };
-                Estimate { steps: sum.steps + POSTINGS_PER_TEST + read, ..sum }
+                sum.then(Estimate { matches: sum.matches, ..read })
             }
             Part::If(node, parts) => {
                 let inner = sum.then(self.index.estimate(node, sum.matches));
                 Estimate { matches: sum.matches, ..self.estimate_parts(parts, inner) }
             }
         })
+    }
+
+    /// Returns whether counting the documents with a word needs all its postings.
+    fn reads_all(&self, word: &Word) -> bool {
+        self.uses_idf && self.index.single_list(word).is_none()
     }
 
     /// Adds a document that the index does not reflect to the statistics.
@@ -127,7 +138,7 @@ impl<'q> Scorer<'q> {
     ) -> impl Iterator<Item = f64> + use<> {
         let fields = &self.index.definition.fields;
         self.documents -= stale.len();
-        let (mut sums, mut total) = (vec![Sum { score: 0.0, norm: 0.0 }; matches.len()], 0.0);
+        let (mut sums, mut total) = (vec![Sum::default(); matches.len()], 0.0);
         for (words, (field, lengths)) in self.totals.iter().zip(self.index.lengths()) {
             let weight = fields[field].weight();
             total += weight * (words - lengths.of(stale).sum::<usize>()) as f64;
@@ -152,20 +163,11 @@ impl<'q> Scorer<'q> {
         sums: &mut [Sum],
     ) {
         for part in parts {
-            let mut locate = locator(ids);
             match part {
                 _ if selector.steps.is_exhausted() => return,
-                Part::Term(number) => {
-                    let found = self.read(*number, selector, [ids, stale]);
-                    let factor = self.factor(*number);
-                    for (id, frequency) in found {
-                        if let Some(at) = locate(id) {
-                            sums[at].add(factor, frequency);
-                        }
-                    }
-                }
+                Part::Term(number) => self.add_term(*number, selector, [ids, stale], sums),
                 Part::If(node, parts) => {
-                    let ids = selector.select(node, Some(ids));
+                    let (mut locate, ids) = (locator(ids), selector.select(node, Some(ids)));
                     let places = Vec::from_iter(ids.iter().filter_map(|id| locate(*id)));
                     let mut inner = Vec::from_iter(places.iter().map(|at| sums[*at]));
                     self.add_indexed(parts, selector, [&ids, stale], &mut inner);
@@ -175,29 +177,46 @@ impl<'q> Scorer<'q> {
         }
     }
 
-    /// Counts a term's documents in the index. Returns its frequencies, at least in `ids`.
-    fn read(
+    /// Counts a term's documents in the index, and adds it to the sums of those among `ids`.
+    fn add_term(
         &mut self,
         number: usize,
         selector: &Selector<'_, '_>,
         [ids, stale]: [&[Id]; 2],
-    ) -> Vec<(Id, f64)> {
-        let term = &mut self.terms[number];
-        let read = |among| self.index.frequencies(term.word, among, selector.steps);
-        let mut locate = locator(stale);
-        let mut count_stale =
-            |found: &[(Id, f64)]| found.iter().filter(|(id, _)| locate(*id).is_some()).count();
-        let (found, documents) = match self.index.single_list(term.word) {
-            Some(documents) => (read(Some(ids)), documents - count_stale(&read(Some(stale)))),
-            None => {
-                let found = read(None);
-                let stale = if stale.is_empty() { 0 } else { count_stale(&found) };
-                let documents = found.len() - stale;
-                (found, documents)
+        sums: &mut [Sum],
+    ) {
+        let (index, word, steps) = (self.index, self.terms[number].word, selector.steps);
+        let (mut locate, mut found) = (locator(ids), Vec::new());
+        let mut add = |id, frequency: f64| {
+            if let Some(at) = locate(id).filter(|_| frequency > 0.0) {
+                found.extend((sums[at].frequency == 0.0).then_some(at));
+                sums[at].frequency += frequency;
             }
         };
-        term.documents += documents;
-        found
+        if self.reads_all(word) {
+            let mut all = index.set_for(word);
+            index.visit_word(word, None, steps, |id, frequency| {
+                all.insert(id);
+                add(id, frequency);
+            });
+            self.terms[number].documents += all.count_without(stale);
+        } else if index.prefers_tests(word, ids.len()) {
+            let frequency = |id: &Id| Some((*id, selector.matcher(*id)?.frequency(word)?));
+            ids.iter().filter_map(frequency).for_each(|(id, frequency)| add(id, frequency));
+        } else {
+            index.visit_word(word, Some(ids), steps, add);
+        }
+        if let Some(mut documents) = index.single_list(word) {
+            let mut locate = locator(stale);
+            let skip = |id, _| documents -= usize::from(locate(id).is_some());
+            index.visit_word(word, Some(stale), steps, skip);
+            self.terms[number].documents += documents;
+        }
+        let factor = self.factor(number);
+        for at in found {
+            let frequency = std::mem::take(&mut sums[at].frequency);
+            sums[at].add(factor, frequency);
+        }
     }
 
     /// Scores a match that the index does not reflect.
@@ -206,7 +225,7 @@ impl<'q> Scorer<'q> {
         let length = self.index.lengths().fold(0.0, |length, (field, _)| {
             length + fields[field].weight() * document.length(field) as f64
         });
-        let mut sum = Sum { score: 0.0, norm: self.norm(length) };
+        let mut sum = Sum { norm: self.norm(length), ..Sum::default() };
         self.add(&self.parts, document, &mut sum);
         score * sum.score + 0.0
     }
@@ -234,13 +253,14 @@ impl<'q> Scorer<'q> {
     fn factor(&self, number: usize) -> f64 {
         let (all, term) = (self.documents as f64, &self.terms[number]);
         let with_word = term.documents as f64;
-        term.weight * libm::log(1.0 + (all - with_word + 0.5) / (with_word + 0.5))
+        let idf = || libm::log(1.0 + (all - with_word + 0.5) / (with_word + 0.5));
+        term.weight * if self.uses_idf { idf() } else { 1.0 }
     }
 }
 
 impl Sum {
     fn add(&mut self, factor: f64, frequency: f64) {
-        self.score += factor * frequency * (K1 + 1.0) / (frequency + self.norm);
+        self.score += factor * (frequency * (K1 + 1.0) / (frequency + self.norm));
     }
 }
 

@@ -28,8 +28,12 @@ impl Analyser {
 
 /// Returns the stem of a word in lower case, or `None` if the word matches only itself. A stem
 /// starts with the same byte as its word.
+///
+/// A word with a digit or punctuation is an identifier, and two of those must not match each other.
 pub(crate) fn stem<'a>(word: &'a [u8], stop_words: &StopWords) -> Option<Cow<'a, [u8]>> {
-    if word.is_empty() || word.len() > WORD_BYTES_MAX || stop_words.contains(word) {
+    let has_only_letters = word.iter().all(|byte| byte.is_ascii_alphabetic() || !byte.is_ascii());
+    if !(1..=WORD_BYTES_MAX).contains(&word.len()) || !has_only_letters || stop_words.contains(word)
+    {
         return None;
     }
     let stem: Cow<'a, [u8]> =
@@ -54,6 +58,13 @@ mod tests {
         ness ative al ance ence er ic able ible ant ement ment ent ism ate iti ous ive ize ion";
 
     #[test]
+    fn identifiers_are_not_stemmed() {
+        for word in ["memories.williams", "4f1ca9e", "user_ids"] {
+            assert_eq!(stem(word.as_bytes(), &StopWords::Default), None, "{word}");
+        }
+    }
+
+    #[test]
     fn stems_never_change() {
         let mut digest = crc32fast::Hasher::new();
         let endings = || ENDINGS.split_whitespace().chain([""]);
@@ -65,6 +76,6 @@ mod tests {
                 digest.update(b" ");
             }
         }
-        assert_eq!(digest.finalize(), 871_631_416);
+        assert_eq!(digest.finalize(), 3_006_994_560);
     }
 }

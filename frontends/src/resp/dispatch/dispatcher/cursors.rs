@@ -44,8 +44,10 @@ impl Dispatcher<'_> {
             Ok(mut replies) => {
                 self.session.login.note_replies(&replies);
                 let all = replies.pop().expect("the store must reply to each command");
-                let cursors = &self.context.shared.cursors;
-                let page = cursors.open(owner, spec, all, paging, self.session.protocol).await;
+                let shared = self.context.shared;
+                let command = (spec, shared.access.indexes());
+                let page =
+                    shared.cursors.open(owner, command, all, paging, self.session.protocol).await;
                 let reply = page.unwrap_or_else(|error| error);
                 (CallStatus::of(&reply), reply)
             }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftkv_storage::keyspace::acl::Caller;
+use raftkv_storage::keyspace::acl::{Caller, IndexPrefixes};
 use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::keyspace::{DbIndex, Reply};
 use ring::rand::{SystemRandom, generate};
@@ -20,7 +20,6 @@ use tokio::time::{Instant, sleep};
 
 use rows::{Budget, Rows};
 
-use crate::access::Access;
 use crate::large;
 use crate::resp::codec::encode::Protocol;
 use crate::resp::options::Options;
@@ -59,7 +58,7 @@ impl Paging {
     }
 }
 
-/// The user, the database and the index name of a call. Those of the first must stay the same.
+/// The user, the database and the index name of a call. A cursor's calls must agree in them.
 #[derive(Debug)]
 pub(crate) struct Owner {
     pub(crate) caller: Arc<Caller>,
@@ -72,6 +71,8 @@ struct Cursor {
     owner: Owner,
     /// The command that has opened it.
     spec: &'static Spec,
+    /// The indexes at that time. The name may later belong to an index of other keys.
+    indexes: IndexPrefixes,
     paging: Paging,
     deadline: Instant,
     rows: Rows,
@@ -85,15 +86,14 @@ impl Cursor {
             && Instant::now() < self.deadline
     }
 
-    /// Checks that a user who has changed could still run the query. An unchanged one may read on
-    /// even if the index is gone.
-    fn authorize(&self, caller: &Caller, access: &Access) -> Result<(), Reply> {
+    /// Checks that a user who has changed could still run the query.
+    fn authorize(&self, caller: &Caller) -> Result<(), Reply> {
         let (user, args) = (caller.user(), [&self.owner.index[..]]);
         if user == self.owner.caller.user() {
             return Ok(());
         }
         user.authorize(self.spec, &args).map_err(|denial| denial.reply_to(caller.name()))?;
-        match user.authorize_index(|| access.indexes(), self.owner.db, self.spec, &args) {
+        match user.authorize_index(|| self.indexes.clone(), self.owner.db, self.spec, &args) {
             Some(Ok(())) => Ok(()),
             _ => Err(Reply::error("NOPERM User may no longer read the keys of the cursor's index")),
         }
@@ -123,7 +123,7 @@ impl Cursors {
     pub(crate) async fn open(
         &self,
         owner: Owner,
-        spec: &'static Spec,
+        (spec, indexes): (&'static Spec, IndexPrefixes),
         reply: Reply,
         paging: Paging,
         protocol: Protocol,
@@ -133,7 +133,7 @@ impl Cursors {
         let (page, rest) = large::offload_if(is_large, split).await.map_err(interrupted)??;
         let Some(rows) = rest else { return Ok(with_id(page, 0)) };
         let deadline = Instant::now() + paging.idle;
-        match self.insert(Cursor { owner, spec, paging, deadline, rows }) {
+        match self.insert(Cursor { owner, spec, indexes, paging, deadline, rows }) {
             Ok(id) => Ok(with_id(page, id)),
             Err(error) => {
                 large::discard(page);
@@ -168,12 +168,11 @@ impl Cursors {
         id: u64,
         options: PagingOptions,
         protocol: Protocol,
-        access: &Access,
     ) -> Result<Reply, Reply> {
         let (page, next_id) = {
             let mut table = self.table.lock();
             let cursor = find(&mut table, owner, id)?;
-            cursor.authorize(&owner.caller, access)?;
+            cursor.authorize(&owner.caller)?;
             cursor.paging = cursor.paging.with(options);
             cursor.deadline = Instant::now() + cursor.paging.idle;
             let page = cursor.rows.take(cursor.paging.rows);

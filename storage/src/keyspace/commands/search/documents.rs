@@ -173,14 +173,18 @@ impl<'a> Finder<'a> {
         scorer.score_indexed(&selector, matches, stale)
     }
 
-    /// Visits the score of each match, with its key or else its ID, in no particular order.
+    /// Visits the score of each match, with its key or else its ID, in no particular order. Unless
+    /// the scores are `is_returned`, they only give the order.
     pub(super) fn visit_scored(
         &self,
         filter: &Node,
-        mut scorer: Scorer<'_>,
+        (mut scorer, is_returned): (Scorer<'_>, bool),
         mut each: impl FnMut(f64, Result<&'a [u8], Id>),
     ) {
         let mut ids = self.select(filter).unwrap_or_else(|| self.index.documents.ids());
+        if self.is_exact() && ids.len() <= usize::from(!is_returned) {
+            return ids.into_iter().for_each(|id| each(0.0, Err(id)));
+        }
         let stale = self.stale();
         if !stale.is_empty() {
             let mut locate = locator(&stale);
@@ -196,7 +200,8 @@ impl<'a> Finder<'a> {
 
     /// Returns the scores of some matches.
     pub(super) fn scores(&self, filter: &Node, keys: &[&[u8]]) -> Vec<f64> {
-        let (mut scorer, mut scores) = (Scorer::new(self.index, filter), vec![0.0; keys.len()]);
+        let (mut scorer, mut scores) =
+            (Scorer::new(self.index, filter, true), vec![0.0; keys.len()]);
         if scorer.is_constant() || keys.is_empty() {
             return scores;
         }

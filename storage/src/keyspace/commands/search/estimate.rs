@@ -1,7 +1,7 @@
 //! Estimates of a search: for its step limit, and for the choice of the thread that runs it.
 
 use super::documents::Finder;
-use super::request::{Content, Request};
+use super::request::{Content, Request, Scoring};
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::catalog::COMPLETE;
 use crate::keyspace::search::index::documents::Id;
@@ -32,12 +32,14 @@ pub(super) struct Needs {
     pub(super) memory: usize,
 }
 
-impl Finder<'_> {
+pub(super) struct Estimator<'e, 'a>(pub(super) &'e Finder<'a>);
+
+impl Estimator<'_, '_> {
     /// Returns a bound for the keys that are tested one by one.
     fn scanned(&self) -> usize {
-        match self.index.built_until {
-            COMPLETE => self.table.field_deadlines.count_due(self.reader.expiry_time),
-            _ => self.reader.store.len(),
+        match self.0.index.built_until {
+            COMPLETE => self.0.table.field_deadlines.count_due(self.0.reader.expiry_time),
+            _ => self.0.reader.store.len(),
         }
     }
 
@@ -46,44 +48,41 @@ impl Finder<'_> {
     fn estimate_filter(
         &self,
         query: &Query,
-        needs_scores: bool,
+        scoring: Scoring,
         repeated_max: usize,
     ) -> Option<(Estimate, usize)> {
-        let sum = self.index.estimate(&query.filter, self.index.documents.len());
+        let sum = self.0.index.estimate(&query.filter, self.0.index.documents.len());
         let sum = Estimate { tests: sum.tests + self.scanned(), ..sum };
-        let scorer = needs_scores.then(|| Scorer::new(self.index, &query.filter));
+        let scorer = (scoring != Scoring::None)
+            .then(|| Scorer::new(self.0.index, &query.filter, scoring == Scoring::Returned));
         let Some(scorer) = scorer.filter(|it| !it.is_constant()) else { return Some((sum, 0)) };
         (scorer.repeated_conditions() <= repeated_max).then(|| {
             let sum = sum.then(scorer.estimate(sum.matches));
             // The statistics look up the expired keys, and read the scanned ones again.
-            let further = self.scanned() + self.table.deadlines.count_due(self.reader.expiry_time);
+            let further =
+                self.scanned() + self.0.table.deadlines.count_due(self.0.reader.expiry_time);
             (Estimate { tests: sum.tests + further, ..sum }, scorer.bytes_per_match())
         })
     }
 
     /// Starts a search that holds up to `count` results, unless it must exceed a limit.
-    pub(super) fn begin(
-        &self,
-        query: &Query,
-        needs_scores: bool,
-        count: usize,
-    ) -> Result<(), Reply> {
+    pub(super) fn begin(&self, query: &Query, scoring: Scoring, count: usize) -> Result<(), Reply> {
         let what = "the number of conditions, counted for each alternative around them,";
         let (filter, match_bytes) = self
-            .estimate_filter(query, needs_scores, REPEATED_CONDITIONS_MAX)
+            .estimate_filter(query, scoring, REPEATED_CONDITIONS_MAX)
             .ok_or_else(|| limit_error(what, REPEATED_CONDITIONS_MAX))?;
-        self.steps.begin(&query.filter, filter.steps + filter.tests * query.conditions * 4)?;
+        self.0.steps.begin(&query.filter, filter.steps + filter.tests * query.conditions * 4)?;
         let held = query.nearest.unwrap_or(count).min(filter.matches + self.scanned());
         let scored = filter.matches.min(query.nearest.unwrap_or(usize::MAX));
-        self.reader.check_memory(held * HIT_BYTES + scored * match_bytes)
+        self.0.reader.check_memory(held * HIT_BYTES + scored * match_bytes)
     }
 
     /// Returns the most bytes that some documents take in a reply.
     pub(super) fn bytes(&self, documents: usize) -> usize {
         // A short hash field takes this many times more space in a reply.
-        let stored = 16 * self.reader.store.used_memory() as usize;
-        let is_complete = self.index.built_until == COMPLETE;
-        let largest = if is_complete { self.index.largest_document } else { stored };
+        let stored = 16 * self.0.reader.store.used_memory() as usize;
+        let is_complete = self.0.index.built_until == COMPLETE;
+        let largest = if is_complete { self.0.index.largest_document } else { stored };
         documents.saturating_mul(largest).min(stored)
     }
 
@@ -93,19 +92,19 @@ impl Finder<'_> {
     }
 
     /// Estimates the evaluation of a query. Also returns the most results that it has.
-    pub(super) fn estimate_query(&self, query: &Query, needs_scores: bool) -> (Needs, usize) {
-        let worst = Estimate { matches: self.index.documents.len(), steps: STEPS_MAX, tests: 0 };
+    pub(super) fn estimate_query(&self, query: &Query, scoring: Scoring) -> (Needs, usize) {
+        let worst = Estimate { matches: self.0.index.documents.len(), steps: STEPS_MAX, tests: 0 };
         let known = (query.conditions <= ESTIMATED_CONDITIONS_MAX)
-            .then(|| self.estimate_filter(query, needs_scores, ESTIMATED_CONDITIONS_MAX));
+            .then(|| self.estimate_filter(query, scoring, ESTIMATED_CONDITIONS_MAX));
         let (Estimate { matches, mut steps, tests }, match_bytes) =
             known.flatten().unwrap_or((worst, 2 * HIT_BYTES));
         let mut results = matches + self.scanned();
         if let Some(count) = query.nearest {
             let ball = &query.distances[0].1;
-            steps += self.index.estimate_distances(ball.field, ball.probe.dimensions(), matches);
+            steps += self.0.index.estimate_distances(ball.field, ball.probe.dimensions(), matches);
             results = results.min(count);
         }
-        let lookups = if self.has_expired { ELEMENTS_PER_TEST } else { 1 };
+        let lookups = if self.0.has_expired { ELEMENTS_PER_TEST } else { 1 };
         let work = steps / STEPS_PER_ELEMENT + matches * lookups + self.reading(tests);
         let memory = matches.max(results) * (4 * size_of::<Id>() + match_bytes);
         (Needs { work, memory }, results)
@@ -121,7 +120,7 @@ impl Finder<'_> {
 
     pub(super) fn estimate(&self, request: &Request) -> Needs {
         let Request { query, order, page, content, .. } = request;
-        let (found, results) = self.estimate_query(query, request.needs_scores());
+        let (found, results) = self.estimate_query(query, request.scoring());
         let values = match content {
             Content::Nothing => Some(0),
             Content::Whole => None,
@@ -130,6 +129,11 @@ impl Finder<'_> {
         let reply = self.estimate_reply(results.min(page.len()), values);
         let sorting = if order.is_some() { self.reading(results) } else { 0 };
         let memory = found.memory + results.min(page.end) * HIT_BYTES + reply.memory;
-        Needs { work: found.work + sorting + reply.work, memory }
+        let is_costly =
+            matches!(content, Content::Selected(all) if all.iter().any(|it| it.1.is_costly()));
+        Needs {
+            work: if is_costly { usize::MAX } else { found.work + sorting + reply.work },
+            memory,
+        }
     }
 }

@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 
 use super::documents::Finder;
+use super::estimate::Estimator;
 use super::rank::{Best, Folded, Rank, SortValue};
 use super::request::{Order, Property, Request};
 use crate::keyspace::primitives::reply::Reply;
@@ -19,32 +20,42 @@ pub(super) struct Found<'a> {
     pub(super) keys: Vec<&'a [u8]>,
 }
 
-impl<'a> Finder<'a> {
+/// One run of FT.SEARCH.
+pub(super) struct Search<'s, 'a> {
+    pub(super) finder: &'s Finder<'a>,
+    pub(super) request: &'s Request,
+}
+
+impl<'a> Search<'_, 'a> {
     /// Also returns the score of each key, if the request asks for them.
-    pub(super) fn find(&self, request: &Request) -> Result<(Found<'a>, Vec<f64>), Reply> {
-        let Request { query, page, .. } = request;
-        self.begin(query, request.needs_scores(), page.end)?;
-        let scorer = request.is_ranked.then(|| Scorer::new(self.index, &query.filter));
+    pub(super) fn find(&self) -> Result<(Found<'a>, Vec<f64>), Reply> {
+        let Request { query, page, .. } = self.request;
+        Estimator(self.finder).begin(query, self.request.scoring(), page.end)?;
+        let scorer = self
+            .request
+            .is_ranked
+            .then(|| Scorer::new(self.finder.index, &query.filter, self.request.has_scores));
         let (found, scores) = match scorer.filter(|scorer| !scorer.is_constant()) {
-            Some(scorer) => self.best_scores(request, scorer),
+            Some(scorer) => self.best_scores(scorer),
             None => {
-                let found = self.evaluate(request);
-                let scores = request.has_scores.then(|| self.scores(&query.filter, &found.keys));
+                let found = self.evaluate();
+                let scores =
+                    self.request.has_scores.then(|| self.finder.scores(&query.filter, &found.keys));
                 (found, scores.unwrap_or_default())
             }
         };
-        self.steps.check().map(|()| (found, scores))
+        self.finder.steps.check().map(|()| (found, scores))
     }
 
-    fn best_scores(&self, request: &Request, scorer: Scorer<'_>) -> (Found<'a>, Vec<f64>) {
-        let (filter, page) = (&request.query.filter, &request.page);
+    fn best_scores(&self, scorer: Scorer<'_>) -> (Found<'a>, Vec<f64>) {
+        let (filter, page) = (&self.request.query.filter, &self.request.page);
         let (mut best, mut total) = (Best::new(page.end), 0);
         // A score is never negative, so its bits have its order.
-        self.visit_scored(filter, scorer, |score, key| {
+        self.finder.visit_scored(filter, (scorer, self.request.has_scores), |score, key| {
             total += 1;
             let rank = Reverse(score.to_bits());
             if best.worst().is_none_or(|(worst, _)| rank <= *worst) {
-                best.offer((rank, key.unwrap_or_else(|id| self.index.documents.key(id))));
+                best.offer((rank, key.unwrap_or_else(|id| self.finder.index.documents.key(id))));
             }
         });
         let hits = best.into_sorted().into_iter().skip(page.start);
@@ -52,8 +63,8 @@ impl<'a> Finder<'a> {
         (Found { total, keys }, scores)
     }
 
-    fn evaluate(&self, request: &Request) -> Found<'a> {
-        let Request { query, order, page, .. } = request;
+    fn evaluate(&self) -> Found<'a> {
+        let Request { query, order, page, .. } = self.request;
         let (mut best, mut total) = (Best::new(page.end), 0);
         let mut offer = |key| {
             total += 1;
@@ -64,9 +75,9 @@ impl<'a> Finder<'a> {
                 ));
             }
         };
-        let ids = self.select(&query.filter);
+        let ids = self.finder.select(&query.filter);
         if let Some(count) = query.nearest {
-            let keys = self.nearest(query, ids.as_deref(), count);
+            let keys = self.finder.nearest(query, ids.as_deref(), count);
             if order.is_none() {
                 let total = keys.len();
                 return Found {
@@ -75,23 +86,24 @@ impl<'a> Finder<'a> {
                 };
             }
             keys.into_iter().for_each(offer);
-        } else if let Some(found) = self.walk_keys(request, ids.as_deref()) {
+        } else if let Some(found) = self.walk_keys(ids.as_deref()) {
             return found;
-        } else if let Some(found) = self.walk_numbers(request, ids.as_deref()) {
+        } else if let Some(found) = self.walk_numbers(ids.as_deref()) {
             return found;
         } else {
-            self.visit_selected(&query.filter, ids, &mut offer);
+            self.finder.visit_selected(&query.filter, ids, &mut offer);
         }
         let keys = best.into_sorted().into_iter().skip(page.start).map(|(_, key)| key).collect();
         Found { total, keys }
     }
 
     /// Finds a page in the order of the keys without looking at every match, if that is cheaper.
-    fn walk_keys(&self, request: &Request, ids: Option<&[Id]>) -> Option<Found<'a>> {
-        let (documents, page) = (&self.index.documents, &request.page);
+    fn walk_keys(&self, ids: Option<&[Id]>) -> Option<Found<'a>> {
+        let (documents, page) = (&self.finder.index.documents, &self.request.page);
         let total = ids.map_or(documents.len(), <[Id]>::len);
-        let is_cheap = page.is_empty() || request.order.is_none() && total >= documents.len() / 8;
-        (is_cheap && self.is_exact()).then(|| {
+        let is_cheap =
+            page.is_empty() || self.request.order.is_none() && total >= documents.len() / 8;
+        (is_cheap && self.finder.is_exact()).then(|| {
             let is_match = |(_, id): &(_, Id)| ids.is_none_or(|ids| ids.binary_search(id).is_ok());
             let matches = documents.iter().filter(is_match).map(|(key, _)| key);
             Found { total, keys: matches.skip(page.start).take(page.len()).collect() }
@@ -100,14 +112,14 @@ impl<'a> Finder<'a> {
 
     /// Finds a page in the order of a numeric field from its postings, without loading every match.
     /// Gives up if the matches are too rare among the first postings.
-    fn walk_numbers(&self, request: &Request, ids: Option<&[Id]>) -> Option<Found<'a>> {
+    fn walk_numbers(&self, ids: Option<&[Id]>) -> Option<Found<'a>> {
         const POSTINGS_PER_MATCH: usize = 2;
-        let Request { query, order, page, .. } = request;
-        let total = ids.map_or(self.index.documents.len(), <[Id]>::len);
-        let order = order.filter(|_| self.is_exact() && page.end < total)?;
+        let Request { query, order, page, .. } = self.request;
+        let total = ids.map_or(self.finder.index.documents.len(), <[Id]>::len);
+        let order = order.filter(|_| self.finder.is_exact() && page.end < total)?;
         let Property::Field(field) = order.by else { return None };
         let mut best = Best::new(page.end);
-        let postings = self.index.numbers(field, order.is_descending)?;
+        let postings = self.finder.index.numbers(field, order.is_descending)?;
         for (number, id) in postings.take(total * POSTINGS_PER_MATCH) {
             let rank = Rank::of(SortValue::Number(number), order.is_descending);
             if best.worst().is_some_and(|(worst, _)| *worst < rank) {
@@ -116,7 +128,7 @@ impl<'a> Finder<'a> {
             }
             // A document has a posting for each of its numbers, but only the first one ranks it.
             if ids.is_none_or(|ids| ids.binary_search(&id).is_ok())
-                && let hit = (rank, self.index.documents.key(id))
+                && let hit = (rank, self.finder.index.documents.key(id))
                 && best.worst().is_none_or(|worst| hit < *worst)
                 && self.rank(query, order, hit.1) == hit.0
             {
@@ -127,13 +139,13 @@ impl<'a> Finder<'a> {
     }
 
     fn rank(&self, query: &Query, order: Order, key: &[u8]) -> Rank<'a> {
-        let value = self.load(key).and_then(|source| match order.by {
+        let value = self.finder.load(key).and_then(|source| match order.by {
             Property::Distance(at) => {
-                let distance = self.distance(source, &query.distances[at].1)?;
+                let distance = self.finder.distance(source, &query.distances[at].1)?;
                 Some(SortValue::Number(terms::number(distance.into())))
             }
             Property::Field(at) => {
-                let field = &self.index.definition.fields[at];
+                let field = &self.finder.index.definition.fields[at];
                 match source.values(field)? {
                     Values::Numbers(all) => Some(SortValue::Number(terms::number(*all.first()?))),
                     Values::Strings(all) if field.ignores_case_in_order() => {

@@ -47,7 +47,9 @@ pub(super) fn validate_create(args: &[&[u8]]) -> Result<(), Reply> {
 }
 
 pub(super) fn create_level(args: &[&[u8]]) -> FeatureLevel {
-    let is_new = Definition::parse(args).is_ok_and(|it| it.level_7_part.is_some());
+    // An invalid call must not be logged either: an older node would report GEO as its mistake.
+    let has_geo = || args.iter().any(|arg| arg.eq_ignore_ascii_case(b"GEO"));
+    let is_new = Definition::parse(args).map_or_else(|_| has_geo(), |it| it.level_7_part.is_some());
     if is_new { FeatureLevel::V7 } else { FeatureLevel::V6 }
 }
 

@@ -26,7 +26,8 @@ use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::permission::Prefixes;
 use crate::keyspace::spec::work::WHOLE;
 use documents::Finder;
-use estimate::{Needs, PARSED_BYTES_MAX};
+use estimate::{Estimator, Needs, PARSED_BYTES_MAX};
+use find::Search;
 use request::Request;
 
 pub(super) const SPECS: &[Spec] = &Family::new("search", &[]).of([
@@ -121,11 +122,11 @@ fn finder<'a>(reader: &Reader<'a>, name: &[u8]) -> Result<Finder<'a>, Reply> {
 fn search(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let finder = finder(reader, args.at(0))?;
     let request = Request::parse(&finder.index.definition, reader.cluster.level, args.from(0))?;
-    reply::results(&finder, &request, finder.find(&request)?)
+    reply::results(&finder, &request, Search { finder: &finder, request: &request }.find()?)
 }
 
 fn estimate_search(finder: &Finder<'_>, args: &[&[u8]]) -> Option<Needs> {
-    Some(finder.estimate(
+    Some(Estimator(finder).estimate(
         &Request::parse(&finder.index.definition, finder.reader.cluster.level, args).ok()?,
     ))
 }

@@ -16,9 +16,9 @@ use crate::keyspace::values::json::text::to_text;
 use crate::keyspace::values::json::value::Json;
 use crate::keyspace::values::sequence::Sharer;
 
-/// The parts of both shapes for one result, and for one of its values.
-const RESULT_BYTES: usize = 12 * PART;
-const VALUE_BYTES: usize = 4 * PART;
+/// The parts of one result, and of one of its values: in RESP2, and in both shapes.
+const RESULT_BYTES: [usize; 2] = [2 * PART, 12 * PART];
+const VALUE_BYTES: [usize; 2] = [2 * PART, 4 * PART];
 
 pub(super) fn results(
     finder: &Finder<'_>,
@@ -57,7 +57,8 @@ pub(super) struct Results<'r, 'a> {
     query: &'r Query,
     dialect: usize,
     flat: Vec<Reply>,
-    maps: Vec<Reply>,
+    /// The results in RESP3, if that shape is wanted.
+    maps: Option<Vec<Reply>>,
     /// The values of the current result.
     values: Vec<(Reply, Reply)>,
     bytes: usize,
@@ -71,8 +72,13 @@ impl<'r, 'a> Results<'r, 'a> {
         dialect: usize,
         bytes: usize,
     ) -> Self {
-        let (flat, maps, values) = (vec![Reply::Null], Vec::new(), Vec::new());
+        let (flat, maps, values) = (vec![Reply::Null], Some(Vec::new()), Vec::new());
         Self { finder, query, dialect, flat, maps, values, bytes }
+    }
+
+    /// Builds only the shape of RESP2, which takes a third of the memory.
+    pub(super) fn omit_resp3(&mut self) {
+        self.maps = None;
     }
 
     /// Completes a result, with the values that were added since the last one.
@@ -82,25 +88,31 @@ impl<'r, 'a> Results<'r, 'a> {
         score: Option<f64>,
         has_content: bool,
     ) -> Result<(), Reply> {
-        self.charge(RESULT_BYTES + key.map_or(0, <[u8]>::len))?;
-        let content = has_content.then(|| Reply::Map(std::mem::take(&mut self.values)));
+        self.charge(self.parts(RESULT_BYTES) + key.map_or(0, <[u8]>::len))?;
+        let content = has_content.then(|| Reply::Map(self.values.drain(..).collect()));
         let parts = [
             ("id", key.map(Reply::bulk)),
             ("score", score.map(Reply::Double)),
             ("extra_attributes", content),
         ];
         let parts = parts.into_iter().filter_map(|(name, part)| Some((name, part?)));
-        let parts = parts.inspect(|(_, part)| self.flat.push(part.clone()));
-        self.maps.push(named(parts.chain([("values", Reply::Array(Vec::new()))])));
+        match &mut self.maps {
+            Some(maps) => {
+                let parts = parts.inspect(|(_, part)| self.flat.push(part.clone()));
+                maps.push(named(parts.chain([("values", Reply::Array(Vec::new()))])));
+            }
+            None => self.flat.extend(parts.map(|(_, part)| part)),
+        }
         Ok(())
     }
 
     pub(super) fn finish(mut self, total: usize) -> Reply {
         self.flat[0] = number::reply(total);
+        let Some(maps) = self.maps else { return Reply::Array(self.flat) };
         let resp3 = named([
             ("attributes", Reply::Array(Vec::new())),
             ("format", Reply::Simple("STRING")),
-            ("results", Reply::Array(self.maps)),
+            ("results", Reply::Array(maps)),
             ("total_results", number::reply(total)),
             ("warning", Reply::Array(Vec::new())),
         ]);
@@ -203,9 +215,13 @@ impl<'r, 'a> Results<'r, 'a> {
         value: Reply,
         bytes: usize,
     ) -> Result<(), Reply> {
-        self.charge(VALUE_BYTES + name.len() + bytes)?;
+        self.charge(self.parts(VALUE_BYTES) + name.len() + bytes)?;
         self.values.push((Reply::bulk(name), value));
         Ok(())
+    }
+
+    fn parts(&self, bytes: [usize; 2]) -> usize {
+        bytes[usize::from(self.maps.is_some())]
     }
 
     fn charge(&mut self, bytes: usize) -> Result<(), Reply> {

@@ -6,7 +6,7 @@ use super::options::{QueryOptions, field};
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::definition::Definition;
-use crate::keyspace::search::field::{KeyType, Location};
+use crate::keyspace::search::field::{FieldType, KeyType, Location};
 use crate::keyspace::search::query::{Node, Query, geo_filter, numeric_filter};
 use crate::keyspace::search::stem::Analyser;
 use crate::keyspace::search::words::{Words, check_limit, shown, unsupported};
@@ -32,6 +32,14 @@ pub(super) struct Request {
     pub(super) is_ranked: bool,
     /// Whether the reply has the scores.
     pub(super) has_scores: bool,
+}
+
+/// The use that a request has for scores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scoring {
+    None,
+    OrderOnly,
+    Returned,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -65,6 +73,11 @@ pub(super) enum Returned {
 }
 
 impl Returned {
+    /// Returns whether finding it may take much longer than reading the document.
+    pub(super) fn is_costly(&self) -> bool {
+        matches!(self, Self::Stored(at) if at.path.is_some() && at.is_costly())
+    }
+
     /// Returns `None` for a name that no JSON document can have.
     pub(super) fn parse(
         definition: &Definition,
@@ -130,7 +143,12 @@ impl Request {
         let order = sort.map(|(name, is_descending)| {
             let unknown = || format!("Property `{}` not loaded nor in schema", shown(name));
             let by = property(definition, &query, name).ok_or_else(|| Reply::error(unknown()))?;
-            Ok::<_, Reply>(Order { by, is_descending })
+            if let Property::Field(at) = by
+                && matches!(definition.fields[at].field_type, FieldType::Geo)
+            {
+                return Err(unsupported("SORTBY on a GEO field"));
+            }
+            Ok(Order { by, is_descending })
         });
         let content = match returned {
             _ if !has_content => Content::Nothing,
@@ -142,8 +160,12 @@ impl Request {
         Ok(Self { query, order, page, content, dialect, is_ranked, has_scores })
     }
 
-    pub(super) fn needs_scores(&self) -> bool {
-        self.is_ranked || self.has_scores
+    pub(super) fn scoring(&self) -> Scoring {
+        match (self.has_scores, self.is_ranked) {
+            (true, _) => Scoring::Returned,
+            (false, true) => Scoring::OrderOnly,
+            (false, false) => Scoring::None,
+        }
     }
 }
 

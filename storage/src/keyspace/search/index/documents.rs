@@ -31,6 +31,11 @@ impl Documents {
         self.by_key.len()
     }
 
+    /// Returns a number above all IDs.
+    pub(super) fn id_end(&self) -> usize {
+        self.by_id.len()
+    }
+
     /// Counts `by_id` like `by_key`, because its empty entries depend on the history.
     pub(crate) fn footprint(&self) -> usize {
         2 * self.by_key.footprint()

@@ -5,6 +5,7 @@
 //! field's type is left out as a whole, and counted as a failure.
 
 pub(crate) mod documents;
+mod id_set;
 mod lengths;
 mod postings;
 pub(crate) mod select;

@@ -7,11 +7,11 @@ use super::Index;
 use super::documents::Id;
 use crate::keyspace::search::query::matcher::Matcher;
 use crate::keyspace::search::query::steps::Steps;
-use crate::keyspace::search::query::{Node, Pattern};
+use crate::keyspace::search::query::{Node, Pattern, Word};
 use crate::keyspace::search::source::Source;
 
 /// Testing one document costs about as much as reading this many postings.
-pub(crate) const POSTINGS_PER_TEST: usize = 32;
+const POSTINGS_PER_TEST: usize = 32;
 
 /// An index, and access to the documents for the conditions that postings cannot decide.
 pub(crate) struct Selector<'a, 's> {
@@ -54,12 +54,11 @@ impl Selector<'_, '_> {
                 }
             }
             Node::Word(word) => match among {
-                Some(ids) if word.is_glob() && is_few(ids.len(), index.word_size(word).1) => {
-                    self.test(node, ids.to_vec())
-                }
+                Some(ids) if index.prefers_tests(word, ids.len()) => self.test(node, ids.to_vec()),
                 _ => {
-                    let found = index.frequencies(word, among, self.steps);
-                    restrict(found.into_iter().map(|(id, _)| id).collect(), among)
+                    let mut found = index.set_for(word);
+                    index.visit_word(word, among, self.steps, |id, _| found.insert(id));
+                    restrict(found.into_sorted(), among)
                 }
             },
             Node::Phrase { words, .. } => self.test(node, self.intersect(words, among)),
@@ -110,13 +109,14 @@ impl Selector<'_, '_> {
         ids
     }
 
+    pub(crate) fn matcher(&self, id: Id) -> Option<Matcher<'_>> {
+        let key = self.index.documents.key(id);
+        Some(Matcher::new(&self.index.definition, key, (self.load)(key)?, self.steps))
+    }
+
     /// Keeps the candidates whose documents match.
     fn test(&self, node: &Node, mut ids: Vec<Id>) -> Vec<Id> {
-        ids.retain(|id| {
-            let key = self.index.documents.key(*id);
-            let matcher = |source| Matcher::new(&self.index.definition, key, source, self.steps);
-            (self.load)(key).is_some_and(|source| matcher(source).matches(node))
-        });
+        ids.retain(|id| self.matcher(*id).is_some_and(|mut it| it.matches(node)));
         ids
     }
 }
@@ -124,16 +124,10 @@ impl Selector<'_, '_> {
 impl Index {
     /// Estimates [`Selector::select`] on a number of candidates.
     pub(crate) fn estimate(&self, node: &Node, among: usize) -> Estimate {
-        let lists = |(lists, postings): (usize, usize), is_exact: bool| {
-            let tests = if !is_exact && is_few(among, postings) { among } else { 0 };
-            let steps =
-                lists.max(1) * POSTINGS_PER_TEST + postings.min(lists * among * POSTINGS_PER_TEST);
-            Estimate { matches: postings.min(among), steps, tests }
-        };
         match node {
             Node::All | Node::Optional(_) => Estimate { matches: among, steps: among, tests: 0 },
             Node::Weighted(_, part) => self.estimate(part, among),
-            Node::Word(word) => lists(self.word_size(word), !word.is_glob()),
+            Node::Word(word) => self.estimate_word(word, among),
             Node::And(parts) => self.estimate_intersection(parts, among),
             Node::Or(parts) => parts.iter().fold(Estimate::default(), |sum, part| {
                 let part = self.estimate(part, among);
@@ -142,7 +136,8 @@ impl Index {
             Node::Not(part) => self.estimate(part, among).then(self.estimate(&Node::All, among)),
             Node::Term(field, pattern) => {
                 let postings = self.columns[*field].terms.span(pattern).len();
-                let found = lists((1, postings), matches!(pattern, Pattern::Exact(_)));
+                let found =
+                    estimate_lists((1, postings), among, matches!(pattern, Pattern::Exact(_)));
                 // A distance takes as long as several postings.
                 let factor = if matches!(pattern, Pattern::Points(..)) { 8 } else { 1 };
                 Estimate { steps: found.steps * factor, ..found }
@@ -151,7 +146,9 @@ impl Index {
                 let found = self.estimate_intersection(words, among);
                 Estimate { tests: found.tests + found.matches, ..found }
             }
-            Node::Missing(field) => lists((1, self.columns[*field].missing.len()), true),
+            Node::Missing(field) => {
+                estimate_lists((1, self.columns[*field].missing.len()), among, true)
+            }
             Node::Within(ball) => {
                 let steps = self.estimate_distances(ball.field, ball.probe.dimensions(), among);
                 Estimate { matches: among, steps, tests: 0 }
@@ -161,6 +158,10 @@ impl Index {
                 Estimate { matches: among.min(keys.len()), steps, tests: 0 }
             }
         }
+    }
+
+    pub(crate) fn estimate_word(&self, word: &Word, among: usize) -> Estimate {
+        estimate_lists(self.word_size(word), among, !word.is_glob())
     }
 
     /// Estimates the steps of [`Index::measure`] on a number of candidates.
@@ -210,6 +211,13 @@ impl Estimate {
     }
 }
 
+/// Estimates reading some lists with a total of `postings`. Each `is_exact` if it has one term.
+fn estimate_lists((lists, postings): (usize, usize), among: usize, is_exact: bool) -> Estimate {
+    let tests = if !is_exact && is_few(among, postings) { among } else { 0 };
+    let steps = lists.max(1) * POSTINGS_PER_TEST + postings.min(lists * among * POSTINGS_PER_TEST);
+    Estimate { matches: postings.min(among), steps, tests }
+}
+
 /// Returns whether testing each candidate is cheaper than reading the postings.
 pub(super) fn is_few(candidates: usize, postings: usize) -> bool {
     candidates * POSTINGS_PER_TEST < postings
@@ -229,16 +237,22 @@ fn keep(mut ids: Vec<Id>, others: &[Id], is_wanted: bool) -> Vec<Id> {
     ids
 }
 
-/// Returns a function that finds the positions of ascending IDs in a sorted list.
+/// Returns a function that finds the position of an ID in a sorted list. It is fastest if the IDs
+/// ascend.
 pub(crate) fn locator(ids: &[Id]) -> impl FnMut(Id) -> Option<usize> {
-    let mut start = 0;
+    let (mut start, mut last) = (0, 0);
     move |id| {
-        // A galloping search costs the logarithm of the distance.
-        let (rest, mut end) = (&ids[start..], 1);
-        while rest.get(end).is_some_and(|other| *other < id) {
-            end *= 2;
+        if id < std::mem::replace(&mut last, id) {
+            start = 0;
         }
-        start += rest[..end.min(rest.len())].partition_point(|other| *other < id);
+        if *ids.get(start)? < id {
+            // A galloping search costs the logarithm of the distance.
+            let (rest, mut end) = (&ids[start..], 1);
+            while rest.get(end).is_some_and(|other| *other < id) {
+                end *= 2;
+            }
+            start += rest[..end.min(rest.len())].partition_point(|other| *other < id);
+        }
         (ids.get(start) == Some(&id)).then_some(start)
     }
 }

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use super::Index;
 use super::documents::Id;
+use super::id_set::IdSet;
 use super::select::is_few;
 use crate::keyspace::search::query::steps::Steps;
 use crate::keyspace::search::query::{Pattern, Word};
@@ -41,19 +42,29 @@ impl Index {
         (lists.len(), lists.iter().map(|(_, _, span)| span.len()).sum())
     }
 
-    /// Returns the documents that have a word, sorted, with their weighted occurrences. With some
-    /// sorted candidates, it may leave out other documents.
-    pub(crate) fn frequencies(
+    /// Returns an empty set for the documents with a word.
+    pub(crate) fn set_for(&self, word: &Word) -> IdSet {
+        IdSet::new(self.word_size(word).1, self.documents.id_end())
+    }
+
+    /// Returns whether testing some documents is cheaper than reading a pattern's postings.
+    pub(crate) fn prefers_tests(&self, word: &Word, documents: usize) -> bool {
+        word.is_glob() && is_few(documents, self.word_size(word).1)
+    }
+
+    /// Visits the postings of a word with their weighted occurrences, list by list. With some sorted
+    /// candidates, it may leave out other documents.
+    pub(crate) fn visit_word(
         &self,
         word: &Word,
         among: Option<&[Id]>,
         steps: &Steps,
-    ) -> Vec<(Id, f64)> {
-        let (mut found, lists) = (Vec::new(), self.lists(word));
-        for (field, pattern, span) in lists {
+        mut each: impl FnMut(Id, f64),
+    ) {
+        for (field, pattern, span) in self.lists(word) {
             let (postings, weight) =
                 (&self.columns[*field].terms, self.definition.fields[*field].weight());
-            let mut add = |id, count: usize| found.push((id, weight * count as f64));
+            let mut add = |id, count: usize| each(id, weight * count as f64);
             match (pattern, among.filter(|ids| is_few(ids.len(), span.len()))) {
                 (Pattern::Exact(term), Some(ids)) => {
                     let counts = ids.iter().map(|id| (*id, postings.occurrences(term, *id)));
@@ -62,15 +73,6 @@ impl Index {
                 _ => postings.visit(pattern, span.clone(), steps, add),
             }
         }
-        if self.single_list(word).is_none() {
-            // The stable sort keeps the order of the additions, and so their rounding.
-            found.sort_by_key(|(id, _)| *id);
-            found.dedup_by(|(id, frequency), (kept, sum)| {
-                *sum += if id == kept { *frequency } else { 0.0 };
-                id == kept
-            });
-        }
-        found
     }
 
     /// Returns the number of documents with a word, if that needs no reading of postings.

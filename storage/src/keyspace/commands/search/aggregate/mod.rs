@@ -10,14 +10,14 @@ mod row;
 mod syntax;
 
 use super::documents::Finder;
-use super::estimate::{BYTES_PER_ELEMENT, HIT_BYTES, Needs, PARSED_BYTES_MAX};
+use super::estimate::{BYTES_PER_ELEMENT, Estimator, HIT_BYTES, Needs, PARSED_BYTES_MAX};
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
 use plan::{Plan, Stage};
 use syntax::Syntax;
 
-/// Returns all rows. The frontend pages them if the call has a cursor.
+/// Returns all rows. With a cursor they have only the shape of RESP2, and the frontend pages them.
 pub(super) fn aggregate(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let finder = super::finder(reader, args.at(0))?;
     let plan = Plan::new(&finder.index.definition, &Syntax::parse(args.from(0))?)?;
@@ -30,13 +30,16 @@ pub(super) fn cursor_options(args: &[&[u8]]) -> Option<(Option<usize>, Option<us
 }
 
 pub(super) fn estimate(finder: &Finder<'_>, args: &[&[u8]]) -> Option<Needs> {
-    let syntax = Syntax::parse(args).ok()?;
-    let unbounded = Needs { work: usize::MAX, memory: finder.bytes(usize::MAX) };
+    let (syntax, estimator) = (Syntax::parse(args).ok()?, Estimator(finder));
+    let unbounded = Needs { work: usize::MAX, memory: estimator.bytes(usize::MAX) };
     if syntax.expression_bytes() > PARSED_BYTES_MAX {
         return Some(unbounded);
     }
     let plan = Plan::new(&finder.index.definition, &syntax).ok()?;
-    let (found, rows) = finder.estimate_query(&plan.query, plan.has_scores);
+    if plan.has_costly_path {
+        return Some(unbounded);
+    }
+    let (found, rows) = estimator.estimate_query(&plan.query, plan.scoring);
     // Each operation may read a whole document, and each stage may hold all rows.
     let (mut operations, mut added, mut held, mut returned) = (1, 0, 0, rows);
     for stage in &plan.stages {
@@ -48,8 +51,9 @@ pub(super) fn estimate(finder: &Finder<'_>, args: &[&[u8]]) -> Option<Needs> {
             // A list makes a group of each element.
             Stage::Group(..) if plan.has_lists_to_group() => return Some(unbounded),
             Stage::Group(keys, reducers) => {
-                operations += 2 * (keys.len() + reducers.len());
-                held += returned * (1 + keys.len() + reducers.len());
+                let values =
+                    keys.len() + reducers.iter().map(|it| 1 + it.order.len()).sum::<usize>();
+                (operations, held) = (operations + 2 * values, held + returned * (1 + values));
             }
             Stage::Sort(keys, count) => {
                 (operations, returned) = (operations + 2 * keys.len(), returned.min(*count));
@@ -59,9 +63,9 @@ pub(super) fn estimate(finder: &Finder<'_>, args: &[&[u8]]) -> Option<Needs> {
         }
     }
     let reply =
-        finder.estimate_reply(returned, Some(plan.columns.len() + usize::from(plan.loads_all)));
-    let each = finder.reading(rows) + rows * added / BYTES_PER_ELEMENT;
-    let memory = (rows + 2 * held) * HIT_BYTES + finder.bytes(held) + (held + returned) * added;
+        estimator.estimate_reply(returned, Some(plan.columns.len() + usize::from(plan.loads_all)));
+    let each = estimator.reading(rows) + rows * added / BYTES_PER_ELEMENT;
+    let memory = (rows + 2 * held) * HIT_BYTES + estimator.bytes(held) + (held + returned) * added;
     let work = each.saturating_mul(operations).saturating_add(found.work + reply.work);
     Some(Needs { work, memory: memory + found.memory + reply.memory })
 }

@@ -8,8 +8,9 @@ use super::plan::{Plan, Stage};
 use super::reducer::{Reducer, STATE_BYTES, State};
 use super::row::{Context, Origin, Place, Property, Row, SortKey};
 use crate::keyspace::commands::search::documents::Finder;
-use crate::keyspace::commands::search::estimate::HIT_BYTES;
+use crate::keyspace::commands::search::estimate::{Estimator, HIT_BYTES};
 use crate::keyspace::commands::search::reply::Results;
+use crate::keyspace::commands::search::request::Scoring;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::expression::value::Value;
 
@@ -33,6 +34,9 @@ pub(super) fn run<'a>(finder: &'a Finder<'a>, plan: &'a Plan) -> Result<Reply, R
         }
     }
     let mut results = Results::new(finder, &plan.query, plan.dialect, cx.held.get());
+    if plan.has_cursor {
+        results.omit_resp3();
+    }
     for row in rows {
         add_row(&cx, plan, &row?, &mut results)?;
     }
@@ -41,7 +45,7 @@ pub(super) fn run<'a>(finder: &'a Finder<'a>, plan: &'a Plan) -> Result<Reply, R
 
 fn matches<'a>(cx: &Context<'a>, plan: &Plan) -> Result<Rows<'a, 'a>, Reply> {
     let (finder, query) = (cx.finder, &plan.query);
-    finder.begin(query, plan.has_scores, 0)?;
+    Estimator(finder).begin(query, plan.scoring, 0)?;
     let (ids, mut keys) = (finder.select(&query.filter), Vec::new());
     if let Some(count) = query.nearest {
         keys = finder.nearest(query, ids.as_deref(), count);
@@ -52,7 +56,11 @@ fn matches<'a>(cx: &Context<'a>, plan: &Plan) -> Result<Rows<'a, 'a>, Reply> {
         keys.sort_unstable();
     }
     cx.hold(keys.len() * MATCH_BYTES)?;
-    let scores = if plan.has_scores { finder.scores(&query.filter, &keys) } else { Vec::new() };
+    let scores = if plan.scoring == Scoring::Returned {
+        finder.scores(&query.filter, &keys)
+    } else {
+        Vec::new()
+    };
     let mut scores = scores.into_iter().map(Value::from);
     Ok(Box::new(keys.into_iter().map(move |key| Ok(Row::new(key, Vec::from_iter(scores.next()))))))
 }

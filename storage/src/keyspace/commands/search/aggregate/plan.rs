@@ -6,7 +6,7 @@ use std::rc::Rc;
 use super::reducer::{Function, Reducer};
 use super::row::{Origin, Property, SortKey};
 use super::syntax::{PROPERTIES_MAX, Reduce, Step, Syntax};
-use crate::keyspace::commands::search::request::{self, KEY, Returned};
+use crate::keyspace::commands::search::request::{self, KEY, Returned, Scoring};
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::definition::{Definition, NAME_BYTES_MAX};
 use crate::keyspace::search::expression::Expression;
@@ -18,8 +18,11 @@ use crate::keyspace::search::words::{Words, bad_arguments, check_limit, shown};
 pub(super) struct Plan {
     pub(super) query: Query,
     pub(super) dialect: usize,
-    /// Whether a row starts with its score in slot 0.
-    pub(super) has_scores: bool,
+    /// If scores are returned, a row starts with its own in slot 0.
+    pub(super) scoring: Scoring,
+    pub(super) has_cursor: bool,
+    /// Whether a JSON path may take much longer than reading its document.
+    pub(super) has_costly_path: bool,
     pub(super) stages: Vec<Stage>,
     /// The properties of the rows after the last stage, with their names.
     pub(super) columns: Vec<(Vec<u8>, Property)>,
@@ -47,7 +50,9 @@ impl Plan {
         let mut plan = Self {
             query: options.query(definition, syntax.query)?,
             dialect: options.dialect,
-            has_scores: *has_scores,
+            scoring: if *has_scores { Scoring::Returned } else { Scoring::None },
+            has_cursor: syntax.cursor.is_some(),
+            has_costly_path: false,
             stages: Vec::new(),
             columns: Vec::new(),
             loads_all: false,
@@ -102,7 +107,7 @@ impl Plan {
     }
 
     fn column(&self, name: &[u8]) -> Option<usize> {
-        self.columns.iter().position(|(other, _)| other == name)
+        self.columns.iter().position(|(other, _)| other == bare(name))
     }
 
     /// Adds a column, or replaces the one with its name.
@@ -110,7 +115,7 @@ impl Plan {
         check_limit("the length of a property's name in bytes", name.len(), NAME_BYTES_MAX)?;
         match self.column(name) {
             Some(at) => self.columns[at].1 = property,
-            None => self.columns.push((name.to_vec(), property)),
+            None => self.columns.push((bare(name).to_vec(), property)),
         }
         check_limit("the number of properties", self.columns.len(), PROPERTIES_MAX)
     }
@@ -125,7 +130,7 @@ impl Plan {
 
     /// Returns the property with a name. One that is not yet a column becomes one.
     fn resolve(&mut self, definition: &Definition, name: &[u8]) -> Result<Property, Reply> {
-        let name = name.strip_prefix(b"@").unwrap_or(name);
+        let name = bare(name);
         if let Some(at) = self.column(name) {
             return Ok(self.columns[at].1.clone());
         }
@@ -141,10 +146,11 @@ impl Plan {
     }
 
     /// Returns a property of the document: a distance, a field, the key or a path.
-    fn stored(&self, definition: &Definition, identifier: &[u8]) -> Result<Property, Reply> {
+    fn stored(&mut self, definition: &Definition, identifier: &[u8]) -> Result<Property, Reply> {
         let nowhere = || Returned::Stored(Location { identifier: Vec::new(), path: None });
         let returned =
             Returned::parse(definition, &self.query, identifier)?.unwrap_or_else(nowhere);
+        self.has_costly_path |= returned.is_costly();
         let field = definition.field(identifier);
         Ok(Property {
             is_rounded: matches!(returned, Returned::Distance(_)),
@@ -160,10 +166,11 @@ impl Plan {
         self.loads_all |= names.is_none();
         let mut words = Words(names.unwrap_or_default());
         while let Some(identifier) = words.next() {
-            let identifier = identifier.strip_prefix(b"@").unwrap_or(identifier);
+            let identifier = bare(identifier);
             let name = if words.accept("AS") { words.value("LOAD")? } else { identifier };
             if self.column(name).is_none() {
-                self.set(name, self.stored(definition, identifier)?)?;
+                let property = self.stored(definition, identifier)?;
+                self.set(name, property)?;
             }
         }
         Ok(())
@@ -192,8 +199,7 @@ impl Plan {
         let (mut keys, mut reducers, mut columns) = (Vec::new(), Vec::new(), Vec::new());
         for name in names {
             let property = self.resolve(definition, name)?;
-            columns
-                .push((name.strip_prefix(b"@").unwrap_or(name).to_vec(), Some(property.clone())));
+            columns.push((bare(name).to_vec(), Some(property.clone())));
             keys.push(property);
         }
         for reduce in reduces {
@@ -235,8 +241,13 @@ impl Plan {
     }
 }
 
+/// Returns a name without its optional `@`.
+fn bare(name: &[u8]) -> &[u8] {
+    name.strip_prefix(b"@").unwrap_or(name)
+}
+
 /// Returns the name that Redis gives to a reducer without AS.
 fn default_name(reduce: &Reduce<'_, '_>) -> Vec<u8> {
-    let args = Vec::from_iter(reduce.args.iter().map(|arg| arg.strip_prefix(b"@").unwrap_or(arg)));
+    let args = Vec::from_iter(reduce.args.iter().map(|arg| bare(arg)));
     [b"__generated_alias", reduce.function, &args.join(&b',')].concat().to_ascii_lowercase()
 }

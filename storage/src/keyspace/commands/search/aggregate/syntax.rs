@@ -26,7 +26,7 @@ pub(super) enum Step<'s, 'a> {
     Apply(&'a [u8], &'a [u8]),
     Filter(&'a [u8]),
     Group(&'s [&'a [u8]], Vec<Reduce<'s, 'a>>),
-    /// With MAX.
+    /// The keys, and the value of MAX.
     Sort(&'s [&'a [u8]], Option<usize>),
     Limit(Range<usize>),
 }
