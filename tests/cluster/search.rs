@@ -112,6 +112,11 @@ fn cursor_belongs_to_its_user_and_its_node() {
         assert_eq!(cluster.nodes[leader].resp().say(&format!("{USER} {rules}")), "OK");
         assert!(client.say(&read).contains("NOPERM"), "{rules}");
     }
+    // The rows stay those of the first index with that name.
+    for line in ["FT.DROPINDEX i", "FT.CREATE i PREFIX 1 doc1 SCHEMA t TAG"] {
+        assert_eq!(admin.say(line), "OK");
+    }
+    assert!(client.say(&read).contains("NOPERM"));
     assert_eq!(admin.say(&format!("{USER} ~other")), "OK");
     assert_eq!(page(&client.run(&read)).0, 500);
 

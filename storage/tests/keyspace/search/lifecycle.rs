@@ -119,6 +119,18 @@ fn only_selective_searches_and_small_writes_run_on_the_event_loop() {
     for line in ["FT.SEARCH i * SORTBY n", "DEL k9", "COPY k9 k", "FT.DROPINDEX i DD"] {
         assert!(!is_light(db, line), "{line}");
     }
+    run_all(db, "FT.CREATE j ON JSON SCHEMA $.t AS t TAG\nJSON.SET json $ {}");
+    let first = |keys: usize| {
+        let order = " t".repeat(keys);
+        format!("FT.AGGREGATE j * GROUPBY 0 REDUCE FIRST_VALUE {} t BY{order}", 2 + keys)
+    };
+    for (light, heavy) in [
+        (first(1), first(240)),
+        ("FT.AGGREGATE j * LOAD 1 $.t".into(), "FT.AGGREGATE j * LOAD 1 $..*..t".into()),
+        ("FT.SEARCH j * RETURN 1 $.t".into(), "FT.SEARCH j * RETURN 1 $..*..t".into()),
+    ] {
+        assert!(is_light(db, &light) && !is_light(db, &heavy), "{light}");
+    }
     db.run("FT.ALTER i SCHEMA ADD more TAG");
     assert!(!is_light(db, selective) && !is_light(db, "FT.INFO i"));
 }
