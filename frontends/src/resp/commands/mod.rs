@@ -53,7 +53,7 @@ pub(super) async fn run(
     if session.in_exec.is_none() {
         session.last_command = resolved;
     }
-    let subcommand = resolved.short_name();
+    let (subcommand, backend) = (resolved.short_name(), &shared.backend);
     if resolved.is_audited() {
         session.login.audit(&resolved.name.replace('|', " ").to_ascii_uppercase());
     }
@@ -81,9 +81,7 @@ pub(super) async fn run(
         "multi" => session.transaction.begin(),
         "discard" => session.transaction.discard(),
         "unwatch" => session.transaction.unwatch(),
-        "lolwut" => {
-            basic::lolwut(&version::current(&shared.backend).await, shared.options.version, args)
-        }
+        "lolwut" => basic::lolwut(&version::current(backend).await, shared.options.version, args),
         "client" => {
             session.publish(client);
             let outcome = client::run(session, shared, client, subcommand, args);
@@ -101,7 +99,7 @@ pub(super) async fn run(
         "info" => info::run(shared, client, args).await,
         "monitor" => return monitor::start(session, shared, client),
         "memory" if subcommand == "stats" => Box::pin(info::memory::stats(shared, client)).await,
-        "module" if subcommand == "list" => Box::pin(version::module_list(&shared.backend)).await,
+        "module" if subcommand == "list" => Box::pin(version::module_list(backend)).await,
         "role" => info::role(shared).await,
         "cluster" => cluster::run(shared, client, &session.login, subcommand, &args[1..]).await,
         "failover" => failover::to_replica(shared, &cluster::seen_by(shared, client), args).await,

@@ -140,7 +140,7 @@ impl Run {
                 return self.create();
             }
             89 if self.random.one_in(3) => return self.expire_many(),
-            88..92 => return self.db.pass(10),
+            89..92 => return self.db.pass(10),
             _ => return drop(self.db.execute(Batch::building_index(self.random.below(800)))),
         };
         self.db.execute(batch(&lines));
