@@ -59,9 +59,9 @@ impl Estimator<'_, '_> {
         (scorer.repeated_conditions() <= repeated_max).then(|| {
             let sum = sum.then(scorer.estimate(sum.matches));
             // The statistics look up the expired keys, and read the scanned ones again.
-            let further =
-                self.scanned() + self.0.table.deadlines.count_due(self.0.reader.expiry_time);
-            (Estimate { tests: sum.tests + further, ..sum }, scorer.bytes_per_match())
+            let expired = self.0.table.deadlines.count_due(self.0.reader.expiry_time);
+            let steps = sum.steps + expired * ELEMENTS_PER_TEST * STEPS_PER_ELEMENT;
+            (Estimate { steps, tests: sum.tests + self.scanned(), ..sum }, scorer.bytes_per_match())
         })
     }
 
