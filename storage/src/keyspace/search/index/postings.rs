@@ -57,15 +57,19 @@ impl Postings {
     }
 
     /// Returns the document and the occurrences of an entry.
-    #[inline]
+    #[inline(always)]
     fn read(&self, entry: &[u8]) -> (Id, usize) {
         let (head, id) = documents::split(entry);
         match usize::from(head[head.len() - 1] >> 4) {
-            INLINE_MAX => {
-                (id, *self.frequent.get(&(id, split(entry).0.into())).unwrap_or(&INLINE_MAX))
-            }
+            INLINE_MAX => (id, self.read_frequent(entry)),
             inline => (id, inline),
         }
+    }
+
+    #[cold]
+    fn read_frequent(&self, entry: &[u8]) -> usize {
+        let (term, id) = split(entry);
+        self.frequent.get(&(id, term.into())).copied().unwrap_or(INLINE_MAX)
     }
 
     /// Changes how often a document has a term. The posting exists while that is positive. Returns
@@ -135,12 +139,12 @@ impl Postings {
             let known = last.filter(|(known, _)| *known == term);
             last.insert(known.unwrap_or_else(|| (term, pattern.matches(term, steps)))).1
         };
-        for entry in self.entries.iter_from(span.start).take(span.len()) {
-            if is_exact || matches(split(entry.as_bytes()).0) {
-                let (id, occurrences) = self.read(entry.as_bytes());
+        self.entries.iter_from(span.start).visit(span.len(), |entry| {
+            if is_exact || matches(split(entry).0) {
+                let (id, occurrences) = self.read(entry);
                 each(id, occurrences);
             }
-        }
+        });
     }
 
     /// Returns the documents with a matching term, sorted.

@@ -94,6 +94,23 @@ impl<'a> Forward<'a> {
         walk
     }
 
+    /// Visits the next `count` entries. It is faster than a call of `next` for each.
+    #[inline]
+    pub(crate) fn visit(mut self, mut count: usize, mut each: impl FnMut(&'a [u8])) {
+        while count > 0
+            && let Some(Piece { leaf, mut range }) = self.next()
+            && let Some((_, ranges)) = &mut self.leaf
+        {
+            let bytes = &leaf.bytes()[..];
+            loop {
+                each(&bytes[range]);
+                count -= 1;
+                let Some(next) = ranges.next().filter(|_| count > 0) else { break };
+                range = next;
+            }
+        }
+    }
+
     /// Descends to the first leaf below a node.
     fn enter(&mut self, mut node: &'a Node) {
         loop {
