@@ -52,8 +52,8 @@ impl Index {
         word.is_glob() && is_few(documents, self.word_size(word).1)
     }
 
-    /// Visits the postings of a word with their weighted occurrences, list by list. With some sorted
-    /// candidates, it may leave out other documents.
+    /// Visits the postings of a word with their weighted occurrences, list by list. With some
+    /// sorted candidates, it may leave out other documents.
     pub(crate) fn visit_word(
         &self,
         word: &Word,
