@@ -1,4 +1,4 @@
-//! What feature level 7 adds to search, and how an older index behaves after the upgrade.
+//! The search features of level 7, and the behaviour of an older index after the upgrade.
 
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::EntryHeader;
