@@ -76,7 +76,10 @@ impl<L: Log> Program<L> {
         match timeout.map(|timeout| self.lines.recv_timeout(timeout)) {
             Some(Ok(line)) => self.log.record(&line),
             Some(Err(RecvTimeoutError::Disconnected)) => return Ok(false),
-            Some(Err(RecvTimeoutError::Timeout)) | None => return Err(self.failure("timed out")),
+            Some(Err(RecvTimeoutError::Timeout)) | None => {
+                let phase = if self.child.stdin.is_some() { "running" } else { "stopping" };
+                return Err(self.failure(&format!("timed out while {phase}")));
+            }
         }
         self.lines.try_iter().for_each(|line| self.log.record(&line));
         Ok(true)

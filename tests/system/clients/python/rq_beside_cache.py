@@ -39,7 +39,7 @@ def main():
 
     # The lock is the least recently used key, and the release raises an error if it is gone.
     lock = redis.lock("lock", timeout=3600)
-    with lock, workload.worker("rq.cli", "worker", "--quiet", "--url", url):
+    with lock, rq_jobs.worker(url):
         workload.run(submit, collect)
 
     written, resident = next(pages), len(redis.keys("cache:*"))

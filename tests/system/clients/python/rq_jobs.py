@@ -9,6 +9,12 @@ from rq import Queue
 import workload
 
 
+def worker(url):
+    # RQ's shutdown has a race with any server. It unsubscribes before it stops its pub/sub thread.
+    # If that thread gets the reply first, it sleeps for 60 s, and redis-py waits for it.
+    return workload.worker("rq.cli", "worker", "--quiet", "--url", url, grace_seconds=5)
+
+
 def collect(job):
     deadline = time.monotonic() + workload.TIMEOUT_SECONDS
     while time.monotonic() < deadline:
@@ -21,7 +27,7 @@ def collect(job):
 def main():
     url = os.environ["REDIS_URL"]
     queue = Queue(connection=Redis.from_url(url))
-    with workload.worker("rq.cli", "worker", "--quiet", "--url", url):
+    with worker(url):
         workload.run(lambda number: queue.enqueue(workload.execute, number), collect)
 
 

@@ -53,8 +53,8 @@ def retry(errors, command, *arguments):
 
 
 @contextlib.contextmanager
-def worker(module, *arguments):
-    """Runs a library's own worker command, and shuts it down gracefully."""
+def worker(module, *arguments, grace_seconds=None):
+    """Runs a library's own worker command. Ends it with SIGTERM, and SIGKILL after the grace."""
     command = [sys.executable, "-m", module, *arguments]
     directory = os.path.dirname(__file__)
     with subprocess.Popen(command, cwd=directory, stdin=subprocess.DEVNULL) as process:
@@ -62,6 +62,10 @@ def worker(module, *arguments):
             yield
         finally:
             process.terminate()
+            try:
+                process.wait(grace_seconds)
+            except subprocess.TimeoutExpired:
+                process.kill()
 
 
 def run(submit, collect, pause_seconds=PAUSE_SECONDS):
