@@ -9,13 +9,17 @@ use raftkv_storage::keyspace::feed::{Event, Feed, Filter, Position};
 use raftkv_storage::keyspace::{DbIndex, Reply, http};
 
 use crate::common::{batch, bytes_of, call, items, reloaded, transaction};
-use crate::keyspace_support::{Db, Random, seed};
+use crate::keyspace_support::{Db, Random, seed, show};
 use crate::notifications::{notifying, take_events};
 
 const FEED_BYTES: usize = 16 << 20;
 /// The first is dropped. The others have the same documents, more, fewer, and none of them.
 const INDEXES: [(&str, &str); 5] =
     [("dropped", "doc:"), ("same", "doc:"), ("more", "d"), ("fewer", "doc:1"), ("apart", "data:")];
+const SCHEMA: &str = "n NUMERIC t TAG s TEXT INDEXMISSING \
+                      v VECTOR FLAT 6 TYPE INT8 DIM 1 DISTANCE_METRIC L2";
+const QUERIES: [&str; 4] =
+    ["@t:{x1}", "run|tea|dog", "ismissing(@s)", "\"@v:[VECTOR_RANGE 4 $p]\""];
 
 /// Returns random keys and indexes. The builds of search indexes and the ordered index may be
 /// incomplete, and more keys may be due than the next entry removes.
@@ -33,6 +37,13 @@ fn random_keyspace(mut random: Random) -> Db {
             9 => format!("HSET {key} n invalid"),
             _ => format!("HSET {key} n {} t x{}", random.below(50), random.below(5)),
         });
+        let words = ["running,", "runs,", "tea,", if at < documents { "lost," } else { "kept," }];
+        let text = random.pick(&words).repeat(random.pick(&[1, 2, 20])) + "cats";
+        lines.push(match random.below(3) {
+            0 if at < documents => format!("HSET {key} s {text},dogs v {}", at % 10),
+            1 => format!("HSET {key} s {text} v {}", at % 10),
+            _ => format!("HSET {key} other 1"),
+        });
         let ttl_ms = if random.coin() { 10 } else { 1_000 + random.below(20) };
         match random.below(4) {
             _ if at >= documents && random.coin() => lines.push(format!("PEXPIRE {key} 9")),
@@ -43,7 +54,7 @@ fn random_keyspace(mut random: Random) -> Db {
     }
     db.execute(batch(&lines.join("; ")));
     for (name, prefix) in INDEXES {
-        let line = format!("FT.CREATE {name} PREFIX 1 {prefix} SCHEMA n NUMERIC t TAG");
+        let line = format!("FT.CREATE {name} PREFIX 1 {prefix} SCHEMA {SCHEMA}");
         assert_eq!(db.run(&line), "OK");
     }
     for _ in 0..random.pick(&[0, 2, 30]) {
@@ -83,12 +94,17 @@ fn effects(db: &mut Db, commands: &str) -> Vec<String> {
         let memory = (keyspace.used_memory(), keyspace.cache_bytes(), keyspace.search_indexes());
         effects.push(format!("{:?}", (digest, memory, keyspace.next_deadline())));
         for (name, _) in &INDEXES[1..] {
-            effects.push(db.run(&format!("FT.SEARCH {name} @t:{{x1}} NOCONTENT LIMIT 0 9999")));
+            for query in QUERIES {
+                let options = "NOCONTENT WITHSCORES LIMIT 0 9999 DIALECT 2 PARAMS 2 p 5";
+                let reply = call(db, &format!("FT.SEARCH {name} {query} {options}"));
+                assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
+                effects.push(show(reply.in_protocol(false)));
+            }
             effects.push(db.run(&format!("FT.INFO {name}")));
         }
         while !db.keyspace.build_ordered_index(DbIndex::ZERO, 10_000) {}
         effects.push(format!("{:?}", db.execute(http::list_matching(b"do", None, 1_000, &[]))));
-        db.run("HSET doc:2 n 1 t x1");
+        db.run("HSET doc:2 n 1 t x1 s dogs,runs");
         db.pass(1_010);
     }
     effects

@@ -110,8 +110,10 @@ impl Indexes {
         }
     }
 
-    /// Follows the removal of many keys. An index that loses all its documents is replaced whole.
-    pub(super) fn forget_all(&mut self, items: &[&Item]) {
+    /// Follows the removal of many sorted keys, whose items are in any order.
+    pub(super) fn forget_all(&mut self, keys: &[&[u8]], items: &[&Item]) {
+        /// Removing one document costs at least as much as a pass over this many.
+        const DOCUMENTS_PER_REMOVAL: usize = 16;
         self.edit_each(0..self.iter().count(), |index| {
             let built = items.iter().filter(|item| item.position < index.built_until);
             let lost =
@@ -120,6 +122,9 @@ impl Indexes {
             (!lost.is_empty()).then_some(|index: &mut Index| {
                 if lost.len() == index.documents.len() + index.failures {
                     return empty(index);
+                }
+                if lost.len() > index.documents.len() / DOCUMENTS_PER_REMOVAL {
+                    return index.remove_all(keys, lost.len());
                 }
                 lost.into_iter().for_each(|(key, source)| index.update(key, Some(source), None));
             })

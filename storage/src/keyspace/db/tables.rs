@@ -80,7 +80,7 @@ impl Table {
         };
         remove_deadlines(&mut table.deadlines, Item::deadline);
         remove_deadlines(&mut table.field_deadlines, Item::field_deadline);
-        table.indexes.forget_all(&removed);
+        table.indexes.forget_all(keys, &removed);
         if let Some(index) = &mut table.ordered {
             index.remove_sorted(keys);
         }

@@ -85,6 +85,25 @@ impl Documents {
         }
     }
 
+    /// Removes the documents among some sorted keys in one pass. Returns their IDs, sorted.
+    pub(super) fn remove_all(&mut self, keys: &[&[u8]]) -> Vec<Id> {
+        let (mut keys, mut ids) = (keys.iter().peekable(), Vec::new());
+        self.by_key.remove_if(0..self.len(), |entry| {
+            let (key, id) = split(entry);
+            while keys.next_if(|other| **other < key).is_some() {}
+            keys.next_if(|other| **other == key).inspect(|_| ids.push(id)).is_some()
+        });
+        ids.sort_unstable();
+        for id in &ids {
+            self.by_id.replace(*id as usize, &[]);
+            self.free.push(&id.to_le_bytes());
+        }
+        if self.by_key.is_empty() {
+            *self = Self::default();
+        }
+        ids
+    }
+
     fn search(&self, key: &[u8]) -> Result<usize, usize> {
         self.by_key.search(|entry| split(entry).0.cmp(key))
     }

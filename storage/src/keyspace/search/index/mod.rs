@@ -129,6 +129,16 @@ impl Index {
         }
     }
 
+    /// Follows the removal of some sorted keys, in one pass over the whole index. Of these keys,
+    /// `covered` were documents or failures.
+    pub(crate) fn remove_all(&mut self, keys: &[&[u8]], covered: usize) {
+        let mut is_removed = vec![false; self.documents.id_end()];
+        let ids = self.documents.remove_all(keys);
+        ids.iter().for_each(|id| is_removed[*id as usize] = true);
+        self.failures -= covered - ids.len();
+        self.columns.iter_mut().for_each(|column| column.remove_all(&ids, &is_removed));
+    }
+
     /// Returns the positions of the indexed TEXT fields, with their lengths.
     pub(crate) fn lengths(&self) -> impl Iterator<Item = (usize, &Lengths)> {
         self.columns.iter().enumerate().filter_map(|(at, it)| Some((at, it.lengths.as_ref()?)))
@@ -195,6 +205,25 @@ impl Column {
             stems: definition.stems(field).then(Stems::default),
             vectors,
             tallies: CowMap::default(),
+        }
+    }
+
+    /// Removes the documents with some sorted IDs, which `is_removed` marks.
+    fn remove_all(&mut self, ids: &[Id], is_removed: &[bool]) {
+        self.terms.remove_documents(is_removed);
+        self.missing.remove_documents(is_removed);
+        if let Some(stems) = &mut self.stems {
+            stems.retain(|word| self.terms.has_term(word));
+        }
+        // In this order, a chunk of vectors moves only the elements that stay.
+        for id in ids.iter().rev() {
+            if let Some(lengths) = &mut self.lengths {
+                lengths.change(*id, -(lengths.of(&[*id]).sum::<usize>() as isize));
+            }
+            if let Some(vectors) = &mut self.vectors {
+                vectors.set(*id, &[]);
+            }
+            self.tallies.remove(id);
         }
     }
 

@@ -73,9 +73,10 @@ impl Postings {
     }
 
     /// Changes how often a document has a term. The posting exists while that is positive. Returns
-    /// the ranks of its neighbours if it was added or removed.
+    /// the ranks of its neighbours if it was added or removed, and may be the term's only one.
     pub(super) fn change(&mut self, term: &[u8], id: Id, change: isize) -> Option<[usize; 2]> {
-        let rank = self.search(term, id);
+        let mut is_shared = false;
+        let rank = self.search_visiting(term, id, |other| is_shared |= other != id);
         let old = rank.map_or(0, |rank| self.occurrences_at(rank));
         if old > INLINE_MAX {
             self.frequent.remove(&(id, term.into()));
@@ -93,14 +94,30 @@ impl Postings {
             Err(rank) => self.entries.insert(rank, &entry()),
         }
         match rank {
+            _ if is_shared => None,
             Ok(rank) => (new == 0).then_some([rank.wrapping_sub(1), rank]),
             Err(rank) => Some([rank.wrapping_sub(1), rank + 1]),
+        }
+    }
+
+    /// Removes all postings of the documents whose IDs are marked, in one pass.
+    pub(super) fn remove_documents(&mut self, is_removed: &[bool]) {
+        self.entries
+            .remove_if(0..self.len(), |entry| is_removed[documents::split(entry).1 as usize]);
+        let frequent = self.frequent.iter().map(|(key, _)| key);
+        for key in Vec::from_iter(frequent.filter(|(id, _)| is_removed[*id as usize]).cloned()) {
+            self.frequent.remove(&key);
         }
     }
 
     /// Returns whether there is a posting of a term at a rank.
     pub(super) fn has_at(&self, term: &[u8], rank: usize) -> bool {
         self.entries.get(rank).is_some_and(|entry| split(entry.as_bytes()).0 == term)
+    }
+
+    /// Returns whether any document has a term.
+    pub(super) fn has_term(&self, term: &[u8]) -> bool {
+        self.has_at(term, self.search(term, 0).unwrap_or_else(|rank| rank))
     }
 
     /// Returns all postings in the order of their terms.
@@ -157,8 +174,24 @@ impl Postings {
     }
 
     fn search(&self, term: &[u8], id: Id) -> Result<usize, usize> {
+        self.search_visiting(term, id, |_| {})
+    }
+
+    /// Also visits the documents of the term's postings that the search passes.
+    fn search_visiting(
+        &self,
+        term: &[u8],
+        id: Id,
+        mut visit: impl FnMut(Id),
+    ) -> Result<usize, usize> {
         let prefix = u64::from_be_bytes(std::array::from_fn(|at| *term.get(at).unwrap_or(&0)));
-        self.entries
-            .search_by_prefix(|other| other.cmp(&prefix), |entry| split(entry).cmp(&(term, id)))
+        let compare = |entry: &[u8]| {
+            let (other_term, other) = split(entry);
+            other_term.cmp(term).then_with(|| {
+                visit(other);
+                other.cmp(&id)
+            })
+        };
+        self.entries.search_by_prefix(|other| other.cmp(&prefix), compare)
     }
 }

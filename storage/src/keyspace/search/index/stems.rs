@@ -31,6 +31,12 @@ impl Stems {
         }
     }
 
+    pub(super) fn retain(&mut self, keeps_word: impl Fn(&[u8]) -> bool) {
+        self.0.remove_if(0..self.0.len(), |entry| {
+            !entry.rsplit(|byte| SEPARATOR.contains(byte)).next().is_some_and(&keeps_word)
+        });
+    }
+
     /// Returns the words with a stem, apart from the stem itself.
     pub(super) fn words(&self, stem: &[u8]) -> impl Iterator<Item = &[u8]> {
         let prefix = [stem, SEPARATOR].concat();
