@@ -260,7 +260,10 @@ impl<'q> Scorer<'q> {
 
 impl Sum {
     fn add(&mut self, factor: f64, frequency: f64) {
-        self.score += factor * (frequency * (K1 + 1.0) / (frequency + self.norm));
+        let saturated = frequency * (K1 + 1.0) / (frequency + self.norm);
+        // Values that differ without these bits still differ after rounded multiplications. So the
+        // order for one word does not depend on whether `factor` includes the IDF.
+        self.score += factor * f64::from_bits(saturated.to_bits() & !0xf);
     }
 }
 

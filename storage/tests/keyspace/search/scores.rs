@@ -160,6 +160,18 @@ fn unsupported_text_options_are_refused_by_name() {
 }
 
 #[test]
+fn order_is_the_same_without_withscores() {
+    // These weights give sums that differ only in their last bit.
+    let db = &mut prepared("FT.CREATE i SCHEMA s TEXT WEIGHT 0.1 u TEXT WEIGHT 0.3");
+    for key in 0..200 {
+        let [s, u] = [key % 20, key / 20].map(|count| "tea,".repeat(count));
+        db.run(&format!("HSET {key} s {s}x u {u}x"));
+    }
+    let keys = ranked(db, "tea", "LIMIT 0 200").into_iter().map(|(key, _)| key);
+    assert_eq!(found(db, "tea", "LIMIT 0 200"), Vec::from_iter(keys).join(" "));
+}
+
+#[test]
 fn word_finds_its_other_forms_unless_it_is_exact() {
     let lines = "FT.CREATE i LANGUAGE english SCHEMA s TEXT u TEXT NOSTEM n NUMERIC
         HSET a s run n 1
