@@ -128,6 +128,7 @@ fn only_selective_searches_and_small_writes_run_on_the_event_loop() {
         (first(1), first(240)),
         ("FT.AGGREGATE j * LOAD 1 $.t".into(), "FT.AGGREGATE j * LOAD 1 $..*..t".into()),
         ("FT.SEARCH j * RETURN 1 $.t".into(), "FT.SEARCH j * RETURN 1 $..*..t".into()),
+        ("FT.SEARCH j * RETURN 1 $[0][0]".into(), "FT.SEARCH j * RETURN 1 $[0,0][0,0]".into()),
     ] {
         assert!(is_light(db, &light) && !is_light(db, &heavy), "{light}");
     }

@@ -73,9 +73,11 @@ pub(super) enum Returned {
 }
 
 impl Returned {
-    /// Returns whether finding it may take much longer than reading the document.
+    /// Returns whether finding it may take much longer than reading the document. A union can
+    /// repeat an element, so several of them multiply the work.
     pub(super) fn is_costly(&self) -> bool {
-        matches!(self, Self::Stored(at) if at.path.is_some() && at.is_costly())
+        let Self::Stored(at) = self else { return false };
+        at.path.is_some() && (at.is_costly() || at.identifier.contains(&b','))
     }
 
     /// Returns `None` for a name that no JSON document can have.
