@@ -119,7 +119,7 @@ async fn cursor_shows_earlier_writes_of_its_pipeline_and_no_later_ones() {
 async fn options_of_a_read_stay_in_effect() {
     let server = server(&indexed(numbers(9)).await);
     let id = open(&server, "COUNT 1").await;
-    for (options, rows) in [("", 1), (" MAXIDLE 9000 count 2 PARAMS 2 a b", 2), ("", 2)] {
+    for (options, rows) in [("", 1), (" MAXIDLE 9000.0 count 2 PARAMS 2 a b", 2), ("", 2)] {
         let page = ask(&server, &format!("FT.CURSOR READ i {id}{options}")).await;
         assert_eq!((values(&page).len(), id_of(&page)), (rows, id), "{options}");
     }
@@ -159,7 +159,7 @@ async fn bad_calls_get_an_error_and_leave_the_cursor_open() {
 async fn idle_cursor_is_freed_without_a_request() {
     let server = server(&indexed(numbers(9)).await);
     for (options, idle_ms) in
-        [(" MAXIDLE 2500", 2_500), (" MAXIDLE 999999", 300_000), ("", 300_000)]
+        [(" MAXIDLE 2499.5", 2_500), (" MAXIDLE 999999", 300_000), ("", 300_000)]
     {
         let read =
             format!("FT.CURSOR READ i {}", open(&server, &format!("COUNT 1{options}")).await);

@@ -46,7 +46,7 @@ fn options(mut args: &[&[u8]]) -> Result<PagingOptions, Reply> {
         if is("count") {
             rows = Some(natural(value)?);
         } else if is("maxidle") {
-            idle_ms = Some(natural(value)?);
+            idle_ms = Some(milliseconds(value).ok_or_else(errors::not_an_integer)?);
         } else if is("params") {
             args = rest.get(natural::<usize>(value)?..).ok_or_else(errors::syntax)?;
         } else {
@@ -54,6 +54,12 @@ fn options(mut args: &[&[u8]]) -> Result<PagingOptions, Reply> {
         }
     }
     if args.is_empty() { Ok((rows, idle_ms)) } else { Err(errors::syntax()) }
+}
+
+/// Accepts a fraction, as FT.AGGREGATE does.
+fn milliseconds(text: &[u8]) -> Option<usize> {
+    let ms = str::from_utf8(text).ok()?.parse::<f64>().ok()?;
+    (ms >= 0.0).then(|| ms.ceil() as usize)
 }
 
 fn natural<T: TryFrom<i64>>(text: &[u8]) -> Result<T, Reply> {

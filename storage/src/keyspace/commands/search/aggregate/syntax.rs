@@ -60,7 +60,7 @@ impl<'s, 'a> Syntax<'s, 'a> {
             ("ADDSCORES", _) => self.has_scores = true,
             ("WITHCURSOR", cursor) => _ = cursor.get_or_insert_default(),
             ("COUNT", Some((count, _))) => *count = Some(words.count(option)?),
-            ("MAXIDLE", Some((_, idle_ms))) => *idle_ms = Some(words.count(option)?),
+            ("MAXIDLE", Some((_, idle_ms))) => *idle_ms = Some(milliseconds(option, words)?),
             _ => self.options.parse("FT.AGGREGATE", option, words)?,
         }
         Ok(())
@@ -107,6 +107,14 @@ impl<'s, 'a> Step<'s, 'a> {
             "REDUCE" => return Err(bad_arguments(keyword, "It must follow GROUPBY")),
             _ => return Ok(None),
         }))
+    }
+}
+
+/// Takes a duration, and rounds it up. redis-py sends a fraction if it is given one.
+fn milliseconds(option: &str, words: &mut Words<'_, '_>) -> Result<usize, Reply> {
+    match words.number(option)? {
+        ms @ 0.0.. => Ok(ms.ceil() as usize),
+        _ => Err(bad_arguments(option, "It must not be negative")),
     }
 }
 
