@@ -124,6 +124,7 @@ fn json_fields_and_paths_are_loaded() {
         r#"* SORTBY 1 @n -> 2: n=9; n=10
            @t:{x} LOAD 5 t $.o $.o.p AS p -> 1: $.o={"p":1} p=1 t=X
            @t:{x} LOAD 3 $.o.p AS p APPLY "@p + @n" AS p -> 1: n=10 p=11
+           @t:{x} SORTBY 1 @n LOAD 3 $.o.p AS n -> 1: n=1
            @n:[9] LOAD * -> 1: $={"n":[9],"t":null}
            @t:{x} LOAD 1 n DIALECT 3 -> 1: n=[10,1]"#,
     );
@@ -201,6 +202,7 @@ fn rows_groups_and_computed_values_count_toward_the_working_memory() {
         db.run(&format!("HSET {key} n {key} t {key}a,{key}b,{key}c,{key}d wide {key:01000}"));
     }
     let doubled = "APPLY format('%s%s',@t,@t) AS t ".repeat(60);
+    let large = format!("APPLY format('{}'{}) AS large", "%s".repeat(400), ",@wide".repeat(400));
     let lists = String::from_iter((0..20).map(|at| format!("APPLY split(@t) AS p{at} ")));
     let names = String::from_iter((0..20).map(|at| format!(" @p{at}")));
     let is_refused = |line: &str, limit| {
@@ -212,13 +214,26 @@ fn rows_groups_and_computed_values_count_toward_the_working_memory() {
         "* LOAD 1 wide",
         "* LOAD 1 wide GROUPBY 1 @wide LIMIT 0 1",
         "* LOAD 1 wide GROUPBY 0 REDUCE COUNT_DISTINCT 1 @wide",
+        &format!("@n:[0] LOAD 1 wide {large} FILTER @large==@large LIMIT 0 0"),
         &format!("@n:[0] {doubled} LIMIT 0 0"),
         &format!("@n:[0] {lists} GROUPBY 20{names} LIMIT 0 1"),
     ] {
         assert!(is_refused(&format!("FT.AGGREGATE i {steps}"), 1 << 20), "{steps:.100}");
     }
+    assert!(!is_refused(&format!("FT.AGGREGATE i @n:[0] LOAD 1 wide {large} LIMIT 0 0"), 1 << 20));
     assert!(!is_refused("FT.AGGREGATE i * GROUPBY 0 REDUCE SUM 1 @n", 1 << 20));
     assert!(is_refused("FT.TAGVALS i t", 100_000) && !is_refused("FT.TAGVALS i t", 4 << 20));
+}
+
+#[test]
+fn small_sets_of_reducers_count_as_a_whole_tree_node() {
+    let db = &mut prepared("FT.CREATE i SCHEMA n NUMERIC");
+    (0..700).for_each(|key| drop(db.run(&format!("HSET {key} n {key}"))));
+    let sets = String::from_iter((0..5).map(|at| format!(" REDUCE TOLIST 1 @n AS p{at}")));
+    let request = batch(&format!("FT.AGGREGATE i * GROUPBY 1 @n{sets} LIMIT 0 1"));
+    let estimate = db.keyspace.estimate_memory(&request, 100 << 20);
+    assert!(lacks_working_memory(&read_within(db, request.clone(), 1 << 20)[0]));
+    assert_eq!(rows(&read_within(db, request, estimate)[0]).len(), 1);
 }
 
 #[test]

@@ -52,7 +52,9 @@ impl From<bool> for Value<'_> {
 }
 
 impl From<Vec<u8>> for Value<'_> {
-    fn from(text: Vec<u8>) -> Self {
+    fn from(mut text: Vec<u8>) -> Self {
+        // Only the length counts toward the working memory.
+        text.shrink_to_fit();
         Self::Text(text.into())
     }
 }

@@ -42,6 +42,7 @@ pub(super) fn estimate(finder: &Finder<'_>, args: &[&[u8]]) -> Option<Needs> {
     let (found, rows) = estimator.estimate_query(&plan.query, plan.scoring);
     // Each operation may read a whole document, and each stage may hold all rows.
     let (mut operations, mut added, mut held, mut returned) = (1, 0, 0, rows);
+    let mut set_bytes = 0;
     for stage in &plan.stages {
         match stage {
             Stage::Apply(expression) | Stage::Filter(expression) => {
@@ -54,6 +55,9 @@ pub(super) fn estimate(finder: &Finder<'_>, args: &[&[u8]]) -> Option<Needs> {
                 let values =
                     keys.len() + reducers.iter().map(|it| 1 + it.order.len()).sum::<usize>();
                 (operations, held) = (operations + 2 * values, held + returned * (1 + values));
+                let groups = if keys.is_empty() { 1 } else { returned };
+                set_bytes +=
+                    reducers.iter().map(|it| groups * it.function.first_bytes()).sum::<usize>();
             }
             Stage::Sort(keys, count) => {
                 (operations, returned) = (operations + 2 * keys.len(), returned.min(*count));
@@ -67,5 +71,5 @@ pub(super) fn estimate(finder: &Finder<'_>, args: &[&[u8]]) -> Option<Needs> {
     let each = estimator.reading(rows) + rows * added / BYTES_PER_ELEMENT;
     let memory = (rows + 2 * held) * HIT_BYTES + estimator.bytes(held) + (held + returned) * added;
     let work = each.saturating_mul(operations).saturating_add(found.work + reply.work);
-    Some(Needs { work, memory: memory + found.memory + reply.memory })
+    Some(Needs { work, memory: memory + set_bytes + found.memory + reply.memory })
 }

@@ -73,11 +73,11 @@ fn apply<'r, 'a: 'r>(
     Ok(match stage {
         Stage::Apply(expression) => Box::new(rows.map(move |row| {
             let mut row = row?;
-            row.slots.push(expression.evaluate(&(cx, &row))?);
-            cx.charge(0, row.bytes()).map(|()| row)
+            row.slots.push(cx.evaluate(expression, &row)?);
+            Ok(row)
         })),
         Stage::Filter(expression) => {
-            let test = move |row| Ok(expression.evaluate(&(cx, &row))?.is_true().then_some(row));
+            let test = move |row| Ok(cx.evaluate(expression, &row)?.is_true().then_some(row));
             Box::new(rows.filter_map(move |row| row.and_then(test).transpose()))
         }
         // The rows beyond the limit still count toward the total.

@@ -168,7 +168,7 @@ impl Plan {
         while let Some(identifier) = words.next() {
             let identifier = bare(identifier);
             let name = if words.accept("AS") { words.value("LOAD")? } else { identifier };
-            if self.column(name).is_none() {
+            if name != identifier || self.column(name).is_none() {
                 let property = self.stored(definition, identifier)?;
                 self.set(name, property)?;
             }

@@ -9,6 +9,8 @@ use crate::keyspace::search::words::{Words, bad_arguments, unsupported};
 
 /// The working memory of an empty [`State`].
 pub(super) const STATE_BYTES: usize = 96;
+/// That of the tree node which the first element of a set allocates.
+const SET_BYTES: usize = 384;
 
 pub(super) struct Reducer {
     pub(super) function: Function,
@@ -51,6 +53,11 @@ impl Function {
             "FIRST_VALUE" => Self::First,
             _ => return Err(unsupported(&format!("the reducer {name}"))),
         })
+    }
+
+    /// Returns the working memory that a group's first value adds, beside its own.
+    pub(super) fn first_bytes(self) -> usize {
+        if matches!(self, Self::CountDistinct | Self::List) { SET_BYTES } else { 0 }
     }
 
     /// Returns whether its result consists of input values.
@@ -121,7 +128,7 @@ impl Reducer {
             State::Distinct(all) => {
                 for element in value.elements().iter().filter(|it| **it != Value::Null) {
                     if all.insert(element.clone()) {
-                        cx.hold(2 * element.bytes())?;
+                        cx.hold(2 * element.bytes() + usize::from(all.len() == 1) * SET_BYTES)?;
                     }
                 }
             }

@@ -12,8 +12,8 @@ use crate::keyspace::commands::search::reply::key_value;
 use crate::keyspace::commands::search::request::Returned;
 use crate::keyspace::primitives::float::double;
 use crate::keyspace::primitives::reply::Reply;
-use crate::keyspace::search::expression::Scope;
 use crate::keyspace::search::expression::value::Value;
+use crate::keyspace::search::expression::{Expression, Scope};
 use crate::keyspace::search::field::{Field, FieldType, Location};
 use crate::keyspace::search::query::Query;
 use crate::keyspace::search::source::{self, Source};
@@ -93,6 +93,20 @@ impl<'a> Context<'a> {
 
     pub(super) fn release(&self, bytes: usize) {
         self.held.update(|held| held - bytes);
+    }
+
+    /// Evaluates an expression. The row counts toward the working memory meanwhile.
+    pub(super) fn evaluate(
+        &self,
+        expression: &'a Expression<Property>,
+        row: &Row<'a>,
+    ) -> Result<Value<'a>, Reply> {
+        let bytes = row.bytes();
+        self.finder.steps.spend(bytes / Value::Null.bytes())?;
+        let before = self.held.replace(self.held.get() + bytes);
+        let result = expression.evaluate(&(self, row));
+        self.held.set(before);
+        result
     }
 
     pub(super) fn source(&self, row: &Row<'a>) -> Source<'a> {
