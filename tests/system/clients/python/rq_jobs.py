@@ -1,6 +1,7 @@
 """RQ on REDIS_URL: a producer and a forking worker."""
 
 import os
+import signal
 import time
 
 from redis import Redis
@@ -10,9 +11,9 @@ import workload
 
 
 def worker(url):
-    # RQ's shutdown has a race with any server. It unsubscribes before it stops its pub/sub thread.
-    # If that thread gets the reply first, it sleeps for 60 s, and redis-py waits for it.
-    return workload.worker("rq.cli", "worker", "--quiet", "--url", url, grace_seconds=5)
+    # RQ's warm shutdown has races with any server. Its signal handler can interrupt a transaction,
+    # whose replies the next one then reads, and it can wait 60 s for its pub/sub thread.
+    return workload.worker("rq.cli", "worker", "--quiet", "--url", url, stop_signal=signal.SIGKILL)
 
 
 def collect(job):

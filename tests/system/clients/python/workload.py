@@ -5,6 +5,7 @@ import contextlib
 import itertools
 import os
 import select
+import signal
 import subprocess
 import sys
 import time
@@ -53,19 +54,15 @@ def retry(errors, command, *arguments):
 
 
 @contextlib.contextmanager
-def worker(module, *arguments, grace_seconds=None):
-    """Runs a library's own worker command. Ends it with SIGTERM, and SIGKILL after the grace."""
+def worker(module, *arguments, stop_signal=signal.SIGTERM):
+    """Runs a library's own worker command, and ends it with a signal."""
     command = [sys.executable, "-m", module, *arguments]
     directory = os.path.dirname(__file__)
     with subprocess.Popen(command, cwd=directory, stdin=subprocess.DEVNULL) as process:
         try:
             yield
         finally:
-            process.terminate()
-            try:
-                process.wait(grace_seconds)
-            except subprocess.TimeoutExpired:
-                process.kill()
+            process.send_signal(stop_signal)
 
 
 def run(submit, collect, pause_seconds=PAUSE_SECONDS):
