@@ -9,7 +9,7 @@ use crate::keyspace::search::words::{Words, bad_arguments, unsupported};
 
 /// The working memory of an empty [`State`].
 pub(super) const STATE_BYTES: usize = 96;
-/// That of the tree node which the first element of a set allocates.
+/// The size of the B-tree node that the first element of a set allocates.
 const SET_BYTES: usize = 384;
 
 pub(super) struct Reducer {
