@@ -117,7 +117,7 @@ spec:
             weight: 100
       containers:
         - name: raftkv
-          image: "raftkv:0.1.1"
+          image: "raftkv:0.1.2"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false

@@ -253,7 +253,7 @@ fn other_formats_are_upgraded_or_refused() {
     assert_eq!(data.segment(), 7);
     assert_eq!(std::fs::read_to_string(&path).unwrap(), today);
     drop(data);
-    for format in ["format 1", "format 10"] {
+    for format in ["format 1", "format 11"] {
         std::fs::write(&path, of_format(format)).unwrap();
         let refused = DataDir::open_for_repair(dir.path(), node("A")).unwrap_err().to_string();
         assert!(refused.contains("written by another version"), "{refused}");
@@ -285,6 +285,8 @@ fn format_rises_with_the_feature_level_and_is_never_lowered() {
     assert!(says("format 8") && data.feature_level() == 6);
     data.record_feature_level(7).unwrap();
     assert!(says("format 9") && data.feature_level() == 7);
+    data.record_feature_level(8).unwrap();
+    assert!(says("format 10") && data.feature_level() == 8);
     drop(data);
     std::fs::write(&path, "damaged").unwrap();
     let mut data = DataDir::open_for_repair(dir.path(), node("A")).unwrap();
