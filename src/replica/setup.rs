@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use raftkv_ops::limits::Limits;
+use raftkv_storage::keyspace::ClusterSettings;
 use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::keyspace::pubsub::{Audience, Message};
 use raftkv_storage::members::Incarnation;
@@ -34,7 +35,13 @@ impl Replica {
 
     /// Sets the cache that this node's flags declare. It is replicated once the voters agree on it.
     #[must_use]
-    pub fn with_cache_flags(mut self, flags: CacheScope) -> Self {
+    pub fn with_cache_flags(self, flags: CacheScope) -> Self {
+        self.with_flags(flags.into())
+    }
+
+    /// As [`Replica::with_cache_flags`], for the flags of all replicated settings.
+    #[must_use]
+    pub fn with_flags(mut self, flags: ClusterSettings) -> Self {
         self.control.monitor.set_cache_flags(flags);
         self
     }

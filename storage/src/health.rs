@@ -45,6 +45,12 @@ pub struct Health {
     pub cache_prefixes: String,
     /// The setting `cache-databases`.
     pub cache_databases: String,
+    /// The setting `maxmemory-policy`.
+    #[serde(skip)]
+    pub maxmemory_policy: String,
+    /// The setting `search-default-language`.
+    #[serde(skip)]
+    pub search_default_language: String,
     /// The number of search indexes.
     #[serde(skip)]
     pub search_indexes: usize,

@@ -119,6 +119,29 @@ fn latest_change_by_flags_or_config_set_wins() {
 }
 
 #[test]
+fn policy_and_language_are_replicated_and_reported_by_every_node() {
+    let cluster = Cluster::start(3, &[PREFIX, FORWARD, ONE_LEADER]);
+    wait_for_settings(&cluster, ["c:", ""]);
+    let follower = &cluster.nodes[cluster.follower()];
+    assert_eq!(setting(follower, "search-default-language"), "english");
+    let change = "CONFIG SET maxmemory-policy volatile-lru search-default-language none";
+    assert_eq!(follower.run(change), Value::Simple("OK".into()));
+    for node in &cluster.nodes {
+        wait_until("the language", || setting(node, "search-default-language") == "none");
+        assert_eq!(setting(node, "maxmemory-policy"), "volatile-lru");
+        assert_says(&node.run("INFO memory").to_string(), "maxmemory_policy:volatile-lru");
+    }
+    write(&cluster, "c:tag:", 30);
+    write(&cluster, "c:item:", 1);
+    cluster.run("EXPIRE c:item:0 1000");
+    cluster.run("CONFIG SET maxmemory 20kb");
+    wait_until("the eviction", || follower.run("EXISTS c:item:0") == Value::Integer(0));
+    let Value::Array(kept) = follower.run("KEYS c:tag:*") else { panic!("KEYS") };
+    assert_eq!(kept.len(), 30);
+    assert_says(&follower.run("SET c:more 1").to_string(), "OOM");
+}
+
+#[test]
 fn refused_config_set_changes_nothing() {
     let cluster = Cluster::start(1, &[PREFIX, "--cache-databases=1", "--maxmemory=1000000"]);
     wait_for_settings(&cluster, ["c:", "1"]);

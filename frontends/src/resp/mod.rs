@@ -34,3 +34,5 @@ pub use commands::acl::check_command_name;
 pub use commands::command::differences;
 pub use options::Options;
 pub use server::{Server, serve, serve_with_tls};
+#[doc(hidden)]
+pub use shared::parameters::ConfigEffect;

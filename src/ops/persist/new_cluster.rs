@@ -137,7 +137,8 @@ pub fn inherit(mut state: ClusterState, fenced: Option<&Configuration>) -> Clust
         let members = members.map(|id| (*cluster, id, address(id).unwrap_or_default()));
         roster.fenced = members.chain(old.fenced.clone()).take(MEMBERS_MAX).collect();
     }
-    (state.level, state.roster) = (FeatureLevel::LATEST, roster.into());
+    state.roster = roster.into();
+    state.upgrade(FeatureLevel::LATEST);
     state
 }
 

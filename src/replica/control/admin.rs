@@ -122,13 +122,14 @@ pub(super) fn become_leader(is_founder: bool, writes: &Writes, cx: &mut Context<
     replicate_cache_flags(writes, cx);
 }
 
-/// On the leader, logs changed cache flags once the voters agree on them.
+/// On the leader, logs the changed flags of the replicated settings once the voters agree on them.
+/// All wait for the level that any of them needs, so a cache is never evicted without its policy.
 pub(super) fn replicate_cache_flags(writes: &Writes, cx: &mut Context<'_>) {
     let Some(leadership) = cx.leadership.as_mut() else { return };
     let flags = &cx.peers.cache_flags;
     if flags.fingerprint() != cx.applier.keyspace().cluster().cache_flags()
         && !leadership.has_logged_cache_flags
-        && cx.applier.proposal_level() >= FeatureLevel::V7
+        && cx.applier.proposal_level() >= flags.required_level()
         && cx.peers.agree_on_cache_flags(cx.raft)
         && let (_, Some(payload)) = flags.flags_batch().into_parts(cx.clock.stamp(*cx.limits))
     {

@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 use raftkv_storage::health::{AdminAction, Health};
 use raftkv_storage::keyspace::cache::CacheScope;
-use raftkv_storage::keyspace::{FeatureLevel, Keyspace, View};
+use raftkv_storage::keyspace::{ClusterSettings, FeatureLevel, Keyspace, View};
 use raftkv_storage::members::{ClusterStatus, Incarnation, MemberRequest, Roster, Seconds};
 use raftkv_storage::types::{Entry, NodeId, Payload};
 
@@ -316,9 +316,11 @@ impl Control {
         health.databases = view.databases().collect();
         health.expiring_hashes = view.expiring_hashes().collect();
         health.notify_keyspace_events = keyspace.cluster().event_setting().to_string();
-        let cache = keyspace.cluster().cache_scope();
-        health.cache_prefixes = cache.get(CacheScope::PREFIXES);
-        health.cache_databases = cache.get(CacheScope::DATABASES);
+        let settings = keyspace.cluster().settings();
+        health.cache_prefixes = settings.get(CacheScope::PREFIXES);
+        health.cache_databases = settings.get(CacheScope::DATABASES);
+        health.maxmemory_policy = settings.get(ClusterSettings::POLICY);
+        health.search_default_language = settings.get(ClusterSettings::LANGUAGE);
         [health.script_bytes, health.library_bytes] = keyspace.cluster().scripts.source_bytes();
         health
     }

@@ -3,8 +3,7 @@
 pub(super) mod report;
 
 use raftkv_ops::limits::Limits;
-use raftkv_storage::keyspace::FeatureLevel;
-use raftkv_storage::keyspace::cache::CacheScope;
+use raftkv_storage::keyspace::{ClusterSettings, FeatureLevel};
 use raftkv_storage::members::{Addresses, Site};
 use raftkv_storage::types::{Index, NodeId};
 
@@ -52,8 +51,8 @@ impl Peer {
 pub(crate) struct Peers {
     own: Option<Settings>,
     own_addresses: Option<Addresses>,
-    /// This node's `--cache-prefixes` and `--cache-databases`.
-    pub(super) cache_flags: CacheScope,
+    /// This node's flags for the replicated settings, such as `--cache-prefixes`.
+    pub(super) cache_flags: ClusterSettings,
     known: SmallMap<NodeId, Peer>,
     /// The last [`Report::required_maxmemory`] of a leader, which an empty log does not list.
     required_by_leader: u64,

@@ -47,6 +47,7 @@ pub use db::database::Garbage;
 pub use db::level::FeatureLevel;
 pub use db::lookups::Lookups;
 pub use db::reader::Reader;
+pub use db::settings::ClusterSettings;
 pub use db::snapshot::Preamble;
 pub use db::writer::{SHARED_BYTES_MIN, Writer};
 pub use engine::cost::Cost;

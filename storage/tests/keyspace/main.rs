@@ -48,6 +48,7 @@ mod search;
 mod serve;
 mod sets;
 mod sets_redis;
+mod settings;
 mod shard_record;
 mod snapshot;
 mod sort;

@@ -7,7 +7,7 @@ use raftkv_storage::keyspace::{DbIndex, Reply};
 use super::info;
 use crate::resp::codec::encode::Protocol;
 use crate::resp::session::Session;
-use crate::resp::shared::parameters::{CHANNELS_DEFAULT, EVENTS, MAXMEMORY, PASSWORD};
+use crate::resp::shared::parameters::ConfigEffect;
 
 /// The command of a request, as it is resolved once for all stages of dispatch.
 #[derive(Clone, Copy, Debug)]
@@ -74,10 +74,7 @@ pub(crate) fn is_session_call(spec: &Spec, args: &[&[u8]]) -> bool {
 /// Returns whether a call reads keys or changes replicated state. Unlike a command for this node or
 /// connection, it has the same effect on the node to which it is redirected.
 pub(crate) fn uses_store(spec: &'static Spec, args: &[&[u8]]) -> bool {
-    let is_replicated = |name: &&[u8]| {
-        let replicated = [CHANNELS_DEFAULT, EVENTS, MAXMEMORY, PASSWORD];
-        replicated.iter().any(|it| name.eq_ignore_ascii_case(it.as_bytes()))
-    };
+    let is_replicated = |name: &&[u8]| ConfigEffect::of(name) == Some(ConfigEffect::Replicated);
     match resolve(spec, args).unwrap_or(spec).name {
         "acl|setuser" | "acl|deluser" | "acl|load" => true,
         "cluster|countkeysinslot" | "cluster|getkeysinslot" | "cluster|slot-stats" => true,

@@ -2,8 +2,8 @@
 //!
 //! raftkv is configured by flags. CONFIG GET reports the equivalent Redis parameters. CONFIG SET of
 //! a limit takes effect or is refused; only parameters that tune Redis' encodings and snapshots are
-//! recorded without effect. `maxmemory`, `cache-*`, `notify-keyspace-events`, `requirepass` and
-//! `acl-pubsub-default` are replicated. The other settings apply to this node.
+//! recorded without effect. The parameter table says which settings are replicated, and which apply
+//! only to this node.
 
 use raftkv_storage::health::Health;
 use raftkv_storage::keyspace::acl::{DEFAULT_USER, User};
@@ -11,14 +11,14 @@ use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::pubsub::EventSetting;
-use raftkv_storage::keyspace::{FeatureLevel, Reply};
+use raftkv_storage::keyspace::{ClusterSettings, FeatureLevel, Reply};
 use raftkv_storage::outcome::Error;
 
 use super::acl::Acl;
 use super::help::help;
 use crate::resp::errors;
 use crate::resp::shared::parameters::{
-    self, CACHE, CHANNELS_DEFAULT, EVENTS, MAXMEMORY, PASSWORD, Parameters, REDACTED, is_pattern,
+    self, CHANNELS_DEFAULT, EVENTS, MAXMEMORY, PASSWORD, Parameters, REDACTED, is_pattern,
 };
 use crate::resp::shared::registry::Client;
 use crate::resp::shared::{Shared, barrier};
@@ -27,7 +27,7 @@ pub(super) async fn run(acl: Acl<'_>, subcommand: &str, args: &[&[u8]]) -> Reply
     let Acl { shared, client, .. } = acl;
     let names = |name: &str| args.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
     let mut health = None;
-    let waits_for_leader = names(EVENTS) || CACHE.into_iter().any(names);
+    let waits_for_leader = names(EVENTS) || ClusterSettings::NAMES.iter().copied().any(names);
     if waits_for_leader || names(MAXMEMORY) || args.iter().any(|arg| is_pattern(arg)) {
         health = fetch_replicated(shared, client, waits_for_leader).await;
     }
@@ -83,6 +83,8 @@ fn logged_settings(health: Health) -> Vec<(&'static str, String)> {
         (EVENTS, health.notify_keyspace_events),
         (CacheScope::PREFIXES, health.cache_prefixes),
         (CacheScope::DATABASES, health.cache_databases),
+        (ClusterSettings::POLICY, health.maxmemory_policy),
+        (ClusterSettings::LANGUAGE, health.search_default_language),
     ]
 }
 
@@ -108,20 +110,27 @@ fn error_reply(shared: &Shared, error: &Error) -> Reply {
     shared.error_reply(error, &shared.backend.cluster(), errors::NO_KEY_SLOT)
 }
 
-/// Replicates `changes` with `batch`. The current values are accepted at any feature level.
+/// Replicates `changes` with the batch that `build` makes of them. The current values are accepted
+/// at any feature level.
 async fn set_logged(
     acl: Acl<'_>,
-    changes: &[(&'static str, String)],
-    batch: Batch,
+    mut changes: Vec<(&'static str, String)>,
+    build: impl Fn(&[(&'static str, String)]) -> Batch,
 ) -> Result<(), Reply> {
     let Acl { shared, client, .. } = acl;
     let failed = |error| error_reply(shared, &error);
     barrier::pass(&shared.backend, client, barrier::DEADLINE).await.map_err(failed)?;
     let health = shared.backend.admin.health().await.map_err(failed)?;
-    if health.map(logged_settings).is_none_or(|now| changes.iter().all(|it| now.contains(it))) {
+    let Some(now) = health.map(logged_settings) else { return Ok(()) };
+    if changes.iter().all(|change| now.contains(change)) {
         return Ok(());
     }
-    shared.backend.store.feature_level().require(batch.required_level())?;
+    let level = shared.backend.store.feature_level();
+    changes.retain(|change| {
+        !now.contains(change) || build(std::slice::from_ref(change)).required_level() <= level
+    });
+    let batch = build(&changes);
+    level.require(batch.required_level())?;
     match replicate(acl, batch).await.map_err(failed)? {
         error @ Reply::Error(_) => Err(error),
         _ => Ok(()),
@@ -152,9 +161,10 @@ async fn set_maxmemory(acl: Acl<'_>, bytes: Option<u64>) -> Result<(), Reply> {
 async fn set(acl: Acl<'_>, args: &[&[u8]]) -> Result<(), Reply> {
     let shared = acl.shared;
     let mut changes = shared.parameters.validate(args)?;
-    let cache = Vec::from_iter(changes.iter().filter(|(name, _)| CACHE.contains(name)).cloned());
-    if !cache.is_empty() {
-        set_logged(acl, &cache, CacheScope::config_batch(&cache)).await?;
+    let mut settings = changes.clone();
+    settings.retain(|(name, _)| ClusterSettings::NAMES.contains(name));
+    if !settings.is_empty() {
+        set_logged(acl, settings, |changes| ClusterSettings::config_batch(changes)).await?;
     }
     if let Some((_, value)) = changes.iter().find(|(name, _)| *name == CHANNELS_DEFAULT) {
         acl.set_all_channels_by_default(value == "allchannels").await?;
@@ -168,7 +178,8 @@ async fn set(acl: Acl<'_>, args: &[&[u8]]) -> Result<(), Reply> {
     }
     if let Some((_, value)) = changes.iter().find(|(name, _)| *name == EVENTS) {
         let setting = EventSetting::parse(value.as_bytes()).ok_or_else(errors::syntax)?;
-        set_logged(acl, &[(EVENTS, value.clone())], AdminEntry::from(setting).batch()).await?;
+        set_logged(acl, vec![(EVENTS, value.clone())], |_| AdminEntry::from(setting).batch())
+            .await?;
     }
     if let Some(at) = changes.iter().position(|(name, _)| *name == MAXMEMORY) {
         set_maxmemory(acl, changes.remove(at).1.parse().ok()).await?;

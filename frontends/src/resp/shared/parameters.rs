@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::keyspace::glob;
 use raftkv_storage::keyspace::memory::parse_size;
 use raftkv_storage::keyspace::pubsub::EventSetting;
 use raftkv_storage::keyspace::reply::TOO_MANY_STEPS;
+use raftkv_storage::keyspace::{ClusterSettings, Reply};
 
 use super::mailbox::OutputLimit;
 use super::tracking::KEYS_MAX;
@@ -49,13 +49,11 @@ enum Kind {
     Percentiles,
     /// Any bytes, which are not stored here.
     Password,
-    /// The cache setting of this name.
-    Cache(&'static str),
+    /// The one of [`ClusterSettings`] with this name.
+    Cluster(&'static str),
 }
 
 pub(crate) const MAXMEMORY: &str = "maxmemory";
-pub(crate) const CACHE: [&str; 2] = [CacheScope::PREFIXES, CacheScope::DATABASES];
-const POLICY: &str = "maxmemory-policy";
 pub(crate) const PASSWORD: &str = "requirepass";
 /// The value of [`PASSWORD`] if there is one. Only its hash is known.
 pub(crate) const REDACTED: &str = "(redacted)";
@@ -92,7 +90,7 @@ impl Kind {
     fn check(self, value: &[u8], current: &str) -> Result<String, String> {
         match self {
             Self::Password => Ok(REDACTED.to_owned()),
-            Self::Cache(name) => Ok(CacheScope::default().with(name, value)?.get(name)),
+            Self::Cluster(name) => Ok(ClusterSettings::default().with(name, value)?.get(name)),
             Self::YesNo => one_of(&["yes", "no"], value)
                 .ok_or_else(|| "argument must be 'yes' or 'no'".to_owned()),
             Self::OneOf(names) => one_of(names, value).ok_or_else(|| {
@@ -211,42 +209,92 @@ fn percentiles(value: &[u8]) -> Result<String, &'static str> {
     Ok(shown.join(" "))
 }
 
-/// Settable parameters and their defaults. Those without a named constant are only recorded.
-const SETTABLE: &[(&str, &str, Kind)] = &[
-    (ACL_LOG_LENGTH, "128", Kind::Integer(0, 100_000)),
-    (BUSY_THRESHOLD, "", COUNT),
-    (CacheScope::DATABASES, "", Kind::Cache(CacheScope::DATABASES)),
-    (CacheScope::PREFIXES, "", Kind::Cache(CacheScope::PREFIXES)),
+/// The name, the default and the valid values of a settable parameter.
+type Row = (&'static str, &'static str, Kind);
+
+const fn cluster_setting(name: &'static str, default: &'static str) -> Row {
+    (name, default, Kind::Cluster(name))
+}
+
+/// The parameters that CONFIG SET changes for the whole cluster.
+const REPLICATED: &[Row] = &[
+    cluster_setting(CacheScope::DATABASES, ""),
+    cluster_setting(CacheScope::PREFIXES, ""),
+    cluster_setting(ClusterSettings::LANGUAGE, "english"),
+    cluster_setting(ClusterSettings::POLICY, "noeviction"),
     (CHANNELS_DEFAULT, "resetchannels", Kind::OneOf(&["allchannels", "resetchannels"])),
+    (EVENTS, "", Kind::Events),
+    (MAXMEMORY, "0", Kind::MemoryOrDefault),
     (PASSWORD, "", Kind::Password),
+];
+
+/// The parameters that CONFIG SET changes on one node. [`Parameters::new`] adds the empty defaults,
+/// and the node's limits on requests.
+const LOCAL: &[Row] = &[
+    (ACL_LOG_LENGTH, "128", Kind::Integer(0, 100_000)),
+    (BULK_LIMIT, "", Kind::RequestSize(0)),
+    (BUSY_THRESHOLD, "", COUNT),
+    (IDLE_TIMEOUT, "0", COUNT_32),
+    (LATENCY_THRESHOLD, "0", COUNT),
+    (LATENCY_TRACKING, "yes", Kind::YesNo),
     (OUTPUT_LIMIT, "", Kind::OutputLimits),
+    (PERCENTILES, "50 99 99.9", Kind::Percentiles),
+    (REQUEST_LIMIT, "", Kind::RequestSize(0)),
+    (SCRIPT_MEMORY, "", Kind::Memory(1 << 20)),
+    (SCRIPT_TIME, "", Kind::Integer(1, 3_600_000)),
+    (SLOWLOG_LENGTH, "128", COUNT),
+    (SLOWLOG_THRESHOLD, "10000", Kind::Integer(-1, i64::MAX)),
+    (TRACKING, "", COUNT),
+];
+
+/// The parameters that CONFIG SET only records for CONFIG GET.
+const RECORDED: &[Row] = &[
     ("hash-max-listpack-entries", "512", COUNT),
     ("hash-max-listpack-value", "64", SIZE),
     ("hll-sparse-max-bytes", "3000", SIZE),
-    (LATENCY_THRESHOLD, "0", COUNT),
-    (LATENCY_TRACKING, "yes", Kind::YesNo),
-    (PERCENTILES, "50 99 99.9", Kind::Percentiles),
     ("list-compress-depth", "0", COUNT_32),
     ("list-max-listpack-size", "-2", Kind::Integer(i32::MIN as i64, i32::MAX as i64)),
-    (EVENTS, "", Kind::Events),
     ("sanitize-dump-payload", "no", Kind::OneOf(&["no", "yes", "clients"])),
     ("save", "", Kind::SavePoints),
-    (SCRIPT_MEMORY, "", Kind::Memory(1 << 20)),
-    (SCRIPT_TIME, "", Kind::Integer(1, 3_600_000)),
     ("set-max-intset-entries", "512", COUNT),
     ("set-max-listpack-entries", "128", COUNT),
     ("set-max-listpack-value", "64", SIZE),
-    (SLOWLOG_THRESHOLD, "10000", Kind::Integer(-1, i64::MAX)),
-    (SLOWLOG_LENGTH, "128", COUNT),
     ("stream-node-max-bytes", "4096", SIZE),
     ("stream-node-max-entries", "100", COUNT),
-    (IDLE_TIMEOUT, "0", COUNT_32),
-    (TRACKING, "", COUNT),
     ("zset-max-listpack-entries", "128", COUNT),
     ("zset-max-listpack-value", "64", SIZE),
 ];
 
-/// Immutable parameters: the log is synced before a write is acknowledged, and no policy evicts.
+const SETTABLE: [(ConfigEffect, &[Row]); 3] = [
+    (ConfigEffect::Replicated, REPLICATED),
+    (ConfigEffect::Local, LOCAL),
+    (ConfigEffect::Recorded, RECORDED),
+];
+
+/// What CONFIG SET of a parameter does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConfigEffect {
+    /// It changes the setting of the whole cluster.
+    Replicated,
+    /// It changes the setting of one node, until that restarts.
+    Local,
+    /// It only changes the reply of CONFIG GET.
+    Recorded,
+}
+
+impl ConfigEffect {
+    /// Returns the effect for a name or an alias, or `None` if CONFIG SET cannot change it.
+    #[must_use]
+    pub fn of(name: &[u8]) -> Option<Self> {
+        let alias = ALIASES.iter().find(|(alias, _)| name.eq_ignore_ascii_case(alias.as_bytes()));
+        let name = alias.map_or(name, |(_, of)| of.as_bytes());
+        let is_meant = |row: &Row| name.eq_ignore_ascii_case(row.0.as_bytes());
+        SETTABLE.iter().find(|(_, rows)| rows.iter().any(is_meant)).map(|(effect, _)| *effect)
+    }
+}
+
+/// Immutable parameters. The log is synced before a write is acknowledged. `maxmemory` is immutable
+/// until the store reports a limit.
 const FIXED: &[(&str, &str)] = &[
     ("aclfile", ""),
     ("appendfsync", "always"),
@@ -257,7 +305,6 @@ const FIXED: &[(&str, &str)] = &[
     ("io-threads", ""),
     ("locale-collate", ""),
     (MAXMEMORY, "0"),
-    (POLICY, "noeviction"),
     ("replica-read-only", "yes"),
     ("stream-idmp-duration", "100"),
     ("stream-idmp-maxsize", "100"),
@@ -298,13 +345,14 @@ impl Parameters {
         acl_file: Option<&Path>,
         has_strict_slots: bool,
     ) -> Self {
-        let settable = |(name, value, kind): &(&'static str, &str, Kind)| {
+        let settable = |(name, value, kind): &Row| {
             (*name, Parameter { value: (*value).to_owned(), kind: Some(*kind) })
         };
         let fixed = |(name, value): &(&'static str, &str)| {
             (*name, Parameter { value: (*value).to_owned(), kind: None })
         };
-        let mut all: BTreeMap<_, _> = SETTABLE.iter().map(settable).collect();
+        let mut all: BTreeMap<_, _> =
+            SETTABLE.iter().flat_map(|(_, rows)| rows.iter()).map(settable).collect();
         all.extend(FIXED.iter().map(fixed));
         let own = [("maxclients", options.max_connections.to_string()), ("port", port.to_string())];
         all.extend(own.map(|(name, value)| (name, Parameter { value, kind: None })));
@@ -378,10 +426,7 @@ impl Parameters {
                 return Err(Reply::error_quoting(before, typed, "'"));
             };
             if parameter.kind.is_none() && parameter.value.as_bytes() != *value {
-                let advice = ": only a declared cache is evicted; set cache-prefixes or \
-                              cache-databases";
-                let advice = if name == POLICY { advice } else { "" };
-                return failed(typed, &format!("can't set immutable config{advice}"));
+                return failed(typed, "can't set immutable config");
             }
             if wanted.iter().any(|(earlier, ..)| *earlier == name) {
                 return failed(typed, "duplicate parameter");

@@ -51,11 +51,17 @@ impl HealthCheck<'_> {
             self.check_peer(id, peer, &mut health.alarms);
         }
         // A node without a cluster is at level 1 too.
-        let is_too_old = (FeatureLevel::V2..FeatureLevel::V7).contains(&self.level);
+        let required = self.peers.cache_flags.required_level();
+        let is_too_old = (FeatureLevel::V2..required).contains(&self.level);
         if is_too_old && self.peers.cache_flags.fingerprint() != 0 {
-            let message = "--cache-prefixes and --cache-databases need feature level 7: run \
-                           'raftkv cluster upgrade --endpoint URL'";
-            health.alarms.push(Alarm::new("cache_flags_mismatch", None, message.to_owned()));
+            let flags = match required {
+                FeatureLevel::V7 => "--cache-prefixes and --cache-databases",
+                _ => "--maxmemory-policy and --search-default-language",
+            };
+            let message = format!(
+                "{flags} need feature level {required}: run 'raftkv cluster upgrade --endpoint URL'"
+            );
+            health.alarms.push(Alarm::new("cache_flags_mismatch", None, message));
         }
         self.check_clock(&mut health);
         health
@@ -122,8 +128,9 @@ impl HealthCheck<'_> {
         }
         if peer.is_reachable() && report.cache_flags != self.peers.cache_flags.fingerprint() {
             let message = format!(
-                "--cache-prefixes or --cache-databases differs on node {id}: set the same values \
-                 on all nodes; a change takes effect only once the voters agree"
+                "--cache-prefixes, --cache-databases, --maxmemory-policy or \
+                 --search-default-language differs on node {id}: set the same values on all \
+                 nodes; a change takes effect only once the voters agree"
             );
             raise("cache_flags_mismatch", message);
         }

@@ -14,8 +14,7 @@ pub(super) mod readiness;
 
 use raftkv_ops::limits::Limits;
 use raftkv_storage::health::Health;
-use raftkv_storage::keyspace::cache::CacheScope;
-use raftkv_storage::keyspace::{Keyspace, View};
+use raftkv_storage::keyspace::{ClusterSettings, Keyspace, View};
 use raftkv_storage::members::{Addresses, Roster};
 use raftkv_storage::types::{Index, NodeId};
 
@@ -204,7 +203,7 @@ impl Monitor {
         health
     }
 
-    pub(crate) fn set_cache_flags(&mut self, flags: CacheScope) {
+    pub(crate) fn set_cache_flags(&mut self, flags: ClusterSettings) {
         self.peers.cache_flags = flags;
     }
 

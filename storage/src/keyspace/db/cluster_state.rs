@@ -17,7 +17,7 @@
 //! tag 20   = subkey channels u8                          absent if empty
 //! tag 21   = search indexes                              see `search::catalog`
 //! tag 22   = touched keys                                see `touches`
-//! tag 23   = cache settings                              see `cache::scope`
+//! tag 23   = settings that flags can set                 see `settings`
 //! tag 24   = shard record                                see `shard`
 //! ```
 //!
@@ -26,13 +26,14 @@
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 
-use super::cache::scope::{CacheScope, CacheSettings};
+use super::cache::scope::CacheScope;
 use super::dedup::DedupTable;
 use super::idempotency::{Bounds, IdempotencyTable};
 use super::imports::Imports;
 use super::level::FeatureLevel;
 use super::scratch::budget;
 use super::scripts::ScriptStore;
+use super::settings::{ClusterSettings, StoredSettings};
 use super::shard::ShardRecord;
 use super::touches::{Touch, Touches};
 use crate::keyspace::primitives::db_index::DbIndex;
@@ -62,7 +63,7 @@ const CLOCK_OFFSET: u8 = 13;
 const SUBKEY_CHANNELS: u8 = 20;
 const INDEXES: u8 = 21;
 const TOUCHES: u8 = 22;
-const CACHE: u8 = 23;
+const SETTINGS: u8 = 23;
 const SHARD: u8 = 24;
 
 /// Cluster-wide state that only log entries change. FLUSHALL drops only its search indexes.
@@ -97,8 +98,8 @@ pub struct ClusterState {
     pub(crate) idempotency: Arc<IdempotencyTable>,
     pub(crate) indexes: Catalog,
     pub(crate) touches: Touches,
-    /// Only `Database::set_cache` changes it.
-    pub(super) cache: Option<Arc<CacheSettings>>,
+    /// Only `Database::set_settings` changes the parts on which the cache indexes depend.
+    pub(super) settings: Option<Arc<StoredSettings>>,
 }
 
 impl ClusterState {
@@ -108,20 +109,40 @@ impl ClusterState {
         self.configured_maxmemory.unwrap_or(self.default_maxmemory)
     }
 
-    /// Returns the keys that may be evicted.
+    /// Raises the feature level of a cluster that has been in use. Its programs keep their search
+    /// results: if its new indexes have had no stemming, they get none from level 8 on either.
+    pub fn upgrade(&mut self, level: FeatureLevel) {
+        if self.level < FeatureLevel::V7 && level >= FeatureLevel::V8 {
+            Arc::make_mut(self.settings.get_or_insert_default()).predates_stemming = true;
+        }
+        self.level = self.level.max(level);
+    }
+
+    /// Returns the settings in force.
+    #[must_use]
+    pub fn settings(&self) -> ClusterSettings {
+        let StoredSettings { mut values, predates_stemming, .. } = self.stored_settings();
+        // A new cluster is at level 1 for a moment, and must not seem to be an old one.
+        if predates_stemming || (FeatureLevel::V2..FeatureLevel::V7).contains(&self.level) {
+            values.default_to_no_language();
+        }
+        values
+    }
+
+    /// Returns the keys that are declared as a cache.
     #[must_use]
     pub fn cache_scope(&self) -> CacheScope {
-        self.cache_settings().scope
+        self.settings().cache
     }
 
-    /// Returns the [fingerprint](CacheScope::fingerprint) of the last cache flags in the log.
+    /// Returns the [fingerprint](ClusterSettings::fingerprint) of the last flags in the log.
     #[must_use]
     pub fn cache_flags(&self) -> u64 {
-        self.cache.as_ref().map_or(0, |cache| cache.flags.fingerprint())
+        self.settings.as_ref().map_or(0, |settings| settings.flags.fingerprint())
     }
 
-    pub(crate) fn cache_settings(&self) -> CacheSettings {
-        self.cache.as_deref().cloned().unwrap_or_default()
+    pub(crate) fn stored_settings(&self) -> StoredSettings {
+        self.settings.as_deref().cloned().unwrap_or_default()
     }
 
     /// Returns the whole value of `notify-keyspace-events`.
@@ -209,8 +230,8 @@ impl ClusterState {
         if is_snapshot {
             write_section(TOUCHES, &self.touches.encode(), output)?;
         }
-        if let Some(cache) = &self.cache {
-            write_section(CACHE, &cache.encode()?, output)?;
+        if let Some(settings) = &self.settings {
+            write_section(SETTINGS, &settings.encode()?, output)?;
         }
         if let Some(shard) = self.shard.filter(|_| is_snapshot) {
             write_section(SHARD, &shard.encode(), output)?;
@@ -264,7 +285,7 @@ impl ClusterState {
                 }
                 INDEXES => state.indexes = Catalog::decode(section)?,
                 TOUCHES => state.touches = Touches::decode(section)?,
-                CACHE => state.cache = Some(CacheSettings::decode(section)?.into()),
+                SETTINGS => state.settings = Some(StoredSettings::decode(section)?.into()),
                 SHARD => {
                     let record = ShardRecord::decode(std::mem::take(section));
                     state.shard = Some(record.ok_or_else(|| corrupt("malformed shard record"))?);

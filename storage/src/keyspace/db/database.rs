@@ -6,12 +6,12 @@
 
 use std::any::Any;
 
-use super::cache::scope::CacheSettings;
 use super::change_recorder::{self, ChangeRecorder};
 use super::cluster_state::ClusterState;
 use super::defragment::{Cursor, Progress};
 use super::item::{Item, Written};
 use super::key_id::KeyId;
+use super::settings::StoredSettings;
 use super::tables::Tables;
 use super::touches::Touch;
 use super::trie::Replaced;
@@ -236,9 +236,10 @@ impl Database {
         }
     }
 
-    pub(crate) fn set_cache(&mut self, settings: CacheSettings) {
-        self.tables.set_cache_scope(&settings.scope);
-        self.cluster.cache = (settings != CacheSettings::default()).then(|| settings.into());
+    pub(crate) fn set_settings(&mut self, settings: StoredSettings) {
+        let values = &settings.values;
+        self.tables.set_cache_scope(&values.cache, values.evicts_only_keys_with_ttl());
+        self.cluster.settings = (settings != StoredSettings::default()).then(|| settings.into());
     }
 
     /// Marks cache keys as just used, and keeps the IDs for which that is a change.

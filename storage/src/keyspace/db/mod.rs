@@ -24,6 +24,7 @@ pub(super) mod reader;
 mod record;
 pub(super) mod scratch;
 pub(super) mod scripts;
+pub(super) mod settings;
 pub(super) mod shard;
 pub(super) mod snapshot;
 pub(super) mod tables;

@@ -153,7 +153,7 @@ pub(crate) fn read_from(input: &mut impl Read) -> io::Result<(Database, u64, Ind
         database.put(db, key, item);
         Ok(())
     })?;
-    database.set_cache(cluster.cache_settings());
+    database.set_settings(cluster.stored_settings());
     // Loading does not count as changing keys.
     database.recorder.changes.reset();
     Ok((database, time_ms, applied))

@@ -268,8 +268,8 @@ impl Tables {
 
 /// The declared cache.
 impl Tables {
-    pub(super) fn set_cache_scope(&mut self, scope: &CacheScope) {
-        let filters = DbIndex::all().map(|db| scope.filter(db).map(Arc::new)).collect();
+    pub(super) fn set_cache_scope(&mut self, scope: &CacheScope, needs_ttl: bool) {
+        let filters = DbIndex::all().map(|db| scope.filter(db, needs_ttl).map(Arc::new)).collect();
         let recency = self.cache.as_ref().map(|it| Arc::clone(&it.recency)).unwrap_or_default();
         self.cache = (*scope != CacheScope::default()).then(|| Cache { filters, recency }.into());
         self.index_cache();

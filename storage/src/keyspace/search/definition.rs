@@ -21,8 +21,10 @@ pub(crate) struct Definition {
     pub(crate) words: Vec<Vec<u8>>,
     /// The bytes that count toward the memory limit.
     pub(crate) footprint: usize,
-    /// The arguments alone do not decide it: below feature level 7 the default differs.
+    /// Without `LANGUAGE`, the cluster's default at the time of FT.CREATE decides it.
     pub(crate) analyser: Analyser,
+    /// Whether the arguments include `LANGUAGE`.
+    pub(crate) has_language: bool,
     /// The first part that needs feature level 7.
     pub(crate) level_7_part: Option<&'static str>,
     pub(crate) key_type: KeyType,
@@ -44,6 +46,7 @@ impl Definition {
             words: args.iter().map(|arg| arg.to_vec()).collect(),
             footprint: 64 * args.len() + 2 * bytes,
             analyser: Analyser::English,
+            has_language: false,
             level_7_part: None,
             key_type: KeyType::Hash,
             prefixes: Vec::new(),
@@ -102,6 +105,7 @@ impl Definition {
                     true => Analyser::Plain,
                     false => words.language().map(|()| Analyser::English)?,
                 };
+                self.has_language = true;
                 self.level_7_part = Some("the FT.CREATE option LANGUAGE");
             }
             "STOPWORDS" => {

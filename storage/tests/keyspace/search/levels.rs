@@ -3,7 +3,7 @@
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::EntryHeader;
 use raftkv_storage::keyspace::dedup::DedupId;
-use raftkv_storage::keyspace::{FeatureLevel, Reply};
+use raftkv_storage::keyspace::{ClusterSettings, FeatureLevel, Reply};
 
 use super::{assert_refused, check, finish_builds, found, prepared, run_all, unbuild};
 use crate::common::{at_level, batch, call, required_level, restart};
@@ -106,6 +106,48 @@ fn language_none_creates_an_index_of_the_old_kind() {
     let db = &mut prepared(&format!("{create}\n{DOCUMENTS}"));
     restart(db);
     check(db, "", "tea -> a b c\n runs ->");
+}
+
+/// Creates the index again with some options, and returns whether it stems.
+fn new_index_stems(db: &mut Db, options: &str) -> bool {
+    let create = CREATE.replace("SCHEMA", &format!("{options}SCHEMA"));
+    run_all(db, &format!("FLUSHALL\n{create}\n{DOCUMENTS}"));
+    !found(db, "runs", "").is_empty()
+}
+
+#[test]
+fn default_language_applies_only_to_new_indexes_without_a_language() {
+    let set_language = |db: &mut Db, value: &str| {
+        let batch = ClusterSettings::config_batch(&[(ClusterSettings::LANGUAGE, value.into())]);
+        assert_eq!(batch.required_level(), FeatureLevel::V8);
+        assert_eq!(db.execute(batch), [Reply::Ok]);
+    };
+    let db = &mut at_level(FeatureLevel::V8);
+    for (language, other, stems) in [("none", "english", false), ("english", "none", true)] {
+        set_language(db, language);
+        restart(db);
+        assert_eq!(new_index_stems(db, &format!("ON HASH LANGUAGE {other} ")), !stems);
+        assert_eq!(new_index_stems(db, ""), stems);
+        set_language(db, other);
+        run_all(db, "FT.ALTER i SCHEMA ADD more TEXT");
+        restart(db);
+        assert_eq!(found(db, "runs", "").is_empty(), !stems);
+    }
+}
+
+#[test]
+fn upgrade_from_below_level_7_keeps_new_indexes_unstemmed() {
+    for (level, has_keys, stems) in
+        [(1, false, true), (1, true, false), (6, false, false), (6, true, false), (7, true, true)]
+    {
+        let db = &mut at_level(FeatureLevel(level));
+        if has_keys {
+            db.run("SET k v");
+        }
+        db.execute(AdminEntry::Upgrade(FeatureLevel::V8).batch());
+        restart(db);
+        assert_eq!(new_index_stems(db, ""), stems, "from level {level}");
+    }
 }
 
 #[test]

@@ -89,6 +89,7 @@ pub(super) fn write_section(sources: &super::Sources<'_>, text: &mut String) -> 
         )?;
     }
     let (cursors, cursor_bytes) = shared.cursors.usage();
+    let policy = health.map_or("noeviction", |health| &health.maxmemory_policy);
     write!(
         text,
         "search_used_memory_cursors:{cursor_bytes}\r\n\
@@ -102,7 +103,7 @@ pub(super) fn write_section(sources: &super::Sources<'_>, text: &mut String) -> 
          number_of_cached_scripts:{}\r\n\
          number_of_functions:{}\r\n\
          number_of_libraries:{}\r\n\
-         maxmemory_policy:noeviction\r\n\
+         maxmemory_policy:{policy}\r\n\
          mem_fragmentation_ratio:1.00\r\n\
          mem_fragmentation_bytes:0\r\n\
          mem_clients_normal:{}\r\n\

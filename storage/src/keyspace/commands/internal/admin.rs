@@ -59,8 +59,15 @@ pub(crate) fn argument<T: std::str::FromStr>(args: &Args<'_>) -> Option<T> {
 fn upgrade(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     // A follower rejects an upgrade beyond its own build before the entry reaches its log.
     let level = argument(args).map(FeatureLevel).filter(|level| *level <= FeatureLevel::LATEST);
+    let has_keys = writer.database.tables().keys() > 0;
     let state = writer.database.change().ok_or(Reply::Null)?.cluster_mut();
-    state.level = state.level.max(level.ok_or(SYNTAX)?);
+    let level = level.ok_or(SYNTAX)?;
+    // The first leader of a new cluster raises it from level 1, before any write.
+    if state.level == FeatureLevel::V1 && !has_keys {
+        state.level = state.level.max(level);
+    } else {
+        state.upgrade(level);
+    }
     Ok(Reply::Integer(state.level.0.into()))
 }
 

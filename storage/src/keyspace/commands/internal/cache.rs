@@ -1,4 +1,4 @@
-//! Internal commands that declare the cache and evict its keys, from feature level 7.
+//! Internal commands that change [`ClusterSettings`] and evict cache keys, from feature level 7.
 //!
 //! ```text
 //! cache.configure (name value)+          CONFIG SET
@@ -9,10 +9,10 @@
 use std::ops::RangeInclusive;
 
 use crate::keyspace::db::audit::Audited;
-use crate::keyspace::db::cache::scope::CacheScope;
 use crate::keyspace::db::key_id::KeyId;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
+use crate::keyspace::db::settings::ClusterSettings;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::number::parse_u64;
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
@@ -28,10 +28,12 @@ pub(super) const IDS: RangeInclusive<u16> = CONFIGURE..=EVICT;
 
 pub(crate) const SPECS: &[Spec] = &[
     internal(Spec::write(CONFIGURE, "cache.configure", -3, configure))
+        .gated(settings_level)
         .audited_at_apply(|args, _| Some(Audited::new("CONFIG SET", args)))
         .needs(Needs::Subcommand("config", "set"))
         .extra_work(|reader, _| Some(reader.tables.keys())),
     internal(Spec::write(FLAGS, "cache.flags", -3, follow_flags))
+        .gated(settings_level)
         .extra_work(|reader, _| Some(reader.tables.keys())),
     internal(Spec::write(EVICT, "cache.evict", 4, evict)).extra_work(eviction_work),
 ];
@@ -40,24 +42,28 @@ const fn internal(spec: Spec) -> Spec {
     spec.with(&[F::INTERNAL]).gated(|_| FeatureLevel::V7)
 }
 
-fn changed(scope: CacheScope, args: &Args<'_>) -> Result<CacheScope, Reply> {
-    args.from(0).as_chunks().0.iter().try_fold(scope, |scope, [name, value]| {
+fn settings_level(args: &[&[u8]]) -> FeatureLevel {
+    ClusterSettings::level_for(args.iter().step_by(2).copied())
+}
+
+fn changed(settings: ClusterSettings, args: &Args<'_>) -> Result<ClusterSettings, Reply> {
+    args.from(0).as_chunks().0.iter().try_fold(settings, |settings, [name, value]| {
         let name = String::from_utf8_lossy(name);
-        scope.with(&name, value).map_err(|rule| Reply::error(format!("ERR {rule}")))
+        settings.with(&name, value).map_err(|rule| Reply::error(format!("ERR {rule}")))
     })
 }
 
 fn configure(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    let mut settings = writer.database.cluster().cache_settings();
-    settings.scope = changed(settings.scope, args)?;
-    writer.database.change().ok_or(Reply::Null)?.set_cache(settings);
+    let mut settings = writer.database.cluster().stored_settings();
+    settings.values = changed(settings.values, args)?;
+    writer.database.change().ok_or(Reply::Null)?.set_settings(settings);
     Ok(Reply::Ok)
 }
 
 fn follow_flags(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    let mut settings = writer.database.cluster().cache_settings();
-    settings.follow_flags(changed(CacheScope::default(), args)?);
-    writer.database.change().ok_or(Reply::Null)?.set_cache(settings);
+    let mut settings = writer.database.cluster().stored_settings();
+    settings.follow_flags(changed(ClusterSettings::default(), args)?);
+    writer.database.change().ok_or(Reply::Null)?.set_settings(settings);
     Ok(Reply::Ok)
 }
 
@@ -66,7 +72,8 @@ fn key_ids(bytes: &[u8]) -> impl ExactSizeIterator<Item = KeyId> {
 }
 
 /// Evicts keys in order while the data exceeds the target. The leader chose them before the entries
-/// in flight were applied, so a key may have been rewritten, or be no cache key any more.
+/// in flight were applied, so a key may have been rewritten, have left the cache, or have lost the
+/// TTL that the policy asks for.
 fn evict(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let (target, version) = parse_u64(args.at(0)).zip(parse_u64(args.at(1))).ok_or(SYNTAX)?;
     let database = writer.database.change().ok_or(Reply::Null)?;

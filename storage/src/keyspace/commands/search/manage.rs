@@ -61,9 +61,8 @@ pub(super) fn alter_level(args: &[&[u8]]) -> FeatureLevel {
 /// Refuses a definition as the releases below level 7 did, which may have logged it.
 fn check_level(writer: &Writer<'_>, definition: Definition) -> Result<Definition, Reply> {
     match definition.level_7_part {
-        _ if writer.database.cluster().level >= FeatureLevel::V7 => Ok(definition),
-        Some(part) => Err(unsupported(part)),
-        None => Ok(Definition { analyser: Analyser::Plain, ..definition }),
+        Some(part) if writer.database.cluster().level < FeatureLevel::V7 => Err(unsupported(part)),
+        _ => Ok(definition),
     }
 }
 
@@ -73,7 +72,10 @@ pub(super) fn new_prefixes(_: &Catalog, _: DbIndex, args: &[&[u8]]) -> Option<Pr
 
 pub(super) fn create(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     writer.database.cluster().level.require(FeatureLevel::V6)?;
-    let definition = check_level(writer, Definition::parse(args.from(0))?)?;
+    let mut definition = check_level(writer, Definition::parse(args.from(0))?)?;
+    if !definition.has_language && !writer.database.cluster().settings().stems_by_default() {
+        definition.analyser = Analyser::Plain;
+    }
     if listing(writer, definition.name()).is_some() {
         return Err(Reply::error("Index already exists"));
     }

@@ -1,5 +1,6 @@
 //! The index of one database's cache keys, with the time of each key's last use.
 //!
+//! It holds only the keys that may be evicted now, so under `volatile-lru` only those with a TTL.
 //! Its keys and their size follow from replicated state. The times are local, because reads are not
 //! logged, so apply must never depend on them.
 
@@ -42,6 +43,22 @@ impl Recency {
     }
 }
 
+/// The properties of a key, before or after a write, on which the index depends.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct KeyState {
+    pub(crate) footprint: usize,
+    pub(crate) has_ttl: bool,
+}
+
+impl KeyState {
+    pub(crate) const MISSING: Self = Self { footprint: 0, has_ttl: false };
+
+    #[inline(always)]
+    pub(crate) fn of(item: &Item) -> Self {
+        Self { footprint: item.footprint(), has_ttl: item.deadline().is_some() }
+    }
+}
+
 /// A clone is O(1).
 #[derive(Clone, Debug)]
 pub(crate) struct CacheIndex {
@@ -72,7 +89,7 @@ impl CacheIndex {
             largest: (0, 0),
         };
         for item in items {
-            if index.covers(item.key()) {
+            if index.may_evict(item) {
                 let known = old.and_then(|old| old.last_uses.get(item.position));
                 index.last_uses.set(item.position, known.or(Some(item.version())));
                 index.keys += 1;
@@ -82,9 +99,20 @@ impl CacheIndex {
         index
     }
 
-    /// An import's staging key is never covered, or its value could lose its first parts.
+    /// Returns whether a key is declared as a cache key. An import's staging key never is, or its
+    /// value could lose its first parts.
     pub(crate) fn covers(&self, key: &[u8]) -> bool {
         self.filter.matches(key) && !key.starts_with(STAGING_PREFIX.as_bytes())
+    }
+
+    /// Returns whether a key belongs in this index.
+    pub(crate) fn may_evict(&self, item: &Item) -> bool {
+        (!self.filter.needs_ttl || item.deadline().is_some()) && self.covers(item.key())
+    }
+
+    /// Returns the footprint of a covered key as this index counts it: zero if the policy keeps it.
+    pub(crate) fn counted(&self, key: KeyState) -> usize {
+        if key.has_ttl || !self.filter.needs_ttl { key.footprint } else { 0 }
     }
 
     /// Returns the bytes that the index itself counts toward the memory limit.
@@ -97,8 +125,8 @@ impl CacheIndex {
         (self.key_bytes + self.footprint()) as u64
     }
 
-    /// Follows a write, given the key's footprints, which are zero if it does not exist. A position
-    /// stays in use after a removal only if another covered key has the same hash.
+    /// Follows a write, given the key's footprints, which are zero while it is not in this index. A
+    /// position stays in use after a removal only if another indexed key has the same hash.
     pub(crate) fn follow(&mut self, position: u64, before: usize, after: usize, is_used: bool) {
         self.keys = self.keys + usize::from(after > 0) - usize::from(before > 0);
         self.key_bytes = self.key_bytes + after - before;

@@ -1,25 +1,18 @@
 //! The settings `cache-prefixes` and `cache-databases`, from feature level 7.
-//!
-//! ```text
-//! section = scope in force | scope of the nodes' flags
-//! scope   = length u32 | prefixes | length u32 | databases       both as CONFIG GET shows them
-//! ```
 
 use std::collections::BTreeSet;
-use std::io;
 
 use crate::keyspace::primitives::db_index::DbIndex;
-use crate::keyspace::primitives::encoding::{corrupt, read_bytes, write_bytes};
 use crate::keyspace::primitives::hash;
 use crate::keyspace::primitives::number::parse_u64;
 
-const VALUE_BYTES_MAX: usize = 64 << 10;
+pub(crate) const VALUE_BYTES_MAX: usize = 64 << 10;
 
 /// The keys that may be evicted: those with one of the prefixes, and all keys of the databases.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CacheScope {
-    prefixes: String,
-    databases: BTreeSet<DbIndex>,
+    pub(crate) prefixes: String,
+    pub(crate) databases: BTreeSet<DbIndex>,
 }
 
 impl CacheScope {
@@ -80,69 +73,32 @@ impl CacheScope {
     }
 
     /// Returns the filter for the keys of a database, unless none may be evicted.
-    pub(crate) fn filter(&self, db: DbIndex) -> Option<KeyFilter> {
+    pub(crate) fn filter(&self, db: DbIndex, needs_ttl: bool) -> Option<KeyFilter> {
         let all = self.databases.contains(&db).then_some("");
         let mut prefixes = Vec::from_iter(words(&self.prefixes).chain(all).map(str::to_owned));
         prefixes.sort_unstable();
         prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter.as_str()));
-        (!prefixes.is_empty()).then_some(KeyFilter(prefixes))
+        (!prefixes.is_empty()).then_some(KeyFilter { prefixes, needs_ttl })
     }
 }
 
-fn words(text: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(' ').filter(|word| !word.is_empty())
 }
 
-/// Sorted prefixes, none of which starts with another.
+/// Selects the keys of one database that may be evicted.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct KeyFilter(Vec<String>);
+pub(crate) struct KeyFilter {
+    /// Sorted prefixes, none of which starts with another.
+    prefixes: Vec<String>,
+    /// Whether a key must also have a TTL, as under `volatile-lru`.
+    pub(super) needs_ttl: bool,
+}
 
 impl KeyFilter {
+    /// Returns whether a key has one of the prefixes.
     pub(crate) fn matches(&self, key: &[u8]) -> bool {
-        let end = self.0.partition_point(|prefix| prefix.as_bytes() <= key);
-        self.0[..end].last().is_some_and(|prefix| key.starts_with(prefix.as_bytes()))
-    }
-}
-
-/// The replicated settings.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct CacheSettings {
-    pub(crate) scope: CacheScope,
-    /// The flags on which the voters last agreed, so that a restart does not undo CONFIG SET.
-    pub(crate) flags: CacheScope,
-}
-
-impl CacheSettings {
-    /// Puts the changed flags into force. A removed flag leaves a value from CONFIG SET alone.
-    pub(crate) fn follow_flags(&mut self, new: CacheScope) {
-        fn replaces<T: PartialEq>([value, old, new]: [BTreeSet<T>; 3]) -> bool {
-            old != new && (!new.is_empty() || value == old)
-        }
-        if replaces([&self.scope, &self.flags, &new].map(|it| words(&it.prefixes).collect())) {
-            self.scope.prefixes.clone_from(&new.prefixes);
-        }
-        if replaces([&self.scope, &self.flags, &new].map(|it| it.databases.clone())) {
-            self.scope.databases.clone_from(&new.databases);
-        }
-        self.flags = new;
-    }
-
-    pub(crate) fn encode(&self) -> io::Result<Vec<u8>> {
-        let mut output = Vec::new();
-        for scope in [&self.scope, &self.flags] {
-            for name in CacheScope::NAMES {
-                write_bytes(scope.get(name).as_bytes(), &mut output)?;
-            }
-        }
-        Ok(output)
-    }
-
-    pub(crate) fn decode(input: &mut &[u8]) -> io::Result<Self> {
-        let mut scope = || {
-            CacheScope::NAMES.into_iter().try_fold(CacheScope::default(), |scope, name| {
-                scope.with(name, &read_bytes(input, VALUE_BYTES_MAX)?).map_err(corrupt)
-            })
-        };
-        Ok(Self { scope: scope()?, flags: scope()? })
+        let end = self.prefixes.partition_point(|prefix| prefix.as_bytes() <= key);
+        self.prefixes[..end].last().is_some_and(|prefix| key.starts_with(prefix.as_bytes()))
     }
 }

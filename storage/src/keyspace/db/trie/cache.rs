@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Node, Store, child, find};
-use crate::keyspace::db::cache::index::{CacheIndex, Recency};
+use crate::keyspace::db::cache::index::{CacheIndex, KeyState, Recency};
 use crate::keyspace::db::cache::scope::KeyFilter;
 use crate::keyspace::db::item::Item;
 
@@ -21,7 +21,7 @@ impl Store {
         self.footprint -= old.map_or(0, |cache| cache.footprint());
     }
 
-    /// Returns the first cache key at a position. Keys with the same hash may be no cache keys.
+    /// Returns the first key at a position that may be evicted. Others may have the same hash.
     pub(crate) fn cache_item(&self, position: u64) -> Option<&Item> {
         let (cache, mut node, mut level) = (self.cache.as_ref()?, &self.root, 0);
         while let Node::Inner(children) = node {
@@ -30,22 +30,27 @@ impl Store {
         let Node::Leaf(items) = node else { return None };
         let (Ok(first) | Err(first)) = find(items, position, b"", level);
         let mut colliding = items[first..].iter().take_while(|item| item.position == position);
-        colliding.find(|item| cache.covers(item.key()))
+        colliding.find(|item| cache.may_evict(item))
     }
 
-    /// Follows a write. A footprint is zero if the key does not exist; otherwise only the
-    /// difference counts.
+    /// Follows a write. Of a key that keeps its TTL or has none, only the difference between the
+    /// footprints counts.
     #[inline(always)]
-    pub(super) fn update_cache(&mut self, position: u64, key: &[u8], before: usize, after: usize) {
+    pub(super) fn update_cache(&mut self, position: u64, key: &[u8], states: [KeyState; 2]) {
         if self.cache.is_some() {
-            self.update_index(position, key, before, after);
+            self.update_index(position, key, states);
         }
     }
 
     #[inline(never)]
-    fn update_index(&mut self, position: u64, key: &[u8], before: usize, after: usize) {
+    fn update_index(&mut self, position: u64, key: &[u8], states: [KeyState; 2]) {
+        let Some(cache) = self.cache.as_ref().filter(|cache| cache.covers(key)) else { return };
+        let [before, after] = states.map(|state| cache.counted(state));
+        if before == 0 && after == 0 {
+            return;
+        }
         let is_used = after > 0 || self.cache_item(position).is_some();
-        if let Some(cache) = self.cache.as_mut().filter(|cache| cache.covers(key)) {
+        if let Some(cache) = &mut self.cache {
             self.footprint -= cache.footprint();
             cache.follow(position, before, after, is_used);
             self.footprint += cache.footprint();
@@ -64,7 +69,8 @@ mod tests {
     fn of_colliding_keys_only_the_cache_keys_are_offered() {
         let scope = CacheScope::default().with(CacheScope::PREFIXES, b"c").unwrap();
         let mut store = Store::default();
-        store.set_cache(Some((&scope.filter(DbIndex::ZERO).unwrap().into(), &Arc::default())));
+        let filter = scope.filter(DbIndex::ZERO, false).unwrap();
+        store.set_cache(Some((&filter.into(), &Arc::default())));
         for key in [b"a1", b"c1", b"c2"] {
             store.put_at(7, key, Written { value: key[..].into(), version: 1, deadline: None });
         }

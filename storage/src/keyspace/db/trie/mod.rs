@@ -23,7 +23,7 @@ use std::fmt;
 
 use triomphe::Arc;
 
-use super::cache::index::CacheIndex;
+use super::cache::index::{CacheIndex, KeyState};
 use super::item::{Item, Written};
 use crate::keyspace::primitives::deadline::Deadline;
 use crate::keyspace::primitives::hash;
@@ -143,11 +143,11 @@ impl Store {
     /// Changes the item of a key, if there is one, and updates the memory count.
     pub(super) fn edit<R>(&mut self, key: &[u8], change: impl FnOnce(&mut Item) -> R) -> Option<R> {
         let item = self.get_mut(key)?;
-        let before = item.footprint();
+        let before = KeyState::of(item);
         let result = change(item);
-        let (after, position) = (item.footprint(), item.position);
-        self.count_change(before, after);
-        self.update_cache(position, key, before, after);
+        let (after, position) = (KeyState::of(item), item.position);
+        self.count_change(before.footprint, after.footprint);
+        self.update_cache(position, key, [before, after]);
         Some(result)
     }
 
@@ -220,13 +220,14 @@ impl Store {
                     large: item.large(),
                 };
                 if item.write_inline(&written) {
-                    self.update_cache(position, key, 1, 1);
+                    let unchanged = KeyState { footprint: 1, has_ttl: written.deadline.is_some() };
+                    self.update_cache(position, key, [unchanged; 2]);
                 } else {
-                    let before = item.footprint();
+                    let before = KeyState::of(item);
                     item.write(written);
-                    let after = item.footprint();
-                    self.count_change(before, after);
-                    self.update_cache(position, key, before, after);
+                    let after = KeyState::of(item);
+                    self.count_change(before.footprint, after.footprint);
+                    self.update_cache(position, key, [before, after]);
                 }
                 replaced
             }
@@ -236,9 +237,9 @@ impl Store {
                 }
                 items.insert(place, Item::new(position, key, written));
                 self.len += 1;
-                let after = items[place].footprint();
-                self.count_change(0, after);
-                self.update_cache(position, key, 0, after);
+                let after = KeyState::of(&items[place]);
+                self.count_change(0, after.footprint);
+                self.update_cache(position, key, [KeyState::MISSING, after]);
                 Replaced { position, is_new: true, ..Replaced::default() }
             }
         }
@@ -253,9 +254,9 @@ impl Store {
         self.get_at(position, key)?;
         let item = self.root.remove(position, key, 0);
         self.len -= 1;
-        let before = item.footprint();
-        self.count_change(before, 0);
-        self.update_cache(position, key, before, 0);
+        let before = KeyState::of(&item);
+        self.count_change(before.footprint, 0);
+        self.update_cache(position, key, [before, KeyState::MISSING]);
         Some(item)
     }
 

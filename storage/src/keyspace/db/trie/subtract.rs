@@ -8,6 +8,7 @@ use std::hint::black_box;
 use triomphe::Arc;
 
 use super::{FANOUT, Node, Store, child, joined, prefetch};
+use crate::keyspace::db::cache::index::KeyState;
 use crate::keyspace::db::item::Item;
 use crate::keyspace::primitives::hash;
 use crate::keyspace::values::value::Value;
@@ -25,9 +26,9 @@ impl Store {
         assert_eq!(removed.len(), keys.len(), "every key must exist, and be named once");
         let mut store = Self { root, len: self.len - removed.len(), ..self.clone() };
         for item in removed.chunks(prefetch::KEYS).flat_map(prefetched) {
-            let before = item.footprint();
-            store.count_change(before, 0);
-            store.update_cache(item.position, item.key(), before, 0);
+            let before = KeyState::of(item);
+            store.count_change(before.footprint, 0);
+            store.update_cache(item.position, item.key(), [before, KeyState::MISSING]);
         }
         (store, removed)
     }

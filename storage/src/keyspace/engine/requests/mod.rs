@@ -6,6 +6,7 @@ pub(crate) mod admin;
 pub(crate) mod http;
 pub(crate) mod import;
 mod part;
+mod settings;
 pub(crate) mod sizes;
 pub(crate) mod slots;
 pub(crate) mod txn;

@@ -1,0 +1,30 @@
+//! The batches that change [`ClusterSettings`]. One batch changes all its settings at once, so a
+//! cache is never in force without the policy that was given with it.
+
+use crate::keyspace::commands::internal::cache::{CONFIGURE, FLAGS};
+use crate::keyspace::commands::table::by_id;
+use crate::keyspace::db::cache::scope::CacheScope;
+use crate::keyspace::db::settings::ClusterSettings;
+use crate::keyspace::engine::batch::Batch;
+
+impl ClusterSettings {
+    /// Returns the batch for CONFIG SET, given the names and values of some settings.
+    #[must_use]
+    pub fn config_batch(settings: &[(&str, String)]) -> Batch {
+        batch(CONFIGURE, settings)
+    }
+
+    /// Returns the batch that records these settings as the flags of the voters.
+    #[must_use]
+    pub fn flags_batch(&self) -> Batch {
+        let names = CacheScope::NAMES.into_iter().chain(self.choices().map(|(name, _)| name));
+        batch(FLAGS, &Vec::from_iter(names.map(|name| (name, self.get(name)))))
+    }
+}
+
+fn batch(id: u16, settings: &[(&str, String)]) -> Batch {
+    let args = settings.iter().flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]);
+    let mut batch = Batch::new();
+    batch.push(by_id(id).expect("internal commands are in the table"), &Vec::from_iter(args));
+    batch
+}
