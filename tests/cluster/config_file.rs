@@ -137,6 +137,21 @@ fn redis_conf_is_translated_without_its_passwords() {
 }
 
 #[test]
+fn translation_names_the_directives_that_config_set_changes() {
+    for (line, advice) in [
+        ("timeout 300", "CONFIG SET changes it on one node"),
+        ("client-query-buffer-limit 64mb", "CONFIG SET changes it on one node"),
+        ("lua-time-limit 100", "CONFIG SET changes it on one node"),
+        ("notify-keyspace-events Ex", "it is replicated"),
+        ("sanitize-dump-payload yes", "without effect"),
+        ("slowlog-entry-max-argc 8", "no such setting"),
+        ("tcp-backlog 511", "not configurable"),
+    ] {
+        assert_says(&translate(&["serve"], format!("port 6379\n{line}").as_bytes(), ""), advice);
+    }
+}
+
+#[test]
 fn translation_keeps_tls_and_never_allows_an_open_listener() {
     let conf = b"bind 127.0.0.1 *\nport 0\ntls-port 6390\ntls-cert-file c\ntls-key-file k\n\
         tls-ca-cert-file ca\ncluster-enabled yes";

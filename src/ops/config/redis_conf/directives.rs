@@ -1,5 +1,7 @@
 //! The raftkv equivalents of the directives in a redis.conf or valkey.conf.
 
+use raftkv_frontends::resp::ConfigEffect;
+
 /// Directives whose value is that of a raftkv setting, and its key.
 const KEYS: [(&str, &str); 16] = [
     ("aclfile", "aclfile"),
@@ -20,24 +22,13 @@ const KEYS: [(&str, &str); 16] = [
     ("tls-port", "resp-port"),
 ];
 
-/// The other directives, by the reason why they have no key. A name may end in a wildcard. The
-/// first match counts.
-const REASONS: [(&str, &str); 13] = [
-    (
-        "maxmemory-policy",
-        "raftkv NEVER EVICTS a key outside cache-prefixes and cache-databases; declare your cache \
-         there, or writes that add data are refused at maxmemory",
-    ),
+/// The directives that neither a key nor CONFIG SET puts into effect, by the reason. A name may
+/// have a wildcard. The first match counts.
+const REASONS: [(&str, &str); 10] = [
     ("rename-command", "the commands STAY AVAILABLE; deny them with ACL rules such as -flushall"),
     ("loadmodule", "modules are not supported"),
     ("databases", "there are always 16 databases"),
     ("unixsocket*", "raftkv listens only on TCP"),
-    ("notify-keyspace-events acl-pubsub-default", "set it once with CONFIG SET; it is replicated"),
-    (
-        "acllog-max-len busy-reply-threshold client-output-buffer-limit latency-* lua-time-limit \
-         slowlog-* tracking-table-max-keys",
-        "CONFIG SET changes it on one node, until that restarts",
-    ),
     (
         "save append* aof* auto-aof-* no-appendfsync-* rdb* dbfilename stop-writes-*",
         "every write is synced before it is acknowledged; 'raftkv import' loads the old files",
@@ -56,7 +47,7 @@ const REASONS: [(&str, &str); 13] = [
          stream-node-* lfu-* maxmemory-* io-threads-* disable-thp oom-score-*",
         "tuning of Redis' internals",
     ),
-    ("timeout tcp-* maxclients client-query-buffer-limit tls-*", "not configurable"),
+    ("tcp-* maxclients tls-*", "not configurable"),
 ];
 
 /// Returns the key of the raftkv setting that takes a directive's place.
@@ -70,5 +61,11 @@ pub(super) fn reason_for(directive: &str) -> Option<&'static str> {
         Some((start, end)) => directive.starts_with(start) && directive.ends_with(end),
         None => pattern == directive,
     };
-    REASONS.iter().find(|(names, _)| names.split(' ').any(matches)).map(|(_, reason)| *reason)
+    let listed = REASONS.iter().find(|(names, _)| names.split(' ').any(matches)).map(|it| it.1);
+    match ConfigEffect::of(directive.as_bytes()) {
+        Some(ConfigEffect::Replicated) => Some("set it once with CONFIG SET; it is replicated"),
+        Some(ConfigEffect::Local) => Some("CONFIG SET changes it on one node, until that restarts"),
+        Some(ConfigEffect::Recorded) => listed.or(Some("CONFIG SET accepts it without effect")),
+        None => listed,
+    }
 }

@@ -157,6 +157,7 @@ impl Output<'_> {
                 // These values ask for what raftkv does anyway.
                 (_, "", _) | ("maxmemory-policy", "noeviction", _) | ("databases", "16", _) => {}
                 ("timeout", "0", _) => {}
+                ("maxmemory-policy", policy, _) => self.add_policy(policy),
                 ("loglevel", level, _) => {
                     let level = match level {
                         "verbose" | "notice" => "info",
@@ -171,6 +172,19 @@ impl Output<'_> {
                 (_, _, Some(key)) => self.set(name, key, value, ""),
                 _ => self.omit(name, reason_for(name).unwrap_or("no such setting")),
             }
+        }
+    }
+
+    /// Every `volatile-` policy keeps the keys without a TTL, on which applications rely.
+    fn add_policy(&mut self, policy: &str) {
+        const NAME: &str = "maxmemory-policy";
+        const ADVICE: &str = "raftkv NEVER EVICTS a key outside cache-prefixes and \
+                              cache-databases; declare your cache there, or writes that add data \
+                              are refused at maxmemory";
+        if policy.starts_with("volatile-") {
+            self.set(NAME, NAME, "volatile-lru", ADVICE);
+        } else {
+            self.omit(NAME, ADVICE);
         }
     }
 
