@@ -202,6 +202,28 @@ fn with_field<T: DeserializeOwned>(json: &[u8], error: &serde_json::Error) -> St
     }
 }
 
+/// Adds to an error of [`parse_object`] the first advice whose pattern is in its message.
+pub(super) fn with_advice(failure: Failure, advice: &[(&str, &str)]) -> Failure {
+    let Failure::Invalid(code, message) = &failure else { return failure };
+    match advice.iter().find(|(pattern, _)| message.contains(pattern)) {
+        Some((_, advice)) => Failure::Invalid(code, format!("{message}; {advice}")),
+        None => failure,
+    }
+}
+
+const PUT_FORMS: &str =
+    "give one of value (a string), value_base64 (bytes) and document (any JSON)";
+
+/// Serde's errors know only one form of the body, and nothing of the rest of the request.
+const PUT_ADVICE: &[(&str, &str)] = &[
+    ("unknown field `db`", "db is a query parameter"),
+    ("unknown field `path`", "path is a query parameter"),
+    ("unknown field `key`", "the key is in the URL"),
+    ("unknown field `version`", "to require a version, send the header If-Match"),
+    ("unknown field", PUT_FORMS),
+    ("value: invalid type", PUT_FORMS),
+];
+
 /// The parsed body of a PUT.
 #[derive(Clone, Debug)]
 pub(super) struct Put {
@@ -227,7 +249,10 @@ impl Put {
             r#"{"value":"x"}; for a raw value send Content-Type: application/octet-stream"#;
         let fields: Fields = match parse_object(json, example) {
             Ok(fields) => fields,
-            Err(failure) => return Self::parse_document(json).unwrap_or(Err(failure)),
+            Err(failure) => {
+                let put = Self::parse_document(json).unwrap_or(Err(failure));
+                return put.map_err(|failure| with_advice(failure, PUT_ADVICE));
+            }
         };
         let invalid = |message: &str| Failure::Invalid("invalid_body", message.to_owned());
         let value = match (fields.value, fields.value_base64) {
@@ -236,7 +261,7 @@ impl Put {
                 .decode(base64)
                 .map_err(|error| invalid(&format!("value_base64: {error}")))?
                 .into(),
-            _ => return Err(invalid("give either value or value_base64")),
+            _ => return Err(invalid(PUT_FORMS)),
         };
         let ttl_ms = fields.ttl_ms.map(|WholeNumber(ttl_ms)| ttl_ms);
         Ok(Self { value, ttl_ms, is_document: false })

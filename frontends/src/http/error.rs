@@ -32,6 +32,7 @@ const ATTEMPTS: &str = "too many failed authentication attempts; retry later";
 const METHOD: &str = "the Allow header lists the methods this path takes";
 const MEDIA_TYPE: &str =
     "send Content-Type: application/json, or application/octet-stream for bytes";
+const WRONG_TYPE: &str = "the key's value is not a string; POST /command serves the other types";
 const OUT_OF_MEMORY: &str = "used memory exceeds maxmemory: delete keys or raise the limit";
 const KEY_REUSED: &str = "this Idempotency-Key was used for a request with a different method, \
                           URL, condition or body; use a new key for each request";
@@ -185,9 +186,7 @@ impl Failure {
             Self::SlowBody => {
                 (S::REQUEST_TIMEOUT, "timeout", "the body did not arrive in time".into())
             }
-            Self::WrongType => {
-                (S::CONFLICT, "wrong_type", "the key's value is not a string".into())
-            }
+            Self::WrongType => (S::CONFLICT, "wrong_type", WRONG_TYPE.into()),
             Self::OutOfMemory => (S::INSUFFICIENT_STORAGE, "out_of_memory", OUT_OF_MEMORY.into()),
             Self::UpgradeRequired => (S::BAD_REQUEST, "upgrade_required", UPGRADE.into()),
             Self::KeyReused => {

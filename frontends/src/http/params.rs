@@ -58,7 +58,8 @@ pub(super) fn query<const N: usize>(
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         let Some(at) = names.iter().position(|known| *known == name) else {
             let name: String = name.chars().take(64).collect();
-            return Err(invalid(format!("unknown parameter {name:?}")));
+            let known = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+            return Err(invalid(format!("unknown parameter {name:?}; this request takes {known}")));
         };
         if values[at].is_some() {
             return Err(invalid(format!("{name} is given twice")));
@@ -69,6 +70,14 @@ pub(super) fn query<const N: usize>(
         values[at] = Some(value);
     }
     Ok(values)
+}
+
+/// Fails with `advice` if the query has a parameter that belongs to a similar request.
+pub(super) fn refuse(uri: &Uri, name: &str, advice: &str) -> Result<(), Failure> {
+    if uri.query().unwrap_or("").split('&').any(|pair| pair.split('=').next() == Some(name)) {
+        return Err(Failure::Invalid("invalid_query", format!("the parameter {name} {advice}")));
+    }
+    Ok(())
 }
 
 /// Returns a whole number out of a parameter, if it is within bounds.

@@ -268,7 +268,7 @@ pub(super) struct Page {
 }
 
 #[derive(ToSchema)]
-#[schema(examples(json!({"error": "invalid_query", "message": "unknown parameter \"limt\""})))]
+#[schema(examples(json!({"error": "invalid_query", "message": "path must not be empty"})))]
 pub(super) struct Error {
     /// A stable code for programs.
     error: String,

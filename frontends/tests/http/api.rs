@@ -340,7 +340,8 @@ async fn the_index_lists_the_routes() {
 #[tokio::test]
 async fn a_key_of_another_type_is_a_conflict() {
     let server = Server::start().await;
-    let body = r#"{"error":"wrong_type","message":"the key's value is not a string"}"#;
+    let message = "the key's value is not a string; POST /command serves the other types";
+    let body = &format!(r#"{{"error":"wrong_type","message":"{message}"}}"#);
     // Simulate another type with a string reply that lacks its value.
     server.put("/kv/a", &[], r#"{"value":"lost"}"#).await;
     let mut replies = server.kv.execute(http::get(b"a")).await.unwrap();

@@ -3,7 +3,7 @@
 use raftkv_frontends::http::Options;
 use raftkv_frontends::{Error, Role, Unavailable};
 
-use crate::common::{error, sent};
+use crate::common::{assert_response, error, sent};
 use crate::http_support::{Server, json, node, request};
 
 /// Returns the response for a temporary failure.
@@ -117,7 +117,7 @@ async fn stalled_event_loop_fails_livez() {
 #[tokio::test]
 async fn a_body_that_is_not_the_expected_json_is_refused() {
     let server = Server::start().await;
-    let either = "give either value or value_base64";
+    let either = "give one of value (a string), value_base64 (bytes) and document (any JSON)";
     let range = "ttl_ms must be a whole number from 1 to 9007199254740991";
     let cases = [
         ("{", "invalid_json", "EOF while parsing an object at line 1 column 1"),
@@ -127,12 +127,17 @@ async fn a_body_that_is_not_the_expected_json_is_refused() {
         (
             "{\"value\":\"a\",\"ttl\":1}",
             "invalid_json",
-            "unknown field `ttl`, expected one of `value`, `value_base64`, `ttl_ms` at line 1 column 18",
+            &*format!(
+                "unknown field `ttl`, expected one of `value`, `value_base64`, `ttl_ms` at line 1 \
+                 column 18; {either}"
+            ),
         ),
         (
             "{\"value\":1}",
             "invalid_json",
-            "value: invalid type: integer `1`, expected a string at line 1 column 10",
+            &*format!(
+                "value: invalid type: integer `1`, expected a string at line 1 column 10; {either}"
+            ),
         ),
         (
             "{\"value\":\"a\",\"value\":\"b\"}",
@@ -240,7 +245,10 @@ async fn an_unknown_parameter_is_refused() {
     let server = Server::start().await;
     let limit = "limit must be a whole number from 1 to 1000";
     let cases = [
-        ("/kv?prefx=a", "unknown parameter \\\"prefx\\\""),
+        (
+            "/kv?prefx=a",
+            r#"unknown parameter \"prefx\"; this request takes prefix, after, limit, db, shard"#,
+        ),
         ("/kv?prefix=a&prefix=b", "prefix is given twice"),
         ("/kv?prefix=%4", "invalid percent-encoding in prefix"),
         ("/kv?limit=0", limit),
@@ -249,7 +257,7 @@ async fn an_unknown_parameter_is_refused() {
         ("/kv?limit=%2B1", limit),
         ("/kv?limit=", limit),
         ("/kv?limit=99999999999999999999", limit),
-        ("/kv/a?ttl_ms=1", "unknown parameter \\\"ttl_ms\\\""),
+        ("/kv/a?ttl_ms=1", r#"unknown parameter \"ttl_ms\"; this request takes db, path"#),
         ("/status?digest=yes", "digest must be true or false"),
     ];
     for (target, message) in cases {
@@ -261,6 +269,29 @@ async fn an_unknown_parameter_is_refused() {
     let message = "ttl_ms must be a whole number from 1 to 9007199254740991";
     let expected = error("400 Bad Request", &["connection: close"], "invalid_query", message);
     assert_eq!(reply, expected);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn misplaced_fields_and_parameters_are_referred_to_what_works() {
+    let server = Server::start().await;
+    let (json, raw) = ("content-type: application/json", "content-type: application/octet-stream");
+    let put = |field: &str| format!(r#"{{"success":[{{"op":"put","key":"a",{field}}}]}}"#);
+    for (method, target, form, body, advice) in [
+        ("PUT", "/kv/a", json, r#"{"doc":{}}"#, "document (any JSON)"),
+        ("PUT", "/kv/a", json, r#"{"value":{}}"#, "document (any JSON)"),
+        ("PUT", "/kv/a", json, r#"{"value":"x","document":1}"#, "give one of"),
+        ("PUT", "/kv/a", json, r#"{"document":1,"path":"$.a"}"#, "path is a query parameter"),
+        ("PUT", "/kv/a", json, r#"{"value":"x","version":1}"#, "If-Match"),
+        ("PUT", "/kv/a?ttl_ms=5", json, r#"{"value":"x"}"#, "ttl_ms in the body"),
+        ("PUT", "/kv/a?path=$.a", raw, "1", "the field document"),
+        ("DELETE", "/kv/a?path=$.a", json, "", "JSON.DEL"),
+        ("POST", "/txn", json, r#"{"db":1}"#, "db is a query parameter"),
+        ("POST", "/txn", json, put(r#""document":{}"#).as_str(), "JSON.SET"),
+        ("POST", "/txn", json, put(r#""value":{}"#).as_str(), "JSON.SET"),
+    ] {
+        assert_response(&server.ask(request(method, target, &[form], body)).await, "400", advice);
+    }
     server.stop().await;
 }
 

@@ -75,13 +75,7 @@ pub(crate) async fn put(
     params::check_write(&head.headers)?;
     let conditions = Preconditions::parse_for_write(&head.headers)?;
     let form = Form::sent(&head.headers)?;
-    // A JSON request has its TTL in the body.
-    let [db, path, ttl_ms] = match form {
-        Form::Json => {
-            params::query(&head.uri, ["db", "path"]).map(|[db, path]| [db, path, None])?
-        }
-        Form::Bytes => params::query(&head.uri, ["db", "ttl_ms"]).map(|[db, ms]| [db, None, ms])?,
-    };
+    let [db, path, ttl_ms] = put_query(&head.uri, form)?;
     let db = params::database(db.as_deref())?;
     let ttl_ms = ttl_ms.as_deref().map(parse_ttl).transpose()?;
     let limit = match form {
@@ -117,6 +111,19 @@ pub(crate) async fn put(
     };
     let version = conditions.write(idempotency.is_some(), attempt).await?;
     Ok(tagged(written(key, put, version, &app.budget).await?, version))
+}
+
+/// Returns the parameters `db`, `path` and `ttl_ms` of a PUT.
+fn put_query(uri: &Uri, form: Form) -> Result<[Option<Bytes>; 3], Failure> {
+    if form == Form::Json {
+        let advice = "is only for a raw value (Content-Type: application/octet-stream); with JSON, \
+                      put the field ttl_ms in the body";
+        params::refuse(uri, "ttl_ms", advice)?;
+        return params::query(uri, ["db", "path"]).map(|[db, path]| [db, path, None]);
+    }
+    let advice = "needs Content-Type: application/json, and the field document in the body";
+    params::refuse(uri, "path", advice)?;
+    params::query(uri, ["db", "ttl_ms"]).map(|[db, ttl_ms]| [db, None, ttl_ms])
 }
 
 /// Returns the response to a successful PUT. It omits a document, and a string that exceeds the
@@ -250,6 +257,8 @@ pub(crate) async fn delete(
     let uri = &head.uri;
     let key = params::key(uri)?;
     shards::check_key(&app.backend.services, &key, uri)?;
+    let advice = "is only for GET and PUT; to delete at a path, send JSON.DEL to POST /command";
+    params::refuse(uri, "path", advice)?;
     let [db] = params::query(uri, ["db"])?;
     let db = params::database(db.as_deref())?;
     params::check_write(&head.headers)?;

@@ -74,10 +74,21 @@ pub(super) enum OperationKind {
     Delete,
 }
 
+const ONLY_STRINGS: &str = "a value must be a string; for JSON documents, send MULTI, JSON.SET and \
+                            EXEC to POST /command";
+
+/// Advice for what is valid in another place, or on another route.
+const ADVICE: &[(&str, &str)] = &[
+    ("unknown field `db`", "db is a query parameter"),
+    ("unknown field `document`", ONLY_STRINGS),
+    (".value: invalid type", ONLY_STRINGS),
+];
+
 /// Parses a transaction into its comparisons, followed by the operations of both lists.
 pub(super) fn steps(json: &[u8], max_value_bytes: usize) -> Result<Vec<Step>, Failure> {
     let example = r#"{"compare":[{"key":"a","version":7}],"success":[{"op":"delete","key":"a"}]}"#;
-    let Transaction { compare, success, failure } = body::parse_object(json, example)?;
+    let Transaction { compare, success, failure } =
+        body::parse_object(json, example).map_err(|it| body::with_advice(it, ADVICE))?;
     let mut steps = Vec::new();
     for (index, comparison) in compare.into_iter().flat_map(|list| list.0).enumerate() {
         steps.push(Element { list: "compare", index, max_value_bytes }.comparison(comparison)?);
@@ -123,7 +134,9 @@ impl Element {
                 }
                 _ => return Err(self.invalid(".op", "must be eq or ne with exists")),
             },
-            _ => return Err(self.invalid("", "give exactly one of version, value and exists")),
+            _ => {
+                return Err(self.invalid("", "give one of version, value, value_base64 and exists"));
+            }
         };
         Ok(Step { action, key, value: value.unwrap_or_default() })
     }
