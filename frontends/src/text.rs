@@ -1,4 +1,28 @@
-//! Decoding of the text files that operators write, whichever editor or shell has saved them.
+//! The text files that operators write: decoding them, whichever editor or shell has saved them,
+//! and naming them in errors.
+
+use std::path::Path;
+
+#[doc(hidden)]
+#[path = "setting_warnings.rs"]
+pub mod setting_warnings;
+
+/// Returns the path of a file with secrets, for an error. An operator may have given the content in
+/// its place, so a name that does not exist is shown only if it looks like a path.
+#[doc(hidden)]
+#[must_use]
+pub fn shown_path(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    let extension = path.extension().unwrap_or_default().as_encoded_bytes();
+    let has_path_form = text.starts_with(['/', '.'])
+        || path.parent().is_some_and(Path::is_dir)
+        || !extension.is_empty() && extension.iter().all(u8::is_ascii_lowercase);
+    let has_content_form = text.contains(['\n', '+', '=', '>']);
+    if has_path_form && !has_content_form || path.exists() {
+        return text.into_owned();
+    }
+    "(name not shown, because it may be a secret; give a path, not the content)".to_owned()
+}
 
 /// Removes a byte order mark, and converts UTF-16 that has one (Windows PowerShell writes it) to
 /// UTF-8. Other bytes, and invalid UTF-16, are returned unchanged.

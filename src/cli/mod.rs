@@ -2,6 +2,7 @@
 //!
 //! The subcommands that open a node's data directory are here; the others are in `src/ops/cli`.
 
+mod check;
 pub mod inspect;
 pub mod recover;
 pub mod serve;
@@ -34,7 +35,7 @@ pub struct Cli {
 /// The subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Run one node of a cluster
+    /// Run one node of a cluster, or with --check only check its configuration
     Serve(Box<raftkv_ops::config::ServeArgs>),
     /// Run a local cluster for development, one process per node
     Dev(dev::DevArgs),
@@ -91,6 +92,7 @@ impl Cli {
     /// Runs the subcommand.
     pub fn run(self) -> anyhow::Result<()> {
         match self.command {
+            Command::Serve(args) if args.operations.only_checks() => check::run(*args),
             Command::Serve(args) => serve::run(*args),
             Command::Dev(args) => dev::run(args),
             Command::Certs(args) => certs::run(&args),

@@ -4,11 +4,13 @@
 
 use std::fmt::Display;
 use std::io::Write;
+use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
 use crate::api_client;
+use crate::config::secret::hide_credentials;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -31,6 +33,10 @@ impl CodedError {
     pub(crate) fn usage(message: impl Into<String>) -> Self {
         Self { code: "usage".to_owned(), message: message.into() }
     }
+
+    pub(crate) fn is_usage(&self) -> bool {
+        self.code == "usage"
+    }
 }
 
 /// Prints a command's report. With `--json` an error is printed too, and in any case returned.
@@ -51,12 +57,16 @@ pub(crate) fn error_json(error: &anyhow::Error) -> Value {
     json!({ "error": code.unwrap_or("failed"), "message": with_causes(error) })
 }
 
-/// Returns an error and its causes in one line, without the causes that it already quotes.
+/// Returns an error and its causes in one line, without the causes that it already quotes, and
+/// without the credentials of any URL in the process' arguments or variables.
 pub(crate) fn with_causes(error: &anyhow::Error) -> String {
-    error.chain().skip(1).fold(error.to_string(), |line, cause| {
+    let line = error.chain().skip(1).fold(error.to_string(), |line, cause| {
         let cause = cause.to_string();
         if line.contains(&cause) { line } else { format!("{line}: {cause}") }
-    })
+    });
+    let variables = std::env::vars_os().filter(|(name, _)| name.as_bytes().starts_with(b"RAFTKV_"));
+    let inputs = std::env::args_os().chain(variables.map(|(_, value)| value));
+    inputs.fold(line, |line, input| hide_credentials(line, &input.to_string_lossy()))
 }
 
 /// Prints a line on standard output.

@@ -1,6 +1,7 @@
 //! A newcomer's mistakes get the usage, their true cause and a failing exit status.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use raftkv_test_support::process::client::http_get;
@@ -18,6 +19,150 @@ fn error_of(args: &str, variables: &[(&str, &str)]) -> String {
     let output = run_to_end(command);
     assert!(!output.status.success(), "{args}");
     String::from_utf8(output.stderr).unwrap()
+}
+
+/// Runs a command in a directory. Returns its exit status, and all that it has printed.
+fn run_in(dir: &Path, args: &[&str], variables: &[(&str, &str)]) -> (Option<i32>, String) {
+    let mut command = Command::new(program());
+    let output = run_to_end(command.current_dir(dir).args(args).envs(variables.to_vec()));
+    (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+/// Runs node A with a file of these lines. Unless they name a data directory, it cannot start.
+fn serve_with(dir: &Path, lines: &str, flags: &[&str]) -> (Option<i32>, String) {
+    let data_dir = if lines.contains("data-dir") { "" } else { "data-dir = '/dev/null'" };
+    fs::write(dir.join("r.toml"), format!("node-id = 'A'\n{data_dir}\n{lines}\n")).unwrap();
+    run_in(dir, &[&["serve", "--config=r.toml"], flags].concat(), &[])
+}
+
+#[test]
+fn errors_in_the_file_never_show_a_secret() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("users.acl"), "user a on >x ~* hunter2").unwrap();
+    for (lines, expected) in [
+        ("aclfile = 'users.acl'\ndata-dir = 'd'", "Syntax error in word 6"),
+        ("[grpc-peers]\nrequirepass = 'hunter2'", "line 4: requirepass is read as a node id"),
+        ("[grpc-peers]\nauto-join = true", "line 4: auto-join is read as a node id"),
+        ("[http-peers]\nrequirepas = 'hunter2'", "move it above [http-peers]"),
+        ("archive-secret-access-key = hunter2", "invalid TOML for archive-secret-access-key"),
+        ("hunter2", "line 3: invalid TOML"),
+        ("log = '''\nx\nrequirepass = hunter2'''", "control character"),
+        ("join = 'http://u:hunter2,x@a:1'", "join: invalid value"),
+        ("archive = 's3://id:hunter2@b'", "expected s3://BUCKET/PREFIX"),
+        ("resp-peers = 'A=redis://:hunter2@a:1'", "...@a:1"),
+        ("requirepass-file = 'hunter2'", "may be a secret"),
+        ("aclfile = 'user default on >hunter2'\ndata-dir = 'd'", "may be a secret"),
+    ] {
+        let (_, text) = serve_with(dir.path(), lines, &own_ports().each_ref().map(String::as_str));
+        assert!(text.contains(expected) && !text.contains("hunter2"), "{lines}: {text}");
+    }
+}
+
+fn own_ports() -> [String; 3] {
+    ["grpc", "http", "resp"].map(|name| format!("--{name}-port={}", free_port()))
+}
+
+#[test]
+fn errors_in_arguments_and_variables_never_show_a_secret() {
+    let dir = tempfile::tempdir().unwrap();
+    let key = "-----BEGIN PRIVATE KEY-----\nhunter2\n-----END PRIVATE KEY-----";
+    let tls = "SERVE|--tls-cert-file=/dev/null|--tls-ca-cert-file=/dev/null";
+    for (args, variable) in [
+        ("SERVE|--requirepass hunter2", None),
+        ("SERVE|requirepass=hunter2", None),
+        ("SERVE|--user|admin|hunter2", None),
+        ("SERVE|--host|u:hunter2@a", None),
+        ("SERVE|--grpc-peers=B=a:1,C=u:x=hunter2\"@b:1", None),
+        ("SERVE|--join|u:hunter2,x@a:1", None),
+        ("SERVE|--http-peers|A=http://a:1?token=hunter2", None),
+        ("SERVE", Some(("RAFTKV_RESP_PEERS", "A=redis://:hunter2@a:1"))),
+        ("SERVE", Some(("RAFTKV_REQUIREPASS_FILE", "hunter2"))),
+        (tls, Some(("RAFTKV_TLS_KEY_FILE", key))),
+        ("serve|--help", Some(("RAFTKV_JOIN", "http://u:hunter2@a:1"))),
+        ("cluster|status|--help", Some(("RAFTKV_TLS_KEY_FILE", key))),
+        ("cluster|status|--endpoint=a:1,password=hunter2", None),
+        ("inspect|wal|s3://id:hunter2@b", None),
+    ] {
+        let args = args.replace("SERVE", &SERVE.replace(' ', "|"));
+        let (_, text) = run_in(dir.path(), &Vec::from_iter(args.split('|')), variable.as_slice());
+        assert!(!text.is_empty() && !text.contains("hunter2"), "{args}: {text}");
+    }
+}
+
+#[test]
+fn invalid_configuration_ends_a_start_and_a_check_with_status_2() {
+    let dir = tempfile::tempdir().unwrap();
+    assert_eq!(run_in(dir.path(), &["certs", "--out=.", "A", "B"], &[]).0, Some(0));
+    fs::write(dir.path().join("bad.acl"), "user a +gte").unwrap();
+    let tls = |node| {
+        format!("tls-cert-file = '{node}.pem'\ntls-key-file = 'B.key'\ntls-ca-cert-file = 'ca.pem'")
+    };
+    for (lines, expected) in [
+        ("log = 'warning'", "neither a level"),
+        ("host = '0.0.0.0'", "not a loopback address"),
+        ("backup-interval = '1h'", "needs --backup-dir"),
+        ("grpc-peers = 'B=a%b:1'", "not an address"),
+        ("requirepass-file = './absent'", "cannot read ./absent"),
+        (tls("absent").as_str(), "cannot read absent.pem"),
+        (tls("A").as_str(), "does not match"),
+        (tls("B").as_str(), "does not name node A"),
+        ("data-dir = 'bad.acl'", "--data-dir: cannot write to bad.acl"),
+        ("data-dir = 'd'\naclfile = 'bad.acl'", "line 1: Unknown command"),
+        ("data-dir = 'd'\nbackup-dir = 'bad.acl/b'", "--backup-dir: cannot write"),
+    ] {
+        for flags in [&own_ports().each_ref().map(String::as_str)[..], &["--check"]] {
+            let (status, text) = serve_with(dir.path(), lines, flags);
+            assert!(status == Some(2) && text.contains(expected), "{lines}: {status:?} {text}");
+        }
+    }
+    let (status, text) = run_in(dir.path(), &["serve", "--node-id=B", "--data-dir=d"], &[]);
+    assert!(status == Some(2) && text.contains("belongs to node A"), "{status:?} {text}");
+}
+
+#[test]
+fn likely_mistakes_get_a_warning_that_says_how_they_were_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let base = "archive = 'a'\nbackup-dir = 'b'\njoin = '127.0.0.1:1'\nlearner = true";
+    for (line, reading) in [
+        ("archive-retain = 7", "--archive-retain is read as 7 seconds"),
+        ("archive-retain = '6M'", "--archive-retain is read as 6 minutes"),
+        ("archive-base-interval = 1", "--archive-base-interval is read as 1 second,"),
+        ("backup-interval = '60ms'", "--backup-interval is read as 60 milliseconds"),
+        ("backup-interval = 3600000", "--backup-interval is read as 1000 hours"),
+        ("replace-dead-after = 10", "--replace-dead-after is read as 10 seconds"),
+        ("maxmemory = 512", "--maxmemory is read as 512 bytes"),
+        ("maxmemory = '512tb'", "--maxmemory is read as 536870912 MiB"),
+        ("node-memory = '512tb'", "--node-memory is read as 536870912 MiB"),
+        ("script-time-limit-ms = 5", "--script-time-limit-ms is read as 5 milliseconds"),
+        ("cache-prefixes = 'a,b'", r#"the literal prefix "a,b""#),
+        ("requirepass = '${hunter2}'", "a variable in it is not expanded"),
+        ("[grpc-peers]\nsite = '127.0.0.1:1'", "site is read as a node id"),
+    ] {
+        let (_, log) = serve_with(dir.path(), &format!("{base}\n{line}"), &[]);
+        let warnings = Vec::from_iter(log.lines().filter(|line| line.contains(" WARN ")));
+        assert!(matches!(warnings[..], [only] if only.contains(reading)), "{line}: {log}");
+        assert!(!log.contains("hunter2"), "{log}");
+    }
+    let usual = "archive-retain = '7d'\nbackup-interval = 3600\nmaxmemory = '16mb'\n\
+                 cache-prefixes = ['a:', 'b:']\nreplace-dead-after = '10m'";
+    let (_, log) = serve_with(dir.path(), &format!("{base}\n{usual}"), &[]);
+    assert!(!log.contains("WARN"), "{log}");
+    let quoted = [("RAFTKV_INSECURE_LISTEN", "\"false\"")];
+    assert_says(&error_of(SERVE, &quoted), "RAFTKV_INSECURE_LISTEN is read as true");
+}
+
+#[test]
+fn check_runs_beside_the_node_and_creates_nothing() {
+    let cluster = Cluster::ready(1, &[]);
+    let output = run_to_end(cluster.nodes[0].command().arg("--check"));
+    assert!(output.status.success(), "{output:?}");
+
+    let dir = tempfile::tempdir().unwrap();
+    let lines = "data-dir = 'd'\nbackup-dir = 'b'\narchive = 'a'\narchive-retain = 7\nlog = 'off'";
+    let (status, text) = serve_with(dir.path(), lines, &["--check"]);
+    assert!(status == Some(0) && text.contains("is valid") && text.contains("7 seconds"), "{text}");
+    assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
+    assert_says(&cli(&["serve", "-h"]).unwrap(), "--check");
 }
 
 #[test]

@@ -13,7 +13,7 @@ use raftkv_storage::keyspace::acl::{
 };
 
 use super::dialects::parse_rules;
-use crate::text::decode_lines;
+use crate::text::{decode_lines, shown_path};
 
 const FILE_BYTES_MAX: u64 = 32 << 20;
 const SHOWN_BYTES_MAX: usize = 100;
@@ -25,7 +25,7 @@ pub type NameCheck = fn(bool, &str, Option<&str>) -> Result<(), &'static str>;
 
 /// An ACL file that cannot be read, written or understood. The text never contains a password.
 #[derive(Debug, thiserror::Error)]
-#[error("ACL file {}: {reason}", path.display())]
+#[error("ACL file {}: {reason}", shown_path(path))]
 pub struct FileError {
     path: PathBuf,
     reason: String,
@@ -131,7 +131,7 @@ fn may_be_password(words: &[&[u8]], at: usize) -> bool {
     let follows_password = matches!(words[..at].last(), Some([b'>' | b'<', ..]));
     let has_password = words.iter().any(|it| matches!(*it, [b'>' | b'#', ..] | b"nopass"));
     let is_mixed = words[at].iter().any(|it| it.is_ascii_digit() || it.is_ascii_uppercase());
-    !is_rule && (follows_password || !has_password && is_mixed)
+    !is_rule && (follows_password || !has_password || is_mixed)
 }
 
 /// Returns the start of a rule, up to any password or hash in it.
@@ -201,6 +201,8 @@ mod tests {
             ("user b on >sesame ~* bogus", "Syntax error in word 6: 'bogus'"),
             ("user b on >sesame %X~a", "Syntax error in word 5: '%X~a'"),
             ("user b on sesame1 ~*", "Syntax error in word 4, which is not shown"),
+            ("user b on sesame ~*", "Syntax error in word 4, which is not shown"),
+            ("user b on >x ~* sesame2", "Syntax error in word 6, which is not shown"),
             ("user b on>sesame", "Syntax error in word 3: 'on>...'"),
             ("user b on (~a get)", "Syntax error in word 4: '(~a get)'"),
             ("user b on (~a +get", "Unmatched parenthesis in acl selector in word 4: '(~a'"),

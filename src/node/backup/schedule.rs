@@ -10,7 +10,7 @@ use raftkv_frontends::Alarm;
 use raftkv_frontends::backend::Backend;
 use raftkv_frontends::task;
 use raftkv_ops::archive::{Archive, Series, create_object};
-use raftkv_ops::config::BackupSchedule;
+use raftkv_ops::config::{BackupSchedule, checks};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -40,6 +40,10 @@ impl Schedule {
             let probe =
                 location.as_path().map(|dir| create_object(&dir.join("probe").into(), access));
             let place = probe.transpose().and_then(|_| Archive::open(location, access));
+            if let (Err(_), Some(dir)) = (&place, location.as_path()) {
+                // A mistake in the configuration has its own exit status.
+                checks::check_writable("--backup-dir", dir)?;
+            }
             let place =
                 place.with_context(|| format!("--backup-dir: cannot write to {location}"))?;
             task::spawn_in(&mut task, self.clone().run(config.clone(), place, backend));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use raftkv_frontends::task;
-use raftkv_ops::config::Config;
+use raftkv_ops::config::{Config, checks};
 use raftkv_ops::tls::node::NodeTls;
 use raftkv_storage::data_dir::{self, DataDir, Marker};
 use raftkv_storage::types::ClusterId;
@@ -50,7 +50,11 @@ fn lock(config: &Config, survey: &mut Survey) -> anyhow::Result<DataDir> {
         data_dir::discard_interrupted_restore(&path.into())?;
     }
     let open = if config.repair { DataDir::open_for_repair } else { DataDir::open };
-    let mut dir = open(path, config.node).map_err(|error| advise(error, config))?;
+    let mut dir = open(path, config.node).or_else(|error| {
+        // A mistake in the configuration has its own exit status.
+        checks::check_data_dir(config)?;
+        Err(advise(error, config))
+    })?;
     promotion::rejoin(path, &mut dir, survey)?;
     let (cluster, is_intact) = (dir.cluster(), dir.has_identity() && dir.check_vote().is_ok());
     let is_new = is_intact && cluster.is_none() && dir.hard_state().term == 0;

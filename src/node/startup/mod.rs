@@ -27,8 +27,8 @@ use super::driver::{
 };
 use super::markers::{self, Marks};
 use super::peers::address_book::AddressBook;
+use super::peers::advertise;
 use super::peers::reports::ReportEvent;
-use super::peers::{advertise, contacts};
 use super::request::Request;
 use super::shared::Shared;
 use super::snapshots::Snapshots;
@@ -262,13 +262,7 @@ fn check_members(
     survey.decide(config).map(drop)
 }
 
-/// Refuses a peer address that gRPC cannot use.
-pub(super) fn check_peers(config: &Config) -> anyhow::Result<()> {
-    match config.peers.iter().find(|(_, address)| contacts::endpoint(address).is_none()) {
-        Some((id, address)) => bail!("--grpc-peers: {id}={address} is not an address"),
-        None => Ok(()),
-    }
-}
+pub(super) use raftkv_ops::config::checks::check_values as check_peers;
 
 fn options(config: &Config) -> Options {
     let tick_ms = u32::try_from(TICK.as_millis()).expect("the tick length fits in u32");

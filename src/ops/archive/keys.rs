@@ -39,7 +39,9 @@ struct Key {
 impl Keys {
     /// Reads a key file. An error never quotes its content.
     pub fn read(path: &Path) -> Result<Self, String> {
-        if path.to_str().and_then(decode).is_some() && !path.exists() {
+        let text = path.to_string_lossy();
+        let mut words = text.split([':', ',', ' ', '\t', '\r', '\n']);
+        if words.any(|word| decode(word).is_some()) && !path.exists() {
             return Err("expected the path of a file, not the key itself".to_owned());
         }
         let mut bytes = Vec::new();

@@ -7,7 +7,7 @@ use clap::{Arg, Command};
 
 /// The headings of `serve` and `dev` and their flags, in display order. `*` matches any suffix.
 const GROUPS: &[(&str, &str)] = &[
-    ("Node", "node-id nodes data-dir config host resp-port http-port grpc-port console-port"),
+    ("Node", "node-id nodes data-dir config check host resp-port http-port grpc-port console-port"),
     ("Membership", "grpc-peers join auto-join learner replace-dead-after site advertise-host"),
     ("Shards", "shard* replace-shard strict-slots"),
     ("Client routing", "routing resp-peers http-peers sentinel-*"),
@@ -24,7 +24,7 @@ const GROUPS: &[(&str, &str)] = &[
 ];
 
 /// The flags that a shortened `-h` lists, beside those without a heading.
-const COMMON: &str = "node-id nodes data-dir config host resp-port http-port grpc-port \
+const COMMON: &str = "node-id nodes data-dir config check host resp-port http-port grpc-port \
                       console-port grpc-peers join routing requirepass-file tls to-time to-index";
 
 /// The `-h` of a command with more arguments than this is shortened.

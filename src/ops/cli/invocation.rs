@@ -8,12 +8,14 @@ use std::process::ExitCode;
 use anyhow::anyhow;
 use clap::error::ErrorKind;
 use clap::{Arg, Command, Parser};
+use raftkv_frontends::access::FileError;
 
 use super::output::{CodedError, error_json, print_line, print_note, with_causes};
 use super::{help, log, usage};
 use crate::config::file::{self, Setting};
 use crate::config::redis_conf::RedisConf;
-use crate::config::{environment, paths};
+use crate::config::secret::hide_credentials;
+use crate::config::{ConfigError, environment, paths};
 
 /// The subcommands that take `--config`.
 const CONFIGURABLE: [&str; 2] = ["serve", "dev"];
@@ -24,7 +26,6 @@ const USAGE_EXIT_CODE: u8 = 2;
 
 struct Parsed<C> {
     cli: C,
-    settings: Vec<Setting>,
     /// Whether warnings belong in a node's log. The nodes of `raftkv dev` inherit its environment.
     starts_nodes: bool,
 }
@@ -33,8 +34,8 @@ struct Parsed<C> {
 pub fn main<C: Parser>(run: impl FnOnce(C) -> anyhow::Result<()>) -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
     let is_json = args.iter().any(|arg| arg == "--json");
-    let parsed = parse(args);
-    let warnings = environment::misspelt(&definition::<C>());
+    let (mut settings, mut warnings) = (Vec::new(), environment::misspelt(&definition::<C>()));
+    let parsed = parse(args, &mut settings, &mut warnings);
     if parsed.as_ref().is_ok_and(|parsed| parsed.starts_nodes) {
         log::warn_at_start(warnings);
     } else {
@@ -45,24 +46,36 @@ pub fn main<C: Parser>(run: impl FnOnce(C) -> anyhow::Result<()>) -> ExitCode {
         crate::archive::abort_uploads();
         result
     };
-    let (error, code) = match parsed {
-        Ok(Parsed { cli, settings, .. }) => match run(cli) {
+    let describe = |error: &anyhow::Error| {
+        let inputs = settings.iter().filter_map(|setting| setting.argument.as_deref());
+        inputs.fold(with_causes(error), hide_credentials)
+    };
+    let error = match parsed {
+        Ok(Parsed { cli, .. }) => match run(cli) {
             Ok(()) => return ExitCode::SUCCESS,
-            Err(error) => (with_origin(error, &settings), ExitCode::FAILURE),
+            Err(error) => with_origin(error, &settings),
         },
         Err(error) => {
             if let Some(RedisConf { toml, .. }) = error.downcast_ref::<RedisConf>() {
                 print_line(toml);
             }
-            let error = CodedError::usage(usage::hide_url_credentials(&with_causes(&error))).into();
+            let error = CodedError::usage(describe(&error)).into();
             if is_json {
                 print_line(error_json(&error));
             }
-            (error, ExitCode::from(USAGE_EXIT_CODE))
+            error
         }
     };
-    print_note(format_args!("raftkv: {}", with_causes(&error)));
-    code
+    print_note(format_args!("raftkv: {}", describe(&error)));
+    if is_usage_error(&error) { ExitCode::from(USAGE_EXIT_CODE) } else { ExitCode::FAILURE }
+}
+
+/// Returns whether the command line or the configuration is at fault, so that a service manager
+/// should not try again.
+fn is_usage_error(error: &anyhow::Error) -> bool {
+    error.is::<ConfigError>()
+        || error.is::<FileError>()
+        || error.downcast_ref().is_some_and(CodedError::is_usage)
 }
 
 /// Returns all subcommands and flags, including `--config`.
@@ -87,10 +100,17 @@ fn with_lenient_values(command: Command) -> Command {
     })
 }
 
-fn parse<C: Parser>(mut args: Vec<OsString>) -> anyhow::Result<Parsed<C>> {
+/// Parses the arguments. Also stores the file's settings, and adds to the warnings.
+fn parse<C: Parser>(
+    mut args: Vec<OsString>,
+    settings: &mut Vec<Setting>,
+    warnings: &mut Vec<String>,
+) -> anyhow::Result<Parsed<C>> {
     let command = definition::<C>();
     move_subcommand_first(&mut args);
-    let settings = load_settings(&command, &args)?;
+    let subcommand = args.get(1).and_then(|name| command.find_subcommand(name));
+    warnings.extend(subcommand.into_iter().flat_map(environment::misread));
+    *settings = load_settings(&command, &args, warnings)?;
     for argument in settings.iter().filter_map(|setting| setting.argument.as_ref()) {
         args.insert(2, argument.into());
     }
@@ -100,10 +120,19 @@ fn parse<C: Parser>(mut args: Vec<OsString>) -> anyhow::Result<Parsed<C>> {
         | ErrorKind::DisplayVersion => error.exit(),
         _ => anyhow!(usage::describe(&error, &command, &args)),
     };
-    let matches = command.clone().try_get_matches_from(&args).map_err(explain)?;
+    let matches =
+        hide_variable_values(command.clone()).try_get_matches_from(&args).map_err(explain)?;
     usage::check_import_source(&matches)?;
     let starts_nodes = matches.subcommand_name().is_some_and(|name| CONFIGURABLE.contains(&name));
-    Ok(Parsed { cli: C::from_arg_matches(&matches).map_err(explain)?, settings, starts_nodes })
+    Ok(Parsed { cli: C::from_arg_matches(&matches).map_err(explain)?, starts_nodes })
+}
+
+/// Keeps the values of variables out of `--help`. A URL or a file's name may hold a secret.
+fn hide_variable_values(command: Command) -> Command {
+    command.mut_subcommands(hide_variable_values).mut_args(|arg| {
+        let takes_values = arg.get_action().takes_values();
+        arg.hide_env_values(takes_values)
+    })
 }
 
 /// Templates set a variable to nothing for "not given". That must not override the file.
@@ -130,11 +159,15 @@ fn move_subcommand_first(args: &mut [OsString]) {
     }
 }
 
-fn load_settings(command: &Command, args: &[OsString]) -> anyhow::Result<Vec<Setting>> {
+fn load_settings(
+    command: &Command,
+    args: &[OsString],
+    warnings: &mut Vec<String>,
+) -> anyhow::Result<Vec<Setting>> {
     if args.get(1).is_some_and(|arg| arg.to_string_lossy().starts_with("--config")) {
         // The subcommand is missing, but a redis.conf is translated all the same.
         let with_serve = [&args[..1], &["serve".into()], &args[1..]].concat();
-        return load_settings(command, &with_serve).map(|_| Vec::new());
+        return load_settings(command, &with_serve, warnings).map(|_| Vec::new());
     }
     let subcommand = args.get(1).and_then(|name| command.find_subcommand(name));
     let Some(subcommand) = subcommand.filter(|command| is_configurable(command)) else {
@@ -142,7 +175,7 @@ fn load_settings(command: &Command, args: &[OsString]) -> anyhow::Result<Vec<Set
     };
     // The file may supply required flags. The final parse reports any other error.
     match subcommand.clone().mut_args(|arg| arg.required(false)).try_get_matches_from(&args[1..]) {
-        Ok(given) => file::load(subcommand, &given),
+        Ok(given) => file::load(subcommand, &given, warnings),
         Err(_) => Ok(Vec::new()),
     }
 }

@@ -9,13 +9,12 @@ use std::io::{self, IsTerminal, Write};
 use std::sync::{Mutex, OnceLock, PoisonError, mpsc};
 use std::time::Duration;
 
-use anyhow::{Context, bail};
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::prelude::*;
 
-use crate::config::LogFormat;
+use crate::config::{ConfigError, LogFormat, invalid};
 use crate::recent_log;
 use crate::vital;
 
@@ -42,18 +41,22 @@ impl Drop for FlushGuard {
     }
 }
 
-/// Installs the global logger. Fails if `filter` is invalid.
-pub fn init(filter: &str, format: LogFormat) -> anyhow::Result<FlushGuard> {
+/// Parses the value of `--log`.
+pub fn parse_filter(filter: &str) -> Result<EnvFilter, ConfigError> {
     // A bare word would be parsed as a target, which silences all other targets.
     let word = filter.split(',').map(str::trim).find(|directive| {
         !directive.contains(['=', '[']) && directive.parse::<LevelFilter>().is_err()
     });
     if let Some(word) = word {
-        bail!(
-            "--log: {word:?} is neither a level (error, warn, info, debug, off) nor TARGET=LEVEL"
-        );
+        let rule = "is neither a level (error, warn, info, debug, off) nor TARGET=LEVEL";
+        return Err(invalid("--log", format!("{word:?} {rule}")));
     }
-    let filter = EnvFilter::try_new(filter).with_context(|| format!("--log: {filter:?}"))?;
+    EnvFilter::try_new(filter).map_err(|error| invalid("--log", format!("{filter:?}: {error}")))
+}
+
+/// Installs the global logger. Fails if `filter` is invalid.
+pub fn init(filter: &str, format: LogFormat) -> anyhow::Result<FlushGuard> {
+    let filter = parse_filter(filter)?;
     let lines = tracing_subscriber::fmt::layer().with_writer(start_writer());
     let lines = match format {
         LogFormat::Text => lines.with_ansi(io::stderr().is_terminal()).with_target(false).boxed(),

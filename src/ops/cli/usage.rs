@@ -8,13 +8,16 @@ use clap::{ArgMatches, Command};
 
 use crate::config::redis_conf::key_for;
 
+/// The ends of the flags after which a stray word may be a password, or a part of one.
+const CREDENTIAL_FLAGS: [&str; 5] =
+    ["-requirepass", "-password", "-user", "-access-key", "-access-key-id"];
+
 /// Describes an error of clap, without the usage that follows it.
 pub(super) fn describe(error: &clap::Error, program: &Command, args: &[OsString]) -> String {
     let has_password = args.iter().any(|arg| {
         let arg = arg.to_string_lossy();
         let flag = arg.split('=').next().unwrap_or_default();
-        let is_secret = flag.ends_with("-password") || flag.ends_with("-secret-access-key");
-        flag == "--requirepass" || flag.starts_with("--") && is_secret
+        flag.starts_with("--") && CREDENTIAL_FLAGS.iter().any(|end| flag.ends_with(end))
     });
     let word = error.get(ContextKind::InvalidSubcommand).or(error.get(ContextKind::InvalidArg));
     let word = word.map(ToString::to_string).unwrap_or_default();
@@ -28,7 +31,10 @@ pub(super) fn describe(error: &clap::Error, program: &Command, args: &[OsString]
     let command = args.get(1).and_then(|name| program.find_subcommand(name));
     let name = command.map(|command| format!(" {}", command.get_name())).unwrap_or_default();
     let help = format!("see 'raftkv{name} --help'");
-    let text = error.to_string();
+    let (text, word) = match without_value(&word).filter(|_| is_unknown) {
+        Some(shown) => (error.to_string().replace(&word, &shown), shown),
+        None => (error.to_string(), word),
+    };
     let text = text.split("\n\nUsage:").next().unwrap_or_default();
     let text = text.split("\n\nFor more information").next().unwrap_or_default();
     let text = text.strip_prefix("error: ").unwrap_or(text);
@@ -51,6 +57,14 @@ pub(super) fn describe(error: &clap::Error, program: &Command, args: &[OsString]
         None => text.replace("\n\n", "; "),
     };
     format!("{}; {help}", text.split_whitespace().collect::<Vec<_>>().join(" "))
+}
+
+/// Shortens an unknown argument that has a name and a value, such as `--requirepass x` as one item
+/// in a container's arguments, or `requirepass=x`.
+fn without_value(word: &str) -> Option<String> {
+    let end =
+        word.find(|it: char| it.is_ascii() && !it.is_alphanumeric() && !"-_./~".contains(it))?;
+    Some(format!("{}...", &word[..=end]))
 }
 
 /// Returns the variable that has given a flag, such as `--http-port <PORT>`, its value.
@@ -79,6 +93,11 @@ fn advice(word: &str, program: &Command, command: Option<&Command>) -> Option<St
         let name = command.map_or("serve", Command::get_name);
         return Some(format!("to use a configuration file, run 'raftkv {name} --config {word}'"));
     }
+    if command.is_none() && matches!(word, "check" | "validate") {
+        return Some(
+            "to check a configuration, run 'raftkv serve --check' with its flags".to_owned(),
+        );
+    }
     let parent = program.find_subcommand("cluster").filter(|_| command.is_none())?;
     parent.find_subcommand(word).map(|_| format!("did you mean 'raftkv cluster {word}'?"))
 }
@@ -98,19 +117,4 @@ pub(super) fn check_import_source(matches: &ArgMatches) -> anyhow::Result<()> {
         "the source is not a file; for a running server, write redis://{address}"
     );
     Ok(())
-}
-
-/// Removes `USER:PASSWORD` and the query from a quoted URL, such as one that clap has refused.
-pub(super) fn hide_url_credentials(message: &str) -> String {
-    let hide_query = |part: &str| match part.split_once('?') {
-        Some((url, _)) if url.contains("://") && !url.contains(' ') => format!("{url}?..."),
-        _ => part.to_owned(),
-    };
-    let message = match (message.find(['\'', '"']), message.rfind('@')) {
-        (Some(start), Some(end)) if start < end && message[start..end].contains(':') => {
-            format!("{}...{}", &message[..=start], &message[end..])
-        }
-        _ => message.to_owned(),
-    };
-    Vec::from_iter(message.split('\'').map(hide_query)).join("'")
 }

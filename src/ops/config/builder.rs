@@ -12,6 +12,7 @@ use raftkv_frontends::Routing;
 
 use super::args::ServeArgs;
 use super::error::{ConfigError, invalid};
+use super::secret::hide_credentials;
 use super::validated::Config;
 
 const PORTS: [&str; 3] = ["grpc_port", "http_port", "resp_port"];
@@ -112,14 +113,20 @@ impl ConfigBuilder {
             let arg = arg.env(None::<&str>);
             if is_port { arg.value_parser(clap::value_parser!(u16)) } else { arg }
         });
-        let matches = parser.try_get_matches_from(self.flags);
+        let matches = parser.try_get_matches_from(&self.flags);
         let args = matches.and_then(|matches| ServeArgs::from_arg_matches(&matches));
-        args.map_err(|error| {
+        let args = args.map_err(|error| {
             let message = error.to_string();
             let line = message.lines().next().unwrap_or_default();
             invalid("configuration", line.trim_start_matches("error: "))
-        })?
-        .check()
+        });
+        args.and_then(ServeArgs::check).map_err(|error| match error {
+            ConfigError::Invalid { flag, reason } => {
+                let inputs = self.flags.iter().map(|input| input.to_string_lossy());
+                invalid(flag, inputs.fold(reason, |text, input| hide_credentials(text, &input)))
+            }
+            other @ ConfigError::Exposed(_) => other,
+        })
     }
 }
 

@@ -1,6 +1,9 @@
-//! Environment variables that have no effect: values that are ignored, and misspelt names.
+//! Mistakes in environment variables: values that are ignored or misread, and misspelt names.
 
-use clap::Command;
+use clap::builder::{BoolishValueParser, TypedValueParser};
+use clap::{Arg, Command};
+
+use super::validated::Config;
 
 /// Returns the name of a port's environment variable, unless it holds a service link. Kubernetes
 /// and Docker set `RAFTKV_HTTP_PORT=tcp://10.0.0.1:8001` for a service named raftkv-http. That is
@@ -35,6 +38,32 @@ pub(crate) fn misspelt(program: &Command) -> Vec<String> {
     let given = std::env::vars_os()
         .filter(|(_, value)| !value.is_empty() && !is_service_link(&value.to_string_lossy()));
     given.filter_map(|(name, _)| explain(name.to_str()?, &known)).collect()
+}
+
+/// Returns a warning for each variable that turns on a flag of `command` although its value is not
+/// a word for true, such as `disabled`, or `"false"` with the quotes.
+pub(crate) fn misread(command: &Command) -> Vec<String> {
+    let explain = |arg: &Arg| {
+        let name = arg.get_env().filter(|_| !arg.get_action().takes_values())?;
+        let value = std::env::var(name).ok().filter(|value| !value.is_empty())?;
+        BoolishValueParser::new().parse_ref(command, None, value.as_ref()).is_err().then(|| {
+            format!(
+                "{} is read as true; to turn it off, write false, without quotes",
+                name.display()
+            )
+        })
+    };
+    command.get_arguments().filter_map(explain).collect()
+}
+
+/// Logs a warning if a node has no users, but a variable that seems to set a password.
+pub fn warn_of_ineffective_password(config: &Config) {
+    if config.users().requirepass.is_none()
+        && config.users().acl_file.is_none()
+        && let Some(warning) = ineffective_password(!config.membership().join.is_empty())
+    {
+        tracing::warn!(target: "raftkv::config", "{warning}");
+    }
 }
 
 /// Returns a warning if a node without `--requirepass` has a variable that seems to set one.

@@ -21,6 +21,6 @@ pub enum ConfigError {
     Exposed(String),
 }
 
-pub(super) fn invalid(flag: &'static str, reason: impl Into<String>) -> ConfigError {
+pub(crate) fn invalid(flag: &'static str, reason: impl Into<String>) -> ConfigError {
     ConfigError::Invalid { flag, reason: reason.into() }
 }

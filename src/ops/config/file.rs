@@ -2,6 +2,8 @@
 //!
 //! The keys, their types and their parsers all come from the clap definition. A setting becomes a
 //! command-line argument, unless the command line or the environment already gives that flag.
+//!
+//! Any line may hold a secret, so an error quotes only the value of a known key that is not secret.
 
 use std::error::Error;
 use std::fs::File;
@@ -15,8 +17,10 @@ use clap::{Arg, ArgMatches, Command};
 use raftkv_frontends::text::decode_lines;
 use toml::de::{DeTable, DeValue};
 
+use super::addresses::{parse_host_port, parse_peers, parse_url};
 use super::environment::unless_empty;
 use super::redis_conf::{self, is_redis_conf, key_for};
+use super::secret::hide_credentials;
 
 const FLAG: &str = "config";
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -43,46 +47,66 @@ pub(crate) struct Setting {
 }
 
 /// Checks the whole file that `given` names, if any, and returns the settings that take effect.
-pub(crate) fn load(command: &Command, given: &ArgMatches) -> anyhow::Result<Vec<Setting>> {
+pub(crate) fn load(
+    command: &Command,
+    given: &ArgMatches,
+    warnings: &mut Vec<String>,
+) -> anyhow::Result<Vec<Setting>> {
     let Some(path) = given.get_one::<PathBuf>(FLAG) else { return Ok(Vec::new()) };
     let cannot_read = || format!("--config: cannot read {}", path.display());
     let bytes = read(path).with_context(cannot_read)?;
     refuse_redis_conf(command, path, &String::from_utf8_lossy(&bytes))?;
     let text = as_text(&bytes).with_context(cannot_read)?;
-    let origin = |offset| format!("{}, line {}", path.display(), line_at(text.as_bytes(), offset));
+    let origin_at =
+        |offset| format!("{}, line {}", path.display(), line_at(text.as_bytes(), offset));
     let table = DeTable::parse(text).map_err(|error| {
         let offset = error.span().map_or(0, |span| span.start);
-        let number = line_at(text.as_bytes(), offset);
-        let line = text.lines().nth(number - 1).unwrap_or_default();
-        let note = match line.contains(['\u{a0}', '“', '”', '‘', '’']) {
-            true => "; the line has a no-break space or a typographic quote",
-            false => "",
-        };
-        let cause = format!("{}{note}", error.message());
-        // A password may begin on an earlier line, and its key may be misspelled.
-        if text.lines().take(number).any(|line| line.to_lowercase().contains("pass")) {
-            return anyhow!("{}: invalid TOML: {cause}", origin(offset));
-        }
-        anyhow!("{}: invalid TOML in {:?}: {cause}", origin(offset), excerpt(line))
+        let line = text.lines().nth(line_at(text.as_bytes(), offset) - 1).unwrap_or_default();
+        anyhow!("{}: {}", origin_at(offset), describe_syntax(command, line, error.message()))
     })?;
     let mut entries: Vec<_> = table.get_ref().iter().collect();
     entries.sort_by_key(|(key, _)| key.span().start);
     let mut settings = Vec::<Setting>::new();
     for (key, value) in entries {
-        let (origin, key, value) = (origin(key.span().start), key.get_ref(), value.get_ref());
+        let (origin, key, value) = (origin_at(key.span().start), key.get_ref(), value.get_ref());
         let (name, arg) = find(command, key, value).with_context(|| origin.clone())?;
         let flag = format!("--{name}");
         if let Some(first) = settings.iter().find(|setting| setting.flag == flag) {
             bail!("{origin}: duplicate key {key}; it is already set in {}", first.origin);
         }
-        let argument =
-            argument(arg, &flag, value).map_err(|error| anyhow!("{origin}: {key}: {error}"))?;
         let source = given.value_source(arg.get_id().as_str());
         let is_overridden = source.is_some_and(|source| source != ValueSource::DefaultValue);
+        for (id, address) in value.as_table().filter(|_| is_peer_list(arg)).into_iter().flatten() {
+            let (origin, id) = (origin_at(id.span().start), excerpt(id.get_ref()));
+            let advice = format!("move it above [{key}], which takes all lines that follow it");
+            let is_setting = find(command, id, address.get_ref()).is_ok();
+            if !is_overridden && let Err(form) = check_peer(name, id, address.get_ref()) {
+                ensure!(!is_setting, "{origin}: {id} is read as a node id; {advice}");
+                bail!("{origin}: {key}: the entry {id:?} {form}. If it is a setting, {advice}");
+            }
+            warnings.extend(is_setting.then(|| {
+                format!("{origin}: {id} is read as a node id; if it is a setting, {advice}")
+            }));
+        }
+        let argument =
+            argument(arg, &flag, value).map_err(|error| anyhow!("{origin}: {key}: {error}"))?;
         settings.push(Setting { flag, argument, origin, is_overridden });
     }
     settings.retain(|setting| !setting.is_overridden);
     Ok(settings)
+}
+
+/// Describes a syntax error. Of its line, only a known key is shown.
+fn describe_syntax(command: &Command, line: &str, cause: &str) -> String {
+    let word = line.trim_start().split(['=', ':', ' ', '\t']).next().unwrap_or_default();
+    let is_known = |arg: &Arg| arg.get_long() == Some(word.replace('_', "-").as_str());
+    let key =
+        if command.get_arguments().any(is_known) { format!(" for {word}") } else { String::new() };
+    let note = match line.contains(['\u{a0}', '“', '”', '‘', '’']) {
+        true => "; the line has a no-break space or a typographic quote",
+        false => "",
+    };
+    format!("invalid TOML{key}: {cause}{note}")
 }
 
 /// Fails with the translation of a redis.conf, whose values are checked like those of any file.
@@ -137,7 +161,7 @@ fn find<'a>(
     let similarity = |name| strsim::jaro_winkler(meant, name) + strsim::sorensen_dice(meant, name);
     let (name, arg) = command
         .get_arguments()
-        .filter(|arg| !arg.is_hide_set() && arg.get_id() != FLAG)
+        .filter(|arg| !arg.is_hide_set() && arg.get_id() != FLAG && arg.get_id() != "check")
         .filter_map(|arg| Some((arg.get_long()?, arg)))
         .max_by(|(left, _), (right, _)| similarity(left).total_cmp(&similarity(right)))
         .context("this command has no settings")?;
@@ -157,13 +181,12 @@ fn argument(arg: &Arg, flag: &str, value: &DeValue<'_>) -> anyhow::Result<Option
             scalar(value).ok().context("expected a string without control characters")?;
         return Ok(Some(format!("{flag}={password}")));
     }
-    // The syntax in the flag's help, such as `ID=URL,…`, tells lists from single values.
-    let syntax = arg.get_value_names().and_then(<[_]>::first).map_or("", |name| name.as_str());
+    let syntax = syntax(arg);
     let items: anyhow::Result<Vec<String>> = match value {
         DeValue::Array(items) if syntax.ends_with('…') => {
             items.iter().map(|item| scalar(item.get_ref())).collect()
         }
-        DeValue::Table(peers) if syntax.starts_with("ID=") => peers
+        DeValue::Table(peers) if is_peer_list(arg) => peers
             .iter()
             .map(|(id, address)| Ok(format!("{}={}", id.get_ref(), scalar(address.get_ref())?)))
             .collect(),
@@ -182,14 +205,42 @@ fn argument(arg: &Arg, flag: &str, value: &DeValue<'_>) -> anyhow::Result<Option
     let parser = Command::new(FLAG).no_binary_name(true).arg(arg.clone());
     match parser.try_get_matches_from([&argument]) {
         Ok(_) => Ok(Some(argument)),
-        Err(error) => bail!("invalid value {:?}: {}", excerpt(&text), reason(arg, &error)),
+        Err(error) => {
+            let [value, reason] =
+                [format!("{text:?}"), reason(arg, &error)].map(|it| hide_credentials(it, &text));
+            bail!("invalid value {}: {reason}", excerpt(&value))
+        }
+    }
+}
+
+/// Returns the syntax in a flag's help, such as `ID=URL,…`, which tells lists from single values.
+fn syntax(arg: &Arg) -> &str {
+    arg.get_value_names().and_then(<[_]>::first).map_or("", |name| name.as_str())
+}
+
+fn is_peer_list(arg: &Arg) -> bool {
+    syntax(arg).starts_with("ID=")
+}
+
+/// Checks an entry in a table of peers. The error omits the value, because a setting that was
+/// appended to the file is such an entry, and may be a password.
+fn check_peer(list: &str, id: &str, address: &DeValue<'_>) -> Result<(), &'static str> {
+    let entry = format!("{id}={}", scalar(address).unwrap_or_default());
+    match list {
+        "http-peers" if parse_peers("", &entry, parse_url).is_err() => {
+            Err("is not of the form ID = \"http://HOST:PORT\"")
+        }
+        "grpc-peers" | "resp-peers" if parse_peers("", &entry, parse_host_port).is_err() => {
+            Err("is not of the form ID = \"HOST:PORT\"")
+        }
+        _ => Ok(()),
     }
 }
 
 fn scalar(value: &DeValue<'_>) -> anyhow::Result<String> {
     match value {
         DeValue::String(text) if text.contains(char::is_control) => {
-            bail!("{:?} contains a control character", excerpt(text))
+            bail!("the value contains a control character")
         }
         DeValue::String(text) => Ok(text.to_string()),
         DeValue::Integer(number) => {

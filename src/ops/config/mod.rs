@@ -8,6 +8,8 @@ pub mod addresses;
 mod archive;
 mod args;
 mod builder;
+#[doc(hidden)]
+pub mod checks;
 mod common;
 #[doc(hidden)]
 pub mod credentials;
@@ -18,7 +20,7 @@ pub(crate) mod file;
 mod operations;
 pub(crate) mod paths;
 pub(crate) mod redis_conf;
-mod secret;
+pub(crate) mod secret;
 mod security;
 mod shards;
 pub(crate) mod source;
@@ -27,6 +29,7 @@ pub mod store;
 pub(crate) mod tls;
 pub(crate) mod users;
 mod validated;
+mod warnings;
 
 #[doc(hidden)]
 pub use archive::ArchiveConfig;
@@ -35,6 +38,7 @@ pub use args::{LogFormat, ServeArgs};
 pub use builder::ConfigBuilder;
 pub use common::CommonArgs;
 pub use error::ConfigError;
+pub(crate) use error::invalid;
 pub use operations::OperationsArgs;
 pub use secret::Secret;
 #[doc(hidden)]

@@ -32,6 +32,10 @@ const BACKUP_RETAIN_DEFAULT: usize = 24;
 pub struct OperationsArgs {
     #[command(flatten)]
     pub(super) defaulted: Defaulted,
+    /// Check the configuration and the files that it names, print any warnings, and exit: with
+    /// status 0 if it is valid, or else 2. Opens no port and changes no file
+    #[arg(long)]
+    check: bool,
     /// Join a running cluster through these comma-separated HTTP addresses of its nodes. The node
     /// starts as a learner, and is promoted when it has caught up. If the list has this node's own
     /// address, and all nodes in it are empty, they found a cluster
@@ -82,6 +86,11 @@ pub struct OperationsArgs {
 }
 
 impl OperationsArgs {
+    #[doc(hidden)]
+    pub fn only_checks(&self) -> bool {
+        self.check
+    }
+
     pub(super) fn joins(&self) -> bool {
         !self.join.is_empty()
     }

@@ -1,5 +1,7 @@
-//! Passwords: a type that never prints its value, and reading one from a flag or a file.
+//! Passwords: a type that never prints its value, reading one from a flag or a file, and removing
+//! those in URLs from messages.
 
+use std::cmp::Reverse;
 use std::ffi::OsStr;
 use std::fmt;
 use std::fs::File;
@@ -8,7 +10,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use raftkv_frontends::text::decode;
+use raftkv_frontends::text::{decode, shown_path};
 
 use super::error::{ConfigError, invalid};
 
@@ -35,7 +37,7 @@ impl Secret {
         let mut bytes = Vec::new();
         File::open(path)
             .and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes))
-            .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+            .map_err(|error| format!("cannot read {}: {error}", shown_path(path)))?;
         if bytes.len() > FILE_BYTES_MAX {
             return Err(format!("{} is larger than {FILE_BYTES_MAX} bytes", path.display()));
         }
@@ -89,6 +91,44 @@ impl PasswordFlags<'_> {
             },
         )
     }
+}
+
+/// Removes from a message the credentials in `input`, which is a value or `--flag=VALUE`: all
+/// before the last `@` of an address, the query of a URL, and `password=` in a connection string.
+pub(crate) fn hide_credentials(mut message: String, input: &str) -> String {
+    let value = input.split_once('=').filter(|_| input.starts_with("--")).map_or(input, |it| it.1);
+    if value.starts_with(['/', '.']) {
+        return message;
+    }
+    let (user, query) = (value.rsplit_once('@'), value.split_once('?'));
+    let user = user.map_or("", |(user, _)| user);
+    // A parser may quote an item of a list, or the text after `ID=`, or change the scheme.
+    let items = [user].into_iter().chain(user.split(','));
+    let parts = items.flat_map(|item| {
+        item.match_indices('=').map(|(at, _)| at + 1).chain([0]).map(move |at| &item[at..])
+    });
+    let mut parts =
+        Vec::from_iter(parts.map(|it| it.split_once("://").map_or(it, |it| it.1).trim()));
+    parts.sort_by_key(|part| Reverse(part.len()));
+    let mut hide = |before: &str, secret: &str, after: &str| {
+        let quoted = format!("{secret:?}");
+        for form in [secret, &quoted[1..quoted.len() - 1]].into_iter().filter(|it| !it.is_empty()) {
+            message =
+                message.replace(&format!("{before}{form}{after}"), &format!("{before}...{after}"));
+        }
+    };
+    // A comma in a password ends an item, which is then quoted without its `@`.
+    let ends: &[&str] = if user.contains(',') { &["@", "\"", "'"] } else { &["@"] };
+    for part in parts {
+        ends.iter().for_each(|end| hide("", part, end));
+    }
+    if let Some((_, query)) = query.filter(|(address, _)| address.contains(':')) {
+        hide("?", query.trim_end(), "");
+    }
+    if let Some((_, rest)) = value.split_once("password=") {
+        hide("password=", rest.split(',').next().unwrap_or(rest), "");
+    }
+    message
 }
 
 #[cfg(test)]

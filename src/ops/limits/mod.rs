@@ -15,6 +15,7 @@ pub(crate) mod units;
 use std::time::Duration;
 
 use raftkv_frontends::script_monitor::DEFAULT_MEMORY_LIMIT_BYTES;
+use raftkv_frontends::text::setting_warnings::{above_memory, warning};
 use raftkv_storage::fs::PAGE;
 use raftkv_storage::keyspace::command::EntryHeader;
 
@@ -138,6 +139,23 @@ impl Limits {
 
     pub(crate) fn with_scripts(self, scripts: ScriptArgs) -> Self {
         Self { scripts, ..self }
+    }
+
+    /// Returns a warning for each memory or script flag whose value is almost surely a mistake.
+    pub(crate) fn warnings(self) -> impl Iterator<Item = String> {
+        let machine = system::shared_memory().unwrap_or(u64::MAX);
+        let node = self.node_memory.filter(|bytes| *bytes > machine);
+        let node = node.map(|it| format!("node-memory is read as {}", above_memory(it, machine)));
+        let memory = self.node_memory.unwrap_or(machine).min(machine);
+        let flags = [
+            ("maxmemory", self.maxmemory),
+            ("watch-history", self.watch_history),
+            ("script-memory-limit", self.scripts.script_memory_limit),
+            ("script-time-limit-ms", Some(self.scripts.script_time_limit_ms)),
+        ];
+        let check =
+            move |(name, value): (&str, Option<u64>)| warning(name, &value?.to_string(), memory);
+        flags.into_iter().filter_map(check).chain(node)
     }
 
     /// Returns the same limits but for [`Limits::entries_on_loop`].

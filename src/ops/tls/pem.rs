@@ -4,14 +4,14 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, anyhow};
-use raftkv_frontends::text::decode_lines;
+use raftkv_frontends::text::{decode_lines, shown_path};
 use raftkv_frontends::tls::explain;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
+use crate::config::invalid;
 use crate::trust::provider::provider;
 
 const FILE_BYTES_MAX: u64 = 4 << 20;
@@ -29,7 +29,7 @@ impl PemFile {
         let mut bytes = Vec::new();
         File::open(path)
             .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
-            .with_context(|| format!("{flag}: cannot read {}", path.display()))?;
+            .map_err(|error| invalid(flag, format!("cannot read {}: {error}", shown_path(path))))?;
         let mut file = Self { flag, path: path.to_owned(), bytes: Vec::new() };
         if bytes.len() as u64 > FILE_BYTES_MAX {
             return Err(file.error(format!("it is larger than {FILE_BYTES_MAX} bytes")));
@@ -42,7 +42,7 @@ impl PemFile {
 
     /// Returns an error about this file.
     pub(crate) fn error(&self, reason: impl std::fmt::Display) -> anyhow::Error {
-        anyhow!("{}: {}: {reason}", self.flag, self.path.display())
+        invalid(self.flag, format!("{}: {reason}", self.path.display())).into()
     }
 
     /// Returns the certificates; there is at least one.

@@ -22,26 +22,22 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two expiry warnings.
 const EXPIRY_LOG_INTERVAL: Duration = Duration::from_hours(6);
 
+/// Loads the files once, and logs the warnings that [`start`] would.
+pub fn check(node: NodeId, config: &TlsConfig) -> anyhow::Result<()> {
+    Watcher::load(node, config).map(|mut watcher| watcher.warn_of_expiry())
+}
+
 /// Loads the files. They are watched until the returned task is dropped.
 pub fn start(
     node: NodeId,
     config: &TlsConfig,
     handles_sighup: bool,
 ) -> anyhow::Result<(Arc<NodeTls>, JoinSet<()>)> {
-    let files = Files::read(config)?;
-    let tls = Arc::new(NodeTls::new(node, config.clone(), &files)?);
-    tracing::info!(target: LOG_TARGET, expires = tls.current().certificate.expiry(), "loaded the TLS certificate");
-    if config.allows_plaintext {
-        tracing::warn!(
-            target: LOG_TARGET,
-            "--tls-mode mixed: all ports also accept plaintext; remove the flag once every node \
-             and client uses TLS"
-        );
-    }
+    let watcher = Watcher::load(node, config)?;
+    let tls = Arc::clone(&watcher.tls);
     let hangups = handles_sighup.then(|| signal(SignalKind::hangup())).transpose();
     let mut hangups = hangups.context("cannot install the SIGHUP handler")?;
     let (sender, requests) = mpsc::sync_channel(1);
-    let watcher = Watcher { tls: Arc::clone(&tls), files, last_error: None, warned: [None; 2] };
     std::thread::Builder::new()
         .name("tls-reload".into())
         .spawn(in_scope(move || watcher.run(&requests)))
@@ -70,6 +66,21 @@ struct Watcher {
 }
 
 impl Watcher {
+    fn load(node: NodeId, config: &TlsConfig) -> anyhow::Result<Self> {
+        let files = Files::read(config)?;
+        let tls = Arc::new(NodeTls::new(node, config.clone(), &files)?);
+        let expires = tls.current().certificate.expiry();
+        tracing::info!(target: LOG_TARGET, expires, "loaded the TLS certificate");
+        if config.allows_plaintext {
+            tracing::warn!(
+                target: LOG_TARGET,
+                "--tls-mode mixed: all ports also accept plaintext; remove the flag once every \
+                 node and client uses TLS"
+            );
+        }
+        Ok(Self { tls, files, last_error: None, warned: [None; 2] })
+    }
+
     fn run(mut self, requests: &mpsc::Receiver<()>) {
         loop {
             self.warn_of_expiry();

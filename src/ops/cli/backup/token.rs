@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use raftkv_frontends::access::{TOKEN_FILE, token_port};
-use raftkv_frontends::text::decode;
+use raftkv_frontends::text::{decode, shown_path};
 
 use crate::api_client::Endpoint;
 
@@ -17,7 +17,7 @@ pub(super) fn read(path: &Path) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
     File::open(path)
         .and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes))
-        .with_context(|| format!("cannot read {}", path.display()))?;
+        .with_context(|| format!("cannot read {}", shown_path(path)))?;
     let text = String::from_utf8_lossy(&decode(&bytes)).into_owned();
     let token = text.trim();
     ensure!(

@@ -142,7 +142,14 @@ fn psync(
     let (id, next) = from.map_or(("?", -1), |(id, offset)| (id, i128::from(offset) + 1));
     connection.socket.set_read_timeout(Some(SILENCE_TIMEOUT))?;
     connection.send(&[command.as_bytes(), id.as_bytes(), next.to_string().as_bytes()])?;
-    let line = connection.read_line()?;
+    let line = connection.read_line().map_err(|mut error| {
+        // Redis quotes an unknown command, and the name of a renamed one is a secret.
+        if let Some(Refused(text)) = error.downcast_mut::<Refused>().filter(|_| command != "PSYNC")
+        {
+            *text = text.replace(&format!("'{command}'"), "'...'");
+        }
+        error
+    })?;
     match (&line.split(' ').collect::<Vec<_>>()[..], from) {
         (["+CONTINUE"], Some((id, offset))) => Ok((id.to_owned(), offset, false, None)),
         (&["+CONTINUE", id], Some((_, offset))) if is_replication_id(id) => {
