@@ -1,13 +1,12 @@
 //! `raftkv serve`: sets up logging, signal handlers and the runtime, then runs one node.
 
-use std::os::unix::process::CommandExt;
-use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
 use raftkv_frontends::task;
 use raftkv_ops::cli::log;
+use raftkv_ops::cli::restart::{self, SignalThread, without_signals};
 use raftkv_ops::config::{ServeArgs, environment};
 use raftkv_ops::vital;
 use raftkv_storage::platform;
@@ -21,30 +20,29 @@ use crate::node::{self, Host, Restart, Stop};
 /// Runs a node until SIGTERM or SIGINT.
 pub fn run(args: ServeArgs) -> anyhow::Result<()> {
     match serve(args) {
-        Err(error) if error.is::<Restart>() => {
-            // The process keeps its id, so a service manager sees no exit.
-            let mut arguments = std::env::args_os();
-            let mut command = Command::new(std::env::current_exe().context(Restart)?);
-            let error = command.arg0(arguments.next().unwrap_or_default()).args(arguments).exec();
-            Err(error).context(Restart)
+        Err(error) if error.is::<Restart>() => Err(restart::exec()).context(Restart),
+        result => {
+            platform::process().block_stop_signals(false);
+            result
         }
-        result => result,
     }
 }
 
 fn serve(args: ServeArgs) -> anyhow::Result<()> {
+    platform::process().restore_name();
     crate::allocator::limit_libc_arenas();
     raftkv_storage::fs::explain_sigbus().context("cannot install the SIGBUS handler")?;
     // One live key keeps a whole huge page resident: a million small keys used 10 to 20% more
     // memory and were no faster.
     platform::process().disable_huge_pages();
-    let _flush = log::init(&args.log, args.log_format)?;
+    let _flush = without_signals(|| log::init(&args.log, args.log_format))?;
     if platform::is_portable() {
         let variable = platform::PORTABLE_VARIABLE;
         tracing::warn!("using the portable platform layer; unset {variable} outside tests");
     }
     let host = Host::dedicated(args.stop_on_stdin_end);
-    let stdin_end = args.stop_on_stdin_end.then(|| stdin::watch(Arc::clone(&host))).transpose()?;
+    let watch_stdin = || without_signals(|| stdin::watch(Arc::clone(&host)));
+    let stdin_end = args.stop_on_stdin_end.then(watch_stdin).transpose()?;
     let config = args.check()?;
     if config.users().requirepass.is_none()
         && config.users().acl_file.is_none()
@@ -58,9 +56,8 @@ fn serve(args: ServeArgs) -> anyhow::Result<()> {
         vital::runtime(config.limits.worker_threads()).context("cannot start the async runtime")?;
     let result = runtime.block_on(async {
         let (signalled, signalled_meanwhile) = (stop_signal()?, stop_signal()?);
-        if config.tls().is_none() {
-            ignore_hangups()?;
-        }
+        survive_hangups(config.tls().is_some())?;
+        let signals = SignalThread::start().context("cannot start the signal thread")?;
         let stop = async move {
             tokio::select! {
                 () = signalled => Stop::Alone,
@@ -68,6 +65,8 @@ fn serve(args: ServeArgs) -> anyhow::Result<()> {
             }
         };
         let result = node::run_on(host, config, stop).await;
+        signals.stop();
+        // A signal that has arrived since the node decided to restart cancels the restart.
         let is_cancelled = result.as_ref().is_err_and(anyhow::Error::is::<Restart>)
             && timeout(Duration::from_millis(1), signalled_meanwhile).await.is_ok();
         if is_cancelled { Ok(()) } else { result }
@@ -91,11 +90,12 @@ fn stop_signal() -> anyhow::Result<impl Future<Output = ()>> {
     })
 }
 
-/// Keeps `systemctl reload` from ending a node without TLS. With TLS, SIGHUP reloads its files.
-fn ignore_hangups() -> anyhow::Result<()> {
+/// Keeps `systemctl reload` from ending the node. With TLS, a second listener reloads the files.
+fn survive_hangups(has_tls: bool) -> anyhow::Result<()> {
     let mut hangups = signal(SignalKind::hangup()).context("cannot install the SIGHUP handler")?;
     task::spawn(async move {
-        while hangups.recv().await.is_some() {
+        // The handler stays installed after its listener is dropped.
+        while !has_tls && hangups.recv().await.is_some() {
             tracing::info!("ignoring SIGHUP: only TLS files are reloaded, and this node has none");
         }
     });

@@ -114,8 +114,8 @@ pub(super) async fn serve(
     let links = Links { cluster, shared: Arc::clone(&shared), requests, reports };
     let Loaded { mut driver, sources, services, joiner } = tokio::select! {
         loaded = startup::load(&config, data_dir, &mut survey, links) => loaded?,
-        _ = &mut stop => return Ok(None),
-        request = shared.stop_requested() => return Ok(Some(request)),
+        _ = &mut stop => return Ok(stop_early(None, &shared).await),
+        request = shared.stop_requested() => return Ok(stop_early(Some(request), &shared).await),
     };
     driver.set_loaded();
     users::start(&config, &handle);
@@ -142,6 +142,13 @@ pub(super) async fn serve(
     };
     let (request, replayed) = Box::pin(drive(driver, sources, owns_process, serving)).await?;
     finish(request, ending, replayed).await
+}
+
+/// Ends a node that is still loading, or that waits to join a cluster.
+async fn stop_early(request: Option<StopRequest>, shared: &Shared) -> Option<StopRequest> {
+    shared.host.supervisor.stopping().await;
+    tracing::info!("stopped");
+    request
 }
 
 /// Loads the certificates. They are reloaded until the second value is dropped.
@@ -312,8 +319,13 @@ async fn wait_and_drain(
         tracing::warn!("restarting in the cluster of the promoted site");
         return Ok((request, None));
     }
-    tracing::info!("stopping");
-    shared.host.supervisor.stopping().await;
+    let is_removed = matches!(request, Some(StopRequest::Removed { .. }));
+    if is_removed && config.membership().auto_join {
+        tracing::info!("restarting, to wait until this node is added again");
+    } else {
+        tracing::info!("stopping");
+        shared.host.supervisor.stopping().await;
+    }
     match request {
         Some(StopRequest::Removed { drains }) => {
             tracing::warn!("this node was removed from the cluster; {REMOVED_ADVICE}");

@@ -62,7 +62,8 @@ impl Supervisor {
         });
     }
 
-    /// Reports the start of a shutdown.
+    /// Reports the start of a shutdown. systemd then kills the process unless it exits in time, so
+    /// a node that restarts itself must not call this.
     pub(super) async fn stopping(&self) {
         let _ = timeout(STOPPING_TIMEOUT, self.notify("STOPPING=1")).await;
     }

@@ -14,6 +14,7 @@ pub mod log;
 pub mod man;
 mod remote;
 mod reshard;
+pub mod restart;
 pub mod restore;
 mod stored;
 mod target;

@@ -1,5 +1,6 @@
-//! Process clock, resource usage and limits, and their portable implementation.
+//! Process clock, resource usage, limits and signals, and their portable implementation.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// The unit of `ru_maxrss`, which POSIX leaves open.
@@ -76,6 +77,34 @@ pub trait Process {
 
     /// Keeps the C library to one malloc arena, if it has that setting.
     fn limit_libc_arenas(&self) {}
+
+    /// Returns a path that runs this process' program. On Linux that is the running version, even
+    /// if its file has been replaced or deleted.
+    fn program(&self) -> Option<PathBuf> {
+        std::env::current_exe().ok()
+    }
+
+    /// Restores the name that `ps` and `pkill` see, if running [`Process::program`] changed it.
+    /// Call it on the main thread.
+    fn restore_name(&self) {}
+
+    /// Blocks or unblocks SIGTERM, SIGINT and SIGHUP for the calling thread, and for the threads
+    /// that it starts later. Returns whether SIGTERM was blocked before.
+    #[allow(unsafe_code)]
+    fn block_stop_signals(&self, is_blocked: bool) -> bool {
+        let action = if is_blocked { libc::SIG_BLOCK } else { libc::SIG_UNBLOCK };
+        // SAFETY: `sigset_t` consists of integers, so zeros are valid. The calls access only the
+        // two sets.
+        unsafe {
+            let [mut signals, mut previous]: [libc::sigset_t; 2] = std::mem::zeroed();
+            libc::sigemptyset(&raw mut signals);
+            for signal in [libc::SIGTERM, libc::SIGINT, libc::SIGHUP] {
+                libc::sigaddset(&raw mut signals, signal);
+            }
+            libc::pthread_sigmask(action, &raw const signals, &raw mut previous);
+            libc::sigismember(&raw const previous, libc::SIGTERM) == 1
+        }
+    }
 }
 
 #[allow(unsafe_code)]

@@ -8,6 +8,7 @@ mod one_list;
 mod removal;
 mod replacement;
 mod returning;
+mod self_restart;
 mod snapshots;
 
 use raftkv_test_support::process::{Cluster, Node, wait_for, wait_until};

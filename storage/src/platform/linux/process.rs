@@ -1,6 +1,9 @@
 //! Linux process queries and settings: the boot clock, `/proc`, huge pages and glibc's allocator.
 
+use std::ffi::CString;
 use std::fs::read_to_string;
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use super::{Linux, cgroup};
@@ -35,6 +38,20 @@ impl Process for Linux {
     fn disable_huge_pages(&self) {
         // The call fails harmlessly on kernels without huge pages.
         let _ = rustix::thread::disable_transparent_huge_pages(true);
+    }
+
+    fn program(&self) -> Option<PathBuf> {
+        Some(PathBuf::from("/proc/self/exe")).filter(|link| link.exists())
+    }
+
+    /// The kernel names a process after the last component of the path that it executes.
+    fn restore_name(&self) {
+        let started_as = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+        if rustix::thread::name().is_ok_and(|name| name.as_bytes() == b"exe")
+            && let Some(Ok(name)) = started_as.file_name().map(|it| CString::new(it.as_bytes()))
+        {
+            let _ = rustix::thread::set_name(name.as_c_str());
+        }
     }
 
     #[cfg(target_env = "gnu")]
