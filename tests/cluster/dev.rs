@@ -1,11 +1,14 @@
-//! `raftkv dev` with busy ports, and with the data of an earlier run.
+//! `raftkv dev` with busy ports, with the data of an earlier run, and with nodes that end.
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
-use raftkv_test_support::process::{Permit, cli, free_port, program, wait_for, wait_until};
+use raftkv_test_support::process::client::{http, http_get};
+use raftkv_test_support::process::{
+    Permit, Process, assert_says, cli, free_port, program, run_to_end, wait_for, wait_until,
+};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// A run of `raftkv dev` with up to four nodes.
@@ -22,9 +25,13 @@ pub(crate) fn port_range() -> u16 {
 
 impl Dev {
     pub(crate) fn start(dir: &Path, flags: &str) -> Self {
+        Self::start_program(Path::new(&program()), dir, flags)
+    }
+
+    fn start_program(program: &Path, dir: &Path, flags: &str) -> Self {
         let output = dir.join(format!("output-{}", free_port()));
         let file = File::create(&output).unwrap();
-        let mut command = Command::new(program());
+        let mut command = Command::new(program);
         command.current_dir(dir).args(["dev", "--console-port=0"]).args(flags.split(' '));
         for (name, port) in ["GRPC", "HTTP", "RESP"].map(|name| (name, port_range())) {
             command.env(format!("RAFTKV_{name}_PORT"), port.to_string());
@@ -40,6 +47,14 @@ impl Dev {
     /// Waits until the cluster is ready, and returns the output.
     pub(crate) fn ready(&self) -> String {
         wait_for("readiness", || Some(self.output()).filter(|text| text.contains("\nready: ")))
+    }
+
+    /// Waits for a line that contains `part`, and returns the last such line.
+    fn line(&self, part: &str) -> String {
+        wait_for(part, || {
+            let output = self.output();
+            output.rsplit_once('\n')?.0.lines().rfind(|it| it.contains(part)).map(str::to_owned)
+        })
     }
 
     /// Waits for a failing exit, and checks the last line.
@@ -101,4 +116,57 @@ fn data_of_another_number_of_nodes_is_explained_and_left_alone() {
     fs::remove_dir_all(dir.path().join("two/B")).unwrap();
     let _running = Dev::start(dir.path(), "--nodes=2 --data-dir=two");
     wait_until("node B", || dir.path().join("two/B/IDENTITY").exists());
+}
+
+#[test]
+fn killed_node_is_named_and_starts_again_from_the_playground_and_by_the_printed_command() {
+    let _permit = Permit::shared();
+    let dir = tempfile::tempdir_in(Path::new(&program()).parent().unwrap()).unwrap();
+    let installed = dir.path().join("raftkv");
+    fs::hard_link(program(), &installed).unwrap();
+    let dev = Dev::start_program(&installed, dir.path(), "--nodes=3");
+    dev.ready();
+    let console = dev.line("console and playground");
+    let port: u16 = console.rsplit(':').next().unwrap().trim_end_matches("/ui").parse().unwrap();
+    let control = |action: &str| {
+        let body = format!(r#"{{"node":"A","action":"{action}"}}"#);
+        http(port, "POST", "/ui/api/control", body.as_bytes()).unwrap().0 == 200
+    };
+    wait_until("the kill", || control("kill"));
+    wait_until("a warning", || dev.output().contains("peer unreachable peer=A"));
+
+    let (printed, log) = (dev.line("serve --node-id A"), dir.path().join("A.log"));
+    let mut shell = Command::new("sh");
+    shell.current_dir(&dir).args(["-c", &format!("exec {printed}")]);
+    let manual = Process::spawn(shell.stderr(File::create(&log).unwrap()));
+    let log = wait_for("A", || fs::read_to_string(&log).ok().filter(|it| it.contains("serving")));
+    assert!(!log.contains("with these flags"), "{log}");
+    drop(manual);
+
+    fs::remove_file(installed).unwrap();
+    assert!(control("restart"));
+}
+
+#[test]
+fn node_that_restarts_itself_stays_in_the_playground() {
+    let (_permit, dir, grpc) = (Permit::shared(), tempfile::tempdir().unwrap(), port_range());
+    let first = port_range();
+    let flags = format!("--shards=2 --nodes=2 --grpc-port={grpc} --http-port={first}");
+    let dev = Dev::start(dir.path(), &flags);
+    dev.ready();
+    // This also covers the default of `cluster status`.
+    let mut status = Command::new(program());
+    status.args(["cluster", "status"]).env("RAFTKV_HTTP_PORT", first.to_string());
+    assert_says(&String::from_utf8(run_to_end(status).stdout).unwrap(), "== shard 1");
+
+    let endpoint = format!("--endpoint=127.0.0.1:{first}");
+    let succeeds = |action, argument| cli(&["cluster", action, argument, &endpoint]).is_ok();
+    let says = |path, part| {
+        http_get(first + 1, path).is_ok_and(|it| String::from_utf8_lossy(&it.1).contains(part))
+    };
+    wait_until("the removal", || succeeds("remove", "B"));
+    wait_until("the restart", || says("/readyz", "and waits"));
+    let list = format!("A=127.0.0.1:{grpc},B=127.0.0.1:{}", grpc + 1);
+    wait_until("the return", || succeeds("set-members", &list));
+    wait_until("the playground's URL", || says("/ui/mode.json", r#""playground_url":"http"#));
 }

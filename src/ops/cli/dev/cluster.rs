@@ -21,6 +21,8 @@ use super::process::{Action, Launcher, Node, State};
 use crate::api_client::Endpoint;
 use crate::cli::output::{print_line, quoted};
 
+const AUTO_JOIN: &str = "--auto-join";
+
 /// A line of a node's log, as far as it is understood.
 #[derive(Debug, Deserialize)]
 struct LogLine {
@@ -33,6 +35,26 @@ struct LogLine {
     leader: Option<String>,
     error: Option<String>,
     isolated: Option<bool>,
+    #[serde(flatten)]
+    other_fields: BTreeMap<String, Value>,
+}
+
+impl fmt::Display for LogLine {
+    /// Writes the message, and the fields that say what it is about, such as the peer.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)?;
+        if let Some(error) = &self.error {
+            write!(f, ": {error}")?;
+        }
+        for (name, value) in &self.other_fields {
+            match value.as_str() {
+                _ if ["timestamp", "target", "span", "spans"].contains(&name.as_str()) => {}
+                Some(text) if !text.contains(char::is_whitespace) => write!(f, " {name}={text}")?,
+                _ => write!(f, " {name}={value}")?,
+            }
+        }
+        Ok(())
+    }
 }
 
 /// The nodes, and who leads them.
@@ -99,7 +121,7 @@ impl Cluster {
             flags.extend(args.common.strict_slots.then(|| "--strict-slots".to_owned()));
             // A restored shard has only its first node as a member.
             if shard.is_some() && at != positions.start {
-                flags.push("--auto-join".to_owned());
+                flags.push(AUTO_JOIN.to_owned());
             }
             let sentinel_port = args.common.sentinel_port().map(|first| first + at);
             (*id, Node::new(flags, own.clone(), sentinel_port, data))
@@ -124,6 +146,18 @@ impl Cluster {
             if is_due(node.data) && !node.is_running() {
                 node.start(*id, &self.launcher).await?;
             }
+        }
+        Ok(())
+    }
+
+    /// Handles the end of a node's start-up, which may follow a self-restart.
+    pub(super) async fn handle_serving(&mut self, id: NodeId) -> anyhow::Result<()> {
+        if let Some(node) = self.nodes.get_mut(&id) {
+            node.is_removed = false;
+            node.send_settings(&self.launcher).await;
+        }
+        if std::mem::take(&mut self.has_waiting) {
+            self.start(|data| data == Data::Absent).await?;
         }
         Ok(())
     }
@@ -199,7 +233,7 @@ impl Cluster {
             print_line(format_args!("{id} | {line}"));
             return;
         };
-        if let (Some(role), Some(term)) = (parsed.role, parsed.term) {
+        if let (Some(role), Some(term)) = (parsed.role.clone(), parsed.term) {
             if self.leader.as_deref() == Some(id.as_str()) && role != "leader" {
                 self.note_leader_lost();
             }
@@ -210,8 +244,7 @@ impl Cluster {
         } else if let Some((node, is_isolated)) = self.nodes.get_mut(&id).zip(parsed.isolated) {
             node.state.is_isolated = is_isolated;
         } else if matches!(parsed.level.as_str(), "WARN" | "ERROR") {
-            let error = parsed.error.map(|error| format!(": {error}")).unwrap_or_default();
-            print_line(format_args!("{id} | {}{error}", parsed.message));
+            print_line(format_args!("{id} | {parsed}"));
         }
     }
 
@@ -255,6 +288,7 @@ impl Cluster {
     }
 
     pub(super) fn handle_exit(&mut self, id: NodeId, status: ExitStatus) {
+        let has_peers = self.nodes.len() > 1;
         let Some(node) = self.nodes.get_mut(&id) else { return };
         node.note_exit();
         if node.is_removed {
@@ -268,7 +302,11 @@ impl Cluster {
             print_line(format_args!("\nnode {id} stopped ({status}); to start it again{note}:"));
             let program = std::env::args().next().unwrap_or_else(|| "raftkv".to_owned());
             let words = [program, "serve".to_owned()].into_iter().chain(node.flags.iter().cloned());
-            let words: Vec<_> = words.map(|word| quoted(&word)).collect();
+            let mut words: Vec<_> = words.map(|word| quoted(&word)).collect();
+            // Outside of `raftkv dev`, a node with peers warns if it lacks this flag.
+            if has_peers && !node.flags.iter().any(|flag| flag == AUTO_JOIN) {
+                words.push(AUTO_JOIN.to_owned());
+            }
             print_line(format_args!("  {}", words.join(" ")));
         }
         if self.leader.as_deref() == Some(id.as_str()) {

@@ -101,7 +101,6 @@ pub fn run(args: DevArgs) -> anyhow::Result<()> {
 }
 
 async fn run_cluster(args: &DevArgs) -> anyhow::Result<()> {
-    let program = std::env::current_exe().context("cannot find the path of the raftkv binary")?;
     let layout = Layout::new(args.shards, args.nodes)?;
     if layout.shards > 1 {
         args.common.check_sharded()?;
@@ -121,7 +120,6 @@ async fn run_cluster(args: &DevArgs) -> anyhow::Result<()> {
     let mut groups = Vec::new();
     for (index, listener) in (0..).zip(listeners) {
         let launcher = Launcher {
-            program: program.clone(),
             security: security.clone(),
             console_url: format!("http://{}/ui", listener.local_addr()?),
             events: sender.clone(),

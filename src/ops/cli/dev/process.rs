@@ -1,7 +1,6 @@
 //! One node of `raftkv dev`: its child process, and the faults that the playground injects.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 
 use anyhow::Context;
@@ -14,6 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::preflight::Data;
 use super::recording::Recording;
 use super::security::Security;
+use crate::cli::restart::own_program;
 use crate::dev_control::{CONSOLE, CUT, ISOLATE, RECONNECT, RECORD};
 
 /// Variables that the child processes must not inherit: they describe a single node, are meant for
@@ -49,7 +49,6 @@ pub(super) enum Action {
 
 /// The settings with which every node of a group is started.
 pub(super) struct Launcher {
-    pub(super) program: PathBuf,
     pub(super) security: Security,
     pub(super) console_url: String,
     pub(super) events: mpsc::Sender<Event>,
@@ -116,7 +115,7 @@ impl Node {
     }
 
     pub(super) async fn start(&mut self, id: NodeId, launcher: &Launcher) -> anyhow::Result<()> {
-        let mut command = Command::new(&launcher.program);
+        let mut command = Command::from(own_program());
         for name in NODE_VARIABLES.split(' ') {
             command.env_remove(name);
         }
@@ -138,10 +137,18 @@ impl Node {
         let stdout = child.stdout.take().context("cannot read the node's standard output")?;
         tokio::spawn(launcher.recording.clone().follow(stdout));
         tokio::spawn(follow(id, child, stderr, launcher.events.clone()));
+        self.send_settings(launcher).await;
+        Ok(())
+    }
+
+    /// Sends the playground's settings, which a node forgets when it restarts itself.
+    pub(super) async fn send_settings(&mut self, launcher: &Launcher) {
         self.send(&format!("{CONSOLE}{}", launcher.console_url)).await;
         self.send(RECORD).await;
         self.send_cut().await;
-        Ok(())
+        if self.state.is_isolated {
+            self.send(ISOLATE).await;
+        }
     }
 
     /// Begins an action, or returns the reason why it is not possible.

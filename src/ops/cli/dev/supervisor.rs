@@ -11,7 +11,7 @@ use super::DevArgs;
 use super::announce::{announce, wait_until_ready};
 use super::cluster::Cluster;
 use super::layout::Layout;
-use super::preflight::{self, Data};
+use super::preflight;
 use super::process::{Event, Node};
 use super::security::Security;
 use crate::cli::output::print_line;
@@ -41,9 +41,8 @@ impl Supervisor<'_> {
                         return Err(preflight::other_size(&args.data_dir, members, args.nodes));
                     }
                     group.handle_line(id, &line);
-                    if group.has_waiting && line.contains(r#""message":"serving""#) {
-                        group.has_waiting = false;
-                        group.start(|data| data == Data::Absent).await?;
+                    if line.contains(r#""message":"serving""#) {
+                        group.handle_serving(id).await?;
                     }
                 }
                 Event::Exited(id, status) => {
