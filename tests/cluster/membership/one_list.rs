@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::net::TcpStream;
 use std::process::Command;
 
+use raftkv_storage::members::ClusterStatus;
 use raftkv_test_support::process::client::http_get;
 use raftkv_test_support::process::{
     Cluster, Host, Node, Port, Process, assert_says, cli, program, wait_for, wait_until,
@@ -184,6 +185,27 @@ fn set_members_keeps_the_old_voters_until_the_new_ones_vote() {
     assert_eq!(members.iter().filter(|member| member.voter).count(), 3);
     cluster.nodes[3..].iter_mut().for_each(Node::start);
     assert_says(&set_members(&cluster.nodes[0], "--timeout=1m").unwrap(), "removed A, B");
+}
+
+#[test]
+fn set_members_names_a_dead_voter_that_stays_and_needs_a_leader() {
+    let mut cluster = Cluster::stopped(3, &[]);
+    for (node, site) in cluster.nodes.iter_mut().zip(["east", "east", "west"]) {
+        node.add_flag(&format!("--site={site}"));
+    }
+    cluster.start_all();
+    cluster.settle();
+    let has_sites = |it: ClusterStatus| it.members.iter().all(|member| member.site.is_some());
+    wait_until("the sites", || cluster.nodes[0].cluster_status().is_some_and(has_sites));
+    let (east, all) = (peer_list(&cluster.nodes[..2]), peer_list(&cluster.nodes));
+    let [first, second, third] = &mut cluster.nodes[..] else { unreachable!() };
+    let set_members = |list: &str| first.cli(&["cluster", "set-members", list, "--timeout=0s"]);
+    third.kill();
+    for (list, note) in [(&east, "cluster remove C"), (&all, "C is listed, but unreachable")] {
+        wait_until(note, || set_members(list).is_ok_and(|it| it.contains(note)));
+    }
+    second.kill();
+    wait_until("a failure", || set_members(&all).is_err_and(|it| it.contains("no leader")));
 }
 
 #[test]

@@ -36,7 +36,8 @@ pub struct ClusterArgs {
 #[derive(Clone, Debug, clap::Subcommand)]
 enum Action {
     /// Show each member's role, readiness, alarms, lag, version and addresses, and how many more
-    /// failures the cluster tolerates. Fails if there is no leader
+    /// failures the cluster tolerates. Fails if there is no leader. Without --endpoint, it asks the
+    /// local node, by default at 127.0.0.1:8001
     Status {
         /// Also fail if a member is unreachable or not ready, an alarm is raised, or the cluster
         /// tolerates fewer failures than its voters should
@@ -44,8 +45,8 @@ enum Action {
         check: bool,
     },
     /// Add a list's missing nodes as learners and, once they vote, remove the members that it does
-    /// not name, except read replicas. A list of one site's nodes changes only that site.
-    /// Repeating it is harmless
+    /// not name, except read replicas. A list of one site's nodes changes only that site, and the
+    /// other members are named. Repeating it is harmless
     SetMembers {
         /// All wanted members, as in --grpc-peers
         #[arg(value_name = "ID=HOST:PORT,…", value_parser = set_members::Wanted::parse)]

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Context;
-use raftkv_storage::members::{Addresses, ClusterStatus};
+use raftkv_storage::members::{Addresses, ClusterStatus, MemberStatus};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::plan::{Step, is_healthy, next_step};
+use super::plan::{Step, is_healthy, is_unreachable, next_step};
 use super::scope::Scope;
 use super::status;
 use crate::api_client::{Endpoint, Error, printable};
@@ -55,7 +55,11 @@ pub(super) async fn run(
 ) -> anyhow::Result<Report> {
     let (deadline, mut changes) = (Instant::now() + timeout, Changes::new(endpoint));
     let mut noted = String::new();
-    while let Err(error) = changes.attempt(wanted, shard).await {
+    let members = loop {
+        let error = match changes.attempt(wanted, shard).await {
+            Ok(members) => break members,
+            Err(error) => error,
+        };
         if !changes.may_retry(&error) || Instant::now() >= deadline {
             return Err(error);
         }
@@ -65,11 +69,8 @@ pub(super) async fn run(
             noted = note;
         }
         sleep(RETRY_INTERVAL).await;
-    }
-    let (text, Changes { removed, added, .. }) = (changes.describe(), changes);
-    let json = json!({"changed": text.is_some(), "removed": removed, "added": added});
-    let text = printable(text.as_deref().unwrap_or("the members are already as listed"));
-    Ok(Report { text, json })
+    };
+    Ok(changes.report(wanted, &members))
 }
 
 struct Changes {
@@ -87,8 +88,12 @@ impl Changes {
         Self { endpoint, removed, added, is_removing: false, adds_standby: false }
     }
 
-    /// Follows the plan until it ends, or has to wait.
-    async fn attempt(&mut self, wanted: &Wanted, shard: Option<u16>) -> anyhow::Result<()> {
+    /// Follows the plan until it has to wait, or until it ends. It then returns the members.
+    async fn attempt(
+        &mut self,
+        wanted: &Wanted,
+        shard: Option<u16>,
+    ) -> anyhow::Result<Vec<MemberStatus>> {
         if self.endpoint.shard().is_none() {
             let ids = Vec::from_iter(wanted.0.keys().map(String::as_str));
             self.endpoint = Scope::find(&self.endpoint, shard, &ids).await?.single()?;
@@ -101,13 +106,13 @@ impl Changes {
             let step = next_step(&status.members, &wanted.0, own);
             self.is_removing = matches!(step, Step::Remove(_));
             match &step {
-                Step::Done => return Ok(()),
                 Step::Refuse(reason) => return Err(self.stop("failed", reason)),
-                // Only the leader knows which members are healthy.
+                // Only the leader knows the current members, and which of them are healthy.
                 _ if status.leader.as_ref() != Some(&status.reported_by) => {
                     let reason = "no leader is reachable; see 'raftkv cluster status'";
                     return Err(self.stop("no_leader", reason));
                 }
+                Step::Done => return Ok(status.members),
                 Step::Wait(reason) => return Err(self.stop("incomplete", reason)),
                 _ if taken.contains(&step) || self.is_removing && status.change_in_progress => {
                     let reason = "another membership change is in progress";
@@ -154,6 +159,41 @@ impl Changes {
         };
         CodedError { code: code.to_owned(), message: printable(&format!("{reason}; {state}")) }
             .into()
+    }
+
+    /// Reports the changes, and each remaining member that is not listed or is unreachable.
+    fn report(&self, wanted: &Wanted, members: &[MemberStatus]) -> Report {
+        let (mut unlisted, mut unreachable, mut notes) = (Vec::new(), Vec::new(), Vec::new());
+        for member in members.iter().filter(|it| !self.added.contains(&it.id)) {
+            let MemberStatus { id, health, addresses, .. } = member;
+            let role = if member.voter { "voter" } else { "learner" };
+            if is_unreachable(member) {
+                unreachable.push(id);
+            }
+            if !wanted.0.contains_key(id) {
+                unlisted.push(id);
+                let site = member.site.as_ref().map(|site| format!(" in site {site}"));
+                let site = site.unwrap_or_default();
+                let mut note = format!("{role} {id}{site} is not listed, but stays ({health})");
+                if is_unreachable(member) {
+                    note += &format!("; if it is lost, run 'raftkv cluster remove {id}'");
+                }
+                notes.push(note);
+            } else if is_unreachable(member) {
+                notes.push(format!("{role} {id} is listed, but unreachable at {}", addresses.grpc));
+            }
+        }
+        let changes = self.describe();
+        let json = json!({
+            "changed": changes.is_some(), "removed": self.removed, "added": self.added,
+            "unlisted": unlisted, "unreachable": unreachable,
+        });
+        let unchanged = match notes.is_empty() {
+            true => "the members are already as listed",
+            false => "the listed nodes are already members",
+        };
+        notes.insert(0, changes.unwrap_or_else(|| unchanged.to_owned()));
+        Report { text: Vec::from_iter(notes.iter().map(|it| printable(it))).join("\n"), json }
     }
 
     /// Returns `None` if nothing was changed.
