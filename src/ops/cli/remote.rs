@@ -1,6 +1,7 @@
 //! Shared flags and requests of the commands that call a running cluster.
 
 use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
@@ -20,11 +21,13 @@ use crate::tls::client;
 
 /// The head start of each address in `--endpoint` over the next one.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+/// The default of a node's `--http-port`.
+const HTTP_PORT: u16 = 8001;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct Target {
-    /// HTTP address of any node, such as `http://127.0.0.1:8001` (required). Of several
-    /// comma-separated addresses, the first that is ready is used
+    /// HTTP address of any node, such as `http://127.0.0.1:8001` (required, except by
+    /// `cluster status`). Of several comma-separated addresses, the first that is ready is used
     #[arg(long, global = true, env = unless_empty("RAFTKV_ENDPOINT"), value_name = "URL,…")]
     endpoint: Vec<Endpoints>,
     /// Print the result, or the error, as JSON
@@ -64,6 +67,18 @@ impl FromStr for Endpoints {
 }
 
 impl Target {
+    /// Returns these flags with the address of the local node, if they have no `--endpoint`. It is
+    /// where `raftkv serve` would listen in this environment, with TLS if a CA is given.
+    pub(super) fn local_default(&self) -> Option<Self> {
+        let variable = |name| std::env::var(name).unwrap_or_default();
+        let host = variable("RAFTKV_HOST").parse().ok().filter(|it: &IpAddr| !it.is_unspecified());
+        let port = variable("RAFTKV_HTTP_PORT").parse().unwrap_or(HTTP_PORT);
+        let address = SocketAddr::new(host.unwrap_or(Ipv4Addr::LOCALHOST.into()), port);
+        let scheme = if self.tls_ca_cert_file.is_some() { "https" } else { "http" };
+        let local = format!("{scheme}://{address}").parse().ok()?;
+        self.endpoint.is_empty().then(|| Self { endpoint: vec![local], ..self.clone() })
+    }
+
     /// Returns the node to call. If `--endpoint` has several, this blocks to probe them.
     pub(super) fn endpoint(&self) -> Result<Endpoint, CodedError> {
         // Clap cannot require a flag that may precede its subcommand.

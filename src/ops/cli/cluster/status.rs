@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::anyhow;
+use anyhow::{Context, anyhow};
 use comfy_table::{Table, presets};
 use futures_util::future::join_all;
 use raftkv_frontends::http::ShardMember;
@@ -30,7 +30,11 @@ const UNKNOWN: &str = "unknown";
 /// Prints the status. It then fails if a group has no leader, or if `is_check` and there is a
 /// problem.
 pub(super) async fn run(target: &Target, shard: Option<u16>, is_check: bool) -> anyhow::Result<()> {
-    let result = Box::pin(report(target, shard, is_check)).await;
+    let local = target.local_default();
+    let mut result = Box::pin(report(local.as_ref().unwrap_or(target), shard, is_check)).await;
+    if local.is_some() {
+        result = result.context("no --endpoint is given, and asking the local node failed");
+    }
     let failure = result.as_ref().ok().and_then(failure).map(str::to_owned);
     output::finish(target.json, result)?;
     failure.map_or(Ok(()), |message| Err(anyhow!(message)))
