@@ -10,6 +10,8 @@ metadata:
     app.kubernetes.io/instance: "raftkv"
 spec:
   maxUnavailable: 1
+  # By default, pods that are not ready can block the drain of their machines.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
       app.kubernetes.io/name: raftkv
@@ -71,7 +73,7 @@ spec:
   serviceName: raftkv-peers
   replicas: 3
   # The default would wait for the first pod to be ready, which it cannot be alone.
-  # Rolling updates still replace one pod at a time.
+  # A rolling update replaces one pod at a time from the highest, even while a lower one is down.
   podManagementPolicy: Parallel
   minReadySeconds: 10
   selector:

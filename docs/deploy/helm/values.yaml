@@ -139,6 +139,10 @@ metrics:
 # Runs the pods without their nodes, for `raftkv restore` and `raftkv recover`.
 maintenance: false
 
+# An upgrade is refused while a voter is down, if replacing another pod would lose the quorum. Set this
+# for an upgrade that repairs the voter, and unset it afterwards.
+allowQuorumLoss: false
+
 # Further settings, such as [{name: RAFTKV_LOG_FORMAT, value: json}]; see `raftkv serve --help`.
 extraEnv: []
 extraVolumes: []

@@ -25,6 +25,7 @@ pub(super) fn check() {
     bad_values_are_named();
     cache_values_become_variables();
     hook_fails_on_a_stopped_cluster_only_if_it_scales();
+    hook_refuses_a_rolling_update_that_would_lose_the_quorum();
     pods_take_the_values_for_a_mesh_and_for_openshift();
     prometheus_rule_has_the_alert_rules();
     each_shard_has_its_own_objects();
@@ -49,7 +50,10 @@ fn render(kind: &str, arguments: &str) -> Value {
 fn pods_are_spread_and_disrupted_one_at_a_time() {
     let selector = json!({"matchLabels": {"app.kubernetes.io/name": "raftkv"}});
     let budget = render("PodDisruptionBudget", "raftkv");
-    assert_eq!(budget["spec"], json!({"maxUnavailable": 1, "selector": selector}));
+    assert_eq!(
+        budget["spec"],
+        json!({"maxUnavailable": 1, "unhealthyPodEvictionPolicy": "AlwaysAllow", "selector": selector})
+    );
     let set = render("StatefulSet", "raftkv --set spread.zones=required,spread.machines=required");
     let pod = &set["spec"]["template"]["spec"];
     let zones = json!({
@@ -114,20 +118,60 @@ fn prometheus_rule_has_the_alert_rules() {
     assert_eq!(rule["spec"], yaml("docs/monitoring/alerts.yml")[0]);
 }
 
-fn hook_fails_on_a_stopped_cluster_only_if_it_scales() {
-    let (job, tools) = (render("Job", "raftkv"), tempfile::tempdir().unwrap());
+/// Runs the first hook for these values. `raftkv` is a shell script that stands for the program.
+fn run_hook(values: &str, members: usize, pods: usize, raftkv: &str) -> Result<String, String> {
+    let (job, tools) = (render("Job", &format!("raftkv {values}")), tempfile::tempdir().unwrap());
     let script = text(&job["spec"]["template"]["spec"]["containers"][0]["command"][2]);
-    for (name, body) in [("getent", "seq $PODS"), ("raftkv", "exit 1")] {
+    for (name, body) in [("getent", &*format!("seq {pods}")), ("raftkv", raftkv)] {
         fs::write(tools.path().join(name), format!("#!/bin/sh\n{body}\n")).unwrap();
         fs::set_permissions(tools.path().join(name), Permissions::from_mode(0o755)).unwrap();
     }
+    let mut shell = Command::new("/bin/sh");
+    shell.env_clear().env("PATH", format!("{}:/usr/bin:/bin", tools.path().display()));
+    try_output(shell.env("LIVE_MEMBERS", vec!["id=host:1"; members].join(",")).args(["-c", script]))
+}
+
+fn hook_fails_on_a_stopped_cluster_only_if_it_scales() {
     let cases = [(0, 0, true), (3, 3, true), (5, 2, false), (3, 5, false), (1, 1, false)];
     for (members, pods, passes) in cases {
-        let mut shell = Command::new("/bin/sh");
-        shell.env_clear().env("PATH", format!("{}:/usr/bin:/bin", tools.path().display()));
-        shell.env("LIVE_MEMBERS", vec!["id=host:1"; members].join(","));
-        let result = try_output(shell.env("PODS", pods.to_string()).args(["-c", script]));
+        let result = run_hook("--set replicas=3", members, pods, "exit 1");
         assert_eq!(result.is_ok(), passes, "{members} members, {pods} pods: {result:?}");
+    }
+}
+
+/// A group has the prefix of its IDs, and a letter for each pod: a voter or a learner, in upper
+/// case if it is healthy.
+fn hook_refuses_a_rolling_update_that_would_lose_the_quorum() {
+    for (values, groups, passes) in [
+        ("--set replicas=3", "raftkv=VVV", true),
+        ("--set replicas=3", "raftkv=vVV", false),
+        ("--set replicas=3", "raftkv=VvV", false),
+        ("--set replicas=3", "raftkv=VVv", true),
+        ("--set replicas=3", "raftkv=lVV", false),
+        ("--set allowQuorumLoss=true", "raftkv=vVV", true),
+        ("--set maintenance=true", "raftkv=vVV", true),
+        ("--set replicas=2", "raftkv=VV", true),
+        ("--set replicas=5", "raftkv=vVVVV", true),
+        ("--set replicas=5", "raftkv=vvVVV", false),
+        ("--set replicas=5", "raftkv=vVV", false),
+        ("--set replicas=3", "raftkv=VVVvv", true),
+        ("--set replicas=3", "raftkv=vVVVV", false),
+        ("--set shards=2", "raftkv-s0=vVV", false),
+        ("--set replicas=3", "raftkv=VVV raftkv-west=lll", true),
+        ("--set replicas=2", "raftkv=VV raftkv-west=v", false),
+        (STANDBY, "raftkv=vVV raftkv-west=LLL", true),
+        (STANDBY, "raftkv=LLL raftkv-west=vVV", false),
+    ] {
+        let mut status = "echo ID ROLE HEALTH".to_owned();
+        for (name, pods) in groups.split(' ').map(|group| group.split_once('=').unwrap()) {
+            for (ordinal, pod) in pods.chars().enumerate() {
+                let role = if "Vv".contains(pod) { "follower" } else { "standby" };
+                let health = if pod.is_uppercase() { "healthy" } else { "unreachable" };
+                status += &format!("; echo {name}-{ordinal} {role} {health}");
+            }
+        }
+        let result = run_hook(values, 3, 3, &status);
+        assert_eq!(result.is_ok(), passes, "{values}, {groups}: {result:?}");
     }
 }
 

@@ -8,6 +8,8 @@ metadata:
   labels: {{- include "raftkv.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
+  # By default, pods that are not ready can block the drain of their machines.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: {{- include "raftkv.selector" . | nindent 6 }}
 {{- end }}

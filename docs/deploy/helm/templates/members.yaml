@@ -17,7 +17,11 @@ data:
 The Job changes the members before the StatefulSet changes, while the pods that leave still count for
 the quorum. If `replicas` stays, it must not block the repair of a broken cluster. An upgrade then skips
 it if no node can serve. A rollback and `helm template` cannot read the live StatefulSet, so the script
-decides too: it fails only if the number of pods is about to change.
+decides too: without a leader, it fails only if the number of pods is about to change.
+
+The Job also refuses a rolling update that would lose the quorum. The StatefulSet first replaces its
+highest pod and waits for it, so that pod may be down, but it does not wait for the lower ones. The check
+is a script because the image may be an older release.
 */}}
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- $isNeeded := not $live }}
@@ -66,6 +70,25 @@ spec:
               members={{ include "raftkv.members" . }}
               pods=$(getent hosts {{ include "raftkv.peersDomain" . }} | wc -l)
               listed=$(echo "${LIVE_MEMBERS:-$members}" | tr -cd = | wc -c)
+              {{- if not (or .Values.allowQuorumLoss .Values.maintenance) }}
+              if [ $pods -gt 0 ] && status=$(raftkv cluster status{{ with .shard }} --shard {{ . }}{{ end }}); then
+                echo "$status" | awk -v listed=$listed -v highest={{ sub (int .Values.replicas) 1 }} '
+                  $2 != "leader" && $2 != "follower" { next }
+                  { own = $1 ~ /^{{ $name }}-[0-9]$/; ordinal = substr($1, length($1)) + 0 }
+                  own && ordinal > highest { next }
+                  { voters++; own_voters += own }
+                  own && $3 == "healthy" { replaces_voter = 1 }
+                  $3 == "healthy" || own && ordinal == highest { available++; next }
+                  { down = down " " $1 " (" $3 ")" }
+                  END {
+                    if (own_voters < listed && own_voters <= highest) down = down " a pod that does not vote"
+                    if (!replaces_voter || down == "" || available - 1 > voters / 2) exit 0
+                    print "replacing a pod would lose the quorum, because these are not healthy:" down
+                    print "repair them first, or upgrade with --set allowQuorumLoss=true"
+                    exit 1
+                  }' || exit 1
+              fi
+              {{- end }}
               if [ $listed -ne {{ .Values.replicas }} ] || [ $pods -gt {{ .Values.replicas }} ]; then
                 exec raftkv cluster set-members --timeout 1m $members
               fi

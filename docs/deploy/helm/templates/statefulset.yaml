@@ -18,7 +18,7 @@ spec:
   serviceName: {{ $name }}-peers
   replicas: {{ .Values.replicas }}
   # The default would wait for the first pod to be ready, which it cannot be alone.
-  # Rolling updates still replace one pod at a time.
+  # A rolling update replaces one pod at a time from the highest, even while a lower one is down.
   podManagementPolicy: Parallel
   minReadySeconds: 10
   selector:
