@@ -119,6 +119,23 @@ fn latest_change_by_flags_or_config_set_wins() {
 }
 
 #[test]
+fn flags_set_the_policy_and_the_language_until_they_are_removed() {
+    let flags = [PREFIX, "--maxmemory-policy=volatile-lru", "--search-default-language=none"];
+    let mut cluster = Cluster::start(3, &flags);
+    let current = |cluster: &Cluster| {
+        let leader = &cluster.nodes[cluster.settle()];
+        ["maxmemory-policy", "search-default-language"].map(|name| setting(leader, name))
+    };
+    wait_for_settings(&cluster, ["c:", ""]);
+    assert_eq!(current(&cluster), ["volatile-lru", "none"], "they take effect with the cache");
+
+    cluster.kill_all();
+    cluster.connect_directly(&[PREFIX]);
+    cluster.start_all();
+    wait_until("the defaults", || current(&cluster) == ["noeviction", "english"]);
+}
+
+#[test]
 fn policy_and_language_are_replicated_and_reported_by_every_node() {
     let cluster = Cluster::start(3, &[PREFIX, FORWARD, ONE_LEADER]);
     wait_for_settings(&cluster, ["c:", ""]);
@@ -155,6 +172,7 @@ fn refused_config_set_changes_nothing() {
         ("cache-databases 2 cache-prefixes *", "cache-prefixes"),
         ("cache-prefixes a: maxmemory much", "maxmemory"),
         ("maxmemory-policy allkeys-lru", "cache-prefixes"),
+        ("maxmemory-policy volatile-lru search-default-language german", "english or none"),
         ("cache-prefixes a: maxmemory-policy allkeys-lru", "cache-databases"),
     ] {
         let reply = node.run(&format!("CONFIG SET {pairs}"));

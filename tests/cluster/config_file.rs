@@ -137,7 +137,7 @@ fn redis_conf_is_translated_without_its_passwords() {
 }
 
 #[test]
-fn translation_names_the_directives_that_config_set_changes() {
+fn translation_says_how_each_directive_can_be_set() {
     for (line, advice) in [
         ("timeout 300", "CONFIG SET changes it on one node"),
         ("client-query-buffer-limit 64mb", "CONFIG SET changes it on one node"),
@@ -146,6 +146,7 @@ fn translation_names_the_directives_that_config_set_changes() {
         ("sanitize-dump-payload yes", "without effect"),
         ("slowlog-entry-max-argc 8", "no such setting"),
         ("tcp-backlog 511", "not configurable"),
+        ("maxmemory-policy volatile-ttl", "maxmemory-policy = \"volatile-lru\""),
     ] {
         assert_says(&translate(&["serve"], format!("port 6379\n{line}").as_bytes(), ""), advice);
     }

@@ -169,7 +169,7 @@ fn assemble(
             .with_incarnation(incarnation)
             .with_founding_guard(flags.needs_all_founders())
             .with_settings(settings(config))
-            .with_cache_flags(config.clients.cache.clone())
+            .with_flags(config.clients.cache.clone())
             .with_diverged_at(marks.diverged_at);
     check_members(config, &replica, &shared, survey)?;
     shared.founding.publish(replica.outlook(), replica.raft());

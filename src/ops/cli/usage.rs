@@ -45,9 +45,6 @@ pub(super) fn describe(error: &clap::Error, program: &Command, args: &[OsString]
         ErrorKind::InvalidValue | ErrorKind::ValueValidation => command
             .and_then(|command| variable_behind(&word, command, args))
             .map(|variable| format!("the value is from {variable}")),
-        _ if is_unknown && word == "--maxmemory-policy" => {
-            Some("only --cache-prefixes and --cache-databases are evicted".to_owned())
-        }
         _ if is_unknown => advice(&word, program, command),
         _ => None,
     };

@@ -2,10 +2,11 @@
 
 use clap::builder::FalseyValueParser;
 use raftkv_frontends::Routing;
+use raftkv_storage::keyspace::ClusterSettings;
 use raftkv_storage::keyspace::cache::CacheScope;
 
 use super::archive::ArchiveConfig;
-use super::environment::port_variable;
+use super::environment::{port_variable, unless_empty};
 use super::error::{ConfigError, invalid};
 use super::security::Security;
 use super::users::UsersArgs;
@@ -23,13 +24,23 @@ pub struct CommonArgs {
     /// Let keys with these prefixes, separated by spaces, be evicted at --maxmemory. Give all nodes
     /// the same value [default: none]
     #[arg(long, env = "RAFTKV_CACHE_PREFIXES", value_name = "PREFIX …")]
-    #[arg(value_parser = |text: &str| cache_setting(CacheScope::PREFIXES, text))]
+    #[arg(value_parser = |text: &str| setting(CacheScope::PREFIXES, text))]
     cache_prefixes: Option<String>,
     /// Let all keys of these databases, separated by spaces, be evicted at --maxmemory. Give all
     /// nodes the same value [default: none]
     #[arg(long, env = "RAFTKV_CACHE_DATABASES", value_name = "N …")]
-    #[arg(value_parser = |text: &str| cache_setting(CacheScope::DATABASES, text))]
+    #[arg(value_parser = |text: &str| setting(CacheScope::DATABASES, text))]
     cache_databases: Option<String>,
+    /// With volatile-lru, evict only those keys of the declared cache that have a TTL. Give all
+    /// nodes the same value [default: noeviction, which lets all of them be evicted]
+    #[arg(long, env = unless_empty("RAFTKV_MAXMEMORY_POLICY"), value_name = "POLICY")]
+    #[arg(value_parser = |text: &str| setting(ClusterSettings::POLICY, text))]
+    maxmemory_policy: Option<String>,
+    /// The stemming of a new search index without LANGUAGE: english or none. Give all nodes the
+    /// same value [default: english, or none after an upgrade from below feature level 7]
+    #[arg(long, env = unless_empty("RAFTKV_SEARCH_DEFAULT_LANGUAGE"), value_name = "LANGUAGE")]
+    #[arg(value_parser = |text: &str| setting(ClusterSettings::LANGUAGE, text))]
+    search_default_language: Option<String>,
     /// How a node that is not the leader handles requests
     #[arg(long, env = "RAFTKV_ROUTING", value_enum, default_value_t, value_name = "MODE")]
     routing: RoutingFlag,
@@ -93,11 +104,12 @@ impl CommonArgs {
         limits: Limits,
     ) -> ClientConfig {
         let io_threads = self.io_threads(1, limits.io_threads());
-        let cache = self.cache_flags().try_fold(CacheScope::default(), |scope, (flag, value)| {
-            scope.with(flag.trim_start_matches('-'), value.as_bytes())
-        });
+        let settings =
+            self.settings().try_fold(ClusterSettings::default(), |all, (flag, value)| {
+                all.with(flag.trim_start_matches('-'), value.as_bytes())
+            });
         ClientConfig {
-            cache: cache.expect("the parser has checked both values"),
+            cache: settings.expect("the parser has checked the values"),
             has_strict_slots: self.strict_slots || membership.shards.is_some(),
             io_threads: if io_threads < 2 { 0 } else { io_threads },
             resp_port_is_automatic,
@@ -128,15 +140,23 @@ impl CommonArgs {
             flags.push(("--sentinel-master-name", self.sentinel_master_name.clone()));
         }
         flags.extend(self.memory.flags_for(nodes).chain(self.scripts.flags()));
-        // With the space, a prefix such as `-` is not taken for a flag.
-        flags.extend(self.cache_flags().map(|(flag, value)| (flag, format!(" {value}"))));
+        flags.extend(self.settings().map(|(flag, value)| match value.starts_with('-') {
+            // With the space, a prefix such as `-` is not taken for a flag.
+            true => (flag, format!(" {value}")),
+            false => (flag, value.clone()),
+        }));
         flags
     }
 
-    fn cache_flags(&self) -> impl Iterator<Item = (&'static str, &String)> {
-        [("--cache-prefixes", &self.cache_prefixes), ("--cache-databases", &self.cache_databases)]
-            .into_iter()
-            .filter_map(|(flag, value)| Some((flag, value.as_ref()?)))
+    /// Returns the given flags for replicated settings.
+    fn settings(&self) -> impl Iterator<Item = (&'static str, &String)> {
+        let all = [
+            ("--cache-prefixes", &self.cache_prefixes),
+            ("--cache-databases", &self.cache_databases),
+            ("--maxmemory-policy", &self.maxmemory_policy),
+            ("--search-default-language", &self.search_default_language),
+        ];
+        all.into_iter().filter_map(|(flag, value)| Some((flag, value.as_ref()?)))
     }
 
     /// Returns the I/O threads of each of `nodes` that share this process' cores. By default, half
@@ -148,8 +168,8 @@ impl CommonArgs {
     }
 }
 
-fn cache_setting(name: &str, value: &str) -> Result<String, &'static str> {
-    CacheScope::default().with(name, value.as_bytes()).map(|scope| scope.get(name))
+fn setting(name: &str, value: &str) -> Result<String, &'static str> {
+    ClusterSettings::default().with(name, value.as_bytes()).map(|settings| settings.get(name))
 }
 
 /// Sentinel events are split at spaces, and `raftkv dev` passes the name as an argument.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use raftkv_frontends::{Member, Routing};
-use raftkv_storage::keyspace::cache::CacheScope;
+use raftkv_storage::keyspace::ClusterSettings;
 use raftkv_storage::members::Site;
 use raftkv_storage::types::NodeId;
 
@@ -53,8 +53,9 @@ pub struct ClientConfig {
     pub sentinel_port: Option<u16>,
     #[doc(hidden)]
     pub sentinel_master_name: String,
+    /// The cache flags, and those of the other replicated settings.
     #[doc(hidden)]
-    pub cache: CacheScope,
+    pub cache: ClusterSettings,
     #[doc(hidden)]
     pub has_strict_slots: bool,
     pub(super) membership: MembershipConfig,
