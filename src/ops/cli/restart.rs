@@ -1,7 +1,8 @@
 //! Starting this program again: in this process for a node's self-restart, or as a child process.
 //!
 //! A self-restart is an `exec`, which keeps the process id, so a supervisor sees no exit. It runs
-//! the same version, whatever has happened to the program's file.
+//! the same version with the same settings, even if the program's file or the configuration file
+//! has been replaced.
 //!
 //! An `exec` resets the signal handlers, but keeps blocked signals pending. So all threads block
 //! the stop signals, except for one [`SignalThread`], which ends before the `exec`. A signal has
@@ -14,6 +15,8 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 
 use raftkv_storage::platform;
+
+use crate::config::file;
 
 /// Returns a command that runs this program, under the name by which it was started.
 #[must_use]
@@ -28,7 +31,7 @@ pub fn own_program() -> Command {
 #[must_use]
 pub fn exec() -> io::Error {
     crate::archive::abort_uploads();
-    own_program().args(std::env::args_os().skip(1)).exec()
+    own_program().args(std::env::args_os().skip(1)).envs(file::inheritance()).exec()
 }
 
 /// Calls `spawn`, whose new threads never receive a stop signal.

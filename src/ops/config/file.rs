@@ -9,6 +9,7 @@ use std::error::Error;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::builder::PossibleValue;
@@ -24,6 +25,20 @@ use super::secret::hide_credentials;
 
 const FLAG: &str = "config";
 const FILE_BYTES_MAX: u64 = 1 << 20;
+/// Holds the file's text across a self-restart.
+const INHERITED_VARIABLE: &str = "INHERITED_RAFTKV_CONFIG";
+/// Linux allows 128 KiB for a variable. A longer file is read again.
+const INHERITED_BYTES_MAX: usize = 100 << 10;
+
+/// The text with which this process has started.
+static LOADED: OnceLock<String> = OnceLock::new();
+
+/// Returns the variable that gives a node the same settings after a self-restart. The file may have
+/// been deleted meanwhile, or edited for the next version.
+pub(crate) fn inheritance() -> Option<(&'static str, &'static str)> {
+    let text = LOADED.get().filter(|text| text.len() <= INHERITED_BYTES_MAX)?;
+    Some((INHERITED_VARIABLE, text.as_str()))
+}
 
 /// Returns the definition of `--config`.
 pub(crate) fn flag() -> Arg {
@@ -54,9 +69,13 @@ pub(crate) fn load(
 ) -> anyhow::Result<Vec<Setting>> {
     let Some(path) = given.get_one::<PathBuf>(FLAG) else { return Ok(Vec::new()) };
     let cannot_read = || format!("--config: cannot read {}", path.display());
-    let bytes = read(path).with_context(cannot_read)?;
+    let bytes = match std::env::var(INHERITED_VARIABLE) {
+        Ok(text) => text.into_bytes(),
+        Err(_) => read(path).with_context(cannot_read)?,
+    };
     refuse_redis_conf(command, path, &String::from_utf8_lossy(&bytes))?;
     let text = as_text(&bytes).with_context(cannot_read)?;
+    LOADED.get_or_init(|| text.to_owned());
     let origin_at =
         |offset| format!("{}, line {}", path.display(), line_at(text.as_bytes(), offset));
     let table = DeTable::parse(text).map_err(|error| {

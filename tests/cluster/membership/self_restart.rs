@@ -42,6 +42,16 @@ fn self_restart_keeps_the_version_and_the_name_after_the_program_is_replaced() {
 }
 
 #[test]
+fn self_restart_keeps_the_settings_after_the_configuration_file_is_edited() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, "site = 'east'").unwrap();
+    let cluster = two_voters(|node| node.add_flag(&format!("--config={}", file.path().display())));
+    fs::write(&file, "setting-of-the-next-version = true").unwrap();
+    remove_and_add_again(&cluster);
+    wait_until("the site", || cluster.nodes[1].wait_until_joined().site.is_some());
+}
+
+#[test]
 fn self_restart_outlasts_sighup() {
     let cluster = two_voters(|_| {});
     let node = &cluster.nodes[1];
