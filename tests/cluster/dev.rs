@@ -154,11 +154,6 @@ fn node_that_restarts_itself_stays_in_the_playground() {
     let flags = format!("--shards=2 --nodes=2 --grpc-port={grpc} --http-port={first}");
     let dev = Dev::start(dir.path(), &flags);
     dev.ready();
-    // This also covers the default of `cluster status`.
-    let mut status = Command::new(program());
-    status.args(["cluster", "status"]).env("RAFTKV_HTTP_PORT", first.to_string());
-    assert_says(&String::from_utf8(run_to_end(status).stdout).unwrap(), "== shard 1");
-
     let endpoint = format!("--endpoint=127.0.0.1:{first}");
     let succeeds = |action, argument| cli(&["cluster", action, argument, &endpoint]).is_ok();
     let says = |path, part| {
@@ -169,4 +164,20 @@ fn node_that_restarts_itself_stays_in_the_playground() {
     let list = format!("A=127.0.0.1:{grpc},B=127.0.0.1:{}", grpc + 1);
     wait_until("the return", || succeeds("set-members", &list));
     wait_until("the playground's URL", || says("/ui/mode.json", r#""playground_url":"http"#));
+}
+
+#[test]
+fn cluster_status_without_an_endpoint_asks_the_local_node() {
+    let (_permit, dir, port) = (Permit::shared(), tempfile::tempdir().unwrap(), free_port());
+    let run = |action| {
+        let mut command = Command::new(program());
+        command.args(["cluster", action]).env("RAFTKV_HTTP_PORT", port.to_string());
+        let output = run_to_end(command);
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    assert_says(&run("status"), "no --endpoint is given");
+    let dev = Dev::start(dir.path(), &format!("--nodes=1 --http-port={port}"));
+    dev.ready();
+    assert_says(&run("status"), "leader");
+    assert_says(&run("upgrade"), "--endpoint is required");
 }
