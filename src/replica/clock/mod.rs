@@ -356,8 +356,23 @@ impl Clock {
         let reached = times.filter(|time| self.has_majority(|clock| clock.least_ms >= *time)).max();
         match reached {
             Some(time_ms) if is_agreed(time_ms) => Quorum::Agreed(time_ms),
+            None if !self.is_running => Quorum::Reached(self.reached_by_old_samples_ms()),
             _ => Quorum::Reached(reached.unwrap_or(0)),
         }
+    }
+
+    /// Returns the time that a majority including our wall clock has reached, if expired samples
+    /// count too. A leader would otherwise start from the last entry's time, or from 1970, and
+    /// the next restart of the cluster would count the difference as downtime.
+    fn reached_by_old_samples_ms(&self) -> u64 {
+        let advanced = |it: &Sample| it.wall_ms.saturating_add(self.age_ms(it));
+        let mut times = Vec::from_iter(self.voter_samples().map(advanced));
+        times.sort_unstable();
+        times.into_iter().rev().take(self.majority.saturating_sub(1)).fold(self.wall_ms, u64::min)
+    }
+
+    fn age_ms(&self, sample: &Sample) -> u64 {
+        self.monotonic_ms().saturating_sub(sample.received_ms)
     }
 
     fn has_majority(&self, holds: impl Fn(&Estimate) -> bool) -> bool {
@@ -375,7 +390,7 @@ impl Clock {
     }
 
     fn estimate(&self, sample: &Sample) -> Option<Estimate> {
-        let age_ms = self.monotonic_ms().saturating_sub(sample.received_ms);
+        let age_ms = self.age_ms(sample);
         let least_ms = sample.wall_ms.saturating_add(age_ms);
         let counts = !sample.is_expired && age_ms <= SAMPLE_AGE_MS_MAX;
         counts.then_some(Estimate { least_ms, uncertainty_ms: sample.round_trip_ms })

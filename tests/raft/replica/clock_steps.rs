@@ -169,6 +169,32 @@ fn cluster_restart_with_one_node_down_and_one_slow_clock_keeps_new_ttls() {
 }
 
 #[test]
+fn leader_whose_clock_samples_have_expired_starts_log_time_at_the_present() {
+    for (is_new, skew_ms) in [(true, 0), (false, 0), (true, DAY_MS), (false, DAY_MS)] {
+        let mut cluster = Cluster::reporting(&[0; 3]);
+        let ids = cluster.ids();
+        if !is_new {
+            cluster.elect();
+            cluster.tick(20);
+            cluster.now_us += 3_600_000_000;
+            ids.iter().for_each(|id| restart(&mut cluster, *id));
+        }
+        skew_all(&mut cluster, 0);
+        cluster.skew(node("A"), skew_ms);
+        // The nodes compare their clocks once, and then all polls fail.
+        cluster.tick(1);
+        cluster.failed_polls.extend(ids.iter().flat_map(|to| ids.iter().map(|from| (*to, *from))));
+        let leader = cluster.elect();
+        assert_eq!(log_skew_ms(&mut cluster, leader), 0, "new: {is_new}");
+        // Log time that had started too early would now jump, and that would count as downtime.
+        let lock = Lock::take(&mut cluster, leader);
+        cluster.failed_polls.clear();
+        restart_all(&mut cluster, 1_000);
+        lock.assert_lasts(&mut cluster);
+    }
+}
+
+#[test]
 fn downtime_counts_after_a_step_and_once_a_majority_confirms_it() {
     for has_slow_clock in [false, true] {
         let (mut cluster, leader) = founded(&[-DAY_MS; 3], FeatureLevel::LATEST);
