@@ -119,9 +119,14 @@ impl Importer {
         self.pending.insert(sent).request.clone()
     }
 
+    /// Returns whether a list is incomplete. Its temporary key has a TTL that outlasts the run.
+    fn is_staging(&self, position: Position) -> bool {
+        self.restores && position.count % PARTS != 0
+    }
+
     fn step_after(&mut self, last: Position, can_continue: bool) -> Sent {
         let token = self.random.next() | 1;
-        let is_staging = self.restores && last.count % PARTS != 0;
+        let is_staging = self.is_staging(last);
         let (kind, position) = if !can_continue {
             (StepKind::Begin, Position { token, generation: token, count: 0 })
         } else if self.is_stopping && !is_staging || !self.is_stopping && self.random.one_in(50) {
@@ -204,7 +209,9 @@ impl Importer {
         }
         self.confirm(position);
         self.known = Some((position, true));
-        self.has_stopped = self.is_stopping && kind == StepKind::Pause;
+        // A random pause may have been sent before the request to stop.
+        self.has_stopped =
+            self.is_stopping && kind == StepKind::Pause && !self.is_staging(position);
     }
 
     fn confirm(&mut self, Position { generation, count, .. }: Position) {

@@ -115,6 +115,17 @@ fn incomplete_value_is_discarded_and_never_completed_from_later_parts() {
 }
 
 #[test]
+fn paused_import_keeps_its_incomplete_value_under_a_long_ttl() {
+    let (parts, (mut db, mut importer)) = (parts_after(LIST), begin("", false));
+    restore(&mut db, &mut importer, &parts[..1]);
+    assert_eq!(importer.send(&mut db, StepKind::Pause, ""), "OK");
+    assert_eq!(db.run(&format!("PTTL {STAGING}")), HOLD_MS.to_string());
+    db.pass(HOLD_MS - 1);
+    assert_eq!(restore(&mut db, &mut importer, &parts[1..]), "OK OK OK");
+    db.script("DBSIZE -> 1");
+}
+
+#[test]
 fn restore_needs_level_6_and_a_step() {
     let mut commands = Batch::new();
     parts_after("SET k v")[0].push_restore_to(&mut commands);
