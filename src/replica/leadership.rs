@@ -79,7 +79,7 @@ impl Leadership {
     }
 }
 
-/// The estimated memory growth of unapplied entries, at feature level 1.
+/// The estimated memory growth of unapplied entries, at feature level 1 or beside a cache.
 #[derive(Debug, Default)]
 pub(super) struct Reservations {
     entries: VecDeque<(Index, u64)>,

@@ -4,6 +4,9 @@
 //! replicated default equal to the voters' smallest `--maxmemory`. At level 1 every entry must
 //! apply as in the first release, so the leader estimates each batch and refuses it before
 //! proposing.
+//!
+//! From level 8 on, apply lets a cache pass the limit, so the leader holds writes and scripts while
+//! its evictions are behind.
 
 use raftkv_storage::health::{Alarm, Health};
 use raftkv_storage::keyspace::admin::AdminEntry;
@@ -20,6 +23,42 @@ pub(crate) fn explain_shortage(maxmemory: u64, required: u64) -> String {
         "its maxmemory is {maxmemory} bytes, and the data needs {required} bytes; restart it with \
          more memory (--node-memory, --maxmemory), or delete keys"
     )
+}
+
+/// Holds writes and scripts on a leader whose evictions are behind.
+#[derive(Debug, Default)]
+pub(super) struct Backpressure {
+    /// Whether writes wait.
+    pub(super) holds_writes: bool,
+    /// Whether script jobs wait. Only [`Backpressure::update`] sets it, so when the leader has
+    /// caught up, the held writes cannot starve the scripts.
+    pub(super) holds_scripts: bool,
+}
+
+impl Backpressure {
+    /// Follows the entries that were applied. The caller must then release the held writes.
+    pub(super) fn update(&mut self, cx: &mut Context<'_>) {
+        self.holds_writes = is_eviction_behind(cx);
+        self.holds_scripts = self.holds_writes;
+    }
+
+    /// Counts the last entry of the log, which is expected to add `growth` bytes.
+    pub(super) fn note_entry(&mut self, growth: u32, cx: &mut Context<'_>) {
+        if let Some(leadership) = cx.leadership {
+            leadership.reservations.add(cx.raft.last().index, growth.into());
+            self.holds_writes |= is_eviction_behind(cx);
+        }
+    }
+}
+
+fn is_eviction_behind(cx: &mut Context<'_>) -> bool {
+    let keyspace = cx.applier.keyspace();
+    let Some(leadership) = cx.leadership.as_mut().filter(|_| keyspace.defers_eviction()) else {
+        return false;
+    };
+    let (applied, next) = (cx.applier.applied(cx.raft), cx.raft.last().index + 1);
+    let growth = leadership.reservations.outstanding_bytes(applied, next);
+    leadership.evictor.is_behind(keyspace, growth)
 }
 
 /// This node's enforcement of the limit at feature level 1.

@@ -31,7 +31,7 @@ use crate::raft::{NotLeader, Raft, Role, Write};
 
 use blocked::{BlockedClients, Selection};
 use learners::Learners;
-use memory::MemoryLimit;
+use memory::{Backpressure, MemoryLimit};
 use pending::PendingWrites;
 use scripts::{ScriptResult, Scripts};
 
@@ -53,6 +53,7 @@ pub(crate) struct Writes {
     pub(super) blocked: BlockedClients,
     scripts: Scripts,
     memory: MemoryLimit,
+    backpressure: Backpressure,
     learners: Learners,
 }
 
@@ -64,6 +65,7 @@ impl Writes {
             blocked: BlockedClients::default(),
             scripts: Scripts::default(),
             memory: MemoryLimit::default(),
+            backpressure: Backpressure::default(),
             learners: Learners::new(raft),
         }
     }
@@ -84,8 +86,8 @@ impl Writes {
     }
 
     /// Checks a write against the memory limit, adds the blocked clients that it may unblock, and
-    /// appends it. While scripts run, holds it instead. A transaction that may reach a limit runs
-    /// like a script. Returns false if it was refused.
+    /// appends it. While scripts run or evictions are behind, holds it instead. A transaction that
+    /// may reach a limit runs like a script. Returns false if it was refused.
     pub(super) fn submit(
         &mut self,
         request: RequestId,
@@ -100,7 +102,7 @@ impl Writes {
             self.submit_script(request, batch, cx);
             return true;
         }
-        if self.scripts.holds_writes() {
+        if self.scripts.holds_writes() || self.backpressure.holds_writes {
             self.scripts.hold(request, batch);
             return true;
         }
@@ -149,6 +151,8 @@ impl Writes {
         cx: &mut Context<'_>,
     ) -> bool {
         let (user, bytes, origin) = (audited_user(&batch), batch.size(), batch.origin());
+        let keyspace = cx.applier.keyspace();
+        let growth = keyspace.defers_eviction().then(|| keyspace.estimate_growth(&batch));
         let (leading_reads, payload) = batch.into_parts(header);
         let payload = payload.expect("a batch with writes has a payload");
         match self.propose(payload, cx.raft) {
@@ -164,6 +168,9 @@ impl Writes {
                 });
                 cx.applier.note_proposal(entry, user);
                 self.learners.note_entry(entry.index, bytes);
+                if let Some(growth) = growth {
+                    self.backpressure.note_entry(growth, cx);
+                }
                 true
             }
             Err(error) => {
@@ -212,7 +219,7 @@ impl Writes {
         let may_propose = self.can_propose() && !cx.raft.is_transferring();
         let Some(leadership) = cx.leadership.as_mut().filter(|_| may_propose) else { return };
         let (evictor, keyspace) = (&mut leadership.evictor, cx.applier.keyspace());
-        let keys_max = cx.limits.entries_on_loop().div_ceil(2 * EVICTION_ENTRIES_MAX);
+        let keys_max = cx.limits.entries_on_loop().div_ceil(2 * EVICTION_ENTRIES_MAX).max(1);
         let unapplied = cx.applier.unapplied(cx.raft).take(keys_max);
         let bytes = unapplied.map(|entry| entry.payload.size()).sum();
         for _ in 0..EVICTION_ENTRIES_MAX {
@@ -313,6 +320,9 @@ impl Writes {
     pub(super) fn complete(&self, applied: Applied, common: &mut Common) {
         if let Some(leadership) = &mut common.leadership {
             leadership.time_entry.take_if(|entry| entry.index <= applied.entry.index);
+        }
+        if self.backpressure.holds_writes {
+            common.outbox.request_iteration();
         }
         pending::complete(applied, &mut common.outbox);
     }
@@ -419,7 +429,7 @@ impl Writes {
     /// Starts a job with the queued scripts, if that is possible now.
     pub(crate) fn start_scripts(&mut self, cx: &mut Context<'_>) -> Option<ScriptWork> {
         self.end_loan(cx);
-        self.scripts.start(&mut self.blocked, cx)
+        self.scripts.start(self.backpressure.holds_scripts, &mut self.blocked, cx)
     }
 
     /// Takes back the blocked clients that were lent to a job, if it has ended in any way.
@@ -480,9 +490,12 @@ impl Writes {
         self.scripts.next_committed(applied)
     }
 
-    /// Submits the writes that were held for a script job, if it has ended.
+    /// Submits the writes that were held for a script job or for evictions, if they may proceed.
     pub(super) fn release_held(&mut self, cx: &mut Context<'_>) {
-        while let Some((request, batch)) = self.scripts.release_write() {
+        self.backpressure.update(cx);
+        while !self.backpressure.holds_writes
+            && let Some((request, batch)) = self.scripts.release_write()
+        {
             self.retry_blocked(cx);
             self.submit(request, batch, cx);
         }

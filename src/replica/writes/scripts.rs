@@ -169,6 +169,7 @@ pub(super) struct Scripts {
     /// Whether the next job waits for entries to be applied. Writes are then held too, or they
     /// could starve it.
     is_stalled: bool,
+    /// The writes that wait for a job, or for evictions.
     held_writes: VecDeque<(RequestId, Batch)>,
     /// The replies of scripts without effects, each with the last index that it saw.
     uncommitted_reads: VecDeque<(Index, RequestId, Vec<Reply>)>,
@@ -236,11 +237,13 @@ impl Scripts {
     /// Starts a job with the queued requests, unless too much of the log is unapplied.
     pub(super) fn start(
         &mut self,
+        awaits_eviction: bool,
         blocked: &mut BlockedClients,
         cx: &mut Context<'_>,
     ) -> Option<ScriptWork> {
         self.has_thread = true;
-        if self.queue.is_empty() || self.is_running() || cx.raft.is_transferring() {
+        let must_wait = awaits_eviction || self.is_running() || cx.raft.is_transferring();
+        if self.queue.is_empty() || must_wait {
             let idle_from_ms = self.last_job_ended_ms + FORK_IDLE_MS;
             cx.applier.fork.take_if(|_| cx.clock.monotonic_ms() >= idle_from_ms);
             return None;

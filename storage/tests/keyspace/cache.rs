@@ -122,6 +122,20 @@ fn data_stays_bounded_without_the_leader_and_oom_begins_with_an_empty_cache() {
 }
 
 #[test]
+fn from_level_8_apply_evicts_only_once_a_burst_has_displaced_the_whole_cache() {
+    let mut db = with_cache();
+    db.execute(AdminEntry::Upgrade(FeatureLevel::V8).batch());
+    set_limit(&mut db, 20 * MIB);
+    db.execute(batch(&large_writes("c:", 35)));
+    assert_eq!(db.keyspace.take_evicted(), 0);
+    db.execute(batch(&large_writes("page", 60)));
+    assert!((38 * MIB..=40 * MIB).contains(&db.keyspace.used_memory()));
+    let replies = db.execute(batch(&large_writes("kept", 60)));
+    assert_eq!((replies.last(), db.keyspace.cache_keys()), (Some(&OUT_OF_MEMORY), 0));
+    assert!(db.keyspace.used_memory() < 42 * MIB);
+}
+
+#[test]
 fn moving_a_key_into_the_cache_does_not_lift_the_limit() {
     let mut db = with_cache();
     (0..40).for_each(|key| _ = db.run(&format!("SET {key} 1")));

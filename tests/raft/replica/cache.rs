@@ -2,13 +2,16 @@
 
 use std::ops::Range;
 
+use raftkv::limits::Limits;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::types::NodeId;
 use raftkv_test_replicas::replicas::{Cluster, batch, upgraded};
+use raftkv_test_support::keyspace::interpreter::Steps;
 
 const LIMIT: u64 = 400_000;
+const LARGE_LIMIT: u64 = 32 << 20;
 
 fn set_prefixes(cluster: &mut Cluster, leader: NodeId, value: &str) {
     let batch = CacheScope::config_batch(&[(CacheScope::PREFIXES, value.to_owned())]);
@@ -61,6 +64,105 @@ fn keys_read_on_a_follower_outlast_the_others_across_a_failover() {
     assert_eq!(evicted + cluster.replica(leader).health().cache_keys, 6000);
     cluster.cut_off.clear();
     cluster.assert_converges();
+}
+
+/// Repeats a command, with a number in place of each `#`.
+fn numbered(command: &str, count: usize) -> Vec<String> {
+    Vec::from_iter((0..count).map(|key| command.replace('#', &key.to_string())))
+}
+
+/// Returns a full cache under `LARGE_LIMIT`. Its 50 oldest keys have just been read.
+fn with_hot_keys() -> (Cluster, NodeId) {
+    let (mut cluster, leader) = with_cache();
+    cluster.run_batch(leader, AdminEntry::SetMaxmemory(Some(LARGE_LIMIT)).batch()).unwrap();
+    for id in cluster.ids() {
+        cluster.configure(id, |it| it.with_limits(Limits::of_values(32 << 20)));
+    }
+    fill(&mut cluster, leader, "c:hot", 0..50);
+    cluster.run(leader, "SETRANGE source 1000000 x").unwrap();
+    cluster.run(leader, &numbered("SETRANGE c:cold# 30000 x", 900).join(";")).unwrap();
+    assert_eq!(count(&mut cluster, leader, "TOUCH c:hot", 0..50), 50);
+    (cluster, leader)
+}
+
+/// Runs one iteration on each node and at most one script, and delivers the messages.
+fn step(cluster: &mut Cluster, leader: NodeId) {
+    if let Some(work) = cluster.start_scripts(leader) {
+        cluster.replica(leader).finish_scripts(work.run(&mut Steps, || true));
+    }
+    for id in cluster.others(leader) {
+        cluster.turn(id);
+    }
+    while let Some(envelope) = cluster.network.pop_front() {
+        cluster.replica(envelope.to).step(envelope);
+    }
+}
+
+/// Submits all requests at once, and runs until they have succeeded. Returns the most data that the
+/// leader has held.
+fn run_burst(cluster: &mut Cluster, leader: NodeId, requests: &[String]) -> u64 {
+    let requests = Vec::from_iter(requests.iter().map(|it| cluster.submit(leader, it)));
+    let mut peak = 0;
+    for _ in 0..1000 {
+        step(cluster, leader);
+        peak = peak.max(cluster.replica(leader).keyspace().used_memory());
+    }
+    for request in requests {
+        let replies = cluster.outcome(request).unwrap().as_ref().unwrap();
+        assert!(!replies.iter().any(|it| matches!(it, Reply::Error(_))), "{replies:?}");
+    }
+    peak
+}
+
+#[test]
+fn write_larger_than_its_arguments_evicts_the_least_recently_used_keys() {
+    let edits = numbered("SETRANGE c:new# 40000 x", 400);
+    for burst in [
+        vec!["SETBIT visitors 128000000 1".to_owned()],
+        vec![format!("EVAL s 0 {}", edits.join(" | "))],
+        vec![edits.join(";")],
+        vec![numbered("COPY source copy#", 14).join(";")],
+        numbered("BITFIELD c:bits# SET u8 8000000 1", 14),
+    ] {
+        let (mut cluster, leader) = with_hot_keys();
+        // The writes behind the large one must not evict by version either.
+        let requests = [burst, numbered("SETRANGE c:later# 30000 x", 20)].concat();
+        run_burst(&mut cluster, leader, &requests);
+        assert_eq!(count(&mut cluster, leader, "EXISTS c:hot", 0..50), 50, "{:.40}", requests[0]);
+        assert!(cluster.replica(leader).keyspace().used_memory() <= LARGE_LIMIT);
+    }
+}
+
+#[test]
+fn writes_and_scripts_wait_for_evictions_so_that_a_burst_stays_within_the_slack() {
+    let (mut cluster, leader) = with_hot_keys();
+    let requests = ["SETRANGE c:a# 1000000 x", "EVAL s 0 SETRANGE c:b# 1000000 x"];
+    let peak = run_burst(&mut cluster, leader, &requests.map(|it| numbered(it, 40)).concat());
+    assert!(peak < LARGE_LIMIT + (11 << 20), "{peak}");
+}
+
+#[test]
+fn writes_do_not_wait_until_a_lower_limit_is_met() {
+    let (mut cluster, leader) = with_cache();
+    fill(&mut cluster, leader, "c:", 0..1500);
+    cluster.configure(leader, |it| it.with_limits(Limits::default().with_entries_on_loop(16)));
+    cluster.submit_batch(leader, AdminEntry::SetMaxmemory(Some(LIMIT / 10)).batch());
+    while cluster.replica(leader).health().cache_keys > 1400 {
+        step(&mut cluster, leader);
+    }
+    let request = cluster.submit(leader, "SET lock 1");
+    while cluster.outcome(request).is_none() {
+        step(&mut cluster, leader);
+    }
+    assert!(cluster.replica(leader).keyspace().used_memory() > LIMIT / 4);
+}
+
+#[test]
+fn leader_evicts_even_if_no_work_is_allowed_on_its_event_loop() {
+    let (mut cluster, leader) = with_cache();
+    cluster.configure(leader, |it| it.with_limits(Limits::default().with_entries_on_loop(0)));
+    run_burst(&mut cluster, leader, &numbered("SETRANGE c:# 50000 x", 20));
+    assert!(cluster.replica(leader).keyspace().used_memory() <= LIMIT);
 }
 
 #[test]

@@ -2,17 +2,21 @@
 //!
 //! Nothing here is replicated. The cache's *share* is `maxmemory` less the data that cannot be
 //! evicted. A small part of the share stays free for the writes in flight.
+//!
+//! How much a write adds is known only once it is applied. So from feature level 8 on, it may pass
+//! the limit, and the leader holds later writes while it evicts the least recently used keys.
 
 use std::collections::VecDeque;
 
 use super::batch::Batch;
 use super::keyspace::Keyspace;
 use super::lru::{SAMPLES, Window};
-use super::memory::slack;
+use super::memory::{estimate_indirect_growth, slack};
 use crate::keyspace::commands::internal::cache::{CONFIGURE, EVICT, FLAGS};
 use crate::keyspace::commands::table::by_id;
 use crate::keyspace::db::cache::scope::CacheScope;
 use crate::keyspace::db::key_id::KeyId;
+use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::spec::memory::Growth;
 use crate::keyspace::values::footprint::CACHE_ENTRY;
 use crate::types::Index;
@@ -37,6 +41,9 @@ pub struct Evictor {
     entries: VecDeque<(Index, Vec<KeyId>, u64)>,
     keys: usize,
     bytes: u64,
+    /// The last known `maxmemory`, and the least data that there has been under it.
+    limit: u64,
+    lowest_used: u64,
 }
 
 /// The size of the data above which eviction starts, and the headroom above that.
@@ -55,9 +62,30 @@ impl Evictor {
             && self.entries.back().is_none_or(|(index, ..)| *index <= keyspace.applied)
     }
 
+    /// Returns whether writes must wait for evictions, if the unapplied entries add `growth` bytes.
+    /// It becomes false once those entries and the evictions that are due have been applied.
+    pub fn is_behind(&mut self, keyspace: &Keyspace, growth: u64) -> bool {
+        let (limit, used) = (keyspace.cluster().maxmemory(), keyspace.used_memory());
+        // Meeting a lower limit may take long. Writes continue meanwhile, unless the data grows.
+        let is_new_limit = std::mem::replace(&mut self.limit, limit) != limit;
+        self.lowest_used = if is_new_limit { used } else { self.lowest_used.min(used) };
+        let base = limit.max(self.lowest_used).max(used - keyspace.cache_bytes());
+        self.forget_applied(keyspace);
+        (used + growth).saturating_sub(self.bytes).saturating_sub(base)
+            > slack(limit).min(limit / 4)
+    }
+
+    fn forget_applied(&mut self, keyspace: &Keyspace) {
+        while let Some((_, keys, bytes)) = self.entries.pop_front_if(|it| it.0 <= keyspace.applied)
+        {
+            self.bytes -= bytes;
+            self.keys -= keys.len();
+        }
+    }
+
     /// Returns the next entry, if one is due. The caller must append it at `index`, after
-    /// `unapplied_bytes` of entries. It also frees the memory that the write `next` would
-    /// otherwise free at apply, where reads do not count.
+    /// `unapplied_bytes` of entries. It also frees enough memory that the arguments of the write
+    /// `next` stay within the slack.
     pub fn plan(
         &mut self,
         keyspace: &Keyspace,
@@ -66,11 +94,7 @@ impl Evictor {
         next: Option<&Batch>,
         keys_max: usize,
     ) -> Option<Batch> {
-        while let Some((_, keys, bytes)) = self.entries.pop_front_if(|it| it.0 <= keyspace.applied)
-        {
-            self.bytes -= bytes;
-            self.keys -= keys.len();
-        }
+        self.forget_applied(keyspace);
         let (start, headroom) = threshold(keyspace)?;
         let beyond_headroom = |bytes: usize| ((bytes + bytes / 8) as u64).saturating_sub(headroom);
         let next = next.filter(|batch| batch.memory.growth >= Growth::Arguments);
@@ -149,6 +173,30 @@ impl Keyspace {
     #[must_use]
     pub fn cache_keys(&self) -> u64 {
         self.database.tables().caches().map(|(_, cache)| cache.keys as u64).sum()
+    }
+
+    /// Returns whether apply lets a cache pass the limit, so that the leader must hold writes while
+    /// its [`Evictor::is_behind`].
+    #[inline]
+    #[must_use]
+    pub fn defers_eviction(&self) -> bool {
+        self.database.tables().recency().is_some()
+            && self.cluster().level >= FeatureLevel::V8
+            && self.cluster().maxmemory() > 0
+    }
+
+    /// Estimates the bytes that a batch adds, from the keys as they are now.
+    #[must_use]
+    pub fn estimate_growth(&self, batch: &Batch) -> u32 {
+        /// A new cache key with a TTL.
+        const COMMAND_BYTES: usize = 150;
+        let indirect = match batch.memory.growth {
+            Growth::None | Growth::Bookkeeping => return 0,
+            Growth::Arguments => 0,
+            _ => estimate_indirect_growth(self.database.tables(), batch.written()),
+        };
+        let bytes = indirect.saturating_add(batch.size() + COMMAND_BYTES * batch.len());
+        u32::try_from(bytes).unwrap_or(u32::MAX)
     }
 
     /// Takes the number of keys that entries have evicted since the last call.

@@ -6,9 +6,10 @@
 //!
 //! Both figures and the count (`footprint`) are replicated, so all replicas refuse the same writes.
 //!
-//! While a cache key exists, the limit refuses nothing, and the leader logs evictions. If those
-//! fall behind by more than the *slack*, an entry evicts as much as it has added. It does so
-//! between the commands of a pipeline and at its end, so never within a transaction or a script.
+//! While a cache key exists, the limit refuses nothing, and the leader logs evictions. If the data
+//! passes the limit by more than the [`excess_max`], an entry evicts as much as it has added. It
+//! does so between the commands of a pipeline and at its end, so never within a transaction or a
+//! script. Apply does not know which keys were read, so this is the last resort.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ use crate::keyspace::db::item::Item;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::{self, NO_WORKING_MEMORY};
+use crate::keyspace::db::tables::Tables;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
@@ -74,15 +76,22 @@ fn ceiling(limit: u64, value_bytes_max: usize) -> u64 {
     limit.saturating_add((limit / 8).max(2 * value_bytes_max as u64))
 }
 
-/// Returns how far a cache may pass the limit before apply evicts.
+/// Returns how far the leader lets a burst of writes take a cache past the limit.
 pub(super) fn slack(limit: u64) -> u64 {
     (limit / 16).max(8 << 20)
+}
+
+/// Returns how far a cache may pass the limit before apply evicts. From level 8 on, that takes so
+/// much new data that every older key has to go, so the order of eviction no longer matters.
+fn excess_max(limit: u64, level: FeatureLevel) -> u64 {
+    if level >= FeatureLevel::V8 { slack(limit).max(limit) } else { slack(limit) }
 }
 
 /// The thresholds for one log entry, in counted bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Quota {
     limit: u64,
+    excess_max: u64,
     ceiling: u64,
     bookkeeping_ceiling: u64,
 }
@@ -116,6 +125,7 @@ impl Quota {
         };
         Self {
             limit,
+            excess_max: excess_max(limit, cluster.level),
             ceiling: ceiling(limit, value_bytes).saturating_add(credit),
             bookkeeping_ceiling: ceiling(capacity, value_bytes).saturating_add(credit),
         }
@@ -141,18 +151,24 @@ impl Quota {
         !self.refuses(growth, writer)
     }
 
-    /// Returns whether the entry has added more data than can wait for the leader's evictions.
+    /// Returns whether the entry has added so much data that the leader should evict before more.
+    pub(super) fn has_used_slack(self, writer: &Writer<'_>) -> bool {
+        self.has_grown_past(slack(self.limit), writer)
+    }
+
+    /// Returns whether the entry has added data, and a cache passes the limit by more than `excess`
+    /// bytes or than its own size.
     #[inline]
-    pub(super) fn needs_eviction(self, writer: &Writer<'_>) -> bool {
+    fn has_grown_past(self, excess: u64, writer: &Writer<'_>) -> bool {
         let cache = writer.database.tables().cache_bytes();
-        let allowed = || self.limit.saturating_add(slack(self.limit).min(cache));
+        let allowed = || self.limit.saturating_add(excess.min(cache));
         cache > 0 && writer.used_memory() > allowed().max(writer.usage.data_before)
     }
 
     #[inline]
     pub(super) fn evict_excess(self, writer: &mut Writer<'_>) {
-        if self.needs_eviction(writer) {
-            lru::evict_oldest(writer, |writer| self.needs_eviction(writer));
+        if self.has_grown_past(self.excess_max, writer) {
+            lru::evict_oldest(writer, |writer| self.has_grown_past(self.excess_max, writer));
         }
     }
 
@@ -215,15 +231,9 @@ impl Quota {
     }
 }
 
-/// Estimates the work of the evictions that an entry makes itself, in elements.
-pub(super) fn eviction_work(reader: &Reader<'_>, mut commands: Commands<'_>) -> usize {
-    /// A key with its share of the sample.
-    const ELEMENTS_PER_KEY: usize = 8;
-    let (tables, mut call) = (reader.tables, Args::default());
-    let (cache @ 1.., limit @ 1..) = (tables.cache_bytes(), reader.cluster.maxmemory()) else {
-        return 0;
-    };
-    let (mut growth, mut here) = (2 * commands.rest.len(), commands.clone());
+/// Estimates the bytes that commands add by an offset or from other keys, in any database.
+pub(super) fn estimate_indirect_growth(tables: &Tables, mut commands: Commands<'_>) -> usize {
+    let (mut growth, mut here, mut call) = (0usize, commands.clone(), Args::default());
     // A command may copy what an earlier one has built.
     let mut largest = 0;
     while let Ok(Some((spec, _))) = commands.skip() {
@@ -237,10 +247,24 @@ pub(super) fn eviction_work(reader: &Reader<'_>, mut commands: Commands<'_>) -> 
         }
         here = commands.clone();
     }
-    let free = limit.saturating_add(slack(limit).min(cache)).saturating_sub(tables.used_memory());
+    growth
+}
+
+/// Estimates the work of the evictions that an entry makes itself, in elements.
+pub(super) fn eviction_work(reader: &Reader<'_>, commands: Commands<'_>) -> usize {
+    /// A key with its share of the sample.
+    const ELEMENTS_PER_KEY: usize = 8;
+    let tables = reader.tables;
+    let (cache @ 1.., limit @ 1..) = (tables.cache_bytes(), reader.cluster.maxmemory()) else {
+        return 0;
+    };
+    let arguments = 2 * commands.rest.len();
+    let growth = estimate_indirect_growth(tables, commands).saturating_add(arguments);
+    let excess_max = excess_max(limit, reader.cluster.level);
+    let free = limit.saturating_add(excess_max.min(cache)).saturating_sub(tables.used_memory());
     let mut excess = (growth as u64).saturating_sub(free).min(cache);
-    // The slack shrinks with a small cache, so all of that may go.
-    if excess > 0 && cache - excess < slack(limit) {
+    // The allowed excess shrinks with a small cache, so all of that may go.
+    if excess > 0 && cache - excess < excess_max {
         excess = cache.min(growth as u64);
     }
     let keys: usize = tables.caches().map(|(_, cache)| cache.keys).sum();

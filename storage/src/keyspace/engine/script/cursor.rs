@@ -161,7 +161,7 @@ impl<'a> Cursor<'a> {
     fn is_spent(&self, host: &Host<'_>, interpreter: &dyn Interpreter) -> bool {
         self.reply_bytes_left == 0
             || self.has_left_waiter
-            || host.quota.needs_eviction(&host.writer)
+            || host.quota.has_used_slack(&host.writer)
             || self.may_be_overdue && interpreter.is_request_overdue()
             || self.step.is_some() && self.reply_bytes + host.effects.size() >= JOINED_BYTES_MAX
     }
