@@ -267,6 +267,19 @@ impl Sum {
     }
 }
 
+/// Divides some scores by the highest one among all matches, which `highest` finds. It is called
+/// only if one of the scores is positive.
+pub(crate) fn normalize(scores: &mut [f64], highest: impl FnOnce(&[f64]) -> f64) {
+    if scores.iter().any(|score| *score > 0.0) {
+        let highest = highest(scores);
+        scores.iter_mut().for_each(|score| *score /= highest);
+    }
+}
+
+pub(crate) fn highest(scores: &[f64]) -> f64 {
+    scores.iter().copied().fold(0.0, f64::max)
+}
+
 /// Appends the parts of a node. `is_match` tells that it matches every document that gets them.
 fn collect<'q>(
     node: &'q Node,

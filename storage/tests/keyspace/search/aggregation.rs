@@ -1,12 +1,12 @@
 //! FT.AGGREGATE's steps, reducers, replies and limits, and FT.TAGVALS.
 
-use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::{FeatureLevel, Reply};
 
 use super::{
     assert_refused, built_and_unbuilt, cases, check_refusals, prepared, request, resp2, run_all,
     set_json,
 };
-use crate::common::{batch, call, lacks_working_memory};
+use crate::common::{at_level, batch, call, lacks_working_memory};
 use crate::keyspace_support::ranking::{entry, rows, text};
 use crate::keyspace_support::{Db, show};
 use crate::working_memory::read_within;
@@ -69,7 +69,6 @@ fn steps_run_in_the_order_in_which_they_are_written() {
                * LIMIT 0 0 -> 5:
                * SORTBY 1 @y -> 5: y=2; y=9; y=10; y=10.0;
                * LOAD 1 y DIALECT 2 SORTBY 2 @y DESC MAX 3 -> 5: y=10; y=10.0; y=9
-               * LIMIT 0 2 SORTBY 1 y -> 5: y=9; y=10
                * SORTBY 1 y LIMIT 0 2 -> 5: y=2; y=9
                * LOAD 1 price SORTBY 1 @price MAX 3 -> 5: price=12; price=7; price=free
                * FILTER "@y > 2" LIMIT 0 1 -> 3: y=10
@@ -82,6 +81,71 @@ fn steps_run_in_the_order_in_which_they_are_written() {
                dragon VERBATIM INFIELDS 1 title NOSTOPWORDS TIMEOUT 1 LOAD 1 y -> 1: y=9"#,
         );
     }
+}
+
+/// Checks lines of `query and steps -> table => table below level 8`.
+fn check_rows_by_level(setup: &str, lines: &str) {
+    let (new, old) = (&mut prepared(setup), &mut at_level(FeatureLevel::V7));
+    run_all(old, setup);
+    for (steps, tables) in cases(lines) {
+        let (expected, before) = tables.split_once(" => ").unwrap_or((tables, tables));
+        check_rows(new, &format!("{steps} -> {expected}"));
+        check_rows(old, &format!("{steps} -> {before}"));
+    }
+}
+
+#[test]
+fn sortby_and_limit_are_one_step_at_the_place_of_the_first() {
+    let documents = (1..=6).map(|n| format!("\nHSET k{n} n {n}"));
+    check_rows_by_level(
+        &format!("FT.CREATE i SCHEMA n NUMERIC{}", String::from_iter(documents)),
+        r#"* LIMIT 0 2 SORTBY 2 @n DESC -> 6: n=6; n=5 => 6: n=2; n=1
+           * LIMIT 2 1 SORTBY 2 @n DESC -> 6: n=4 => 6: n=3
+           * SORTBY 2 @n DESC MAX 1 LIMIT 1 2 -> 6: n=5; n=4 => 6:
+           * SORTBY 2 @n DESC MAX 4 LIMIT 2 2 -> 6: n=4; n=3
+           * LIMIT 1 1 SORTBY 2 @n DESC MAX 2 -> 6: n=5; n=4 => 6: n=2
+           * LOAD 1 n LIMIT 1 1 LIMIT 3 2 -> 6: n=4; n=5 => 6:
+           * LIMIT 0 0 SORTBY 1 @n MAX 2 -> 6:
+           * LOAD 1 n SORTBY 0 MAX 1 -> 6: n=1
+           * SORTBY 1 @n FILTER "@n > 2" LIMIT 0 3 -> 1: n=3 => 4: n=3; n=4; n=5
+           * LIMIT 0 2 FILTER "@n != 6" SORTBY 2 @n DESC -> 1: n=5 => 2: n=2; n=1
+           * LIMIT 0 2 APPLY -@n AS n SORTBY 2 @n DESC -> 6: n=-6; n=-5 => 6: n=-1; n=-2
+           * LIMIT 0 2 GROUPBY 1 @n SORTBY 2 @n DESC -> 2: n=2; n=1
+           * SORTBY 1 @n MAX 4 GROUPBY 1 @n LIMIT 0 1 SORTBY 2 @n DESC -> 4: n=4 => 4: n=1
+           * SORTBY 2 @n DESC MAX 3 SORTBY 1 @n LIMIT 0 2 -> 6: n=4; n=5"#,
+    );
+}
+
+#[test]
+fn steps_see_the_text_of_a_json_array() {
+    check_rows_by_level(
+        r#"FT.CREATE i ON JSON SCHEMA $.t AS t TAG $.n AS n NUMERIC $.n AS m NUMERIC SORTABLE
+           JSON.SET a $ "{\x22t\x22:[\x22x\x22,\x22y\x22],\x22n\x22:[10,1]}"
+           JSON.SET b $ "{\x22t\x22:\x22x\x22,\x22n\x22:[9]}""#,
+        r#"* FILTER contains(@t,'y') -> 1: t=["x","y"] => 0:
+           * GROUPBY 1 @t -> 2: t=["x","y"]; t=x => 1: t=x
+           * GROUPBY 1 @t DIALECT 3 -> 1: t=x
+           * SORTBY 1 @n -> 2: n=[9]; n=[10,1]
+           * GROUPBY 0 REDUCE SUM 1 @m AS sum -> 1: sum=19"#,
+    );
+}
+
+#[test]
+fn steps_see_a_sortable_hash_field_in_lower_case_until_it_is_loaded() {
+    check_rows_by_level(
+        "FT.CREATE i SCHEMA t TAG SORTABLE t AS s TEXT SORTABLE t AS u TAG SORTABLE UNF
+         HSET a t Red
+         HSET b t red
+         HSET c other x",
+        r#"* GROUPBY 1 @t -> 2: t=red; => 3: t=Red; t=red;
+           * GROUPBY 0 REDUCE COUNT_DISTINCT 1 @s AS n -> 1: n=1 => 1: n=2
+           * SORTBY 1 @t -> 3: t=red; t=red; => 3: t=Red; t=red;
+           * FILTER "@u == 'red'" -> 1: u=red
+           * LOAD 1 t FILTER "@t == 'red'" -> 1: t=red
+           * LOAD * FILTER "@t == 'red'" -> 1: t=red
+           * FILTER "@t == 'red'" LOAD 1 t -> 2: t=Red; t=red => 1: t=red
+           * FILTER "@t == 'red'" LOAD * -> 2: t=Red; t=red => 1: t=red"#,
+    );
 }
 
 #[test]

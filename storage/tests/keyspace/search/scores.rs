@@ -1,12 +1,12 @@
 //! Scores and stemming: worked examples, reply shapes, limits and refusals.
 
-use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::{FeatureLevel, Reply};
 
 use super::{
     assert_refused, built_and_unbuilt, cases, check, check_refusals, found, prepared, request,
-    resp2,
+    resp2, run_all,
 };
-use crate::common::{call, items};
+use crate::common::{at_level, call, items};
 use crate::keyspace_support::comparison::flat;
 use crate::keyspace_support::ranking::{Ranking, entry, is_near, is_ranking_of, ranking, text};
 use crate::keyspace_support::{Db, show};
@@ -199,6 +199,43 @@ fn word_finds_its_other_forms_unless_it_is_exact() {
         );
         check(db, "VERBATIM", "run -> a\n running -> b");
     }
+}
+
+#[test]
+fn exact_word_ranks_above_its_other_forms_from_level_8() {
+    let lines = "FT.CREATE i SCHEMA s TEXT\nHSET a s run,x\nHSET b s running,x\nHSET c s runs,x";
+    for db in &mut built_and_unbuilt(lines) {
+        check(db, "", "run -> a b c\n running -> b a c\n x RUNS -> c a b\n run* -> a b c");
+        let line = "FT.AGGREGATE i runs ADDSCORES SORTBY 2 @__score DESC MAX 1 GROUPBY 1 @s";
+        assert_eq!(resp2(db, line), r#"[1 {"s": "runs,x"}]"#);
+    }
+    let old = &mut at_level(FeatureLevel::V7);
+    run_all(old, lines);
+    check(old, "", "runs -> a b c");
+}
+
+#[test]
+fn normalized_scores_are_divided_by_the_highest_among_all_matches() {
+    const NORM: &str = "SCORER BM25STD.NORM DIALECT 2";
+    let lines = r#"FT.CREATE i SCHEMA v VECTOR FLAT 6 TYPE INT8 DIM 1 DISTANCE_METRIC L2 s TEXT
+        FT.ALTER i SCHEMA ADD n NUMERIC
+        HSET a s tea,x,x n 1 v "\x01"
+        HSET b s tea,tea,x n 2 v "\x02"
+        HSET c s tea,tea,tea n 3 v "\x03""#;
+    let [a, b, c] = [1.0, 2.0, 3.0].map(|count| count / (count + 1.2));
+    for db in &mut built_and_unbuilt(lines) {
+        assert_scores(db, "tea", NORM, &[("c", 1.0), ("b", b / c), ("a", a / c)]);
+        assert_scores(db, "tea", &format!("{NORM} LIMIT 1 1"), &[("b", b / c)]);
+        assert_scores(db, "tea", &format!("{NORM} SORTBY n LIMIT 0 1"), &[("a", a / c)]);
+        let nearest = format!(r#"{NORM} PARAMS 2 p "\x00" LIMIT 0 1"#);
+        assert_scores(db, "tea=>[KNN 2 @v $p]", &nearest, &[("a", a / b)]);
+        assert_scores(db, "@n:[1 1]", NORM, &[("a", 0.0)]);
+        let line = format!("FT.AGGREGATE i tea {NORM} ADDSCORES LIMIT 1 1");
+        assert_eq!(resp2(db, &line), r#"[3 {"__score": "0.875"}]"#);
+    }
+    let old = &mut at_level(FeatureLevel::V7);
+    run_all(old, lines);
+    check_refusals(old, "FT.SEARCH i tea", "SCORER BM25STD.NORM -> BM25STD.NORM");
 }
 
 #[test]

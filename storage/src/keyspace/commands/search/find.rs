@@ -11,7 +11,7 @@ use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::field::Values;
 use crate::keyspace::search::index::documents::Id;
 use crate::keyspace::search::query::Query;
-use crate::keyspace::search::score::Scorer;
+use crate::keyspace::search::score::{self, Scorer};
 use crate::keyspace::search::terms;
 
 /// The number of matches, and the keys of the requested page.
@@ -35,7 +35,7 @@ impl<'a> Search<'_, 'a> {
             .request
             .is_ranked
             .then(|| Scorer::new(self.finder.index, &query.filter, self.request.has_scores));
-        let (found, scores) = match scorer.filter(|scorer| !scorer.is_constant()) {
+        let (found, mut scores) = match scorer.filter(|scorer| !scorer.is_constant()) {
             Some(scorer) => self.best_scores(scorer),
             None => {
                 let found = self.evaluate();
@@ -44,7 +44,25 @@ impl<'a> Search<'_, 'a> {
                 (found, scores.unwrap_or_default())
             }
         };
+        if self.request.normalizes_scores && self.request.has_scores {
+            score::normalize(&mut scores, |page| self.highest_score(page));
+        }
         self.finder.steps.check().map(|()| (found, scores))
+    }
+
+    /// Returns the highest score among all matches, given the scores of a non-empty page.
+    fn highest_score(&self, page_scores: &[f64]) -> f64 {
+        let (finder, Request { query, page, is_ranked, .. }) = (self.finder, self.request);
+        if *is_ranked && page.start == 0 {
+            page_scores[0]
+        } else if let Some(count) = query.nearest {
+            let keys = finder.nearest(query, finder.select(&query.filter).as_deref(), count);
+            score::highest(&finder.scores(&query.filter, &keys))
+        } else {
+            let (scorer, mut highest) = (Scorer::new(finder.index, &query.filter, true), 0.0);
+            finder.visit_scored(&query.filter, (scorer, true), |it, _| highest = it.max(highest));
+            highest
+        }
     }
 
     fn best_scores(&self, scorer: Scorer<'_>) -> (Found<'a>, Vec<f64>) {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::definition::Definition;
 use crate::keyspace::search::query::Query;
@@ -14,7 +15,8 @@ const UNSUPPORTED: &str = "EXPLAINSCORE WITHPAYLOADS PAYLOAD WITHSORTKEYS SUMMAR
                            INORDER EXPANDER FORMAT";
 /// The scorers of Redis that are refused, if a score is needed. redis-py names TFIDF in every
 /// FT.AGGREGATE.
-const OTHER_SCORERS: &str = "TFIDF TFIDF.DOCNORM BM25STD.NORM BM25STD.TANH DISMAX DOCSCORE HAMMING";
+const OTHER_SCORERS: &str = "TFIDF TFIDF.DOCNORM BM25STD.TANH DISMAX DOCSCORE HAMMING";
+const NORMALIZED: &str = "BM25STD.NORM";
 
 #[derive(Debug)]
 pub(super) struct QueryOptions<'s, 'a> {
@@ -22,19 +24,20 @@ pub(super) struct QueryOptions<'s, 'a> {
     pub(super) dialect: usize,
     /// In upper case.
     pub(super) scorer: Option<String>,
-    pub(super) has_level_7: bool,
+    /// A logged search must get the reply that the older releases of the cluster record for it.
+    pub(super) level: FeatureLevel,
     has_stop_words: bool,
     is_verbatim: bool,
     in_fields: Option<&'s [&'a [u8]]>,
 }
 
 impl<'s, 'a> QueryOptions<'s, 'a> {
-    pub(super) fn new(has_level_7: bool) -> Self {
+    pub(super) fn new(level: FeatureLevel) -> Self {
         Self {
             parameters: BTreeMap::new(),
             dialect: 1,
             scorer: None,
-            has_level_7,
+            level,
             has_stop_words: true,
             is_verbatim: false,
             in_fields: None,
@@ -64,7 +67,8 @@ impl<'s, 'a> QueryOptions<'s, 'a> {
             "LANGUAGE" => words.language()?,
             "SCORER" => {
                 let name = shown(words.value(option)?).to_ascii_uppercase();
-                if !OTHER_SCORERS.split(' ').chain(["BM25STD", "BM25"]).any(|it| it == name) {
+                let mut known = OTHER_SCORERS.split(' ').chain(["BM25STD", "BM25", NORMALIZED]);
+                if !known.any(|it| it == name) {
                     return Err(Reply::error(format!("No such scorer {name}")));
                 }
                 self.scorer = Some(name);
@@ -96,8 +100,14 @@ impl<'s, 'a> QueryOptions<'s, 'a> {
     pub(super) fn check_scorer(&self) -> Result<(), Reply> {
         match self.scorer.as_deref() {
             None | Some("BM25STD" | "BM25") => Ok(()),
+            Some(NORMALIZED) if self.level >= FeatureLevel::V8 => Ok(()),
             Some(name) => Err(unsupported(&format!("SCORER {name}, unlike BM25STD,"))),
         }
+    }
+
+    /// Returns whether each score is divided by the highest score among the matches.
+    pub(super) fn normalizes_scores(&self) -> bool {
+        self.scorer.as_deref() == Some(NORMALIZED)
     }
 
     pub(super) fn query(&self, definition: &Definition, text: &[u8]) -> Result<Query, Reply> {
@@ -113,7 +123,8 @@ impl<'s, 'a> QueryOptions<'s, 'a> {
             parameters: &self.parameters,
             dialect: self.dialect,
             is_verbatim: self.is_verbatim,
-            has_level_7: self.has_level_7,
+            has_level_7: self.level >= FeatureLevel::V7,
+            prefers_exact_words: self.level >= FeatureLevel::V8,
             stop_words: if self.has_stop_words { &definition.stop_words } else { StopWords::NONE },
             text_fields,
         };

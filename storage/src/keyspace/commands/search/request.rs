@@ -32,6 +32,8 @@ pub(super) struct Request {
     pub(super) is_ranked: bool,
     /// Whether the reply has the scores.
     pub(super) has_scores: bool,
+    /// Whether they are divided by the highest score among the matches.
+    pub(super) normalizes_scores: bool,
 }
 
 /// The use that a request has for scores.
@@ -117,7 +119,7 @@ impl Request {
         args: &[&[u8]],
     ) -> Result<Self, Reply> {
         let mut options = Options {
-            shared: QueryOptions::new(level >= FeatureLevel::V7),
+            shared: QueryOptions::new(level),
             filters: Vec::new(),
             sort: None,
             page: 0..10,
@@ -159,7 +161,8 @@ impl Request {
             None => Content::Whole,
         };
         let (order, dialect) = (order.transpose()?, shared.dialect);
-        Ok(Self { query, order, page, content, dialect, is_ranked, has_scores })
+        let normalizes_scores = shared.normalizes_scores();
+        Ok(Self { query, order, page, content, dialect, is_ranked, has_scores, normalizes_scores })
     }
 
     pub(super) fn scoring(&self) -> Scoring {
@@ -180,7 +183,7 @@ impl<'s, 'a> Options<'s, 'a> {
     ) -> Result<(), Reply> {
         match option {
             // Older releases log such a call, and record this error as its reply.
-            _ if !self.shared.has_level_7 && LEVEL_7_OPTIONS.contains(&option) => {
+            _ if self.shared.level < FeatureLevel::V7 && LEVEL_7_OPTIONS.contains(&option) => {
                 return Err(unsupported(&format!("the FT.SEARCH option {option}")));
             }
             "NOCONTENT" => self.has_content = false,

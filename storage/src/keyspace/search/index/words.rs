@@ -64,7 +64,8 @@ impl Index {
         for (field, pattern, span) in self.lists(word) {
             let (postings, weight) =
                 (&self.columns[*field].terms, self.definition.fields[*field].weight());
-            let mut add = |id, count: usize| each(id, weight * count as f64);
+            let share = if let Pattern::Exact(term) = pattern { word.share(term) } else { 1.0 };
+            let mut add = |id, count: usize| each(id, weight * count as f64 * share);
             match (pattern, among.filter(|ids| is_few(ids.len(), span.len()))) {
                 (Pattern::Exact(term), Some(ids)) => {
                     let counts = ids.iter().map(|id| (*id, postings.occurrences(term, *id)));

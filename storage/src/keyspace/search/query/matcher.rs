@@ -38,12 +38,17 @@ impl<'a> Matcher<'a> {
         })
     }
 
-    /// Returns the occurrences of each matching term of a field.
-    fn occurrences(&mut self, field: usize, pattern: &Pattern) -> impl Iterator<Item = isize> {
+    /// Returns each matching term of a field, with its occurrences.
+    fn occurrences(
+        &mut self,
+        field: usize,
+        pattern: &Pattern,
+    ) -> impl Iterator<Item = (&[u8], isize)> {
         let (steps, terms) = (self.steps, self.terms(field));
         let rest = &terms[terms.partition_point(|(term, _)| pattern.locate(term).is_lt())..];
         let span = rest.iter().take_while(|(term, _)| pattern.locate(term).is_eq());
-        span.filter(move |(term, _)| pattern.matches(term, steps)).map(|(_, count)| *count)
+        let found = span.filter(move |(term, _)| pattern.matches(term, steps));
+        found.map(|(term, count)| (&term[..], *count))
     }
 
     /// Returns the weighted occurrences of a word, if it has any.
@@ -51,8 +56,8 @@ impl<'a> Matcher<'a> {
         let mut sum = None;
         for (field, pattern) in &word.terms {
             let weight = self.definition.fields[*field].weight();
-            for count in self.occurrences(*field, pattern) {
-                *sum.get_or_insert(0.0) += weight * count as f64;
+            for (term, count) in self.occurrences(*field, pattern) {
+                *sum.get_or_insert(0.0) += weight * count as f64 * word.share(term);
             }
         }
         sum

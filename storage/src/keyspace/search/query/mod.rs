@@ -92,13 +92,22 @@ impl Node {
 pub(crate) struct Word {
     /// Each field, in order, with the terms that match in it.
     pub(crate) terms: Vec<(usize, Pattern)>,
+    /// The form in the query, if it ranks above the other words with its stem.
+    preferred: Option<Vec<u8>>,
     /// The fields, terms and ranks of its posting lists, cached by the index that is searched.
     pub(super) lists: OnceCell<Vec<(usize, Pattern, Range<usize>)>>,
 }
 
 impl Word {
     fn node(terms: impl Iterator<Item = (usize, Pattern)>) -> Node {
-        Node::Word(Self { terms: terms.collect(), lists: OnceCell::new() })
+        Node::Word(Self { terms: terms.collect(), preferred: None, lists: OnceCell::new() })
+    }
+
+    /// Returns how much one occurrence of a matching term counts. Another form than the query's
+    /// counts slightly less, which breaks ties and changes only the tenth digit of a score.
+    pub(crate) fn share(&self, term: &[u8]) -> f64 {
+        const OTHER_FORM: f64 = 1.0 - 1e-10;
+        if self.preferred.as_ref().is_none_or(|form| form == term) { 1.0 } else { OTHER_FORM }
     }
 
     pub(crate) fn is_glob(&self) -> bool {

@@ -51,6 +51,8 @@ pub(crate) struct Context<'a> {
     pub(crate) is_verbatim: bool,
     /// Below that feature level, a logged query must fail with the error of the older releases.
     pub(crate) has_level_7: bool,
+    /// See [`Word::share`].
+    pub(crate) prefers_exact_words: bool,
     pub(crate) stop_words: &'a StopWords,
     /// The fields in which words may be searched, sorted.
     pub(crate) text_fields: Vec<usize>,
@@ -408,8 +410,10 @@ impl Parser<'_> {
     fn with_stem(&mut self, word: Vec<u8>) -> Parsed {
         let definition = self.context.definition;
         let stem = stem::stem(&word, &definition.stop_words).map(Cow::into_owned);
+        let preferred = (stem.is_some() && self.context.prefers_exact_words).then(|| word.clone());
         let mut node = self.in_any_field(&Pattern::Exact(word))?;
         if let (Some(Node::Word(word)), Some(stem)) = (&mut node, stem) {
+            word.preferred = preferred;
             let stop_words = definition.stop_words.indexed();
             for (field, pattern) in &mut word.terms {
                 if definition.stems(&definition.fields[*field]) {

@@ -119,6 +119,10 @@ pub(super) struct Pipeline {
     lists: Vec<String>,
     /// The fields that no step has used yet.
     hidden: BTreeSet<String>,
+    /// Whether a SORTBY or a LIMIT has been drawn since the last GROUPBY.
+    is_arranged: bool,
+    /// A clause that has taken effect, and is written just before the next GROUPBY or the end.
+    postponed: String,
 }
 
 impl Pipeline {
@@ -152,6 +156,7 @@ impl Pipeline {
         for step in 0..random.below(6) {
             pipeline.step(random, &format!("p{step}"));
         }
+        pipeline.steps += &std::mem::take(&mut pipeline.postponed);
         pipeline
     }
 
@@ -210,13 +215,30 @@ impl Pipeline {
                 self.total = self.rows.len();
             }
             4..7 => self.group(random, name),
-            7 | 8 => self.sort(random),
-            _ => {
-                let (offset, count) = (random.pick(&[0, 0, 2]), random.pick(&[1, 5, 30]));
-                self.steps += &format!(" LIMIT {offset} {count}");
-                self.rows = self.rows.drain(..).skip(offset).take(count).collect();
-            }
+            _ if self.is_arranged => {}
+            _ => self.arrange(random),
         }
+    }
+
+    /// Draws a SORTBY, a LIMIT, or both in either order. The second may follow later steps.
+    fn arrange(&mut self, random: &mut Random) {
+        let mut clauses = Vec::new();
+        if !random.one_in(4) {
+            let has_max = random.one_in(3);
+            let text = self.sort(random) + if has_max { " MAX 4" } else { "" };
+            clauses.push((text, None, has_max.then_some(4)));
+        }
+        if clauses.is_empty() || random.coin() {
+            let (offset, count) = (random.pick(&[0, 0, 2]), random.pick(&[1, 5, 30]));
+            let limit = (format!(" LIMIT {offset} {count}"), Some(offset), Some(count));
+            clauses.insert(random.below(clauses.len() + 1), limit);
+        }
+        let offset = clauses.iter().find_map(|it| it.1).unwrap_or(0);
+        let count = clauses.iter().rev().find_map(|it| it.2).unwrap_or(usize::MAX);
+        self.rows = self.rows.drain(..).skip(offset).take(count).collect();
+        self.steps += &clauses[0].0;
+        self.postponed = clauses.get(1).map(|it| it.0.clone()).unwrap_or_default();
+        self.is_arranged = true;
     }
 
     fn apply_to_text(&mut self, random: &mut Random, name: &str) {
@@ -277,20 +299,18 @@ impl Pipeline {
         }
     }
 
-    fn sort(&mut self, random: &mut Random) {
+    /// Sorts the rows, and returns the clause.
+    fn sort(&mut self, random: &mut Random) -> String {
         let keys = (0..=random.below(2)).map(|_| (self.scalar(random), random.coin()));
         let keys = Vec::from_iter(keys);
-        self.steps += &format!(" SORTBY {}", 2 * keys.len());
+        let mut text = format!(" SORTBY {}", 2 * keys.len());
         for (name, is_descending) in &keys {
-            self.steps += &format!(" @{name} {}", if *is_descending { "DESC" } else { "ASC" });
+            text += &format!(" @{name} {}", if *is_descending { "DESC" } else { "ASC" });
         }
         for (name, is_descending) in keys.iter().rev() {
             self.rows.sort_by(|one, other| one[name].order(&other[name], *is_descending));
         }
-        if random.one_in(3) {
-            self.steps += " MAX 4";
-            self.rows.truncate(4);
-        }
+        text
     }
 
     /// Returns the rows of each combination of values, in ascending order.
@@ -324,7 +344,8 @@ impl Pipeline {
         keys.dedup();
         keys.extend(self.lists.pop());
         let groups = self.groups(&keys);
-        self.steps += &format!(" GROUPBY {}", keys.len());
+        self.steps += &format!("{} GROUPBY {}", std::mem::take(&mut self.postponed), keys.len());
+        self.is_arranged = false;
         keys.iter().for_each(|key| self.steps += &format!(" @{key}"));
         let row = |values: &[Value]| keys.iter().cloned().zip(values.iter().cloned()).collect();
         self.rows = groups.iter().map(|(values, _)| row(values)).collect();

@@ -11,6 +11,7 @@ mod syntax;
 
 use super::documents::Finder;
 use super::estimate::{BYTES_PER_ELEMENT, Estimator, HIT_BYTES, Needs, PARSED_BYTES_MAX};
+use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
@@ -20,17 +21,19 @@ use syntax::Syntax;
 /// Returns all rows. With a cursor they have only the shape of RESP2, and the frontend pages them.
 pub(super) fn aggregate(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let finder = super::finder(reader, args.at(0))?;
-    let plan = Plan::new(&finder.index.definition, &Syntax::parse(args.from(0))?)?;
+    let syntax = Syntax::parse(args.from(0), reader.cluster.level)?;
+    let plan = Plan::new(&finder.index.definition, &syntax)?;
     pipeline::run(&finder, &plan)
 }
 
 /// Returns the COUNT and MAXIDLE of a valid call with WITHCURSOR.
 pub(super) fn cursor_options(args: &[&[u8]]) -> Option<(Option<usize>, Option<usize>)> {
-    Syntax::parse(args).ok()?.cursor
+    Syntax::parse(args, FeatureLevel::LATEST).ok()?.cursor
 }
 
 pub(super) fn estimate(finder: &Finder<'_>, args: &[&[u8]]) -> Option<Needs> {
-    let (syntax, estimator) = (Syntax::parse(args).ok()?, Estimator(finder));
+    let syntax = Syntax::parse(args, finder.reader.cluster.level).ok()?;
+    let estimator = Estimator(finder);
     let unbounded = Needs { work: usize::MAX, memory: estimator.bytes(usize::MAX) };
     if syntax.expression_bytes() > PARSED_BYTES_MAX {
         return Some(unbounded);

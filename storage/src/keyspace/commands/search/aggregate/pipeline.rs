@@ -6,13 +6,14 @@ use std::collections::BTreeMap;
 
 use super::plan::{Plan, Stage};
 use super::reducer::{Reducer, STATE_BYTES, State};
-use super::row::{Context, Origin, Place, Property, Row, SortKey};
+use super::row::{Context, Form, Origin, Place, Property, Row, SortKey};
 use crate::keyspace::commands::search::documents::Finder;
 use crate::keyspace::commands::search::estimate::{Estimator, HIT_BYTES};
 use crate::keyspace::commands::search::reply::Results;
 use crate::keyspace::commands::search::request::Scoring;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::expression::value::Value;
+use crate::keyspace::search::score;
 
 /// The working memory of a match: its key and its score, in vectors that grow.
 const MATCH_BYTES: usize = 40;
@@ -56,11 +57,14 @@ fn matches<'a>(cx: &Context<'a>, plan: &Plan) -> Result<Rows<'a, 'a>, Reply> {
         keys.sort_unstable();
     }
     cx.hold(keys.len() * MATCH_BYTES)?;
-    let scores = if plan.scoring == Scoring::Returned {
+    let mut scores = if plan.scoring == Scoring::Returned {
         finder.scores(&query.filter, &keys)
     } else {
         Vec::new()
     };
+    if plan.normalizes_scores {
+        score::normalize(&mut scores, score::highest);
+    }
     let mut scores = scores.into_iter().map(Value::from);
     Ok(Box::new(keys.into_iter().map(move |key| Ok(Row::new(key, Vec::from_iter(scores.next()))))))
 }
@@ -179,13 +183,18 @@ fn add_row<'a>(
     row: &Row<'a>,
     results: &mut Results<'_, '_>,
 ) -> Result<(), Reply> {
-    for (name, Property { origin, is_rounded, .. }) in &plan.columns {
+    for (name, property @ Property { origin, is_rounded, .. }) in &plan.columns {
         match origin {
             Origin::Slot(slot) => {
                 let value = &row.slots[*slot];
                 results.add_reply(name, value.reply(*is_rounded), 2 * value.bytes())?;
             }
-            Origin::Document(returned, _) => {
+            Origin::Document(_, _, Form::LowerCase) => {
+                if let value @ Value::Text(_) = cx.get(row, property)? {
+                    results.add_reply(name, value.reply(false), value.bytes())?;
+                }
+            }
+            Origin::Document(returned, ..) => {
                 cx.spend_on(returned)?;
                 results.add_returned(name, returned, row.key, cx.source(row))?;
             }

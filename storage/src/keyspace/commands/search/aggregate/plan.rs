@@ -4,14 +4,15 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use super::reducer::{Function, Reducer};
-use super::row::{Origin, Property, SortKey};
+use super::row::{Form, Origin, Property, SortKey};
 use super::syntax::{PROPERTIES_MAX, Reduce, Step, Syntax};
 use crate::keyspace::commands::search::request::{self, KEY, Returned, Scoring};
+use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::definition::{Definition, NAME_BYTES_MAX};
 use crate::keyspace::search::expression::Expression;
 use crate::keyspace::search::expression::parser::{self, Size};
-use crate::keyspace::search::field::{KeyType, Location};
+use crate::keyspace::search::field::{Field, FieldType, KeyType, Location, Options};
 use crate::keyspace::search::query::Query;
 use crate::keyspace::search::words::{Words, bad_arguments, check_limit, shown};
 
@@ -20,6 +21,7 @@ pub(super) struct Plan {
     pub(super) dialect: usize,
     /// If scores are returned, a row starts with its own in slot 0.
     pub(super) scoring: Scoring,
+    pub(super) normalizes_scores: bool,
     pub(super) has_cursor: bool,
     /// Whether a JSON path may take much longer than reading its document.
     pub(super) has_costly_path: bool,
@@ -31,6 +33,7 @@ pub(super) struct Plan {
     /// The number of values that those rows hold.
     slots: usize,
     is_grouped: bool,
+    level: FeatureLevel,
 }
 
 pub(super) enum Stage {
@@ -51,6 +54,7 @@ impl Plan {
             query: options.query(definition, syntax.query)?,
             dialect: options.dialect,
             scoring: if *has_scores { Scoring::Returned } else { Scoring::None },
+            normalizes_scores: options.normalizes_scores(),
             has_cursor: syntax.cursor.is_some(),
             has_costly_path: false,
             stages: Vec::new(),
@@ -58,6 +62,7 @@ impl Plan {
             loads_all: false,
             slots: 0,
             is_grouped: false,
+            level: options.level,
         };
         if *has_scores {
             options.check_scorer()?;
@@ -85,8 +90,7 @@ impl Plan {
                 Step::Filter(text) => Stage::Filter(parse(&mut plan, text)?),
                 Step::Group(keys, reducers) => plan.group(definition, keys, reducers)?,
                 Step::Sort(keys, count) => {
-                    // Redis takes a MAX of zero as none.
-                    let count = count.filter(|count| *count > 0).unwrap_or(usize::MAX);
+                    let count = count.unwrap_or(usize::MAX);
                     Stage::Sort(plan.sort_keys(definition, Words(keys))?, count)
                 }
                 Step::Limit(range) => {
@@ -141,35 +145,68 @@ impl Plan {
             let name = shown(name);
             return Err(Reply::error(format!("Property `{name}` not loaded nor in schema")));
         }
-        let property = self.stored(definition, name)?;
+        let property = self.stored(definition, name, self.loads_all)?;
         self.set(name, property.clone()).map(|()| property)
     }
 
     /// Returns a property of the document: a distance, a field, the key or a path.
-    fn stored(&mut self, definition: &Definition, identifier: &[u8]) -> Result<Property, Reply> {
+    fn stored(
+        &mut self,
+        definition: &Definition,
+        identifier: &[u8],
+        is_loaded: bool,
+    ) -> Result<Property, Reply> {
         let nowhere = || Returned::Stored(Location { identifier: Vec::new(), path: None });
         let returned =
             Returned::parse(definition, &self.query, identifier)?.unwrap_or_else(nowhere);
         self.has_costly_path |= returned.is_costly();
         let field = definition.field(identifier);
+        let form = field.map_or(Form::First, |at| {
+            self.form(&definition.fields[at], definition.key_type, is_loaded)
+        });
         Ok(Property {
             is_rounded: matches!(returned, Returned::Distance(_)),
             ignores_case: field.is_some_and(|at| definition.fields[at].ignores_case_in_order()),
-            origin: Origin::Document(Rc::new(returned), field),
+            origin: Origin::Document(Rc::new(returned), field, form),
         })
+    }
+
+    /// Returns the form in which steps see a field. Unless a SORTABLE field is loaded, Redis gives
+    /// them the value by which it sorts.
+    fn form(&self, field: &Field, key_type: KeyType, is_loaded: bool) -> Form {
+        let is_sort_value = !is_loaded && field.has(Options::SORTABLE);
+        match (key_type, &field.field_type) {
+            _ if self.level < FeatureLevel::V8 => Form::First,
+            (KeyType::Hash, FieldType::Tag { .. } | FieldType::Text { .. })
+                if is_sort_value && field.ignores_case_in_order() =>
+            {
+                Form::LowerCase
+            }
+            (KeyType::Json, FieldType::Numeric) if is_sort_value => Form::First,
+            (KeyType::Json, _) if self.dialect < 3 => Form::WholeArray,
+            _ => Form::First,
+        }
     }
 
     fn load(&mut self, definition: &Definition, names: Option<&[&[u8]]>) -> Result<(), Reply> {
         if self.is_grouped {
             return Err(bad_arguments("LOAD", "It cannot follow GROUPBY"));
         }
-        self.loads_all |= names.is_none();
+        if names.is_none() {
+            self.loads_all = true;
+            for (_, property) in &mut self.columns {
+                if let Origin::Document(_, _, form @ Form::LowerCase) = &mut property.origin {
+                    *form = Form::First;
+                }
+            }
+        }
         let mut words = Words(names.unwrap_or_default());
         while let Some(identifier) = words.next() {
             let identifier = bare(identifier);
             let name = if words.accept("AS") { words.value("LOAD")? } else { identifier };
-            if name != identifier || self.column(name).is_none() {
-                let property = self.stored(definition, identifier)?;
+            let is_missing = self.column(name).is_none_or(|at| self.columns[at].1.is_lower_case());
+            if name != identifier || is_missing {
+                let property = self.stored(definition, identifier, true)?;
                 self.set(name, property)?;
             }
         }
@@ -185,7 +222,12 @@ impl Plan {
         let mut keys = Vec::new();
         while let Some(name) = words.next() {
             let is_descending = !words.accept("ASC") && words.accept("DESC");
-            keys.push(SortKey { property: self.resolve(definition, name)?, is_descending });
+            let mut property = self.resolve(definition, name)?;
+            // As in FT.SEARCH, an array is ordered by its first element.
+            if let Origin::Document(_, _, form @ Form::WholeArray) = &mut property.origin {
+                *form = Form::First;
+            }
+            keys.push(SortKey { property, is_descending });
         }
         Ok(keys)
     }

@@ -33,11 +33,28 @@ pub(super) struct Property {
     pub(super) ignores_case: bool,
 }
 
+impl Property {
+    pub(super) fn is_lower_case(&self) -> bool {
+        matches!(self.origin, Origin::Document(_, _, Form::LowerCase))
+    }
+}
+
 #[derive(Clone)]
 pub(super) enum Origin {
     /// With its position in the schema, if it has one.
-    Document(Rc<Returned>, Option<usize>),
+    Document(Rc<Returned>, Option<usize>, Form),
     Slot(usize),
+}
+
+/// The value that steps get for a field of the schema.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Form {
+    /// Its first value. Each element of a JSON array is a value.
+    First,
+    /// The first match of its JSON path. An array is one text.
+    WholeArray,
+    /// Its text in lower case.
+    LowerCase,
 }
 
 pub(super) struct SortKey {
@@ -116,7 +133,7 @@ impl<'a> Context<'a> {
     pub(super) fn get(&self, row: &Row<'a>, property: &Property) -> Result<Value<'a>, Reply> {
         let value = match &property.origin {
             Origin::Slot(slot) => row.slots[*slot].clone(),
-            Origin::Document(returned, field) => self.read(row, returned, *field)?,
+            Origin::Document(returned, field, form) => self.read(row, returned, *field, *form)?,
         };
         self.charge(value.bytes(), value.bytes()).map(|()| value)
     }
@@ -126,6 +143,7 @@ impl<'a> Context<'a> {
         row: &Row<'a>,
         returned: &Returned,
         field: Option<usize>,
+        form: Form,
     ) -> Result<Value<'a>, Reply> {
         self.spend_on(returned)?;
         let source = self.source(row);
@@ -139,6 +157,7 @@ impl<'a> Context<'a> {
                 source,
                 location,
                 field.map(|at| &self.finder.index.definition.fields[at]),
+                form,
             )?,
         })
     }
@@ -188,12 +207,13 @@ impl<'a> Scope<'a, Property> for (&Context<'a>, &Row<'a>) {
     }
 }
 
-/// Returns the first value at a location. In a field of the schema, an array has several.
+/// Returns the value at a location. Outside the schema, an array is always one text.
 fn stored<'a>(
     finder: &Finder<'_>,
     source: Source<'a>,
     location: &Location,
     field: Option<&Field>,
+    form: Form,
 ) -> Result<Value<'a>, Reply> {
     let root = match source {
         Source::Json(root) => root,
@@ -201,6 +221,7 @@ fn stored<'a>(
             let text = hash.get(&location.identifier).map(|found| found.value());
             return Ok(match field.map(|field| &field.field_type) {
                 Some(FieldType::Numeric) => text.and_then(double::parse).into(),
+                _ if form == Form::LowerCase => text.map(|it| Value::Text(terms::fold(it))).into(),
                 _ => text.map(|text| Value::Text(text.into())).into(),
             });
         }
@@ -208,6 +229,9 @@ fn stored<'a>(
     let nodes = finder.nodes(root, location)?;
     let first = match field.map(|field| &field.field_type) {
         None | Some(FieldType::Vector(..)) => nodes.first().copied(),
+        Some(_) if form == Form::WholeArray && matches!(nodes[..], [Json::Array(_), ..]) => {
+            nodes.first().copied()
+        }
         Some(_) => source::elements(&nodes).next(),
     };
     let is_tag = field.is_some_and(|field| matches!(field.field_type, FieldType::Tag { .. }));

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use crate::keyspace::commands::search::options::QueryOptions;
+use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::words::{Words, bad_arguments, check_limit};
 use crate::keyspace::spec::args::{at, from};
@@ -26,7 +27,7 @@ pub(super) enum Step<'s, 'a> {
     Apply(&'a [u8], &'a [u8]),
     Filter(&'a [u8]),
     Group(&'s [&'a [u8]], Vec<Reduce<'s, 'a>>),
-    /// The keys, and the value of MAX.
+    /// The keys, and the value of MAX unless it is zero, which Redis takes as none.
     Sort(&'s [&'a [u8]], Option<usize>),
     Limit(Range<usize>),
 }
@@ -39,8 +40,8 @@ pub(super) struct Reduce<'s, 'a> {
 
 impl<'s, 'a> Syntax<'s, 'a> {
     /// Parses `index query (step | option)...`.
-    pub(super) fn parse(args: &'s [&'a [u8]]) -> Result<Self, Reply> {
-        let (options, steps) = (QueryOptions::new(true), Vec::new());
+    pub(super) fn parse(args: &'s [&'a [u8]], level: FeatureLevel) -> Result<Self, Reply> {
+        let (options, steps) = (QueryOptions::new(level), Vec::new());
         let mut syntax =
             Self { query: at(args, 1), options, steps, has_scores: false, cursor: None };
         let mut words = Words(from(args, 2));
@@ -51,6 +52,9 @@ impl<'s, 'a> Syntax<'s, 'a> {
             } else {
                 syntax.parse_option(&keyword, &mut words)?;
             }
+        }
+        if level >= FeatureLevel::V8 {
+            syntax.steps = join_sorts_and_limits(syntax.steps);
         }
         Ok(syntax)
     }
@@ -98,7 +102,8 @@ impl<'s, 'a> Step<'s, 'a> {
             }
             "SORTBY" => {
                 let keys = list(keyword, words, 2)?;
-                Self::Sort(keys, words.accept("MAX").then(|| words.count("MAX")).transpose()?)
+                let count = words.accept("MAX").then(|| words.count("MAX")).transpose()?;
+                Self::Sort(keys, count.filter(|count| *count > 0))
             }
             "LIMIT" => {
                 let (offset, count) = (words.count(keyword)?, words.count(keyword)?);
@@ -108,6 +113,43 @@ impl<'s, 'a> Step<'s, 'a> {
             _ => return Ok(None),
         }))
     }
+}
+
+/// Joins the SORTBY and the LIMITs that no GROUPBY separates, as Redis does. They become one sort
+/// and then one limit, at the place of the first. The last LIMIT gives the offset, and the last
+/// LIMIT or MAX the count. Redis refuses a second SORTBY; here it starts a new sort.
+fn join_sorts_and_limits<'s, 'a>(written: Vec<Step<'s, 'a>>) -> Vec<Step<'s, 'a>> {
+    // `open` is the position of the sort that later steps join. Its limit is the next step.
+    let (mut steps, mut open) = (Vec::with_capacity(written.len()), None);
+    for step in written {
+        let (keys, offset, count) = match step {
+            Step::Sort(keys, count) => (keys, None, count),
+            Step::Limit(range) => (&[][..], Some(range.start), Some(range.len())),
+            _ => {
+                open = open.filter(|_| !matches!(step, Step::Group(..)));
+                steps.push(step);
+                continue;
+            }
+        };
+        let can_join = |at: &usize| keys.is_empty() || matches!(steps[*at], Step::Sort([], _));
+        let at = open.filter(can_join).unwrap_or(steps.len());
+        if at == steps.len() {
+            steps.extend([Step::Sort(&[], None), Step::Limit(0..usize::MAX)]);
+        }
+        open = Some(at);
+        if !keys.is_empty() {
+            steps[at] = Step::Sort(keys, None);
+        }
+        // `LIMIT 0 0` asks only for the total, whatever follows it.
+        if let (Step::Limit(range), Some(count)) = (&mut steps[at + 1], count)
+            && range.start < range.end
+        {
+            let start = offset.unwrap_or(range.start);
+            *range = start..start.saturating_add(count);
+        }
+    }
+    steps.retain(|step| !matches!(step, Step::Sort([], _)));
+    steps
 }
 
 /// Takes a duration, and rounds it up. redis-py sends a fraction if it is given one.
