@@ -1,7 +1,9 @@
-//! Search on real nodes: builds that the leader drives, failover, users and cursors.
+//! Search on real nodes: builds that the leader drives, failover, users, cursors and long reads.
 
-use raftkv_test_support::process::client::{Resp, Value};
-use raftkv_test_support::process::{Cluster, FORWARD, ONE_LEADER, wait_until};
+use std::net::{Shutdown, TcpStream};
+
+use raftkv_test_support::process::client::{ANSWER_DEADLINE, Resp, Value};
+use raftkv_test_support::process::{Cluster, FORWARD, ONE_LEADER, Port, assert_says, wait_until};
 
 const FILL: &str = "for i = 1, 2000 do redis.call('HSET', 'doc' .. i, 't', i % 1000) end";
 
@@ -129,4 +131,45 @@ fn cursor_belongs_to_its_user_and_its_node() {
     assert_eq!(admin.say(USER), "OK");
     assert!(log_in(cluster.nodes[follower].resp()).say(&orphaned).contains("Cursor not found"));
     assert_eq!(admin.info("search_number_of_cursors"), 1);
+}
+
+/// Starts a node with an index, and returns an aggregation that takes it many seconds.
+fn node_with_long_aggregation() -> (Cluster, String) {
+    let cluster = Cluster::ready(1, &[FORWARD, "--node-memory=512MiB"]);
+    let mut client = cluster.nodes[0].resp();
+    for prefix in ["'doc'", "'docs'"] {
+        assert_eq!(client.call(&["EVAL", &FILL.replace("'doc'", prefix), "0"]), Ok(Value::Null));
+    }
+    assert_eq!(client.say("FT.CREATE i PREFIX 1 doc SCHEMA t NUMERIC"), "OK");
+    (cluster, format!("FT.AGGREGATE i * FILTER {}1 LIMIT 0 0", "@t+".repeat(30_000)))
+}
+
+#[test]
+fn aggregation_fails_at_its_timeout() {
+    let (cluster, long) = node_with_long_aggregation();
+    let mut client = cluster.nodes[0].resp();
+    let long = format!("{long} TIMEOUT 50");
+    assert_says(&client.say(&long), "Timeout limit was reached");
+}
+
+#[test]
+fn long_reads_let_others_run_and_stop_when_their_clients_leave() {
+    let (cluster, long) = node_with_long_aggregation();
+    // There are more of them than slots, and each reserves nearly all working memory.
+    let slow = [(); 5].map(|()| {
+        let stream = TcpStream::connect(cluster.nodes[0].address(Port::Resp)).unwrap();
+        stream.set_read_timeout(Some(ANSWER_DEADLINE)).unwrap();
+        let mut client = Resp::over(stream.try_clone().unwrap());
+        client.send_line(&long);
+        (stream, client)
+    });
+    // The size of a split text has no bound, so this request reserves as much as they do.
+    let mut client = cluster.nodes[0].resp();
+    for _ in 0..3 {
+        assert_eq!(count(&client.run("FT.AGGREGATE i * APPLY split(@t) AS u LIMIT 0 0")), 4_000);
+    }
+    for (stream, mut client) in slow {
+        stream.shutdown(Shutdown::Write).unwrap();
+        assert_says(&client.receive().unwrap().to_string(), "client has closed");
+    }
 }

@@ -28,7 +28,7 @@ pub(super) struct Jobs {
 
 impl Jobs {
     pub(super) fn new(log: Reader, shared: &Arc<Shared>, replica: &mut Replica) -> Self {
-        let workers = Workers::new(Arc::clone(&shared.metrics));
+        let workers = Workers::new(shared);
         let scripts = ScriptThread::new(Arc::clone(shared), replica);
         Self { workers, scripts, log, running: JoinSet::new(), needs_poll: false }
     }

@@ -91,6 +91,7 @@ pub mod command {
     pub use super::engine::keyspace::is_valid;
     pub use super::engine::own_limits::is_discarded;
     pub use super::engine::reads::Reads;
+    pub use super::primitives::supervisor::Supervisor;
     pub use super::spec::args::Args;
     pub use super::spec::command::{Handler, Spec};
     pub use super::spec::flags::Flags;
@@ -153,7 +154,7 @@ pub mod cache {
 pub mod memory {
     pub use super::db::scratch::NO_WORKING_MEMORY;
     pub use super::engine::memory::{OUT_OF_MEMORY, TRANSACTION_OUT_OF_MEMORY, parse_size};
-    pub use super::engine::working_memory::{Pressure, Reservation, WorkingMemory};
+    pub use super::engine::working_memory::{Loan, Pressure, Reservation, WorkingMemory};
 }
 
 /// Pub/sub messages and keyspace notifications.

@@ -23,6 +23,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::context::Context;
+use super::long_read::watch_client;
 use super::recorder::Submitted;
 use super::sink::Sink;
 use crate::backend::Slot;
@@ -316,7 +317,12 @@ impl<'a> Executor<'a> {
                 if let Some(request) = &self.direct {
                     request.prepare(&mut batch, shared.backend.store.feature_level());
                 }
-                let result = shared.backend.store.execute(batch).await;
+                let watched = reservation.as_ref().filter(|_| batch.is_interruptible());
+                let outcome = shared.backend.store.execute(batch);
+                let result = match watched {
+                    Some(reservation) => Box::pin(watch_client(outcome, reservation, sink)).await,
+                    None => outcome.await,
+                };
                 let (duration, is_read) = (started.elapsed(), !has_writes && result.is_ok());
                 self.submitted = Submitted { duration, is_read, ..Submitted::default() };
                 result

@@ -25,6 +25,7 @@ mod executor;
 mod follower;
 mod gate;
 mod joiner;
+mod long_read;
 pub(super) mod pipeline;
 mod recorder;
 mod relay;

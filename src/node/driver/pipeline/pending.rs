@@ -141,8 +141,8 @@ impl PendingRequests {
             let reservation = self.blocked.take_reservation(offloaded.request);
             self.blocked.remove(offloaded.request).map(|reply| (reply, (None, reservation)))
         };
-        let Some((reply, held)) = batch.or_else(blocked) else { return };
-        workers.read_keys(reply, offloaded, held);
+        let Some((reply, (permit, reservation))) = batch.or_else(blocked) else { return };
+        workers.read_keys(reply, offloaded, permit, reservation);
     }
 
     /// Fails the batches that have timed out. Their entries may still commit.

@@ -1,5 +1,7 @@
 //! Offloading to worker threads: expensive reads, and freeing large values.
 
+mod time_sharing;
+
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -7,15 +9,20 @@ use std::time::Duration;
 
 use raftkv_frontends::metrics::Metrics;
 use raftkv_frontends::task;
-use tokio::sync::Semaphore;
+use raftkv_storage::keyspace::memory::Reservation;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use crate::allocator;
 use crate::node::responder::Responder;
+use crate::node::shared::Shared;
 use crate::replica::OffloadedReads;
+use time_sharing::{ReadPool, TimeShare};
 
-/// The maximum of concurrent offloaded reads. Each uses a thread.
+/// The most offloaded reads that run at the same moment. Each uses a thread.
 const READS_MAX: usize = 4;
+/// Paused reads may keep one in so many worker threads. Snapshots and long entries need the others.
+const THREADS_PER_PAUSED_READ: usize = 3;
 /// How many times, and at what interval, memory is returned to the OS after a large value is
 /// dropped. Dropping takes time, and the allocator retains freed memory for a second.
 const PURGES: u32 = 3;
@@ -24,48 +31,61 @@ const PURGE_INTERVAL: Duration = Duration::from_millis(1_100);
 /// The work that the event loop has offloaded.
 #[derive(Debug)]
 pub(super) struct Workers {
-    read_slots: Arc<Semaphore>,
+    reads: ReadPool,
     /// The time of the next purge, and the number of purges left.
     purge: Option<(Instant, u32)>,
     metrics: Arc<Metrics>,
 }
 
 impl Workers {
-    pub(super) fn new(metrics: Arc<Metrics>) -> Self {
-        Self { read_slots: Arc::new(Semaphore::new(READS_MAX)), purge: None, metrics }
+    pub(super) fn new(shared: &Shared) -> Self {
+        let threads = Semaphore::new(shared.limits.worker_threads() / THREADS_PER_PAUSED_READ);
+        let reads = ReadPool { slots: Semaphore::new(READS_MAX).into(), threads: threads.into() };
+        Self { reads, purge: None, metrics: Arc::clone(&shared.metrics) }
     }
 
     /// Runs `read` once a slot is free, unless the client disconnects first.
     pub(super) fn read<R: Send + 'static>(
         &self,
-        mut reply: R,
+        reply: R,
         poll_closed: fn(&mut R, &mut Context<'_>) -> Poll<()>,
         read: impl FnOnce(R) + Send + 'static,
     ) {
-        let slots = Arc::clone(&self.read_slots);
+        self.read_in_slot(reply, poll_closed, |reply, _slot| read(reply));
+    }
+
+    fn read_in_slot<R: Send + 'static>(
+        &self,
+        mut reply: R,
+        poll_closed: fn(&mut R, &mut Context<'_>) -> Poll<()>,
+        read: impl FnOnce(R, OwnedSemaphorePermit) + Send + 'static,
+    ) {
+        let slots = Arc::clone(&self.reads.slots);
         task::spawn(async move {
-            let _slot = tokio::select! {
-                slot = slots.acquire_owned() => slot,
+            let slot = tokio::select! {
+                slot = slots.acquire_owned() => slot.expect("the semaphore is never closed"),
                 () = poll_fn(|context| poll_closed(&mut reply, context)) => return,
             };
-            let _ = task::spawn_blocking(move || read(reply)).await;
+            let _ = task::spawn_blocking(move || read(reply, slot)).await;
         });
     }
 
-    /// Runs a client's expensive reads, and keeps `held` meanwhile.
+    /// Runs a client's expensive reads, and keeps its permit and its reservation meanwhile.
     pub(super) fn read_keys(
         &self,
         reply: Responder,
         offloaded: OffloadedReads,
-        held: impl Send + 'static,
+        permit: Option<OwnedSemaphorePermit>,
+        reservation: Option<Reservation>,
     ) {
-        let metrics = Arc::clone(&self.metrics);
-        self.read(reply, Responder::poll_closed, move |reply| {
+        let (metrics, pool) = (Arc::clone(&self.metrics), self.reads.clone());
+        self.read_in_slot(reply, Responder::poll_closed, move |reply, slot| {
+            let share = TimeShare::new(pool, slot, reply, reservation);
             let (replies, lookups) =
-                offloaded.view.read_counted(&offloaded.reads, offloaded.clock_ms);
+                offloaded.view.read_supervised(&offloaded.reads, offloaded.clock_ms, &share);
             metrics.record_lookups(lookups);
-            drop((held, offloaded));
-            reply.send(Ok(replies));
+            drop((permit, offloaded));
+            share.into_responder().send(Ok(replies));
         });
     }
 

@@ -12,6 +12,7 @@ use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::{self, COPIED_PART, PART};
 use crate::keyspace::primitives::number::{integer, parse_cursor, parse_i64};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX, TOO_MANY_STEPS};
+use crate::keyspace::primitives::supervisor::Watchdog;
 use crate::keyspace::primitives::{glob, hash};
 use crate::keyspace::spec::args::{Args, at, from, upper};
 use crate::keyspace::values::members::HEAD_BYTES;
@@ -36,13 +37,17 @@ const SMALL_STEPS_MAX: u64 = 8 * SCAN_STEPS_MAX;
 
 pub(super) fn keys(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let (steps_left, is_live) = (Cell::new(KEYS_STEPS_MAX), reader.live_filter());
+    let watchdog = Watchdog::new(reader.supervisor);
     let matches = |item: &&Item| {
         let mut left = steps_left.get();
-        let is_match = is_live(item) && glob::matches(args.at(0), item.key(), &mut left);
+        let is_match = is_live(item)
+            && glob::matches_while(args.at(0), item.key(), &mut left, |it| watchdog.tick(it));
         steps_left.set(left);
         is_match
     };
-    let found = key_replies(reader, || reader.store.iter().filter(matches))?;
+    let items = || reader.store.iter().take_while(|item| watchdog.tick(1 + item.key().len()));
+    let found = key_replies(reader, || items().filter(matches))?;
+    watchdog.check()?;
     if steps_left.get() == 0 {
         return Err(TOO_MANY_STEPS);
     }

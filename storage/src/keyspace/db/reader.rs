@@ -7,6 +7,7 @@ use super::tables::Tables;
 use super::trie::Store;
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::primitives::supervisor::Supervisor;
 use crate::keyspace::search::catalog::{COMPLETE, Listing};
 use crate::keyspace::search::index::Index as SearchIndex;
 use crate::keyspace::values::collection::Kind;
@@ -34,6 +35,8 @@ pub struct Reader<'a> {
     pub(crate) applied: Index,
     /// The bytes of working memory that this command may use.
     pub(crate) memory_left: usize,
+    /// Pauses or stops a long command. A log entry has none.
+    pub(crate) supervisor: Option<&'a dyn Supervisor>,
 }
 
 impl<'a> Reader<'a> {
@@ -56,6 +59,7 @@ impl<'a> Reader<'a> {
             seed: 0,
             applied,
             memory_left: usize::MAX,
+            supervisor: None,
         }
     }
 

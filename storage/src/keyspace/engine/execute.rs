@@ -25,6 +25,7 @@ use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::{self, NO_WORKING_MEMORY, Usage};
 use crate::keyspace::db::writer::{Access, Writer};
 use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::primitives::supervisor::{Supervisor, Watchdog};
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::{Handler, Spec, checked};
 use crate::keyspace::spec::memory::Growth;
@@ -252,6 +253,16 @@ impl Run<'_> {
 
 /// Runs the handler of a data command.
 pub(super) fn call(writer: &mut Writer<'_>, spec: &Spec, args: &Args<'_>) -> Reply {
+    call_supervised(writer, spec, args, None)
+}
+
+/// As [`call`]. Only a read that no replica repeats may have a supervisor.
+pub(super) fn call_supervised(
+    writer: &mut Writer<'_>,
+    spec: &Spec,
+    args: &Args<'_>,
+    supervisor: Option<&dyn Supervisor>,
+) -> Reply {
     checked(spec, args, |args| match spec.handler {
         Handler::Write(_) if spec.id == serve::CALL => super::blocking::serve::call(writer, args),
         Handler::Write(handler) => {
@@ -280,7 +291,7 @@ pub(super) fn call(writer: &mut Writer<'_>, spec: &Spec, args: &Args<'_>) -> Rep
         }
         Handler::Read(handler) => {
             let memory_left = writer.usage.read_bytes_left.unwrap_or(usize::MAX);
-            let reader = Reader { memory_left, ..writer.reader() };
+            let reader = Reader { memory_left, supervisor, ..writer.reader() };
             spec.check_read(&reader, args.from(0))?;
             let reply = handler(&reader, args).unwrap_or_else(|error| error);
             if let Some(mut lookups) = writer.lookups {
@@ -345,6 +356,9 @@ pub(super) fn reads(reader: Reader<'_>, reads: &Reads, clock_ms: u64) -> (Vec<Re
                     && let Some(caller) = reads.caller()
                 {
                     caller.user().authorize_prefixes(&reader, spec, args.from(0))?;
+                }
+                if reader.supervisor.is_some() && !replies.all.is_empty() {
+                    Watchdog::new(reader.supervisor).poll()?;
                 }
                 spec.check_read(&reader, args.from(0))?;
                 handler(&reader, args)

@@ -10,6 +10,7 @@ use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::snapshot::{self, Preamble, Snapshot};
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::primitives::supervisor::Supervisor;
 use crate::keyspace::rdb::export::{self, ExportOptions};
 use crate::types::{DatabaseSize, Index};
 
@@ -30,8 +31,23 @@ impl View {
     /// As [`View::read`], and also returns the hits and misses.
     #[must_use]
     pub fn read_counted(&self, reads: &Reads, clock_ms: u64) -> (Vec<Reply>, Lookups) {
+        execute::reads(self.reader(), reads, clock_ms)
+    }
+
+    /// As [`View::read_counted`]. The commands that the supervisor stops get an error.
+    #[must_use]
+    pub fn read_supervised(
+        &self,
+        reads: &Reads,
+        clock_ms: u64,
+        supervisor: &dyn Supervisor,
+    ) -> (Vec<Reply>, Lookups) {
+        execute::reads(Reader { supervisor: Some(supervisor), ..self.reader() }, reads, clock_ms)
+    }
+
+    fn reader(&self) -> Reader<'_> {
         let Snapshot { tables, cluster, now, applied } = &self.state;
-        execute::reads(Reader::new(tables, cluster, DbIndex::ZERO, *now, *applied), reads, clock_ms)
+        Reader::new(tables, cluster, DbIndex::ZERO, *now, *applied)
     }
 
     /// Returns the replicated state beside the keys.

@@ -3,6 +3,10 @@
 //! A request holds a [`Reservation`] from before it starts until its client has taken the reply.
 //! Requests of moderate size have an extra eighth of the limit to themselves, so that they do not
 //! queue behind a very large one. All of this is local to a node, and not replicated.
+//!
+//! An estimate can be far above the need, so a long read may [lend](Reservation::lend) the part
+//! that it does not use. A lender that needs more waits only for requests that have lent nothing,
+//! so lenders cannot deadlock.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -19,6 +23,8 @@ pub(super) const UNRESERVED_BYTES_MAX: usize = 32 << 10;
 pub struct WorkingMemory {
     limit: AtomicUsize,
     used: Mutex<Used>,
+    /// Locked before `used`, and throughout each decision to reserve more.
+    loans: Mutex<Loans>,
     has_waiters: AtomicBool,
     is_node_full: AtomicBool,
 }
@@ -28,6 +34,14 @@ pub struct WorkingMemory {
 struct Used {
     moderate: usize,
     large: usize,
+}
+
+#[derive(Debug, Default)]
+struct Loans {
+    /// The bytes that all lenders have kept. They count as large.
+    kept: usize,
+    /// The number of lenders that wait for their memory.
+    due: usize,
 }
 
 /// How urgently a node needs the memory that a connection holds.
@@ -46,8 +60,8 @@ impl WorkingMemory {
     /// Creates a budget of `limit` bytes.
     #[must_use]
     pub fn new(limit: usize) -> Self {
-        let (has_waiters, is_node_full) = Default::default();
-        Self { limit: limit.into(), used: Mutex::default(), has_waiters, is_node_full }
+        let (used, loans, has_waiters, is_node_full) = Default::default();
+        Self { limit: limit.into(), used, loans, has_waiters, is_node_full }
     }
 
     /// Returns the most bytes that one request may use.
@@ -100,7 +114,7 @@ impl WorkingMemory {
         let is_obstacle = held.large > 0 || held.moderate > 0 && moderate > limit / 16;
         if self.is_node_full.load(Relaxed) || is_overdrawn && is_obstacle {
             Pressure::Critical
-        } else if self.has_waiters.load(Relaxed) && is_obstacle {
+        } else if is_obstacle && (self.has_waiters.load(Relaxed) || lock(&self.loans).due > 0) {
             Pressure::Waiters
         } else {
             Pressure::None
@@ -124,13 +138,15 @@ pub struct Reservation(Arc<Share>);
 struct Share {
     budget: Arc<WorkingMemory>,
     held: Mutex<Used>,
+    is_abandoned: AtomicBool,
 }
 
 impl Reservation {
     /// Creates an empty reservation.
     #[must_use]
     pub fn new(budget: &Arc<WorkingMemory>) -> Self {
-        Self(Arc::new(Share { budget: Arc::clone(budget), held: Mutex::default() }))
+        let (held, is_abandoned) = Default::default();
+        Self(Arc::new(Share { budget: Arc::clone(budget), held, is_abandoned }))
     }
 
     /// Returns whether nothing is reserved.
@@ -142,19 +158,19 @@ impl Reservation {
 
     /// Reserves `bytes`, provided that they are free. A request takes at most seven eighths of the
     /// limit, so that a smaller reply that is being read slowly cannot keep it waiting. With
-    /// `yields_to_large`, a moderate request may use only the extra eighth. Only one thread may
-    /// call this, because the check and the reservation are two steps.
+    /// `yields_to_large`, a moderate request may use only the extra eighth.
     #[must_use]
     pub fn try_reserve(&self, bytes: usize, yields_to_large: bool) -> bool {
         let budget = &self.0.budget;
         let limit = budget.limit();
         let wanted = budget.share(bytes.min(limit - limit / 8));
+        let loans = lock(&budget.loans);
         let used = *lock(&budget.used);
         let excess = used.moderate.saturating_add(wanted.moderate).saturating_sub(limit / 8);
         let total = used.large.saturating_add(wanted.large).saturating_add(excess);
         let fits = match wanted.large {
             0 => wanted.moderate == 0 || excess == 0 || !yields_to_large && total <= limit,
-            _ => total <= limit,
+            _ => total <= limit && loans.due == 0,
         };
         if fits {
             self.0.set(wanted);
@@ -167,8 +183,76 @@ impl Reservation {
         self.0.set(self.0.budget.share(scratch::owned(replies)));
     }
 
+    /// Releases all but `kept_bytes` of a large reservation, if other requests wait for memory. All
+    /// lenders together keep at most an eighth of the limit, so that the largest request fits.
+    #[must_use]
+    pub fn lend(&self, kept_bytes: usize) -> Option<Loan> {
+        let (budget, full) = (&self.0.budget, *lock(&self.0.held));
+        if kept_bytes >= full.large || budget.pressure(Some(self)) == Pressure::None {
+            return None;
+        }
+        let mut loans = lock(&budget.loans);
+        (loans.kept + kept_bytes <= budget.limit() / 8).then(|| {
+            loans.kept += kept_bytes;
+            self.0.set(Used { moderate: 0, large: kept_bytes });
+            Loan { reservation: self.clone(), full, kept_bytes, is_due: false }
+        })
+    }
+
+    /// Records that the request's client has left. A long read then stops, and frees its memory.
+    pub fn abandon(&self) {
+        self.0.is_abandoned.store(true, Relaxed);
+    }
+
+    /// Returns whether [`Reservation::abandon`] was called.
+    #[must_use]
+    pub fn is_abandoned(&self) -> bool {
+        self.0.is_abandoned.load(Relaxed)
+    }
+
     pub(super) fn limit(&self) -> usize {
         self.0.budget.limit()
+    }
+}
+
+/// The part of a reservation that [`Reservation::lend`] has released. Dropping it gives that up.
+#[derive(Debug)]
+pub struct Loan {
+    reservation: Reservation,
+    full: Used,
+    kept_bytes: usize,
+    is_due: bool,
+}
+
+impl Loan {
+    /// Returns the bytes that the lender may use meanwhile.
+    #[must_use]
+    pub fn kept_bytes(&self) -> usize {
+        self.kept_bytes
+    }
+
+    /// Restores the whole reservation, if the memory is free; then drop the loan. No large request
+    /// starts between the first call and that drop.
+    #[must_use]
+    pub fn try_reclaim(&mut self) -> bool {
+        let budget = &self.reservation.0.budget;
+        let mut loans = lock(&budget.loans);
+        loans.due += usize::from(!std::mem::replace(&mut self.is_due, true));
+        let large = lock(&budget.used).large;
+        let total = (large + self.full.large).saturating_sub(self.kept_bytes);
+        let fits = total <= budget.limit() || large <= loans.kept;
+        if fits {
+            self.reservation.0.set(self.full);
+        }
+        fits
+    }
+}
+
+impl Drop for Loan {
+    fn drop(&mut self) {
+        let mut loans = lock(&self.reservation.0.budget.loans);
+        loans.kept -= self.kept_bytes;
+        loans.due -= usize::from(self.is_due);
     }
 }
 
@@ -190,6 +274,6 @@ impl Drop for Share {
     }
 }
 
-fn lock(used: &Mutex<Used>) -> MutexGuard<'_, Used> {
-    used.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

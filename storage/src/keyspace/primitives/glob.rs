@@ -10,6 +10,17 @@ pub const STEPS_MAX: u64 = 1 << 18;
 /// Returns whether the pattern matches the whole text; subtracts the work from `steps`, and gives
 /// up when none are left.
 pub fn matches(pattern: &[u8], text: &[u8], steps: &mut u64) -> bool {
+    matches_while(pattern, text, steps, |_| true)
+}
+
+/// As [`matches()`], but also gives up if `may_retry` refuses to backtrack. Its argument is the
+/// work of the attempt that has failed.
+pub(crate) fn matches_while(
+    pattern: &[u8],
+    text: &[u8],
+    steps: &mut u64,
+    may_retry: impl Fn(usize) -> bool,
+) -> bool {
     // As in Redis, several stars do not match an empty text.
     if text.is_empty() {
         return matches!(pattern, b"" | b"*");
@@ -36,7 +47,9 @@ pub fn matches(pattern: &[u8], text: &[u8], steps: &mut u64) -> bool {
         if is_match {
             p += length;
             t += 1;
-        } else if let Some((star, taken)) = retry {
+        } else if let Some((star, taken)) = retry
+            && may_retry(p + length.max(1) - star)
+        {
             p = star;
             t = taken + 1;
             retry = Some((star, t));

@@ -15,5 +15,6 @@ pub(super) mod random;
 pub mod reply;
 pub mod reply_codec;
 pub(super) mod scalar;
+pub(super) mod supervisor;
 pub(super) mod timeout;
 pub(super) mod varint;

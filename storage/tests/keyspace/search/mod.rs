@@ -11,6 +11,7 @@ mod model;
 mod permissions;
 mod queries;
 mod scores;
+mod supervision;
 mod vectors;
 
 use raftkv_storage::keyspace::Reply;

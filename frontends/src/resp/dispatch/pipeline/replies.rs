@@ -58,6 +58,10 @@ impl Pipeline {
         at: Instant,
     ) -> Option<Started> {
         let (commands, batch) = (self.single_batch()?, &mut self.batch);
+        // `Executor::submit` watches the client of such a batch.
+        if batch.is_interruptible() {
+            return None;
+        }
         let reservation = executor.prepare(batch);
         if predecessor.is_some_and(|position| !batch.can_follow(position)) {
             return None;

@@ -10,13 +10,14 @@ use crate::keyspace::db::item::Item;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::tables::Table;
 use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::primitives::supervisor::Watchdog;
 use crate::keyspace::search::catalog::COMPLETE;
 use crate::keyspace::search::field::Location;
 use crate::keyspace::search::index::Index;
 use crate::keyspace::search::index::documents::Id;
 use crate::keyspace::search::index::select::{Selector, locator};
 use crate::keyspace::search::query::matcher::Matcher;
-use crate::keyspace::search::query::steps::Steps;
+use crate::keyspace::search::query::steps::{DOCUMENT_STEPS, Steps};
 use crate::keyspace::search::query::{Ball, Node, Query};
 use crate::keyspace::search::score::Scorer;
 use crate::keyspace::search::source::Source;
@@ -32,14 +33,21 @@ pub(super) struct Finder<'a> {
     pub(super) table: &'a Table,
     /// Whether the table has expired keys or hash fields that await removal.
     pub(super) has_expired: bool,
-    pub(super) steps: Steps,
+    pub(super) steps: Steps<'a>,
 }
 
 impl<'a> Finder<'a> {
     pub(super) fn new(reader: &Reader<'a>, index: &'a Index) -> Self {
         let (table, time) = (reader.tables.get(reader.db), reader.expiry_time);
         let has_expired = table.deadlines.is_due(time) || table.field_deadlines.is_due(time);
-        Self { reader: *reader, index, table, has_expired, steps: Steps::default() }
+        let steps = Steps::new(Watchdog::new(reader.supervisor));
+        Self { reader: *reader, index, table, has_expired, steps }
+    }
+
+    /// Checks and announces the total working memory that the search is about to hold.
+    pub(super) fn check_memory(&self, bytes: usize) -> Result<(), Reply> {
+        self.reader.check_memory(bytes)?;
+        self.steps.watchdog.hold(bytes)
     }
 
     /// Returns the unexpired part of a document.
@@ -85,7 +93,7 @@ impl<'a> Finder<'a> {
         let due = self.due(&self.table.field_deadlines).filter_map(|key| store.get(key));
         let items =
             due.filter(move |it| it.position < built_until).chain(unbuilt(self.index, store));
-        items.filter_map(move |item| {
+        items.take_while(|_| self.steps.tick(DOCUMENT_STEPS)).filter_map(move |item| {
             let (key, source) =
                 (item.key(), Source::of(definition, item.key(), item.value(), time)?);
             let is_match = item.is_live(time) && self.matcher(key, source).matches(filter);
@@ -115,6 +123,7 @@ impl<'a> Finder<'a> {
         let all = ids.is_none().then(|| documents.iter().map(|(key, _)| key));
         let keys = ids.into_iter().flatten().map(|id| documents.key(id));
         keys.chain(all.into_iter().flatten())
+            .take_while(|_| self.steps.tick(DOCUMENT_STEPS))
             .filter(|key| self.is_current(key))
             .for_each(&mut each);
         self.unindexed(filter).for_each(|(key, _)| each(key));
@@ -123,7 +132,7 @@ impl<'a> Finder<'a> {
     /// Returns the keys of the nearest matches, in order.
     pub(super) fn nearest(&self, query: &Query, ids: Option<&[Id]>, count: usize) -> Vec<&'a [u8]> {
         let (ball, mut best) = (&query.distances[0].1, Best::new(count));
-        self.index.measure((ball.field, &ball.probe), ids, |id, distance| {
+        self.index.measure((ball.field, &ball.probe), ids, &self.steps, |id, distance| {
             let distance = terms::number(distance.into());
             if best.worst().is_none_or(|(worst, _)| distance <= *worst)
                 && let key = self.index.documents.key(id)

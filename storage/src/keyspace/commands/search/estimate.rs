@@ -74,7 +74,7 @@ impl Estimator<'_, '_> {
         self.0.steps.begin(&query.filter, filter.steps + filter.tests * query.conditions * 4)?;
         let held = query.nearest.unwrap_or(count).min(filter.matches + self.scanned());
         let scored = filter.matches.min(query.nearest.unwrap_or(usize::MAX));
-        self.0.reader.check_memory(held * HIT_BYTES + scored * match_bytes)
+        self.0.check_memory(held * HIT_BYTES + scored * match_bytes)
     }
 
     /// Returns the most bytes that some documents take in a reply.

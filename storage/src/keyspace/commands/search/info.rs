@@ -43,6 +43,7 @@ pub(super) fn info(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply>
         documents = index.documents.len();
     } else {
         finder.visit(&Node::All, |_| documents += 1);
+        finder.steps.check()?;
     }
     Ok(Reply::by_protocol(describe(index, documents, false), describe(index, documents, true)))
 }

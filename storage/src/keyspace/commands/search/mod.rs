@@ -122,6 +122,7 @@ fn finder<'a>(reader: &Reader<'a>, name: &[u8]) -> Result<Finder<'a>, Reply> {
 fn search(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let finder = finder(reader, args.at(0))?;
     let request = Request::parse(&finder.index.definition, reader.cluster.level, args.from(0))?;
+    finder.steps.watchdog.set_timeout(request.timeout_ms);
     reply::results(&finder, &request, Search { finder: &finder, request: &request }.find()?)
 }
 

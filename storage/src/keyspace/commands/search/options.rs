@@ -22,6 +22,8 @@ const NORMALIZED: &str = "BM25STD.NORM";
 pub(super) struct QueryOptions<'s, 'a> {
     pub(super) parameters: BTreeMap<&'a [u8], &'a [u8]>,
     pub(super) dialect: usize,
+    /// Zero means no limit.
+    pub(super) timeout_ms: u64,
     /// In upper case.
     pub(super) scorer: Option<String>,
     /// A logged search must get the reply that the older releases of the cluster record for it.
@@ -36,6 +38,7 @@ impl<'s, 'a> QueryOptions<'s, 'a> {
         Self {
             parameters: BTreeMap::new(),
             dialect: 1,
+            timeout_ms: 0,
             scorer: None,
             level,
             has_stop_words: true,
@@ -56,8 +59,7 @@ impl<'s, 'a> QueryOptions<'s, 'a> {
             "VERBATIM" => self.is_verbatim = true,
             // The count is always exact.
             "WITHCOUNT" | "WITHOUTCOUNT" => {}
-            // A search never returns a part of its result.
-            "TIMEOUT" => drop(words.count(option)?),
+            "TIMEOUT" => self.timeout_ms = words.count(option)? as u64,
             "DIALECT" => match words.count(option)? {
                 dialect @ 1..=4 => self.dialect = dialect,
                 _ => return Err(bad_arguments(option, "Expected a number from 1 to 4")),

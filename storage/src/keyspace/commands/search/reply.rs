@@ -194,7 +194,7 @@ impl<'r, 'a> Results<'r, 'a> {
             [] => return Ok(()),
             _ if self.dialect >= 3 => {
                 let bytes: usize = nodes.iter().map(|node| node.footprint()).sum();
-                self.finder.reader.check_memory(self.bytes + bytes)?;
+                self.finder.check_memory(self.bytes + bytes)?;
                 to_text(&Json::Array(nodes.iter().copied().cloned().collect()))
             }
             [Json::Null, ..] => return self.add_reply(name, Reply::Null, 0),
@@ -226,6 +226,8 @@ impl<'r, 'a> Results<'r, 'a> {
 
     fn charge(&mut self, bytes: usize) -> Result<(), Reply> {
         self.bytes += bytes;
-        self.finder.reader.check_memory(self.bytes)
+        self.finder.steps.watchdog.tick(bytes);
+        self.finder.steps.watchdog.check()?;
+        self.finder.check_memory(self.bytes)
     }
 }

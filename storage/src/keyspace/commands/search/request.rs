@@ -28,6 +28,7 @@ pub(super) struct Request {
     pub(super) page: Range<usize>,
     pub(super) content: Content,
     pub(super) dialect: usize,
+    pub(super) timeout_ms: u64,
     /// Whether the results are ordered by score.
     pub(super) is_ranked: bool,
     /// Whether the reply has the scores.
@@ -161,8 +162,18 @@ impl Request {
             None => Content::Whole,
         };
         let (order, dialect) = (order.transpose()?, shared.dialect);
-        let normalizes_scores = shared.normalizes_scores();
-        Ok(Self { query, order, page, content, dialect, is_ranked, has_scores, normalizes_scores })
+        let (timeout_ms, normalizes_scores) = (shared.timeout_ms, shared.normalizes_scores());
+        Ok(Self {
+            query,
+            order,
+            page,
+            content,
+            dialect,
+            timeout_ms,
+            is_ranked,
+            has_scores,
+            normalizes_scores,
+        })
     }
 
     pub(super) fn scoring(&self) -> Scoring {

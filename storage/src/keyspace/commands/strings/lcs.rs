@@ -8,6 +8,7 @@ use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::PART;
 use crate::keyspace::primitives::number::{self, integer};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
+use crate::keyspace::primitives::supervisor::Watchdog;
 use crate::keyspace::spec::args::{Args, upper};
 use crate::keyspace::values::value::{Str, Value};
 
@@ -79,7 +80,9 @@ pub(super) fn lcs(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> 
         let text = "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len";
         return Err(Reply::error(text));
     }
-    let table = Table::new(a, b);
+    let watchdog = Watchdog::new(reader.supervisor);
+    let table = Table::new(a, b, &watchdog);
+    watchdog.check()?;
     if options.length {
         return Ok(number::reply(table.length));
     }
@@ -107,12 +110,12 @@ struct Table {
 }
 
 impl Table {
-    fn new(a: &[u8], b: &[u8]) -> Self {
+    fn new(a: &[u8], b: &[u8], watchdog: &Watchdog<'_>) -> Self {
         let width = b.len();
         let mut up = vec![0u64; (a.len() * width).div_ceil(64)];
         let mut above = vec![0u32; width + 1];
         let mut row = vec![0u32; width + 1];
-        for (i, byte) in a.iter().enumerate() {
+        for (i, byte) in a.iter().enumerate().take_while(|_| watchdog.tick(1 + width)) {
             for j in 0..width {
                 row[j + 1] = if *byte == b[j] {
                     above[j] + 1

@@ -61,6 +61,13 @@ impl Batch {
             || self.may_need_reservation())
     }
 
+    /// Returns whether the batch only reads, and has a command that can be stopped while it runs.
+    #[inline]
+    #[must_use]
+    pub fn is_interruptible(&self) -> bool {
+        (self.is_heavy || self.uses_indexes) && !self.has_writes()
+    }
+
     /// Sets the reservation that the batch's working memory is charged to. Its reads are then
     /// subject to that node's limit. It is not logged.
     pub fn set_reservation(&mut self, reservation: Reservation) {

@@ -3,6 +3,8 @@
 //! Applying the recorded entry must reproduce the fork exactly. So the random seed and the working
 //! memory count advance only with recorded commands, as they will at apply.
 
+use std::sync::Arc;
+
 use crate::keyspace::commands::internal::serve::CALL;
 use crate::keyspace::commands::scripting::CHANGE_STORE;
 use crate::keyspace::commands::table::by_id;
@@ -18,6 +20,7 @@ use crate::keyspace::engine::memory::{OUT_OF_MEMORY, Quota};
 use crate::keyspace::engine::{cost, key_miss, own_limits};
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::primitives::supervisor::Supervisor;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::memory::Growth;
@@ -56,6 +59,8 @@ pub struct Host<'a> {
     cost: usize,
     /// The seed of commands that are not recorded.
     read_seed: u64,
+    /// Enforces the timeouts of the reads that are not recorded.
+    pub(super) supervisor: Option<Arc<dyn Supervisor>>,
 }
 
 impl<'a> Host<'a> {
@@ -78,6 +83,7 @@ impl<'a> Host<'a> {
             writes: 0,
             cost: 0,
             read_seed,
+            supervisor: None,
         }
     }
 
@@ -186,7 +192,7 @@ impl<'a> Host<'a> {
         if !is_write && !key_miss::notify(&mut self.writer, spec, args) {
             self.read_seed = next_seed(self.read_seed);
             let seed = std::mem::replace(&mut self.writer.seed, self.read_seed);
-            let reply = self.execute(spec, &call);
+            let reply = self.execute(spec, &call, false);
             self.writer.seed = seed;
             return Ok(reply);
         }
@@ -236,9 +242,10 @@ impl<'a> Host<'a> {
 
     /// Runs a command. A script converts each reply to Lua values before its next call, so every
     /// read gets the same working memory.
-    fn execute(&mut self, spec: &Spec, args: &Args<'_>) -> Reply {
+    fn execute(&mut self, spec: &Spec, args: &Args<'_>, is_recorded: bool) -> Reply {
         self.writer.usage.read_bytes_left = self.read_bytes_max;
-        execute::call(&mut self.writer, spec, args)
+        let supervisor = self.supervisor.as_deref().filter(|_| !is_recorded);
+        execute::call_supervised(&mut self.writer, spec, args, supervisor)
     }
 
     /// Makes the checks that a frontend makes for a client's command.
@@ -296,7 +303,7 @@ impl<'a> Host<'a> {
     /// Runs a command and adds it to the effects.
     pub(super) fn record(&mut self, spec: &'static Spec, args: &Args<'_>) -> Reply {
         self.push(spec, args);
-        let reply = self.execute(spec, args);
+        let reply = self.execute(spec, args, true);
         if spec.is_write() {
             self.writer.usage.replies += scratch::weight(&reply);
         }

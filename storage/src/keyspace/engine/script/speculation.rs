@@ -7,6 +7,8 @@
 //! The commands of a batch share a timestamp and a reply limit. A pipeline that outgrows either is
 //! evaluated only in part, and its client submits the rest as a new batch ([`Batch::divisible`]).
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::cursor::Cursor;
@@ -23,6 +25,7 @@ use crate::keyspace::engine::keyspace::Keyspace;
 use crate::keyspace::engine::logged_replies;
 use crate::keyspace::engine::memory::has_refused_every_write;
 use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::primitives::supervisor::Supervisor;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
 use crate::types::Index;
@@ -41,6 +44,11 @@ pub trait Interpreter {
     /// then ends before its next command.
     fn is_request_overdue(&self) -> bool {
         false
+    }
+
+    /// Returns the supervisor of the request's reads. Without one, they have no timeout.
+    fn supervisor(&self) -> Option<Arc<dyn Supervisor>> {
+        None
     }
 
     /// Runs one command. Its arity is checked, but not that of its subcommand. As in Redis, a
@@ -247,6 +255,7 @@ impl Speculation {
         let mut host =
             Host::new(self.tip.begin_entry(index, header, &no_payload), batch, bytes_max);
         host.writer.lookups = Some(self.lookups);
+        host.supervisor = interpreter.supervisor();
         cursor.admit(&host);
         while let Err(kept) = cursor.run_steps(&mut host, interpreter) {
             let (effects, lookups) = (host.effects, host.writer.lookups);
@@ -261,6 +270,7 @@ impl Speculation {
             }
             // Set only now, because the repeated writes have been counted.
             host.writer.lookups = lookups;
+            host.supervisor = interpreter.supervisor();
         }
         host.quota.evict_excess(&mut host.writer);
         self.lookups = host.writer.lookups.unwrap_or_default();

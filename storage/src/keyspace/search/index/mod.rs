@@ -19,6 +19,7 @@ use super::change::Change;
 use super::definition::Definition;
 use super::field::{Field, FieldType, Options, Values};
 use super::query::Pattern;
+use super::query::steps::Steps;
 use super::source::Source;
 use super::stem::Analyser;
 use super::terms::{self, StopWords};
@@ -184,10 +185,11 @@ impl Index {
         &self,
         (field, probe): (usize, &Probe),
         among: Option<&[Id]>,
+        steps: &Steps<'_>,
         visit: impl FnMut(Id, f32),
     ) {
         if let Some(vectors) = &self.columns[field].vectors {
-            vectors.scan(probe, among, visit);
+            vectors.scan(probe, among, steps, visit);
         }
     }
 }

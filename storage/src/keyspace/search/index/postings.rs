@@ -148,7 +148,7 @@ impl Postings {
         &self,
         pattern: &Pattern,
         span: Range<usize>,
-        steps: &Steps,
+        steps: &Steps<'_>,
         mut each: impl FnMut(Id, usize),
     ) {
         let (is_exact, mut last) = (matches!(pattern, Pattern::Exact(_)), None);
@@ -165,7 +165,7 @@ impl Postings {
     }
 
     /// Returns the documents with a matching term, sorted.
-    pub(super) fn find(&self, pattern: &Pattern, steps: &Steps) -> Vec<Id> {
+    pub(super) fn find(&self, pattern: &Pattern, steps: &Steps<'_>) -> Vec<Id> {
         let mut ids = Vec::new();
         self.visit(pattern, self.span(pattern), steps, |id, _| ids.push(id));
         ids.sort_unstable();

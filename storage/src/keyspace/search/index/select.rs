@@ -16,7 +16,7 @@ const POSTINGS_PER_TEST: usize = 32;
 /// An index, and access to the documents for the conditions that postings cannot decide.
 pub(crate) struct Selector<'a, 's> {
     pub(crate) index: &'a Index,
-    pub(crate) steps: &'s Steps,
+    pub(crate) steps: &'s Steps<'s>,
     pub(crate) load: &'s dyn Fn(&[u8]) -> Option<Source<'a>>,
 }
 
@@ -73,7 +73,7 @@ impl Selector<'_, '_> {
             }
             Node::Within(ball) => {
                 let mut ids = Vec::new();
-                index.measure((ball.field, &ball.probe), among, |id, distance| {
+                index.measure((ball.field, &ball.probe), among, self.steps, |id, distance| {
                     ids.extend(ball.contains(distance).then_some(id));
                 });
                 ids

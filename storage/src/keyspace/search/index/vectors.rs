@@ -8,6 +8,7 @@ use std::ops::Range;
 use triomphe::Arc;
 
 use super::documents::Id;
+use crate::keyspace::search::query::steps::Steps;
 use crate::keyspace::search::vector::{self, Probe};
 use crate::keyspace::values::cow_map::CowMap;
 
@@ -83,14 +84,21 @@ impl Vectors {
 
     /// Visits the documents that have a vector, in order and with their distance: all, or those
     /// among some sorted IDs.
-    pub(super) fn scan(&self, probe: &Probe, among: Option<&[Id]>, mut visit: impl FnMut(Id, f32)) {
+    pub(super) fn scan(
+        &self,
+        probe: &Probe,
+        among: Option<&[Id]>,
+        steps: &Steps<'_>,
+        mut visit: impl FnMut(Id, f32),
+    ) {
+        let tick = |vectors: usize| steps.tick(vectors * (1 + self.dimensions / 16));
         let mut measure = |chunk: &Chunk, id, rows| {
             if let Some(distance) = chunk.nearest(rows, probe) {
                 visit(id, distance);
             }
         };
         let Some(ids) = among else {
-            for chunk in self.chunks.values() {
+            for chunk in self.chunks.values().take_while(|chunk| tick(chunk.rows.len())) {
                 let mut end = 0;
                 for rows in chunk.rows.chunk_by(|one, other| one.0 == other.0) {
                     end += rows.len();
@@ -99,7 +107,8 @@ impl Vectors {
             }
             return;
         };
-        for ids in ids.chunk_by(|one, other| one >> self.shift == other >> self.shift) {
+        let by_chunk = ids.chunk_by(|one, other| one >> self.shift == other >> self.shift);
+        for ids in by_chunk.take_while(|ids| tick(ids.len())) {
             if let Some(chunk) = self.chunks.get(&(ids[0] >> self.shift)) {
                 ids.iter().for_each(|id| measure(chunk, *id, chunk.rows_of(*id)));
             }

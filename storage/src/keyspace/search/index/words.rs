@@ -58,7 +58,7 @@ impl Index {
         &self,
         word: &Word,
         among: Option<&[Id]>,
-        steps: &Steps,
+        steps: &Steps<'_>,
         mut each: impl FnMut(Id, f64),
     ) {
         for (field, pattern, span) in self.lists(word) {

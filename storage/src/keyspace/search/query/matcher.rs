@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::steps::Steps;
+use super::steps::{DOCUMENT_STEPS, Steps};
 use super::{Node, Pattern, Word};
 use crate::keyspace::search::definition::Definition;
 use crate::keyspace::search::field::Values;
@@ -14,7 +14,7 @@ pub(crate) struct Matcher<'a> {
     definition: &'a Definition,
     key: &'a [u8],
     source: Source<'a>,
-    steps: &'a Steps,
+    steps: &'a Steps<'a>,
     terms: BTreeMap<usize, Counts<'a>>,
 }
 
@@ -23,7 +23,7 @@ impl<'a> Matcher<'a> {
         definition: &'a Definition,
         key: &'a [u8],
         source: Source<'a>,
-        steps: &'a Steps,
+        steps: &'a Steps<'a>,
     ) -> Self {
         Self { definition, key, source, steps, terms: BTreeMap::new() }
     }
@@ -75,7 +75,7 @@ impl<'a> Matcher<'a> {
         let steps = self.steps;
         let read = |field| source.values(field).filter(|values| steps.scan(values.bytes()));
         match node {
-            _ if steps.is_exhausted() => false,
+            _ if !steps.tick(DOCUMENT_STEPS) => false,
             Node::All | Node::Optional(_) => true,
             Node::Weighted(_, part) => self.matches(part),
             Node::And(parts) => parts.iter().all(|part| self.matches(part)),

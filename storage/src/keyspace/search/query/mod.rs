@@ -163,7 +163,7 @@ impl Pattern {
         }
     }
 
-    pub(crate) fn matches(&self, term: &[u8], steps: &Steps) -> bool {
+    pub(crate) fn matches(&self, term: &[u8], steps: &Steps<'_>) -> bool {
         self.locate(term).is_eq()
             && match self {
                 Self::Glob { prefix, rest } if rest != b"*" => {

@@ -22,6 +22,7 @@ use syntax::Syntax;
 pub(super) fn aggregate(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let finder = super::finder(reader, args.at(0))?;
     let syntax = Syntax::parse(args.from(0), reader.cluster.level)?;
+    finder.steps.watchdog.set_timeout(syntax.options.timeout_ms);
     let plan = Plan::new(&finder.index.definition, &syntax)?;
     pipeline::run(&finder, &plan)
 }

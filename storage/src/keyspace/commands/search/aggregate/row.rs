@@ -99,7 +99,7 @@ impl<'a> Context<'a> {
     /// Counts the work on some bytes of values, and working memory that is needed only briefly.
     pub(super) fn charge(&self, bytes: usize, transient: usize) -> Result<(), Reply> {
         self.finder.steps.spend(bytes / BYTES_PER_STEP)?;
-        self.finder.reader.check_memory(self.held.get() + transient)
+        self.finder.check_memory(self.held.get() + transient)
     }
 
     /// Counts working memory that a stage keeps.
