@@ -241,6 +241,7 @@ impl Raft {
         }
         self.tick_transfer();
         self.check_quorum();
+        self.check_rounds_left();
     }
 
     /// Check-quorum (thesis §6.2): steps down, in the same term, unless a quorum has responded

@@ -29,9 +29,18 @@ impl Envelope {
     }
 }
 
-/// The number of a ReadIndex round, in which a leader confirms its leadership. Starts at zero in
-/// each term and only increases, so that a delayed response cannot confirm a later round.
+/// The number of a ReadIndex round, in which a leader confirms its leadership. A leader counts its
+/// rounds from zero. In a message, the count is added to a multiple of the leader's term, so that
+/// the rounds of different terms have different numbers. Followers only echo the number.
 pub type Round = u64;
+
+/// How many round numbers each term has.
+pub(super) const ROUNDS_PER_TERM: u64 = 1 << 40;
+
+/// Returns the number that a term's round zero has in messages. Numbers repeat after 2^24 terms.
+pub(super) fn first_round(term: Term) -> Round {
+    term.wrapping_mul(ROUNDS_PER_TERM)
+}
 
 /// A request or response between two servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,7 +80,8 @@ pub enum Message {
     /// AppendEntries failed the consistency check: the follower's log lacks `prev`. The hint lets
     /// the leader skip a whole term at a time (end of §5.3).
     AppendEntriesRejected {
-        /// The `prev.index` that was refused; identifies the request that this answers.
+        /// The `prev.index` that was refused; identifies the request that this answers. Zero if the
+        /// request had a stale term.
         rejected: Index,
         /// The highest entry of the follower at or before `rejected` that might agree with the
         /// leader's log.
@@ -89,7 +99,7 @@ pub enum Message {
     /// The answer to `Heartbeat`: at the moment of sending, the leader's term was still the newest
     /// this server knew.
     HeartbeatResponse {
-        /// As in the request.
+        /// As in the request, or zero if the request had a stale term.
         round: Round,
         /// The last index of the follower's log; the leader sees from it that messages were lost.
         last: Index,

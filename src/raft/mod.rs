@@ -419,6 +419,9 @@ impl Raft {
 
     /// Rejects a request with a stale term, so that its sender learns the current term (§5.1).
     /// Stale responses, TimeoutNow, and recovery and ReadIndex requests are dropped.
+    ///
+    /// The rejection echoes no number of the request. It has the current term, which the sender may
+    /// lead by now, so an echo would look like the response to a request of this term.
     fn refuse(&mut self, from: NodeId, term: Term, message: Message) {
         let last = self.log.last();
         let refusal = match message {
@@ -426,11 +429,11 @@ impl Raft {
                 self.note_refusal(from, pre, Refusal::StaleTerm(term));
                 Message::RequestVoteResponse { pre, granted: false }
             }
-            Message::AppendEntries { prev, .. } => {
-                Message::AppendEntriesRejected { rejected: prev.index, hint: last }
+            Message::AppendEntries { .. } => {
+                Message::AppendEntriesRejected { rejected: 0, hint: last }
             }
-            Message::Heartbeat { round, .. } => {
-                Message::HeartbeatResponse { round, last: last.index, pledge_us: 0 }
+            Message::Heartbeat { .. } => {
+                Message::HeartbeatResponse { round: 0, last: last.index, pledge_us: 0 }
             }
             Message::InstallSnapshot { .. } => Message::InstallSnapshotResponse { matched: 0 },
             Message::RequestVoteResponse { .. }

@@ -4,7 +4,7 @@
 use std::fmt;
 
 use super::Entry;
-use super::message::Message;
+use super::message::{Message, ROUNDS_PER_TERM, Round};
 use super::status::Role;
 
 /// A longer list of entries is abbreviated to its first and last.
@@ -32,10 +32,10 @@ impl fmt::Display for Message {
                 write!(f, "AppendEntriesRejected rejected={rejected} hint={hint}")
             }
             Self::Heartbeat { commit, round } => {
-                write!(f, "Heartbeat commit={commit} round={round}")
+                write!(f, "Heartbeat commit={commit} round={}", round_and_term(*round))
             }
             Self::HeartbeatResponse { round, last, pledge_us } => {
-                write!(f, "HeartbeatResponse round={round} last={last}")?;
+                write!(f, "HeartbeatResponse round={} last={last}", round_and_term(*round))?;
                 if *pledge_us > 0 {
                     write!(f, " promise={} ms", pledge_us / 1_000)?;
                 }
@@ -56,6 +56,11 @@ impl fmt::Display for Message {
             }
         }
     }
+}
+
+/// Formats a round like an entry: `2@3` is round 2 of term 3.
+fn round_and_term(round: Round) -> String {
+    format!("{}@{}", round % ROUNDS_PER_TERM, round / ROUNDS_PER_TERM)
 }
 
 fn ids(entries: &[Entry]) -> String {

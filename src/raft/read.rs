@@ -12,16 +12,21 @@
 //!    `Ready::committed` of this or an earlier turn, so no read index is stored: the caller serves
 //!    them after applying those entries.
 //!
-//! Round numbers start at zero in each term and only increase, so a delayed or duplicated response
-//! cannot confirm a round that began after it was sent. Rounds overlap, and a response also
-//! confirms all earlier ones, so reads are confirmed in their order of arrival. Follower reads
-//! share these rounds (`follower_read.rs`).
+//! Round numbers only increase, so a delayed or duplicated response cannot confirm a round that
+//! began after it was sent. They must increase across terms too: a response's term does not prove
+//! that the heartbeat had that term, because followers up to version 0.1.1 echo the round of a
+//! stale heartbeat with their current term. So the number in a message includes the term
+//! ([`Round`]).
+//!
+//! Rounds overlap, and a response also confirms all earlier ones, so reads are confirmed in their
+//! order of arrival. Follower reads (`follower_read.rs`), leases (`lease.rs`) and the fence after a
+//! disk loss (`disk_loss.rs`) share these rounds.
 //!
 //! A leader that steps down drops its reads. The caller sees the role change and redirects them.
 
 use std::collections::VecDeque;
 
-use super::message::{Message, Round};
+use super::message::{Message, ROUNDS_PER_TERM, Round, first_round};
 use super::quorum::quorum_reached;
 use super::{EntryId, NodeId, NotLeader, Raft, ReadId, RoleState};
 
@@ -107,6 +112,16 @@ impl Raft {
         }
     }
 
+    /// Steps down long before this term's round numbers could run into those of the next term.
+    /// That takes two months at 100,000 rounds per second.
+    pub(super) fn check_rounds_left(&mut self) {
+        if let RoleState::Leader(leader) = &self.role
+            && leader.reads.round >= ROUNDS_PER_TERM / 2
+        {
+            self.step_down();
+        }
+    }
+
     /// Handles a heartbeat. The response acknowledges no entries, so it need not wait for a log
     /// write.
     pub(super) fn handle_heartbeat(&mut self, from: NodeId, commit: EntryId, round: Round) {
@@ -132,10 +147,11 @@ impl Raft {
         last: u64,
         pledge_us: u64,
     ) {
+        let round = round.wrapping_sub(first_round(self.term()));
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.peers.get_mut(&from) else { return };
         if round > leader.reads.round {
-            return; // Invalid: this round has not begun.
+            return; // This round is of another term, or has not begun.
         }
         progress.silent_ticks = 0;
         progress.round = progress.round.max(round);
@@ -164,5 +180,25 @@ impl Raft {
         // Do not prefer a follower that answers heartbeats quickly but has a slow disk.
         let commit = self.commit_index;
         self.choose_preferred_quorum(|peer| peer.round >= answered && peer.match_index >= commit);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::{Configuration, Options, Recovered, Role};
+
+    #[test]
+    fn leader_steps_down_before_its_round_numbers_run_out() {
+        let id = "n1".parse().unwrap();
+        let voters = Configuration::bootstrap([id]);
+        let mut raft = Raft::new(id, Options::default(), voters, Recovered::default(), 1);
+        raft.tick();
+        raft.ready().promises.into_iter().for_each(|vote| raft.step(vote));
+        raft.tick();
+        let RoleState::Leader(leader) = &mut raft.role else { panic!("a sole voter leads") };
+        leader.reads.round = ROUNDS_PER_TERM / 2;
+        raft.tick();
+        assert_eq!(raft.role(), Role::Follower);
     }
 }

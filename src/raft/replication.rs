@@ -12,7 +12,7 @@
 //!    entries. Followers learn the commit index from the next AppendEntries or heartbeat.
 
 use super::log::size_of_entries;
-use super::message::{Message, Round};
+use super::message::{Message, Round, first_round};
 use super::quorum::quorum_reached;
 use super::{
     Bytes, Configuration, Entry, EntryId, INDEX_LIMIT, Index, NodeId, NotLeader, Payload, Raft,
@@ -125,6 +125,7 @@ impl Raft {
         // Without its term a compacted entry commits nothing, but still exposes a rollback.
         let term = self.log.term_at(index).or(self.detects_disk_loss.then_some(0));
         let commit = term.map_or(EntryId::default(), |term| EntryId { term, index });
+        let round = first_round(self.term()).wrapping_add(round);
         self.send(to, Message::Heartbeat { commit, round });
     }
 
@@ -287,10 +288,15 @@ impl Raft {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.peers.get_mut(&from) else { return };
         if rejected == 0 || rejected > last {
-            return; // Invalid: index zero always matches, and no `prev` is beyond `last`.
+            return; // Stale: index zero always matches, and no `prev` is beyond `last`.
         }
         progress.silent_ticks = 0;
-        progress.rejected(rejected, self.log.highest_match(hint));
+        // Followers up to version 0.1.1 also echo the `prev` of a request with a stale term. Their
+        // hint is then their last entry. After a failed consistency check, it is neither `prev` nor
+        // a later entry.
+        if hint.index < rejected || hint.index == rejected && !self.log.contains(hint) {
+            progress.rejected(rejected, self.log.highest_match(hint));
+        }
     }
 
     /// The commit rule: commits up to the highest index that a quorum has stored, if the entry

@@ -4,7 +4,9 @@
 //! version)*, unless the thesis is named. The rules are paraphrased.
 
 use bytes::Bytes;
-use raftkv::raft::{Envelope, Message, Options, ProgressState, Raft, Ready, Recovered, Role};
+use raftkv::raft::{
+    Envelope, Message, Options, ProgressState, Raft, ReadId, Ready, Recovered, Role, Round,
+};
 use raftkv_storage::types::{
     Configuration, Entry, EntryId, HardState, Index, NodeId, Payload, SnapshotMeta, Term,
 };
@@ -403,18 +405,21 @@ fn s8_no_read_before_the_no_op_is_committed() {
 #[test]
 fn thesis_6_4_read_needs_a_majority_that_answers_later() {
     let mut cluster = led();
-    assert!(cluster.read(id("n1"), 1));
+    let round = begin_round(&mut cluster, 1);
     let answer = |round| Message::HeartbeatResponse { round, last: 2, pledge_us: 0 };
-    assert!(hand(&mut cluster, "n2", 1, answer(0)).reads.is_empty(), "sent before the read");
-    assert_eq!(hand(&mut cluster, "n2", 1, answer(1)).reads.len(), 1);
+    assert!(
+        hand(&mut cluster, "n2", 1, answer(round - 1)).reads.is_empty(),
+        "sent before the read"
+    );
+    assert_eq!(hand(&mut cluster, "n2", 1, answer(round)).reads.len(), 1);
 }
 
 /// Thesis §6.4: a leader that was replaced answers nothing.
 #[test]
 fn thesis_6_4_deposed_leader_reads_nothing() {
     let mut cluster = led();
-    cluster.read(id("n1"), 1);
-    let answer = Message::HeartbeatResponse { round: 1, last: 9, pledge_us: 0 };
+    let round = begin_round(&mut cluster, 1);
+    let answer = Message::HeartbeatResponse { round, last: 9, pledge_us: 0 };
     assert!(hand(&mut cluster, "n2", 2, answer.clone()).reads.is_empty());
     assert!(hand(&mut cluster, "n3", 2, answer).reads.is_empty());
     assert!(!cluster.read(id("n1"), 2));
@@ -492,4 +497,67 @@ fn promises_wait_for_the_disk() {
     cluster.sync(id("n3"));
     cluster.stabilize();
     assert_eq!(status(&cluster, "n1").commit, 3);
+}
+
+/// Makes n1 begin a ReadIndex round, and returns the number in its heartbeats, which are lost.
+fn begin_round(cluster: &mut Cluster, read: u64) -> Round {
+    let begin = |raft: &mut Raft| raft.read(ReadId(read)).map(|()| raft.ready());
+    let ready = cluster.with(id("n1"), begin).expect("n1 runs").expect("n1 leads");
+    let round = ready.messages.iter().find_map(|envelope| match envelope.message {
+        Message::Heartbeat { round, .. } => Some(round),
+        _ => None,
+    });
+    round.expect("a read sends heartbeats")
+}
+
+/// Elects n1 again, and returns its new term.
+fn reelect(cluster: &mut Cluster) -> Term {
+    cluster.with(id("n1"), Raft::step_down);
+    cluster.elect(id("n1"));
+    cluster.run(5);
+    status(cluster, "n1").term
+}
+
+/// Thesis §6.4: only responses to heartbeats that were sent after a read arrived confirm it.
+/// Followers up to version 0.1.1 echo the round of a stale heartbeat with their current term.
+#[test]
+fn thesis_6_4_round_of_an_earlier_term_confirms_no_read() {
+    let mut cluster = led();
+    // Before an upgrade, n1 has also numbered the rounds of each term from zero.
+    let mut stale = vec![0, 1, 2, 3];
+    stale.extend((0..3).map(|read| begin_round(&mut cluster, read)));
+    let term = reelect(&mut cluster);
+    let current = [3, 4, 5].map(|read| begin_round(&mut cluster, read));
+    let mut confirmed_by = |round| {
+        let response = Message::HeartbeatResponse { round, last: 0, pledge_us: 0 };
+        hand(&mut cluster, "n2", term, response).reads
+    };
+    for round in stale {
+        assert_eq!(confirmed_by(round), [], "round {round}");
+    }
+    assert_eq!(confirmed_by(current[1]), [ReadId(3), ReadId(4)]);
+}
+
+/// §5.1: the response to a stale request carries only the newer term. Its receiver may lead that
+/// term by now, and must not take it for the response to a current request.
+#[test]
+fn s5_1_response_to_a_stale_request_echoes_nothing() {
+    let mut cluster = with_log(&[1], 3);
+    let heartbeat = Message::Heartbeat { commit: at(0, 0), round: 7 };
+    let response = hand(&mut cluster, "n2", 2, heartbeat).messages.remove(0).message;
+    assert!(matches!(response, Message::HeartbeatResponse { round: 0, pledge_us: 0, .. }));
+    let response = hand(&mut cluster, "n2", 2, append(at(1, 1), &[2], 2)).messages.remove(0);
+    assert!(matches!(response.message, Message::AppendEntriesRejected { rejected: 0, .. }));
+}
+
+/// Followers up to version 0.1.1 echo the `prev` of a stale AppendEntries with their current term.
+#[test]
+fn s5_3_rejection_of_a_stale_request_is_no_loss_of_entries() {
+    let mut cluster = led();
+    let term = reelect(&mut cluster);
+    let last = status(&cluster, "n1").last;
+    cluster.with(id("n1"), |raft| raft.report_unreachable(id("n2")));
+    let rejection = Message::AppendEntriesRejected { rejected: last.index, hint: last };
+    hand(&mut cluster, "n2", term, rejection);
+    assert_eq!(status(&cluster, "n1").peers[&id("n2")].state, ProgressState::Probe);
 }

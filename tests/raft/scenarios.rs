@@ -341,6 +341,8 @@ impl Script {
         match command {
             Command::Forge { from, to, term, kind, prev, log, index, round, commit, promise } => {
                 let prev = entry_id(prev)?;
+                // A heartbeat's round is counted within the term of its message.
+                let round_of_term = (term << 40) + round;
                 let message = match kind.as_str() {
                     "AppendEntries" => {
                         let entries = entries(prev.index.wrapping_add(1), log)?;
@@ -354,10 +356,10 @@ impl Script {
                     "AppendEntriesRejected" => {
                         Message::AppendEntriesRejected { rejected: *index, hint: prev }
                     }
-                    "Heartbeat" => Message::Heartbeat { commit: prev, round: *round },
+                    "Heartbeat" => Message::Heartbeat { commit: prev, round: round_of_term },
                     "HeartbeatResponse" => {
                         let pledge_us = promise * 1_000;
-                        Message::HeartbeatResponse { round: *round, last: *index, pledge_us }
+                        Message::HeartbeatResponse { round: round_of_term, last: *index, pledge_us }
                     }
                     "RequestRecoveryResponse" => {
                         Message::RequestRecoveryResponse { nonce: *round, last: *index }

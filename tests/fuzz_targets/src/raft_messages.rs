@@ -209,8 +209,8 @@ impl Server {
             }
             6 => Message::Heartbeat { commit: entry_id(&status, input), round: input.number() },
             7 => {
-                let round = input.number();
-                let pledge_us = round % 100_000;
+                let count = input.number();
+                let (round, pledge_us) = ((status.term << 40).wrapping_add(count), count % 100_000);
                 Message::HeartbeatResponse { round, last: index(&status, input), pledge_us }
             }
             8 => {

@@ -34,7 +34,7 @@ const isHeartbeat = (message) => family(message) === "heartbeat";
 /** @type {(message: Envelope) => string} */
 const identify = ({ from, to, term, text }) => `${from} ${to} ${term} ${text}`;
 /** @type {(message: Envelope) => string} */
-const round = ({ text }) => /round=\d+/.exec(text)?.[0] ?? "";
+const round = ({ text }) => /round=[\d@]+/.exec(text)?.[0] ?? "";
 
 export class Replay {
   /** @type {Speed} */
