@@ -1,10 +1,15 @@
 //! The commands that a script calls: permission checks, then the keyspace or the frontend.
+//!
+//! A call may fail here although Redis would run it, above all if raftkv lacks the command. A
+//! script that stops at such a call loses all its writes. One that catches the error and then
+//! writes or returns a value keeps them, because scripts support older Redis versions that way.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use raftkv_frontends::access::{AclLog, Event};
 use raftkv_frontends::metrics::Metrics;
+use raftkv_frontends::resp::differences::is_absent_from_scripts;
 use raftkv_frontends::resp::encode::Protocol;
 use raftkv_frontends::script_monitor::ScriptMonitor;
 use raftkv_frontends::script_syntax::ScriptFlags;
@@ -18,6 +23,16 @@ use super::slots::ScriptSlots;
 
 /// If log time moves back by more than this, the operator has reset it, and TIME follows.
 const CLOCK_RESET_MIN: Duration = Duration::from_secs(1);
+
+/// The error of a [`SessionCall`] that has timed out.
+pub(crate) const SESSION_CALL_TIMED_OUT: &str = "ERR the node did not answer this command in time";
+/// The starts of the errors that only raftkv gives to a call that has passed [`Calls::check`].
+const OWN_REFUSALS: [&str; 3] = [
+    SESSION_CALL_TIMED_OUT,
+    "ERR this request needs cluster feature level",
+    // RESTORE of a valid payload that cannot be stored here.
+    "ERR Bad data format: ",
+];
 
 /// Runs a session command, such as INFO, for a script.
 pub type SessionCall = Box<dyn Fn(&'static Spec, &[&[u8]]) -> Reply>;
@@ -87,6 +102,8 @@ pub(super) struct Calls<'a, 'h> {
     /// Over `maxmemory`, a script without a shebang cannot add data with its first write.
     denies_growth: bool,
     slots: Option<ScriptSlots>,
+    /// Whether a call that Redis would run has failed, and the script has not written since.
+    has_unhandled_refusal: bool,
 }
 
 impl<'a, 'h> Calls<'a, 'h> {
@@ -114,31 +131,78 @@ impl<'a, 'h> Calls<'a, 'h> {
         }
         let denies_growth = flags.is_none() && host.is_out_of_memory();
         services.clock.observe(Duration::from_millis(host.time_ms()));
-        Ok(Self { host, services, protocol: Protocol::Resp2, is_read_only, denies_growth, slots })
+        Ok(Self {
+            host,
+            services,
+            protocol: Protocol::Resp2,
+            is_read_only,
+            denies_growth,
+            slots,
+            has_unhandled_refusal: false,
+        })
     }
 
     /// Runs a command, and returns its reply or error reply.
     pub(super) fn call(&mut self, name: &[u8], args: &[&[u8]]) -> Result<Reply, Aborted> {
-        let Some((command, leaf)) = resolve(name, args) else {
+        let Some((command, leaf)) = self.resolve(name, args) else {
             return Ok(Reply::error("ERR Unknown Redis command called from script"));
         };
         let checked = self
             .check(leaf, args)
             .and_then(|()| self.authorize(command, args))
-            .and_then(|()| self.slots.as_mut().map_or(Ok(()), |it| it.check(command, args)));
+            .and_then(|()| self.check_slots(command, args));
         if let Err(error) = checked {
             self.services.monitor.count_call(leaf.name, None);
             return Ok(error);
         }
         self.denies_growth &= !leaf.flags.contains(Flags::WRITE);
         self.services.metrics.show_script_call(self.host.db(), leaf, name, args);
-        let reply = if command.is_session() {
+        let reply = if leaf.is_session() {
             self.call_session(command, args)
         } else {
             self.host.call(command.in_script(args), args)?
         };
         self.services.monitor.count_call(leaf.name, Some(&reply));
+        match &reply {
+            Reply::Error(text) => {
+                let is_own = OWN_REFUSALS.iter().any(|start| text.starts_with(start.as_bytes()));
+                self.has_unhandled_refusal |= is_own;
+            }
+            _ => self.has_unhandled_refusal &= !leaf.flags.contains(Flags::WRITE),
+        }
         Ok(reply)
+    }
+
+    /// Takes the script's reply, and discards its writes if a call that Redis would run has stopped
+    /// it.
+    pub(super) fn end(&mut self, reply: &Reply) {
+        if self.has_unhandled_refusal && matches!(reply, Reply::Error(_)) {
+            self.host.note_limit(reply.clone());
+        }
+    }
+
+    /// Returns the spec of a command, and that of its subcommand or else the same again.
+    pub(super) fn resolve(
+        &mut self,
+        name: &[u8],
+        args: &[&[u8]],
+    ) -> Option<(&'static Spec, &'static Spec)> {
+        let first = args.first().copied();
+        let specs = lookup(name).and_then(|command| match first {
+            Some(subcommand) if !command.subcommands.is_empty() => {
+                Some((command, command.subcommand(subcommand)?))
+            }
+            _ => Some((command, command)),
+        });
+        self.has_unhandled_refusal |= specs.is_none() && is_absent_from_scripts(name, first);
+        specs
+    }
+
+    fn check_slots(&mut self, command: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
+        let Some(slots) = &mut self.slots else { return Ok(()) };
+        slots.check(command, args).inspect_err(|error| {
+            self.has_unhandled_refusal |= slots.is_stricter_than_redis(command, error);
+        })
     }
 
     /// Reports a limit that Redis lacks, and returns its error; see [`Host::note_limit`].
@@ -179,6 +243,7 @@ impl<'a, 'h> Calls<'a, 'h> {
         Err(if !spec.accepts(args.len()) {
             Reply::error("ERR Wrong number of args calling Redis command from script")
         } else if spec.uses_cursor(args) {
+            self.has_unhandled_refusal = true;
             Reply::error("ERR cursors are not allowed in scripts; use LIMIT")
         } else if has(Flags::NOSCRIPT) {
             Reply::error("ERR This Redis command is not allowed from script")
@@ -208,14 +273,5 @@ impl<'a, 'h> Calls<'a, 'h> {
             ("ping", _) => spec.wrong_arity(),
             _ => (self.services.session_call)(spec, args),
         }
-    }
-}
-
-/// Returns the spec of a command, and that of its subcommand or else the same again.
-pub(super) fn resolve(name: &[u8], args: &[&[u8]]) -> Option<(&'static Spec, &'static Spec)> {
-    let command = lookup(name)?;
-    match args.first().filter(|_| !command.subcommands.is_empty()) {
-        Some(subcommand) => Some((command, command.subcommand(subcommand)?)),
-        None => Some((command, command)),
     }
 }

@@ -213,6 +213,8 @@ impl Runtime {
             if let Some(message) = stack.meter().budget().take_reached_limit() {
                 calls.note_limit(&message);
             }
+            let (Ok(last) | Err(last)) = &reply;
+            calls.end(last);
             reply
         })
     }

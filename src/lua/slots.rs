@@ -8,12 +8,15 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::keyspace::slots::{KeySlots, Shard};
 
+const OTHER_SLOT: &str = "ERR Script attempted to access keys that do not hash to the same slot";
+
 /// The slots that one running script may use.
 pub(super) struct ScriptSlots {
     shard: Option<Shard>,
     /// The slot of the declared keys, or else of the first key used.
     used: KeySlots,
     may_cross: bool,
+    has_shebang: bool,
 }
 
 impl ScriptSlots {
@@ -31,7 +34,17 @@ impl ScriptSlots {
             Some(flags) => flags.has("allow-cross-slot-keys"),
             None => keys.is_empty() && shard.is_some(),
         };
-        Ok(Self { shard, used: KeySlots::of(keys.first().copied()), may_cross })
+        Ok(Self {
+            shard,
+            used: KeySlots::of(keys.first().copied()),
+            may_cross,
+            has_shebang: flags.is_some(),
+        })
+    }
+
+    /// Returns whether an error of [`ScriptSlots::check`] is one that Redis Cluster would not give.
+    pub(super) fn is_stricter_than_redis(&self, command: &Spec, error: &Reply) -> bool {
+        !self.has_shebang && *error == Reply::error(OTHER_SLOT) || command.group == "search"
     }
 
     pub(super) fn check(&mut self, command: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
@@ -46,9 +59,7 @@ impl ScriptSlots {
             KeySlots::One(slot) if self.shard.is_some_and(|own| own.owner(slot) != own) => {
                 Reply::error("ERR Script attempted to access a non local key in a cluster node")
             }
-            _ if used == KeySlots::Several && !self.may_cross => Reply::error(
-                "ERR Script attempted to access keys that do not hash to the same slot",
-            ),
+            _ if used == KeySlots::Several && !self.may_cross => Reply::error(OTHER_SLOT),
             _ => {
                 self.used = used;
                 return command.check_in_cluster(args);

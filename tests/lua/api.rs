@@ -148,3 +148,11 @@ fn random_seed_lasts_for_one_script() {
     });
     assert_ne!(first, second);
 }
+
+#[test]
+fn session_subcommands_of_data_commands_go_to_the_frontend() {
+    Leader::new().assert_replies(&[
+        ("return redis.call('memory', 'stats')", "memory"),
+        ("return redis.call('object', 'help')", "object"),
+    ]);
+}

@@ -126,3 +126,53 @@ fn fixed_limits_discard_the_writes_of_a_script_even_inside_pcall() {
     let nested = "redis.call('SET', 'k', 1) local t = {} for _ = 1, 300 do t = {t} end return t";
     leader.assert_fails(nested, "none of its writes");
 }
+
+/// Takes a job from a queue, runs `statement`, and files the job as done. Returns the reply, and
+/// how many of the two lists have the job.
+fn move_job(leader: &mut Leader, statement: &str) -> (String, String) {
+    leader.eval("redis.call('del', 'jobs', 'done') redis.call('rpush', 'jobs', 'job')");
+    let reply = leader.eval(&format!(
+        "local job = redis.call('lpop', 'jobs') {statement} return redis.call('rpush', 'done', job)"
+    ));
+    (reply, leader.call(&["EXISTS", "jobs", "done"]))
+}
+
+#[test]
+fn script_that_stops_at_a_command_of_redis_that_is_missing_here_keeps_no_writes() {
+    let mut leader = Leader::new();
+    for statement in [
+        "redis.call('ARSET', 'recent', 0, job)",
+        "redis.call('bf.add', 'seen', job)",
+        "redis.call('vcard', 'vectors')",
+        "redis.call('ft.sugadd', 'names', job, 1)",
+        "redis.call('memory', 'doctor')",
+        "redis.call('ft.cursor', 'read', 'index', 1)",
+        // The leader is below the feature level of this command.
+        "redis.call('hexpire', 'h', 1, 'fields', 1, 'f')",
+        "redis.acl_check_cmd('arlen', 'recent')",
+        "do return redis.pcall('arlen', 'recent') end",
+        "if not pcall(redis.call, 'arlen', 'k') then redis.call('get', 'k') error('failed') end",
+    ] {
+        let (reply, lists) = move_job(&mut leader, statement);
+        assert!(reply.ends_with("none of its writes were applied"), "{statement}: {reply}");
+        assert_eq!(lists, ":1", "{statement}");
+    }
+}
+
+#[test]
+fn script_keeps_its_writes_if_redis_would_stop_too_or_it_handles_the_missing_command() {
+    let mut leader = Leader::new();
+    for statement in [
+        "redis.call('nosuchcommand')",
+        "redis.call('json.nosuchcommand')",
+        "redis.call('memory', 'nosuchcommand')",
+        "redis.call('debug', 'sleep', 0)",
+        "redis.call('multi')",
+        "redis.pcall('arset', 'recent', 0, job) redis.call('set', 'recent', job) error('later')",
+    ] {
+        let (reply, lists) = move_job(&mut leader, statement);
+        assert!(reply.starts_with('-') && lists == ":0", "{statement}: {reply}");
+    }
+    let moved = move_job(&mut leader, "redis.pcall('arlen', 'recent')");
+    assert_eq!(moved, (":1".into(), ":1".into()));
+}

@@ -99,7 +99,8 @@ fn is_foreign_category(word: &[u8]) -> bool {
     FOREIGN_CATEGORIES.split(' ').any(is_named) && !CATEGORIES.into_iter().any(is_named)
 }
 
-fn is_foreign_command(command: &str, first: Option<&str>) -> bool {
+/// Returns whether a command in lower case belongs to a module, or to a newer Redis or Valkey.
+pub(crate) fn is_foreign_command(command: &str, first: Option<&str>) -> bool {
     let full = format!("{command}|{}", first.unwrap_or_default());
     let module = command.split_once('.').map(|(module, _)| module);
     FOREIGN_COMMANDS.split(' ').any(|name| name == command || name == full)

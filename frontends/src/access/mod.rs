@@ -24,7 +24,7 @@ use tokio::sync::watch;
 
 use crate::cluster::{Cluster, Role};
 
-pub(crate) use dialects::parse_rules;
+pub(crate) use dialects::{is_foreign_command, parse_rules};
 pub(crate) use file::line;
 pub use file::{FileError, NameCheck};
 pub(crate) use log::Clients;

@@ -13,7 +13,6 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::reply::shortest_text;
 use raftkv_storage::keyspace::script::Sha;
 
-use super::calls::resolve;
 use super::sandbox::read_only;
 use super::vm::stack::{Exit, NativeResult, REGISTRY, Slot, Stack, Value};
 use errors::{push_error, raise};
@@ -162,8 +161,10 @@ fn set_repl(stack: &mut Stack<'_>) -> NativeResult {
 /// `redis.acl_check_cmd`.
 fn acl_check_command(stack: &mut Stack<'_>) -> NativeResult {
     let permits = |name: &[u8], args: &[&[u8]]| {
-        let (command, _) = resolve(name, args)?;
-        stack.with_calls(|calls| calls.permits(command, args))
+        stack.with_calls(|calls| {
+            let (command, _) = calls.resolve(name, args)?;
+            Some(calls.permits(command, args))
+        })?
     };
     match with_command(stack, permits) {
         Ok(Some(is_permitted)) => return_boolean(stack, is_permitted),

@@ -141,9 +141,8 @@ impl GuardedEngine {
         let session_call: lua::SessionCall = {
             let (shared, runtime) = (Arc::clone(&shared), runtime.clone());
             Box::new(move |spec, args| {
-                call_session(&shared, &runtime, spec, args).unwrap_or_else(|| {
-                    Reply::error("ERR the node did not answer this command in time")
-                })
+                call_session(&shared, &runtime, spec, args)
+                    .unwrap_or_else(|| Reply::error(lua::SESSION_CALL_TIMED_OUT))
             })
         };
         let engine = lua::Engine::for_node(&shared.services(), session_call);

@@ -68,6 +68,8 @@ const STRICT_COMMANDS: &str = r##"
     FT._LIST => FT.* commands are not allowed
     cluster setslot 1 stable => CLUSTER SETSLOT is not supported
     EVAL "return redis.call('incr', 'f')" 1 b => do not hash to the same slot
+    EVAL "redis.call('del', 'b') redis.call('incr', 'f')" 1 b => none of its writes were applied
+    EXISTS b => 1
     EVAL "return redis.call('ft._list')" 0 => FT.* commands are not allowed
     EVAL "#!lua flags=allow-cross-slot-keys\x0areturn {redis.call('incr', 'f')}" 1 b => [1]
 "##;

@@ -6,7 +6,12 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use crate::access::is_foreign_command;
+
 const TEXT: &str = include_str!("differences.txt");
+
+/// The unsupported commands that Redis refuses in scripts.
+const ABSENT_NOSCRIPT: &str = "bgrewriteaof cluster|reset debug hotkeys module replicaof slaveof";
 
 static ABSENT: LazyLock<Vec<Remark>> = LazyLock::new(|| all().absent);
 
@@ -55,6 +60,23 @@ pub fn all() -> Differences {
 /// Returns whether Redis has a command or subcommand of this name, and raftkv does not.
 pub(crate) fn is_absent(name: &str) -> bool {
     ABSENT.iter().any(|remark| remark.names.contains(&name))
+}
+
+/// Returns whether a script on Redis could make a call whose command or subcommand raftkv lacks.
+#[doc(hidden)]
+#[must_use]
+pub fn is_absent_from_scripts(name: &[u8], first_argument: Option<&[u8]>) -> bool {
+    /// Longer than any command's name.
+    const BYTES_MAX: usize = 64;
+    let lower = |word: &[u8]| {
+        String::from_utf8_lossy(&word[..word.len().min(BYTES_MAX)]).to_ascii_lowercase()
+    };
+    let (name, first) = (lower(name), lower(first_argument.unwrap_or_default()));
+    let names = [&*name, &format!("{name}|{first}")];
+    // The list of unsupported commands is complete for the two modules that are built in.
+    let is_built_in = name.starts_with("json.") || name.starts_with("ft.");
+    (names.into_iter().any(is_absent) || !is_built_in && is_foreign_command(&name, Some(&first)))
+        && !ABSENT_NOSCRIPT.split(' ').any(|refused| names.contains(&refused))
 }
 
 /// Returns the reason why raftkv lacks one of Redis' subcommands.
