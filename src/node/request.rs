@@ -5,6 +5,7 @@ use std::time::Duration;
 use raftkv_frontends::backend::{NodeStatus, SiteState};
 use raftkv_frontends::console::NodeState;
 use raftkv_frontends::{AdminAction, Error, Followers, Unavailable};
+use raftkv_storage::keyspace::Keyspace;
 use raftkv_storage::keyspace::acl::Users;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::memory::Reservation;
@@ -60,6 +61,23 @@ pub(super) enum Request {
         reply: oneshot::Sender<Followers>,
     },
     Control(Control),
+}
+
+impl Request {
+    /// Takes the requests of the clients out of a merged one, if they must run separately now. See
+    /// [`Keyspace::unmerge`].
+    pub(super) fn unmerge(&mut self, keyspace: &Keyspace) -> Option<Vec<Self>> {
+        let Self::Execute { batch, reply: Responder::Slots(recipients), .. } = self else {
+            return None;
+        };
+        let batches = (recipients.len() > 1).then(|| keyspace.unmerge(batch))??;
+        let request = |(batch, recipient)| Self::Execute {
+            batch,
+            reply: Responder::Slots(vec![recipient]),
+            permit: None,
+        };
+        Some(batches.into_iter().zip(recipients.drain(..)).map(request).collect())
+    }
 }
 
 /// A request about the node itself.

@@ -64,3 +64,29 @@ fn follower_with_a_sentinel_port_serves_every_kind_of_read() {
     assert_replies(&mut replica, "CONFIG SET notify-keyspace-events Em", "OK");
     assert_eq!(replica.run("GET missing"), Value::Null);
 }
+
+#[test]
+fn miss_of_one_client_does_not_redirect_the_hits_of_others() {
+    let cluster = Cluster::ready(3, &[ONE_LEADER]);
+    cluster.run("SET present v");
+    cluster.run("CONFIG SET notify-keyspace-events Em");
+    cluster.assert_converged();
+    let follower = &cluster.nodes[cluster.follower()];
+    let keys = ["present", "absent", "present", "present"].repeat(8);
+    let mut clients = Vec::from_iter(keys.iter().map(|_| follower.resp()));
+    for client in &mut clients {
+        assert_replies(client, "READONLY; GET present", "OK; v");
+    }
+    for _ in 0..30 {
+        for (client, key) in clients.iter_mut().zip(&keys) {
+            client.send_line(&format!("GET {key}"));
+        }
+        for (client, key) in clients.iter_mut().zip(&keys) {
+            let reply = client.receive().unwrap().to_string();
+            assert!(
+                if *key == "present" { reply == "v" } else { reply.contains("MOVED") },
+                "{reply}"
+            );
+        }
+    }
+}

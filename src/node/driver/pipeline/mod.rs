@@ -152,7 +152,12 @@ impl Pipeline {
         }
         self.drain_router(context);
         self.shared.group_commit.take_due(arrivals, &mut self.batch, context.now);
-        while let Some((request, batch_id)) = self.batch.pop_front() {
+        while let Some((mut request, batch_id)) = self.batch.pop_front() {
+            if let Some(parts) = request.unmerge(context.replica.keyspace()) {
+                self.replies.record(batch_id);
+                parts.into_iter().for_each(|part| self.dispatch(part, BatchId::None, context));
+                continue;
+            }
             match self.memory.admit(request, context.replica.keyspace(), context.now) {
                 Some(request) => self.dispatch(request, batch_id, context),
                 None => self.replies.record(batch_id),

@@ -214,6 +214,16 @@ impl Keyspace {
         }
     }
 
+    /// Returns the original batches of a merged one, if its commands must not run together now.
+    ///
+    /// A read that causes a `keymiss` notification takes its whole batch into the log. A follower
+    /// would then redirect all of its clients, and a leader would treat all their reads as writes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unmerge(&self, merged: &Batch) -> Option<Vec<Batch>> {
+        key_miss::occurs_in(self.reader(), merged.parts().0, false).then(|| merged.split_reads())
+    }
+
     /// Runs reads. `clock_ms` only affects reported times such as TTLs; log time decides expiry. If
     /// the replies exceed their budget, the last ones are missing: see [`Batch::divisible`].
     #[must_use]

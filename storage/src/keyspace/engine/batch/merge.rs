@@ -1,13 +1,15 @@
 //! Merged batches: the single commands of several clients, which run as one pipeline.
 //!
 //! A command is merged only if it cannot affect the others' limits or replies. The writes of one
-//! batch have different keys, so that each write gives its key a new version.
+//! batch have different keys, so that each write gives its key a new version. One effect on the
+//! others depends on the keys, and so is found later: see `Keyspace::unmerge`.
 
 use std::num::NonZeroU32;
 
 use super::Batch;
 use crate::keyspace::db::changes::NOBODY;
 use crate::keyspace::engine::entry::HEADER_BYTES;
+use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags;
 use crate::keyspace::spec::memory::Growth;
@@ -63,6 +65,18 @@ impl Merger {
 }
 
 impl Batch {
+    /// Returns a batch for each of the leading reads.
+    pub(in crate::keyspace::engine) fn split_reads(&self) -> Vec<Self> {
+        let (mut reads, mut args, mut batches) = (self.parts().0, Args::default(), Vec::new());
+        while let Some(spec) = reads.next(&mut args).expect("a batch decodes its own encoding") {
+            let mut batch = self.without_commands();
+            batch.select(reads.db());
+            batch.push(spec, args.from(0));
+            batches.push(batch);
+        }
+        batches
+    }
+
     #[inline]
     fn mergeable_key(&self) -> Option<NonZeroU32> {
         let routing = &self.routing;
