@@ -10,6 +10,8 @@ use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
 use raftkv_storage::types::{ClusterId, Configuration, Entry, EntryId, NodeId, Payload, Term};
 use raftkv_test_replicas::replicas::{Cluster, batch, node};
 
+const LATEST: u32 = FeatureLevel::LATEST.0;
+
 fn levels(cluster: &mut Cluster) -> Vec<u32> {
     cluster.tick(20);
     cluster.replicas.values().map(|replica| replica.health().feature_level).collect()
@@ -20,7 +22,7 @@ fn new_cluster_starts_at_the_latest_level_also_with_two_of_three() {
     let mut cluster = Cluster::reporting(&[0, 0, 0]);
     cluster.cut_off.insert(node("C"));
     cluster.elect();
-    assert_eq!(levels(&mut cluster), [7, 7, 1]);
+    assert_eq!(levels(&mut cluster), [LATEST, LATEST, 1]);
 }
 
 #[test]
@@ -42,7 +44,7 @@ fn next_leader_sets_the_level_if_the_first_failed_to_replicate_it() {
             cluster.replica(to).step(Envelope { from: a, to, term: 1, message });
         }
         cluster.elect();
-        assert_eq!(levels(&mut cluster), [1, 7, 7]);
+        assert_eq!(levels(&mut cluster), [1, LATEST, LATEST]);
     }
 }
 
@@ -73,8 +75,8 @@ fn upgrade_is_explicit_and_needs_every_member() {
     assert!(refusal.contains("node A is unreachable"), "{refusal}");
     cluster.cut_off.clear();
     assert_eq!(levels(&mut cluster), [1, 1, 1]);
-    assert_eq!(cluster.administer(next, AdminAction::Upgrade), Ok(7));
-    assert_eq!(levels(&mut cluster), [7, 7, 7]);
+    assert_eq!(cluster.administer(next, AdminAction::Upgrade), Ok(LATEST.into()));
+    assert_eq!(levels(&mut cluster), [LATEST; 3]);
 }
 
 #[test]
