@@ -92,7 +92,6 @@ impl Cli {
     /// Runs the subcommand.
     pub fn run(self) -> anyhow::Result<()> {
         match self.command {
-            Command::Serve(args) if args.operations.only_checks() => check::run(*args),
             Command::Serve(args) => serve::run(*args),
             Command::Dev(args) => dev::run(args),
             Command::Certs(args) => certs::run(&args),

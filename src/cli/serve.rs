@@ -17,8 +17,11 @@ use tokio::time::timeout;
 use super::stdin;
 use crate::node::{self, Host, Restart, Stop};
 
-/// Runs a node until SIGTERM or SIGINT.
+/// Runs a node until SIGTERM or SIGINT. With `--check`, only checks its configuration.
 pub fn run(args: ServeArgs) -> anyhow::Result<()> {
+    if args.operations.only_checks() {
+        return super::check::run(args);
+    }
     match serve(args) {
         Err(error) if error.is::<Restart>() => Err(restart::exec()).context(Restart),
         result => {
@@ -44,13 +47,7 @@ fn serve(args: ServeArgs) -> anyhow::Result<()> {
     let watch_stdin = || without_signals(|| stdin::watch(Arc::clone(&host)));
     let stdin_end = args.stop_on_stdin_end.then(watch_stdin).transpose()?;
     let config = args.check()?;
-    if config.users().requirepass.is_none()
-        && config.users().acl_file.is_none()
-        && let Some(warning) =
-            environment::ineffective_password(!config.membership().join.is_empty())
-    {
-        tracing::warn!("{warning}");
-    }
+    environment::warn_of_ineffective_password(&config);
     // The Raft thread's runtime. The node starts its I/O threads itself.
     let runtime =
         vital::runtime(config.limits.worker_threads()).context("cannot start the async runtime")?;

@@ -115,6 +115,14 @@ fn invalid_configuration_ends_a_start_and_a_check_with_status_2() {
             assert!(status == Some(2) && text.contains(expected), "{lines}: {status:?} {text}");
         }
     }
+    let ports = own_ports().join(" ");
+    for flags in
+        ["--http-port=7001", "--shards=20", &format!("--nodes=1 --aclfile=bad.acl {ports}")]
+    {
+        let args = Vec::from_iter(["dev", "--console-port=0"].into_iter().chain(flags.split(' ')));
+        let (status, text) = run_in(dir.path(), &args, &[]);
+        assert_eq!(status, Some(2), "{flags}: {text}");
+    }
     let (status, text) = run_in(dir.path(), &["serve", "--node-id=B", "--data-dir=d"], &[]);
     assert!(status == Some(2) && text.contains("belongs to node A"), "{status:?} {text}");
 }
@@ -149,6 +157,15 @@ fn likely_mistakes_get_a_warning_that_says_how_they_were_read() {
     assert!(!log.contains("WARN"), "{log}");
     let quoted = [("RAFTKV_INSECURE_LISTEN", "\"false\"")];
     assert_says(&error_of(SERVE, &quoted), "RAFTKV_INSECURE_LISTEN is read as true");
+}
+
+#[test]
+fn config_set_of_a_likely_mistake_is_accepted_with_a_warning() {
+    let cluster = Cluster::ready(1, &[]);
+    let node = &cluster.nodes[0];
+    assert_eq!(node.say("CONFIG SET cache-prefixes a,b maxmemory 512"), "OK");
+    node.wait_for_log("CONFIG SET maxmemory is read as 512 bytes");
+    node.wait_for_log(r#"the literal prefix "a,b""#);
 }
 
 #[test]

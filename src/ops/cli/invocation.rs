@@ -22,7 +22,7 @@ const CONFIGURABLE: [&str; 2] = ["serve", "dev"];
 /// The flags with a value that may precede their subcommand.
 const SHARED_FLAGS: &str = "--endpoint --config --user --password --password-file --cacert --cert \
                             --key --tls-ca-cert-file --tls-cert-file --tls-key-file";
-const USAGE_EXIT_CODE: u8 = 2;
+pub(super) const USAGE_EXIT_CODE: u8 = 2;
 
 struct Parsed<C> {
     cli: C,

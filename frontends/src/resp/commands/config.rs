@@ -5,6 +5,8 @@
 //! recorded without effect. The parameter table says which settings are replicated, and which apply
 //! only to this node.
 
+use std::sync::LazyLock;
+
 use raftkv_storage::health::Health;
 use raftkv_storage::keyspace::acl::{DEFAULT_USER, User};
 use raftkv_storage::keyspace::admin::AdminEntry;
@@ -13,6 +15,7 @@ use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::pubsub::EventSetting;
 use raftkv_storage::keyspace::{ClusterSettings, FeatureLevel, Reply};
 use raftkv_storage::outcome::Error;
+use raftkv_storage::platform;
 
 use super::acl::Acl;
 use super::help::help;
@@ -22,6 +25,7 @@ use crate::resp::shared::parameters::{
 };
 use crate::resp::shared::registry::Client;
 use crate::resp::shared::{Shared, barrier};
+use crate::text::setting_warnings;
 
 pub(super) async fn run(acl: Acl<'_>, subcommand: &str, args: &[&[u8]]) -> Reply {
     let Acl { shared, client, .. } = acl;
@@ -161,6 +165,7 @@ async fn set_maxmemory(acl: Acl<'_>, bytes: Option<u64>) -> Result<(), Reply> {
 async fn set(acl: Acl<'_>, args: &[&[u8]]) -> Result<(), Reply> {
     let shared = acl.shared;
     let mut changes = shared.parameters.validate(args)?;
+    warn_of_mistakes(&changes);
     let mut settings = changes.clone();
     settings.retain(|(name, _)| ClusterSettings::NAMES.contains(name));
     if !settings.is_empty() {
@@ -186,6 +191,20 @@ async fn set(acl: Acl<'_>, args: &[&[u8]]) -> Result<(), Reply> {
     }
     shared.parameters.store(changes, |name, value| apply_locally(shared, name, value));
     Ok(())
+}
+
+/// Logs the values that are almost surely mistakes. The reply has no place for a warning.
+fn warn_of_mistakes(changes: &[(&'static str, String)]) {
+    static MEMORY_BYTES: LazyLock<u64> = LazyLock::new(|| {
+        let process = platform::process();
+        let limits = [process.machine_memory(), process.container_memory()];
+        limits.into_iter().flatten().min().unwrap_or(u64::MAX)
+    });
+    for (name, value) in changes {
+        if let Some(warning) = setting_warnings::warning(name, value, *MEMORY_BYTES) {
+            tracing::warn!("CONFIG SET {warning}");
+        }
+    }
 }
 
 /// Puts a validated value into effect on this node.

@@ -4,11 +4,12 @@ use std::fs;
 use std::ops::Range;
 use std::path::Path;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
 use raftkv_storage::keyspace::slots::Shard;
 use raftkv_storage::types::NodeId;
 
 use super::preflight::Data;
+use crate::cli::output::CodedError;
 
 /// One for each letter.
 const NODES_MAX: u16 = 26;
@@ -29,11 +30,12 @@ pub(super) fn node_id(at: u16) -> NodeId {
 
 impl Layout {
     pub(super) fn new(shards: u16, nodes: u8) -> anyhow::Result<Self> {
-        ensure!(
-            shards.saturating_mul(nodes.into()) <= NODES_MAX,
-            "--shards {shards} times --nodes {nodes} is more than the {NODES_MAX} nodes that \
-             'raftkv dev' runs; lower one of them"
-        );
+        if shards.saturating_mul(nodes.into()) > NODES_MAX {
+            bail!(CodedError::usage(format!(
+                "--shards {shards} times --nodes {nodes} is more than the {NODES_MAX} nodes that \
+                 'raftkv dev' runs; lower one of them"
+            )));
+        }
         Ok(Self { shards, group_size: nodes.into() })
     }
 

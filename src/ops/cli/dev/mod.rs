@@ -27,7 +27,7 @@ use raftkv_frontends::http;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
-use super::output::print_line;
+use super::output::{CodedError, print_line};
 use crate::config::environment::{port_variable, unless_empty};
 use crate::config::{CommonArgs, ReadMode, value_bytes};
 use crate::limits::Limits;
@@ -180,9 +180,11 @@ async fn listen_for_console(
 ) -> anyhow::Result<TcpListener> {
     let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
     if let Some(port) = port.filter(|port| *port != 0) {
-        let port = port.checked_add(shard).context("--console-port leaves too few ports")?;
+        let port = port
+            .checked_add(shard)
+            .ok_or_else(|| CodedError::usage("--console-port leaves too few ports"))?;
         if let Some(flag) = taken.get(&port) {
-            bail!("{flag} and --console-port overlap at port {port}");
+            bail!(CodedError::usage(format!("{flag} and --console-port overlap at port {port}")));
         }
         return bind(port).await.with_context(|| format!("cannot listen on --console-port {port}"));
     }
@@ -214,11 +216,14 @@ fn check_ports(args: &DevArgs, nodes: u16) -> anyhow::Result<BTreeMap<u16, &'sta
     let sentinel = args.common.sentinel_port().map(|port| ("--sentinel-port", port));
     for (flag, first) in firsts.into_iter().chain(sentinel) {
         let Some(last) = first.checked_add(nodes - 1) else {
-            bail!("{flag} {first} leaves too few ports for {nodes} nodes");
+            let message = format!("{flag} {first} leaves too few ports for {nodes} nodes");
+            bail!(CodedError::usage(message));
         };
         for port in first..=last {
             if let Some(other) = taken.insert(port, flag) {
-                bail!("{other} and {flag} overlap at port {port}; set them at least {nodes} apart");
+                bail!(CodedError::usage(format!(
+                    "{other} and {flag} overlap at port {port}; set them at least {nodes} apart"
+                )));
             }
         }
     }

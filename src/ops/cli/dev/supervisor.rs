@@ -14,7 +14,8 @@ use super::layout::Layout;
 use super::preflight;
 use super::process::{Event, Node};
 use super::security::Security;
-use crate::cli::output::print_line;
+use crate::cli::invocation::USAGE_EXIT_CODE;
+use crate::cli::output::{CodedError, print_line};
 
 /// How long the nodes may take to stop before they are killed.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
@@ -52,7 +53,11 @@ impl Supervisor<'_> {
                         if is_announced && self.print_external_nodes() || !has_failures {
                             return Ok(());
                         }
-                        bail!("all nodes have exited; see their errors above");
+                        let message = "all nodes have exited; see their errors above";
+                        if status.code() == Some(USAGE_EXIT_CODE.into()) {
+                            bail!(CodedError::usage(message));
+                        }
+                        bail!(message);
                     }
                 }
                 Event::Control(id, action, reply) => {
