@@ -9,7 +9,7 @@ use raftkv_frontends::backend::Store;
 use raftkv_frontends::task;
 use raftkv_frontends::{Cluster, Role};
 use raftkv_ops::archive::Replayed;
-use raftkv_ops::config::Config;
+use raftkv_ops::config::{Config, checks};
 use raftkv_ops::tls::node::NodeTls;
 use raftkv_ops::tls::reload;
 use raftkv_ops::vital::vital;
@@ -85,7 +85,7 @@ pub(super) async fn serve(
 ) -> anyhow::Result<Option<StopRequest>> {
     // A caller may have lowered the segment size of a checked configuration.
     config.limits = config.limits.within_segment(config.wal_segment_bytes);
-    startup::check_peers(&config)?;
+    checks::check_values(&config)?;
     let (tls, _reloading) = start_tls(&mut config, &host)?.unzip();
     let mut stop = Box::pin(stop);
     let (report_events, mut reports) = mpsc::channel(reports::EVENTS_MAX);

@@ -262,8 +262,6 @@ fn check_members(
     survey.decide(config).map(drop)
 }
 
-pub(super) use raftkv_ops::config::checks::check_values as check_peers;
-
 fn options(config: &Config) -> Options {
     let tick_ms = u32::try_from(TICK.as_millis()).expect("the tick length fits in u32");
     let least = config.election_timeout_ms / tick_ms;

@@ -1,10 +1,9 @@
-//! The text files that operators write: decoding them, whichever editor or shell has saved them,
-//! and naming them in errors.
+//! Text that operators write: decoding their files, whichever editor or shell has saved them,
+//! naming those in errors, and warnings about their settings.
 
 use std::path::Path;
 
 #[doc(hidden)]
-#[path = "setting_warnings.rs"]
 pub mod setting_warnings;
 
 /// Returns the path of a file with secrets, for an error. An operator may have given the content in
