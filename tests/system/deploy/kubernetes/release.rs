@@ -1,5 +1,6 @@
 //! A release with the default values: installation, upgrades, scaling and reinstallation.
 
+use raftkv_test_support::process::wait_until;
 use serde_json::Value;
 
 use super::workstation::{Workstation, addresses, with_cluster};
@@ -21,6 +22,7 @@ pub(in crate::deploy) fn run(sandbox: &Sandbox) {
         let generated = secrets(shell);
         scale(shell, &client);
         assert!(secrets(shell) == generated, "an upgrade changed a Secret");
+        upgrade_without_the_first_pod(shell);
         renew_certificates(shell, &client);
 
         shell.run("helm uninstall raftkv; kubectl wait --for=delete pods --all --timeout=60s");
@@ -52,6 +54,16 @@ fn scale(shell: &Workstation<'_>, client: &Client) {
     shell.wait_for_members("raftkv", 3);
     client.check_key(&addresses(3), "first:raftkv:7001", "first");
     assert_eq!(first_pod(), before, "scaling restarted a pod");
+}
+
+/// The hook refuses until it is overridden. It then adds the pod's node again.
+fn upgrade_without_the_first_pod(shell: &Workstation<'_>) {
+    shell.run("kubectl exec raftkv-1 -- raftkv cluster remove raftkv-0");
+    shell.run(&format!("! {UPGRADE} --timeout 10s"));
+    wait_until("a refusal", || shell.get("job raftkv-set-members")["status"]["failed"].is_u64());
+    shell.run(&format!("{UPGRADE} --set allowQuorumLoss=true"));
+    shell.wait_for_members("raftkv", 3);
+    shell.run(&format!("{UPGRADE} --set allowQuorumLoss=false"));
 }
 
 /// The pods restart with new certificates, which the client's CA still verifies.
