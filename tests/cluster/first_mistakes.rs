@@ -222,7 +222,7 @@ fn misspelt_variables_are_logged_without_their_values() {
         assert!(!log.contains("hunter2"), "{log}");
     }
     assert_says(&error_of(SERVE, &[("RAFTKV_REQUIREPASS", "")]), "sets no password");
-    assert_says(&error_of("cluster status", &[("RAFTKV_ENDPIONT", "x")]), "mean RAFTKV_ENDPOINT?");
+    assert_says(&error_of("cluster upgrade", &[("RAFTKV_ENDPIONT", "x")]), "mean RAFTKV_ENDPOINT?");
     let valid = [("RAFTKV_REQUIREPASS", "p"), ("RAFTKV_PORT", "tcp://10.0.0.1:1")];
     assert!(!error_of(SERVE, &valid).contains("RAFTKV_"));
 }
