@@ -4,6 +4,7 @@ mod data_dir;
 mod partial_failures;
 mod portable;
 mod released_data;
+mod released_shards;
 mod slow_link;
 pub(crate) mod upgrade;
 

@@ -21,9 +21,9 @@ use raftkv_test_support::process::{
 use super::compact;
 use crate::metrics::scrape;
 
-/// Formats 2 to 8, from commits 69896df, 33c062e, 0dde2445, e240ebc3, 379d8e6e, 97fd1d86 and
-/// c0d76caf.
-const FORMATS: RangeInclusive<u8> = 2..=8;
+/// Formats 2 to 9, from commits 69896df, 33c062e, 0dde2445, e240ebc3, 379d8e6e, 97fd1d86, c0d76caf
+/// and 5b10e3d0.
+const FORMATS: RangeInclusive<u8> = 2..=9;
 /// The first format whose tarball has `backup` beside `data`.
 const BACKUP_FORMAT: u8 = 7;
 /// The first format whose tarball also has `archive`, `encrypted/backup` and `encrypted/archive`.
@@ -100,6 +100,21 @@ const DATA: &[(u8, &str, &str, &str)] = &[
         "FT.SEARCH %alias @b:{2} NOCONTENT",
         "1 %row",
     ),
+    (9, "CONFIG SET cache-prefixes cached:", "CONFIG GET cache-prefixes", "cache-prefixes cached:"),
+    (9, "SET cached:% v", "GET cached:%", "v"),
+    (
+        9,
+        "SELECT 2|HSET %page:1 t foxes,sleep,all,afternoon g 13.4,52.5|\
+         FT.CREATE %ranked PREFIX 1 %page: SCHEMA t TEXT g GEO",
+        "SELECT 2|FT.SEARCH %ranked @g:[13.4\t52.5\t10\tkm] NOCONTENT",
+        "1 %page:1",
+    ),
+    (
+        9,
+        "SELECT 2|HSET %page:2 t foxes,foxes g 2.3,48.9",
+        "SELECT 2|FT.SEARCH %ranked fox NOCONTENT",
+        "2 %page:2 %page:1",
+    ),
 ];
 /// State in the snapshot that the log changes: the first format, the write before the snapshot and
 /// the one after it, a read, and the read's reply.
@@ -174,16 +189,27 @@ fn assert_whole(cluster: &Cluster, format: u8) {
         assert_eq!(call(node, "", read), *expected, "format {format}, {read}");
     }
     assert_eq!(call(node, "", "STRLEN fill:7"), (256 << 10).to_string());
+    let cache_keys = if format >= 9 { PREFIXES.len() } else { 0 };
+    assert_eq!(node.resp().info("cache_keys"), cache_keys as i64);
 }
 
-fn tarball(format: u8) -> PathBuf {
+fn tarball(name: &str) -> PathBuf {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cluster/deployment");
-    folder.join(format!("released_data/format-{format}.tar.gz"))
+    folder.join(format!("released_data/{name}.tar.gz"))
 }
 
-fn tar(directory: &Path, action: &str, format: u8, more: &[&str]) {
+pub(super) fn pack(directory: &Path, name: &str) {
+    tar(directory, "-czf", name, &["--exclude=*.tmp", "--numeric-owner", "."]);
+}
+
+/// Extracts a file or folder of a tarball, or with `.` all of it.
+pub(super) fn unpack(directory: &Path, name: &str, member: &str) {
+    tar(directory, "-xzf", name, &["--no-same-owner", member]);
+}
+
+fn tar(directory: &Path, action: &str, name: &str, more: &[&str]) {
     let mut command = Command::new("tar");
-    command.current_dir(directory).arg(action).arg(tarball(format)).args(more);
+    command.current_dir(directory).arg(action).arg(tarball(name)).args(more);
     let output = run_to_end(command);
     assert!(output.status.success(), "{output:?}");
 }
@@ -200,7 +226,7 @@ fn key_flag(directory: &Path) -> String {
     format!("--archive-key-file={}", path.display())
 }
 
-fn wait_until_archived(node: &Node) {
+pub(super) fn wait_until_archived(node: &Node) {
     let committed = node.number("commit_index") as f64;
     wait_until("the upload", || scrape(node).get("archived_index") >= Some(&committed));
 }
@@ -257,14 +283,14 @@ fn record(program: &str) {
         record_run(program, &encrypted, &[&key_flag(keys.path())]);
         std::fs::remove_dir_all(encrypted.join("data")).unwrap();
     }
-    tar(files.path(), "-czf", format, &["--exclude=*.tmp", "--numeric-owner", "."]);
+    pack(files.path(), &format!("format-{format}"));
 }
 
 /// Restores this sample from each tarball that has archives, and checks the data.
 fn assert_restores_whole(sample: &str) {
     for format in ARCHIVE_FORMAT..=*FORMATS.end() {
         let mut cluster = Cluster::stopped(1, &[]);
-        tar(cluster.dir(), "-xzf", format, &["--no-same-owner", &format!("./{sample}")]);
+        unpack(cluster.dir(), &format!("format-{format}"), &format!("./{sample}"));
         let (node, source) = (&cluster.nodes[0], cluster.dir().join(sample));
         let mut restored = node.restore(&source);
         if sample.starts_with("encrypted/") {
@@ -287,7 +313,7 @@ fn data_and_backups_of_every_released_format_open_whole() {
     for format in FORMATS {
         let mut cluster = Cluster::stopped(1, &[]);
         let (files, data_dir) = (cluster.dir().to_owned(), cluster.nodes[0].data_dir.clone());
-        tar(&files, "-xzf", format, &["--no-same-owner"]);
+        unpack(&files, &format!("format-{format}"), ".");
         std::fs::rename(files.join("data"), &data_dir).unwrap();
         assert_eq!(format_of(&cluster.nodes[0]), format);
         cluster.start_all();

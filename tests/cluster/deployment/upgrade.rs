@@ -19,8 +19,6 @@ use super::{compact, wait_until_silent};
 
 const MIX: Mix =
     Mix { resp: 2, http: 1, pipeline: 4, ballast: 0, pause: Duration::from_millis(10) };
-/// Selects the JSON documents and search indexes of the sample data, by their directory format.
-const DOCUMENTS: RangeInclusive<u8> = 8..=8;
 
 /// Returns the program of a released commit.
 fn release(commit: &str) -> String {
@@ -35,10 +33,6 @@ pub(crate) fn first_release() -> String {
 
 fn level_5_release() -> String {
     release("97fd1d86")
-}
-
-fn latest_release() -> String {
-    release("c0d76caf")
 }
 
 fn start(programs: &[String]) -> Cluster {
@@ -127,11 +121,11 @@ fn assert_locks_were_used(node: &Node, prefix: &str) {
 }
 
 /// Checks the documents and search results on every node, because each builds its own indexes.
-fn assert_documents(cluster: &Cluster, prefixes: &[&str]) {
+fn assert_documents(cluster: &Cluster, formats: RangeInclusive<u8>, prefixes: &[&str]) {
     for node in &cluster.nodes {
         node.wait_for_readiness(true);
         for prefix in prefixes {
-            assert_data(node, prefix, DOCUMENTS);
+            assert_data(node, prefix, formats.clone());
         }
     }
 }
@@ -139,31 +133,45 @@ fn assert_documents(cluster: &Cluster, prefixes: &[&str]) {
 #[test]
 #[ignore = "needs RAFTKV_RELEASED"]
 fn latest_release_is_upgraded_and_rolled_back_under_load() {
-    let level = FeatureLevel::V6;
-    let has_new_level = level < FeatureLevel::LATEST;
-    let mut cluster = start(&[latest_release(), latest_release(), latest_release()]);
+    upgrade_and_roll_back_with_documents("5b10e3d0", FeatureLevel::V7, 8..=9);
+}
+
+#[test]
+#[ignore = "needs RAFTKV_RELEASED"]
+fn level_6_release_is_upgraded_and_rolled_back_under_load() {
+    upgrade_and_roll_back_with_documents("c0d76caf", FeatureLevel::V6, 8..=8);
+}
+
+/// `documents` selects the sample data by its directory format: JSON, search indexes and the cache.
+fn upgrade_and_roll_back_with_documents(
+    commit: &str,
+    level: FeatureLevel,
+    documents: RangeInclusive<u8>,
+) {
+    let (old, has_new_level) = (|| release(commit), level < FeatureLevel::LATEST);
+    let mut cluster = start(&[old(), old(), old()]);
     cluster.nodes.iter().for_each(|node| node.wait_for_status("feature_level", level.0));
     use_locks(&cluster.nodes[cluster.leader()], "old:");
-    write_data(&cluster.nodes[cluster.leader()], "old:", DOCUMENTS);
+    write_data(&cluster.nodes[cluster.leader()], "old:", documents.clone());
     let load = Load::start(&cluster, MIX);
     // The release leads, and sends a snapshot and then entries to the new version.
     restart_from_snapshot(&mut cluster, 0, program());
-    write_data(&cluster.nodes[cluster.leader()], "mixed:", DOCUMENTS);
+    write_data(&cluster.nodes[cluster.leader()], "mixed:", documents.clone());
     restart(&mut cluster, 1, program());
     load.wait_for_progress();
-    assert_documents(&cluster, &["old:", "mixed:"]);
+    assert_documents(&cluster, documents.clone(), &["old:", "mixed:"]);
     restart(&mut cluster, 2, program());
     use_locks(&cluster.nodes[cluster.leader()], "new:");
-    write_data(&cluster.nodes[cluster.leader()], "new:", DOCUMENTS);
+    write_data(&cluster.nodes[cluster.leader()], "new:", documents.clone());
     let prefixes = ["old:", "mixed:", "new:"];
     // B replays its own log after the rollback, and A gets a snapshot.
-    restart(&mut cluster, 1, latest_release());
+    restart(&mut cluster, 1, old());
     load.wait_for_progress();
-    assert_documents(&cluster, &prefixes);
+    assert_documents(&cluster, documents.clone(), &prefixes);
     restart(&mut cluster, 1, program());
-    restart_from_snapshot(&mut cluster, 0, latest_release());
+    restart_from_snapshot(&mut cluster, 0, old());
     load.wait_for_progress();
-    assert_documents(&cluster, &prefixes);
+    assert_documents(&cluster, documents.clone(), &prefixes);
     if has_new_level {
         assert_upgrade_is_refused(&cluster, 1, "A", level.0.into());
     }
@@ -173,18 +181,18 @@ fn latest_release_is_upgraded_and_rolled_back_under_load() {
     load.wait_for_progress();
     let ledger = load.stop();
     if has_new_level {
-        cluster.nodes.iter_mut().for_each(|node| assert_refuses_data(node, latest_release()));
+        cluster.nodes.iter_mut().for_each(|node| assert_refuses_data(node, old()));
         cluster.start_all();
     } else {
         // The upgrade command changed nothing, so a rollback is still possible.
-        restart(&mut cluster, 2, latest_release());
+        restart(&mut cluster, 2, old());
     }
     ledger.check(&cluster);
     for prefix in ["old:", "new:"] {
         assert_locks_were_used(&cluster.nodes[cluster.leader()], prefix);
     }
     cluster.assert_converged();
-    assert_documents(&cluster, &prefixes);
+    assert_documents(&cluster, documents.clone(), &prefixes);
 }
 
 #[test]
