@@ -81,10 +81,12 @@ pub(super) fn slack(limit: u64) -> u64 {
     (limit / 16).max(8 << 20)
 }
 
-/// Returns how far a cache may pass the limit before apply evicts. From level 8 on, that takes so
-/// much new data that every older key has to go, so the order of eviction no longer matters.
+/// Returns how far a cache may pass the limit before apply evicts. From level 8 on, a small cache
+/// may double: every older key then has to go, so the order of eviction no longer matters. A large
+/// one may grow by a quarter, because its node may not have the memory for more.
 fn excess_max(limit: u64, level: FeatureLevel) -> u64 {
-    if level >= FeatureLevel::V8 { slack(limit).max(limit) } else { slack(limit) }
+    let large = limit.min(256 << 20).max(limit / 4);
+    if level >= FeatureLevel::V8 { slack(limit).max(large) } else { slack(limit) }
 }
 
 /// The thresholds for one log entry, in counted bytes.
