@@ -264,7 +264,8 @@ fn below_level_6_a_step_waits_for_the_last_ttl_or_the_upgrade() {
                 leader = cluster.elect();
                 cluster.tick(30);
             }
-            assert_eq!(cluster.administer(leader, AdminAction::Upgrade), Ok(7));
+            let latest = FeatureLevel::LATEST.0.into();
+            assert_eq!(cluster.administer(leader, AdminAction::Upgrade), Ok(latest));
             cluster.tick(10);
             assert_eq!(log_skew_ms(&mut cluster, leader), 0);
         }
