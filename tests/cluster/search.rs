@@ -150,6 +150,11 @@ fn aggregation_fails_at_its_timeout() {
     let mut client = cluster.nodes[0].resp();
     let long = format!("{long} TIMEOUT 50");
     assert_says(&client.say(&long), "Timeout limit was reached");
+    for line in ["MULTI", "SET k v", &long] {
+        client.run(line);
+    }
+    assert_says(&client.say("EXEC"), "discarded because of: Timeout limit was reached");
+    assert_eq!(client.run("GET k"), Value::Null);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use raftkv_frontends::task;
 use raftkv_ops::vital::{Vital, in_scope};
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::keyspace::command::Spec;
+use raftkv_storage::keyspace::command::{Spec, Supervisor};
 use raftkv_storage::keyspace::script::{Aborted, Host, Interpreter};
 use tokio::runtime;
 use tokio::sync::{mpsc, oneshot};
@@ -132,6 +132,7 @@ fn spawn(shared: Arc<Shared>) -> io::Result<Channels> {
 /// node's retries would end each new leader too.
 struct GuardedEngine {
     engine: lua::Engine,
+    stopwatch: Arc<Stopwatch>,
     shared: Arc<Shared>,
     runtime: runtime::Handle,
 }
@@ -146,7 +147,7 @@ impl GuardedEngine {
             })
         };
         let engine = lua::Engine::for_node(&shared.services(), session_call);
-        Self { engine, shared, runtime }
+        Self { engine, stopwatch: Stopwatch(Instant::now()).into(), shared, runtime }
     }
 }
 
@@ -157,6 +158,10 @@ impl Interpreter for GuardedEngine {
 
     fn is_request_overdue(&self) -> bool {
         self.engine.is_request_overdue()
+    }
+
+    fn supervisor(&self) -> Option<Arc<dyn Supervisor>> {
+        Some(self.stopwatch.clone())
     }
 
     fn execute(
@@ -178,6 +183,16 @@ impl Interpreter for GuardedEngine {
                 )))
             },
         )
+    }
+}
+
+/// Enforces the TIMEOUT of searches in scripts and transactions, for which other writes wait.
+#[derive(Debug)]
+struct Stopwatch(Instant);
+
+impl Supervisor for Stopwatch {
+    fn now_ms(&self) -> u64 {
+        self.0.elapsed().as_millis() as u64
     }
 }
 
