@@ -11,7 +11,7 @@ use raftkv_storage::types::{NodeId, Term};
 
 const RETENTION: Duration = Duration::from_secs(10);
 /// A batch is at most this large, unless it has only one message.
-const BATCH_BYTES: usize = 1 << 20;
+pub(super) const BATCH_BYTES: usize = 1 << 20;
 /// The memory of a message without its channel and payload.
 const MESSAGE_BYTES: usize = 160;
 
@@ -88,7 +88,7 @@ impl RelayQueue {
     }
 }
 
-fn size(message: &Message) -> usize {
+pub(super) fn size(message: &Message) -> usize {
     MESSAGE_BYTES + message.channel.len() + message.payload.len()
 }
 

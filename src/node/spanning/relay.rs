@@ -3,6 +3,8 @@
 //! Each recipient has its own task and one batch in flight, so a slow one delays no other. Delivery
 //! is at most once: a batch is sent again only if it was refused. A recipient drops a batch that a
 //! later one has overtaken. Without messages, no connection is open.
+//!
+//! Each call holds an encoded copy of its batch, so very large messages go to a few at a time.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,6 +14,7 @@ use raftkv_frontends::task;
 use raftkv_ops::vital::vital;
 use raftkv_storage::keyspace::pubsub::{ChannelKind, Message, Messages};
 use raftkv_storage::types::{ClusterId, Term};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
@@ -19,7 +22,7 @@ use tonic::{Code, Status};
 use super::links::proto::{self, RelayRequest};
 use super::links::{Client, Links, RETRY_INTERVAL, Recipient, Sender, call};
 use crate::node::peers::contacts::endpoint;
-use crate::node::relay_queue::{RelayBatch, RelayQueue};
+use crate::node::relay_queue::{self, BATCH_BYTES, RelayBatch, RelayQueue};
 use crate::transport::connector::{Connector, Traffic};
 
 /// The pause after a batch, during which the next one accumulates.
@@ -28,15 +31,40 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
+/// The limit on the copies of messages that exceed the size of a batch.
+struct Copies {
+    bytes: Semaphore,
+    bytes_max: usize,
+    /// One copy for all recipients whose last call has failed, so that they delay no other.
+    for_failed: Semaphore,
+}
+
+impl Copies {
+    fn new(bytes_max: usize) -> Self {
+        Self { bytes: Semaphore::new(bytes_max), bytes_max, for_failed: Semaphore::new(1) }
+    }
+
+    /// Waits until a batch of this size may be copied.
+    async fn admit(&self, bytes: usize, has_failed: bool) -> Option<SemaphorePermit<'_>> {
+        match bytes {
+            ..=BATCH_BYTES => None,
+            _ if has_failed => self.for_failed.acquire().await.ok(),
+            _ => self.bytes.acquire_many(bytes.min(self.bytes_max).try_into().ok()?).await.ok(),
+        }
+    }
+}
+
 /// Keeps one task running for each node of the other shards, and expires the queue.
 pub(super) async fn run(links: &Links, traffic: Traffic) {
     let (mut groups, mut tasks) = (links.shards.groups.subscribe(), JoinSet::new());
     let mut running = BTreeMap::<Recipient, AbortHandle>::new();
+    let copies = Arc::new(Copies::new(2 * links.shared.limits.waiting_bytes()));
     loop {
         let mut obsolete = std::mem::take(&mut running);
         for to in links.other_shards().flat_map(|shard| links.members(shard)) {
             let task = obsolete.remove(&to).unwrap_or_else(|| {
-                let sending = Box::pin(send(links.clone(), to.clone(), traffic));
+                let sending =
+                    Box::pin(send(links.clone(), to.clone(), traffic, Arc::clone(&copies)));
                 task::spawn_in(&mut tasks, vital("message-relay", sending))
             });
             running.insert(to, task);
@@ -58,12 +86,12 @@ fn with_queue<T: Default>(links: &Links, change: impl FnOnce(&mut RelayQueue) ->
     result
 }
 
-async fn send(links: Links, to: Recipient, traffic: Traffic) {
+async fn send(links: Links, to: Recipient, traffic: Traffic, copies: Arc<Copies>) {
     let (Some(at), shared) = (endpoint(&to.address), &links.shared) else { return };
     let (tls, network) = (shared.tls.clone(), Arc::clone(&shared.host.network));
     let connector = Connector::new(to.node, at, tls, network, traffic);
     let (mut added, mut kept) = (shared.relayed.subscribe(), None);
-    let (mut expected, mut log_at) = (None, Instant::now());
+    let (mut expected, mut log_at, mut has_failed) = (None, Instant::now(), false);
     loop {
         let batch = with_queue(&links, |queue| queue.take(to.node));
         let Some(RelayBatch { term, sequence, messages }) = batch else {
@@ -74,11 +102,14 @@ async fn send(links: Links, to: Recipient, traffic: Traffic) {
         };
         let mut is_lossy = expected.is_some_and(|expected| expected < sequence);
         expected = Some(sequence + messages.len() as u64);
+        let copy = copies.admit(messages.iter().map(relay_queue::size).sum(), has_failed).await;
         let encode = |Message { channel, payload, .. }| proto::Message { channel, payload };
         let messages = messages.into_iter().map(encode).collect();
         let request = RelayRequest { header: Some(links.header(&to)), term, sequence, messages };
         let mut client = kept.take().unwrap_or_else(|| Client::new(connector.new_channel()));
         let result = call(client.relay(request)).await;
+        drop(copy);
+        has_failed = result.is_err();
         match &result {
             Ok(_) => kept = Some(client),
             Err(status) if status.code() == Code::FailedPrecondition => {
@@ -142,6 +173,19 @@ impl Inbox {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn copies_of_large_messages_are_bounded_and_failed_recipients_delay_no_other() {
+        let (large, copies) = (2 * BATCH_BYTES, Copies::new(4 * BATCH_BYTES));
+        let admit = |bytes, has_failed| timeout(IDLE_TIMEOUT, copies.admit(bytes, has_failed));
+        let _stalled = admit(large, true).await.unwrap();
+        assert!(admit(large, true).await.is_err());
+        let sending = (admit(large, false).await.unwrap(), admit(large, false).await.unwrap());
+        assert!(admit(large, false).await.is_err());
+        assert!(admit(BATCH_BYTES, false).await.is_ok());
+        drop(sending);
+        assert!(admit(5 * BATCH_BYTES, false).await.is_ok());
+    }
 
     #[test]
     fn repeated_and_overtaken_batches_are_dropped() {
