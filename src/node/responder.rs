@@ -72,6 +72,12 @@ impl Responder {
         matches!(self, Self::Job(..))
     }
 
+    /// Returns whether a client has sent all its earlier replies, and waits for this outcome.
+    pub(super) fn is_awaited(&self) -> bool {
+        let Self::Slots(recipients) = self else { return true };
+        recipients.iter().any(|(slot, _)| slot.is_awaited())
+    }
+
     /// Returns whether the clients have disconnected. A job always needs its outcome.
     pub(super) fn is_closed(&self) -> bool {
         self.has_left(Waker::noop())

@@ -12,12 +12,17 @@
 //! A request is retried when the leader changes, its link breaks, or it is refused. A write carries
 //! a [`DedupId`](raftkv_storage::keyspace::dedup::DedupId), so it takes effect at most once.
 //!
+//! The transport may replace a response with large replies by an *offer*, and deliver the replies
+//! later. Responses to other clients overtake them, but not those to the same client.
+//!
 //! # Invariants
 //!
 //! - Only the response to the latest attempt counts. A retried write is logged, which fences the
 //!   earlier attempts.
 //! - A write is *in doubt* once an attempt has ended without a definite answer. It then ends with
 //!   its replies or as unknown, never as not done.
+//! - A retry is not executed if the record of an earlier attempt may have been dropped. It ends as
+//!   unknown. Both routers check that, and from feature level 8 every replica checks it at apply.
 //! - Below feature level 3 there are no IDs, and a write in doubt is not retried.
 //!
 //! | Module | Subject |
@@ -49,7 +54,7 @@ use raftkv_ops::limits::Limits;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::command::{Batch, Position};
 use raftkv_storage::keyspace::waits::BlockedCall;
-use raftkv_storage::types::NodeId;
+use raftkv_storage::types::{Index, NodeId};
 
 use crate::replica::{Outcome, Replica, RequestId};
 use crate::small_map::SmallMap;
@@ -61,6 +66,7 @@ use watch::ProgressWatch;
 
 pub use message::{FollowerProgress, Frame, Progress, Tag, ToFollower, ToLeader};
 pub use output::{JobId, Output};
+pub(crate) use receiver::reply_bytes_max;
 
 const DEFAULT_TIMEOUT_MS: u64 = 10_000;
 /// A working link without requests is pinged once in so many heartbeat intervals.
@@ -281,8 +287,46 @@ impl Router {
         frame: Frame<ToLeader>,
         replica: &mut Replica,
     ) {
+        // A follower's limits on reads and on writes fit, with one retry of each. All followers
+        // together get twice as much.
+        let share = 4 * self.limits.waiting_bytes();
+        let all: usize = self.receivers.values().map(|receiver| receiver.job_bytes).sum();
         let receiver = self.receivers.get_or_insert_with(from, || Receiver::new(from, self.limits));
+        receiver.job_bytes_max = share.min((2 * share).saturating_sub(all - receiver.job_bytes));
         receiver.handle_frame(frame, replica, &mut self.output);
+    }
+
+    /// Sets the size of the largest replies that a follower takes, if it has named one.
+    pub(crate) fn limit_replies(&mut self, to: NodeId, bytes: Option<usize>) {
+        let receiver = self.receivers.get_or_insert_with(to, || Receiver::new(to, self.limits));
+        receiver.reply_bytes_max = reply_bytes_max(self.limits).min(bytes.unwrap_or(usize::MAX));
+    }
+
+    /// Handles an offer in place of a [`ToFollower::Response`]. The request has no deadline until
+    /// [`Router::handle_fetched`] or [`Router::decline_offer`] is called.
+    pub fn handle_offer(&mut self, from: NodeId, frame: &Frame<Tag>) {
+        let Some(link) = self.sender.upstream.link(from, frame.link) else { return };
+        if link.receive(frame.sequence) {
+            self.sender.handle_offer(Target::Peer(from), frame.message);
+        } else {
+            self.sender.handle_broken_link(from);
+        }
+    }
+
+    /// Returns whether the response to an attempt is still needed.
+    pub(crate) fn awaits(&mut self, from: NodeId, tag: Tag) -> bool {
+        self.sender.awaiting(Target::Peer(from), tag).is_some()
+    }
+
+    /// Takes the response that was offered. If the leader has dropped it, the outcome is unknown.
+    pub fn handle_fetched(&mut self, from: NodeId, tag: Tag, applied: Index, outcome: Outcome) {
+        self.watch.note_answered(applied);
+        self.sender.handle_response(Target::Peer(from), tag, applied, outcome);
+    }
+
+    /// Ends a request whose offered replies will not be fetched. A write ends as unknown.
+    pub fn decline_offer(&mut self, id: RequestId) {
+        self.sender.decline_offer(id);
     }
 
     /// Handles a frame from this node's stream to a peer.
@@ -301,8 +345,7 @@ impl Router {
             }
             ToFollower::Blocked { tag, pinned } => sender.handle_blocked(peer, tag, pinned),
             ToFollower::Response { tag, applied, outcome } => {
-                self.watch.note_answered(applied);
-                sender.handle_response(peer, tag, applied, outcome);
+                self.handle_fetched(from, tag, applied, outcome);
             }
             ToFollower::Reset => sender.handle_broken_link(from),
         }

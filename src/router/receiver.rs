@@ -10,8 +10,9 @@ use std::sync::Arc;
 use raftkv_ops::limits::Limits;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::changes::NOBODY;
+use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::outcome::{Error, Unavailable};
-use raftkv_storage::types::{Index, NodeId};
+use raftkv_storage::types::{Index, NodeId, Term};
 
 use super::link::Link;
 use super::message::{Frame, Progress, ToFollower, ToLeader};
@@ -22,19 +23,28 @@ use crate::replica::{Outcome, Replica};
 /// Added to the size of each job, so that the limit on bytes also bounds their number.
 const JOB_OVERHEAD_BYTES: usize = 512;
 
+/// Returns the size limit of the replies to one forwarded batch.
+pub(crate) fn reply_bytes_max(limits: Limits) -> usize {
+    4 * limits.waiting_bytes()
+}
+
 /// The state for one follower.
 #[derive(Debug)]
 pub(super) struct Receiver {
     peer: NodeId,
     link: Option<Link>,
+    /// The term in which the link was opened.
+    opened_in: Term,
     silent_ticks: u32,
     owes_status: bool,
     /// The progress that was last sent, while the follower wants it.
     progress: Option<Progress>,
     /// The sizes of the unfinished jobs, those of earlier links included.
     jobs: BTreeMap<JobId, usize>,
-    free_bytes: usize,
-    reply_bytes_max: usize,
+    /// The sum of those sizes, and its limit.
+    pub(super) job_bytes: usize,
+    pub(super) job_bytes_max: usize,
+    pub(super) reply_bytes_max: usize,
     /// The blocking jobs that are not cancelled.
     waiters: BTreeSet<JobId>,
 }
@@ -44,13 +54,14 @@ impl Receiver {
         Self {
             peer,
             link: None,
+            opened_in: 0,
             silent_ticks: 0,
             owes_status: false,
             progress: None,
             jobs: BTreeMap::new(),
-            // Capacity for the follower's limits on reads and on writes, and for one retry of each.
-            free_bytes: 4 * limits.waiting_bytes(),
-            reply_bytes_max: 4 * limits.waiting_bytes(),
+            job_bytes: 0,
+            job_bytes_max: 0,
+            reply_bytes_max: reply_bytes_max(limits),
             waiters: BTreeSet::new(),
         }
     }
@@ -63,7 +74,7 @@ impl Receiver {
     ) {
         if sequence == 0 {
             self.close(replica, output);
-            self.link = Some(Link::new(id));
+            (self.link, self.opened_in) = (Some(Link::new(id)), replica.raft().term());
         }
         if let Some(link) = self.link.as_mut().filter(|link| link.id() == id) {
             if link.receive(sequence) {
@@ -97,7 +108,7 @@ impl Receiver {
             }
             ToLeader::Execute { tag, dedup_id, batch } => {
                 let job = JobId { source, tag };
-                if self.admit(job, batch.size(), output) {
+                if self.admit(job, batch.size(), dedup_id, replica, output) {
                     let mut batch = Arc::unwrap_or_clone(batch);
                     batch.set_origin(NOBODY);
                     batch.limit_reply_bytes(self.reply_bytes_max);
@@ -109,7 +120,7 @@ impl Receiver {
             }
             ToLeader::Block { tag, call } => {
                 let job = JobId { source, tag };
-                if self.admit(job, call.size(), output) {
+                if self.admit(job, call.size(), call.dedup_id, replica, output) {
                     self.waiters.insert(job);
                     output.push_back(Output::Block { job, call, origin: NOBODY });
                 }
@@ -120,17 +131,37 @@ impl Receiver {
         }
     }
 
-    /// Registers a job. Returns false if it is running already, or was refused for lack of memory.
-    fn admit(&mut self, job: JobId, bytes: usize, output: &mut VecDeque<Output>) -> bool {
+    /// Registers a job. Returns false if it is running already, may be a duplicate that the
+    /// deduplication table would not recognise, or was refused for lack of memory.
+    fn admit(
+        &mut self,
+        job: JobId,
+        bytes: usize,
+        dedup_id: Option<DedupId>,
+        replica: &mut Replica,
+        output: &mut VecDeque<Output>,
+    ) -> bool {
         let bytes = bytes + JOB_OVERHEAD_BYTES;
         if self.jobs.contains_key(&job) {
             return false;
         }
-        if bytes > self.free_bytes {
+        if let Some(id) = dedup_id.filter(|id| replica.keyspace().cluster().may_have_forgotten(*id))
+        {
+            if id.attempt > 0 {
+                self.complete(job, 0, Err(Error::Unknown), output);
+                return false;
+            }
+            // It may have been delayed while another leader executed its retry.
+            if self.opened_in != replica.raft().term() {
+                self.close(replica, output);
+                return false;
+            }
+        }
+        if self.job_bytes + bytes > self.job_bytes_max {
             self.complete(job, 0, Err(Error::Unavailable(Unavailable::Overloaded)), output);
             return false;
         }
-        self.free_bytes -= bytes;
+        self.job_bytes += bytes;
         self.jobs.insert(job, bytes);
         true
     }
@@ -145,7 +176,7 @@ impl Receiver {
         if let Ok(replies) = &mut outcome {
             limit_size(replies, self.reply_bytes_max);
         }
-        self.free_bytes += self.jobs.remove(&job).unwrap_or(0);
+        self.job_bytes -= self.jobs.remove(&job).unwrap_or(0);
         self.waiters.remove(&job);
         self.respond(job, ToFollower::Response { tag: job.tag, applied, outcome }, output);
     }

@@ -8,7 +8,7 @@ use raftkv_storage::keyspace::command::{Batch, Position};
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::waits::{BlockedCall, is_nothing};
 use raftkv_storage::outcome::{Error, Unavailable};
-use raftkv_storage::types::{NodeId, Term};
+use raftkv_storage::types::{Index, NodeId, Term};
 
 use crate::replica::{Outcome, RequestId, SCRIPT_QUEUE_TIMEOUT_MS};
 
@@ -30,6 +30,15 @@ pub(super) enum Target {
     Peer(NodeId),
 }
 
+/// A response that has arrived, but cannot end its attempt yet.
+#[derive(Debug)]
+pub(super) enum Answer {
+    /// The leader keeps the replies until this node fetches them.
+    Offered,
+    /// The leader's applied index and the outcome, while earlier replies are being fetched.
+    Deferred(Index, Outcome),
+}
+
 /// A request of one of this node's clients.
 #[derive(Debug)]
 pub(super) struct Request {
@@ -43,13 +52,14 @@ pub(super) struct Request {
     /// The number of the attempt in flight, or else of the next one.
     pub(super) attempt: u32,
     pub(super) in_flight: Option<Target>,
+    pub(super) answer: Option<Answer>,
     /// The time from which the deadline counts. `None` while the client is blocked on the leader.
     since_ms: Option<u64>,
     pub(super) has_blocked: bool,
     pub(super) is_cancelled: bool,
     pub(super) is_abandoned: bool,
     /// Whether an earlier attempt may have taken effect, or still may.
-    is_in_doubt: bool,
+    pub(super) is_in_doubt: bool,
     /// The term in which an attempt last ended as unknown.
     unknown_in: Option<Term>,
 }
@@ -78,6 +88,7 @@ impl Request {
             dedup_id: None,
             attempt: 0,
             in_flight: None,
+            answer: None,
             since_ms: None,
             has_blocked: false,
             is_cancelled: false,
@@ -144,7 +155,7 @@ impl Request {
     }
 
     pub(super) fn is_late(&self, now_ms: u64, timeout_ms: u64) -> bool {
-        let Some(since_ms) = self.since_ms else { return false };
+        let Some(since_ms) = self.since_ms.filter(|_| self.answer.is_none()) else { return false };
         let (bytes, has_scripts) = match &self.command {
             Command::Batch(batch) => (batch.size(), batch.has_scripts()),
             Command::Blocking(blocked) => (blocked.size(), false),
@@ -164,6 +175,7 @@ impl Request {
 
     /// Gives up on the attempt in flight. Its response will be ignored.
     pub(super) fn lose_attempt(&mut self) {
+        self.answer = None;
         if self.in_flight.take().is_some() {
             self.attempt += 1;
             self.is_in_doubt |= self.is_write();
@@ -172,7 +184,7 @@ impl Request {
 
     /// Ends the attempt in flight. Returns the outcome for the client if it is final.
     pub(super) fn end_attempt(&mut self, outcome: Outcome, term: Term) -> Option<Outcome> {
-        self.in_flight = None;
+        (self.in_flight, self.answer) = (None, None);
         self.attempt += 1;
         let is_final = match outcome.as_deref() {
             // Unless the client asked for this, the leader considered this node unreachable.
@@ -180,8 +192,8 @@ impl Request {
             Ok(_) => true,
             Err(Error::Unknown) if self.is_write() => {
                 self.is_in_doubt = true;
-                // A leader is deposed only once. The second time, the request is a duplicate whose
-                // replies were too large to keep, and no retry can recover them.
+                // A leader is deposed only once. The second time, the replies or the record of the
+                // request were dropped, and no retry can recover them.
                 self.unknown_in.replace(term) == Some(term)
             }
             Err(

@@ -17,7 +17,7 @@ use super::held::HeldReplies;
 use super::message::{Tag, ToLeader};
 use super::order::Order;
 use super::output::{JobId, Output};
-use super::request::{Command, Request, Target};
+use super::request::{Answer, Command, Request, Target};
 use super::slots::Slots;
 use super::upstream::{Route, Upstream};
 use crate::replica::{Outcome, Replica, RequestId};
@@ -187,6 +187,32 @@ impl Sender {
         self.output.extend(is_first.then_some(Output::Blocked(tag.request)));
     }
 
+    /// Notes that the leader has large replies for an attempt.
+    pub(super) fn handle_offer(&mut self, from: Target, tag: Tag) {
+        let is_in_order = self.is_predecessor_answered(tag.request);
+        let Some(request) = self.awaiting(from, tag) else { return };
+        if request.predecessor.is_none() || is_in_order {
+            request.answer = Some(Answer::Offered);
+        } else {
+            request.lose_attempt();
+            self.recall_successors(tag.request);
+        }
+    }
+
+    /// Ends a request without fetching its offered replies.
+    pub(super) fn decline_offer(&mut self, id: RequestId) {
+        let Some(request) = self.requests.get_mut(&id) else { return };
+        // One with a predecessor then ends at its deadline, at the latest.
+        request.answer = None;
+        self.fail(id, Error::Unavailable(Unavailable::Busy));
+    }
+
+    /// Returns whether a request has a predecessor whose response has arrived.
+    fn is_predecessor_answered(&self, id: RequestId) -> bool {
+        let predecessor = self.requests.get(&id).and_then(|request| request.predecessor);
+        predecessor.is_some_and(|it| self.requests[&it].answer.is_some())
+    }
+
     pub(super) fn handle_response(
         &mut self,
         from: Target,
@@ -196,7 +222,14 @@ impl Sender {
     ) {
         let (id, term, is_listening) = (tag.request, self.upstream.term(), self.is_listening);
         let is_leader = self.upstream.leader() == Some(from);
+        let is_deferred =
+            outcome.is_ok() && from != Target::Local && self.is_predecessor_answered(id);
+        let successors = self.order.successors(id);
         let Some(request) = self.awaiting(from, tag) else { return };
+        if is_deferred {
+            request.answer = Some(Answer::Deferred(applied, outcome));
+            return;
+        }
         if request.predecessor.is_some() {
             // It has overtaken its predecessor, or was refused for that reason.
             if outcome.is_ok() {
@@ -220,6 +253,15 @@ impl Sender {
         } else {
             self.finish(id, outcome);
         }
+        for successor in successors {
+            if let Some(request) = self.requests.get_mut(&successor)
+                && let Some(Answer::Deferred(applied, outcome)) =
+                    request.answer.take_if(|answer| matches!(answer, Answer::Deferred(..)))
+            {
+                let tag = Tag { request: successor, attempt: request.attempt };
+                self.handle_response(from, tag, applied, outcome);
+            }
+        }
     }
 
     /// Sends the queued requests, if the leader is ready.
@@ -229,11 +271,17 @@ impl Sender {
             Route::Ready(target, level) => {
                 let level = level.max(replica.keyspace().cluster().level);
                 while let Some(id) = self.queued.pop_first() {
-                    let predecessor = self.requests[&id].predecessor;
+                    let Request { predecessor, dedup_id, is_in_doubt, .. } = self.requests[&id];
                     if predecessor.is_some_and(|it| self.requests[&it].in_flight != Some(target)) {
                         continue;
                     }
-                    if level < FeatureLevel::V3 || self.assign_dedup_id(id, replica) {
+                    // A leader of an older release would execute it again.
+                    if is_in_doubt
+                        && dedup_id
+                            .is_some_and(|it| replica.keyspace().cluster().may_have_forgotten(it))
+                    {
+                        self.fail(id, Error::Unknown);
+                    } else if level < FeatureLevel::V3 || self.assign_dedup_id(id, replica) {
                         self.send(id, target);
                     } else {
                         self.fail(id, Error::Unavailable(Unavailable::Overloaded));
@@ -252,7 +300,8 @@ impl Sender {
     fn assign_dedup_id(&mut self, id: RequestId, replica: &mut Replica) -> bool {
         let request = self.requests.get_mut(&id).expect("a queued request exists");
         if !request.is_idempotent() {
-            request.dedup_id = self.slots.acquire(request.is_blocking());
+            let committed = replica.raft().committed();
+            request.dedup_id = self.slots.acquire(request.is_blocking(), committed);
             if let Some(dedup_id) = request.dedup_id {
                 replica.set_forwarded_origin(dedup_id, request.origin);
             }
@@ -380,7 +429,7 @@ impl Sender {
     }
 
     /// Returns a request if this attempt is the one in flight.
-    fn awaiting(&mut self, from: Target, tag: Tag) -> Option<&mut Request> {
+    pub(super) fn awaiting(&mut self, from: Target, tag: Tag) -> Option<&mut Request> {
         let request = self.requests.get_mut(&tag.request)?;
         (request.in_flight == Some(from) && request.attempt == tag.attempt).then_some(request)
     }

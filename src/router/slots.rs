@@ -6,6 +6,7 @@
 use std::ops::RangeInclusive;
 
 use raftkv_storage::keyspace::dedup::DedupId;
+use raftkv_storage::types::Index;
 
 const FIRST_BLOCKING_SLOT: u16 = 1 << 15;
 
@@ -35,10 +36,15 @@ impl Slots {
     }
 
     /// Returns the ID of a new request, or `None` if its pool is exhausted.
-    pub(super) fn acquire(&mut self, is_blocking: bool) -> Option<DedupId> {
+    pub(super) fn acquire(&mut self, is_blocking: bool, committed: Index) -> Option<DedupId> {
         let pool = self.pool(is_blocking);
         let slot = pool.freed.pop().or_else(|| pool.unused.next())?;
-        self.sequence += 1;
+        let sequences = DedupId::sequences_at(committed);
+        self.sequence = (self.sequence + 1).max(sequences.start);
+        // A million requests have added nothing to the log, as read-only scripts do.
+        if !sequences.contains(&self.sequence) {
+            (self.session, self.sequence) = (self.session.wrapping_add(1), sequences.start);
+        }
         Some(DedupId { session: self.session, slot, sequence: self.sequence, attempt: 0 })
     }
 
@@ -48,5 +54,22 @@ impl Slots {
 
     fn pool(&mut self, is_blocking: bool) -> &mut Pool {
         if is_blocking { &mut self.blocking } else { &mut self.writes }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sequence_number_never_names_an_uncommitted_index() {
+        let (mut slots, sequences) = (Slots::new(1), DedupId::sequences_at(5));
+        let mut last = (0, 0);
+        for _ in sequences.start..=sequences.end {
+            let id = slots.acquire(false, 5).unwrap();
+            assert!(sequences.contains(&id.sequence) && (id.session, id.sequence) > last);
+            last = (id.session, id.sequence);
+            slots.release(id);
+        }
     }
 }

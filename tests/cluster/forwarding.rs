@@ -240,6 +240,62 @@ fn check_http(node: &Node) {
 
 #[test]
 #[ignore = "heavy"]
+fn unread_replies_neither_exhaust_a_follower_nor_delay_its_other_clients() {
+    const SLOW_READERS: usize = 16;
+    let _alone = Permit::exclusive();
+    let cluster = start(&[ONE_LEADER, "--node-memory=256MiB"]);
+    let (node, page) = (&cluster.nodes[FORWARDER], Random(1).bytes(500_000));
+    let client = &mut node.resp();
+    client.call(&[&b"SET"[..], b"page", &page[..]]).unwrap();
+    let reads = "GET page\r\n".repeat(40);
+    let transaction = format!("MULTI\r\nINCR n\r\n{reads}EXEC\r\n");
+    for requests in [&format!("INCR n\r\n{reads}"), &transaction] {
+        check(client, "SET n 0 -> OK");
+        let mut slow: Vec<_> = (0..SLOW_READERS).map(|_| node.resp()).collect();
+        slow.iter_mut().for_each(|slow| slow.send_raw(requests.as_bytes()).unwrap());
+        wait_until("all writes", || client.say("INCRBY n 0") == SLOW_READERS.to_string());
+        let swapped = client.call(&[&b"GETSET"[..], b"page", &page[..]]);
+        assert!(swapped == Ok(Value::Bulk(page.clone())));
+        let resident = client.info("used_memory_rss");
+        assert!(resident < 256 << 20, "{resident} bytes");
+        if *requests == transaction {
+            node.wait_for_log("their memory is needed");
+        }
+    }
+
+    // Clients that read get all their replies, although these do not fit into memory together.
+    thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(|| {
+                let mut reader = node.resp();
+                reader.send_raw(transaction.as_bytes()).unwrap();
+                (0..42).for_each(|_| assert!(!reader.receive().unwrap().is_error()));
+                let Value::Array(replies) = reader.receive().unwrap() else { panic!("no array") };
+                assert!(replies[1..] == vec![Value::Bulk(page.clone()); 40]);
+            });
+        }
+    });
+}
+
+#[test]
+fn pipeline_keeps_its_order_around_reads_of_a_large_value() {
+    let cluster = start(&[ONE_LEADER]);
+    let (client, mut page) = (&mut cluster.nodes[FORWARDER].resp(), Random(1).bytes(600_000));
+    client.call(&[&b"SET"[..], b"page", &page[..]]).unwrap();
+    let round = "GET page\r\nGET page\r\nAPPEND page x\r\nGET page\r\n";
+    client.send_raw(round.repeat(3).as_bytes()).unwrap();
+    for line in round.repeat(3).lines() {
+        let mut expected = Value::Bulk(page.clone());
+        if line.starts_with("APPEND") {
+            page.push(b'x');
+            expected = Value::Integer(page.len() as i64);
+        }
+        assert!(client.receive().unwrap() == expected, "{line}");
+    }
+}
+
+#[test]
+#[ignore = "heavy"]
 fn large_requests_and_replies_are_forwarded() {
     let _alone = Permit::exclusive();
     let cluster = start(&[ONE_LEADER]);

@@ -18,6 +18,8 @@ struct State {
     /// The position, and the earliest time at which another batch should follow it.
     position: Option<(Position, Instant)>,
     wants_position: bool,
+    /// Whether the client has sent all earlier replies, and waits for this outcome.
+    is_awaited: bool,
     is_closed: bool,
     client: Option<Waker>,
     store: Option<Waker>,
@@ -40,10 +42,10 @@ impl Slot {
     pub fn poll(&self, context: &Context<'_>) -> Poll<(Outcome, Instant)> {
         let mut state = self.0.lock();
         let Some(outcome) = state.outcome.take() else {
-            state.client = Some(context.waker().clone());
+            (state.client, state.is_awaited) = (Some(context.waker().clone()), true);
             return Poll::Pending;
         };
-        (state.position, state.wants_position) = (None, false);
+        (state.position, state.wants_position, state.is_awaited) = (None, false, false);
         Poll::Ready(outcome)
     }
 
@@ -85,6 +87,12 @@ impl SlotSender {
     #[must_use]
     pub fn send(mut self, outcome: Outcome, now: Instant) -> Option<Waker> {
         self.finish(outcome, now)
+    }
+
+    /// Returns whether the client is ready to take the outcome.
+    #[must_use]
+    pub fn is_awaited(&self) -> bool {
+        self.state.lock().is_awaited
     }
 
     /// Returns whether the client has left. If not, its leaving wakes `waker`.

@@ -67,8 +67,8 @@ pub(crate) struct Applier {
     messages: Messages,
     /// The messages for other shards, with the term of their entry.
     relayed: Vec<(Term, Message)>,
-    /// The sequence number and client of this node's last forwarded request, by session and slot.
-    forwarded_origins: BTreeMap<(u64, u16), (u64, u64)>,
+    /// The ID and the client of this node's last forwarded request, by slot.
+    forwarded_origins: BTreeMap<u16, (DedupId, u64)>,
     /// The highest feature level in the entries that are known to precede the next proposal.
     logged_level: FeatureLevel,
     budget: Budget,
@@ -244,7 +244,7 @@ impl Applier {
     }
 
     pub(super) fn set_forwarded_origin(&mut self, id: DedupId, origin: u64) {
-        self.forwarded_origins.insert((id.session, id.slot), (id.sequence, origin));
+        self.forwarded_origins.insert(id.slot, (id, origin));
     }
 
     /// Returns the client of this node that sent an entry's request.
@@ -253,8 +253,8 @@ impl Applier {
             (Some(write), _) => Some(write.origin),
             (None, Payload::Command(payload)) if self.is_observed => {
                 let id = decode(payload).ok()?.1.dedup_id()?;
-                let (sequence, origin) = *self.forwarded_origins.get(&(id.session, id.slot))?;
-                (sequence == id.sequence).then_some(origin)
+                let (own, origin) = *self.forwarded_origins.get(&id.slot)?;
+                ((own.session, own.sequence) == (id.session, id.sequence)).then_some(origin)
             }
             _ => None,
         }

@@ -3,27 +3,26 @@
 use std::sync::Arc;
 
 use raftkv_frontends::task;
+use raftkv_ops::limits::Limits;
 use raftkv_ops::vital::vital;
 use raftkv_storage::types::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-use super::codec::proto::Packet;
 use super::codec::proto::forwarding_client::ForwardingClient;
+use super::codec::proto::{FetchRequest, Packet};
 use super::codec::request_bytes;
 use super::events::{Event, Events};
+use super::fetch::{self, Decision};
 use super::packets::{self, PACKET_BYTES_MAX, PACKETS_QUEUED, Reader};
-use crate::router::{Frame, ToLeader};
+use crate::router::{Frame, ToLeader, reply_bytes_max};
 use crate::transport::connector::Connector;
 use crate::transport::shared::{Shared, stopping};
 use crate::transport::wire::{self, Header};
 
-/// The size limit of the replies to one request.
+/// The size limit of a response. A leader of an older release sends large replies without an offer.
 const RESPONSE_BYTES_MAX: usize = u32::MAX as usize;
-/// The queue holds as many bytes as this number of the largest requests. The limits on requests in
-/// flight are lower, so it fills only with requests that have timed out.
-const QUEUED_REQUESTS: usize = 6;
 
 type Queued = (Vec<Frame<ToLeader>>, OwnedSemaphorePermit);
 
@@ -32,18 +31,21 @@ type Queued = (Vec<Frame<ToLeader>>, OwnedSemaphorePermit);
 pub(super) struct Client {
     queue: mpsc::UnboundedSender<Queued>,
     free_bytes: Arc<Semaphore>,
+    decisions: mpsc::UnboundedSender<Decision>,
 }
 
 impl Client {
-    pub(super) fn open(peer: NodeId, shared: &Shared, events: Events) -> Self {
+    pub(super) fn open(peer: NodeId, shared: &Shared, limits: Limits, events: Events) -> Self {
         let (queue, queued) = mpsc::unbounded_channel();
+        let (decisions, decided) = mpsc::unbounded_channel();
         let endpoint = shared.peers().get(&peer).cloned();
         let connector = endpoint.map(|endpoint| shared.connector(peer, endpoint));
         let header = Header { cluster: shared.cluster(), from: shared.node, to: peer, term: 0 };
-        let mut first = Packet { header: header.encode(), ..Packet::default() };
+        let reply_bytes_max = reply_bytes_max(limits) as u64;
+        let mut first = Packet { header: header.encode(), reply_bytes_max, ..Packet::default() };
         wire::stamp(&mut first.header, shared.incarnation());
         task::spawn(vital("forwarding-client", async move {
-            let event = match run(peer, connector, first, queued, &events).await {
+            let event = match run(peer, connector, first, queued, decided, &events).await {
                 Ok(()) => Event::Unreachable,
                 Err(status) if status.code() == Code::Unimplemented => Event::Unsupported,
                 Err(status) => {
@@ -53,8 +55,15 @@ impl Client {
             };
             let _ = events.send((peer, event)).await;
         }));
-        let free_bytes = Arc::new(Semaphore::new(QUEUED_REQUESTS * shared.message_bytes_max));
-        Self { queue, free_bytes }
+        // The blocked clients and the reads and writes in progress fit, so the queue fills only
+        // with requests that have timed out.
+        let bytes = limits.held_bytes() as usize + 2 * limits.waiting_bytes();
+        Self { queue, free_bytes: Arc::new(Semaphore::new(bytes)), decisions }
+    }
+
+    /// Fetches or discards offered replies. If the stream has ended, the leader drops them.
+    pub(super) fn decide(&self, decision: Decision) {
+        let _ = self.decisions.send(decision);
     }
 
     /// Queues frames, or drops them if the stream is full or broken. The router detects the loss.
@@ -73,11 +82,13 @@ async fn run(
     connector: Option<Connector>,
     first: Packet,
     mut queued: mpsc::UnboundedReceiver<Queued>,
+    decided: mpsc::UnboundedReceiver<Decision>,
     events: &Events,
 ) -> Result<(), Status> {
     let connector =
         connector.ok_or_else(|| Status::unavailable("the leader's address is unknown"))?;
     let (outgoing, body) = mpsc::channel(PACKETS_QUEUED);
+    let header = FetchRequest { header: first.header.clone(), ..FetchRequest::default() };
     packets::send(first, &outgoing).await?;
     let mut client =
         ForwardingClient::new(connector.new_channel()).max_decoding_message_size(PACKET_BYTES_MAX);
@@ -102,5 +113,6 @@ async fn run(
         biased;
         ended = read => ended,
         ended = write => ended,
+        ended = Box::pin(fetch::receive(peer, &connector, header, decided, events)) => ended,
     }
 }

@@ -10,6 +10,7 @@ use raftkv_storage::keyspace::waits::{BlockedCall, Call};
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply, reply_codec};
 use raftkv_storage::outcome::{Error, Unavailable};
 
+use super::events::{Downstream, Offer};
 use crate::replica::{Outcome, RequestId};
 use crate::router::{FollowerProgress, Frame, Progress, Tag, ToFollower, ToLeader};
 pub(super) use generated::forward::v1 as proto;
@@ -156,6 +157,46 @@ impl Message for ToFollower {
     }
 }
 
+impl Message for Downstream {
+    fn is_costly(&self) -> bool {
+        matches!(self, Self::Message(message) if message.is_costly())
+    }
+
+    fn encode(self) -> (Tag, Wire) {
+        match self {
+            Self::Message(message) => message.encode(),
+            Self::Offer(Offer { tag, applied, bytes }) => {
+                (tag, Wire::Offer(proto::Offer { applied, bytes: bytes as u64 }))
+            }
+        }
+    }
+
+    fn decode(tag: Tag, wire: Wire) -> Option<Self> {
+        let Wire::Offer(proto::Offer { applied, bytes }) = wire else {
+            return ToFollower::decode(tag, wire).map(Self::Message);
+        };
+        Some(Self::Offer(Offer { tag, applied, bytes: u32::try_from(bytes).ok()? as usize }))
+    }
+}
+
+/// Decodes replies that own their strings. Slices of a packet would keep all of it alive, and would
+/// not count as working memory.
+pub(super) fn decode_replies(input: &Bytes) -> Option<Vec<Reply>> {
+    fn detach(reply: &mut Reply) {
+        match reply {
+            Reply::Bulk(bytes) | Reply::Verbatim(bytes) => *bytes = Bytes::copy_from_slice(bytes),
+            Reply::Array(items) | Reply::Set(items) => items.iter_mut().for_each(detach),
+            Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::ByKey(pairs) => {
+                pairs.iter_mut().flat_map(|(key, value)| [key, value]).for_each(detach);
+            }
+            _ => {}
+        }
+    }
+    let mut replies = reply_codec::decode(input)?;
+    replies.iter_mut().for_each(detach);
+    Some(replies)
+}
+
 /// Decodes an optional field. Returns `None` if it is present but malformed.
 fn optional<W, T>(field: Option<W>, decode: fn(W) -> Option<T>) -> Option<Option<T>> {
     field.map_or(Some(None), |field| decode(field).map(Some))
@@ -214,7 +255,7 @@ fn encode_outcome(outcome: Outcome) -> response::Outcome {
 
 fn decode_outcome(outcome: response::Outcome) -> Option<Outcome> {
     Some(match outcome {
-        response::Outcome::Replies(replies) => Ok(reply_codec::decode(&replies)?),
+        response::Outcome::Replies(replies) => Ok(decode_replies(&replies)?),
         response::Outcome::Leader(id) => Err(Error::NotLeader { leader: id.parse().ok()? }),
         response::Outcome::Failure(failure) => Err(match Failure::try_from(failure).ok()? {
             Failure::Unknown => Error::Unknown,

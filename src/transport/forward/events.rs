@@ -1,23 +1,43 @@
 //! Events that the forwarding streams deliver to the event loop.
 
-use raftkv_storage::types::NodeId;
+use raftkv_storage::keyspace::memory::Reservation;
+use raftkv_storage::types::{Index, NodeId};
 use tokio::sync::mpsc;
 
-use crate::router::{Frame, ToFollower, ToLeader};
+use crate::replica::Outcome;
+use crate::router::{Frame, Tag, ToFollower, ToLeader};
+
+/// A message on the stream to a follower.
+#[derive(Debug)]
+pub(crate) enum Downstream {
+    Message(ToFollower),
+    Offer(Offer),
+}
+
+/// A response whose replies the leader keeps until the follower has memory for them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Offer {
+    pub(crate) tag: Tag,
+    pub(crate) applied: Index,
+    pub(crate) bytes: usize,
+}
 
 /// The responses for one follower. Its requests in flight bound the queue, because no more are read
 /// while responses wait.
-pub(super) type ResponseQueue = mpsc::UnboundedSender<Vec<Frame<ToFollower>>>;
+pub(super) type ResponseQueue = mpsc::UnboundedSender<Vec<Frame<Downstream>>>;
 
 /// An event on the stream to or from a peer.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// The peer has opened a stream, which replaces any earlier one.
-    Opened(ResponseQueue),
+    /// The peer has opened a stream, which replaces any earlier one. A peer that takes offers has
+    /// named its size limit for replies.
+    Opened(ResponseQueue, Option<usize>),
     Requests(Vec<Frame<ToLeader>>),
     /// A stream from the peer has ended.
     Ended,
-    Responses(Vec<Frame<ToFollower>>),
+    Responses(Vec<Frame<Downstream>>),
+    /// The replies of an offer have arrived, in the memory that was reserved for them.
+    Fetched(Box<(Offer, Outcome, Reservation)>),
     /// The stream to the peer broke or could not be opened.
     Unreachable,
     /// The peer runs a version without forwarding.

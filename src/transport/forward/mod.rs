@@ -3,26 +3,35 @@
 //! A follower opens one bidirectional stream to its leader when it first has a frame to send. The
 //! stream has its own connection, which is closed when it goes silent. A frame is never sent twice:
 //! after a failure, the router's next ping opens a new stream, and the router retries.
+//!
+//! Large replies stay off that stream. The leader sends an *offer* with their size, and the
+//! follower fetches them over a second connection once it has reserved the memory.
 
 mod client;
 mod codec;
 mod events;
+mod fetch;
+mod offered;
 mod packets;
+mod pieces;
 mod server;
 #[cfg(test)]
 mod tests;
 
 use std::sync::Arc;
 
+use raftkv_ops::limits::Limits;
+use raftkv_storage::keyspace::memory::{Reservation, WorkingMemory};
 use raftkv_storage::types::NodeId;
 use tokio::sync::mpsc;
 
 use super::shared::Shared;
-use crate::router::{Frame, ToFollower, ToLeader};
+use crate::router::{Frame, ToFollower, ToLeader, reply_bytes_max};
 use crate::small_map::SmallMap;
 use client::Client;
-pub(crate) use events::Event;
+pub(crate) use events::{Downstream, Event, Offer};
 use events::{Events, ResponseQueue};
+use offered::Offered;
 
 /// The packets that may wait for the event loop. Beyond that, the streams are not read.
 const EVENTS_MAX: usize = 16;
@@ -33,6 +42,7 @@ pub(crate) struct Streams {
     peers: SmallMap<NodeId, Peer>,
     shared: Arc<Shared>,
     events: Events,
+    offered: Arc<Offered>,
 }
 
 /// The streams to and from one peer, and their frames since the last flush. They outlast the
@@ -42,31 +52,37 @@ struct Peer {
     client: Option<Client>,
     requests: Vec<Frame<ToLeader>>,
     response_queue: Option<ResponseQueue>,
-    responses: Vec<Frame<ToFollower>>,
+    responses: Vec<Frame<Downstream>>,
+    takes_offers: bool,
 }
 
 impl Streams {
     pub(super) fn new(shared: Arc<Shared>) -> (Self, mpsc::Receiver<(NodeId, Event)>) {
         let (events, receiver) = mpsc::channel(EVENTS_MAX);
-        (Self { peers: SmallMap::new(), shared, events }, receiver)
+        (Self { peers: SmallMap::new(), shared, events, offered: Offered::new().into() }, receiver)
     }
 
     /// Returns the gRPC service through which followers reach this node.
     pub(crate) fn service(&self) -> server::Server {
-        server::server(Arc::clone(&self.shared), self.events.clone())
+        server::server(Arc::clone(&self.shared), self.events.clone(), Arc::clone(&self.offered))
     }
 
     /// Tracks the opening and closing of streams. Returns false for the end of a replaced stream,
     /// which the router must not see.
-    pub(crate) fn observe(&mut self, peer: NodeId, event: &Event) -> bool {
-        let peer = self.peers.get_or_insert_with(peer, Peer::default);
+    pub(crate) fn observe(&mut self, id: NodeId, event: &Event) -> bool {
+        let peer = self.peers.get_or_insert_with(id, Peer::default);
         match event {
-            Event::Opened(queue) => peer.response_queue = Some(queue.clone()),
-            Event::Ended => {
-                return peer.response_queue.take_if(|queue| queue.is_closed()).is_some();
+            Event::Opened(queue, reply_bytes_max) => {
+                peer.response_queue = Some(queue.clone());
+                peer.takes_offers = reply_bytes_max.is_some();
+                self.offered.clear(id);
             }
+            Event::Ended => match peer.response_queue.take_if(|queue| queue.is_closed()) {
+                Some(_) => self.offered.clear(id),
+                None => return false,
+            },
             Event::Unreachable | Event::Unsupported => peer.client = None,
-            Event::Requests(_) | Event::Responses(_) => {}
+            Event::Requests(_) | Event::Responses(_) | Event::Fetched(_) => {}
         }
         true
     }
@@ -77,20 +93,33 @@ impl Streams {
 
     pub(crate) fn queue_response(&mut self, to: NodeId, frame: Frame<ToFollower>) {
         if let Some(peer) = self.peers.get_mut(&to) {
-            peer.responses.push(frame);
+            let Frame { link, sequence, message } = frame;
+            peer.responses.push(Frame { link, sequence, message: Downstream::Message(message) });
+        }
+    }
+
+    /// Fetches offered replies into reserved memory. Without any, tells the leader to drop them.
+    pub(crate) fn decide(&self, from: NodeId, offer: Frame<Offer>, memory: Option<Reservation>) {
+        if let Some(client) = self.peers.get(&from).and_then(|peer| peer.client.as_ref()) {
+            client.decide((offer, memory));
         }
     }
 
     /// Passes the queued frames to the streams' tasks, without waiting.
-    pub(crate) fn flush(&mut self) {
+    pub(crate) fn flush(&mut self, limits: Limits, working_memory: &Arc<WorkingMemory>) {
         self.peers.retain(|id, peer| {
             let requests = std::mem::take(&mut peer.requests);
             if !requests.is_empty() {
-                let open = || Client::open(*id, &self.shared, self.events.clone());
+                let open = || Client::open(*id, &self.shared, limits, self.events.clone());
                 peer.client.get_or_insert_with(open).send(requests);
             }
-            let responses = std::mem::take(&mut peer.responses);
+            let mut responses = std::mem::take(&mut peer.responses);
             if let Some(queue) = peer.response_queue.as_ref().filter(|_| !responses.is_empty()) {
+                // The largest replies fit beside some others.
+                let bytes_max = reply_bytes_max(limits) + limits.waiting_bytes();
+                for frame in responses.iter_mut().filter(|_| peer.takes_offers) {
+                    self.offered.replace_if_large(*id, frame, bytes_max, working_memory);
+                }
                 // If the stream has ended, the follower retries.
                 let _ = queue.send(responses);
             }

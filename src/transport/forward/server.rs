@@ -10,9 +10,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::codegen::BoxStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::codec::proto::Packet;
 use super::codec::proto::forwarding_server::{Forwarding, ForwardingServer};
+use super::codec::proto::{FetchRequest, Packet, Piece};
 use super::events::{Event, Events};
+use super::fetch;
+use super::offered::Offered;
 use super::packets::{self, PACKET_BYTES_MAX, PACKETS_QUEUED, Reader};
 use crate::transport::identity::Identity;
 use crate::transport::shared::{Shared, stopping};
@@ -24,15 +26,18 @@ pub(crate) type Server = ForwardingServer<Service>;
 pub(crate) struct Service {
     shared: Arc<Shared>,
     events: Events,
+    offered: Arc<Offered>,
 }
 
-pub(super) fn server(shared: Arc<Shared>, events: Events) -> Server {
-    ForwardingServer::new(Service { shared, events }).max_decoding_message_size(PACKET_BYTES_MAX)
+pub(super) fn server(shared: Arc<Shared>, events: Events, offered: Arc<Offered>) -> Server {
+    ForwardingServer::new(Service { shared, events, offered })
+        .max_decoding_message_size(PACKET_BYTES_MAX)
 }
 
 #[tonic::async_trait]
 impl Forwarding for Service {
     type ForwardStream = BoxStream<Packet>;
+    type FetchStream = BoxStream<Piece>;
 
     async fn forward(
         &self,
@@ -40,12 +45,14 @@ impl Forwarding for Service {
     ) -> Result<Response<Self::ForwardStream>, Status> {
         let identity = Identity::of(&request);
         let mut incoming = request.into_inner();
-        let peer = self.identify(&mut incoming).await?;
+        let first = self.first_message(&mut incoming).await?;
+        let peer = self.identify(first.header)?;
         identity.check_sender(peer)?;
+        let reply_bytes_max = usize::try_from(first.reply_bytes_max).ok().filter(|it| *it > 0);
         let (outgoing, body) = mpsc::channel(PACKETS_QUEUED);
         let service = self.clone();
         task::spawn(async move {
-            if let Err(status) = service.serve(peer, incoming, outgoing).await
+            if let Err(status) = service.serve(peer, reply_bytes_max, incoming, outgoing).await
                 && status.code() == Code::InvalidArgument
             {
                 tracing::warn!(%peer, reason = status.message(), "closed a forwarding stream");
@@ -54,14 +61,32 @@ impl Forwarding for Service {
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(body).map(Ok))))
     }
+
+    async fn fetch(
+        &self,
+        request: Request<Streaming<FetchRequest>>,
+    ) -> Result<Response<Self::FetchStream>, Status> {
+        let identity = Identity::of(&request);
+        let mut incoming = request.into_inner();
+        let peer = self.identify(self.first_message(&mut incoming).await?.header)?;
+        identity.check_sender(peer)?;
+        let (outgoing, body) = mpsc::channel(PACKETS_QUEUED);
+        let offered = Arc::clone(&self.offered);
+        task::spawn(async move { fetch::send(peer, &offered, incoming, outgoing).await });
+        Ok(Response::new(Box::pin(ReceiverStream::new(body).map(Ok))))
+    }
 }
 
 impl Service {
-    /// Reads the header, and returns the sender if it is a member of this cluster.
-    async fn identify(&self, incoming: &mut Streaming<Packet>) -> Result<NodeId, Status> {
+    /// Reads the message with the header.
+    async fn first_message<M: Default>(&self, incoming: &mut Streaming<M>) -> Result<M, Status> {
         let first = tokio::time::timeout(self.shared.timeouts.stall(), incoming.message()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("no header arrived"))??;
-        let header = first.and_then(|packet| packet.header);
+        Ok(first.unwrap_or_default())
+    }
+
+    /// Returns the sender of a header, if it is a member of this cluster.
+    fn identify(&self, header: Option<wire::proto::Header>) -> Result<NodeId, Status> {
         let sender = wire::incarnation(header.as_ref());
         let header = Header::decode(header)
             .map_err(|malformed| Status::invalid_argument(malformed.to_string()))?;
@@ -76,11 +101,12 @@ impl Service {
     async fn serve(
         &self,
         peer: NodeId,
+        reply_bytes_max: Option<usize>,
         mut incoming: Streaming<Packet>,
         outgoing: mpsc::Sender<Packet>,
     ) -> Result<(), Status> {
         let (queue, mut responses) = mpsc::unbounded_channel();
-        self.deliver(peer, Event::Opened(queue)).await?;
+        self.deliver(peer, Event::Opened(queue, reply_bytes_max)).await?;
         let mut reader = Reader::new(self.shared.message_bytes_max);
         loop {
             tokio::select! {

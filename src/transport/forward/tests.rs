@@ -3,16 +3,21 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Batch, lookup};
+use raftkv_storage::keyspace::memory::WorkingMemory;
 use raftkv_storage::keyspace::waits::Call;
+use raftkv_storage::keyspace::{Reply, reply_codec};
 use raftkv_storage::outcome::{Error, Unavailable};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use super::codec::proto::Packet;
+use super::codec::proto::piece::Content;
+use super::codec::proto::{Begin, Packet};
 use super::codec::{self, Message};
+use super::events::Downstream;
+use super::offered::Offered;
 use super::packets::{self, PACKET_BYTES_MAX, Reader};
+use super::pieces::{Joiner, Splitter};
 use crate::replica::{Outcome, RequestId};
 use crate::router::{Frame, Tag, ToFollower, ToLeader};
 
@@ -65,6 +70,67 @@ async fn outcomes_of_any_size_arrive_in_order() -> Result<(), Status> {
     });
     assert!(received.eq(sent));
     Ok(())
+}
+
+#[test]
+fn reply_of_any_shape_travels_in_small_pieces() {
+    let long = || Reply::bulk(vec![7; 700_001]);
+    let numbers = |count| (0..count).map(Reply::Integer);
+    let pairs = || numbers(9_000).zip(numbers(9_000)).chain([(long(), long())]).collect();
+    let reply = Reply::Array(vec![
+        Reply::Array(vec![Reply::Set(numbers(50_000).collect())]),
+        Reply::Array(Vec::new()),
+        Reply::Verbatim(vec![1; 200_000].into()),
+        Reply::Map(pairs()),
+        Reply::error("ERR no"),
+        Reply::ByKey(vec![(long(), Reply::Pairs(pairs()))]),
+    ]);
+    let mut joiner = Joiner::new(reply.bytes() - size_of::<Reply>());
+    for piece in Splitter::new(reply.clone()) {
+        assert!(piece.encoded_len() <= PACKET_BYTES_MAX && joiner.complete.is_none());
+        assert_eq!(joiner.push(piece), Some(()));
+    }
+    assert!(joiner.complete == Some(reply));
+}
+
+#[test]
+fn malformed_pieces_are_rejected() {
+    let begin = |empty: Reply, length| {
+        Content::Begin(Begin { empty: reply_codec::encode(&[empty]).into(), length })
+    };
+    let (string, text) = (|| Reply::bulk(""), || Content::Text("abc".into()));
+    let whole = || Content::Replies(reply_codec::encode(&[Reply::Ok]).into());
+    for pieces in [
+        vec![text()],
+        vec![begin(string(), 2), text()],
+        vec![begin(string(), 2), whole()],
+        vec![begin(string(), u64::MAX)],
+        vec![begin(Reply::Array(Vec::new()), 0)],
+        vec![begin(Reply::Map(Vec::new()), 3), whole()],
+        vec![begin(Reply::Ok, 1)],
+        vec![begin(Reply::Array(Vec::new()), 1); 300],
+        vec![whole(), whole()],
+    ] {
+        let mut joiner = Joiner::new(1 << 20);
+        assert_eq!(pieces.into_iter().try_for_each(|piece| joiner.push(piece)), None);
+    }
+}
+
+#[tokio::test]
+async fn offered_replies_that_own_memory_are_bounded() {
+    let (offered, to) = (Offered::new(), "B".parse().expect("an id"));
+    let working_memory = Arc::new(WorkingMemory::new(usize::MAX));
+    let (stored, owned) = (Reply::bulk(vec![0; 9 << 20]), |bytes| Reply::bulk(vec![0; bytes]));
+    let replies = [owned(100), stored.clone(), owned(1 << 20), owned(3 << 20), owned(2 << 20)];
+    for (sequence, reply) in (0..).zip(replies) {
+        let response = ToFollower::Response { tag: TAG, applied: 3, outcome: Ok(vec![reply]) };
+        let mut frame = Frame { link: 1, sequence, message: Downstream::Message(response) };
+        offered.replace_if_large(to, &mut frame, 4 << 20, &working_memory);
+        assert_eq!(matches!(frame.message, Downstream::Offer(_)), sequence > 0);
+    }
+    let taken = [1, 2, 3, 4].map(|sequence| offered.take((to, 1, sequence)));
+    assert_eq!(taken.each_ref().map(Option::is_some), [true, true, false, true]);
+    assert_eq!(working_memory.used(), 3 << 20);
 }
 
 #[tokio::test]

@@ -36,7 +36,7 @@ use super::socket::Socket;
 use super::timeouts::Timeouts;
 use frames::Frames;
 
-/// The connection limit. A peer needs five, and one more until a broken one times out.
+/// The connection limit. A peer needs up to six, and one more until a broken one times out.
 pub(crate) const CONNECTIONS_MAX: usize = 256;
 /// The extra connections allowed per shard, for polls, user changes and relayed messages.
 pub(crate) const CONNECTIONS_PER_SHARD: usize = 16;

@@ -73,9 +73,26 @@ fn large_replies_are_evicted_first_and_their_requests_do_not_run_again() {
 }
 
 #[test]
+fn retry_whose_record_may_have_been_dropped_is_not_executed_at_apply() {
+    let (mut cluster, leader) = upgraded();
+    cluster.run_batch(leader, tagged("INCR n", id(1, 0))).unwrap();
+    for session in 100..228 {
+        cluster.run_batch(leader, tagged("INCR other", DedupId { session, ..id(1, 0) })).unwrap();
+    }
+    assert_eq!(cluster.run_batch(leader, tagged("INCR n", id(1, 1))), Err(Error::Unknown));
+    // No session was dropped since this request began, so its first attempt has not run.
+    let sequence = DedupId::sequences_at(cluster.replica(leader).applied()).start;
+    let recent = DedupId { slot: 0, ..id(sequence, 1) };
+    assert_eq!(cluster.run_batch(leader, tagged("INCR n", recent)), Ok(vec![Integer(2)]));
+    // That has brought the session back, but not its other records.
+    assert_eq!(cluster.run_batch(leader, tagged("INCR n", id(1, 2))), Err(Error::Unknown));
+    cluster.assert_converges();
+}
+
+#[test]
 fn table_does_not_grow_with_requests_or_restarts() {
     let (mut cluster, leader) = upgraded();
-    let sizes = [0..50, 50..100].map(|numbers| {
+    let sizes = [0..150, 150..300].map(|numbers| {
         for number in numbers {
             for id in [id(number, 0), DedupId { session: 100 + number, ..id(1, 0) }] {
                 cluster.run_batch(leader, tagged("SET k v", id)).unwrap();

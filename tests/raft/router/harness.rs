@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftkv::limits::Limits;
 use raftkv::raft::{Options, Role};
 use raftkv::replica::{Outcome, Replica, RequestId, ScriptWork, Settings};
-use raftkv::router::{JobId, Output, Progress, Router};
+use raftkv::router::{Frame, JobId, Output, Progress, Router, Tag, ToFollower};
 use raftkv_storage::keyspace::command::{Position, lookup};
 use raftkv_storage::keyspace::waits::Call;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
-use raftkv_storage::types::NodeId;
+use raftkv_storage::types::{Index, NodeId};
 use raftkv_test_replicas::replicas::{Cluster, batch};
 
 pub(super) fn integer(value: i64) -> Outcome {
@@ -36,6 +36,9 @@ pub(super) struct Routed {
     pub(super) early_replies: usize,
     pub(super) drops_requests: bool,
     pub(super) drops_responses: bool,
+    /// So many of the next responses are replaced by offers, and kept in `offered`.
+    pub(super) offers_left: usize,
+    pub(super) offered: Vec<(Tag, Index, Outcome)>,
     /// Makes admission control refuse every batch.
     pub(super) refusal: Option<Unavailable>,
     pub(super) replies: BTreeMap<RequestId, Outcome>,
@@ -208,6 +211,14 @@ impl Routed {
                     let Node { replica, router, .. } = self.node(to);
                     router.handle_from_follower(id, frame, replica);
                 }
+            }
+            Output::ToFollower(
+                to,
+                Frame { link, sequence, message: ToFollower::Response { tag, applied, outcome } },
+            ) if self.offers_left > 0 => {
+                self.offers_left -= 1;
+                self.offered.push((tag, applied, outcome));
+                self.node(to).router.handle_offer(id, &Frame { link, sequence, message: tag });
             }
             Output::ToFollower(to, frame) => {
                 if self.connects(id, to) && !self.drops_responses {

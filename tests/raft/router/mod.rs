@@ -3,5 +3,6 @@
 mod blocking;
 mod harness;
 mod listening;
+mod offers;
 mod order;
 mod retries;

@@ -1,12 +1,15 @@
 //! Retries, deadlines and the errors that clients see.
 
+use raftkv::limits::Limits;
 use raftkv::replica::RequestId;
+use raftkv::router::{Frame, Router, Tag, ToLeader};
 use raftkv_storage::keyspace::command::Spec;
+use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::script::{Aborted, Host, Interpreter};
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::NodeId;
-use raftkv_test_replicas::replicas::bulk;
+use raftkv_test_replicas::replicas::{batch, bulk};
 
 use super::harness::{Routed, integer};
 
@@ -17,6 +20,69 @@ fn lose_response(cluster: &mut Routed, at: NodeId) -> RequestId {
     let request = cluster.submit(at, "INCR n");
     cluster.drops_responses = false;
     request
+}
+
+/// Restarts a node's router so many times, and writes in each session.
+fn write_in_new_sessions(cluster: &mut Routed, at: NodeId, sessions: std::ops::Range<u64>) {
+    for session in sessions {
+        let node = cluster.node(at);
+        node.router = Router::new(1_000 * session, &node.replica, Limits::default());
+        cluster.run(at, "INCR other").unwrap();
+    }
+}
+
+#[test]
+fn retry_is_unknown_once_its_session_is_dropped() {
+    for (level, sessions, expected) in [
+        (FeatureLevel::V7, 31, integer(2)),
+        (FeatureLevel::V7, 32, Err(Error::Unknown)),
+        (FeatureLevel::V8, 127, integer(2)),
+        (FeatureLevel::V8, 128, Err(Error::Unknown)),
+    ] {
+        let (mut cluster, [_, follower, other]) = Routed::at_level(level);
+        let request = lose_response(&mut cluster, follower);
+        write_in_new_sessions(&mut cluster, other, 1..1 + sessions);
+        cluster.tick(20);
+        assert_eq!(cluster.replies[&request], expected, "{sessions} sessions");
+        assert_eq!(cluster.run(follower, "INCR n"), integer(3));
+    }
+}
+
+#[test]
+fn first_request_of_a_session_is_retried_although_the_table_is_full() {
+    let (mut cluster, [_, follower, other]) = Routed::at_level(FeatureLevel::V7);
+    write_in_new_sessions(&mut cluster, other, 1..40);
+    cluster.tick(20);
+    // A no-op write opens the link, and leaves no record.
+    assert_eq!(cluster.run(follower, "SET other 1 NX"), Ok(vec![Reply::Null]));
+    cluster.drops_requests = true;
+    let request = cluster.submit(follower, "INCR n");
+    cluster.fail_over();
+    assert_eq!(cluster.replies[&request], integer(1));
+}
+
+#[test]
+fn leader_executes_no_retry_or_delayed_attempt_that_it_cannot_recognise() {
+    let (mut cluster, [old, followers @ ..]) = Routed::at_level(FeatureLevel::V7);
+    let send = |cluster: &mut Routed, link, sequence, message: ToLeader| {
+        for to in followers {
+            let (node, frame) =
+                (cluster.node(to), Frame { link, sequence, message: message.clone() });
+            node.router.handle_from_follower(old, frame, &mut node.replica);
+        }
+        cluster.settle();
+    };
+    let increment = |attempt| ToLeader::Execute {
+        tag: Tag { request: RequestId(1), attempt },
+        dedup_id: Some(DedupId { session: 77, slot: 0, sequence: 1, attempt }),
+        batch: batch("INCR n").into(),
+    };
+    send(&mut cluster, 500, 0, ToLeader::Ping { is_eager: false, wants_progress: false });
+    write_in_new_sessions(&mut cluster, old, 1..40);
+    cluster.fail_over();
+    send(&mut cluster, 500, 1, increment(0));
+    send(&mut cluster, 501, 0, increment(1));
+    assert_eq!(cluster.run(old, "INCR n"), integer(1));
 }
 
 #[test]

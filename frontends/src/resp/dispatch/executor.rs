@@ -115,6 +115,14 @@ impl<'a> Executor<'a> {
         self.direct = Some(Box::new(request));
     }
 
+    /// Lets the store shorten a routed pipeline, whose rest the caller submits again.
+    #[inline]
+    pub(super) fn allow_prefix(&self, batch: &mut Batch) {
+        if self.is_standalone {
+            batch.allow_prefix();
+        }
+    }
+
     pub(super) fn is_direct(&self) -> bool {
         self.direct.is_some()
     }
@@ -264,8 +272,10 @@ impl<'a> Executor<'a> {
         if self.is_standalone {
             batch.set_forwardable();
         }
-        let reservation =
-            batch.may_need_reservation().then(|| self.context.new_reservation())??;
+        // Replies from another node share no stored value, so any of them may be large.
+        let is_remote = batch.is_forwardable() && self.cluster.role != Role::Leader;
+        let needs_reservation = is_remote || batch.may_need_reservation();
+        let reservation = needs_reservation.then(|| self.context.new_reservation())??;
         batch.set_reservation(reservation.clone());
         Some(reservation)
     }

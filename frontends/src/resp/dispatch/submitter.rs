@@ -127,6 +127,7 @@ impl Submitter {
         // Dispatch has already redirected the commands that a follower must not serve.
         if step.kind == StepKind::Commands && !batch.is_atomic() {
             batch.allow_follower_read();
+            executor.allow_prefix(&mut batch);
         }
         let (commands, copy) = (batch.len(), batch.divisible());
         let replies = executor.submit(sink, batch).await.inspect_err(|_| self.failed = commands)?;

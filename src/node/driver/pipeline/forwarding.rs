@@ -1,5 +1,6 @@
 //! The router's I/O: its clients' reply channels, its jobs, and the streams to its peers.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use raftkv_frontends::{Followers, Routing};
@@ -7,6 +8,7 @@ use raftkv_ops::limits::Limits;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::keyspace::memory::{Reservation, WorkingMemory};
 use raftkv_storage::types::NodeId;
 use rustc_hash::FxHashMap;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
@@ -14,14 +16,15 @@ use tokio::time::Instant;
 
 use super::blocked::BlockedClients;
 use super::followers::RelayedProgress;
+use super::offers::{Grant, Offers, Waiting};
 use super::pending::Submission;
 use super::replies::Replies;
 use crate::node::group_commit::{BatchId, GroupCommit};
 use crate::node::request::{BlockedClient, BlockingRequest, Request, Ticket};
 use crate::node::responder::Responder;
 use crate::replica::{Outcome, Replica, RequestId};
-use crate::router::{JobId, Output, Router};
-use crate::transport::forward::{Event, Streams};
+use crate::router::{Frame, JobId, Output, Router};
+use crate::transport::forward::{Downstream, Event, Offer, Streams};
 
 /// A batch of a local client, while the router has it.
 #[derive(Debug)]
@@ -29,6 +32,8 @@ struct RoutedBatch {
     reply: Responder,
     batch_id: BatchId,
     _permit: Option<OwnedSemaphorePermit>,
+    /// The client holds it too, until it has sent the replies.
+    reservation: Option<Reservation>,
 }
 
 /// The router, and everything that waits for its output.
@@ -42,6 +47,7 @@ pub(crate) struct Forwarding {
     batches: FxHashMap<RequestId, RoutedBatch>,
     blocked: BlockedClients,
     progress: RelayedProgress,
+    offers: Offers,
     /// A channel, because jobs also end on worker threads. The router bounds the number of jobs.
     finished: mpsc::UnboundedSender<(JobId, Outcome)>,
     outcomes: mpsc::UnboundedReceiver<(JobId, Outcome)>,
@@ -68,6 +74,7 @@ impl Forwarding {
             batches: FxHashMap::default(),
             blocked: BlockedClients::default(),
             progress: RelayedProgress::default(),
+            offers: Offers::default(),
             finished,
             outcomes,
         }
@@ -100,15 +107,17 @@ impl Forwarding {
 
     pub(super) fn submit(
         &mut self,
-        Submission { batch, reply, permit, batch_id }: Submission,
+        Submission { mut batch, reply, permit, batch_id }: Submission,
         replica: &mut Replica,
     ) {
         let id = self.next_id();
+        let is_whole = !replica.keyspace().shorten_for_routing(&mut batch);
+        let reservation = batch.reservation().cloned();
         self.router.submit(id, batch, replica);
-        if let Some(position) = self.router.position(id) {
+        if let Some(position) = self.router.position(id).filter(|_| is_whole) {
             batch_id.place(&reply, position);
         }
-        self.batches.insert(id, RoutedBatch { reply, batch_id, _permit: permit });
+        self.batches.insert(id, RoutedBatch { reply, batch_id, _permit: permit, reservation });
     }
 
     pub(super) fn block(&mut self, request: BlockingRequest, replica: &mut Replica) {
@@ -144,7 +153,13 @@ impl Forwarding {
 
 /// Events for the router.
 impl Forwarding {
-    pub(super) fn handle_event(&mut self, peer: NodeId, event: Event, replica: &mut Replica) {
+    pub(super) fn handle_event(
+        &mut self,
+        peer: NodeId,
+        event: Event,
+        replica: &mut Replica,
+        budget: &Arc<WorkingMemory>,
+    ) {
         if !self.streams.observe(peer, &event) {
             return;
         }
@@ -155,11 +170,26 @@ impl Forwarding {
                 }
             }
             Event::Responses(frames) => {
-                for frame in frames {
-                    self.router.handle_from_leader(peer, frame);
+                for Frame { link, sequence, message } in frames {
+                    match message {
+                        Downstream::Message(message) => {
+                            self.router.handle_from_leader(peer, Frame { link, sequence, message });
+                        }
+                        Downstream::Offer(message) => {
+                            self.handle_offer(peer, Frame { link, sequence, message }, budget);
+                        }
+                    }
                 }
             }
-            Event::Opened(_) | Event::Ended => self.router.report_stream_ended(peer, replica),
+            Event::Fetched(fetched) => {
+                let (Offer { tag, applied, .. }, outcome, _reservation) = *fetched;
+                self.router.handle_fetched(peer, tag, applied, outcome);
+            }
+            Event::Opened(_, reply_bytes_max) => {
+                self.router.report_stream_ended(peer, replica);
+                self.router.limit_replies(peer, reply_bytes_max);
+            }
+            Event::Ended => self.router.report_stream_ended(peer, replica),
             Event::Unreachable => self.router.report_unreachable(peer),
             // Every release with this level has forwarding, so another server has answered.
             Event::Unsupported if replica.keyspace().cluster().level >= FeatureLevel::V3 => {
@@ -169,7 +199,53 @@ impl Forwarding {
         }
     }
 
-    pub(super) fn tick(&mut self, replica: &mut Replica, request_timeout: Duration) {
+    fn handle_offer(&mut self, leader: NodeId, offer: Frame<Offer>, budget: &Arc<WorkingMemory>) {
+        let Frame { link, sequence, message: Offer { tag, .. } } = offer;
+        self.router.handle_offer(leader, &Frame { link, sequence, message: tag });
+        let own = self.batches.get(&tag.request).and_then(|batch| batch.reservation.clone());
+        let reservation = own.unwrap_or_else(|| Reservation::new(budget));
+        // Waiting for working memory while holding the estimate could deadlock.
+        if self.router.awaits(leader, tag) {
+            reservation.hold(&[]);
+        }
+        self.decide(Waiting { leader, offer, reservation, since: None }, budget, Duration::MAX);
+    }
+
+    /// Fetches offered replies, discards them, or lets them wait.
+    fn decide(&mut self, mut waiting: Waiting, budget: &WorkingMemory, timeout: Duration) {
+        let (leader, tag) = (waiting.leader, waiting.offer.message.tag);
+        if !self.router.awaits(leader, tag) {
+            return self.streams.decide(leader, waiting.offer, None);
+        }
+        let grant = match self.batches.get(&tag.request).map(|batch| &batch.reply) {
+            Some(reply) if reply.is_closed() => Grant::Never,
+            Some(reply) if !reply.is_awaited() => Grant::Later,
+            _ => self.offers.reserve(&mut waiting, budget, timeout),
+        };
+        match grant {
+            Grant::Now => self.streams.decide(leader, waiting.offer, Some(waiting.reservation)),
+            Grant::Later => self.offers.push(waiting),
+            Grant::Never => {
+                self.router.decline_offer(tag.request);
+                self.streams.decide(leader, waiting.offer, None);
+            }
+        }
+    }
+
+    /// Returns whether replies from the leader wait for working memory.
+    pub(super) fn lacks_memory(&self) -> bool {
+        self.offers.lacks_memory
+    }
+
+    pub(super) fn tick(
+        &mut self,
+        replica: &mut Replica,
+        request_timeout: Duration,
+        budget: &WorkingMemory,
+    ) {
+        for waiting in self.offers.take_all() {
+            self.decide(waiting, budget, request_timeout);
+        }
         if !self.progress.has_subscribers() {
             self.router.unwatch_progress();
         }
@@ -214,8 +290,9 @@ impl Forwarding {
 
 /// The router's output.
 impl Forwarding {
-    pub(super) fn is_backing_off(&self) -> bool {
-        self.router.is_backing_off()
+    /// Returns whether a retry or an offer waits.
+    pub(super) fn needs_ticks(&self) -> bool {
+        self.router.is_backing_off() || !self.offers.is_empty()
     }
 
     pub(super) fn has_output(&self) -> bool {
@@ -241,8 +318,8 @@ impl Forwarding {
     }
 
     /// Sends the frames of this iteration.
-    pub(super) fn flush(&mut self) {
-        self.streams.flush();
+    pub(super) fn flush(&mut self, budget: &Arc<WorkingMemory>) {
+        self.streams.flush(self.limits, budget);
     }
 
     /// Performs an effect, or converts a job to a request.

@@ -37,11 +37,19 @@ pub(super) struct MemoryQueue {
     lanes: [VecDeque<Waiting>; 2],
     /// When a request last left each lane with its memory.
     advanced_at: [Instant; 2],
+    /// Whether replies from the leader wait for memory. They get it first.
+    yields_to_replies: bool,
 }
 
 impl MemoryQueue {
     pub(super) fn new(budget: Arc<WorkingMemory>, now: Instant) -> Self {
-        Self { budget, lanes: Default::default(), advanced_at: [now; 2] }
+        Self { budget, lanes: Default::default(), advanced_at: [now; 2], yields_to_replies: false }
+    }
+
+    pub(super) fn yield_to_replies(&mut self, are_waiting: bool) {
+        if std::mem::replace(&mut self.yields_to_replies, are_waiting) != are_waiting {
+            self.publish();
+        }
     }
 
     /// Returns the request if it may start now, and otherwise queues it.
@@ -130,7 +138,9 @@ impl MemoryQueue {
     }
 
     fn try_reserve(&self, reservation: &Reservation, bytes: usize) -> bool {
-        reservation.try_reserve(bytes, !self.lanes[LARGE].is_empty())
+        let yields = self.yields_to_replies || !self.lanes[LARGE].is_empty();
+        !(self.yields_to_replies && self.budget.is_large(bytes))
+            && reservation.try_reserve(bytes, yields)
     }
 
     /// Keeps a cancellation with its command if that is waiting. Returns whether it is.
@@ -145,7 +155,7 @@ impl MemoryQueue {
     }
 
     fn publish(&self) {
-        self.budget.set_has_waiters(self.has_waiters());
+        self.budget.set_has_waiters(self.has_waiters() || self.yields_to_replies);
     }
 
     pub(super) fn has_waiters(&self) -> bool {

@@ -15,6 +15,7 @@ mod blocked;
 mod followers;
 mod forwarding;
 mod memory_queue;
+mod offers;
 mod pending;
 mod replies;
 
@@ -103,9 +104,7 @@ impl Pipeline {
 
     /// Returns whether requests wait for memory, the disk or a backoff, which wake nobody.
     pub(super) fn needs_ticks(&self) -> bool {
-        self.memory.has_waiters()
-            || self.admission.has_postponed()
-            || self.forwarding.is_backing_off()
+        self.memory.has_waiters() || self.admission.has_postponed() || self.forwarding.needs_ticks()
     }
 
     /// Waits for a job of the router to end on a worker thread. Cancel-safe.
@@ -118,7 +117,8 @@ impl Pipeline {
         (peer, event): (NodeId, forward::Event),
         replica: &mut Replica,
     ) {
-        self.forwarding.handle_event(peer, event, replica);
+        self.forwarding.handle_event(peer, event, replica, &self.shared.working_memory);
+        self.memory.yield_to_replies(self.forwarding.lacks_memory());
     }
 
     /// See [`Forwarding::leader_silence_ms`].
@@ -133,7 +133,8 @@ impl Pipeline {
         self.shared.working_memory.set_limit(self.shared.limits.working_memory_bytes(data_bytes));
         self.memory.expire(context.now, request_timeout);
         self.pending.expire(context.now, request_timeout);
-        self.forwarding.tick(context.replica, request_timeout);
+        self.forwarding.tick(context.replica, request_timeout, &self.shared.working_memory);
+        self.memory.yield_to_replies(self.forwarding.lacks_memory());
     }
 
     /// Submits postponed writes, then the batch that is due, if any.
@@ -213,7 +214,7 @@ impl Pipeline {
             self.forwarding.early_replies().for_each(|it| observer.reply_overtakes_changes(it));
         }
         self.drain_router(context);
-        self.forwarding.flush();
+        self.forwarding.flush(&self.shared.working_memory);
         self.replies.flush(context.now);
     }
 

@@ -11,14 +11,20 @@
 //!
 //! Replies are a bounded cache outside the digest: the reply to PUBLISH may differ between nodes.
 //! A duplicate whose replies were dropped is still not executed.
+//!
+//! The least recently used sessions are dropped too, so a missing record does not prove that a
+//! request is new. Its sequence number contains a log index that precedes all its attempts. While
+//! the table has a session that was last used at or before that index, no later record was dropped.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::level::FeatureLevel;
 use crate::keyspace::primitives::encoding::{
     corrupt, read_array, read_bytes, read_u64, write_bytes,
 };
@@ -26,8 +32,11 @@ use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::primitives::reply_codec;
 use crate::types::Index;
 
-/// Beyond this number, the least recently used session is dropped.
-const SESSIONS_MAX: usize = 32;
+/// Beyond this number, the least recently used session is dropped. It is twice the most members.
+const SESSIONS_MAX: usize = 128;
+const SESSIONS_MAX_BELOW_LEVEL_8: usize = 32;
+/// The low bits of a sequence number, which count the requests that have the same log index.
+const COUNTER_BITS: u32 = 20;
 /// Beyond this many bytes, the oldest replies are dropped.
 pub(crate) const REPLY_BYTES_MAX: usize = 32 << 20;
 /// The slots that are copied together when a snapshot shares the table.
@@ -44,7 +53,7 @@ pub struct DedupId {
     pub session: u64,
     /// A slot is reused only after its request has ended.
     pub slot: u16,
-    /// Increases with each request in the slot.
+    /// Increases with each request in the slot. See [`DedupId::sequences_at`].
     pub sequence: u64,
     /// Zero at first, and increases with each retry. A retry is always logged, which fences the
     /// earlier attempts. So the sender must ignore their responses once it has sent a retry.
@@ -54,6 +63,14 @@ pub struct DedupId {
 impl DedupId {
     /// The size of the encoding.
     pub const BYTES: usize = 22;
+
+    /// Returns the sequence numbers for new requests of a node that knows `index` to be committed.
+    /// A lower number is safe, but a retry with it is more likely to end as unknown.
+    #[must_use]
+    pub fn sequences_at(index: Index) -> Range<u64> {
+        let index = index.min(u64::MAX >> (COUNTER_BITS + 1));
+        index << COUNTER_BITS..(index + 1) << COUNTER_BITS
+    }
 
     /// Appends the fields in order, little-endian.
     pub fn encode(self, output: &mut Vec<u8>) {
@@ -114,8 +131,7 @@ impl DedupTable {
     /// Returns the replies if a request must not be executed: it is a duplicate, or a later attempt
     /// has fenced it.
     pub(crate) fn replay(&self, id: DedupId) -> Option<Vec<Reply>> {
-        let page = self.sessions.get(&id.session)?.pages.get(&(id.slot / PAGE_SLOTS))?;
-        let record = page[usize::from(id.slot % PAGE_SLOTS)].as_ref()?;
+        let record = self.last_of_slot(id)?;
         let unavailable = || vec![REPLIES_UNAVAILABLE];
         if record.is_done && record.id.sequence == id.sequence {
             return Some(reply_codec::decode(&record.replies).unwrap_or_else(unavailable));
@@ -123,12 +139,33 @@ impl DedupTable {
         (id < record.id).then(unavailable)
     }
 
+    /// Returns whether the record of another attempt at this request may have been dropped.
+    pub(crate) fn may_have_forgotten(&self, id: DedupId) -> bool {
+        // The table may have dropped sessions before level 8 enlarged it.
+        self.sessions.len() >= SESSIONS_MAX_BELOW_LEVEL_8
+            && self.last_of_slot(id).is_none()
+            && self.sessions.values().all(|session| session.last_used > id.sequence >> COUNTER_BITS)
+    }
+
+    fn last_of_slot(&self, id: DedupId) -> Option<&Record> {
+        let page = self.sessions.get(&id.session)?.pages.get(&(id.slot / PAGE_SLOTS))?;
+        page[usize::from(id.slot % PAGE_SLOTS)].as_ref()
+    }
+
     /// Records an executed request with its encoded replies, or with `None` if it stays blocked.
-    pub(crate) fn record(&mut self, id: DedupId, index: Index, replies: Option<Bytes>) {
+    pub(crate) fn record(
+        &mut self,
+        id: DedupId,
+        index: Index,
+        replies: Option<Bytes>,
+        level: FeatureLevel,
+    ) {
         let is_done = replies.is_some();
         let replies = replies.filter(|bytes| bytes.len() <= REPLY_BYTES_MAX).unwrap_or_default();
         self.insert(Record { id, is_done, index, replies });
-        if self.sessions.len() > SESSIONS_MAX {
+        let sessions_max =
+            if level >= FeatureLevel::V8 { SESSIONS_MAX } else { SESSIONS_MAX_BELOW_LEVEL_8 };
+        if self.sessions.len() > sessions_max {
             self.drop_oldest_session();
         }
         if self.reply_bytes > REPLY_BYTES_MAX {

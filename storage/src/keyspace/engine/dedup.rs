@@ -8,13 +8,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::keyspace::db::cluster_state::ClusterState;
-use crate::keyspace::db::dedup::{DedupId, REPLY_BYTES_MAX};
+use crate::keyspace::db::dedup::{DedupId, REPLIES_UNAVAILABLE, REPLY_BYTES_MAX};
 use crate::keyspace::db::idempotency::IdempotencyKey;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::scratch;
 use crate::keyspace::db::writer::{Access, Writer};
 use crate::keyspace::primitives::reply::Reply;
-use crate::keyspace::primitives::reply_codec;
+use crate::keyspace::primitives::{reply_codec, varint};
 use crate::types::Index;
 
 /// The IDs under which a request is recorded.
@@ -38,7 +38,7 @@ impl RequestIds {
     /// Returns the replies of a request that must not be executed, and drops the IDs under which
     /// they must not be recorded.
     pub(super) fn replay(&mut self, cluster: &ClusterState, now: u64) -> Option<Vec<Reply>> {
-        if let Some(replies) = self.dedup_id.and_then(|id| cluster.dedup.replay(id)) {
+        if let Some(replies) = self.dedup_id.and_then(|id| replay_attempt(cluster, id)) {
             *self = Self::default();
             return Some(replies);
         }
@@ -60,14 +60,33 @@ impl RequestIds {
             Arc::make_mut(&mut cluster.idempotency).record(key, replies, now, bounds);
         }
         if let Some(id) = self.dedup_id {
-            cluster.dedup.record(id, index, replies);
+            cluster.dedup.record(id, index, replies, cluster.level);
         }
     }
 }
 
-/// Returns the replies of a blocked call that must not be executed again.
+impl ClusterState {
+    /// Returns whether the deduplication table may have dropped the record of another attempt at a
+    /// request. A retry must then not be executed, and its outcome is unknown.
+    #[must_use]
+    pub fn may_have_forgotten(&self, id: DedupId) -> bool {
+        self.dedup.may_have_forgotten(id)
+    }
+}
+
+/// Returns the replies of an attempt that must not be executed. Below feature level 8, only the
+/// router keeps a retry from running whose record may have been dropped.
+fn replay_attempt(cluster: &ClusterState, id: DedupId) -> Option<Vec<Reply>> {
+    if id.attempt > 0 && cluster.level >= FeatureLevel::V8 && cluster.dedup.may_have_forgotten(id) {
+        return Some(vec![REPLIES_UNAVAILABLE]);
+    }
+    cluster.dedup.replay(id)
+}
+
+/// Returns the replies of a blocked call that must not be executed again. It needs no record: it
+/// was checked when it blocked, and has had no effect since.
 pub(super) fn replay(writer: &Writer<'_>, id: Option<DedupId>) -> Option<Vec<Reply>> {
-    RequestIds::from(id).replay(writer.database.cluster(), writer.now)
+    writer.database.cluster().dedup.replay(id?)
 }
 
 /// Records a request if it has an ID. `replies` returns `None` if the request stays blocked.
@@ -93,8 +112,13 @@ pub(super) fn end_entry(writer: &mut Writer<'_>) {
 
 /// Encodes replies for the tables. The result is empty if they are too large to keep.
 pub(super) fn encode(replies: &[Reply]) -> Bytes {
-    if replies.iter().map(scratch::weight).sum::<usize>() > REPLY_BYTES_MAX {
+    let weight = replies.iter().map(scratch::weight).sum::<usize>();
+    if weight > REPLY_BYTES_MAX {
         return Bytes::new();
     }
-    reply_codec::encode(replies).into_boxed_slice().into()
+    // A buffer that grows would copy large replies twice, while all other writes wait.
+    let mut output = Vec::with_capacity(weight + 16 * replies.len());
+    varint::put(&mut output, replies.len());
+    replies.iter().for_each(|reply| reply_codec::put(reply, &mut output));
+    output.into_boxed_slice().into()
 }

@@ -21,6 +21,7 @@ mod indexing;
 mod key_miss;
 mod key_order;
 pub(super) mod keyspace;
+mod logged_reads;
 mod logged_replies;
 mod lru;
 pub(super) mod memory;

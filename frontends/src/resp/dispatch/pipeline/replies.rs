@@ -68,6 +68,7 @@ impl Pipeline {
         }
         // Dispatch has already redirected the commands that a follower must not serve.
         batch.allow_follower_read();
+        executor.allow_prefix(batch);
         let (has_writes, copy) = (batch.has_writes(), batch.divisible().map(Box::new));
         batch.follow(predecessor);
         if !executor.try_start(batch, slot, at) {

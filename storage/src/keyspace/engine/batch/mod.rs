@@ -10,6 +10,7 @@ pub(in crate::keyspace) mod routing;
 pub(in crate::keyspace) mod steps;
 
 use std::num::NonZeroU32;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -80,6 +81,7 @@ struct Routing {
     caller: Option<Arc<Caller>>,
     allows_follower_read: bool,
     is_forwardable: bool,
+    allows_prefix: bool,
     reply_limits: ReplyLimits,
     predecessor: Option<Box<Position>>,
 }
@@ -460,7 +462,8 @@ impl Batch {
     }
 
     /// Returns a copy if the store may execute only a prefix of the commands: those of a pipeline
-    /// with long reads or with scripts. Use [`Batch::skip`] on the copy to submit the rest.
+    /// with long reads, with scripts or with [`Batch::allow_prefix`]. Use [`Batch::skip`] on the
+    /// copy to submit the rest.
     #[must_use]
     #[inline]
     pub fn divisible(&self) -> Option<Self> {
@@ -473,13 +476,23 @@ impl Batch {
     pub fn is_divisible(&self) -> bool {
         let may_end_early =
             self.has_scripts || self.uses_indexes || self.may_walk && !self.has_writes();
-        may_end_early && !self.is_atomic && self.len > 1
+        (may_end_early || self.may_be_shortened()) && !self.is_atomic && self.len > 1
+    }
+
+    /// Lets the store answer only a prefix of a pipeline with reads and writes. The caller must
+    /// submit the rest. It is not logged.
+    pub fn allow_prefix(&mut self) {
+        self.routing.allows_prefix = true;
+    }
+
+    pub(super) fn may_be_shortened(&self) -> bool {
+        self.routing.allows_prefix && self.has_reads && self.has_writes() && !self.is_atomic
     }
 
     /// Removes the first `count` commands of a [divisible](Batch::divisible) batch or a [`Step`].
     pub fn skip(&mut self, count: usize) {
         if self.has_writes() {
-            *self = self.rebuilt_from(count);
+            *self = self.rebuilt(count..self.len);
             return;
         }
         let mut commands = Commands::new(&self.reads);
@@ -493,13 +506,13 @@ impl Batch {
         self.len -= count;
     }
 
-    /// Encodes the commands from `first` on again, because they may no longer include a write.
-    fn rebuilt_from(&self, first: usize) -> Self {
+    /// Encodes some of the commands again, because they may no longer include a write.
+    pub(super) fn rebuilt(&self, kept: Range<usize>) -> Self {
         let mut rest = self.without_commands();
         let (mut args, mut position) = (Args::default(), 0);
         for mut commands in <[_; 2]>::from(self.parts()) {
             while let Some(spec) = commands.next(&mut args).expect("a batch decodes its encoding") {
-                if position >= first {
+                if kept.contains(&position) {
                     rest.select(commands.db());
                     rest.push(spec, args.from(0));
                 }
@@ -507,7 +520,7 @@ impl Batch {
             }
         }
         if let Some(key) = self.idempotency_key() {
-            let part = key.part.saturating_add(first.try_into().unwrap_or(u32::MAX));
+            let part = key.part.saturating_add(kept.start.try_into().unwrap_or(u32::MAX));
             rest.set_idempotency_key(IdempotencyKey { part, ..key });
         }
         rest

@@ -1,0 +1,80 @@
+//! The replies that the leader has offered to this node, while they wait for working memory.
+//!
+//! Their requests have run, so they get memory before requests that have not. A reply is fetched
+//! only when its client has taken all earlier ones. The connection then holds the memory, and is
+//! closed if it reads nothing while others wait.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use raftkv_storage::keyspace::memory::{Reservation, WorkingMemory};
+use raftkv_storage::types::NodeId;
+use tokio::time::Instant;
+
+use crate::router::Frame;
+use crate::transport::forward::Offer;
+
+#[derive(Debug)]
+pub(super) struct Waiting {
+    pub(super) leader: NodeId,
+    pub(super) offer: Frame<Offer>,
+    pub(super) reservation: Reservation,
+    /// When it first found no memory.
+    pub(super) since: Option<Instant>,
+}
+
+/// The result of asking for memory.
+pub(super) enum Grant {
+    Now,
+    Later,
+    Never,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Offers {
+    queue: VecDeque<Waiting>,
+    /// Whether one of them waits for memory, and not only for its client.
+    pub(super) lacks_memory: bool,
+    /// When one of them last got memory after a wait.
+    advanced_at: Option<Instant>,
+}
+
+impl Offers {
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    pub(super) fn push(&mut self, waiting: Waiting) {
+        self.queue.push_back(waiting);
+    }
+
+    /// Takes all offers, oldest first, so that they can try again.
+    pub(super) fn take_all(&mut self) -> VecDeque<Waiting> {
+        self.lacks_memory = false;
+        std::mem::take(&mut self.queue)
+    }
+
+    /// Reserves memory for an offer. It gives up once no offer has got any for `timeout`.
+    pub(super) fn reserve(
+        &mut self,
+        waiting: &mut Waiting,
+        budget: &WorkingMemory,
+        timeout: Duration,
+    ) -> Grant {
+        let (bytes, now) = (waiting.offer.message.bytes, Instant::now());
+        // The largest reservation leaves an eighth of the limit to smaller ones.
+        let may_start = !self.lacks_memory || bytes <= budget.limit() / 8;
+        if may_start && waiting.reservation.try_reserve(bytes, self.lacks_memory) {
+            if waiting.since.is_some() {
+                self.advanced_at = Some(now);
+            }
+            return Grant::Now;
+        }
+        let since = *waiting.since.get_or_insert(now);
+        if now - self.advanced_at.map_or(since, |at| at.max(since)) >= timeout {
+            return Grant::Never;
+        }
+        self.lacks_memory = true;
+        Grant::Later
+    }
+}
