@@ -298,7 +298,7 @@ impl World {
         )
         .with_limits(Limits::default().with_entries_on_loop(self.plan.entries_on_loop))
         .with_settings(server.settings)
-        .with_cache_flags(cache::flags(&self.plan.workers));
+        .with_flags(cache::flags(&self.plan));
         if self.plan.stored_log.is_some() {
             replica = replica.with_stored_log(replayed.clone());
         }

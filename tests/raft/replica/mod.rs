@@ -27,6 +27,7 @@ mod readiness;
 mod reports;
 mod requests;
 mod scripts;
+mod settings;
 mod sites;
 mod standby_lag;
 mod steps;

@@ -208,7 +208,7 @@ impl Worker {
             Work::Producer => Self::Producer(Producer::new(random, at)),
             Work::Consumer => Self::Queues(Queues::consumer(random, at)),
             Work::Searcher => Self::Searcher(Searcher::new(random)),
-            Work::Cacher => Self::Cacher(Cacher::new(random)),
+            Work::Cacher => Self::Cacher(Cacher::new(random, plan)),
             Work::Retrier => Self::Retrier(Retrier::new(random, at as u64)),
         }
     }
