@@ -81,14 +81,16 @@ pub(super) fn parse_advertised_host(text: &str) -> Result<String, &'static str> 
     }
 }
 
-/// Refuses a list of client addresses that names a non-member, or one address twice.
+/// Refuses a list of client addresses that names an unknown node, or one address twice. `known` are
+/// the nodes in the flag `source`.
 pub(super) fn check_list<T: Ord>(
     flag: &'static str,
     addresses: &BTreeMap<NodeId, T>,
-    members: &BTreeSet<NodeId>,
+    known: &BTreeSet<NodeId>,
+    source: &str,
 ) -> Result<(), ConfigError> {
-    if let Some(extra) = addresses.keys().find(|id| !members.contains(id)) {
-        return Err(invalid(flag, format!("names {extra}, which --grpc-peers does not list")));
+    if let Some(extra) = addresses.keys().find(|id| !known.contains(id)) {
+        return Err(invalid(flag, format!("names {extra}, which {source} does not list")));
     }
     check_distinct(flag, addresses.iter())
 }

@@ -277,8 +277,14 @@ impl ServeArgs {
         let mut http = parse_peers("--http-peers", &self.http_peers, parse_url)?;
         self.add_own_addresses(&mut http, &mut resp);
         let ids: BTreeSet<NodeId> = grpc.keys().copied().chain([self.node_id]).collect();
-        check_list("--resp-peers", &resp, &ids)?;
-        check_list("--http-peers", &http, &ids)?;
+        // All shards may share one list. A node uses only the entries of its own group.
+        let (mut known, mut source) = (ids.clone(), "--grpc-peers");
+        if let Some(shards) = self.operations.shards.check()? {
+            known.extend(shards.peers.iter().flat_map(BTreeMap::keys));
+            source = "--shard-peers";
+        }
+        check_list("--resp-peers", &resp, &known, source)?;
+        check_list("--http-peers", &http, &known, source)?;
         let member = |id| {
             let (resp_host, resp_port) = resp.remove(&id).unwrap_or_default();
             let http_url = http.remove(&id).unwrap_or_default();
