@@ -31,6 +31,11 @@ impl Cluster {
     pub fn member(&self, id: NodeId) -> Option<&Member> {
         self.members.iter().find(|member| member.id == id)
     }
+
+    /// Returns the leader, if Redis clients can be sent to it.
+    pub(crate) fn addressed_leader(&self) -> Option<&Member> {
+        self.member(self.leader?).filter(|leader| leader.resp_port != 0)
+    }
 }
 
 /// A member of the cluster, with its client addresses.

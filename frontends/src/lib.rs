@@ -30,6 +30,9 @@
 
 pub mod access;
 pub mod address;
+// Public only for the node.
+#[doc(hidden)]
+pub mod availability;
 pub mod backend;
 #[doc(hidden)]
 pub mod barrier;
@@ -67,6 +70,7 @@ pub mod subscriptions;
 pub mod task;
 pub mod text;
 pub mod tls;
+mod topology;
 // Public only for the command line.
 #[doc(hidden)]
 pub mod verdict;

@@ -1,7 +1,7 @@
 //! The shard map: this node's shard, whether it may serve it, and the last known group of each
 //! other shard. The groups are hints for redirects, and no request for a local key reads them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
@@ -10,7 +10,7 @@ use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
 use raftkv_storage::types::NodeId;
 use tokio::sync::watch;
 
-use crate::cluster::{Cluster, Member};
+use crate::cluster::Cluster;
 use crate::sites::Sites;
 
 /// The Raft group that owns a shard, as one of its nodes has described it.
@@ -23,6 +23,8 @@ pub struct Group {
     /// The members' gRPC addresses.
     pub grpc: BTreeMap<NodeId, String>,
     pub sites: Sites,
+    /// The members that run, but cannot serve reads.
+    pub unfit: BTreeSet<NodeId>,
 }
 
 /// The owners by shard number. A shard is missing until this node has learnt of its owner.
@@ -43,6 +45,8 @@ pub struct Shards {
     pub own: Shard,
     /// For the own group, [`Store::cluster`](crate::backend::Store::cluster) is more recent.
     pub groups: watch::Sender<Groups>,
+    /// While this node has no leader: its own group, as each shard that it reaches knows it.
+    pub reports_of_own: watch::Sender<Groups>,
     first_slot: u16,
     /// The number of the shard's slots, or zero while there is a refusal.
     served_slots: AtomicU16,
@@ -57,6 +61,7 @@ impl Shards {
         Self {
             own,
             groups: watch::Sender::default(),
+            reports_of_own: watch::Sender::default(),
             first_slot: *own.slots().start(),
             served_slots: 0.into(),
             refusal: watch::Sender::new(Some(refusal)),
@@ -76,18 +81,6 @@ impl Shards {
 
     pub(crate) fn owns(&self, slot: u16) -> bool {
         self.own.owner(slot) == self.own
-    }
-
-    /// Returns the node to which clients of a shard are redirected: its leader, or else a live
-    /// member, or else its last leader. It is never a standby.
-    pub(crate) fn contact(&self, index: u16) -> Option<Member> {
-        let group = self.group(index)?;
-        let Cluster { members, leader, last_leader, .. } = &group.cluster;
-        let rank = |it: &&Member| (Some(it.id) != *leader, !it.live, Some(it.id) != *last_leader);
-        let is_offered = |it: &&Member| {
-            it.resp_port != 0 && (Some(it.id) == *leader || !group.sites.standby.contains(&it.id))
-        };
-        members.iter().filter(is_offered).min_by_key(rank).cloned()
     }
 
     /// Returns the other shard that has a node, if any.

@@ -34,9 +34,4 @@ impl Sites {
         offered.members.retain(|it| Some(it.id) == master || self.offers(it.id, viewer));
         offered
     }
-
-    /// Returns this node's own cluster, as its clients see it.
-    pub(crate) fn offered(&self, cluster: &Cluster) -> Cluster {
-        self.offered_in(self.of(cluster.node), cluster)
-    }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use raftkv_frontends::access::{self, Access, Authority};
+use raftkv_frontends::availability::Availability;
 use raftkv_frontends::backend::Services;
 use raftkv_frontends::metrics::Metrics;
 use raftkv_frontends::resp::check_command_name;
@@ -89,6 +90,7 @@ pub(super) struct Shared {
     pub(super) founding: founding::Gate,
     pub(super) sentinels: PeerTable,
     pub(super) sites: watch::Sender<Sites>,
+    pub(super) availability: watch::Sender<Availability>,
     pub(super) saves: Saves,
     pub(super) backup_streams: backup::Streams,
     pub(super) backup_schedule: backup::Schedule,
@@ -110,6 +112,8 @@ impl Shared {
         script_monitor.set_time_limit_ms(limits.script_time_ms());
         script_monitor.set_memory_limit_bytes(limits.script_memory_bytes());
         let access = Access::new(access_settings(config), Arc::default())?;
+        let mut availability = Availability::default();
+        availability.election_timeout = Duration::from_millis(config.election_timeout_ms.into());
         Ok(Self {
             host,
             working_memory: WorkingMemory::new(limits.working_memory_bytes(0)).into(),
@@ -138,6 +142,7 @@ impl Shared {
             founding: founding::Gate::default(),
             sentinels: PeerTable::default(),
             sites: watch::Sender::default(),
+            availability: watch::Sender::new(availability),
             saves: Saves::new(),
             backup_streams: backup::Streams::new(),
             backup_schedule: backup::Schedule::default(),
@@ -160,6 +165,7 @@ impl Shared {
         services.has_strict_slots = self.has_strict_slots;
         services.shards.clone_from(&self.shards);
         services.sites = self.sites.clone();
+        services.availability = self.availability.clone();
         services.io_threads = self.io_threads.len();
         services
     }

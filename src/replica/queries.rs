@@ -209,6 +209,12 @@ impl Replica {
             && !(self.common.leadership.is_some() && self.keyspace().is_building_index())
     }
 
+    /// Returns the reachable peers that are not ready, each with the code of its reason.
+    pub(crate) fn unready_peers(&self) -> impl Iterator<Item = (NodeId, &str)> {
+        let peers = self.control.monitor.peers();
+        peers.iter().filter_map(move |(id, _)| Some((id, peers.health_of(id)?.code()?)))
+    }
+
     /// Returns whether all other voters report that they are ready, and reach each other.
     pub(crate) fn has_healthy_peers(&self) -> bool {
         self.control.monitor.peers().are_healthy(self.raft())

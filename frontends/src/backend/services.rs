@@ -9,6 +9,7 @@ use raftkv_storage::keyspace::memory::WorkingMemory;
 use tokio::sync::watch;
 
 use crate::access::{Access, AclLog};
+use crate::availability::Availability;
 use crate::command_request::CommandRequest;
 use crate::console::Tunnel;
 use crate::metrics::Metrics;
@@ -46,6 +47,8 @@ pub struct Services {
     pub shards: Option<Arc<Shards>>,
     #[doc(hidden)]
     pub sites: watch::Sender<Sites>,
+    #[doc(hidden)]
+    pub availability: watch::Sender<Availability>,
 }
 
 impl Services {
@@ -65,6 +68,7 @@ impl Services {
             has_strict_slots: false,
             shards: None,
             sites: watch::Sender::default(),
+            availability: watch::Sender::default(),
         }
     }
 

@@ -22,6 +22,7 @@ use crate::backend::{Backend, Services, SessionCalls, Slot};
 use crate::metrics::Metrics;
 use crate::metrics::commands::CallStatus;
 use crate::metrics::slowlog::Words;
+use crate::topology::Topology;
 
 const TUNNELS_MAX: usize = 64;
 
@@ -204,7 +205,15 @@ impl App {
 
     /// Converts a store error. A redirect repeats `uri` at the leader.
     pub(super) fn failure(&self, error: Error, uri: &Uri) -> Failure {
-        Failure::from_store(error, &self.backend.cluster(), uri)
+        let cluster = self.backend.cluster();
+        if error == Error::NoLeader
+            && let Some(own) =
+                Topology::new(&self.backend.services, &cluster).own_with_reported_leader()
+            && let Some(leader) = own.cluster.leader
+        {
+            return Failure::from_store(Error::NotLeader { leader }, &own.cluster, uri);
+        }
+        Failure::from_store(error, &cluster, uri)
     }
 
     /// Reads a request body of at most `limit` bytes. A stopping server does not wait for it.

@@ -29,6 +29,7 @@ use super::params::Form;
 use super::{host, openapi, response, upstash};
 use crate::backend::Backend;
 use crate::metrics::Occupant;
+use crate::topology::is_out_of_service;
 
 /// A path, the permission that it needs, and its handler.
 type Route = (&'static str, Needs, fn() -> MethodRouter<Arc<App>>);
@@ -189,6 +190,9 @@ impl Service {
             Err(failure) if upstash::serves(head.uri.path()) => upstash::refuse(&self.app, failure),
             Err(failure) => failure.into_response(),
         };
+        // On a new connection, a load balancer can choose a node that serves.
+        let closes =
+            closes || response.status().is_server_error() && is_out_of_service(&self.app.backend);
         let headers = response.headers_mut();
         // The length comes last, wherever a response is made.
         let length = headers.remove(header::CONTENT_LENGTH);

@@ -8,6 +8,7 @@ use super::error::Failure;
 use super::params;
 use crate::backend::Services;
 use crate::shards::{Refusal, Shards};
+use crate::topology;
 
 /// Checks the `shard` parameter of a route that covers only this node's shard. An unsharded cluster
 /// is shard 0, and does not need the parameter. It passes also while the shard is not served.
@@ -82,7 +83,7 @@ pub(super) fn check_owner(shards: &Shards, shard: u16, uri: &Uri) -> Result<(), 
     if shard == shards.own.index() {
         return Ok(());
     }
-    let Some(member) = shards.contact(shard) else {
+    let Some(member) = topology::contact(shards, shard) else {
         let message = format!("this node does not know the nodes of shard {shard} yet");
         return Err(Failure::Command(StatusCode::SERVICE_UNAVAILABLE, "loading", message));
     };

@@ -16,6 +16,7 @@ mod in_flight;
 mod json;
 mod login;
 mod options;
+mod outages;
 mod pipeline;
 mod pubsub;
 mod redis;

@@ -11,6 +11,7 @@
 //! ReadIndex round. All decisions about consistency are the replica's.
 
 mod audit_log;
+mod availability;
 mod cluster;
 mod durability;
 mod election_log;
@@ -164,7 +165,7 @@ impl Driver {
 
     /// Tells the frontends that recovery has finished and requests are accepted.
     pub(super) fn set_loaded(&mut self) {
-        self.peers.cluster.set_suspended(self.replica.split_guard().is_suspended());
+        self.peers.follow_split_guard(&self.replica);
         self.peers.sync(&mut self.replica);
         self.peers.cluster.set_loaded();
     }
@@ -394,7 +395,7 @@ impl Driver {
         self.replica.handle(Input::Tick(is_hung));
         self.monitor.tick(&self.replica, self.now);
         self.transfer.start_if_outranked(&mut self.replica, self.now);
-        self.peers.keep_house(&mut self.replica, self.now);
+        self.peers.keep_house(&mut self.replica, self.monitor.not_ready(), self.now);
         self.monitor.log_lost_peers(self.replica.raft(), &self.peers.cluster.current().members);
         self.jobs.workers.purge_if_due(self.now);
         if !self.monitor.is_healthy() || !self.replica.has_healthy_peers() {

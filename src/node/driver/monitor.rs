@@ -77,6 +77,11 @@ impl Monitor {
         self.not_ready.is_none() && self.alarms.is_empty()
     }
 
+    /// Returns the code of the reason why the last check found the node not ready.
+    pub(super) fn not_ready(&self) -> Option<&'static str> {
+        self.not_ready.map(|(code, _)| code)
+    }
+
     pub(super) fn tick(&mut self, replica: &Replica, now: Instant) {
         self.log_recovery(replica);
         if now >= self.alarms_due {

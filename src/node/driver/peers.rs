@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
+use super::availability::{self, UnfitMembers};
 use super::cluster::ClusterView;
 use super::fatal::Fatal;
 use super::members::Members;
@@ -26,6 +27,7 @@ pub(crate) struct Peers {
     pub(super) members: Members,
     named: NamedPeers,
     removal: Removal,
+    unfit: UnfitMembers,
     recorder: Option<Box<Recorder>>,
     shared: Arc<Shared>,
 }
@@ -38,8 +40,8 @@ impl Peers {
         named: NamedPeers,
         shared: Arc<Shared>,
     ) -> Self {
-        let removal = Removal::default();
-        Self { transport, cluster, members, named, removal, recorder: None, shared }
+        let (removal, unfit) = (Removal::default(), UnfitMembers::default());
+        Self { transport, cluster, members, named, removal, unfit, recorder: None, shared }
     }
 
     /// Publishes any change of members or addresses, and returns whether there was one.
@@ -47,13 +49,26 @@ impl Peers {
         self.members.sync(replica, &mut self.cluster, &mut self.transport, &self.shared)
     }
 
-    pub(super) fn keep_house(&mut self, replica: &mut Replica, now: Instant) {
+    /// Tells the frontends whether the split guard refuses clients.
+    pub(super) fn follow_split_guard(&mut self, replica: &Replica) {
+        self.cluster.set_suspended(replica.split_guard().is_suspended());
+        availability::publish_hold(replica, &self.shared);
+    }
+
+    /// `not_ready` is the code of the reason why this node is not ready.
+    pub(super) fn keep_house(
+        &mut self,
+        replica: &mut Replica,
+        not_ready: Option<&str>,
+        now: Instant,
+    ) {
         if let Some(output) = self.shared.host.recording.get() {
             self.recorder.get_or_insert_with(|| Box::new(Recorder::new(output.clone())));
         }
         self.shared.founding.publish(replica.outlook(), replica.raft());
         self.removal.tick(replica, &self.shared, now);
-        self.cluster.set_suspended(replica.split_guard().is_suspended());
+        self.follow_split_guard(replica);
+        self.unfit.publish(replica, not_ready, &self.shared, now);
         self.named.tick(replica, self.cluster.identity(), &self.shared);
         self.transport.set_log_bytes(replica.raft().total_log_bytes());
         self.transport.set_has_replicating_quorum(replica.raft().has_replicating_quorum());
@@ -87,7 +102,7 @@ impl Peers {
             }
             ReportEvent::CacheReads(ids) => replica.handle(Input::CacheReads(ids)),
         }
-        self.cluster.set_suspended(replica.split_guard().is_suspended());
+        self.follow_split_guard(replica);
         Ok(())
     }
 

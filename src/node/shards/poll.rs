@@ -1,13 +1,17 @@
 //! The long polls between shards (`proto/shards.proto`): the polling task, and the service.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftkv_frontends::Cluster;
 use raftkv_frontends::shards::Group;
+use raftkv_frontends::{Cluster, task};
+use raftkv_ops::vital::vital;
 use raftkv_storage::members::Site;
 use raftkv_storage::types::NodeId;
-use tokio::sync::watch;
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::{Request, Response, Status};
 
@@ -25,10 +29,13 @@ const HOLD: Duration = Duration::from_secs(2);
 /// The same without a leader, and the pause after all nodes of a shard were tried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a node may take to name the leader before the next node is polled as well.
+const HEAD_START: Duration = Duration::from_millis(200);
 
-/// The best result of polling a node.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// Who has answered at an address: nobody, another group, or the shard's owner.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Reached {
+    #[default]
     Nobody,
     Stranger,
     Owner,
@@ -68,8 +75,11 @@ struct Progress {
 /// Follows a shard through one near node at a time, and through a far one while that shows no
 /// leader. The own group is asked only about the shards that this node cannot reach.
 pub(super) async fn run(state: Arc<State>, index: u16) {
-    let (near, far) = (&watch::Sender::new(Progress::default()), &watch::Sender::default());
-    let poller = |distance| Poller { state: &state, index, distance, near, far };
+    let (near, far) = (watch::Sender::new(Progress::default()), watch::Sender::default());
+    let poller = |distance| {
+        let (state, near, far) = (Arc::clone(&state), near.clone(), far.clone());
+        Arc::new(Poller { state, index, distance, near, far, following: Semaphore::new(1) })
+    };
     let fall_back = async {
         let mut near = near.subscribe();
         loop {
@@ -85,42 +95,118 @@ pub(super) async fn run(state: Arc<State>, index: u16) {
     tokio::join!(Box::pin(poller(Distance::Near).run()), fall_back);
 }
 
-/// Polls a shard's nodes at one distance.
-#[derive(Clone, Copy)]
-struct Poller<'a> {
-    state: &'a State,
-    index: u16,
-    distance: Distance,
-    near: &'a watch::Sender<Progress>,
-    far: &'a watch::Sender<Progress>,
+/// A node's id and gRPC address.
+type Target = (NodeId, String);
+
+/// A round of polls. It is complete once the owner has answered, or a poll of every node has ended.
+#[derive(Default)]
+struct Round {
+    /// The polls in progress, which may have begun in an earlier round.
+    pending: BTreeMap<Target, oneshot::Receiver<Reached>>,
+    tried: BTreeSet<Target>,
+    best: Reached,
 }
 
-impl Poller<'_> {
-    async fn run(self) {
-        let Self { state, index, .. } = self;
+impl Round {
+    fn record(&mut self, node: Target, reached: Reached) {
+        self.tried.insert(node);
+        self.best = self.best.max(reached);
+    }
+
+    /// Records the results of the polls that have ended.
+    fn collect(&mut self) {
+        for (node, mut result) in std::mem::take(&mut self.pending) {
+            match result.try_recv() {
+                Err(TryRecvError::Empty) => drop(self.pending.insert(node, result)),
+                reached => self.record(node, reached.unwrap_or_default()),
+            }
+        }
+    }
+
+    /// If the round is complete, returns its best result and begins the next one.
+    fn finish(&mut self, nodes: &[Target]) -> Option<Reached> {
+        self.collect();
+        if self.best != Reached::Owner && nodes.iter().any(|node| !self.tried.contains(node)) {
+            return None;
+        }
+        self.tried.clear();
+        Some(std::mem::take(&mut self.best))
+    }
+}
+
+/// Polls a shard's nodes at one distance.
+struct Poller {
+    state: Arc<State>,
+    index: u16,
+    distance: Distance,
+    near: watch::Sender<Progress>,
+    far: watch::Sender<Progress>,
+    /// Held by the one poll whose node names the leader. No other poll starts or counts meanwhile.
+    following: Semaphore,
+}
+
+impl Poller {
+    /// Polls the nodes in turn. A node that is slow to answer is polled in the background, so that
+    /// a dead machine or a retired address delays no news from the others.
+    async fn run(self: Arc<Self>) {
+        let (state, index) = (&*self.state, self.index);
         let is_own = index == state.config.shard.index();
-        let mut groups = state.shards.groups.subscribe();
+        let (mut groups, mut tasks) = (state.shards.groups.subscribe(), JoinSet::new());
+        let mut round = Round::default();
         loop {
             while is_own && state.leaderless().is_empty() {
                 let _ = groups.changed().await;
             }
-            let mut best = Reached::Nobody;
-            for (id, address) in nodes(state, index).iter().filter(|it| self.covers(it.0)) {
-                best = best.max(self.follow(*id, address).await);
+            let mut nodes = nodes(state, index);
+            nodes.retain(|(id, _)| self.covers(*id));
+            for node in &nodes {
+                round.collect();
+                if !round.pending.contains_key(node) {
+                    let mut result = self.start(node.clone(), &mut tasks);
+                    match timeout(HEAD_START, &mut result).await {
+                        Ok(reached) => round.record(node.clone(), reached.unwrap_or_default()),
+                        Err(_) => drop(round.pending.insert(node.clone(), result)),
+                    }
+                }
+                if self.following.available_permits() == 0 {
+                    round.best = Reached::Owner;
+                    drop(self.following.acquire().await);
+                }
             }
-            self.progress().send_modify(|it| {
-                it.has_leader &= best == Reached::Owner;
-                it.reached = Some(best);
-            });
-            if !is_own && self.distance == Distance::Near {
-                self.note_outage(best);
+            if let Some(best) = round.finish(&nodes) {
+                self.end_round(best);
             }
             sleep(RETRY_INTERVAL).await;
         }
     }
 
+    /// Starts to [follow](Self::follow) a node, and returns the receiver of the result.
+    fn start(
+        self: &Arc<Self>,
+        (id, address): Target,
+        tasks: &mut JoinSet<()>,
+    ) -> oneshot::Receiver<Reached> {
+        while tasks.try_join_next().is_some() {}
+        let (poller, (sender, receiver)) = (Arc::clone(self), oneshot::channel());
+        let follow = async move {
+            let _ = sender.send(poller.follow(id, &address).await);
+        };
+        task::spawn_in(tasks, vital("shard-poll", follow));
+        receiver
+    }
+
+    fn end_round(&self, best: Reached) {
+        self.progress().send_modify(|it| {
+            it.has_leader &= best == Reached::Owner;
+            it.reached = Some(best);
+        });
+        if self.index != self.state.config.shard.index() && self.distance == Distance::Near {
+            self.note_outage(best);
+        }
+    }
+
     fn progress(&self) -> &watch::Sender<Progress> {
-        if self.distance == Distance::Near { self.near } else { self.far }
+        if self.distance == Distance::Near { &self.near } else { &self.far }
     }
 
     fn covers(&self, id: NodeId) -> bool {
@@ -130,7 +216,7 @@ impl Poller<'_> {
 
     /// Records it if a round of the near nodes has failed, and the far ones do no better.
     fn note_outage(&self, near: Reached) {
-        let (Self { state, index, .. }, far) = (*self, *self.far.borrow());
+        let (state, index, far) = (&*self.state, self.index, *self.far.borrow());
         if near == Reached::Owner || far.has_leader || far.reached == Some(Reached::Owner) {
             return;
         }
@@ -144,29 +230,34 @@ impl Poller<'_> {
     /// Polls one node until it fails, or has no news and does not follow the leader in the map. A
     /// follower is preferred: it has time to spare, and reports a hung leader's successor at once.
     async fn follow(&self, id: NodeId, address: &str) -> Reached {
-        let Self { state, index, .. } = *self;
+        let (state, index) = (&*self.state, self.index);
         let Some(at) = endpoint(address) else { return Reached::Nobody };
         let mut client = ShardMapClient::new(state.shared.connector(id, at, TIMEOUT).new_channel());
         let mut records = state.shared.shard_record.subscribe();
         let is_own = index == state.config.shard.index();
         let leader = |group: Arc<Group>| Some((group.record, group.cluster.leader?));
         let (mut seen, mut reached, mut led) = (None, Reached::Nobody, None);
+        let mut following = None;
         while self.covers(id) && !state.shared.host.network.is_cut(id) {
-            let wanted = state.leaderless().into_iter().map(u32::from).collect();
-            let poll = Poll { caller: Some(state.report().encode()), seen, wanted };
-            let map = tokio::select! {
-                result = timeout(TIMEOUT, client.poll_map(poll)) => match result {
-                    Ok(Ok(response)) => response.into_inner(),
-                    failure => {
-                        tracing::debug!(shard = index, peer = %id, ?failure, "a poll has failed");
-                        self.progress().send_modify(|it| it.has_leader = false);
-                        break;
-                    }
-                },
+            let poll = Poll { caller: Some(state.report().encode()), seen, wanted: state.wanted() };
+            let result = tokio::select! {
+                result = timeout(TIMEOUT, client.poll_map(poll)) => result,
                 // Reports count only once this node knows its deployment.
                 _ = records.changed() => {
                     seen = None;
                     continue;
+                }
+            };
+            let Some(permit) = following.take().or_else(|| self.following.try_acquire().ok())
+            else {
+                break;
+            };
+            let map = match result {
+                Ok(Ok(response)) => response.into_inner(),
+                failure => {
+                    tracing::debug!(shard = index, peer = %id, ?failure, "a poll has failed");
+                    self.progress().send_modify(|it| it.has_leader = false);
+                    break;
                 }
             };
             match map.own_report() {
@@ -181,12 +272,15 @@ impl Poller<'_> {
                     }
                     let has_leader = !is_own && leader.is_some() && reached == Reached::Owner;
                     self.progress().send_modify(|it| it.has_leader = has_leader);
+                    following = has_leader.then_some(permit);
                     let has_follower =
                         members.iter().any(|it| it.live && it.id != *node && self.covers(it.id));
                     let stays = !(is_own || *leader == Some(*node) && has_follower);
                     led = report.record.zip(*leader).filter(|_| stays && reached == Reached::Owner);
                 }
-                None if led.is_some() && led == state.shards.group(index).and_then(leader) => {}
+                None if led.is_some() && led == state.shards.group(index).and_then(leader) => {
+                    following = Some(permit);
+                }
                 _ => break,
             }
         }
@@ -205,7 +299,7 @@ fn has_named_successor(state: &State, index: u16) -> bool {
 /// Returns a shard's addresses: those in the flags, then its other members. The first one depends
 /// on this node's id, which spreads the polls. With sites, the own one comes first, and nodes that
 /// are not members come last.
-fn nodes(state: &State, index: u16) -> Vec<(NodeId, String)> {
+fn nodes(state: &State, index: u16) -> Vec<Target> {
     let own = state.cluster.borrow().node;
     let listed = &state.config.peers[usize::from(index)];
     let mut nodes = Vec::from_iter(listed.clone());
@@ -226,13 +320,19 @@ fn receive(state: &State, index: u16, report: &Report, map: &Map) -> Reached {
     let source = if index == own.index() { Source::Caller } else { Source::Polled };
     let group = report.clone().into_group().filter(|_| report.shard.index() == index);
     let is_owner = group.is_some_and(|group| state.learn(group, source));
-    for group in map.groups().filter(|_| is_owner) {
-        state.learn(group, Source::Map);
+    let cluster = state.cluster.borrow().cluster;
+    let (mut ours, others): (Vec<_>, Vec<_>) =
+        map.groups().partition(|it| it.record.shard == own && it.record.owner == cluster);
+    if is_owner && source == Source::Polled {
+        state.set_report_of_own(index, ours.pop());
+    }
+    for group in others.iter().filter(|_| is_owner) {
+        state.learn(group.clone(), Source::Map);
     }
     // A retired address may lead to a trial restore, which must not speak for a running shard.
     let runs = |owner: Arc<Group>| owner.cluster.members.iter().any(|member| member.live);
     if source == Source::Polled && (is_owner || !state.shards.group(index).is_some_and(runs)) {
-        let owner = map.groups().find(|group| group.record.shard == own);
+        let owner = others.into_iter().find(|group| group.record.shard == own);
         let is_ours = |(id, address)| state.report().grpc.get(id) == Some(address);
         let answer = Answer {
             party: report.party(),
@@ -269,6 +369,7 @@ impl ShardMap for Service {
         poll.wanted.truncate(state.config.peers.len());
         let (mut cluster, mut groups) = (state.cluster.clone(), state.shards.groups.subscribe());
         let mut sites = state.shared.sites.subscribe();
+        let mut availability = state.shared.availability.subscribe();
         let began = Instant::now();
         loop {
             let has_leader = cluster.borrow_and_update().leader.is_some();
@@ -280,6 +381,7 @@ impl ShardMap for Service {
                 Ok(()) = cluster.changed() => {}
                 Ok(()) = groups.changed() => {}
                 Ok(()) = sites.changed() => {}
+                Ok(()) = availability.changed() => {}
                 () = sleep_until(began + if has_leader { HOLD } else { RETRY_INTERVAL }) => {
                     return Ok(Response::new(Map::default()));
                 }

@@ -1,6 +1,6 @@
 //! A node's description of its group: its wire form, and the `SHARDS` file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use prost::Message;
@@ -10,7 +10,7 @@ use raftkv_frontends::{Cluster, Member, Role};
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::Marker;
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
-use raftkv_storage::members::{MEMBERS_MAX, Site};
+use raftkv_storage::members::{Addresses, MEMBERS_MAX, Site};
 use raftkv_storage::types::{ClusterId, NodeId};
 
 use crate::node::peers::advertise::{from_member, to_member};
@@ -29,20 +29,21 @@ pub(super) struct Report {
     pub(super) cluster: Cluster,
     pub(super) grpc: BTreeMap<NodeId, String>,
     pub(super) sites: Sites,
+    pub(super) unfit: BTreeSet<NodeId>,
 }
 
 impl Report {
     pub(super) fn of(group: &Group) -> Self {
-        let Group { record, cluster, grpc, sites } = group.clone();
-        Self { shard: record.shard, record: Some(record), cluster, grpc, sites }
+        let Group { record, cluster, grpc, sites, unfit } = group.clone();
+        Self { shard: record.shard, record: Some(record), cluster, grpc, sites, unfit }
     }
 
     /// Returns `None` unless the group has claimed its shard.
     pub(super) fn into_group(self) -> Option<Group> {
-        let Self { shard, record, cluster, grpc, sites } = self;
+        let Self { shard, record, cluster, grpc, sites, unfit } = self;
         let record = record?;
         let is_owner = record.shard == shard && record.owner? == cluster.cluster?;
-        is_owner.then_some(Group { record, cluster, grpc, sites })
+        is_owner.then_some(Group { record, cluster, grpc, sites, unfit })
     }
 
     pub(super) fn party(&self) -> Party {
@@ -51,13 +52,14 @@ impl Report {
     }
 
     pub(super) fn encode(&self) -> proto::Report {
-        let Self { shard, record, cluster, grpc, sites } = self;
+        let Self { shard, record, cluster, grpc, sites, unfit } = self;
         let name = |id: Option<NodeId>| id.map(|id| id.to_string()).unwrap_or_default();
         let member = |member: &Member| {
             let at = from_member(member, grpc.get(&member.id).cloned().unwrap_or_default());
             let (id, live) = (member.id.to_string(), member.live);
             let (site, standby) = (name(sites.of(member.id)), sites.standby.contains(&member.id));
-            proto::Member { id, grpc: at.grpc, http: at.http, resp: at.resp, live, site, standby }
+            let (Addresses { grpc, http, resp }, unfit) = (at, unfit.contains(&member.id));
+            proto::Member { id, grpc, http, resp, live, site, standby, unfit }
         };
         proto::Report {
             node: cluster.node.to_string(),
@@ -74,7 +76,7 @@ impl Report {
 
     pub(super) fn decode(wire: &proto::Report) -> Option<Self> {
         let (mut members, mut grpc) = (BTreeMap::new(), BTreeMap::new());
-        let mut sites = Sites::default();
+        let (mut sites, mut unfit) = (Sites::default(), BTreeSet::new());
         for member in wire.members.iter().take(MEMBERS_MAX) {
             let id = member.id.parse().ok()?;
             let addresses = checked_addresses(&member.grpc, &member.http, &member.resp);
@@ -82,6 +84,7 @@ impl Report {
             grpc.extend((!addresses.grpc.is_empty()).then_some((id, addresses.grpc)));
             sites.labels.extend(member.site.parse().ok().map(|site: Site| (id, site)));
             sites.standby.extend(member.standby.then_some(id));
+            unfit.extend(member.unfit.then_some(id));
         }
         let cluster = Cluster {
             node: wire.node.parse().ok()?,
@@ -94,7 +97,8 @@ impl Report {
             members: members.into_values().collect(),
         };
         let shard = Shard::new(wire.shard.try_into().ok()?, wire.shards.try_into().ok()?)?;
-        Some(Self { shard, record: ShardRecord::decode(&wire.record), cluster, grpc, sites })
+        let record = ShardRecord::decode(&wire.record);
+        Some(Self { shard, record, cluster, grpc, sites, unfit })
     }
 }
 

@@ -51,7 +51,8 @@ impl State {
         let peers = contacts.routes.iter().map(|(id, route)| (*id, route.current.clone()));
         let own = contacts.caller.iter().map(|own| (own.id, own.addresses.grpc.clone()));
         let (grpc, sites) = (peers.chain(own).collect(), self.shared.sites.borrow().clone());
-        Report { shard: self.config.shard, record, cluster, grpc, sites }
+        let unfit = self.shared.availability.borrow().unfit.clone();
+        Report { shard: self.config.shard, record, cluster, grpc, sites, unfit }
     }
 
     /// Returns the other shards for which the map has no leader.
@@ -59,6 +60,20 @@ impl State {
         let (groups, own) = (self.shards.groups.borrow(), self.config.shard);
         let others = (0..own.count()).filter(|index| *index != own.index());
         others.filter(|it| groups.get(it).is_none_or(|it| it.cluster.leader.is_none())).collect()
+    }
+
+    /// Returns the shards to ask about: those without a known leader, possibly this node's own.
+    pub(super) fn wanted(&self) -> Vec<u32> {
+        let own = self.cluster.borrow().leader.is_none().then_some(self.config.shard.index());
+        self.leaderless().into_iter().chain(own).map(u32::from).collect()
+    }
+
+    /// Records what the shard `index` knows of this node's own group.
+    pub(super) fn set_report_of_own(&self, index: u16, group: Option<Group>) {
+        self.shards.reports_of_own.send_modify(|reports| match group {
+            Some(group) => drop(reports.insert(index, group.into())),
+            None => drop(reports.remove(&index)),
+        });
     }
 
     /// Updates the map. Returns whether the group is its shard's owner there.
@@ -87,6 +102,7 @@ impl State {
 
     /// Records that no node of a shard's owner answers.
     pub(super) fn set_down(&self, index: u16) {
+        self.set_report_of_own(index, None);
         self.shards.groups.send_if_modified(|groups| {
             let Some(known) = groups.get_mut(&index) else { return false };
             let down = Arc::new(as_down(Group::clone(known)));
@@ -97,6 +113,7 @@ impl State {
 
 pub(super) fn as_down(mut group: Group) -> Group {
     group.cluster.leader = None;
+    group.unfit.clear();
     group.cluster.members.iter_mut().for_each(|member| member.live = false);
     group
 }

@@ -1,7 +1,9 @@
 //! What clients are told about the members: CLUSTER, Sentinel, redirects and pub/sub.
 
-use raftkv_test_support::process::client::{Resp, Value, http};
-use raftkv_test_support::process::{Cluster, Node, wait_for};
+use raftkv_test_support::process::client::{ANSWER_DEADLINE, Http, Resp, Value, http};
+use raftkv_test_support::process::{
+    Cluster, FORWARD, Node, assert_says, cli, wait_for, wait_until,
+};
 
 use super::remove;
 
@@ -71,4 +73,73 @@ fn cluster_commands_sentinel_redirects_and_pubsub_follow_the_members() {
     cluster.put("key", "value");
     assert_topology(&cluster, &sentinels, &[b, c], b);
     cluster.nodes[1..].iter().for_each(|node| assert_delivers(node, &mut subscriber));
+}
+
+#[test]
+fn replica_that_cannot_serve_reads_is_not_offered() {
+    let mut cluster = Cluster::stopped(1, &[]);
+    cluster.nodes[0].add_flag("--maxmemory=100000000");
+    let sentinel = cluster.nodes[0].add_sentinel();
+    cluster.start_all();
+    cluster.run(&format!("SET large {}", "x".repeat(3 << 20)));
+    cluster.add_joiner(0, &["--learner", "--maxmemory=1000000"]);
+    cluster.nodes[1].add_sentinel();
+    cluster.start_all();
+    let [leader, learner] = &cluster.nodes[..] else { unreachable!() };
+    learner.wait_for_alarm("learner_too_small", true);
+    let assert_offered = |is_offered: bool| {
+        wait_until("all replies to agree", || {
+            let replicas = Resp::connect(sentinel).unwrap().say("SENTINEL REPLICAS mymaster");
+            leader.peer("B").is_some_and(|peer| peer["live"] == true)
+                && leader.run("CLUSTER SLOTS").mentions(learner.resp) == is_offered
+                && leader.say("CLUSTER NODES").contains("slave,fail") != is_offered
+                && names_port(&leader.run("ROLE"), learner.resp) == is_offered
+                && replicas.contains("flags slave") == is_offered
+        });
+    };
+    assert_offered(false);
+    leader.run("DEL large");
+    assert_offered(true);
+}
+
+/// Returns a node that still runs when a recovered copy fences it, and a client from before that.
+fn fenced_while_serving(flags: &[&str]) -> (Cluster, Resp) {
+    let mut cluster = Cluster::ready(1, flags);
+    cluster.join(0, &["--learner"]);
+    cluster.put("key", "kept");
+    cluster.assert_converged();
+    let [old, copy] = &mut cluster.nodes[..] else { unreachable!() };
+    let mut client = old.resp();
+    client.run("PING");
+    copy.kill();
+    let dir = copy.data_dir.to_str().unwrap();
+    cli(&["recover", "--yes", "--fence-old-cluster", "--data-dir", dir]).unwrap();
+    copy.set_flags(&[]);
+    copy.start();
+    old.wait_for_alarm("superseded", true);
+    (cluster, client)
+}
+
+#[test]
+fn fenced_node_names_no_master_and_sends_its_clients_away() {
+    let (cluster, mut idle) = fenced_while_serving(&[]);
+    assert_eq!(idle.receive().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
+    let mut client = cluster.nodes[0].resp();
+    for command in ["CLUSTER SLOTS", "CLUSTER SHARDS", "CLUSTER NODES"] {
+        assert_says(&client.say(command), "CLUSTERDOWN Another cluster has replaced");
+    }
+    assert_says(&client.say("GET key"), "CLUSTERDOWN");
+    let target = wait_for("a redirect", || client.run("GET key").moved_to());
+    assert_eq!(target, cluster.nodes[1].resp);
+}
+
+#[test]
+fn fenced_forwarding_node_is_no_master_and_closes_http_connections() {
+    let (cluster, _) = fenced_while_serving(&[FORWARD]);
+    let old = &cluster.nodes[0];
+    assert_says(&old.say("INFO replication"), "role:slave");
+    assert_says(&old.say("HELLO 2"), "role replica");
+    let mut client = Http::connect_within(old.http, ANSWER_DEADLINE).unwrap();
+    assert_eq!(client.call("GET", "/readyz", &[], b"").unwrap().0, 503);
+    assert!(client.call("GET", "/readyz", &[], b"").is_err());
 }

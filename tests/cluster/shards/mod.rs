@@ -2,6 +2,7 @@
 
 mod backup;
 mod import;
+mod outages;
 mod redis_cluster;
 mod routing;
 mod spanning;

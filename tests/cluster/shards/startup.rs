@@ -19,9 +19,20 @@ fn contradictory_flags_are_refused() {
         ("--shards=2 --shard=0 --shard-peers=1:A=localhost:1", "lists node A in shard 1"),
         ("--shards=2 --shard=0 --shard-peers=0:B=localhost:1,1:B=localhost:2", "names B twice"),
         ("--shards=2 --shard=0 --shard-peers=1:B=localhost:1 --routing=forward", "not available"),
+        ("--shards=2 --shard=0 --shard-peers=1:B=b:1 --resp-peers=C=c:1", "--shard-peers does not"),
     ] {
         node.set_flags(&Vec::from_iter(flags.split(' ')));
         assert_says(&refusal(node.command()), expected);
+    }
+}
+
+#[test]
+fn all_shards_share_the_lists_of_client_addresses() {
+    let lists = ["--resp-peers=A=a:17001,B=b:17002", "--http-peers=A=http://a:1,B=http://b:2"];
+    let sharded = Sharded::ready(2, 1, &lists);
+    for node in &sharded.all.nodes {
+        let slots = node.run("CLUSTER SLOTS");
+        assert!(slots.mentions(17_001) && slots.mentions(17_002), "{slots:?}");
     }
 }
 
@@ -81,6 +92,7 @@ fn lost_shard_is_replaced_only_on_request_and_its_old_group_stops() {
     old.start();
     old.wait_for_log("has replaced this one");
     assert_says(&old.say(&format!("GET {key}")), "CLUSTERDOWN");
+    assert_says(&old.say("INFO replication"), "role:slave");
     assert_eq!(new.say(&format!("SET {key} 2")), "OK");
 }
 

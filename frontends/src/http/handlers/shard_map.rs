@@ -17,6 +17,7 @@ use crate::http::app::App;
 use crate::http::error::Failure;
 use crate::http::params;
 use crate::sites::Sites;
+use crate::topology::Topology;
 
 /// The shards of a deployment. An unsharded cluster has one.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
@@ -118,7 +119,15 @@ pub(super) fn shard_map(app: &App, headers: &HeaderMap) -> ShardMap {
         return ShardMap { count: 1, shard: 0, deployment: None, site: own_site(sites), shards };
     };
     let (own, groups) = (map.own, map.groups.borrow().clone());
+    let reported = Topology::new(&app.backend.services, local).own_with_reported_leader();
     let describe = |shard: Shard| {
+        if let Some(own) = reported.as_ref().filter(|_| shard == own) {
+            let leader = own.cluster.leader.map(|id| id.to_string());
+            return ShardGroup {
+                leader,
+                ..ShardGroup::new(Some(shard), Some((local, sites)), host)
+            };
+        }
         let polled = groups.get(&shard.index()).map(|group| (&group.cluster, &group.sites));
         // A group that has been replaced lists the shard's new owner instead of itself.
         let is_local = shard == own && polled.is_none_or(|it| it.0.cluster == local.cluster);

@@ -1,14 +1,12 @@
 //! CLUSTER subcommands: present each Raft group as one shard of a Redis Cluster.
 //!
-//! The leader is the master of its slots, and the followers are its replicas. During an election
-//! the previous leader is shown, because clients treat an error or a missing master as fatal, but
-//! retry an unreachable one.
+//! The leader is the master of its slots, and the followers are its replicas. [`Topology`] decides
+//! which nodes are named.
 
 use std::fmt::Write;
 use std::ops::RangeInclusive;
 
 use raftkv_storage::keyspace::command::Batch;
-use raftkv_storage::keyspace::slots::Shard;
 use raftkv_storage::keyspace::{Reply, slots};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::random::SplitMix64;
@@ -17,14 +15,15 @@ use raftkv_storage::types::NodeId;
 use super::failover;
 use super::help::help;
 use super::slot_stats::Selection;
+use crate::availability::Hold;
 use crate::cluster::{Cluster, Member};
 use crate::login::Login;
 use crate::resp::codec::scanner;
 use crate::resp::errors;
 use crate::resp::shared::Shared;
 use crate::resp::shared::registry::Client;
-use crate::shards::Refusal;
 use crate::status::Status;
+use crate::topology::{GroupView, Obstacle, Topology};
 
 /// The number of hash slots.
 const SLOTS: u16 = 16_384;
@@ -33,56 +32,18 @@ const BUS_OFFSET: u32 = 10_000;
 
 /// Returns the cluster with the addresses at which `client` can reach its members.
 pub(super) fn seen_by(shared: &Shared, client: &Client) -> Cluster {
-    with_addresses_for(client, offered(shared, &shared.backend.cluster()))
-}
-
-/// Returns this node's cluster without the standby members of other sites.
-pub(super) fn offered(shared: &Shared, cluster: &Cluster) -> Cluster {
-    shared.backend.services.sites.borrow().offered(cluster)
-}
-
-fn with_addresses_for(client: &Client, mut cluster: Cluster) -> Cluster {
-    // A member that has not reported its address is of no use to a client.
-    cluster.members.retain(|member| member.resp_port != 0);
-    if let Ok(local) = client.local.parse::<std::net::SocketAddr>() {
-        let host = local.ip().to_canonical().to_string();
-        cluster.members.iter_mut().for_each(|member| member.replace_wildcard(&host));
-    }
-    cluster
-}
-
-/// A Raft group and its slots. `cluster.node` is this node, also in another group.
-struct GroupView {
-    cluster: Cluster,
-    slots: RangeInclusive<u16>,
+    let (local, host) = (shared.backend.cluster(), client.local_host());
+    Topology::new(&shared.backend.services, &local).seen_from(host.as_deref()).own().cluster
 }
 
 /// Returns all groups in slot order, with an error for each that is not known yet.
-fn groups(shared: &Shared, client: &Client, own: &Cluster) -> Vec<Result<GroupView, Reply>> {
-    let Some(shards) = &shared.backend.services.shards else {
-        return vec![Ok(GroupView { cluster: own.clone(), slots: own_slots(shared) })];
-    };
-    let site = shared.backend.services.sites.borrow().of(own.node);
-    let other = |shard: Shard| {
-        let group = shards.group(shard.index())?;
-        let cluster = with_addresses_for(client, group.sites.offered_in(site, &group.cluster));
-        Some(Cluster { node: own.node, ..cluster })
-    };
-    let view = |shard: Shard| {
-        let cluster = if shard == shards.own { Some(own.clone()) } else { other(shard) };
-        let cluster = cluster.filter(|cluster| !cluster.members.is_empty());
-        let cluster = cluster.ok_or_else(|| errors::unknown_shard(shard.index()))?;
-        Ok(GroupView { cluster, slots: shard.slots() })
+fn groups(shared: &Shared, topology: &Topology<'_>) -> Vec<Result<GroupView, Reply>> {
+    let Some(shards) = &shared.backend.services.shards else { return vec![Ok(topology.own())] };
+    let view = |shard| match shard == shards.own {
+        true => Ok(topology.own()),
+        false => topology.other(shard).ok_or_else(|| errors::unknown_shard(shard.index())),
     };
     shards.own.all().map(view).collect()
-}
-
-fn own_slots(shared: &Shared) -> RangeInclusive<u16> {
-    shared.backend.services.shards.as_ref().map_or(0..=SLOTS - 1, |shards| shards.own.slots())
-}
-
-fn refusal(shared: &Shared) -> Option<Refusal> {
-    shared.backend.services.shards.as_ref()?.refusal()
 }
 
 /// Runs a CLUSTER subcommand.
@@ -93,7 +54,8 @@ pub(super) async fn run(
     subcommand: &str,
     args: &[&[u8]],
 ) -> Reply {
-    let cluster = seen_by(shared, client);
+    let (cluster, host) = (shared.backend.cluster(), client.local_host());
+    let topology = Topology::new(&shared.backend.services, &cluster).seen_from(host.as_deref());
     match subcommand {
         // A loading node knows neither the leader nor the live members. Clients then ask another
         // node.
@@ -101,9 +63,9 @@ pub(super) async fn run(
             errors::reply(&Error::Unavailable(Unavailable::Loading), &cluster, errors::NO_KEY_SLOT)
         }
         "slots" | "nodes" | "shards" | "replicas" | "slaves" => {
-            topology(shared, client, &cluster, subcommand, args).await.unwrap_or_else(|error| error)
+            describe(shared, &topology, subcommand, args).await.unwrap_or_else(|error| error)
         }
-        "info" => Reply::Verbatim(info(shared, client, &cluster).into()),
+        "info" => Reply::Verbatim(info(shared, &topology).into()),
         "myid" => Reply::bulk(node_id(cluster.node)),
         "myshardid" => Reply::bulk(shard_id(&cluster)),
         "keyslot" => Reply::Integer(errors::slot(args[0]).into()),
@@ -123,7 +85,8 @@ pub(super) async fn run(
         },
         "slot-stats" => match Selection::parse(args) {
             Ok(slots) => {
-                slots.reply(query_slot(shared, login, 0, slots::counts()).await, &own_slots(shared))
+                let counts = query_slot(shared, login, 0, slots::counts()).await;
+                slots.reply(counts, &topology.own().slots)
             }
             Err(error) => error,
         },
@@ -135,28 +98,42 @@ pub(super) async fn run(
 }
 
 /// Runs a subcommand that describes the groups. It never gives a partial or disputed map.
-async fn topology(
+async fn describe(
     shared: &Shared,
-    client: &Client,
-    own: &Cluster,
+    topology: &Topology<'_>,
     subcommand: &str,
     args: &[&[u8]],
 ) -> Result<Reply, Reply> {
-    if let Some(conflict @ Refusal::Conflict(_)) = refusal(shared) {
-        return Err(errors::not_serving(&conflict));
+    if let Some(obstacle) = topology.obstacle() {
+        return Err(ask_another_node(&obstacle));
     }
-    let groups = groups(shared, client, own).into_iter().collect::<Result<Vec<_>, _>>()?;
+    let groups = groups(shared, topology).into_iter().collect::<Result<Vec<_>, _>>()?;
+    if groups.iter().any(|group| group.master().is_none()) {
+        return Err(ask_another_node(&Obstacle::CutOff));
+    }
     Ok(match subcommand {
         "slots" => Reply::Array(groups.iter().filter_map(slot_range).collect()),
         "nodes" => Reply::Verbatim(groups.iter().map(all_nodes).collect::<String>().into()),
         "shards" => {
             let status = shared.backend.admin.status(false).await.ok().map(|node| node.status);
-            let of =
-                |group: &GroupView| status.as_ref().filter(|_| group.slots == own_slots(shared));
+            let own_slots = topology.own().slots;
+            let of = |group: &GroupView| status.as_ref().filter(|_| group.slots == own_slots);
             Reply::Array(groups.iter().filter_map(|group| shard(group, of(group))).collect())
         }
         _ => replicas(&groups, args[0]),
     })
+}
+
+/// Returns the error that replaces the slot map. Clients believe the first map that they get, but
+/// go on to their next node after an error.
+fn ask_another_node(obstacle: &Obstacle) -> Reply {
+    let reason = match obstacle {
+        Obstacle::Shard(refusal) => return errors::not_serving(refusal),
+        Obstacle::Held(Hold::Fenced) => "Another cluster has replaced this node's cluster",
+        Obstacle::Held(Hold::Suspended) => "This node is checking that no other cluster serves",
+        Obstacle::CutOff => "This node has no leader, and may be cut off",
+    };
+    Reply::error(format!("CLUSTERDOWN {reason}; ask another node, or see /readyz"))
 }
 
 fn slot(text: &[u8]) -> Result<Option<u16>, Reply> {
@@ -166,7 +143,7 @@ fn slot(text: &[u8]) -> Result<Option<u16>, Reply> {
 
 /// Runs a query on the keys of a slot. The keyspace has no slot index, so this scans all keys.
 async fn query_slot(shared: &Shared, login: &Login, slot: u16, mut batch: Batch) -> Reply {
-    if let Some(refusal) = refusal(shared) {
+    if let Some(refusal) = shared.backend.services.shards.as_ref().and_then(|it| it.refusal()) {
         return errors::not_serving(&refusal);
     }
     login.attach_caller(&mut batch);
@@ -202,25 +179,8 @@ fn digits(domain: &str, name: &[u8]) -> String {
     text
 }
 
-/// Returns the master: the leader, or else the last leader. Before the first election it is the
-/// same fixed member on every node.
-pub(super) fn master(cluster: &Cluster) -> Option<&Member> {
-    let leader = cluster.leader.or(cluster.last_leader);
-    leader.and_then(|leader| cluster.member(leader)).or(cluster.members.first())
-}
-
-/// Returns the members that are not the master.
-fn others<'a>(cluster: &'a Cluster, master: &Member) -> impl Iterator<Item = &'a Member> {
-    let master = master.id;
-    cluster.members.iter().filter(move |member| member.id != master)
-}
-
-fn is_live(cluster: &Cluster, member: &Member) -> bool {
-    member.live || member.id == cluster.node
-}
-
-fn slot_range(GroupView { cluster, slots }: &GroupView) -> Option<Reply> {
-    let master = master(cluster)?;
+fn slot_range(group: &GroupView) -> Option<Reply> {
+    let master = group.master()?;
     let node = |member: &Member| {
         Reply::Array(vec![
             Reply::bulk(&member.resp_host),
@@ -229,9 +189,9 @@ fn slot_range(GroupView { cluster, slots }: &GroupView) -> Option<Reply> {
             Reply::Map(Vec::new()),
         ])
     };
-    let mut range = bounds(slots);
+    let mut range = bounds(&group.slots);
     range.push(node(master));
-    range.extend(others(cluster, master).filter(|member| is_live(cluster, member)).map(node));
+    range.extend(group.replicas_of(master.id).filter(|member| group.serves(member)).map(node));
     Some(Reply::Array(range))
 }
 
@@ -240,17 +200,14 @@ fn bounds(slots: &RangeInclusive<u16>) -> Vec<Reply> {
 }
 
 fn all_nodes(group: &GroupView) -> String {
-    let Some(master) = master(&group.cluster) else { return String::new() };
-    let members = std::iter::once(master).chain(others(&group.cluster, master));
+    let Some(master) = group.master() else { return String::new() };
+    let members = std::iter::once(master).chain(group.replicas_of(master.id));
     members.map(|member| nodes_line(group, master, member) + "\n").collect()
 }
 
 /// Returns a node's line in CLUSTER NODES, without its end.
-fn nodes_line(
-    GroupView { cluster, slots }: &GroupView,
-    master: &Member,
-    member: &Member,
-) -> String {
+fn nodes_line(group: &GroupView, master: &Member, member: &Member) -> String {
+    let GroupView { cluster, slots, .. } = group;
     let is_master = member.id == master.id;
     let myself = if member.id == cluster.node { "myself," } else { "" };
     let (role, of, slots) = if is_master {
@@ -260,7 +217,7 @@ fn nodes_line(
     };
     // Some clients check the flag, others the link state. The master's line is unchanged: it keeps
     // the slots until there is a new one.
-    let (fail, link) = match is_live(cluster, member) {
+    let (fail, link) = match group.serves(member) {
         true => ("", "connected"),
         false if is_master => ("", "disconnected"),
         false => (",fail", "disconnected"),
@@ -274,18 +231,18 @@ fn nodes_line(
     )
 }
 
-fn shard(GroupView { cluster, slots }: &GroupView, status: Option<&Status>) -> Option<Reply> {
-    let master = master(cluster)?;
-    let nodes = std::iter::once(master).chain(others(cluster, master));
-    let nodes = nodes.map(|member| shard_node(cluster, status, master, member)).collect();
+fn shard(group: &GroupView, status: Option<&Status>) -> Option<Reply> {
+    let master = group.master()?;
+    let nodes = std::iter::once(master).chain(group.replicas_of(master.id));
+    let nodes = nodes.map(|member| shard_node(group, status, master, member)).collect();
     Some(Reply::Map(vec![
-        (Reply::bulk("slots"), Reply::Array(bounds(slots))),
+        (Reply::bulk("slots"), Reply::Array(bounds(&group.slots))),
         (Reply::bulk("nodes"), Reply::Array(nodes)),
     ]))
 }
 
 fn shard_node(
-    cluster: &Cluster,
+    group: &GroupView,
     status: Option<&Status>,
     master: &Member,
     member: &Member,
@@ -298,8 +255,8 @@ fn shard_node(
     let offset = status.map_or(0, known);
     // Report a lost leader as failed. Some clients use this to decide whether to refresh the
     // topology.
-    let is_lost = member.id == master.id && cluster.leader.is_none();
-    let health = if is_live(cluster, member) && !is_lost { "online" } else { "fail" };
+    let is_lost = member.id == master.id && group.leader().is_none();
+    let health = if group.serves(member) && !is_lost { "online" } else { "fail" };
     let role = if member.id == master.id { "master" } else { "replica" };
     Reply::Map(vec![
         (Reply::bulk("id"), Reply::bulk(node_id(member.id))),
@@ -317,28 +274,29 @@ fn shard_node(
 
 fn replicas(groups: &[GroupView], wanted: &[u8]) -> Reply {
     let is_wanted = |member: &&Member| node_id(member.id).as_bytes().eq_ignore_ascii_case(wanted);
-    let found = groups.iter().find_map(|it| Some((it, it.cluster.members.iter().find(is_wanted)?)));
-    let Some((group @ GroupView { cluster, .. }, found)) = found else {
+    let found = groups.iter().find_map(|it| Some((it, it.members().find(is_wanted)?)));
+    let Some((group, found)) = found else {
         return Reply::error_quoting("ERR Unknown node ", wanted, "");
     };
-    let Some(master) = master(cluster).filter(|master| master.id == found.id) else {
+    let Some(master) = group.master().filter(|master| master.id == found.id) else {
         return Reply::error("ERR The specified node is not a master");
     };
     let line = |member| Reply::bulk(nodes_line(group, master, member));
-    Reply::Array(others(cluster, master).map(line).collect())
+    Reply::Array(group.replicas_of(master.id).map(line).collect())
 }
 
 /// The state concerns only this node's group, which serves its slots while others are down.
-fn info(shared: &Shared, client: &Client, cluster: &Cluster) -> String {
-    let is_serving = cluster.leader.is_some() && !cluster.loading && refusal(shared).is_none();
-    let (state, term) = (if is_serving { "ok" } else { "fail" }, cluster.term);
+fn info(shared: &Shared, topology: &Topology<'_>) -> String {
+    let own = topology.own().cluster;
+    let is_serving = own.leader.is_some() && !own.loading;
+    let (state, term) = (if is_serving { "ok" } else { "fail" }, own.term);
     let (mut assigned, mut slots_ok, mut members, mut size, mut epoch) = (0, 0, 0, 0, term);
-    for GroupView { cluster, slots } in groups(shared, client, cluster).into_iter().flatten() {
-        assigned += slots.len();
-        slots_ok += if cluster.leader.is_some() { slots.len() } else { 0 };
-        members += cluster.members.len();
+    for group in groups(shared, topology).into_iter().flatten() {
+        assigned += group.slots.len();
+        slots_ok += if group.cluster.leader.is_some() { group.slots.len() } else { 0 };
+        members += group.members().count();
         size += 1;
-        epoch = epoch.max(cluster.term);
+        epoch = epoch.max(group.cluster.term);
     }
     format!(
         "cluster_state:{state}\r\n\

@@ -9,11 +9,13 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::topology::{Details, Topology, has_master};
-use crate::backend::{Backend, Routing};
+use crate::availability::Availability;
+use crate::backend::{Backend, Routing, Services};
 use crate::cluster::Cluster;
 use crate::resp::options;
 use crate::resp::shared::Shared;
 use crate::sites::Sites;
+use crate::topology::{self, GroupView};
 
 /// Settings of the Sentinel server.
 #[derive(Clone, Debug)]
@@ -141,10 +143,13 @@ impl Monitor {
 
     /// Returns the view of a client that has connected to `local_host`.
     pub(super) fn view(&self, local_host: String) -> View {
+        let services = self.shared.backend.services.clone();
         View {
             cluster: self.cluster.clone(),
             details: self.peer_table.0.subscribe(),
-            sites: self.shared.backend.services.sites.subscribe(),
+            sites: services.sites.subscribe(),
+            availability: services.availability.subscribe(),
+            services,
             routing: self.shared.backend.store.routing(),
             local_host,
         }
@@ -156,22 +161,24 @@ pub(super) struct View {
     cluster: watch::Receiver<Arc<Cluster>>,
     details: watch::Receiver<Details>,
     sites: watch::Receiver<Sites>,
+    availability: watch::Receiver<Availability>,
+    services: Services,
     routing: Routing,
     local_host: String,
 }
 
 impl View {
-    fn offered(&self) -> Cluster {
+    fn group(&self) -> GroupView {
         let cluster = Arc::clone(&self.cluster.borrow());
-        self.sites.borrow().offered(&cluster)
+        topology::Topology::new(&self.services, &cluster).seen_from(Some(&self.local_host)).own()
     }
 
     pub(super) fn topology(&self) -> Topology {
-        Topology::new(&self.offered(), &self.details.borrow(), self.routing, &self.local_host)
+        Topology::new(&self.group(), &self.details.borrow(), self.routing)
     }
 
     fn knows_live_peers(&self) -> bool {
-        let cluster = self.offered();
+        let cluster = self.group().cluster;
         let mut peers = cluster.members.iter().filter(|it| it.live && it.id != cluster.node);
         peers.all(|peer| self.details.borrow().ports.contains_key(&peer.id))
     }
@@ -182,6 +189,7 @@ impl View {
             Ok(()) = self.cluster.changed() => {}
             Ok(()) = self.details.changed() => {}
             Ok(()) = self.sites.changed() => {}
+            Ok(()) = self.availability.changed() => {}
             else => std::future::pending().await,
         }
     }

@@ -6,6 +6,7 @@ use raftkv_storage::types::{NodeId, Term};
 
 use crate::backend::Routing;
 use crate::cluster::{Cluster, Member};
+use crate::topology::GroupView;
 
 /// The facts about members that only Sentinel shows.
 #[derive(Debug, Default)]
@@ -60,40 +61,28 @@ pub(super) struct Topology {
 }
 
 impl Topology {
-    /// `local_host` is the address that the client connected to. It replaces wildcard addresses.
-    pub(super) fn new(
-        cluster: &Cluster,
-        details: &Details,
-        routing: Routing,
-        local_host: &str,
-    ) -> Self {
-        let Details { ports, learners, .. } = details;
-        let voters = cluster.members.iter().filter(|member| !learners.contains(&member.id));
-        let instance = |mut member: Member| {
-            member.replace_wildcard(local_host);
-            let Member { id, resp_host, resp_port, live, .. } = member;
-            let is_voter = !learners.contains(&id);
-            Instance { node: id, host: resp_host, port: resp_port, is_down: !live, is_voter }
+    pub(super) fn new(group: &GroupView, details: &Details, routing: Routing) -> Self {
+        let (Details { ports, learners, .. }, cluster) = (details, &group.cluster);
+        let is_voter = |member: &Member| !learners.contains(&member.id);
+        let instance = |member: &Member, port, is_up: bool| {
+            let (node, host) = (member.id, member.resp_host.clone());
+            Instance { node, host, port, is_down: !is_up, is_voter: is_voter(member) }
         };
-        let addressed = cluster.members.iter().filter(|member| member.resp_port != 0);
-        let members: Vec<_> = addressed.cloned().map(instance).collect();
-        let sentinel =
-            |on: &Instance| Some(Instance { port: (*ports.get(&on.node)?)?, ..on.clone() });
-        let sentinels = members.iter().filter_map(sentinel).collect();
-        let leader = cluster.leader.or(cluster.last_leader);
-        let (mut masters, followers): (Vec<_>, _) =
-            members.into_iter().partition(|member| Some(member.node) == leader);
+        let master = group.latest_leader();
+        let followers = || group.members().filter(move |it| Some(*it) != master);
+        let replicas = followers().filter(|it| details.is_replica(it.id, routing));
+        // A node that serves no data still works as a sentinel.
+        let sentinel = |on: &Member| Some(instance(on, (*ports.get(&on.id)?)?, on.live));
         Self {
             node: cluster.node,
             epoch: cluster.term,
-            quorum: voters.count() / 2 + 1,
-            master: masters.pop().map(|last| Instance { is_down: !has_master(cluster), ..last }),
-            voting_followers: followers.iter().filter(|it| it.is_voter && !it.is_down).count(),
-            replicas: followers
-                .into_iter()
-                .filter(|it| details.is_replica(it.node, routing))
+            quorum: cluster.members.iter().filter(|it| is_voter(it)).count() / 2 + 1,
+            master: master.map(|it| instance(it, it.resp_port, group.leader().is_some())),
+            voting_followers: followers().filter(|it| is_voter(it) && it.live).count(),
+            replicas: replicas
+                .map(|it| instance(it, it.resp_port, it.live && group.serves(it)))
                 .collect(),
-            sentinels,
+            sentinels: group.members().filter_map(sentinel).collect(),
         }
     }
 
@@ -104,5 +93,5 @@ impl Topology {
 
 /// Returns whether the current leader and its address are known.
 pub(super) fn has_master(cluster: &Cluster) -> bool {
-    cluster.leader.and_then(|id| cluster.member(id)).is_some_and(|leader| leader.resp_port != 0)
+    cluster.addressed_leader().is_some()
 }

@@ -28,7 +28,7 @@ pub(super) mod parameters;
 pub(super) mod pause;
 pub(super) mod pubsub;
 pub(super) mod push;
-mod rediscovery;
+pub(super) mod rediscovery;
 pub(super) mod registry;
 mod runtimes;
 pub(super) mod stats;
@@ -38,7 +38,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::outcome::Error;
+use raftkv_storage::outcome::{Error, Unavailable};
 
 use buffer_usage::BufferUsage;
 use client_limits::ClientLimits;
@@ -49,7 +49,7 @@ use notifier::Notifier;
 use parameters::Parameters;
 use pause::PauseGate;
 use pubsub::{Broker, PendingChanges};
-use rediscovery::Rediscovery;
+use rediscovery::Demotion;
 use registry::{Client, Registry};
 use runtimes::Runtimes;
 use stats::Stats;
@@ -63,6 +63,7 @@ use crate::cluster::Cluster;
 use crate::metrics::Metrics;
 use crate::script_monitor::ScriptMonitor;
 use crate::subscriptions::Directory;
+use crate::topology::Topology;
 
 /// The store and the state of one RESP server. Each part does its own synchronisation.
 pub(super) struct Shared {
@@ -87,7 +88,7 @@ pub(super) struct Shared {
     pub(super) pause: PauseGate,
     pub(super) cursors: Cursors,
     /// Present if the node has a Sentinel port.
-    pub(super) rediscovery: Option<Rediscovery>,
+    pub(super) rediscovery: Option<Demotion>,
     /// The port that INFO reports.
     pub(super) port: u16,
     pub(super) started: Instant,
@@ -110,10 +111,9 @@ impl Shared {
         let (routing, io_threads) = (backend.store.routing(), backend.services.io_threads);
         let has_strict_slots = backend.services.has_strict_slots;
         Self {
-            rediscovery: backend
-                .services
-                .has_sentinel
-                .then(|| Rediscovery::new(Arc::clone(&clients))),
+            rediscovery: backend.services.has_sentinel.then(|| {
+                Demotion::new(Arc::clone(&clients), backend.services.availability.subscribe())
+            }),
             backend,
             routing,
             parameters: Parameters::new(
@@ -154,12 +154,22 @@ impl Shared {
 
     /// Returns the reply for a store error. A standalone node never redirects.
     pub(super) fn error_reply(&self, error: &Error, cluster: &Cluster, slot: u16) -> Reply {
-        let is_hidden = self.is_standalone() && matches!(error, Error::NotLeader { .. });
-        errors::reply(
-            if is_hidden { &Error::NoLeader } else { error },
-            cluster,
-            self.own_slot(slot),
-        )
+        let topology = || Topology::new(&self.backend.services, cluster);
+        let slot = self.own_slot(slot);
+        let is_down = match error {
+            Error::NoLeader => true,
+            Error::NotLeader { .. } => self.is_standalone(),
+            // An outage ends the waits of a connection in the same way as a shutdown does.
+            Error::Unavailable(Unavailable::Stopping) => topology().is_out_of_service(),
+            _ => false,
+        };
+        if !is_down {
+            return errors::reply(error, cluster, slot);
+        }
+        match topology().own_with_reported_leader().as_ref().and_then(|own| own.leader()) {
+            Some(leader) => errors::moved(slot, leader),
+            None => errors::reply(&Error::NoLeader, cluster, slot),
+        }
     }
 
     /// Returns the slot for a redirect within the group. Clients update their slot map from MOVED,
@@ -178,7 +188,14 @@ impl Shared {
 
     /// Returns the task that must run while there are connections.
     pub(super) fn background_task(&self) -> impl Future<Output = ()> + use<> {
-        self.notifier().run(self.backend.store.cluster(), self.routing)
+        let Backend { store, services, .. } = &self.backend;
+        let (availability, clients) = (services.availability.clone(), Arc::clone(&self.clients));
+        let outages =
+            rediscovery::watch_outages(store.cluster(), availability, self.routing, clients);
+        let notifications = self.notifier().run(store.cluster(), self.routing);
+        async move {
+            tokio::join!(outages, notifications);
+        }
     }
 
     /// Returns the additional task of a node with a Sentinel port.

@@ -1,25 +1,124 @@
-//! Disconnects that make Sentinel clients look up the master again.
+//! Rediscovery: makes the clients of a node that cannot serve look for another node.
 //!
-//! These clients do not follow MOVED. They rely on Sentinel to close the connections of a demoted
-//! master, so a node with a Sentinel port does that itself. HTTP requests are not affected.
+//! | Clients | Look for another node after | Handled by |
+//! |---|---|---|
+//! | Sentinel clients | a lost connection; they do not follow MOVED | [`Demotion`] |
+//! | Those behind a load balancer | a lost connection | [`watch_outages`], [`Referral`] |
+//! | Cluster clients | MOVED; many ignore CLUSTERDOWN and a single lost connection | [`Referral`] |
+//!
+//! Commands in progress still get their results. HTTP requests are not affected.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use raftkv_storage::outcome::{Error, Unavailable};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::registry::{Client, Registry};
-use crate::backend::Routing;
-use crate::cluster::{Cluster, Role};
+use crate::availability::{Availability, Hold};
+use crate::backend::{Backend, Routing};
+use crate::cluster::{Cluster, Member, Role};
+use crate::topology::{Topology, is_out_of_service};
 
 /// For how long after a leader change clients may still arrive with the old address.
 const STALE_ADDRESS_PERIOD: Duration = Duration::from_secs(5);
-/// A node that has no leader for this long is probably cut off from the majority.
-const ISOLATION_TIMEOUT: Duration = Duration::from_secs(10);
+/// A client that comes back this long after CLUSTERDOWN has not looked for another node.
+const REFERRAL_INTERVAL: Duration = Duration::from_secs(2);
 
 type Updates = watch::Receiver<Arc<Cluster>>;
+
+/// Publishes when an outage begins and ends. Closes the connections of a node that has served, once
+/// it is fenced or in an outage. Returns when the store has stopped.
+pub(super) async fn watch_outages(
+    mut updates: Updates,
+    availability: watch::Sender<Availability>,
+    routing: Routing,
+    clients: Arc<Registry>,
+) {
+    let (mut changes, mut deadline, mut has_served) = (availability.subscribe(), None, false);
+    loop {
+        let cluster = Arc::clone(&updates.borrow_and_update());
+        let facts = changes.borrow_and_update().clone();
+        let has_leader = match routing {
+            Routing::Redirect => cluster.addressed_leader().is_some(),
+            Routing::Forward => cluster.leader.is_some(),
+        };
+        let serves = has_leader && !facts.is_broken && facts.hold.is_none();
+        deadline = (!serves && !cluster.loading)
+            .then(|| deadline.unwrap_or_else(|| Instant::now() + facts.outage_timeout()));
+        let is_in_outage = deadline.is_some_and(|deadline| deadline <= Instant::now());
+        availability.send_if_modified(|known| {
+            std::mem::replace(&mut known.is_in_outage, is_in_outage) != is_in_outage
+        });
+        has_served |= serves;
+        if (is_in_outage || facts.hold == Some(Hold::Fenced)) && std::mem::take(&mut has_served) {
+            disconnect_all(&clients, "this node cannot serve; see /readyz");
+        }
+        let timer = deadline.filter(|_| !is_in_outage);
+        tokio::select! {
+            changed = updates.changed() => if changed.is_err() { return },
+            _ = changes.changed() => {}
+            () = sleep_until(timer.unwrap_or_else(Instant::now)), if timer.is_some() => {}
+        }
+    }
+}
+
+fn disconnect_all(registry: &Registry, reason: &str) {
+    let mut clients = registry.all();
+    clients.retain(|client| !client.info().is_direct);
+    tracing::info!(clients = clients.len(), reason, "disconnecting clients");
+    clients.iter().for_each(|client| client.ask_to_stop());
+}
+
+/// Sends away one client that keeps using a node that is out of service.
+///
+/// The client first gets CLUSTERDOWN. If it comes back, it gets MOVED to the likeliest member,
+/// which makes it fetch the slot map again. It gets that at most once per interval, so two nodes
+/// that are out of service cannot redirect it in a loop.
+#[derive(Debug, Default)]
+pub(crate) struct Referral {
+    /// From when the client is sent away, if it has been refused.
+    due_at: Option<Instant>,
+    /// The decision for the current pipeline. Its commands share it, so that they keep their order.
+    is_referring: Option<bool>,
+}
+
+impl Referral {
+    pub(crate) fn is_due(&self, backend: &Backend) -> bool {
+        self.is_referring.unwrap_or_else(|| {
+            self.due_at.is_some_and(|at| at <= Instant::now()) && is_out_of_service(backend)
+        })
+    }
+
+    /// Returns the member to which a refused command is redirected, if any.
+    pub(crate) fn target(&mut self, backend: &Backend, client: &Client) -> Option<Member> {
+        let is_due = self.is_due(backend);
+        self.is_referring = Some(is_due);
+        if !is_due || backend.store.routing() == Routing::Forward {
+            return None;
+        }
+        let (cluster, host) = (backend.cluster(), client.local_host());
+        Topology::new(&backend.services, &cluster).seen_from(host.as_deref()).likeliest_member()
+    }
+
+    /// Records the refusal of a pipeline. A client that may not follow MOVED is disconnected.
+    pub(crate) fn end_pipeline(&mut self, backend: &Backend, client: &Client, error: &Error) {
+        let is_forwarding = backend.store.routing() == Routing::Forward;
+        let is_down =
+            *error == Error::NoLeader || is_forwarding && matches!(error, Error::NotLeader { .. });
+        if !is_down || !is_out_of_service(backend) {
+            *self = Self::default();
+            return;
+        }
+        let is_due = self.is_due(backend);
+        if is_due && (is_forwarding || backend.services.has_sentinel) {
+            client.ask_to_stop();
+        }
+        let due_at = self.due_at.filter(|_| !is_due).unwrap_or(Instant::now() + REFERRAL_INTERVAL);
+        *self = Self { due_at: Some(due_at), is_referring: None };
+    }
+}
 
 /// The node's role for Sentinel clients. It is tracked only in redirect mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,23 +128,23 @@ enum Phase {
     RecentlyDemoted,
 }
 
-/// Decides when a node with a Sentinel port closes client connections. Clones share their state.
+/// Closes the connections of a demoted master, as Redis Sentinel does. Clones share their state.
 #[derive(Clone, Debug)]
-pub(crate) struct Rediscovery {
+pub(crate) struct Demotion {
     clients: Arc<Registry>,
     phase: watch::Sender<Phase>,
+    availability: watch::Receiver<Availability>,
 }
 
-impl Rediscovery {
-    pub(super) fn new(clients: Arc<Registry>) -> Self {
-        Self { clients, phase: watch::Sender::new(Phase::Replica) }
+impl Demotion {
+    pub(super) fn new(clients: Arc<Registry>, availability: watch::Receiver<Availability>) -> Self {
+        Self { clients, phase: watch::Sender::new(Phase::Replica), availability }
     }
 
     /// Follows the cluster until the store stops.
     pub(super) async fn run(self, updates: Updates, routing: Routing) {
-        tokio::select! {
-            _ = self.watch_demotion(updates.clone()), if routing == Routing::Redirect => {}
-            _ = self.watch_isolation(updates) => {}
+        if routing == Routing::Redirect {
+            self.watch_demotion(updates).await;
         }
     }
 
@@ -59,8 +158,9 @@ impl Rediscovery {
         if phase == Phase::Master || client.is_stopping() {
             // Libraries retry after a lost connection, but pass this error to the application.
             client.kill();
-        } else if phase == Phase::RecentlyDemoted {
-            // A cluster client that has reconnected needs its MOVED first.
+        } else if phase == Phase::RecentlyDemoted && !self.availability.borrow().is_in_outage {
+            // A cluster client that has reconnected needs its MOVED first. In an outage it has to
+            // stay until its referral is due.
             client.ask_to_stop();
         }
     }
@@ -71,33 +171,11 @@ impl Rediscovery {
             updates.wait_for(leads).await.ok()?;
             self.phase.send_replace(Phase::Master);
             updates.wait_for(|cluster| !leads(cluster)).await.ok()?;
-            self.disconnect_all("this node is no longer the leader");
+            disconnect_all(&self.clients, "this node is no longer the leader");
             self.phase.send_replace(Phase::RecentlyDemoted);
-            updates.wait_for(has_leader).await.ok()?;
+            updates.wait_for(|cluster| cluster.leader.is_some()).await.ok()?;
             let _ = timeout(STALE_ADDRESS_PERIOD, updates.wait_for(leads)).await;
             self.phase.send_replace(Phase::Replica);
         }
     }
-
-    async fn watch_isolation(&self, mut updates: Updates) -> Option<()> {
-        loop {
-            updates.wait_for(|cluster| !cluster.loading && !has_leader(cluster)).await.ok()?;
-            if timeout(ISOLATION_TIMEOUT, updates.wait_for(has_leader)).await.is_err() {
-                self.disconnect_all("this node has no leader");
-            }
-            updates.wait_for(has_leader).await.ok()?;
-        }
-    }
-
-    /// Commands in progress still get their results.
-    fn disconnect_all(&self, reason: &str) {
-        let mut clients = self.clients.all();
-        clients.retain(|client| !client.info().is_direct);
-        tracing::info!(clients = clients.len(), reason, "disconnecting clients for Sentinel");
-        clients.iter().for_each(|client| client.ask_to_stop());
-    }
-}
-
-fn has_leader(cluster: &Arc<Cluster>) -> bool {
-    cluster.leader.is_some()
 }

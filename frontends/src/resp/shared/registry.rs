@@ -200,6 +200,11 @@ impl Client {
         }
     }
 
+    /// Returns the IP address to which the client has connected, if it uses a socket.
+    pub(crate) fn local_host(&self) -> Option<String> {
+        Some(self.local.parse::<std::net::SocketAddr>().ok()?.ip().to_canonical().to_string())
+    }
+
     pub(crate) fn info(&self) -> MutexGuard<'_, ClientInfo> {
         self.info.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -20,10 +20,12 @@ use crate::resp::shared::registry::{Client, ClientInfo};
 use crate::resp::shared::{Shared, barrier};
 use crate::status::{NodeStatus, Status};
 use crate::subscriptions::Topic;
+use crate::topology::{GroupView, Topology};
 
 /// Returns whether the node presents itself as a Redis master.
 pub(super) fn is_primary(shared: &Shared, cluster: &Cluster) -> bool {
-    shared.is_standalone() || cluster.role == Role::Leader
+    (shared.is_standalone() || cluster.role == Role::Leader)
+        && !Topology::new(&shared.backend.services, cluster).is_replaced()
 }
 
 fn role_name(shared: &Shared, cluster: &Cluster) -> &'static str {
@@ -344,11 +346,11 @@ fn error_stats(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
 /// ROLE: a primary lists its replicas, and a replica names its primary.
 pub(super) async fn role(shared: &Shared) -> Reply {
     let NodeStatus { cluster, status, .. } = shared.backend.status().await;
-    let cluster = cluster::offered(shared, &cluster);
+    let group = Topology::new(&shared.backend.services, &cluster).own();
     let offset = |index: Index| Reply::Integer(i64::try_from(index).unwrap_or(i64::MAX));
     let name = Reply::bulk(role_name(shared, &cluster));
     if is_primary(shared, &cluster) {
-        let replicas = live_replicas(&cluster, &status).map(|(member, index)| {
+        let replicas = live_replicas(&group, &status).map(|(member, index)| {
             let parts = [member.resp_host.clone(), member.resp_port.to_string(), index.to_string()];
             Reply::Array(parts.into_iter().map(Reply::bulk).collect())
         });
@@ -358,8 +360,8 @@ pub(super) async fn role(shared: &Shared) -> Reply {
             Reply::Array(replicas.collect()),
         ]);
     }
-    let (host, port) = followed(&cluster);
-    let link = if cluster.leader.is_some() { "connected" } else { "connect" };
+    let (host, port) = followed(&group);
+    let link = if is_linked(&cluster, &group) { "connected" } else { "connect" };
     Reply::Array(vec![
         name,
         Reply::bulk(host),
@@ -369,20 +371,24 @@ pub(super) async fn role(shared: &Shared) -> Reply {
     ])
 }
 
-/// Returns the primary's address, which is empty if this node was the last leader.
-fn followed(cluster: &Cluster) -> (&str, u16) {
-    let master = cluster::master(cluster).filter(|member| member.id != cluster.node);
+/// Returns the primary's address, which is empty if it is unknown or this node was the last leader.
+fn followed(group: &GroupView) -> (&str, u16) {
+    let master = group.master().filter(|member| member.id != group.cluster.node);
     master.map_or(("", 0), |member| (member.resp_host.as_str(), member.resp_port))
 }
 
-/// Returns the other live members with their match index. A follower, which does not know theirs,
-/// reports its own.
+/// Returns whether this node itself hears a leader that serves.
+fn is_linked(local: &Cluster, group: &GroupView) -> bool {
+    local.leader.is_some() && group.cluster.leader.is_some()
+}
+
+/// Returns the other members that serve, with their match index. A follower, which does not know
+/// theirs, reports its own.
 fn live_replicas<'a>(
-    cluster: &'a Cluster,
+    group: &'a GroupView,
     status: &'a Status,
 ) -> impl Iterator<Item = (&'a Member, Index)> {
-    let replicas = cluster.members.iter().filter(|member| member.id != cluster.node);
-    replicas.filter(|member| member.live).map(|member| {
+    group.replicas_of(group.cluster.node).filter(|member| group.serves(member)).map(|member| {
         let peer = status.peers.iter().find(|peer| peer.id == member.id);
         (member, peer.and_then(|peer| peer.match_index).unwrap_or(status.applied_index))
     })
@@ -390,12 +396,12 @@ fn live_replicas<'a>(
 
 fn replication(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
     let (cluster, status) = (&sources.node.cluster, &sources.node.status);
-    let cluster = &cluster::offered(sources.shared, cluster);
+    let group = &Topology::new(&sources.shared.backend.services, cluster).own();
     write!(text, "role:{}\r\n", role_name(sources.shared, cluster))?;
     let offset = status.applied_index;
     if is_primary(sources.shared, cluster) {
-        write!(text, "connected_slaves:{}\r\n", live_replicas(cluster, status).count())?;
-        for (number, (member, offset)) in live_replicas(cluster, status).enumerate() {
+        write!(text, "connected_slaves:{}\r\n", live_replicas(group, status).count())?;
+        for (number, (member, offset)) in live_replicas(group, status).enumerate() {
             let (host, port) = (&member.resp_host, member.resp_port);
             write!(
                 text,
@@ -403,8 +409,8 @@ fn replication(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
             )?;
         }
     } else {
-        let (host, port) = followed(cluster);
-        let link = if cluster.leader.is_some() { "up" } else { "down" };
+        let (host, port) = followed(group);
+        let link = if is_linked(cluster, group) { "up" } else { "down" };
         write!(
             text,
             "master_host:{host}\r\n\

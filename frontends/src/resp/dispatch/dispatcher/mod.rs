@@ -37,6 +37,7 @@ use crate::resp::commands::classify::{self, Command};
 use crate::resp::commands::outcome::Outcome;
 use crate::resp::errors;
 use crate::resp::session::Session;
+use crate::resp::shared::rediscovery::Referral;
 
 /// Whether the connection stays open after a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +66,7 @@ pub(crate) struct Dispatcher<'a> {
     session: Session,
     gate: Gate<'a>,
     executor: Executor<'a>,
+    referral: Referral,
 }
 
 impl<'a> Dispatcher<'a> {
@@ -72,7 +74,7 @@ impl<'a> Dispatcher<'a> {
         session.publish_login(context.shared, context.client);
         let gate = Gate::new(context, &mut session);
         let executor = Executor::new(context, session.is_standalone);
-        Self { context, session, gate, executor }
+        Self { context, session, gate, executor, referral: Referral::default() }
     }
 
     /// Makes this the dispatcher of a direct request.
@@ -115,6 +117,9 @@ impl<'a> Dispatcher<'a> {
 
     /// Lets commands run again after a refusal.
     pub(crate) fn end_pipeline(&mut self) {
+        if let Some(error) = self.executor.failure().filter(|_| !self.session.is_standalone) {
+            self.referral.end_pipeline(&self.context.shared.backend, self.context.client, &error);
+        }
         self.executor.end_pipeline();
     }
 
@@ -234,6 +239,7 @@ impl<'a> Dispatcher<'a> {
         } else {
             return self.data_command(sink, pipeline, call, flags).await;
         };
+        let reply = self.refer(reply, call);
         self.queue_reply(pipeline, reply, is_silent);
         Ok(Flow::Continue)
     }
@@ -319,15 +325,27 @@ impl<'a> Dispatcher<'a> {
         self.recorder().reject(call.command.resolved);
         let error = self.executor.failure().unwrap_or(error);
         let reply = self.executor.error_reply(&error, call.slot());
+        let reply = self.refer(reply, call);
         self.queue_reply(pipeline, reply, is_silent);
         Ok(Flow::Continue)
+    }
+
+    /// Replaces CLUSTERDOWN by a redirect, if the client is due for a [`Referral`].
+    fn refer(&mut self, reply: Reply, call: &Call<'_>) -> Reply {
+        if !matches!(&reply, Reply::Error(text) if text.starts_with(b"CLUSTERDOWN ")) {
+            return reply;
+        }
+        let Context { shared, client } = self.context;
+        let target = self.referral.target(&shared.backend, client);
+        target.map_or(reply, |member| errors::moved(shared.own_slot(call.slot()), &member))
     }
 
     /// Returns the redirect for a command of a transaction. Redis Cluster sends it in place of
     /// QUEUED, and some clients look for it only there.
     fn redirect_of_queued(&self, call: &Call<'_>) -> Option<Error> {
+        let backend = &self.context.shared.backend;
         self.executor.known_refusal().filter(|error| {
-            matches!(error, Error::NotLeader { .. })
+            (matches!(error, Error::NotLeader { .. }) || self.referral.is_due(backend))
                 && !self.executor.is_direct()
                 && !call.command.is_local
                 && !self.serves_as_follower(call)
@@ -387,7 +405,7 @@ impl<'a> Dispatcher<'a> {
     }
 
     fn joiner<'j>(&'j mut self, pipeline: &'j mut Pipeline, call: &'j Call<'j>) -> Joiner<'j, 'a> {
-        let Self { context, session, gate, executor } = self;
+        let Self { context, session, gate, executor, .. } = self;
         Joiner {
             context: *context,
             session,
@@ -405,7 +423,7 @@ impl<'a> Dispatcher<'a> {
         exec: Words<'_>,
         is_silent: bool,
     ) -> io::Result<Flow> {
-        let Self { context, session, gate, executor } = self;
+        let Self { context, session, gate, executor, .. } = self;
         if let Err(error) = gate.authorize_queue(session, sink).await {
             if let Some(refusal) = executor.error_behind(&error) {
                 executor.note_refusal(&refusal);

@@ -21,6 +21,7 @@ use crate::resp::dispatch::subscription::Verb;
 use crate::resp::dispatch::transaction;
 use crate::resp::errors;
 use crate::shards::{Refusal, Shards};
+use crate::topology;
 
 /// Returns whether a data command outside a transaction passes [`Dispatcher::check_slots`].
 #[inline(always)]
@@ -106,7 +107,7 @@ impl Dispatcher<'_> {
 
 fn redirect(shards: &Shards, slot: u16) -> Reply {
     let owner = shards.own.owner(slot).index();
-    match (shards.refusal(), shards.contact(owner)) {
+    match (shards.refusal(), topology::contact(shards, owner)) {
         // This node may be wrong about the owners.
         (Some(conflict @ Refusal::Conflict(_)), _) => errors::not_serving(&conflict),
         (_, Some(member)) => errors::moved(slot, &member),

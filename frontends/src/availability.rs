@@ -1,0 +1,40 @@
+//! Availability: the facts about who can serve that [`Cluster`](crate::Cluster) lacks.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use raftkv_storage::types::NodeId;
+
+/// An outage is longer than this, and longer than this many election timeouts.
+const OUTAGE_MIN: Duration = Duration::from_secs(10);
+const OUTAGE_ELECTION_TIMEOUTS: u32 = 10;
+
+/// Why a node refuses clients, whatever its Raft state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hold {
+    /// It is checking that no other cluster serves the same data.
+    Suspended,
+    /// Another cluster has replaced its own, which never serves again.
+    Fenced,
+}
+
+/// The ability of a node and its peers to serve clients. The default has no restriction.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Availability {
+    pub hold: Option<Hold>,
+    /// The members, possibly this node, that run but cannot serve reads.
+    pub unfit: BTreeSet<NodeId>,
+    /// Whether this node is a follower that hears its leader, but cannot serve its clients.
+    pub is_broken: bool,
+    pub election_timeout: Duration,
+    /// Whether this node has been broken or without a leader for the outage timeout.
+    pub(crate) is_in_outage: bool,
+}
+
+impl Availability {
+    /// Returns the time after which the lack of a leader is no longer an ordinary election.
+    pub(crate) fn outage_timeout(&self) -> Duration {
+        OUTAGE_MIN.max(self.election_timeout.saturating_mul(OUTAGE_ELECTION_TIMEOUTS))
+    }
+}
