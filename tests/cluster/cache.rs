@@ -159,6 +159,17 @@ fn policy_and_language_are_replicated_and_reported_by_every_node() {
 }
 
 #[test]
+fn node_that_has_not_loaded_shows_the_default_policy_and_language() {
+    let mut cluster = Cluster::start(1, &[]);
+    let at = cluster.add_joiner(0, &[]);
+    cluster.nodes[0].kill();
+    let node = &mut cluster.nodes[at];
+    node.start();
+    assert_eq!(setting(node, "maxmemory-policy"), "noeviction");
+    assert_eq!(setting(node, "search-default-language"), "english");
+}
+
+#[test]
 fn refused_config_set_changes_nothing() {
     let cluster = Cluster::start(1, &[PREFIX, "--cache-databases=1", "--maxmemory=1000000"]);
     wait_for_settings(&cluster, ["c:", "1"]);

@@ -79,7 +79,11 @@ async fn fetch_replicated(
 fn store_replicated(parameters: &Parameters, health: Option<Health>) {
     let Some(health) = health else { return };
     parameters.show_maxmemory(health.maxmemory);
-    parameters.store(logged_settings(health), |_, _| {});
+    // A node that is still loading reports no policy and no language. Keep their defaults then.
+    let mut settings = logged_settings(health);
+    let is_choice = |name| [ClusterSettings::POLICY, ClusterSettings::LANGUAGE].contains(&name);
+    settings.retain(|(name, value)| !(value.is_empty() && is_choice(*name)));
+    parameters.store(settings, |_, _| {});
 }
 
 fn logged_settings(health: Health) -> Vec<(&'static str, String)> {
