@@ -38,6 +38,8 @@ enum Reached {
     #[default]
     Nobody,
     Stranger,
+    /// A node of the owner that is in an older term than the map, and so cannot confirm its leader.
+    Outdated,
     Owner,
 }
 
@@ -220,6 +222,9 @@ impl Poller {
         if near == Reached::Owner || far.has_leader || far.reached == Some(Reached::Owner) {
             return;
         }
+        if near == Reached::Outdated || far.reached == Some(Reached::Outdated) {
+            return state.forget_leader(index);
+        }
         state.set_down(index);
         let is_silent = near == Reached::Nobody && far.reached == Some(Reached::Nobody);
         if is_silent && !has_named_successor(state, index) {
@@ -343,7 +348,11 @@ fn receive(state: &State, index: u16, report: &Report, map: &Map) -> Reached {
         };
         state.answers.send_modify(|answers| drop(answers.insert(index, Some(answer))));
     }
-    if is_owner { Reached::Owner } else { Reached::Stranger }
+    match state.shards.group(index).filter(|_| is_owner) {
+        Some(known) if known.cluster.term > report.cluster.term => Reached::Outdated,
+        Some(_) => Reached::Owner,
+        None => Reached::Stranger,
+    }
 }
 
 /// Answers polls. An unsharded node has no state.

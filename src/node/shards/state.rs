@@ -100,6 +100,14 @@ impl State {
         self.shards.group(index).is_some_and(|owner| owner.record.owner == record.owner)
     }
 
+    /// Records that no node which answers knows the shard's leader.
+    pub(super) fn forget_leader(&self, index: u16) {
+        self.shards.groups.send_if_modified(|groups| {
+            let led = groups.get_mut(&index).filter(|known| known.cluster.leader.is_some());
+            led.is_some_and(|known| Arc::make_mut(known).cluster.leader.take().is_some())
+        });
+    }
+
     /// Records that no node of a shard's owner answers.
     pub(super) fn set_down(&self, index: u16) {
         self.set_report_of_own(index, None);

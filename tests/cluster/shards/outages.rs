@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use raftkv_test_support::process::client::http_get;
 use raftkv_test_support::process::relay::Relay;
 use raftkv_test_support::process::sharded::Sharded;
-use raftkv_test_support::process::{Node, Port, wait_for, wait_until};
+use raftkv_test_support::process::{Node, Port, assert_says, wait_for, wait_until};
 
 #[test]
 fn cut_off_leader_redirects_to_the_successor_that_another_shard_knows() {
@@ -41,6 +41,15 @@ fn cut_off_leader_redirects_to_the_successor_that_another_shard_knows() {
             && String::from_utf8_lossy(&body).contains(&new.endpoint())
     });
     assert!(!old.run("CLUSTER SLOTS").mentions(old.resp));
+
+    // Without any leader of its own shard, the node still gives the map for the other shard's keys.
+    let peers = (0..3).filter(|other| *other != at);
+    peers.for_each(|other| sharded.all.nodes[other].kill());
+    let old = &sharded.all.nodes[at];
+    wait_until("the loss of the successor", || old.say("CLUSTER INFO").contains("state:fail"));
+    let nodes = old.say("CLUSTER NODES");
+    assert_says(&nodes, " 8192-16383\n");
+    assert_says(&nodes, "myself,slave,fail");
 }
 
 /// Polled one after another, the silent addresses would take longer than a test may wait.
