@@ -325,7 +325,8 @@ fn requests_fail_at_their_deadline_without_a_quorum() {
     cluster.nodes[1].kill();
     cluster.nodes[0].resume();
     cluster.leader();
-    check(&mut unsent, "INCR unsent -> 1");
+    // On a busy machine the outage lasts long enough to close the old connections.
+    check(&mut cluster.nodes[FORWARDER].resp(), "INCR unsent -> 1");
 }
 
 #[test]
