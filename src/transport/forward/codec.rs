@@ -25,6 +25,7 @@ mod generated {
     }
 
     pub mod forward {
+        #[allow(clippy::too_many_lines, reason = "generated")]
         pub mod v1 {
             tonic::include_proto!("raftkv.forward.v1");
         }

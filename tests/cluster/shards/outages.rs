@@ -23,9 +23,9 @@ fn cut_off_leader_redirects_to_the_successor_that_another_shard_knows() {
     }
     sharded.start_all();
     let (at, key) = (sharded.leader(0), sharded.key(0));
-    for other in 0..3 {
-        links[at][other].link().is_cut = true;
-        links[other][at].link().is_cut = true;
+    for (outgoing, others) in links[at].iter().zip(&links) {
+        outgoing.link().is_cut = true;
+        others[at].link().is_cut = true;
     }
     let old = &sharded.all.nodes[at];
     let mut others = sharded.all.nodes[..3].iter().filter(|node| node.id != old.id).cycle();

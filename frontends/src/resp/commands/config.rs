@@ -173,7 +173,7 @@ async fn set(acl: Acl<'_>, args: &[&[u8]]) -> Result<(), Reply> {
     let mut settings = changes.clone();
     settings.retain(|(name, _)| ClusterSettings::NAMES.contains(name));
     if !settings.is_empty() {
-        set_logged(acl, settings, |changes| ClusterSettings::config_batch(changes)).await?;
+        set_logged(acl, settings, ClusterSettings::config_batch).await?;
     }
     if let Some((_, value)) = changes.iter().find(|(name, _)| *name == CHANNELS_DEFAULT) {
         acl.set_all_channels_by_default(value == "allchannels").await?;
