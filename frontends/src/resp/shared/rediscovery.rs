@@ -53,7 +53,8 @@ pub(super) async fn watch_outages(
         });
         has_served |= serves;
         if (is_in_outage || facts.hold == Some(Hold::Fenced)) && std::mem::take(&mut has_served) {
-            disconnect_all(&clients, "this node cannot serve; see /readyz");
+            let (clients, reason) = (disconnect_all(&clients), "this node cannot serve");
+            tracing::info!(clients, reason, "disconnecting clients; see /readyz");
         }
         let timer = deadline.filter(|_| !is_in_outage);
         tokio::select! {
@@ -64,11 +65,12 @@ pub(super) async fn watch_outages(
     }
 }
 
-fn disconnect_all(registry: &Registry, reason: &str) {
+/// Asks all Redis connections to close, and returns their number.
+fn disconnect_all(registry: &Registry) -> usize {
     let mut clients = registry.all();
     clients.retain(|client| !client.info().is_direct);
-    tracing::info!(clients = clients.len(), reason, "disconnecting clients");
     clients.iter().for_each(|client| client.ask_to_stop());
+    clients.len()
 }
 
 /// Sends away one client that keeps using a node that is out of service.
@@ -171,7 +173,9 @@ impl Demotion {
             updates.wait_for(leads).await.ok()?;
             self.phase.send_replace(Phase::Master);
             updates.wait_for(|cluster| !leads(cluster)).await.ok()?;
-            disconnect_all(&self.clients, "this node is no longer the leader");
+            let clients = disconnect_all(&self.clients);
+            let reason = "this node is no longer the leader";
+            tracing::info!(clients, reason, "disconnecting clients for Sentinel");
             self.phase.send_replace(Phase::RecentlyDemoted);
             updates.wait_for(|cluster| cluster.leader.is_some()).await.ok()?;
             let _ = timeout(STALE_ADDRESS_PERIOD, updates.wait_for(leads)).await;
