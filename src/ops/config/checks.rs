@@ -1,11 +1,11 @@
 //! The checks of a parsed configuration that start-up shares with `raftkv serve --check`. They
 //! create and lock nothing.
 
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::path::Path;
 
 use raftkv_storage::data_dir::DataDir;
-use rustix::fs::{Access, AtFlags, CWD, accessat};
+use raftkv_storage::platform;
 
 use super::error::{ConfigError, invalid};
 use super::validated::Config;
@@ -42,9 +42,7 @@ pub fn check_writable(flag: &'static str, path: &Path) -> Result<(), ConfigError
     use ErrorKind::{NotADirectory, PermissionDenied, ReadOnlyFilesystem};
 
     let existing = path.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("."));
-    let access = Access::WRITE_OK | Access::EXEC_OK;
-    // The final `.` makes any other file than a directory fail as such.
-    match accessat(CWD, existing.join("."), access, AtFlags::EACCESS).map_err(io::Error::from) {
+    match platform::process().check_write_access(existing) {
         Err(error)
             if [NotADirectory, PermissionDenied, ReadOnlyFilesystem].contains(&error.kind()) =>
         {

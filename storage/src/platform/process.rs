@@ -1,7 +1,10 @@
 //! Process clock, resource usage, limits and signals, and their portable implementation.
 
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+use rustix::fs::{Access, AtFlags, CWD, accessat};
 
 /// The unit of `ru_maxrss`, which POSIX leaves open.
 const MAXRSS_UNIT_BYTES: u64 = if cfg!(target_os = "macos") { 1 } else { 1024 };
@@ -82,6 +85,16 @@ pub trait Process {
     /// if its file has been replaced or deleted.
     fn program(&self) -> Option<PathBuf> {
         std::env::current_exe().ok()
+    }
+
+    /// Checks that this process may create files in a directory, and creates none.
+    ///
+    /// # Errors
+    ///
+    /// The reason why it may not.
+    fn check_write_access(&self, dir: &Path) -> io::Result<()> {
+        // The final `.` makes any other file than a directory fail as such.
+        Ok(accessat(CWD, dir.join("."), Access::WRITE_OK | Access::EXEC_OK, AtFlags::EACCESS)?)
     }
 
     /// Restores the name that `ps` and `pkill` see, if running [`Process::program`] changed it.
