@@ -157,7 +157,8 @@ impl<'a, 'h> Calls<'a, 'h> {
         }
         self.denies_growth &= !leaf.flags.contains(Flags::WRITE);
         self.services.metrics.show_script_call(self.host.db(), leaf, name, args);
-        let reply = if leaf.is_session() {
+        // A data command's subcommand without keys, such as MEMORY STATS, is a session command too.
+        let reply = if command.is_session() || leaf.is_session() && leaf.first_key == 0 {
             self.call_session(command, args)
         } else {
             self.host.call(command.in_script(args), args)?

@@ -150,9 +150,11 @@ fn random_seed_lasts_for_one_script() {
 }
 
 #[test]
-fn session_subcommands_of_data_commands_go_to_the_frontend() {
+fn only_subcommands_without_keys_go_to_the_frontend() {
     Leader::new().assert_replies(&[
         ("return redis.call('memory', 'stats')", "memory"),
         ("return redis.call('object', 'help')", "object"),
+        ("return redis.call('memory', 'usage', 'missing')", "_"),
+        ("return redis.call('xgroup', 'create', 's', 'g', 0, 'mkstream')", "+OK"),
     ]);
 }
