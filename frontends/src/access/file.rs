@@ -203,7 +203,7 @@ mod tests {
             ("user b on sesame1 ~*", "Syntax error in word 4, which is not shown"),
             ("user b on sesame ~*", "Syntax error in word 4, which is not shown"),
             ("user b on >x ~* sesame2", "Syntax error in word 6, which is not shown"),
-            ("user b on>sesame", "Syntax error in word 3: 'on>...'"),
+            ("user b on>sesame", "Syntax error in word 3, which is not shown"),
             ("user b on (~a get)", "Syntax error in word 4: '(~a get)'"),
             ("user b on (~a +get", "Unmatched parenthesis in acl selector in word 4: '(~a'"),
             ("user b on >sesame db=1", "in word 5: 'db=1'"),
