@@ -16,7 +16,9 @@ use crate::check::violation;
 use crate::commands::{Command, Commands, words};
 
 /// No other workload uses databases 8 and 9.
-const CREATE: &str = "FT.CREATE found PREFIX 1 doc SCHEMA t TAG n NUMERIC s TEXT WEIGHT 0.3";
+/// It names its language, because a cluster that upgrades from level 1 does not stem by default.
+const CREATE: &str =
+    "FT.CREATE found PREFIX 1 doc LANGUAGE english SCHEMA t TAG n NUMERIC s TEXT WEIGHT 0.3";
 const WEIGHT: f64 = 0.3;
 const WORDS: [&str; 5] = ["run", "running", "connect", "connected", "tea"];
 /// The names have one length, so their order is that of their numbers.
