@@ -32,7 +32,7 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a node may take to name the leader before the next node is polled as well.
 const HEAD_START: Duration = Duration::from_millis(200);
 
-/// Who has answered at an address: nobody, another group, or the shard's owner.
+/// The party that has answered at an address: nobody, another group, or the shard's owner.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Reached {
     #[default]

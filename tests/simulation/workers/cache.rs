@@ -40,7 +40,7 @@ fn commands(lines: &str) -> Vec<Command> {
     lines.split("; ").map(words).collect()
 }
 
-/// What the last two replies of a request report.
+/// The figures that the last two replies of a request report.
 #[derive(Clone, Copy, Debug)]
 enum Probe {
     /// The number of swaps, and the size of database 6.

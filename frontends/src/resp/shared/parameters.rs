@@ -271,7 +271,7 @@ const SETTABLE: [(ConfigEffect, &[Row]); 3] = [
     (ConfigEffect::Recorded, RECORDED),
 ];
 
-/// What CONFIG SET of a parameter does.
+/// The effect of CONFIG SET on a parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConfigEffect {
     /// It changes the setting of the whole cluster.
