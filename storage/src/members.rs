@@ -99,7 +99,7 @@ pub struct MemberRecord {
     pub founding: Addresses,
     /// Whether it is a learner that is to be promoted once it has caught up.
     pub awaits_promotion: bool,
-    /// The last site that it has reported.
+    /// The site that the member last reported.
     pub site: Option<Site>,
     /// Whether it has been a voter in that site. A switch back to the site prefers such members.
     pub has_voted: bool,
@@ -109,11 +109,11 @@ pub struct MemberRecord {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Predecessor {
-    /// The last of its entries that the site had.
+    /// The last entry of the replaced cluster that the standby site had.
     pub last: EntryId,
     /// The log time at that entry, in Unix milliseconds.
     pub time_ms: u64,
-    /// Its members, and those of its own predecessors.
+    /// The members of the replaced cluster, and those of its own predecessors.
     pub members: BTreeMap<NodeId, MemberRecord>,
     /// Whether a leader has yet to confirm the promotion. Until then the site does not serve.
     pub is_tentative: bool,

@@ -19,7 +19,7 @@ pub enum Marker {
     Removed,
     /// Whether a restored cluster still waits for its peers.
     Restored,
-    /// The users that earlier flags have defined.
+    /// The users that were defined by flags at earlier starts.
     Seeds,
     /// A restored or recovered cluster has fenced this one.
     Superseded,
@@ -33,7 +33,7 @@ pub enum Marker {
     Shards,
     /// The node is restarting to promote its site.
     Promote,
-    /// The cluster that has fenced this node's, and has made the node a member.
+    /// The ID of the cluster that fenced this node's old cluster and took the node as a member.
     Successor,
 }
 

@@ -244,7 +244,7 @@ impl DataDir {
     }
 
     /// Deletes the log, the snapshots, the identity and the markers. After a crash, the directory
-    /// is new, or still has its identity, so that the call can be repeated.
+    /// either counts as new or still has its identity, so the call can be repeated.
     pub fn discard(mut self) -> Result<(), Error> {
         Marker::OF_DATA.iter().try_for_each(|marker| marker.write(&self.place, None))?;
         for dir in [self.wal_dir(), self.snapshot_dir()] {
@@ -254,12 +254,13 @@ impl DataDir {
         self.create_vote(HardState::default(), false, 0)?;
         self.identity_file().remove()?;
         self.vote_file().remove()?;
-        // Until here it has kept the node from starting on a part of its data.
+        // This marker goes last: it keeps the node from starting on partly deleted data.
         Marker::Removed.write(&self.place, None)
     }
 
-    /// Moves the data into a subdirectory, which is returned, and leaves a recovering member of
-    /// `successor` without a log. IDENTITY changes last; until then the call must be repeated.
+    /// Moves the data into a subdirectory, and returns that. The node becomes a recovering member
+    /// of `successor` with an empty log. IDENTITY changes last; repeat the call after an earlier
+    /// crash.
     #[doc(hidden)]
     pub fn move_aside(&mut self, successor: ClusterId) -> Result<Place, Error> {
         let Some(identity @ Identity { cluster: Some(old), .. }) = self.identity else {

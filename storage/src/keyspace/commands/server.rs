@@ -45,7 +45,7 @@ pub(super) fn require_databases(writer: &Writer<'_>) -> Result<(), Reply> {
     writer.database.cluster().level.require(FeatureLevel::V3)
 }
 
-/// Swapping a cache database with another one builds both their cache indexes again.
+/// Estimates SWAPDB, which rebuilds both cache indexes if the databases' cache filters differ.
 fn swap_work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     let db = |place: usize| DbIndex::parse(args.get(place)?).ok();
     let keys = reader.tables.keys();

@@ -61,7 +61,7 @@ struct Table {
     public: &'static [Spec],
     /// Commands that only frontends call.
     internal: &'static [Spec],
-    /// Open addressing by a hash of the name.
+    /// A hash table of the commands by name, with open addressing.
     by_name: [Option<&'static Spec>; SLOTS],
     by_id: Vec<Option<&'static Spec>>,
 }

@@ -115,7 +115,7 @@ impl ChangeRecorder {
         self.changes.note(Some(db), key);
     }
 
-    /// Records a change that the change feed and WATCH omit, such as one of consumer groups.
+    /// Records a change that the change feed and WATCH ignore, such as a consumer group update.
     pub(crate) fn edit_metadata(&mut self, key: &[u8]) {
         self.changes.note(None, key);
     }

@@ -28,7 +28,7 @@ pub struct Change {
     pub origin: u64,
 }
 
-/// A changed key, after its database if the change counts for WATCH.
+/// A changed key and its database. The database is `None` if WATCH ignores the change.
 pub(crate) type Followed = (Option<DbIndex>, Bytes);
 
 /// The changes since they were last taken.

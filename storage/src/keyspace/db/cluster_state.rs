@@ -87,7 +87,7 @@ pub struct ClusterState {
     /// What apply adds to an entry's timestamp to get log time: the sum of the steps of the wall
     /// clocks that log time has followed, in milliseconds. Zero below feature level 6.
     pub clock_offset_ms: i64,
-    /// The shard that this keyspace is, unless it has all slots.
+    /// The shard whose slots this keyspace holds. `None` if the deployment is not sharded.
     pub shard: Option<ShardRecord>,
     /// The index of each database's last SWAPDB, or zero. It is part of WATCH versions.
     pub(crate) swapped_at: [Index; DbIndex::COUNT as usize],
@@ -109,8 +109,8 @@ impl ClusterState {
         self.configured_maxmemory.unwrap_or(self.default_maxmemory)
     }
 
-    /// Raises the feature level of a cluster that has been in use. Its programs keep their search
-    /// results: if its new indexes have had no stemming, they get none from level 8 on either.
+    /// Raises the feature level of a cluster that has been in use. One that skips level 7 has never
+    /// had stemming, so it stays off by default, and applications keep their search results.
     pub fn upgrade(&mut self, level: FeatureLevel) {
         if self.level < FeatureLevel::V7 && level >= FeatureLevel::V8 {
             Arc::make_mut(self.settings.get_or_insert_default()).predates_stemming = true;

@@ -30,7 +30,7 @@ use crate::types::Index;
 pub(crate) const REMOVED_MAX: usize = 1024;
 /// An expired key counts as one more for each this many bytes that it frees in search indexes.
 const INDEX_BYTES_PER_KEY: u64 = 256;
-/// SWAPDB touches each key of a database with at most this many.
+/// SWAPDB records a WATCH touch for each key of a database that has at most this many keys.
 pub(crate) const SWAPPED_KEYS_MAX: usize = 1024;
 /// The most bytes of collections that one entry frees on the event loop.
 const FREED_BYTES_MAX: usize = 4 << 20;
@@ -218,8 +218,8 @@ impl Database {
         Some(item)
     }
 
-    /// As [`Database::remove`] for each of some sorted, distinct keys, which must all exist and
-    /// have the same type. It copies the paths to the keys, so it pays only for many.
+    /// As [`Database::remove`] for sorted, distinct keys, which must all exist and have the same
+    /// type. It copies the trie nodes above the keys, so it is faster only for many keys.
     pub(crate) fn remove_all(&mut self, db: DbIndex, keys: &[&[u8]]) {
         let old = self.tables.remove_all(db, keys);
         self.recorder.remove_all(db, keys, &old);
@@ -242,7 +242,7 @@ impl Database {
         self.cluster.settings = (settings != StoredSettings::default()).then(|| settings.into());
     }
 
-    /// Marks cache keys as just used, and keeps the IDs for which that is a change.
+    /// Marks cache keys as just used. Drops the IDs of missing and recently used keys from `ids`.
     pub(crate) fn touch_cache_keys(&mut self, ids: &mut Vec<KeyId>) {
         ids.retain(|id| self.tables.touch(*id));
     }
@@ -254,7 +254,7 @@ impl Database {
         Some(item)
     }
 
-    /// Leaves a removed value to another thread if it is large, or if the entry has removed many.
+    /// Frees a removed collection on another thread if it is large, or if the entry has freed much.
     fn release(&mut self, item: &Item) {
         let Value::Collection(collection) = item.value() else { return };
         self.freed_bytes += collection.content().footprint();

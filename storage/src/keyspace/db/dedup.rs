@@ -32,7 +32,7 @@ use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::primitives::reply_codec;
 use crate::types::Index;
 
-/// Beyond this number, the least recently used session is dropped. It is twice the most members.
+/// Beyond this number, the least recently used session is dropped. It is twice the member limit.
 const SESSIONS_MAX: usize = 128;
 const SESSIONS_MAX_BELOW_LEVEL_8: usize = 32;
 /// The low bits of a sequence number, which count the requests that have the same log index.

@@ -170,7 +170,7 @@ impl IdempotencyTable {
         self.insert(&key.name(), &Record { time_ms, fingerprint: key.fingerprint, replies });
     }
 
-    /// Adds the records of another shard. Of two with one key, the later stays.
+    /// Adds the records of another shard. If both have an idempotency key, the later record wins.
     pub(crate) fn merge(&mut self, other: &Self, bounds: Bounds) {
         let shift_ms = self.offset_ms.saturating_sub(other.offset_ms);
         for (time_ms, name) in other.by_time.iter() {

@@ -110,9 +110,9 @@ impl Indexes {
         }
     }
 
-    /// Follows the removal of many sorted keys, whose items are in any order.
+    /// Updates the indexes after many sorted keys were removed. `items` may be in any order.
     pub(super) fn forget_all(&mut self, keys: &[&[u8]], items: &[&Item]) {
-        /// Removing one document costs at least as much as a pass over this many.
+        /// Removing one document costs at least as much as scanning this many in a bulk removal.
         const DOCUMENTS_PER_REMOVAL: usize = 16;
         self.edit_each(0..self.iter().count(), |index| {
             let built = items.iter().filter(|item| item.position < index.built_until);
@@ -131,7 +131,7 @@ impl Indexes {
         });
     }
 
-    /// Follows the removal of all keys.
+    /// Updates the indexes after all keys were removed.
     pub(super) fn forget_everything(&mut self) {
         self.edit_each(0..self.iter().count(), |_| Some(empty));
     }

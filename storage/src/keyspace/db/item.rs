@@ -166,7 +166,7 @@ impl Item {
         }
     }
 
-    /// As [`Item::write`], if that allocates nothing and keeps the footprint. Otherwise false.
+    /// As [`Item::write`], but returns false instead if it would allocate or change the footprint.
     pub(super) fn write_inline(&mut self, written: &Written<'_>) -> bool {
         self.record.boxed().is_none() && self.write_in_place(written)
     }

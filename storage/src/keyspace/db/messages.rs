@@ -93,7 +93,7 @@ impl MessageLog {
         self.relayed.get_or_insert_default();
     }
 
-    /// Takes those messages, if there are any. Call it after each entry.
+    /// Takes the messages recorded for other shards, if there are any. Call it after each entry.
     #[doc(hidden)]
     #[inline]
     pub fn take_relayed(&mut self) -> Option<Vec<Message>> {

@@ -35,7 +35,7 @@ pub struct Reader<'a> {
     pub(crate) applied: Index,
     /// The bytes of working memory that this command may use.
     pub(crate) memory_left: usize,
-    /// Pauses or stops a long command. A log entry has none.
+    /// Pauses or stops a long command. `None` while a log entry is applied.
     pub(crate) supervisor: Option<&'a dyn Supervisor>,
 }
 

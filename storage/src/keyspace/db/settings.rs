@@ -19,7 +19,7 @@ use crate::keyspace::primitives::hash;
 /// A setting that takes one of a few words, from feature level 8.
 struct Choice {
     name: &'static str,
-    /// The first is the default.
+    /// The allowed values. The first is the default.
     values: [&'static str; 2],
     /// The error for any other value.
     rule: &'static str,
@@ -143,13 +143,13 @@ pub(crate) struct StoredSettings {
     pub(crate) values: ClusterSettings,
     /// The flags on which the voters last agreed, so that a restart does not undo CONFIG SET.
     pub(super) flags: ClusterSettings,
-    /// Whether the cluster has skipped feature level 7, so that its programs have never had
-    /// stemming. Its default language is then `none`.
+    /// Whether the cluster skipped feature level 7, and so has never had stemming. Its default
+    /// language is then `none`.
     pub(super) predates_stemming: bool,
 }
 
 impl StoredSettings {
-    /// Puts the changed flags into force. A removed flag leaves a value from CONFIG SET alone.
+    /// Applies the flags that have changed. Removing a flag does not undo a CONFIG SET.
     pub(crate) fn follow_flags(&mut self, new: ClusterSettings) {
         fn replaces<T: PartialEq>([value, old, new]: [BTreeSet<T>; 3]) -> bool {
             old != new && (!new.is_empty() || value == old)
@@ -196,7 +196,7 @@ impl StoredSettings {
         Ok(stored)
     }
 
-    /// Reads two settings in force, and then the same two of the flags.
+    /// Reads the current values of two settings, and then their values from the flags.
     fn read_values(&mut self, names: [&str; 2], input: &mut &[u8]) -> io::Result<()> {
         for settings in [&mut self.values, &mut self.flags] {
             for name in names {

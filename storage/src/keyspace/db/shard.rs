@@ -15,7 +15,7 @@ use crate::types::ClusterId;
 
 const SLOTS: u32 = 16_384;
 
-/// One of a deployment's equal slot ranges. They are those of `redis-cli --cluster create`.
+/// One of a deployment's equal slot ranges, divided as by `redis-cli --cluster create`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shard {
     index: u16,

@@ -247,7 +247,7 @@ impl Tables {
         fork
     }
 
-    /// Returns about the most memory that the keys of a fork no longer share with their origin.
+    /// Estimates the most bytes that writes have unshared between a fork's keys and its origin.
     pub(crate) fn rewritten_bytes(&self) -> usize {
         self.all.iter().map(|table| table.store.rewritten_bytes).fold(0, usize::saturating_add)
     }
@@ -312,7 +312,7 @@ impl Tables {
         self.get(id.db()).store.cache_item(id.position())
     }
 
-    /// Loads the next keys of a list into the CPU cache. Call it before visiting each `place`.
+    /// Prefetches the next keys of `ids` into the CPU cache. Call it before visiting `ids[place]`.
     #[inline]
     pub(crate) fn prefetch(&self, ids: &[KeyId], place: usize) {
         if place.is_multiple_of(prefetch::KEYS) {

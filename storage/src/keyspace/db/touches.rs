@@ -17,12 +17,12 @@ use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::encoding::{corrupt, read_u64};
 use crate::keyspace::primitives::hash;
 
-/// The touches that are copied together when a fork shares them.
+/// The touches per page. A page is the unit of copy-on-write.
 const PAGE_TOUCHES: usize = 256;
 /// The full pages that are kept: 131,072 touches, or 1 MiB.
 const PAGES_MAX: usize = 512;
 
-/// A key or a database.
+/// The key or the whole database that a change has affected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Touch(u64);
 

@@ -99,9 +99,9 @@ pub(super) fn of_commands<'a>(
 /// The work of some commands, in elements.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Estimate {
-    /// The work if no command changed the keys of a later one.
+    /// The work, assuming that no command changes the keys of a later one.
     pub(super) elements: usize,
-    /// The most that such changes may add.
+    /// The most work that changes by earlier commands may add to `elements`.
     pub(super) margin: usize,
 }
 
@@ -159,11 +159,11 @@ pub(super) fn estimate<'a>(
     is_light.then_some(Estimate { elements: total, margin: drift.margin })
 }
 
-/// How far the commands so far may have moved the keys from the state that estimates see.
+/// Tracks how an entry's earlier commands may invalidate the estimates of its later ones.
 #[derive(Debug, Default)]
 struct Drift<'a> {
     has_indexes: bool,
-    /// The keys that may now have any size in any database, and whether all keys may.
+    /// The keys that may now have any size in any database. With `has_moved_all`, every key may.
     moved: BTreeSet<&'a [u8]>,
     has_moved_all: bool,
     /// Whether there is a blocking command whose work depends on its keys.
@@ -178,7 +178,7 @@ impl<'a> Drift<'a> {
         self.has_moved_all || !self.moved.is_empty()
     }
 
-    /// Notes the next command. The arguments of earlier ones have `added` so many elements.
+    /// Accounts for the next command. `added` is the size of the earlier arguments, in elements.
     fn note(
         &mut self,
         spec: &Spec,
@@ -224,7 +224,7 @@ fn has_variable_cost(spec: &Spec) -> bool {
         || spec.flags.contains(Flags::PUBSUB)
 }
 
-/// The work of an entry that is checked between its commands.
+/// Adds up an entry's work while it runs, by estimating each command just before it starts.
 #[derive(Debug)]
 pub(super) struct Meter {
     pub(super) spent: usize,

@@ -74,8 +74,8 @@ impl ClusterState {
     }
 }
 
-/// Returns the replies of an attempt that must not be executed. Below feature level 8, only the
-/// router keeps a retry from running whose record may have been dropped.
+/// Returns the replies of an attempt that must not be executed. If a retry's record may have been
+/// dropped, only the router stops that retry below feature level 8.
 fn replay_attempt(cluster: &ClusterState, id: DedupId) -> Option<Vec<Reply>> {
     if id.attempt > 0 && cluster.level >= FeatureLevel::V8 && cluster.dedup.may_have_forgotten(id) {
         return Some(vec![REPLIES_UNAVAILABLE]);

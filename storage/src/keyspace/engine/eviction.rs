@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 
 use super::batch::Batch;
 use super::keyspace::Keyspace;
-use super::lru::{SAMPLES, Window};
+use super::lru::{SAMPLES_PER_CANDIDATE, Window};
 use super::memory::{estimate_indirect_growth, slack};
 use crate::keyspace::commands::internal::cache::{CONFIGURE, EVICT, FLAGS};
 use crate::keyspace::commands::table::by_id;
@@ -21,27 +21,27 @@ use crate::keyspace::spec::memory::Growth;
 use crate::keyspace::values::footprint::CACHE_ENTRY;
 use crate::types::Index;
 
-/// One part in this many of the share stays free.
+/// The headroom: 1/32 of the cache's share of `maxmemory` stays free.
 const HEADROOM_PARTS: u64 = 32;
 /// An entry frees up to this much more than is needed, so that small writes share one.
 const BATCH_BYTES: u64 = 64 << 10;
-/// The fewest keys among which the oldest are chosen.
+/// The fewest keys that are sampled to choose the least recently used ones.
 const WINDOW_KEYS_MIN: usize = 128;
-/// The most unapplied evictions. Later writes wait for them.
+/// The most keys in unapplied eviction entries. Later writes wait for those entries.
 const PENDING_KEYS_MAX: usize = 32 << 10;
-/// The most unapplied entries. Each is compared with every new window.
+/// The most unapplied eviction entries. Every new sample is checked against each of them.
 const PENDING_ENTRIES_MAX: usize = 128;
 
 /// The evictions that a leader has proposed in its term.
 #[derive(Debug, Default)]
 pub struct Evictor {
-    /// The position of the sweep.
+    /// The hash position at which the next sample of keys starts.
     cursor: u64,
     /// The unapplied entries, with their sorted keys and the bytes that they free.
     entries: VecDeque<(Index, Vec<KeyId>, u64)>,
     keys: usize,
     bytes: u64,
-    /// The last known `maxmemory`, and the least data that there has been under it.
+    /// The last known `maxmemory`, and the lowest memory use since it was set.
     limit: u64,
     lowest_used: u64,
 }
@@ -55,7 +55,7 @@ fn threshold(keyspace: &Keyspace) -> Option<(u64, u64)> {
 }
 
 impl Evictor {
-    /// Returns whether an entry is due, and none is in flight.
+    /// Returns whether an eviction entry is needed, and none is in flight.
     #[must_use]
     pub fn is_due(&self, keyspace: &Keyspace) -> bool {
         threshold(keyspace).is_some_and(|(start, _)| keyspace.used_memory() > start)
@@ -83,9 +83,9 @@ impl Evictor {
         }
     }
 
-    /// Returns the next entry, if one is due. The caller must append it at `index`, after
-    /// `unapplied_bytes` of entries. It also frees enough memory that the arguments of the write
-    /// `next` stay within the slack.
+    /// Returns the next eviction entry, if one is needed. The caller must append it at `index`,
+    /// after `unapplied_bytes` of entries. It also makes room for the arguments of the write
+    /// `next`, so that they exceed the limit by no more than the allowed slack.
     pub fn plan(
         &mut self,
         keyspace: &Keyspace,
@@ -100,7 +100,8 @@ impl Evictor {
         let next = next.filter(|batch| batch.memory.growth >= Growth::Arguments);
         let reserved = beyond_headroom(next.map_or(0, Batch::size));
         let start = start.saturating_sub(reserved.saturating_sub(slack(start)));
-        // Entries that outweigh the whole share may hold a key that cannot stay, so they go first.
+        // Unapplied entries that exceed the cache's whole share are not counted: they may hold an
+        // oversized key, which should be evicted instead of the others.
         let incoming = Some(beyond_headroom(unapplied_bytes))
             .filter(|bytes| *bytes / (HEADROOM_PARTS - 3) < headroom);
         // An overestimate evicts nothing, because apply stops at the target.
@@ -133,14 +134,14 @@ impl Evictor {
         if keys_max == 0 || self.entries.len() == PENDING_ENTRIES_MAX || self.keys as u64 >= count {
             return (Vec::new(), 0);
         }
-        // A key that cannot stay goes first, or it would empty the cache in vain.
+        // Evict oversized keys first. Making room for one would empty the cache, and still fail.
         let share = target.saturating_sub(keyspace.used_memory() - keyspace.cache_bytes());
         let oversized =
             tables.caches().filter(|(_, cache)| cache.largest.1 as u64 > share.max(wanted / 3));
         let mut keys = Vec::from_iter(oversized.map(|(db, it)| KeyId::at(db, it.largest.0)));
         keys.retain(|id| self.entries.iter().all(|(_, ids, _)| ids.binary_search(id).is_err()));
         let expected = keys_max.min(wanted.div_ceil(keyspace.cache_bytes() / count) as usize);
-        let window_keys = WINDOW_KEYS_MIN.max(expected * SAMPLES);
+        let window_keys = WINDOW_KEYS_MIN.max(expected * SAMPLES_PER_CANDIDATE);
         for _ in 0..count.div_ceil(window_keys as u64) {
             if !keys.is_empty() {
                 break;
@@ -175,8 +176,8 @@ impl Keyspace {
         self.database.tables().caches().map(|(_, cache)| cache.keys as u64).sum()
     }
 
-    /// Returns whether apply lets a cache pass the limit, so that the leader must hold writes while
-    /// its [`Evictor::is_behind`].
+    /// Returns whether apply lets a cache exceed the limit. The leader must then delay writes while
+    /// [`Evictor::is_behind`] is true.
     #[inline]
     #[must_use]
     pub fn defers_eviction(&self) -> bool {
@@ -188,7 +189,7 @@ impl Keyspace {
     /// Estimates the bytes that a batch adds, from the keys as they are now.
     #[must_use]
     pub fn estimate_growth(&self, batch: &Batch) -> u32 {
-        /// A new cache key with a TTL.
+        /// The overhead of one command, assuming that it creates a cache key with a TTL.
         const COMMAND_BYTES: usize = 150;
         let indirect = match batch.memory.growth {
             Growth::None | Growth::Bookkeeping => return 0,
@@ -204,8 +205,8 @@ impl Keyspace {
         std::mem::take(&mut self.database.recorder.evicted_keys)
     }
 
-    /// Marks the cache keys as used that this keyspace, its views and its forks have read since the
-    /// last call. Returns those of which the other nodes should hear.
+    /// Marks as used the cache keys that this keyspace, its views and its forks have read since the
+    /// last call. Returns the keys to report to the other nodes.
     #[inline]
     pub fn take_cache_reads(&mut self) -> Option<Vec<KeyId>> {
         let mut ids = std::mem::take(&mut *self.database.tables().recency()?.reads());
@@ -213,7 +214,7 @@ impl Keyspace {
         (!ids.is_empty()).then_some(ids)
     }
 
-    /// Marks the cache keys as used that another node has read.
+    /// Marks as used the cache keys that another node has read.
     pub fn add_cache_reads(&mut self, mut ids: Vec<KeyId>) {
         self.database.touch_cache_keys(&mut ids);
     }

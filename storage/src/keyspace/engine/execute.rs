@@ -256,7 +256,7 @@ pub(super) fn call(writer: &mut Writer<'_>, spec: &Spec, args: &Args<'_>) -> Rep
     call_supervised(writer, spec, args, None)
 }
 
-/// As [`call`]. Only a read that no replica repeats may have a supervisor.
+/// As [`call`], with a supervisor. Only a read that no other replica executes may have one.
 pub(super) fn call_supervised(
     writer: &mut Writer<'_>,
     spec: &Spec,

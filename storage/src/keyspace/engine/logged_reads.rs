@@ -13,8 +13,8 @@ const READ_BYTES_MAX: usize = 1 << 20;
 const KEYS_MAX: usize = 4 << 10;
 
 impl Keyspace {
-    /// Drops the commands from where large reads would enter the log, if [`Batch::allow_prefix`]
-    /// was called. Returns whether there were any. Outdated sizes affect no result.
+    /// Truncates a batch before large reads would enter the log, if [`Batch::allow_prefix`] was
+    /// called. Returns whether it did. Outdated value sizes only move the cut, and change no reply.
     pub fn shorten_for_routing(&self, batch: &mut Batch) -> bool {
         // The repeat of a request with an idempotency key must form the same batches.
         if !batch.may_be_shortened() || batch.idempotency_key().is_some() {

@@ -16,11 +16,11 @@ use crate::keyspace::db::scratch;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::primitives::{reply_codec, varint};
 
-/// A reply that replicas compute.
+/// A reply that the entry omits, and that each replica computes at apply.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Omitted {
     pub(super) command: u32,
-    /// Its position among the replies on the leader, and in their encoding at apply.
+    /// On the leader, the reply's index among the replies. At apply, its offset in their encoding.
     pub(super) place: u32,
     pub(super) seed: u64,
 }
@@ -46,7 +46,7 @@ pub(super) fn encode(replies: &[Reply], omitted: &[Omitted]) -> (Bytes, Bytes) {
 pub(super) struct LoggedReplies<'a> {
     logged: &'a [u8],
     omitted: &'a [u8],
-    /// The commands so far, and the bytes of `logged` that are in `output`.
+    /// The number of commands so far, and how many bytes of `logged` were copied to `output`.
     commands: u32,
     copied: usize,
     weight: usize,

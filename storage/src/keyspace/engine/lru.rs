@@ -9,13 +9,13 @@ use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::hash;
 use crate::random::SplitMix64;
 
-/// One in this many keys of a window is offered.
-pub(super) const SAMPLES: usize = 8;
+/// The oldest 1/8 of a window's keys are candidates for eviction.
+pub(super) const SAMPLES_PER_CANDIDATE: usize = 8;
 /// The size of a window at apply, where each key costs a look-up.
-const APPLY_WINDOW_KEYS: usize = 2 * SAMPLES;
+const APPLY_WINDOW_KEYS: usize = 2 * SAMPLES_PER_CANDIDATE;
 const POSITIONS: u64 = 1 << hash::BITS;
 
-/// The cache keys of a range of hashes in order, each after the time of its last use.
+/// A sample: the cache keys in a range of hashes, as (time of last use, key), sorted by key ID.
 pub(super) struct Window {
     keys: Vec<(u64, KeyId)>,
     /// The number of such windows in the cache.
@@ -23,7 +23,8 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// Takes `keys` to twice as many keys from the position `cursor` on, and advances it.
+    /// Samples about `keys` to `2 * keys` keys from the position `cursor` on, and advances
+    /// `cursor`.
     pub(super) fn next(tables: &Tables, cursor: &mut u64, keys: usize) -> Self {
         let count = (tables.caches().map(|(_, cache)| cache.keys).sum::<usize>() / keys).max(1);
         let (start, end) = (*cursor, *cursor + POSITIONS.div_ceil(count as u64));
@@ -48,9 +49,10 @@ impl Window {
         }
     }
 
-    /// Returns the oldest keys, oldest first. A window that is the whole cache can offer them all.
+    /// Returns the eviction candidates, oldest first. If the window is the whole cache, they are
+    /// the oldest `keys_max` keys.
     pub(super) fn oldest(mut self, keys_max: usize) -> impl Iterator<Item = KeyId> {
-        let offered = if self.count > 1 { self.keys.len().div_ceil(SAMPLES) } else { keys_max };
+        let offered = if self.count > 1 { self.keys.len().div_ceil(SAMPLES_PER_CANDIDATE) } else { keys_max };
         if offered < self.keys.len() {
             self.keys.select_nth_unstable(offered);
             self.keys.truncate(offered);

@@ -143,7 +143,8 @@ impl Quota {
         self.is_full(growth, writer.used_memory()) && writer.database.tables().cache_bytes() == 0
     }
 
-    /// Prepares for the next command of a pipeline, and returns whether it may run.
+    /// Evicts any excess before a pipeline's next command, and returns whether that command may
+    /// run.
     #[inline(always)]
     pub(super) fn admit(self, growth: Growth, writer: &mut Writer<'_>) -> bool {
         if writer.used_memory() <= self.limit {
@@ -153,7 +154,8 @@ impl Quota {
         !self.refuses(growth, writer)
     }
 
-    /// Returns whether the entry has added so much data that the leader should evict before more.
+    /// Returns whether the entry has added so much data that the leader should evict before it adds
+    /// more.
     pub(super) fn has_used_slack(self, writer: &Writer<'_>) -> bool {
         self.has_grown_past(slack(self.limit), writer)
     }
@@ -233,7 +235,8 @@ impl Quota {
     }
 }
 
-/// Estimates the bytes that commands add by an offset or from other keys, in any database.
+/// Estimates the bytes that commands add beyond their arguments: by writing at an offset, or by
+/// copying from other keys in any database.
 pub(super) fn estimate_indirect_growth(tables: &Tables, mut commands: Commands<'_>) -> usize {
     let (mut growth, mut here, mut call) = (0usize, commands.clone(), Args::default());
     // A command may copy what an earlier one has built.
@@ -254,7 +257,7 @@ pub(super) fn estimate_indirect_growth(tables: &Tables, mut commands: Commands<'
 
 /// Estimates the work of the evictions that an entry makes itself, in elements.
 pub(super) fn eviction_work(reader: &Reader<'_>, commands: Commands<'_>) -> usize {
-    /// A key with its share of the sample.
+    /// The work of evicting one key, including the sampling of candidates.
     const ELEMENTS_PER_KEY: usize = 8;
     let tables = reader.tables;
     let (cache @ 1.., limit @ 1..) = (tables.cache_bytes(), reader.cluster.maxmemory()) else {
@@ -265,7 +268,7 @@ pub(super) fn eviction_work(reader: &Reader<'_>, commands: Commands<'_>) -> usiz
     let excess_max = excess_max(limit, reader.cluster.level);
     let free = limit.saturating_add(excess_max.min(cache)).saturating_sub(tables.used_memory());
     let mut excess = (growth as u64).saturating_sub(free).min(cache);
-    // The allowed excess shrinks with a small cache, so all of that may go.
+    // The allowed excess shrinks with a small cache, so all of the growth may be evicted.
     if excess > 0 && cache - excess < excess_max {
         excess = cache.min(growth as u64);
     }

@@ -47,7 +47,7 @@ const DISCARDED: &str = "EXECABORT Transaction discarded because of: ";
 pub(super) fn is_reached(writer: &Writer<'_>, spec: &Spec, args: &[&[u8]], reply: &Reply) -> bool {
     let Reply::Error(text) = reply else { return false };
     let contains = |part: &&str| text.windows(part.len()).any(|it| it == part.as_bytes());
-    // Redis has the errors of edits and of draws too, but at a far higher limit.
+    // Redis also refuses long strings and huge random counts, but only at far higher limits.
     if PREFIXES.iter().any(|prefix| text.starts_with(prefix.as_bytes())) {
         true
     } else if let Some(end) = spec.cost.edit_end {

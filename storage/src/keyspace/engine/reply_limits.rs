@@ -16,7 +16,8 @@ impl ReplyLimits {
         NonZeroU32::new(bytes.max(1).try_into().ok()?)
     }
 
-    /// Deducts a reply. Returns the error if it does not fit. Frontends always send a short one.
+    /// Deducts a reply's size from the limits, or fails if it does not fit. A short one always
+    /// fits.
     pub(super) fn deduct(&mut self, reply: &Reply) -> Result<(), Reply> {
         const SHORT_BYTES: usize = 128;
         let rest = |left: NonZeroU32, bytes: usize, route: &str| {

@@ -64,7 +64,8 @@ pub struct ShardBuilder {
 }
 
 impl ShardBuilder {
-    /// Adds from the encoded keys that follow a preamble. Returns the number of all of them.
+    /// Adds this shard's keys from the snapshot data after a preamble. Returns how many keys it
+    /// read.
     pub fn add_encoded(&mut self, source: &Preamble, input: &mut impl Read) -> io::Result<u64> {
         self.add_idempotency_records(source);
         read_keys(input, |db, key, item| {
@@ -73,7 +74,7 @@ impl ShardBuilder {
         })
     }
 
-    /// Adds from a keyspace in memory.
+    /// Adds this shard's keys from a keyspace in memory.
     pub fn add_view(&mut self, view: &View) {
         let source = &view.preamble();
         self.add_idempotency_records(source);

@@ -38,7 +38,7 @@ struct Used {
 
 #[derive(Debug, Default)]
 struct Loans {
-    /// The bytes that all lenders have kept. They count as large.
+    /// The bytes that lenders still hold. They count toward the memory of large requests.
     kept: usize,
     /// The number of lenders that wait for their memory.
     due: usize,
@@ -215,7 +215,8 @@ impl Reservation {
     }
 }
 
-/// The part of a reservation that [`Reservation::lend`] has released. Dropping it gives that up.
+/// The part of a reservation that [`Reservation::lend`] has released. Dropping the loan gives up
+/// the right to reclaim it.
 #[derive(Debug)]
 pub struct Loan {
     reservation: Reservation,

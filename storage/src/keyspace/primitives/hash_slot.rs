@@ -85,7 +85,7 @@ fn find_in_word(word: &[u8; 8], wanted: u8) -> Option<usize> {
     if zeros == 0 { None } else { Some(zeros.trailing_zeros() as usize / 8) }
 }
 
-/// Slicing-by-8, with the incomplete word first. The library takes that byte by byte.
+/// CRC-16 by slicing-by-8. Unlike the library, it also slices the leading partial word.
 #[inline(always)]
 fn crc16(bytes: &[u8]) -> u16 {
     let term = |from_end: usize, byte: u8| CRC.table()[from_end][usize::from(byte)];

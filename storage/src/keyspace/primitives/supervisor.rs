@@ -33,7 +33,7 @@ pub(crate) struct Watchdog<'a> {
     supervisor: Option<&'a dyn Supervisor>,
     steps_until_poll: Cell<usize>,
     announced_bytes: Cell<Option<usize>>,
-    /// The length of the timeout, and its end.
+    /// The timeout's duration, and its deadline.
     timeout_ms: Cell<(u64, u64)>,
     /// The reply of a command that has been stopped.
     error: OnceCell<Reply>,

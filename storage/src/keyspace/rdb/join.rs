@@ -42,8 +42,8 @@ impl fmt::Debug for Joiner {
 }
 
 impl Joiner {
-    /// Continues a file whose header the caller has written. That must be the greatest header of
-    /// the exports, which has the latest version.
+    /// Continues a file whose header the caller has written. That must be the header of the export
+    /// with the highest RDB version.
     #[must_use]
     pub fn new(header: [u8; HEADER_BYTES]) -> Self {
         let (input_checksum, mut output_checksum) = (crc64::digest(), crc64::digest());

@@ -5,7 +5,7 @@ use super::source::{Source, elements, scalar_values};
 use crate::keyspace::values::json::path::difference::Tally;
 use crate::keyspace::values::json::value::Json;
 
-/// The default changes nothing.
+/// The change to one field. The default value changes nothing.
 #[derive(Debug, Default)]
 pub(super) struct Change<'a> {
     /// The removed and the added values. Vectors are always replaced together.
@@ -72,7 +72,7 @@ impl<'a> Change<'a> {
     }
 }
 
-/// Returns the [`elements`] of two lists of nodes, without most of those that both have.
+/// Returns the [`elements`] of the old and the new nodes, skipping most that are in both.
 fn changed_elements<'a>([old, new]: &[Vec<&'a Json>; 2]) -> [Vec<&'a Json>; 2] {
     let paired = old.len().min(new.len());
     let mut lists = [old, new].map(|nodes| Vec::from_iter(elements(&nodes[paired..])));

@@ -27,12 +27,12 @@ pub(crate) fn point(text: &[u8]) -> Option<Point> {
 
 pub(super) fn term(point: Point) -> Vec<u8> {
     let hash = cell(point, STEP_MAX).scores().start as u64;
-    // The two zeros are equal values, so they need the same term.
+    // Adding 0.0 turns -0.0 into 0.0: they are equal, so they need the same term.
     let [longitude, latitude] = [point.longitude, point.latitude].map(|it| (it + 0.0).to_bits());
     [hash, longitude, latitude].map(u64::to_be_bytes).concat()
 }
 
-/// Returns the cell nearest to a point. The map's eastern and northern edges lie in none.
+/// Returns the cell nearest to a point. The map's eastern and northern edges belong to no cell.
 fn cell(Point { longitude, latitude }: Point, step: u32) -> Cell {
     const INSET: f64 = 1e-7;
     let (longitude, latitude) =

@@ -23,10 +23,11 @@ pub(crate) struct Scorer<'q> {
     parts: Vec<Part<'q>>,
     terms: Vec<Term<'q>>,
     documents: usize,
-    /// The words in each indexed TEXT field.
+    /// The total number of words in each indexed TEXT field.
     totals: Vec<usize>,
     mean_length: f64,
-    /// Without it the scores only give the order, and no word's documents are counted.
+    /// Whether scores include the inverse document frequency. The order for one word does not need
+    /// it.
     uses_idf: bool,
 }
 
@@ -40,11 +41,11 @@ enum Part<'q> {
 struct Term<'q> {
     word: &'q Word,
     weight: f64,
-    /// The documents with the word.
+    /// The number of documents with the word.
     documents: usize,
 }
 
-/// The sum so far for one document, and the part of the denominator that its length decides.
+/// One document's score so far. `norm` is BM25's length normalization for that document.
 #[derive(Clone, Copy, Default)]
 struct Sum {
     score: f64,
@@ -54,7 +55,7 @@ struct Sum {
 }
 
 impl<'q> Scorer<'q> {
-    /// If the scores are not `is_returned`, they may all lack the same factor.
+    /// If `is_returned` is false, the scores only give the order, and may omit a common factor.
     pub(crate) fn new(index: &'q Index, filter: &'q Node, is_returned: bool) -> Self {
         let (mut parts, mut terms) = (Vec::new(), Vec::new());
         collect(filter, 1.0, true, &mut parts, &mut terms);
@@ -68,7 +69,8 @@ impl<'q> Scorer<'q> {
         self.terms.is_empty()
     }
 
-    /// Returns the conditions that it evaluates again, once for each alternative around them.
+    /// Returns how many conditions scoring evaluates again. Each counts once per enclosing AND
+    /// group that a match need not satisfy.
     pub(crate) fn repeated_conditions(&self) -> usize {
         fn count(parts: &[Part<'_>]) -> usize {
             let of_part = |part: &Part<'_>| match part {
@@ -114,7 +116,7 @@ impl<'q> Scorer<'q> {
 
     /// Returns whether counting the documents with a word needs all its postings.
     fn reads_all(&self, word: &Word) -> bool {
-        self.uses_idf && self.index.single_list(word).is_none()
+        self.uses_idf && self.index.known_document_count(word).is_none()
     }
 
     /// Adds a document that the index does not reflect to the statistics.
@@ -206,7 +208,7 @@ impl<'q> Scorer<'q> {
         } else {
             index.visit_word(word, Some(ids), steps, add);
         }
-        if let Some(mut documents) = index.single_list(word) {
+        if let Some(mut documents) = index.known_document_count(word) {
             let mut locate = locator(stale);
             let skip = |id, _| documents -= usize::from(locate(id).is_some());
             index.visit_word(word, Some(stale), steps, skip);
@@ -244,7 +246,7 @@ impl<'q> Scorer<'q> {
         }
     }
 
-    /// If no document has a word that counts, each has the mean length.
+    /// Returns BM25's length normalization. If the mean length is zero, the length ratio is 1.
     fn norm(&self, length: f64) -> f64 {
         K1 * (1.0 - B + B * if self.mean_length > 0.0 { length / self.mean_length } else { 1.0 })
     }
@@ -261,8 +263,8 @@ impl<'q> Scorer<'q> {
 impl Sum {
     fn add(&mut self, factor: f64, frequency: f64) {
         let saturated = frequency * (K1 + 1.0) / (frequency + self.norm);
-        // Values that differ without these bits still differ after rounded multiplications. So the
-        // order for one word does not depend on whether `factor` includes the IDF.
+        // Clear the lowest four bits, so that unequal values stay unequal after rounding. The order
+        // for one word then does not depend on whether `factor` includes the IDF.
         self.score += factor * f64::from_bits(saturated.to_bits() & !0xf);
     }
 }
@@ -280,7 +282,7 @@ pub(crate) fn highest(scores: &[f64]) -> f64 {
     scores.iter().copied().fold(0.0, f64::max)
 }
 
-/// Appends the parts of a node. `is_match` tells that it matches every document that gets them.
+/// Appends a node's score parts. `is_match` means that each document scored by them matches it.
 fn collect<'q>(
     node: &'q Node,
     weight: f64,

@@ -45,7 +45,7 @@ impl StopWords {
 /// Terms, each with a change in the number of its occurrences.
 pub(crate) type Counts<'a> = Vec<(Cow<'a, [u8]>, isize)>;
 
-/// Returns the distinct terms that old and new values have a different number of times, sorted.
+/// Returns the terms whose counts differ between the old and the new values, sorted.
 pub(crate) fn changes<'a>(
     field: &Field,
     mut values: [Values<'a>; 2],

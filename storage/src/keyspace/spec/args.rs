@@ -36,7 +36,8 @@ impl<'a> Args<'a> {
         Self(args.to_vec())
     }
 
-    /// Starts the next command. Allocating at once costs half as much as growing from nothing.
+    /// Clears the list for the next command. Preallocating costs half as much as growing from
+    /// empty.
     #[inline]
     pub(crate) fn clear(&mut self) {
         if self.0.capacity() == 0 {

@@ -362,8 +362,8 @@ impl Users {
         [&self.revision.to_le_bytes()[..], &source].concat()
     }
 
-    /// Revisions stay local. They rise even if the source was restored from an older backup, so
-    /// every caller whose user differs is checked again.
+    /// Applies a copy of shard 0's table. Revisions stay local, and rise even if shard 0 was
+    /// restored from an older backup, so that every caller whose user has changed is checked again.
     fn with_copy(&self, base: &[u8], table: &[u8]) -> Result<Self, Reply> {
         if base != self.base() {
             return Err(Reply::error("TRYAGAIN the users have changed since the copy was made"));

@@ -62,7 +62,8 @@ fn upgrade(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let has_keys = writer.database.tables().keys() > 0;
     let state = writer.database.change().ok_or(Reply::Null)?.cluster_mut();
     let level = level.ok_or(SYNTAX)?;
-    // The first leader of a new cluster raises it from level 1, before any write.
+    // A new cluster's first leader raises the level from 1 before any write. That is no upgrade of
+    // a cluster in use.
     if state.level == FeatureLevel::V1 && !has_keys {
         state.level = state.level.max(level);
     } else {

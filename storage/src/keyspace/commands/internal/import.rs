@@ -244,7 +244,7 @@ pub(crate) fn observe(
     handler: fn(&mut Writer<'_>, &Args<'_>) -> Result<Reply, Reply>,
 ) -> Result<Reply, Reply> {
     let imports = &writer.database.cluster().imports;
-    // Like expiry, eviction is no write of a client.
+    // Like expiry, eviction does not count as a client's write.
     if imports.is_empty() || cache::IDS.contains(&spec.id) {
         return handler(writer, args);
     }

@@ -53,7 +53,7 @@ fn watch_version(reader: &Reader<'_>, key: &[u8], shift_ms: i64) -> Vec<u8> {
     bytes
 }
 
-/// Returns a WATCH version that a step of the clocks does not change.
+/// Returns a key's WATCH version without the clock offset, so that a clock step leaves it equal.
 fn steady_version(reader: &Reader<'_>, key: &[u8]) -> Vec<u8> {
     watch_version(reader, key, reader.cluster.clock_offset_ms.saturating_neg())
 }
@@ -113,14 +113,14 @@ fn start_command(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 
 fn guard_command(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let (reader, (seen, _)) = (writer.reader(), args.from(0).as_chunks());
-    // To older releases a token is a version that no key has.
+    // Below level 7 a token must fail, as in older releases, which compare it as a plain version.
     let is_understood = reader.cluster.level >= FeatureLevel::V7
         || seen.iter().all(|[_, token]| split_token(token).is_none());
     let is_same = is_understood && is_unchanged(&reader, seen);
     Ok(if is_same { Reply::Ok } else { Reply::Null })
 }
 
-/// Estimates the search through the touches. The first key has the oldest token.
+/// Estimates the work of scanning the log of touches. The first key has the oldest token.
 fn guard_work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     const TOUCHES_PER_ELEMENT: usize = 16;
     Some(reader.cluster.touches.len_since(split_token(args.get(1)?)?.1) / TOUCHES_PER_ELEMENT)

@@ -26,7 +26,7 @@ use crate::keyspace::values::deadlines::Deadlines;
 use crate::keyspace::values::json::limits::Budget;
 use crate::keyspace::values::json::value::Json;
 
-/// An index at the state of a reader.
+/// Finds the documents of one index, as one reader sees the keyspace.
 pub(super) struct Finder<'a> {
     pub(super) reader: Reader<'a>,
     pub(super) index: &'a Index,
@@ -70,7 +70,7 @@ impl<'a> Finder<'a> {
         !self.has_expired && self.index.built_until == COMPLETE
     }
 
-    /// Returns whether nothing of an indexed document has expired.
+    /// Returns whether an indexed document is unexpired, and has no expired hash field.
     fn is_current(&self, key: &[u8]) -> bool {
         let is_whole =
             |item: &Item| item.field_deadline().is_none_or(|it| self.reader.expiry_time < it);
@@ -182,8 +182,8 @@ impl<'a> Finder<'a> {
         scorer.score_indexed(&selector, matches, stale)
     }
 
-    /// Visits the score of each match, with its key or else its ID, in no particular order. Unless
-    /// the scores are `is_returned`, they only give the order.
+    /// Visits the score of each match, with its key or else its ID, in no particular order. If
+    /// `is_returned` is false, the scores are valid only for ordering the matches.
     pub(super) fn visit_scored(
         &self,
         filter: &Node,

@@ -19,15 +19,15 @@ const STEPS_PER_ELEMENT: usize = 8;
 pub(super) const BYTES_PER_ELEMENT: usize = 64;
 /// Estimating a longer query would itself take too long on the event loop.
 const ESTIMATED_CONDITIONS_MAX: usize = 128;
-/// So would parsing a longer text.
+/// Parsing a longer query would take too long on the event loop.
 pub(super) const PARSED_BYTES_MAX: usize = 16 << 10;
-/// Scoring evaluates an alternative's conditions again.
+/// The most conditions that scoring may evaluate again; see [`Scorer::repeated_conditions`].
 const REPEATED_CONDITIONS_MAX: usize = 262_144;
 /// The working memory of one result, before it becomes a reply.
 pub(super) const HIT_BYTES: usize = 64;
 
 /// The elements that a search visits, and its working memory in bytes. Both are local estimates.
-pub(super) struct Needs {
+pub(super) struct SearchCost {
     pub(super) work: usize,
     pub(super) memory: usize,
 }
@@ -35,7 +35,8 @@ pub(super) struct Needs {
 pub(super) struct Estimator<'e, 'a>(pub(super) &'e Finder<'a>);
 
 impl Estimator<'_, '_> {
-    /// Returns a bound for the keys that are tested one by one.
+    /// Returns an upper bound on the keys that the index cannot answer for, which are tested
+    /// singly.
     fn scanned(&self) -> usize {
         match self.0.index.built_until {
             COMPLETE => self.0.table.field_deadlines.count_due(self.0.reader.expiry_time),
@@ -58,14 +59,14 @@ impl Estimator<'_, '_> {
         let Some(scorer) = scorer.filter(|it| !it.is_constant()) else { return Some((sum, 0)) };
         (scorer.repeated_conditions() <= repeated_max).then(|| {
             let sum = sum.then(scorer.estimate(sum.matches));
-            // The statistics look up the expired keys, and read the scanned ones again.
+            // The BM25 statistics look up the expired keys, and read the unindexed documents again.
             let expired = self.0.table.deadlines.count_due(self.0.reader.expiry_time);
             let steps = sum.steps + expired * ELEMENTS_PER_TEST * STEPS_PER_ELEMENT;
             (Estimate { steps, tests: sum.tests + self.scanned(), ..sum }, scorer.bytes_per_match())
         })
     }
 
-    /// Starts a search that holds up to `count` results, unless it must exceed a limit.
+    /// Starts a search that holds up to `count` results. Fails if its estimate exceeds a limit.
     pub(super) fn begin(&self, query: &Query, scoring: Scoring, count: usize) -> Result<(), Reply> {
         let what = "the number of conditions, counted for each alternative around them,";
         let (filter, match_bytes) = self
@@ -77,7 +78,7 @@ impl Estimator<'_, '_> {
         self.0.check_memory(held * HIT_BYTES + scored * match_bytes)
     }
 
-    /// Returns the most bytes that some documents take in a reply.
+    /// Returns an upper bound on the reply bytes of this number of documents.
     pub(super) fn bytes(&self, documents: usize) -> usize {
         // A short hash field takes this many times more space in a reply.
         let stored = 16 * self.0.reader.store.used_memory() as usize;
@@ -86,13 +87,13 @@ impl Estimator<'_, '_> {
         documents.saturating_mul(largest).min(stored)
     }
 
-    /// Returns the elements that reading some documents costs.
-    pub(super) fn reading(&self, documents: usize) -> usize {
+    /// Returns the work of reading this number of documents, in elements.
+    pub(super) fn read_work(&self, documents: usize) -> usize {
         documents * ELEMENTS_PER_TEST + self.bytes(documents) / BYTES_PER_ELEMENT
     }
 
     /// Estimates the evaluation of a query. Also returns the most results that it has.
-    pub(super) fn estimate_query(&self, query: &Query, scoring: Scoring) -> (Needs, usize) {
+    pub(super) fn estimate_query(&self, query: &Query, scoring: Scoring) -> (SearchCost, usize) {
         let worst = Estimate { matches: self.0.index.documents.len(), steps: STEPS_MAX, tests: 0 };
         let known = (query.conditions <= ESTIMATED_CONDITIONS_MAX)
             .then(|| self.estimate_filter(query, scoring, ESTIMATED_CONDITIONS_MAX));
@@ -105,20 +106,21 @@ impl Estimator<'_, '_> {
             results = results.min(count);
         }
         let lookups = if self.0.has_expired { ELEMENTS_PER_TEST } else { 1 };
-        let work = steps / STEPS_PER_ELEMENT + matches * lookups + self.reading(tests);
+        let work = steps / STEPS_PER_ELEMENT + matches * lookups + self.read_work(tests);
         let memory = matches.max(results) * (4 * size_of::<Id>() + match_bytes);
-        (Needs { work, memory }, results)
+        (SearchCost { work, memory }, results)
     }
 
-    /// Estimates a reply of some results, which have `values` values or else all of theirs.
-    pub(super) fn estimate_reply(&self, results: usize, values: Option<usize>) -> Needs {
+    /// Estimates a reply with `results` results of `values` values each. `None` means whole
+    /// documents.
+    pub(super) fn estimate_reply(&self, results: usize, values: Option<usize>) -> SearchCost {
         let copies = values.unwrap_or(1);
         // A reply has a form for each protocol, with several parts for each value.
         let memory = results * (1024 + copies * 256) + 2 * self.bytes(results * copies.min(1));
-        Needs { work: self.reading(results) * copies, memory }
+        SearchCost { work: self.read_work(results) * copies, memory }
     }
 
-    pub(super) fn estimate(&self, request: &Request) -> Needs {
+    pub(super) fn estimate(&self, request: &Request) -> SearchCost {
         let Request { query, order, page, content, .. } = request;
         let (found, results) = self.estimate_query(query, request.scoring());
         let values = match content {
@@ -127,11 +129,11 @@ impl Estimator<'_, '_> {
             Content::Selected(fields) => Some(fields.len()),
         };
         let reply = self.estimate_reply(results.min(page.len()), values);
-        let sorting = if order.is_some() { self.reading(results) } else { 0 };
+        let sorting = if order.is_some() { self.read_work(results) } else { 0 };
         let memory = found.memory + results.min(page.end) * HIT_BYTES + reply.memory;
         let is_costly =
             matches!(content, Content::Selected(all) if all.iter().any(|it| it.1.is_costly()));
-        Needs {
+        SearchCost {
             work: if is_costly { usize::MAX } else { found.work + sorting + reply.work },
             memory,
         }

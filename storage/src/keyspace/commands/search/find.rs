@@ -68,7 +68,7 @@ impl<'a> Search<'_, 'a> {
     fn best_scores(&self, scorer: Scorer<'_>) -> (Found<'a>, Vec<f64>) {
         let (filter, page) = (&self.request.query.filter, &self.request.page);
         let (mut best, mut total) = (Best::new(page.end), 0);
-        // A score is never negative, so its bits have its order.
+        // A score is never negative, so its bit pattern sorts in the same order as its value.
         self.finder.visit_scored(filter, (scorer, self.request.has_scores), |score, key| {
             total += 1;
             let rank = Reverse(score.to_bits());

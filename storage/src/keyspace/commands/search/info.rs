@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::documents::Finder;
-use super::estimate::{ELEMENTS_PER_TEST, HIT_BYTES, Needs};
+use super::estimate::{ELEMENTS_PER_TEST, HIT_BYTES, SearchCost};
 use super::manage::unknown_index;
 use super::reply::named;
 use crate::keyspace::db::reader::Reader;
@@ -72,12 +72,12 @@ pub(super) fn tag_values(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, 
 }
 
 /// Estimates FT.TAGVALS, as if each posting had its own tag.
-pub(super) fn tag_needs(reader: &Reader<'_>, args: &[&[u8]]) -> Option<Needs> {
+pub(super) fn tag_needs(reader: &Reader<'_>, args: &[&[u8]]) -> Option<SearchCost> {
     let index = reader.index(at(args, 0))?;
     let postings = index.postings(index.definition.field(at(args, 1))?);
     let scanned = work(reader, args)?;
     let memory = 2 * HIT_BYTES * (postings + scanned) + index.posting_bytes();
-    Some(Needs { work: postings * ELEMENTS_PER_TEST + scanned, memory })
+    Some(SearchCost { work: postings * ELEMENTS_PER_TEST + scanned, memory })
 }
 
 fn describe(index: &Index, documents: usize, is_resp3: bool) -> Reply {

@@ -30,7 +30,7 @@ const INDEXES_MAX: usize = 1024;
 const ALIASES_MAX: usize = 64;
 /// The work of the step that a new definition takes at once. It completes a small index.
 const FIRST_STEP: usize = 4096;
-/// `DD` deletes fewer documents one by one, in place.
+/// With fewer documents than this, `FT.DROPINDEX DD` deletes them one by one, in place.
 const BULK_KEYS_MIN: usize = 64;
 
 /// Client libraries compare the whole text.
@@ -47,18 +47,18 @@ pub(super) fn validate_create(args: &[&[u8]]) -> Result<(), Reply> {
 }
 
 pub(super) fn create_level(args: &[&[u8]]) -> FeatureLevel {
-    // An invalid call must not be logged either: an older node would report GEO as its mistake.
+    // An invalid call with GEO also needs level 7: an older node would reply with another error.
     let has_geo = || args.iter().any(|arg| arg.eq_ignore_ascii_case(b"GEO"));
     let is_new = Definition::parse(args).map_or_else(|_| has_geo(), |it| it.level_7_part.is_some());
     if is_new { FeatureLevel::V7 } else { FeatureLevel::V6 }
 }
 
-/// The fields of any index also parse as those of an index on hashes.
+/// Returns the feature level for FT.ALTER, by parsing its fields as the schema of a hash index.
 pub(super) fn alter_level(args: &[&[u8]]) -> FeatureLevel {
     create_level(&[&[at(args, 0), b"SCHEMA"], from(args, 3)].concat())
 }
 
-/// Refuses a definition as the releases below level 7 did, which may have logged it.
+/// Below level 7, refuses newer syntax as older releases do, because one may have logged the call.
 fn check_level(writer: &Writer<'_>, definition: Definition) -> Result<Definition, Reply> {
     match definition.level_7_part {
         Some(part) if writer.database.cluster().level < FeatureLevel::V7 => Err(unsupported(part)),

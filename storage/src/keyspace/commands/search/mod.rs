@@ -26,7 +26,7 @@ use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::permission::Prefixes;
 use crate::keyspace::spec::work::WHOLE;
 use documents::Finder;
-use estimate::{Estimator, Needs, PARSED_BYTES_MAX};
+use estimate::{Estimator, SearchCost, PARSED_BYTES_MAX};
 use find::Search;
 use request::Request;
 
@@ -126,7 +126,7 @@ fn search(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     reply::results(&finder, &request, Search { finder: &finder, request: &request }.find()?)
 }
 
-fn estimate_search(finder: &Finder<'_>, args: &[&[u8]]) -> Option<Needs> {
+fn estimate_search(finder: &Finder<'_>, args: &[&[u8]]) -> Option<SearchCost> {
     Some(Estimator(finder).estimate(
         &Request::parse(&finder.index.definition, finder.reader.cluster.level, args).ok()?,
     ))
@@ -137,13 +137,13 @@ fn estimate_search(finder: &Finder<'_>, args: &[&[u8]]) -> Option<Needs> {
 fn needs(
     reader: &Reader<'_>,
     args: &[&[u8]],
-    estimate: fn(&Finder<'_>, &[&[u8]]) -> Option<Needs>,
-) -> Needs {
+    estimate: fn(&Finder<'_>, &[&[u8]]) -> Option<SearchCost>,
+) -> SearchCost {
     if at(args, 1).len() > PARSED_BYTES_MAX || args.len() > 256 {
-        return Needs { work: usize::MAX, memory: reader.store.used_memory() as usize };
+        return SearchCost { work: usize::MAX, memory: reader.store.used_memory() as usize };
     }
     // An earlier command of the same entry may create the index.
     let work = reader.store.len().saturating_mul(estimate::ELEMENTS_PER_TEST);
     let known = reader.index(at(args, 0)).and_then(|it| estimate(&Finder::new(reader, it), args));
-    known.unwrap_or(Needs { work, memory: 0 })
+    known.unwrap_or(SearchCost { work, memory: 0 })
 }

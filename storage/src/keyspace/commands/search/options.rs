@@ -6,7 +6,7 @@ use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::definition::Definition;
 use crate::keyspace::search::query::Query;
-use crate::keyspace::search::query::parser::{self, Context};
+use crate::keyspace::search::query::parser::{self, ParseOptions};
 use crate::keyspace::search::terms::StopWords;
 use crate::keyspace::search::words::{Words, bad_arguments, shown, unknown_argument, unsupported};
 
@@ -26,7 +26,7 @@ pub(super) struct QueryOptions<'s, 'a> {
     pub(super) timeout_ms: u64,
     /// In upper case.
     pub(super) scorer: Option<String>,
-    /// A logged search must get the reply that the older releases of the cluster record for it.
+    /// The cluster's feature level. A logged search must get the same reply as on older releases.
     pub(super) level: FeatureLevel,
     has_stop_words: bool,
     is_verbatim: bool,
@@ -120,7 +120,7 @@ impl<'s, 'a> QueryOptions<'s, 'a> {
             }
             None => definition.text_fields().collect(),
         };
-        let context = Context {
+        let context = ParseOptions {
             definition,
             parameters: &self.parameters,
             dialect: self.dialect,

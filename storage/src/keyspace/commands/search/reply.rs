@@ -16,7 +16,7 @@ use crate::keyspace::values::json::text::to_text;
 use crate::keyspace::values::json::value::Json;
 use crate::keyspace::values::sequence::Sharer;
 
-/// The parts of one result, and of one of its values: in RESP2, and in both shapes.
+/// The memory overhead of one result, and of one value: with RESP2 only, and with RESP3 too.
 const RESULT_BYTES: [usize; 2] = [2 * PART, 12 * PART];
 const VALUE_BYTES: [usize; 2] = [2 * PART, 4 * PART];
 

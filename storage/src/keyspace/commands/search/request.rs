@@ -33,11 +33,11 @@ pub(super) struct Request {
     pub(super) is_ranked: bool,
     /// Whether the reply has the scores.
     pub(super) has_scores: bool,
-    /// Whether they are divided by the highest score among the matches.
+    /// Whether each score is divided by the highest score among the matches.
     pub(super) normalizes_scores: bool,
 }
 
-/// The use that a request has for scores.
+/// Whether a request needs scores, and for what.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scoring {
     None,
@@ -76,8 +76,8 @@ pub(super) enum Returned {
 }
 
 impl Returned {
-    /// Returns whether finding it may take much longer than reading the document. A union can
-    /// repeat an element, so several of them multiply the work.
+    /// Returns whether evaluating the JSON path may take much longer than reading the document. A
+    /// union can repeat an element, so several unions multiply the work.
     pub(super) fn is_costly(&self) -> bool {
         let Self::Stored(at) = self else { return false };
         at.path.is_some() && (at.is_costly() || at.identifier.contains(&b','))

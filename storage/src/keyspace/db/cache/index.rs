@@ -16,13 +16,13 @@ use crate::keyspace::db::key_id::KeyId;
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::values::footprint;
 
-/// Further reads are not recorded until the event loop has taken these.
+/// The most buffered reads. Further ones are dropped until the event loop drains the buffer.
 const READS_MAX: usize = 64 << 10;
-/// A read does not count for a key that is among the newest one in this many. That spares most of
+/// Reads of keys that are already in the most recently used 1/64 are ignored. That saves most of
 /// the work and traffic for hot keys.
-const FRESH_SHARE: u64 = 64;
+const RECENT_KEYS_DIVISOR: u64 = 64;
 
-/// The state that all databases share with their forks and views.
+/// The LRU clock and the buffer of reads, shared by all databases and their forks and views.
 #[derive(Debug)]
 pub(crate) struct Recency {
     /// A logical clock that each use of a key advances. It starts above all versions.
@@ -68,12 +68,12 @@ pub(crate) struct CacheIndex {
     pub(crate) keys: usize,
     /// The footprint of the keys, without that of this index.
     key_bytes: usize,
-    /// The position and footprint of the largest key that was written lately. It is local too.
+    /// The position and footprint of the largest recently written key. Not replicated.
     pub(crate) largest: (u64, usize),
 }
 
 impl CacheIndex {
-    /// Indexes the matching items. Those that `old` lacks are ordered by their versions.
+    /// Indexes the evictable items. Each keeps its last use from `old`, or else gets its version.
     pub(crate) fn new<'a>(
         filter: Arc<KeyFilter>,
         recency: Arc<Recency>,
@@ -110,7 +110,7 @@ impl CacheIndex {
         (!self.filter.needs_ttl || item.deadline().is_some()) && self.covers(item.key())
     }
 
-    /// Returns the footprint of a covered key as this index counts it: zero if the policy keeps it.
+    /// Returns a cache key's footprint, or zero if the eviction policy exempts the key.
     pub(crate) fn counted(&self, key: KeyState) -> usize {
         if key.has_ttl || !self.filter.needs_ttl { key.footprint } else { 0 }
     }
@@ -125,8 +125,8 @@ impl CacheIndex {
         (self.key_bytes + self.footprint()) as u64
     }
 
-    /// Follows a write, given the key's footprints, which are zero while it is not in this index. A
-    /// position stays in use after a removal only if another indexed key has the same hash.
+    /// Updates the index after a write. `before` and `after` are the key's footprints, or zero if
+    /// it is not indexed. `is_used` tells whether any indexed key still has this position (hash).
     pub(crate) fn follow(&mut self, position: u64, before: usize, after: usize, is_used: bool) {
         self.keys = self.keys + usize::from(after > 0) - usize::from(before > 0);
         self.key_bytes = self.key_bytes + after - before;
@@ -146,9 +146,9 @@ impl CacheIndex {
         }
     }
 
-    /// Marks a key as just used. Returns false if it is missing or fresh.
+    /// Marks a key as just used. Returns false if it is missing, or was used recently enough.
     pub(crate) fn touch(&mut self, position: u64) -> bool {
-        let fresh = self.recency.clock.load(Relaxed).saturating_sub(self.keys as u64 / FRESH_SHARE);
+        let fresh = self.recency.clock.load(Relaxed).saturating_sub(self.keys as u64 / RECENT_KEYS_DIVISOR);
         let is_stale = self.last_uses.get(position).is_some_and(|last_use| last_use < fresh);
         if is_stale {
             self.last_uses.set(position, Some(self.recency.clock.fetch_add(1, Relaxed)));

@@ -10,7 +10,7 @@ use crate::keyspace::primitives::hash;
 
 const FANOUT_BITS: u32 = 4;
 const FANOUT: usize = 1 << FANOUT_BITS;
-/// A fuller leaf is split. Positions are distinct, so that ends before their bits do.
+/// A fuller leaf is split. Positions are distinct, so splitting ends before it runs out of bits.
 const LEAF_ENTRIES_MAX: usize = 160;
 
 #[derive(Clone, Debug, Default)]

@@ -178,7 +178,8 @@ impl Chunk {
         self.weight = 0;
     }
 
-    /// Takes the entries, in buffers of about their size. This chunk gets space for as many.
+    /// Moves the contents into a new chunk with little spare capacity. `self` keeps room for as
+    /// much.
     pub(super) fn take(&mut self) -> Self {
         fn fitted<T: Copy>(buffer: &mut Vec<T>) -> Vec<T> {
             let len = buffer.len();

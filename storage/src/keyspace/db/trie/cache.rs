@@ -33,8 +33,8 @@ impl Store {
         colliding.find(|item| cache.may_evict(item))
     }
 
-    /// Follows a write. Of a key that keeps its TTL or has none, only the difference between the
-    /// footprints counts.
+    /// Updates the cache index after a write, given the key's states before and after. If `has_ttl`
+    /// is the same in both, only the difference between their footprints matters.
     #[inline(always)]
     pub(super) fn update_cache(&mut self, position: u64, key: &[u8], states: [KeyState; 2]) {
         if self.cache.is_some() {

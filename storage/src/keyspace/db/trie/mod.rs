@@ -52,7 +52,7 @@ pub(crate) struct Store {
     len: usize,
     /// The sum of [`Item::footprint`], and that of `cache`.
     footprint: usize,
-    /// About the most memory that writes have stopped sharing with a clone, since this was zero.
+    /// Estimates the most bytes that writes have unshared from a clone since this was last reset.
     pub(super) rewritten_bytes: usize,
     /// Present if keys of this store may be evicted.
     pub(crate) cache: Option<Box<CacheIndex>>,

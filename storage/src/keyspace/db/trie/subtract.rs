@@ -17,7 +17,8 @@ use crate::keyspace::values::value::Value;
 type Target<'k> = (u64, &'k [u8]);
 
 impl Store {
-    /// Returns a store without some distinct keys, which must all exist, and their items.
+    /// Returns a copy of the store without `keys`, and their items. They must be distinct and
+    /// exist.
     pub(crate) fn without<'a>(&'a self, keys: &[&[u8]]) -> (Self, Vec<&'a Item>) {
         let mut targets = Vec::from_iter(keys.iter().map(|key| (hash::position(key), *key)));
         targets.sort_unstable();
@@ -77,7 +78,7 @@ fn retained<'a>(
     let mut kept = Vec::with_capacity(items.len().saturating_sub(targets.len()));
     let mut targets = targets.iter().peekable();
     for (at, item) in items.iter().enumerate() {
-        // Reading a key is a cache miss, which only a hash collision needs.
+        // Reading a key costs a CPU cache miss, so keys are compared only on a hash collision.
         let collides = items.get(at + 1).is_some_and(|next| next.position == item.position);
         let is_item = |it: &&Target<'_>| it.0 == item.position && (!collides || it.1 == item.key());
         match targets.next_if(is_item) {
@@ -85,7 +86,7 @@ fn retained<'a>(
             None => kept.push(item),
         }
     }
-    // A clone is an atomic write to the record, whose cache misses would not overlap.
+    // Prefetch the records: cloning increments them atomically, which serializes cache misses.
     black_box(kept.iter().fold(0, |read, item| read ^ item.version()));
     kept.into_iter().cloned().collect()
 }

@@ -56,7 +56,7 @@ impl MemoryNeeds {
 
     /// Returns whether a limit that Redis lacks may refuse a command without a rollback at apply.
     pub(crate) fn may_reach_own_limit(&self, has_reads: bool, value_bytes_max: u32) -> bool {
-        /// Far less than the working memory of any node.
+        /// A demand up to this size is far below the working memory of any node.
         const SAFE_DEMAND_BYTES: usize = 1 << 20;
         self.has_limited_call
             || self.edit_end > value_bytes_max

@@ -18,10 +18,10 @@ use crate::keyspace::spec::permission::Needs;
 /// The most commands in a merged batch.
 const COMMANDS_MAX: usize = 128;
 
-/// Adds batches to the latest one of a queue.
+/// Merges single-command batches into the last batch of a queue.
 #[derive(Debug, Default)]
 pub struct Merger {
-    /// The key hashes of that batch, once it has two commands.
+    /// The key hashes of the batch being filled, once it has two commands.
     keys: Vec<u32>,
 }
 
@@ -30,7 +30,7 @@ impl Merger {
     pub const BYTES_MAX: usize = 512;
 
     /// Moves the command of `batch` to the end of `group`, and returns whether that was possible.
-    /// `group` must be a new batch, or that of the last call that has returned true. It loses its
+    /// `group` must be an unmerged batch, or the `group` of the last successful call. It loses its
     /// [origin](Batch::set_origin).
     pub fn merge(&mut self, group: &mut Batch, batch: &mut Batch) -> bool {
         let (Some(first), Some(key)) = (group.mergeable_key(), batch.mergeable_key()) else {

@@ -506,7 +506,7 @@ impl Batch {
         self.len -= count;
     }
 
-    /// Encodes some of the commands again, because they may no longer include a write.
+    /// Builds a batch of the commands in `kept`. They are re-encoded, as they may include no write.
     pub(super) fn rebuilt(&self, kept: Range<usize>) -> Self {
         let mut rest = self.without_commands();
         let (mut args, mut position) = (Args::default(), 0);

@@ -9,7 +9,7 @@ use crate::keyspace::engine::working_memory::Reservation;
 use crate::keyspace::users::caller::Caller;
 use crate::types::{Index, Term};
 
-/// A forwarding node logs at most so many reads to keep them behind a write.
+/// The most commands in a read batch that goes through the log to stay behind a forwarded write.
 const LOGGED_READS_MAX: usize = 64;
 
 /// The place of an unanswered batch in the order of execution. Its client's next batch may
@@ -21,10 +21,10 @@ pub enum Position {
     Write(Term, Index),
     /// The batch waits on the local replica, and reads at this index or later.
     Read(Term, Index),
-    /// The router has sent this request to the leader's log. So many batches of reads may follow it
-    /// there.
+    /// The router has sent the request with this number to the leader's log. The second field is
+    /// how many more read batches may follow it into the log.
     RoutedWrite(u64, u8),
-    /// The router has this request, which only reads.
+    /// The router is handling the read-only request with this number.
     RoutedRead(u64),
     /// The leader should have logged the forwarded request with this ID. From feature level 7.
     Logged(DedupId),
@@ -80,7 +80,7 @@ impl Batch {
         self.reservation.as_ref()
     }
 
-    /// Returns whether working memory is reserved for the batch. No other should follow it then.
+    /// Returns whether working memory is reserved for the batch. If so, no batch should follow it.
     #[must_use]
     pub fn holds_memory(&self) -> bool {
         self.reservation.as_ref().is_some_and(|it| !it.is_empty())
@@ -91,7 +91,8 @@ impl Batch {
     #[inline]
     pub fn follow(&mut self, position: Option<Position>) {
         if let Some(Position::Logged(_)) = position {
-            // Only their recorded replies keep reads in order through a retry.
+            // Reads keep their order across a retry only if they are logged and their replies
+            // recorded.
             self.log_reads();
         }
         self.routing.predecessor = position.map(Box::new);

@@ -24,7 +24,7 @@ use crate::keyspace::spec::memory::Growth;
 /// A joined batch ends once its replies and effects reach this size. The rest then gets the limits
 /// of a new request.
 const JOINED_BYTES_MAX: usize = 2 << 20;
-/// Replies of this size stay out of the log, even if that repeats a request or a slow read.
+/// Longer replies stay out of the log, even at the cost of another request or a repeated slow read.
 const LOGGED_BYTES_MAX: usize = 32 << 10;
 
 /// The position in a batch, which survives a rollback.
@@ -47,7 +47,8 @@ pub(super) struct Cursor<'a> {
     held_bytes: usize,
     /// The size of the replies of scripts without writes, which an entry would have to hold.
     script_read_bytes: usize,
-    /// The replies that replicas compute, each with whether its command is logged only for that.
+    /// The replies that the entry omits. The flag marks a read that is logged only to compute its
+    /// reply.
     pub(super) omitted: Vec<(Omitted, bool)>,
     /// Only a script or a heavy command can take long: the leader has checked the cost of the rest.
     may_be_overdue: bool,
@@ -220,8 +221,8 @@ impl<'a> Cursor<'a> {
         Ok(())
     }
 
-    /// Returns the working memory of a command's reads. Scripts do not wait for theirs, so they get
-    /// half of the node's. A transaction gets what it would get without a fork.
+    /// Returns the limit on the working memory of a command's reads. Scripts reserve none, so they
+    /// get half of the node's limit. A transaction gets the same limit as without a fork.
     fn read_bytes_max(&self, spec: &Spec, is_leading: bool, host: &Host<'_>) -> Option<usize> {
         let node = self.request.memory_limit()?;
         if spec.is_scripting() || !self.batch.is_atomic() {
@@ -293,7 +294,8 @@ impl<'a> Cursor<'a> {
     ) -> Result<Reply, Aborted> {
         let reply = result?;
         let is_writing_script = spec.is_scripting() && has_written;
-        // Over `maxmemory` a script can publish before it is refused, and OOM means "not done".
+        // Over `maxmemory` a script can publish before it is refused. Clients take OOM to mean that
+        // nothing happened, so those effects are discarded.
         let is_refused = is_writing_script
             && matches!(&reply, Reply::Error(text) if text.starts_with(b"OOM command not allowed"));
         let undeliverable = self.reply_limits.deduct(&reply).err();
@@ -329,8 +331,8 @@ impl<'a> Cursor<'a> {
             && self.may_end()
     }
 
-    /// Lets the replicas compute a recorded reply that is longer than its command. `seed` is that
-    /// of the command, if it is among the effects already.
+    /// Omits a reply from the entry if it is longer than its command; replicas then compute it.
+    /// `seed` is the command's random seed, if the command is already among the effects.
     fn omit_if_long(
         &mut self,
         spec: &'static Spec,

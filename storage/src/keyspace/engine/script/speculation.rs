@@ -32,7 +32,7 @@ use crate::types::Index;
 
 /// The part of a log entry that is reserved for its markers.
 const MARKER_BYTES: usize = 64;
-/// A fork is not worth keeping once it may hold this much memory of its own.
+/// A suspended fork is dropped once it may hold this many bytes that the keyspace does not share.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 
 /// Runs the [scripting commands](Spec::is_scripting). It need not be deterministic.
@@ -74,7 +74,7 @@ pub struct Evaluated {
     pub replies: Vec<Reply>,
 }
 
-/// An entry that a rollback replays. Effects are encoded only then.
+/// An entry that a rollback replays. Effects are encoded only if a rollback happens.
 #[derive(Debug)]
 enum Replayed {
     Payload(Bytes),
@@ -84,12 +84,12 @@ enum Replayed {
 /// A fork of the keyspace to which uncommitted entries are applied.
 #[derive(Debug)]
 pub struct Speculation {
-    /// `None` while it is suspended.
+    /// The keyspace before `entries`. `None` while the speculation is suspended.
     base: Option<Keyspace>,
     /// The entries that lead from `base` to `tip`.
     entries: Vec<(Index, Replayed)>,
     tip: Keyspace,
-    /// The size of the data at the fork, and that of all entries since.
+    /// The size of the data when it was forked, and the total size of the entries since.
     data_bytes: u64,
     entry_bytes: usize,
     lookups: Lookups,
@@ -126,8 +126,8 @@ impl Speculation {
             && self.tip.cluster().imports.is_empty()
     }
 
-    /// Continues a suspended speculation, whose effects must all be in the log unchanged, and which
-    /// `keyspace` must not have passed. Then [apply](Speculation::apply) all unapplied entries.
+    /// Resumes a suspended speculation. All its effects must be in the log unchanged, and
+    /// `keyspace` must not be ahead of it. Then [apply](Speculation::apply) all unapplied entries.
     pub fn resume(&mut self, keyspace: &Keyspace) {
         self.base = Some(keyspace.fork());
     }

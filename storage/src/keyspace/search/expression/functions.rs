@@ -31,7 +31,7 @@ pub(super) enum Function {
 }
 
 impl Function {
-    /// Returns the function with a name in lower case, and its numbers of arguments.
+    /// Looks up a function by its lower-case name. Also returns how many arguments it accepts.
     pub(super) fn find(name: &str) -> Result<(Self, RangeInclusive<usize>), Reply> {
         let numeric = |function: fn(f64) -> f64| (Self::Numeric(function), 1..=1);
         let calendar = |function: fn(Date) -> i64| (Self::Calendar(function), 1..=1);
@@ -68,7 +68,7 @@ impl Function {
         })
     }
 
-    /// Returns about the most working memory of a result, before it is made.
+    /// Estimates the most working memory that the result needs, without computing it.
     pub(super) fn result_bytes(self, args: &[Value<'_>]) -> usize {
         match (self, args) {
             (Self::Split, [Value::Text(text), ..]) => {
@@ -108,7 +108,7 @@ impl Function {
 
 /// A day of the Gregorian calendar in UTC. All parts but the year count from zero.
 pub(super) struct Date {
-    /// Since 1970.
+    /// Days since 1970-01-01.
     days: i64,
     year: i64,
     month: i64,

@@ -24,7 +24,7 @@ enum Operation<P> {
     Property(P),
     Not,
     Binary(Operator),
-    /// With its number of arguments.
+    /// A function call, with its number of arguments.
     Call(Function, usize),
 }
 
@@ -52,7 +52,8 @@ impl<P> Expression<P> {
         self.0.len()
     }
 
-    /// Returns the bytes of its texts, or `None` if a result can be far larger than its inputs.
+    /// Returns the total bytes of the string literals, or `None` if a result can far exceed its
+    /// inputs.
     pub(crate) fn added_bytes(&self) -> Option<usize> {
         let bytes = self.0.iter().map(|operation| match operation {
             Operation::Text(text) => Some(text.len()),
@@ -62,7 +63,7 @@ impl<P> Expression<P> {
         bytes.sum()
     }
 
-    /// Returns the property, if the expression is nothing else.
+    /// Returns the property, if the expression consists only of one property.
     pub(crate) fn property(&self) -> Option<&P> {
         if let [Operation::Property(property)] = &self.0[..] { Some(property) } else { None }
     }

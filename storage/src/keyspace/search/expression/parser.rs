@@ -42,12 +42,12 @@ const MULTIPLY: Operator = Operator::Arithmetic(|x, y| x * y);
 
 /// The size of a request's expressions so far, including the parameters that they use.
 #[derive(Debug, Default)]
-pub(crate) struct Size {
+pub(crate) struct ExpressionSize {
     bytes: usize,
     operations: usize,
 }
 
-impl Size {
+impl ExpressionSize {
     fn add_bytes(&mut self, bytes: usize) -> Result<(), Reply> {
         self.bytes += bytes;
         check_limit("the length of the expressions in bytes", self.bytes, BYTES_MAX)
@@ -58,7 +58,7 @@ impl Size {
 pub(crate) fn parse<P>(
     text: &[u8],
     parameters: &BTreeMap<&[u8], &[u8]>,
-    size: &mut Size,
+    size: &mut ExpressionSize,
     resolve: &mut dyn FnMut(&[u8]) -> Result<P, Reply>,
 ) -> Result<Expression<P>, Reply> {
     size.add_bytes(text.len())?;
@@ -73,7 +73,7 @@ pub(crate) fn parse<P>(
 
 struct Parser<'a, P> {
     input: Input<'a>,
-    size: &'a mut Size,
+    size: &'a mut ExpressionSize,
     resolve: &'a mut dyn FnMut(&[u8]) -> Result<P, Reply>,
     depth: usize,
     output: Vec<Operation<P>>,
@@ -86,7 +86,7 @@ impl<'a, P> Parser<'a, P> {
         check_limit("the number of operators and operands", self.size.operations, OPERATIONS_MAX)
     }
 
-    /// Parses operands that are joined by operators of at least some precedence.
+    /// Parses operands that are joined by operators whose precedence is at least `lowest`.
     fn expression(&mut self, lowest: u8) -> Result<(), Reply> {
         self.unary()?;
         while let Some((_, precedence, operator)) =
@@ -121,7 +121,8 @@ impl<'a, P> Parser<'a, P> {
         Ok(())
     }
 
-    /// Returns the last operation, unless it has been emitted.
+    /// Parses a primary. Returns its final operation for the caller to emit, or `None` after
+    /// `(...)`.
     fn primary(&mut self) -> Result<Option<Operation<P>>, Reply> {
         if self.input.accept("(") {
             self.expression(0)?;

@@ -11,7 +11,7 @@ use crate::keyspace::search::terms;
 /// The significant digits of a computed number in a reply, as in Redis.
 pub(crate) const DIGITS: i32 = 12;
 
-/// Its order is that of the variants, and then of their contents.
+/// The value of a property or an expression. Values sort by variant, and then by content.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Value<'a> {
     Number(Number),

@@ -22,7 +22,7 @@ impl IdSet {
         }
     }
 
-    /// Returns the number of IDs that are not among some sorted ones.
+    /// Returns the number of IDs that are not in the sorted list `others`.
     pub(crate) fn count_without(self, others: &[Id]) -> usize {
         match self {
             Self::Dense(mut words) => {

@@ -32,7 +32,7 @@ use postings::Postings;
 use stems::Stems;
 use vectors::Vectors;
 
-/// A tally of fewer steps is computed again for each edit.
+/// A JSON path's tally is cached only if it took this many steps. A cheaper one is recomputed.
 const CACHED_STEPS_MIN: usize = 64;
 
 #[derive(Clone, Debug)]
@@ -58,7 +58,7 @@ struct Column {
     /// Present in a field with stemming.
     stems: Option<Stems>,
     vectors: Option<Vectors>,
-    /// A local cache for edited JSON documents.
+    /// The tally of the field's JSON path in edited documents. It is a cache, and not replicated.
     tallies: CowMap<Id, Tally>,
 }
 
@@ -76,7 +76,7 @@ impl Index {
     }
 
     pub(crate) fn posting_bytes(&self) -> usize {
-        // An index from before lengths were kept must count as much as it did then.
+        // Older releases kept no lengths, so their indexes must not count any toward `maxmemory`.
         let counted =
             if self.definition.analyser == Analyser::Plain { 0 } else { size_of::<u32>() };
         let of_column = |column: &Column| {
@@ -97,7 +97,7 @@ impl Index {
         self.columns.iter().map(|column| column.terms.len() + vectors(column)).sum()
     }
 
-    /// Follows a change of a key. Values that are the same in both versions are not indexed again.
+    /// Updates the index after a key has changed. Unchanged values are not indexed again.
     pub(crate) fn update<'a>(
         &mut self,
         key: &[u8],
@@ -130,8 +130,8 @@ impl Index {
         }
     }
 
-    /// Follows the removal of some sorted keys, in one pass over the whole index. Of these keys,
-    /// `covered` were documents or failures.
+    /// Removes sorted keys in one pass over the whole index. `covered` is how many of them were
+    /// indexed documents or had failed to be indexed.
     pub(crate) fn remove_all(&mut self, keys: &[&[u8]], covered: usize) {
         let mut is_removed = vec![false; self.documents.id_end()];
         let ids = self.documents.remove_all(keys);
@@ -150,8 +150,8 @@ impl Index {
         self.columns[field].terms.len()
     }
 
-    /// Returns the distinct terms of a field in order, apart from those that only some sorted
-    /// documents have.
+    /// Returns a field's distinct terms in order, except those that occur only in the `ignored`
+    /// documents, whose IDs must be sorted.
     pub(crate) fn terms<'a>(
         &'a self,
         field: usize,

@@ -24,7 +24,8 @@ const INLINE_MAX: usize = 15;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Postings {
     entries: Sequence,
-    /// The occurrences of the few terms that have more in one document. The footprint omits them.
+    /// The counts above [`INLINE_MAX`], by document and term. They are rare; the footprint omits
+    /// them.
     frequent: CowMap<(Id, Box<[u8]>), usize>,
 }
 
@@ -72,8 +73,9 @@ impl Postings {
         self.frequent.get(&(id, term.into())).copied().unwrap_or(INLINE_MAX)
     }
 
-    /// Changes how often a document has a term. The posting exists while that is positive. Returns
-    /// the ranks of its neighbours if it was added or removed, and may be the term's only one.
+    /// Adds `change` to how often a document has a term. The posting exists while that is positive.
+    /// If a posting was added or removed that may be the term's only one, returns its neighbours'
+    /// ranks.
     pub(super) fn change(&mut self, term: &[u8], id: Id, change: isize) -> Option<[usize; 2]> {
         let mut is_shared = false;
         let rank = self.search_visiting(term, id, |other| is_shared |= other != id);
@@ -177,7 +179,7 @@ impl Postings {
         self.search_visiting(term, id, |_| {})
     }
 
-    /// Also visits the documents of the term's postings that the search passes.
+    /// Finds a posting's rank. Calls `visit` for each posting of `term` that the search compares.
     fn search_visiting(
         &self,
         term: &[u8],

@@ -44,7 +44,7 @@ impl Selector<'_, '_> {
             Node::Not(part) => keep(candidates(), &self.select(part, among), false),
             Node::Term(field, pattern) => {
                 let postings = &index.columns[*field].terms;
-                let is_few = |ids: &&[Id]| is_few(ids.len(), postings.span(pattern).len());
+                let is_few = |ids: &&[Id]| is_testing_cheaper(ids.len(), postings.span(pattern).len());
                 match (among.filter(is_few), pattern) {
                     (None, _) => restrict(postings.find(pattern, self.steps), among),
                     (Some(ids), Pattern::Exact(term)) => {
@@ -64,7 +64,7 @@ impl Selector<'_, '_> {
             Node::Phrase { words, .. } => self.test(node, self.intersect(words, among)),
             Node::Missing(field) => {
                 let missing = &index.columns[*field].missing;
-                match among.filter(|ids| is_few(ids.len(), missing.len())) {
+                match among.filter(|ids| is_testing_cheaper(ids.len(), missing.len())) {
                     Some(ids) => {
                         ids.iter().copied().filter(|id| missing.contains(&[], *id)).collect()
                     }
@@ -211,15 +211,15 @@ impl Estimate {
     }
 }
 
-/// Estimates reading some lists with a total of `postings`. Each `is_exact` if it has one term.
+/// Estimates reading `lists` lists with `postings` in total. `is_exact` means one term per list.
 fn estimate_lists((lists, postings): (usize, usize), among: usize, is_exact: bool) -> Estimate {
-    let tests = if !is_exact && is_few(among, postings) { among } else { 0 };
+    let tests = if !is_exact && is_testing_cheaper(among, postings) { among } else { 0 };
     let steps = lists.max(1) * POSTINGS_PER_TEST + postings.min(lists * among * POSTINGS_PER_TEST);
     Estimate { matches: postings.min(among), steps, tests }
 }
 
 /// Returns whether testing each candidate is cheaper than reading the postings.
-pub(super) fn is_few(candidates: usize, postings: usize) -> bool {
+pub(super) fn is_testing_cheaper(candidates: usize, postings: usize) -> bool {
     candidates * POSTINGS_PER_TEST < postings
 }
 

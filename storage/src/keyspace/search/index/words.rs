@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::Index;
 use super::documents::Id;
 use super::id_set::IdSet;
-use super::select::is_few;
+use super::select::is_testing_cheaper;
 use crate::keyspace::search::query::steps::Steps;
 use crate::keyspace::search::query::{Pattern, Word};
 use crate::keyspace::search::stem;
@@ -49,11 +49,11 @@ impl Index {
 
     /// Returns whether testing some documents is cheaper than reading a pattern's postings.
     pub(crate) fn prefers_tests(&self, word: &Word, documents: usize) -> bool {
-        word.is_glob() && is_few(documents, self.word_size(word).1)
+        word.is_glob() && is_testing_cheaper(documents, self.word_size(word).1)
     }
 
-    /// Visits the postings of a word with their weighted occurrences, list by list. With some
-    /// sorted candidates, it may leave out other documents.
+    /// Visits the postings of a word with their weighted occurrences, list by list. Documents
+    /// outside the sorted candidates `among` may be skipped.
     pub(crate) fn visit_word(
         &self,
         word: &Word,
@@ -66,7 +66,7 @@ impl Index {
                 (&self.columns[*field].terms, self.definition.fields[*field].weight());
             let share = if let Pattern::Exact(term) = pattern { word.share(term) } else { 1.0 };
             let mut add = |id, count: usize| each(id, weight * count as f64 * share);
-            match (pattern, among.filter(|ids| is_few(ids.len(), span.len()))) {
+            match (pattern, among.filter(|ids| is_testing_cheaper(ids.len(), span.len()))) {
                 (Pattern::Exact(term), Some(ids)) => {
                     let counts = ids.iter().map(|id| (*id, postings.occurrences(term, *id)));
                     counts.filter(|(_, count)| *count > 0).for_each(|(id, count)| add(id, count));
@@ -77,7 +77,7 @@ impl Index {
     }
 
     /// Returns the number of documents with a word, if that needs no reading of postings.
-    pub(crate) fn single_list(&self, word: &Word) -> Option<usize> {
+    pub(crate) fn known_document_count(&self, word: &Word) -> Option<usize> {
         match self.lists(word) {
             [(_, Pattern::Exact(_), span)] => Some(span.len()),
             _ => None,

@@ -44,9 +44,9 @@ pub(crate) enum Node {
     /// Without parts it matches nothing.
     Or(Vec<Node>),
     Not(Box<Node>),
-    /// Matches everything. Its part only adds to the score.
+    /// Matches every document. The inner condition only adds to the score.
     Optional(Box<Node>),
-    /// Multiplies the score of its part.
+    /// Multiplies the score of the inner condition.
     Weighted(f64, Box<Node>),
     /// The field has a matching term. It adds nothing to the score.
     Term(usize, Pattern),
@@ -92,7 +92,7 @@ impl Node {
 pub(crate) struct Word {
     /// Each field, in order, with the terms that match in it.
     pub(crate) terms: Vec<(usize, Pattern)>,
-    /// The form in the query, if it ranks above the other words with its stem.
+    /// The word as written in the query, if it ranks above the other words with its stem.
     preferred: Option<Vec<u8>>,
     /// The fields, terms and ranks of its posting lists, cached by the index that is searched.
     pub(super) lists: OnceCell<Vec<(usize, Pattern, Range<usize>)>>,
@@ -103,8 +103,8 @@ impl Word {
         Node::Word(Self { terms: terms.collect(), preferred: None, lists: OnceCell::new() })
     }
 
-    /// Returns how much one occurrence of a matching term counts. Another form than the query's
-    /// counts slightly less, which breaks ties and changes only the tenth digit of a score.
+    /// Returns the weight of one occurrence of a matching term. Other forms of the query's word
+    /// weigh slightly less, which breaks ties and changes only the tenth digit of a score.
     pub(crate) fn share(&self, term: &[u8]) -> f64 {
         const OTHER_FORM: f64 = 1.0 - 1e-10;
         if self.preferred.as_ref().is_none_or(|form| form == term) { 1.0 } else { OTHER_FORM }

@@ -44,12 +44,12 @@ const CONDITIONS_PER_CIRCLE: usize = 8;
 
 /// The options of FT.SEARCH that affect the meaning of a query.
 #[derive(Debug)]
-pub(crate) struct Context<'a> {
+pub(crate) struct ParseOptions<'a> {
     pub(crate) definition: &'a Definition,
     pub(crate) parameters: &'a BTreeMap<&'a [u8], &'a [u8]>,
     pub(crate) dialect: usize,
     pub(crate) is_verbatim: bool,
-    /// Below that feature level, a logged query must fail with the error of the older releases.
+    /// Whether the cluster has feature level 7. If not, newer syntax fails as in older releases.
     pub(crate) has_level_7: bool,
     /// See [`Word::share`].
     pub(crate) prefers_exact_words: bool,
@@ -60,7 +60,7 @@ pub(crate) struct Context<'a> {
 
 type Parsed = Result<Option<Node>, Reply>;
 
-pub(crate) fn parse(text: &[u8], context: &Context<'_>) -> Result<Query, Reply> {
+pub(crate) fn parse(text: &[u8], context: &ParseOptions<'_>) -> Result<Query, Reply> {
     check_limit("the length of the query in bytes", text.len(), QUERY_BYTES_MAX)?;
     let input = Input::new(text, context.parameters);
     let (stop_words, distances) = (context.stop_words, Vec::new());
@@ -86,7 +86,7 @@ pub(crate) fn parse(text: &[u8], context: &Context<'_>) -> Result<Query, Reply> 
 
 struct Parser<'a> {
     input: Input<'a>,
-    context: &'a Context<'a>,
+    context: &'a ParseOptions<'a>,
     /// The fields in which words are searched at this point, sorted.
     scope: Rc<[usize]>,
     stop_words: &'a StopWords,
@@ -137,7 +137,7 @@ impl Parser<'_> {
         }
     }
 
-    /// Parses the operands that a `-` or `~` covers. From dialect 2 on, a field covers the same.
+    /// Parses the operands to which a `-` or `~` applies, or from dialect 2 on also an `@field:`.
     fn covered(&mut self) -> Parsed {
         if self.is_legacy() {
             self.intersection(|next| !matches!(next, Token::Prefix | Token::Phrase))

@@ -23,7 +23,7 @@ pub(crate) const DOCUMENT_STEPS: usize = 64;
 pub(crate) struct Steps<'a> {
     pub(crate) watchdog: Watchdog<'a>,
     spent: Cell<usize>,
-    /// The conditions of the query that may each read the same text.
+    /// The number of conditions in the query that may each scan the same text.
     scans: Cell<usize>,
 }
 

@@ -272,13 +272,13 @@ impl Spec {
         self
     }
 
-    /// Counts work on other structures than its values, such as an index built on first use.
+    /// Declares work beyond the command's values, such as building an index on first use.
     pub(crate) const fn extra_work(mut self, count: ElementCount) -> Self {
         self.cost.extra_work = Some(count);
         self
     }
 
-    /// Gives values of any size another key or database, with little work.
+    /// Declares that the command cheaply moves values of any size to another key or database.
     pub(crate) const fn moves_values(mut self) -> Self {
         self.cost.moves_values = true;
         self

@@ -105,8 +105,8 @@ impl Json {
         })
     }
 
-    /// Returns the children of two versions of a container, without most of those that both have.
-    /// If one is an edited clone of the other, the time follows the edit.
+    /// Returns the children of two versions of a container, skipping most that are in both. If one
+    /// is an edited clone of the other, the time is proportional to the size of the edit.
     pub(crate) fn changed_children(versions: [&Self; 2]) -> [Vec<&Self>; 2] {
         let [mut old, mut new] = match versions {
             [Self::Array(old), Self::Array(new)] => Array::unshared([old, new]),

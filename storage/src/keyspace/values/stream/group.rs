@@ -333,8 +333,8 @@ impl Group {
         found.into_iter().filter_map(|id| self.delivery(id)).collect()
     }
 
-    /// Estimates the work of [`Self::idle`] beyond the entries that it finds, which were delivered
-    /// by `latest`: it builds the index, or drops deleted entries from it.
+    /// Estimates the extra work of [`Self::idle`] for entries delivered by the time `latest`:
+    /// building the idle index, or dropping deleted entries from it.
     pub(super) fn idle_work(&self, entries: &Sequence, latest: u64, count: usize) -> usize {
         const PER_RECORD: usize = 4;
         const FEW: usize = 256;

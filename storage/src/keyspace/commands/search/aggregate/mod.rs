@@ -10,7 +10,7 @@ mod row;
 mod syntax;
 
 use super::documents::Finder;
-use super::estimate::{BYTES_PER_ELEMENT, Estimator, HIT_BYTES, Needs, PARSED_BYTES_MAX};
+use super::estimate::{BYTES_PER_ELEMENT, Estimator, HIT_BYTES, SearchCost, PARSED_BYTES_MAX};
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::primitives::reply::Reply;
@@ -18,7 +18,7 @@ use crate::keyspace::spec::args::Args;
 use plan::{Plan, Stage};
 use syntax::Syntax;
 
-/// Returns all rows. With a cursor they have only the shape of RESP2, and the frontend pages them.
+/// Returns all rows. With a cursor, only the RESP2 form is built, and the frontend pages it.
 pub(super) fn aggregate(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let finder = super::finder(reader, args.at(0))?;
     let syntax = Syntax::parse(args.from(0), reader.cluster.level)?;
@@ -32,10 +32,10 @@ pub(super) fn cursor_options(args: &[&[u8]]) -> Option<(Option<usize>, Option<us
     Syntax::parse(args, FeatureLevel::LATEST).ok()?.cursor
 }
 
-pub(super) fn estimate(finder: &Finder<'_>, args: &[&[u8]]) -> Option<Needs> {
+pub(super) fn estimate(finder: &Finder<'_>, args: &[&[u8]]) -> Option<SearchCost> {
     let syntax = Syntax::parse(args, finder.reader.cluster.level).ok()?;
     let estimator = Estimator(finder);
-    let unbounded = Needs { work: usize::MAX, memory: estimator.bytes(usize::MAX) };
+    let unbounded = SearchCost { work: usize::MAX, memory: estimator.bytes(usize::MAX) };
     if syntax.expression_bytes() > PARSED_BYTES_MAX {
         return Some(unbounded);
     }
@@ -53,7 +53,7 @@ pub(super) fn estimate(finder: &Finder<'_>, args: &[&[u8]]) -> Option<Needs> {
                 let Some(bytes) = expression.added_bytes() else { return Some(unbounded) };
                 (operations, added) = (operations + expression.len(), added + bytes);
             }
-            // A list makes a group of each element.
+            // Grouping by a list creates one group per element, so the number of rows has no bound.
             Stage::Group(..) if plan.has_lists_to_group() => return Some(unbounded),
             Stage::Group(keys, reducers) => {
                 let values =
@@ -61,7 +61,7 @@ pub(super) fn estimate(finder: &Finder<'_>, args: &[&[u8]]) -> Option<Needs> {
                 (operations, held) = (operations + 2 * values, held + returned * (1 + values));
                 let groups = if keys.is_empty() { 1 } else { returned };
                 set_bytes +=
-                    reducers.iter().map(|it| groups * it.function.first_bytes()).sum::<usize>();
+                    reducers.iter().map(|it| groups * it.function.first_value_overhead()).sum::<usize>();
             }
             Stage::Sort(keys, count) => {
                 (operations, returned) = (operations + 2 * keys.len(), returned.min(*count));
@@ -72,8 +72,8 @@ pub(super) fn estimate(finder: &Finder<'_>, args: &[&[u8]]) -> Option<Needs> {
     }
     let reply =
         estimator.estimate_reply(returned, Some(plan.columns.len() + usize::from(plan.loads_all)));
-    let each = estimator.reading(rows) + rows * added / BYTES_PER_ELEMENT;
+    let each = estimator.read_work(rows) + rows * added / BYTES_PER_ELEMENT;
     let memory = (rows + 2 * held) * HIT_BYTES + estimator.bytes(held) + (held + returned) * added;
     let work = each.saturating_mul(operations).saturating_add(found.work + reply.work);
-    Some(Needs { work, memory: memory + set_bytes + found.memory + reply.memory })
+    Some(SearchCost { work, memory: memory + set_bytes + found.memory + reply.memory })
 }

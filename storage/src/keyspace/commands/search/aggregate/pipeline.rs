@@ -5,8 +5,8 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use super::plan::{Plan, Stage};
-use super::reducer::{Reducer, STATE_BYTES, State};
-use super::row::{Context, Form, Origin, Place, Property, Row, SortKey};
+use super::reducer::{Reducer, STATE_BYTES, ReducerState};
+use super::row::{Aggregation, Form, Origin, RowRank, Property, Row, SortKey};
 use crate::keyspace::commands::search::documents::Finder;
 use crate::keyspace::commands::search::estimate::{Estimator, HIT_BYTES};
 use crate::keyspace::commands::search::reply::Results;
@@ -21,7 +21,7 @@ const MATCH_BYTES: usize = 40;
 type Rows<'r, 'a> = Box<dyn Iterator<Item = Result<Row<'a>, Reply>> + 'r>;
 
 pub(super) fn run<'a>(finder: &'a Finder<'a>, plan: &'a Plan) -> Result<Reply, Reply> {
-    let cx = Context { finder, query: &plan.query, held: Cell::new(0) };
+    let cx = Aggregation { finder, query: &plan.query, held: Cell::new(0) };
     let total = Cell::new(0);
     let counted =
         plan.stages.iter().rposition(|it| matches!(it, Stage::Group(..) | Stage::Filter(_)));
@@ -44,7 +44,7 @@ pub(super) fn run<'a>(finder: &'a Finder<'a>, plan: &'a Plan) -> Result<Reply, R
     finder.steps.check().map(|()| results.finish(total.get()))
 }
 
-fn matches<'a>(cx: &Context<'a>, plan: &Plan) -> Result<Rows<'a, 'a>, Reply> {
+fn matches<'a>(cx: &Aggregation<'a>, plan: &Plan) -> Result<Rows<'a, 'a>, Reply> {
     let (finder, query) = (cx.finder, &plan.query);
     Estimator(finder).begin(query, plan.scoring, 0)?;
     let (ids, mut keys) = (finder.select(&query.filter), Vec::new());
@@ -70,7 +70,7 @@ fn matches<'a>(cx: &Context<'a>, plan: &Plan) -> Result<Rows<'a, 'a>, Reply> {
 }
 
 fn apply<'r, 'a: 'r>(
-    cx: &'r Context<'a>,
+    cx: &'r Aggregation<'a>,
     stage: &'a Stage,
     rows: Rows<'r, 'a>,
 ) -> Result<Rows<'r, 'a>, Reply> {
@@ -95,19 +95,19 @@ fn apply<'r, 'a: 'r>(
 }
 
 fn sort<'a>(
-    cx: &Context<'a>,
+    cx: &Aggregation<'a>,
     keys: &[SortKey],
     count: usize,
     rows: Rows<'_, 'a>,
 ) -> Result<Rows<'a, 'a>, Reply> {
-    let mut held: Vec<(Vec<Place<'a>>, Row<'a>, usize)> = Vec::new();
-    let trim = |held: &mut Vec<(Vec<Place<'a>>, Row<'a>, usize)>| {
+    let mut held: Vec<(Vec<RowRank<'a>>, Row<'a>, usize)> = Vec::new();
+    let trim = |held: &mut Vec<(Vec<RowRank<'a>>, Row<'a>, usize)>| {
         held.sort_by(|one, other| one.0.cmp(&other.0));
         held.drain(count.min(held.len())..).for_each(|(.., bytes)| cx.release(bytes));
     };
     for row in rows {
         let row = row?;
-        let (places, bytes) = cx.places(&row, keys)?;
+        let (places, bytes) = cx.sort_values(&row, keys)?;
         // The stable sort needs a copy of the vector.
         let bytes = bytes + row.bytes() + 2 * HIT_BYTES;
         cx.hold(bytes)?;
@@ -121,12 +121,12 @@ fn sort<'a>(
 }
 
 fn group<'a>(
-    cx: &Context<'a>,
+    cx: &Aggregation<'a>,
     keys: &[Property],
     reducers: &'a [Reducer],
     rows: Rows<'_, 'a>,
 ) -> Result<Rows<'a, 'a>, Reply> {
-    let mut groups: BTreeMap<Vec<Value<'a>>, Vec<State<'a>>> = BTreeMap::new();
+    let mut groups: BTreeMap<Vec<Value<'a>>, Vec<ReducerState<'a>>> = BTreeMap::new();
     for row in rows {
         let (row, mut values, mut bytes) = (row?, Vec::with_capacity(keys.len()), 0);
         for property in keys {
@@ -151,7 +151,7 @@ fn group<'a>(
     })))
 }
 
-/// Removes the repeated elements of a list, so that a row joins a group once. An empty one is null.
+/// Removes a list's duplicates, so that a row joins each group once. An empty list becomes null.
 fn distinct(value: Value<'_>) -> Value<'_> {
     let Value::List(list) = value else { return value };
     let mut elements = list.to_vec();
@@ -160,7 +160,7 @@ fn distinct(value: Value<'_>) -> Value<'_> {
     if elements.is_empty() { Value::Null } else { Value::List(elements.into()) }
 }
 
-/// Visits each way to choose one element of each value.
+/// Visits the Cartesian product of the values' elements.
 fn each_combination<'a>(
     values: &[Value<'a>],
     mut visit: impl FnMut(Vec<Value<'a>>) -> Result<(), Reply>,
@@ -178,7 +178,7 @@ fn each_combination<'a>(
 }
 
 fn add_row<'a>(
-    cx: &Context<'a>,
+    cx: &Aggregation<'a>,
     plan: &Plan,
     row: &Row<'a>,
     results: &mut Results<'_, '_>,
@@ -195,7 +195,7 @@ fn add_row<'a>(
                 }
             }
             Origin::Document(returned, ..) => {
-                cx.spend_on(returned)?;
+                cx.charge_lookup(returned)?;
                 results.add_returned(name, returned, row.key, cx.source(row))?;
             }
         }

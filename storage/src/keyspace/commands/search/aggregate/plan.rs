@@ -11,7 +11,7 @@ use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::definition::{Definition, NAME_BYTES_MAX};
 use crate::keyspace::search::expression::Expression;
-use crate::keyspace::search::expression::parser::{self, Size};
+use crate::keyspace::search::expression::parser::{self, ExpressionSize};
 use crate::keyspace::search::field::{Field, FieldType, KeyType, Location, Options};
 use crate::keyspace::search::query::Query;
 use crate::keyspace::search::words::{Words, bad_arguments, check_limit, shown};
@@ -19,7 +19,7 @@ use crate::keyspace::search::words::{Words, bad_arguments, check_limit, shown};
 pub(super) struct Plan {
     pub(super) query: Query,
     pub(super) dialect: usize,
-    /// If scores are returned, a row starts with its own in slot 0.
+    /// If scores are returned, each row has its score in slot 0.
     pub(super) scoring: Scoring,
     pub(super) normalizes_scores: bool,
     pub(super) has_cursor: bool,
@@ -37,7 +37,7 @@ pub(super) struct Plan {
 }
 
 pub(super) enum Stage {
-    /// Fills the next slot.
+    /// Stores the expression's result in the row's next slot.
     Apply(Expression<Property>),
     Filter(Expression<Property>),
     /// The slots of a new row are the keys, and then the results of the reducers.
@@ -71,7 +71,7 @@ impl Plan {
         for name in Vec::from_iter(plan.query.distances.iter().map(|(name, _)| name.clone())) {
             plan.resolve(definition, &name)?;
         }
-        let mut size = Size::default();
+        let mut size = ExpressionSize::default();
         for step in &syntax.steps {
             let mut parse = |plan: &mut Self, text| {
                 let mut resolve = |name: &[u8]| plan.resolve(definition, name);
@@ -111,7 +111,7 @@ impl Plan {
     }
 
     fn column(&self, name: &[u8]) -> Option<usize> {
-        self.columns.iter().position(|(other, _)| other == bare(name))
+        self.columns.iter().position(|(other, _)| other == strip_at_sign(name))
     }
 
     /// Adds a column, or replaces the one with its name.
@@ -119,12 +119,13 @@ impl Plan {
         check_limit("the length of a property's name in bytes", name.len(), NAME_BYTES_MAX)?;
         match self.column(name) {
             Some(at) => self.columns[at].1 = property,
-            None => self.columns.push((bare(name).to_vec(), property)),
+            None => self.columns.push((strip_at_sign(name).to_vec(), property)),
         }
         check_limit("the number of properties", self.columns.len(), PROPERTIES_MAX)
     }
 
-    /// Names the next slot. Its values are computed, or else taken from another property.
+    /// Adds a named slot to the rows. It holds values of the property `source`, or else computed
+    /// ones.
     fn add_slot(&mut self, name: &[u8], source: Option<&Property>) -> Result<(), Reply> {
         let (is_rounded, ignores_case) =
             source.map_or((true, false), |it| (it.is_rounded, it.ignores_case));
@@ -132,9 +133,9 @@ impl Plan {
         self.set(name, Property { origin: Origin::Slot(self.slots - 1), is_rounded, ignores_case })
     }
 
-    /// Returns the property with a name. One that is not yet a column becomes one.
+    /// Looks up a property by name, and adds it to the columns if it is not among them.
     fn resolve(&mut self, definition: &Definition, name: &[u8]) -> Result<Property, Reply> {
-        let name = bare(name);
+        let name = strip_at_sign(name);
         if let Some(at) = self.column(name) {
             return Ok(self.columns[at].1.clone());
         }
@@ -171,8 +172,8 @@ impl Plan {
         })
     }
 
-    /// Returns the form in which steps see a field. Unless a SORTABLE field is loaded, Redis gives
-    /// them the value by which it sorts.
+    /// Returns the form in which pipeline steps see a field. As in Redis, they see the sort value
+    /// of a SORTABLE field, unless LOAD has loaded the field.
     fn form(&self, field: &Field, key_type: KeyType, is_loaded: bool) -> Form {
         let is_sort_value = !is_loaded && field.has(Options::SORTABLE);
         match (key_type, &field.field_type) {
@@ -202,7 +203,7 @@ impl Plan {
         }
         let mut words = Words(names.unwrap_or_default());
         while let Some(identifier) = words.next() {
-            let identifier = bare(identifier);
+            let identifier = strip_at_sign(identifier);
             let name = if words.accept("AS") { words.value("LOAD")? } else { identifier };
             let is_missing = self.column(name).is_none_or(|at| self.columns[at].1.is_lower_case());
             if name != identifier || is_missing {
@@ -241,13 +242,13 @@ impl Plan {
         let (mut keys, mut reducers, mut columns) = (Vec::new(), Vec::new(), Vec::new());
         for name in names {
             let property = self.resolve(definition, name)?;
-            columns.push((bare(name).to_vec(), Some(property.clone())));
+            columns.push((strip_at_sign(name).to_vec(), Some(property.clone())));
             keys.push(property);
         }
         for reduce in reduces {
             let reducer = self.reducer(definition, reduce)?;
             let name = reduce.name.map_or_else(|| default_name(reduce), <[u8]>::to_vec);
-            columns.push((name, reducer.input.clone().filter(|_| reducer.function.selects())));
+            columns.push((name, reducer.input.clone().filter(|_| reducer.function.returns_input_values())));
             reducers.push(reducer);
         }
         (self.columns, self.slots, self.loads_all, self.is_grouped) = (Vec::new(), 0, false, true);
@@ -284,12 +285,12 @@ impl Plan {
 }
 
 /// Returns a name without its optional `@`.
-fn bare(name: &[u8]) -> &[u8] {
+fn strip_at_sign(name: &[u8]) -> &[u8] {
     name.strip_prefix(b"@").unwrap_or(name)
 }
 
 /// Returns the name that Redis gives to a reducer without AS.
 fn default_name(reduce: &Reduce<'_, '_>) -> Vec<u8> {
-    let args = Vec::from_iter(reduce.args.iter().map(|arg| bare(arg)));
+    let args = Vec::from_iter(reduce.args.iter().map(|arg| strip_at_sign(arg)));
     [b"__generated_alias", reduce.function, &args.join(&b',')].concat().to_ascii_lowercase()
 }

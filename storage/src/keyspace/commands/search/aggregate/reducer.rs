@@ -2,19 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use super::row::{Context, Place, Property, Row, SortKey};
+use super::row::{Aggregation, RowRank, Property, Row, SortKey};
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::expression::value::Value;
 use crate::keyspace::search::words::{Words, bad_arguments, unsupported};
 
-/// The working memory of an empty [`State`].
+/// The working memory of an empty [`ReducerState`].
 pub(super) const STATE_BYTES: usize = 96;
 /// The size of the B-tree node that the first element of a set allocates.
 const SET_BYTES: usize = 384;
 
 pub(super) struct Reducer {
     pub(super) function: Function,
-    /// Only COUNT has none.
+    /// The property to reduce. `None` only for COUNT.
     pub(super) input: Option<Property>,
     /// The order of FIRST_VALUE.
     pub(super) order: Vec<SortKey>,
@@ -55,23 +55,23 @@ impl Function {
         })
     }
 
-    /// Returns the working memory that a group's first value adds, beside its own.
-    pub(super) fn first_bytes(self) -> usize {
+    /// Returns the bytes that a group allocates for its first value, apart from the value itself.
+    pub(super) fn first_value_overhead(self) -> usize {
         if matches!(self, Self::CountDistinct | Self::List) { SET_BYTES } else { 0 }
     }
 
-    /// Returns whether its result consists of input values.
-    pub(super) fn selects(self) -> bool {
+    /// Returns whether the result consists of input values, rather than of computed ones.
+    pub(super) fn returns_input_values(self) -> bool {
         matches!(self, Self::Min | Self::Max | Self::Quantile(_) | Self::List | Self::First)
     }
 }
 
-pub(super) enum State<'a> {
+pub(super) enum ReducerState<'a> {
     Summary(Summary),
     Numbers(Vec<f64>),
     Distinct(BTreeSet<Value<'a>>),
-    /// The place of the first row so far, its value, and their working memory.
-    First(Option<(Vec<Place<'a>>, Value<'a>, usize)>),
+    /// The sort values of the row that sorts first so far, its input value, and their total bytes.
+    First(Option<(Vec<RowRank<'a>>, Value<'a>, usize)>),
 }
 
 #[derive(Default)]
@@ -99,20 +99,20 @@ impl Summary {
 }
 
 impl Reducer {
-    pub(super) fn start<'a>(&self) -> State<'a> {
+    pub(super) fn start<'a>(&self) -> ReducerState<'a> {
         match self.function {
-            Function::Quantile(_) => State::Numbers(Vec::new()),
-            Function::CountDistinct | Function::List => State::Distinct(BTreeSet::new()),
-            Function::First => State::First(None),
-            _ => State::Summary(Summary::default()),
+            Function::Quantile(_) => ReducerState::Numbers(Vec::new()),
+            Function::CountDistinct | Function::List => ReducerState::Distinct(BTreeSet::new()),
+            Function::First => ReducerState::First(None),
+            _ => ReducerState::Summary(Summary::default()),
         }
     }
 
     pub(super) fn add<'a>(
         &self,
-        state: &mut State<'a>,
+        state: &mut ReducerState<'a>,
         row: &Row<'a>,
-        cx: &Context<'a>,
+        cx: &Aggregation<'a>,
     ) -> Result<(), Reply> {
         let value = match &self.input {
             Some(property) => cx.get(row, property)?,
@@ -120,20 +120,20 @@ impl Reducer {
         };
         let mut numbers = value.elements().iter().filter_map(Value::number);
         match state {
-            State::Summary(summary) => numbers.for_each(|number| summary.add(number)),
+            ReducerState::Summary(summary) => numbers.for_each(|number| summary.add(number)),
             // The vector may have twice the capacity that it needs.
-            State::Numbers(all) => {
+            ReducerState::Numbers(all) => {
                 numbers.try_for_each(|number| cx.hold(16).map(|()| all.push(number)))?;
             }
-            State::Distinct(all) => {
+            ReducerState::Distinct(all) => {
                 for element in value.elements().iter().filter(|it| **it != Value::Null) {
                     if all.insert(element.clone()) {
                         cx.hold(2 * element.bytes() + usize::from(all.len() == 1) * SET_BYTES)?;
                     }
                 }
             }
-            State::First(first) => {
-                let (places, bytes) = cx.places(row, &self.order)?;
+            ReducerState::First(first) => {
+                let (places, bytes) = cx.sort_values(row, &self.order)?;
                 if first.as_ref().is_none_or(|(best, ..)| places < *best) {
                     let bytes = bytes + value.bytes();
                     cx.release(first.replace((places, value, bytes)).map_or(0, |old| old.2));
@@ -144,9 +144,9 @@ impl Reducer {
         Ok(())
     }
 
-    pub(super) fn finish<'a>(&self, state: State<'a>) -> Value<'a> {
+    pub(super) fn finish<'a>(&self, state: ReducerState<'a>) -> Value<'a> {
         match (state, self.function) {
-            (State::Summary(summary), function) => {
+            (ReducerState::Summary(summary), function) => {
                 let Summary { count, sum, min, max, squares, .. } = summary;
                 match function {
                     Function::Count => count.into(),
@@ -158,14 +158,14 @@ impl Reducer {
                     _ => (sum / count).into(),
                 }
             }
-            (State::Numbers(mut all), Function::Quantile(part)) if !all.is_empty() => {
+            (ReducerState::Numbers(mut all), Function::Quantile(part)) if !all.is_empty() => {
                 let rank = ((part * all.len() as f64).ceil() as usize).clamp(1, all.len());
                 (*all.select_nth_unstable_by(rank - 1, f64::total_cmp).1).into()
             }
-            (State::Numbers(_), _) => Value::Null,
-            (State::Distinct(all), Function::List) => Value::List(all.into_iter().collect()),
-            (State::Distinct(all), _) => (all.len() as f64).into(),
-            (State::First(first), _) => first.map(|(_, value, _)| value).into(),
+            (ReducerState::Numbers(_), _) => Value::Null,
+            (ReducerState::Distinct(all), Function::List) => Value::List(all.into_iter().collect()),
+            (ReducerState::Distinct(all), _) => (all.len() as f64).into(),
+            (ReducerState::First(first), _) => first.map(|(_, value, _)| value).into(),
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::keyspace::search::terms;
 use crate::keyspace::values::json::text::to_text;
 use crate::keyspace::values::json::value::Json;
 
-/// The bytes of values that take one step, and the steps of a look-up in a document.
+/// Processing this many bytes of values counts as one step of the search's step limit.
 const BYTES_PER_STEP: usize = 4;
 const LOOKUP_STEPS: usize = 16;
 
@@ -41,12 +41,12 @@ impl Property {
 
 #[derive(Clone)]
 pub(super) enum Origin {
-    /// With its position in the schema, if it has one.
+    /// A value read from the document, with its field's position in the schema, if any.
     Document(Rc<Returned>, Option<usize>, Form),
     Slot(usize),
 }
 
-/// The value that steps get for a field of the schema.
+/// The form in which pipeline steps see a field of the schema.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
     /// Its first value. Each element of a JSON array is a value.
@@ -62,9 +62,9 @@ pub(super) struct SortKey {
     pub(super) is_descending: bool,
 }
 
-/// The place of a row by one [`SortKey`].
+/// A row's value for one [`SortKey`], wrapped so that it compares in the requested order.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Place<'a> {
+pub(super) enum RowRank<'a> {
     Ascending(Value<'a>),
     Descending(Reverse<Value<'a>>),
     Last,
@@ -88,15 +88,16 @@ impl<'a> Row<'a> {
 }
 
 /// The state of one running aggregation.
-pub(super) struct Context<'a> {
+pub(super) struct Aggregation<'a> {
     pub(super) finder: &'a Finder<'a>,
     pub(super) query: &'a Query,
     /// The working memory of the matches, and of the rows that the stages hold.
     pub(super) held: Cell<usize>,
 }
 
-impl<'a> Context<'a> {
-    /// Counts the work on some bytes of values, and working memory that is needed only briefly.
+impl<'a> Aggregation<'a> {
+    /// Charges the steps for processing `bytes` of values, and checks that `transient` more bytes
+    /// of working memory fit.
     pub(super) fn charge(&self, bytes: usize, transient: usize) -> Result<(), Reply> {
         self.finder.steps.spend(bytes / BYTES_PER_STEP)?;
         self.finder.check_memory(self.held.get() + transient)
@@ -145,7 +146,7 @@ impl<'a> Context<'a> {
         field: Option<usize>,
         form: Form,
     ) -> Result<Value<'a>, Reply> {
-        self.spend_on(returned)?;
+        self.charge_lookup(returned)?;
         let source = self.source(row);
         Ok(match returned {
             Returned::Key => Value::Text(key_value(row.key, source).into()),
@@ -163,7 +164,7 @@ impl<'a> Context<'a> {
     }
 
     /// Counts the steps of finding a value in a document, apart from those of a JSON path.
-    pub(super) fn spend_on(&self, returned: &Returned) -> Result<(), Reply> {
+    pub(super) fn charge_lookup(&self, returned: &Returned) -> Result<(), Reply> {
         let further = match returned {
             Returned::Distance(at) => self.query.distances[*at].1.probe.dimensions() / 2,
             _ => 0,
@@ -171,12 +172,12 @@ impl<'a> Context<'a> {
         self.finder.steps.spend(LOOKUP_STEPS + further)
     }
 
-    /// Returns the place of a row in an order, and its working memory.
-    pub(super) fn places(
+    /// Returns a row's sort value for each of `keys`, and their working memory in bytes.
+    pub(super) fn sort_values(
         &self,
         row: &Row<'a>,
         keys: &[SortKey],
-    ) -> Result<(Vec<Place<'a>>, usize), Reply> {
+    ) -> Result<(Vec<RowRank<'a>>, usize), Reply> {
         let (mut places, mut bytes) = (Vec::with_capacity(keys.len()), 0);
         for SortKey { property, is_descending } in keys {
             let value = match self.get(row, property)? {
@@ -188,16 +189,16 @@ impl<'a> Context<'a> {
             bytes += value.bytes();
             self.charge(0, bytes)?;
             places.push(match value {
-                Value::Null => Place::Last,
-                _ if *is_descending => Place::Descending(Reverse(value)),
-                _ => Place::Ascending(value),
+                Value::Null => RowRank::Last,
+                _ if *is_descending => RowRank::Descending(Reverse(value)),
+                _ => RowRank::Ascending(value),
             });
         }
         Ok((places, bytes))
     }
 }
 
-impl<'a> Scope<'a, Property> for (&Context<'a>, &Row<'a>) {
+impl<'a> Scope<'a, Property> for (&Aggregation<'a>, &Row<'a>) {
     fn get(&self, property: &'a Property) -> Result<Value<'a>, Reply> {
         self.0.get(self.1, property)
     }

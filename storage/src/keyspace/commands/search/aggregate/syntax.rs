@@ -27,7 +27,7 @@ pub(super) enum Step<'s, 'a> {
     Apply(&'a [u8], &'a [u8]),
     Filter(&'a [u8]),
     Group(&'s [&'a [u8]], Vec<Reduce<'s, 'a>>),
-    /// The keys, and the value of MAX unless it is zero, which Redis takes as none.
+    /// The sort keys, and the value of MAX. As in Redis, `MAX 0` means no maximum.
     Sort(&'s [&'a [u8]], Option<usize>),
     Limit(Range<usize>),
 }
@@ -152,7 +152,7 @@ fn join_sorts_and_limits<'s, 'a>(written: Vec<Step<'s, 'a>>) -> Vec<Step<'s, 'a>
     steps
 }
 
-/// Takes a duration, and rounds it up. redis-py sends a fraction if it is given one.
+/// Parses a duration in milliseconds, rounded up, because redis-py may send a fraction.
 fn milliseconds(option: &str, words: &mut Words<'_, '_>) -> Result<usize, Reply> {
     match words.number(option)? {
         ms @ 0.0.. => Ok(ms.ceil() as usize),

@@ -63,7 +63,7 @@ impl Path {
     }
 }
 
-/// The evaluation on one version.
+/// The state of the path's evaluation on one version of the document.
 struct Side<'a> {
     root: &'a Json,
     budget: Budget,
